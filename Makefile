@@ -118,7 +118,7 @@ fuzz: setup ## mangled bytes to every decoder, FUZZ_ROUNDS (50) times as many as
 .fuzz:
 	@echo "FUZZ_ROUNDS=$(FUZZ_ROUNDS) FUZZ_SEED=$(FUZZ_SEED) make fuzz repeats this run"
 	@cargo test --workspace --quiet --no-fail-fast --test fuzz
-	@cargo test --workspace --quiet --no-fail-fast --lib --bins --test store --test bad_input -- fuzz mangled
+	@cargo test --workspace --quiet --no-fail-fast --lib --bins --test store --test frontend -- fuzz mangled
 
 bench: release ## links, validations, pairings, watches: per second and latency, three processes (BENCH=flags)
 	@"$(RELEASED)/kindred" bench $(BENCH)

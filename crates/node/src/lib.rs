@@ -24,6 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use kindred_core::env::Env;
 use kindred_core::map::ShardMap;
 use kindred_frontend::signing::Signing;
@@ -166,7 +167,13 @@ pub struct Node {
 
 impl Node {
     /// Starts it. Returns once all listeners are bound; health tells when it serves.
-    pub async fn start(options: Options) -> Result<Self, Error> {
+    // Boxed, so that it is compiled once, here.
+    #[inline(never)]
+    pub fn start(options: Options) -> LocalBoxFuture<'static, Result<Self, Error>> {
+        Box::pin(Self::assemble(options))
+    }
+
+    async fn assemble(options: Options) -> Result<Self, Error> {
         metrics::describe();
         let region = options.map.region(&options.region).ok_or_else(|| Error::UnknownRegion(options.region.clone()))?;
         let listen = async |net: &Arc<dyn Net>, address: &String| {

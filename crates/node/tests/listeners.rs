@@ -268,7 +268,7 @@ async fn hello(alone: &Alone, name: &str) -> Result<Frame, tonic::Status> {
     Ok(exchanged(alone, vec![introduction(name, &[])]).await?.remove(0))
 }
 
-/// The one rpc that is not in the table of bad input (crates/frontend/tests/bad_input), for only nodes may call it.
+/// The one rpc that is not in the table of bad input (crates/frontend/tests/frontend/bad_input), for only nodes may call it.
 #[tokio::test]
 async fn whatever_a_peer_says_wrongly_is_refused_and_the_node_goes_on() {
     let plaintext = Some(Plaintext { gateway: Role::Gateway });

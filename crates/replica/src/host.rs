@@ -16,7 +16,7 @@ use kindred_store::keys::{self, MetaKey};
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::gateways::Gateways;
 use kindred_wire::net::Net;
-use kindred_wire::shards::Points;
+use kindred_wire::shards::{BoxFuture, Points};
 use kindred_wire::signing::Vault;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::watch;
@@ -160,7 +160,13 @@ struct Hosted {
 
 impl Replicas {
     /// Starts this node's replicas: those it has, or, on an empty node, those it gets by forming or joining a cluster.
-    pub async fn start(options: Options) -> Result<Arc<Self>, Error> {
+    // An `async fn` is compiled by whoever polls it: unboxed, all of openraft would be compiled again in every crate above.
+    #[inline(never)]
+    pub fn start(options: Options) -> BoxFuture<'static, Result<Arc<Self>, Error>> {
+        Box::pin(Self::assemble(options))
+    }
+
+    async fn assemble(options: Options) -> Result<Arc<Self>, Error> {
         crate::metrics::describe();
         let config = config(options.timings, options.snapshot_every)?;
         let identity = Arc::new(

@@ -105,7 +105,8 @@ impl Revoked {
     pub(crate) fn suspended(&self, session: &SessionId, now_ms: i64) -> Option<u64> {
         let place = place_of(session);
         let by_shard = self.suspended.range((place, *session, 0)..=(place, *session, u32::MAX));
-        let since_ms = by_shard.filter(|(_, denied)| denied.until_ms > now_ms).map(|(_, denied)| denied.since_ms).min()?;
+        let since_ms =
+            by_shard.filter(|(_, denied)| denied.until_ms > now_ms).map(|(_, denied)| denied.since_ms).min()?;
         Some(u64::try_from(now_ms.saturating_sub(since_ms)).unwrap_or_default())
     }
 

@@ -1,0 +1,25 @@
+//! The rules of the domain. One program, so that what the tests share is compiled once.
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::result_large_err)]
+
+mod admission;
+mod at_home;
+mod code_admission;
+mod codes;
+mod connections;
+mod install;
+mod life;
+mod moving;
+mod past;
+mod presence;
+mod queries;
+mod reconcile;
+mod recovery;
+mod reference;
+mod region_keys;
+mod registry;
+mod revoked;
+mod rules;
+mod sets;
+mod support;
+mod suspensions;
+mod tickets;

@@ -1,0 +1,592 @@
+//! Accounts that go to live in another region: every step may come late, twice or not at all, and there is one account all the same.
+
+use std::collections::BTreeSet;
+
+use crate::support::{
+    HOUR_MS, TICKET_KEYS, account, approval, claim, envelope, key, link, proven, receipt, request, ticket_id,
+};
+use kindred_core::apply::apply;
+use kindred_core::command::{
+    Answer, Command, Decision, Effect, Entry, Envelope, KeptReply, Outcome, Proven, Query, Reply,
+};
+use kindred_core::id::{AccountId, Digest, RegionIndex, RequestId, SessionId, Signature};
+use kindred_core::limits::{LUGGAGE_RECORDS_MAX, MOVE_TAKEOVER_MS};
+use kindred_core::memory::Memory;
+use kindred_core::model::{
+    Account, Device, DirectoryEntry, DirectoryState, EndReason, Rejection, Session, Stub, TicketOutcome,
+};
+use kindred_core::moving::{MoveStep, Moved, Place, Whereabouts, decided, errands, is_given_up};
+use kindred_core::query::answer;
+use kindred_core::state::{Key, Record, View as _};
+use kindred_core::suspension::SignedUnlink;
+use proptest::prelude::*;
+
+/// Three regions with a shard each, and behind them the directory.
+const DIRECTORY: usize = 3;
+const OLD: usize = 0;
+const NEW: usize = 1;
+
+const MOVING: Rejection = Rejection::AccountElsewhere(Whereabouts::Moving);
+
+struct World {
+    shards: [(Memory, u64); 4],
+    /// Steps that were sent, and to whom; any of them may arrive once more.
+    sent: Vec<(usize, MoveStep)>,
+    fresh: u64,
+    ann: AccountId,
+}
+
+impl World {
+    /// Ann lives in the first region, with a phone.
+    fn new() -> Self {
+        let mut world = Self { shards: Default::default(), sent: Vec::new(), fresh: 1 << 40, ann: account(1) };
+        let (ann, home) = (world.ann.clone(), RegionIndex(0));
+        world.ask(DIRECTORY, Proven::Cluster, Command::Claim { account: ann.clone(), claim: claim(1), home }).unwrap();
+        let device = Device::default();
+        let register = Command::Register { account: ann, claim: claim(1), home, device_key: key(1), device };
+        world.ask(OLD, Proven::Key(key(1)), register).unwrap();
+        world
+    }
+
+    fn entry(&mut self, at: usize, elapsed_ms: u64, envelope: Envelope) -> Reply {
+        let (memory, index) = &mut self.shards[at];
+        *index += 1;
+        let mut entropy = [u8::try_from(at).unwrap(); 32];
+        entropy[..8].copy_from_slice(&index.to_be_bytes());
+        let entry = Entry { elapsed_ms, wall_ms: *index, entropy, gives_places: true, commands: vec![envelope] };
+        let region = RegionIndex(u16::try_from(at).unwrap());
+        let applied = apply(memory, &entry, *index, region).unwrap();
+        assert_eq!(applied, apply(memory, &entry, *index, region).unwrap(), "I14");
+        memory.absorb(&applied.changes);
+        applied.replies.into_iter().next().unwrap().0
+    }
+
+    fn ask(&mut self, at: usize, by: Proven, command: Command) -> Reply {
+        self.fresh += 1;
+        self.entry(at, 1, envelope(request(self.fresh), by, command))
+    }
+
+    /// What this shard says of ann.
+    fn said(&self, at: usize) -> Answer {
+        answer(&self.shards[at].0, &TICKET_KEYS, 0, &Query::Account(self.ann.clone())).unwrap()
+    }
+
+    fn seen(&self, at: usize) -> Option<Account> {
+        match self.said(at) {
+            Answer::Account(Some(account)) => Some(*account),
+            _ => None,
+        }
+    }
+
+    /// Whatever it says or not.
+    fn stored(&self, at: usize) -> Option<Account> {
+        match self.shards[at].0.get(&Key::Account(self.ann.clone())).unwrap() {
+            Some(Record::Account(account)) => Some(account),
+            _ => None,
+        }
+    }
+
+    fn entry_of(&self) -> DirectoryEntry {
+        match self.shards[DIRECTORY].0.get(&Key::Directory(self.ann.clone())).unwrap() {
+            Some(Record::Directory(entry)) => entry,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn move_to(&mut self, at: usize, to: usize) -> Reply {
+        let to = RegionIndex(u16::try_from(to).unwrap());
+        self.ask(at, Proven::Operator("ops".into()), Command::MoveHome { account: self.ann.clone(), to })
+    }
+
+    fn send(&mut self, to: usize, step: MoveStep) -> Reply {
+        self.sent.push((to, step.clone()));
+        self.ask(to, Proven::Cluster, Command::Move(step))
+    }
+
+    /// What the leader of this shard has to see to; it may break off after `most` steps.
+    fn drive(&mut self, at: usize, most: usize) {
+        let region = RegionIndex(u16::try_from(at).unwrap());
+        let Some(leaving) = self.stored(at).and_then(|account| account.moves.leaving) else { return };
+        let left = errands(&self.shards[at].0, region, &self.ann, leaving.home_epoch).unwrap();
+        for (place, step) in left.into_iter().take(most) {
+            let to = match place {
+                Place::Here => at,
+                Place::Directory => DIRECTORY,
+                Place::Home(home) => usize::from(home.0),
+            };
+            let is_done = match self.send(to, step) {
+                Ok(Outcome::Claimed(entry)) => entry.home != region,
+                told => told.is_ok(),
+            };
+            if !is_done {
+                return;
+            }
+        }
+    }
+
+    /// What the leader of a shard does with luggage for which nobody comes.
+    fn take_over(&mut self, at: usize) {
+        let luggage = match self.shards[at].0.get(&Key::Luggage(self.ann.clone())).unwrap() {
+            Some(Record::Luggage(luggage)) => luggage,
+            _ => return,
+        };
+        let region = RegionIndex(u16::try_from(at).unwrap());
+        if let Some(step) = decided(&self.ann, luggage.home_epoch, region, &self.entry_of()) {
+            self.send(at, step).unwrap();
+        }
+    }
+
+    /// The whole way.
+    fn moved(&mut self, from: usize, to: usize) {
+        self.move_to(from, to).unwrap();
+        self.drive(from, usize::MAX);
+        self.drive(from, usize::MAX);
+        assert_eq!(self.stored(from), None);
+    }
+
+    fn phone(&self, at: usize) -> (Account, Session) {
+        let account = self.stored(at).unwrap();
+        let phone = account.sessions[0].clone();
+        (account, phone)
+    }
+
+    /// A Link for the device with `key(n)`, as the phone has approved it with what it knows.
+    fn approved(&mut self, at: usize, n: u8) -> Command {
+        let (account, phone) = self.phone(at);
+        self.fresh += 1;
+        let ticket = ticket_id(n, self.fresh);
+        link(ticket, n, approval(&account, &phone, &ticket, n))
+    }
+
+    fn linked(&mut self, at: usize, n: u8) -> SessionId {
+        let link = self.approved(at, n);
+        receipt(&self.ask(at, Proven::Cluster, link)).session
+    }
+
+    fn unlink(&self, at: usize, session: SessionId) -> (Proven, Command) {
+        let (account, phone) = self.phone(at);
+        (proven(&account, &phone), Command::Unlink { account: self.ann.clone(), session })
+    }
+}
+
+fn moved(home: usize, home_epoch: u64) -> Whereabouts {
+    Whereabouts::Moved(Moved { home: RegionIndex(u16::try_from(home).unwrap()), home_epoch })
+}
+
+#[test]
+fn all_that_a_shard_keeps_of_an_account_goes_along() {
+    let mut world = World::new();
+    let (first, _) = (world.linked(OLD, 2), world.linked(OLD, 3));
+    let (by, unlink) = world.unlink(OLD, first);
+    world.ask(OLD, by, unlink).unwrap();
+    let ticket = ticket_id(4, 9);
+    let ann = world.ann.clone();
+    let cancelled = Command::DecideTicket { account: ann.clone(), ticket, decision: Decision::Cancelled };
+    world.ask(OLD, Proven::Cluster, cancelled).unwrap();
+    let code = Command::AttachCode { account: ann.clone(), ticket, requester: Default::default() };
+    world.ask(OLD, Proven::Cluster, code).unwrap();
+    // What has happened to it beside links and sign-outs lies in its record.
+    world.ask(OLD, Proven::Operator("ops".into()), Command::SetLimit { account: ann.clone(), limit: 7 }).unwrap();
+    assert_eq!(world.stored(OLD).unwrap().past.len(), 1);
+    // One that ended long ago, of which a stub and the mark of its key are left.
+    let stub =
+        Stub { session: SessionId([7; 16]), seq: 9, reason: EndReason::SelfLogout, log_index: 3, status_index: 0 };
+    let old = [
+        (Key::KeyIndex(ann.clone(), Digest([8; 32])), Some(Record::KeyIndex(stub.session))),
+        (Key::Stub(ann.clone(), stub.session), Some(Record::Stub(stub))),
+    ];
+    world.shards[OLD].0.absorb(&old);
+
+    let before = world.shards[OLD].0.belongings(&ann, usize::MAX).unwrap();
+    let kinds: BTreeSet<_> =
+        before.iter().map(|(key, _)| format!("{key:?}").split('(').next().unwrap().to_owned()).collect();
+    let all = ["Account", "AccountReply", "Change", "Codes", "KeyIndex", "Outcome", "Stub", "Tombstone"];
+    assert!(kinds.iter().eq(all), "{kinds:?}");
+    // The clocks stand alike, so that everything can be compared as it is.
+    let clock = world.shards[OLD].0.records[&Key::Shard].clone();
+    world.move_to(OLD, NEW).unwrap();
+    world.shards[NEW].0.records.insert(Key::Shard, clock);
+    world.drive(OLD, usize::MAX);
+    world.drive(OLD, usize::MAX);
+
+    assert_eq!(world.shards[OLD].0.belongings(&ann, usize::MAX).unwrap(), []);
+    let after = world.shards[NEW].0.belongings(&ann, usize::MAX).unwrap();
+    let plain = |all: Vec<(Key, Record)>| -> Vec<(Key, Record)> {
+        let is_kept = |(key, record): &(Key, Record)| {
+            // The answer to the request that has it move came since.
+            !matches!((key, record), (Key::AccountReply(..), Record::Reply(KeptReply { reply: Ok(Outcome::Done), .. })))
+        };
+        let mut all: Vec<_> = all.into_iter().filter(is_kept).collect();
+        for (_, record) in &mut all {
+            match record {
+                Record::Account(account) => {
+                    (account.home, account.home_epoch, account.record_version) = (RegionIndex(0), 0, 0);
+                    account.moves = Default::default();
+                    account.sessions.iter_mut().for_each(|session| session.status_index = 0);
+                }
+                // Some milliseconds lie between what was written and what was copied.
+                Record::Codes(codes) => codes.until_ms = 0,
+                _ => {}
+            }
+        }
+        all
+    };
+    let (before, after) = (plain(before), plain(after));
+    assert_eq!(before.len(), after.len());
+    for ((key, was), (other, is)) in before.iter().zip(&after) {
+        assert_eq!((key, without_times(was)), (other, without_times(is)));
+    }
+    let came = world.stored(NEW).unwrap().moves.came.unwrap();
+    assert_eq!((came.from, came.by.as_str()), (RegionIndex(0), "ops"));
+}
+
+/// A record without digits, since the clocks went on a little.
+fn without_times(record: &Record) -> String {
+    let text = format!("{record:?}");
+    let words = text.split(' ').collect::<Vec<_>>();
+    let is_time = |at: usize| at > 0 && words[at - 1].ends_with("_ms:");
+    words.iter().enumerate().filter(|(at, _)| !is_time(*at)).map(|(_, word)| *word).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn reads_go_on_until_the_fence_and_then_at_the_new_home() {
+    let mut world = World::new();
+    let companion = world.linked(OLD, 2);
+    world.move_to(OLD, NEW).unwrap();
+    let (by, unlink) = world.unlink(OLD, companion);
+    let mut told = Vec::new();
+    for steps in [0, 1, 2, 1, 2, 3] {
+        world.drive(OLD, steps);
+        let change = world.ask(OLD, by.clone(), unlink.clone());
+        assert!(matches!(change, Err(Rejection::AccountElsewhere(_))), "{change:?}");
+        told.push((world.seen(OLD).is_some(), world.seen(NEW).is_some()));
+    }
+    // Leaving, brought, fenced, committed, entered, left.
+    assert_eq!(told, [(true, false), (true, false), (false, false), (false, false), (false, true), (false, true)]);
+    assert_eq!(world.said(OLD), Answer::Elsewhere(moved(NEW, 2)));
+    assert_eq!(world.entry_of().state, DirectoryState::Home { home_epoch: 2 });
+    // The refused request was never kept: under the same id it is done where the account is.
+    let (proven, _) = world.unlink(NEW, companion);
+    assert_eq!(proven, by, "auth_epoch stays, so what was signed before the move is good");
+    assert!(matches!(world.ask(NEW, by, unlink), Ok(Outcome::Ended(_))));
+}
+
+#[test]
+fn a_link_under_way_lands_at_the_new_home_and_one_that_has_landed_is_told_again() {
+    let mut world = World::new();
+    let before = world.approved(OLD, 2);
+    let linked = world.ask(OLD, Proven::Cluster, before.clone());
+    let under_way = world.approved(OLD, 3);
+    world.move_to(OLD, NEW).unwrap();
+    assert_eq!(world.ask(OLD, Proven::Cluster, under_way.clone()), Err(MOVING));
+    world.drive(OLD, usize::MAX);
+    world.drive(OLD, usize::MAX);
+    assert_eq!(world.ask(OLD, Proven::Cluster, under_way.clone()), Err(Rejection::AccountElsewhere(moved(NEW, 2))));
+    let landed = world.ask(NEW, Proven::Cluster, under_way.clone());
+    assert_eq!(receipt(&landed).version_before, receipt(&linked).version_after);
+    assert_eq!(world.ask(NEW, Proven::Cluster, under_way), landed);
+    assert_eq!(world.ask(NEW, Proven::Cluster, before), linked);
+    assert_eq!(world.seen(NEW).unwrap().sessions.len(), 3);
+}
+
+#[test]
+fn a_request_that_the_old_home_has_answered_is_answered_alike_by_the_new_one() {
+    let mut world = World::new();
+    let (first, second) = (world.linked(OLD, 2), world.linked(OLD, 3));
+    let (by, _) = world.unlink(OLD, first);
+    let keep = world.phone(OLD).1.id;
+    let others = Command::UnlinkOthers { account: world.ann.clone(), keep, set_version: 3 };
+    let asked = envelope(RequestId([5; 16]), by, others);
+    let told = world.entry(OLD, 1, asked.clone());
+    assert!(matches!(&told, Ok(Outcome::EndedOthers { tombstones, .. }) if tombstones.len() == 2), "{told:?}");
+    world.moved(OLD, NEW);
+    let after = world.linked(NEW, 4);
+    let again = world.entry(NEW, 1, asked);
+    let ids = |reply: &Reply| match reply {
+        Ok(Outcome::EndedOthers { tombstones, .. }) => tombstones.iter().map(|t| t.session.id).collect::<Vec<_>>(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!((ids(&again), ids(&told)), (vec![first, second], vec![first, second]));
+    assert!(world.seen(NEW).unwrap().sessions.iter().any(|session| session.id == after), "it never ran again");
+}
+
+#[test]
+fn a_move_that_comes_to_nothing_leaves_no_trace_that_could_come_back() {
+    let mut world = World::new();
+    world.move_to(OLD, NEW).unwrap();
+    world.drive(OLD, 1);
+    let late = world.sent[0].clone();
+    world.send(OLD, MoveStep::GiveUp { account: world.ann.clone(), home_epoch: 2 }).unwrap();
+    let companion = world.linked(OLD, 2);
+    // The next attempt brings what is true by then, and the first one's luggage comes once more behind it.
+    world.move_to(OLD, NEW).unwrap();
+    world.drive(OLD, 2);
+    world.ask(late.0, Proven::Cluster, Command::Move(late.1)).unwrap();
+    world.drive(OLD, usize::MAX);
+    assert_eq!(world.seen(NEW).unwrap().sessions[1].id, companion);
+    assert_eq!(world.entry_of().state, DirectoryState::Home { home_epoch: 3 });
+}
+
+#[test]
+fn an_operator_takes_a_move_back_before_the_fence_and_not_behind_it() {
+    let mut world = World::new();
+    world.move_to(OLD, NEW).unwrap();
+    assert_eq!(world.move_to(OLD, NEW), Ok(Outcome::Done), "the same again");
+    assert_eq!(world.move_to(OLD, 2), Err(MOVING), "one at a time");
+    world.move_to(OLD, OLD).unwrap();
+    world.linked(OLD, 2);
+    world.move_to(OLD, NEW).unwrap();
+    world.drive(OLD, 2);
+    assert_eq!(world.move_to(OLD, OLD), Err(MOVING));
+    world.send(OLD, MoveStep::GiveUp { account: world.ann.clone(), home_epoch: 3 }).unwrap();
+    assert_eq!(world.seen(OLD), None, "behind the fence only the directory decides");
+}
+
+#[test]
+fn a_new_home_goes_by_the_directory_when_the_old_one_is_lost() {
+    let mut world = World::new();
+    world.move_to(OLD, NEW).unwrap();
+    world.drive(OLD, 2);
+    world.take_over(NEW);
+    assert_eq!(world.said(NEW), Answer::Elsewhere(Whereabouts::Moving), "nothing is decided yet");
+    world.drive(OLD, 1);
+    // From here on nothing is heard of the old home.
+    let due: Vec<_> =
+        world.shards[NEW].0.outbox(0, 10).unwrap().into_iter().map(|item| (item.due_ms, item.effect)).collect();
+    let reminder = Effect::MoveHome { account: world.ann.clone(), home_epoch: 2 };
+    assert!(matches!(&due[..], [(due_ms, effect)] if *due_ms >= MOVE_TAKEOVER_MS && *effect == reminder), "{due:?}");
+    world.take_over(NEW);
+    assert!(world.seen(NEW).is_some());
+}
+
+#[test]
+fn luggage_is_kept_for_as_long_as_the_old_home_may_have_fenced_the_account() {
+    let mut world = World::new();
+    world.move_to(OLD, NEW).unwrap();
+    world.drive(OLD, 1);
+    assert!(!is_given_up(&world.said(OLD), 2), "it is about to be fenced");
+    world.move_to(OLD, OLD).unwrap();
+    assert!(is_given_up(&world.said(OLD), 2));
+    world.move_to(OLD, NEW).unwrap();
+    assert!(is_given_up(&world.said(OLD), 2) && !is_given_up(&world.said(OLD), 3), "each attempt by itself");
+    world.drive(OLD, 2);
+    assert!(!is_given_up(&world.said(OLD), 3), "behind the fence only the directory decides");
+    assert_eq!(decided(&world.ann, 3, RegionIndex(1), &world.entry_of()), None);
+}
+
+#[test]
+fn a_registration_that_is_repeated_behind_a_move_is_answered_alike() {
+    let mut world = World::new();
+    let (ann, device) = (world.ann.clone(), Device::default());
+    // The second thing that was ever asked, by its phone; the directory names the new home to whoever repeats it.
+    let (asked, home) = (request((1 << 40) + 2), RegionIndex(1));
+    let register = Command::Register { account: ann, claim: claim(1), home, device_key: key(1), device };
+    let phone = world.phone(OLD).1.id;
+    world.moved(OLD, NEW);
+    let again = world.entry(NEW, 1, envelope(asked, Proven::Key(key(1)), register));
+    assert!(matches!(again, Ok(Outcome::Registered { session, .. }) if session == phone), "{again:?}");
+}
+
+#[test]
+fn status_lists_of_the_old_home_hear_who_has_ended_at_the_new_one() {
+    let mut world = World::new();
+    let (first, second) = (world.linked(OLD, 2), world.linked(OLD, 3));
+    let sessions = world.stored(OLD).unwrap().sessions;
+    let place = sessions.iter().find(|session| session.id == first).unwrap().status_index;
+    assert_ne!(place, 0);
+    world.moved(OLD, NEW);
+    let ended = |world: &World| -> Vec<(RegionIndex, Vec<u64>)> {
+        let items = world.shards[NEW].0.outbox(0, 100).unwrap().into_iter();
+        let told = items.filter_map(|item| match item.effect {
+            Effect::EndPlaces { home, places, .. } => Some((home, places)),
+            _ => None,
+        });
+        told.collect()
+    };
+    let (by, unlink) = world.unlink(NEW, first);
+    world.ask(NEW, by, unlink).unwrap();
+    assert_eq!(ended(&world), [(RegionIndex(0), vec![place])]);
+
+    let step = MoveStep::EndPlaces { account: world.ann.clone(), places: vec![place] };
+    world.send(OLD, step).unwrap();
+    let Answer::Revoked { entries, .. } = answer(&world.shards[OLD].0, &TICKET_KEYS, 0, &Query::Revoked(0)).unwrap()
+    else {
+        panic!("no revocations")
+    };
+    let (_, last) = entries.last().unwrap();
+    assert!(last.sessions.is_empty());
+    assert_eq!(last.places, [place]);
+
+    // Once no token from there is good, nobody asks that list.
+    let mut account = world.stored(NEW).unwrap();
+    account.moves.listed.iter_mut().for_each(|listed| listed.until_ms = 0);
+    world.shards[NEW].0.absorb(&[(Key::Account(world.ann.clone()), Some(Record::Account(account)))]);
+    let (by, unlink) = world.unlink(NEW, second);
+    world.ask(NEW, by, unlink).unwrap();
+    assert_eq!(ended(&world).len(), 1);
+}
+
+#[test]
+fn a_suspension_stays_where_it_is_held_whoever_comes_to_live_there_or_leaves() {
+    let mut world = World::new();
+    let companion = world.linked(OLD, 2);
+    let hold = |world: &mut World, at: usize, known: (Account, Session)| {
+        let (account, phone) = known;
+        let (by, request, auth_epoch) = (phone.id, request(900), account.auth_epoch);
+        let unlink = SignedUnlink { by, request, auth_epoch, nonce: vec![1], signature: Signature([0; 64]) };
+        let key = phone.device_key;
+        let suspend = Command::Suspend { account: account.id.clone(), session: companion, key, unlink };
+        world.ask(at, proven(&account, &phone), suspend)
+    };
+    let held = |world: &World, at: usize| {
+        let query = Query::Suspensions(world.ann.clone());
+        match answer(&world.shards[at].0, &TICKET_KEYS, 0, &query).unwrap() {
+            Answer::Suspensions(all) => all.len(),
+            other => panic!("{other:?}"),
+        }
+    };
+    let known = world.phone(OLD);
+    // The new home is asked to hold one while the luggage is there already.
+    world.move_to(OLD, NEW).unwrap();
+    world.drive(OLD, 1);
+    let suspended = hold(&mut world, NEW, known);
+    assert!(matches!(suspended, Ok(Outcome::Suspended { .. })), "{suspended:?}");
+    world.drive(OLD, usize::MAX);
+    world.drive(OLD, usize::MAX);
+    assert_eq!((world.seen(NEW).unwrap().sessions.len(), held(&world, NEW)), (2, 1), "nobody has ended");
+    // The old home knows where the account went, and holds what that does not take.
+    let known = world.phone(NEW);
+    let suspended = hold(&mut world, OLD, known.clone());
+    assert!(matches!(suspended, Ok(Outcome::Suspended { .. })), "{suspended:?}");
+    assert_eq!(held(&world, OLD), 1);
+    assert_eq!(hold(&mut world, NEW, known), Err(Rejection::InvalidRequest("home")));
+}
+
+#[test]
+fn what_was_young_or_idle_there_is_so_here() {
+    let mut world = World::new();
+    let companion = world.linked(OLD, 2);
+    let sleep = |world: &mut World, at: usize, hours: u64| {
+        for _ in 0..hours * HOUR_MS / 5_000 {
+            let _ = world.entry(at, 5_000, envelope(request(0), Proven::Cluster, Command::Tick));
+        }
+    };
+    sleep(&mut world, OLD, 20);
+    sleep(&mut world, NEW, 2);
+    world.moved(OLD, NEW);
+    let Some(Record::Shard(clock)) = world.shards[NEW].0.get(&Key::Shard).unwrap() else { panic!("no clock") };
+    let young = world.stored(NEW).unwrap().sessions.into_iter().find(|session| session.id == companion).unwrap();
+    let left_ms = young.quarantine_until_ms - clock.time_ms;
+    assert!((4 * HOUR_MS - 60_000..=4 * HOUR_MS).contains(&left_ms), "{left_ms}");
+    assert_eq!(young.linked_at_ms, 0, "that clock has not run for so long");
+}
+
+#[test]
+fn an_account_with_too_long_a_past_stays() {
+    let mut world = World::new();
+    let ann = world.ann.clone();
+    let stubs = (0..LUGGAGE_RECORDS_MAX as u64).map(|n| {
+        let mut session = SessionId([0xEE; 16]);
+        session.0[..8].copy_from_slice(&n.to_be_bytes());
+        let stub = Stub { session, seq: n + 2, reason: EndReason::SelfLogout, log_index: 1, status_index: 0 };
+        (Key::Stub(ann.clone(), session), Some(Record::Stub(stub)))
+    });
+    world.shards[OLD].0.absorb(&stubs.collect::<Vec<_>>());
+    assert_eq!(world.move_to(OLD, NEW), Err(Rejection::InvalidRequest("size")));
+    assert!(world.stored(OLD).unwrap().moves.leaving.is_none());
+}
+
+/// What must be true of ann whoever is asked.
+#[derive(Default)]
+struct Truth {
+    set_version: u64,
+    live: BTreeSet<SessionId>,
+    ended: BTreeSet<SessionId>,
+}
+
+impl Truth {
+    fn take(&mut self, account: &Account) {
+        let live: BTreeSet<_> = account.sessions.iter().map(|session| session.id).collect();
+        self.ended.extend(self.live.difference(&live));
+        (self.set_version, self.live) = (account.set_version, live);
+    }
+
+    /// At most one shard answers, and it tells the truth; whoever has had her says where she went.
+    fn holds(&self, world: &World, had: &BTreeSet<usize>) {
+        let answering: Vec<_> = (0..DIRECTORY).filter(|at| world.seen(*at).is_some()).collect();
+        assert!(answering.len() <= 1, "{answering:?} answer");
+        for at in answering {
+            let account = world.seen(at).unwrap();
+            let live: BTreeSet<_> = account.sessions.iter().map(|session| session.id).collect();
+            assert_eq!((account.set_version, &live), (self.set_version, &self.live), "at {at}");
+            let memory = &world.shards[at].0;
+            let gone =
+                |session: &&SessionId| memory.get(&Key::Tombstone(world.ann.clone(), **session)).unwrap().is_none();
+            assert_eq!(self.ended.iter().find(gone), None, "it has ended, and {at} does not know");
+        }
+        for at in had {
+            assert_ne!(world.said(*at), Answer::Account(None), "{at} has had her");
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(300))]
+
+    /// Leaders break off anywhere, whatever was sent comes again at any time, operators and devices ask whom they like.
+    #[test]
+    fn there_is_one_account_whatever_comes_late_or_twice(choices in prop::collection::vec(any::<u32>(), 1..160)) {
+        let mut world = World::new();
+        let (mut truth, mut had, mut n) = (Truth::default(), BTreeSet::from([OLD]), 1);
+        truth.take(&world.seen(OLD).unwrap());
+        for choice in choices {
+            let (what, at, other) = (choice % 16, (choice / 16 % 3) as usize, (choice / 64) as usize);
+            match what {
+                0..=3 => {
+                    // Whoever asks knows what was true last.
+                    let holder = (0..DIRECTORY).find(|at| world.stored(*at).is_some());
+                    if let (Some(holder), true) = (holder, n < 200) {
+                        n += 1;
+                        let known = world.stored(holder).unwrap();
+                        let companion = known.sessions.get(1 + other % 4).map(|session| session.id);
+                        let (by, command) = match companion {
+                            Some(session) => world.unlink(holder, session),
+                            None => (Proven::Cluster, world.approved(holder, n)),
+                        };
+                        let told = world.ask(at, by, command);
+                        let is_done = matches!(told, Ok(Outcome::Ended(_) | Outcome::Decided(TicketOutcome::Linked(_))));
+                        if is_done && world.stored(at).is_some_and(|account| account.set_version > truth.set_version) {
+                            truth.take(&world.stored(at).unwrap());
+                        }
+                    }
+                }
+                4 | 5 => drop(world.move_to(at, other % 3)),
+                6..=9 => world.drive(at, 1 + other % 3),
+                10..=12 if !world.sent.is_empty() => {
+                    let (to, step) = world.sent[other % world.sent.len()].clone();
+                    let _ = world.ask(to, Proven::Cluster, Command::Move(step));
+                }
+                13 => world.take_over(at),
+                _ => {
+                    if let Some(leaving) = world.stored(at).and_then(|account| account.moves.leaving) {
+                        let account = world.ann.clone();
+                        world.send(at, MoveStep::GiveUp { account, home_epoch: leaving.home_epoch }).unwrap();
+                    }
+                }
+            }
+            had.extend((0..DIRECTORY).filter(|at| world.stored(*at).is_some()));
+            truth.holds(&world, &had);
+        }
+        // Everybody is heard again: she lives somewhere, and there alone.
+        for _ in 0..4 {
+            for at in 0..DIRECTORY {
+                world.drive(at, usize::MAX);
+                world.take_over(at);
+            }
+        }
+        truth.holds(&world, &had);
+        let homes: Vec<_> = (0..DIRECTORY).filter(|at| world.stored(*at).is_some()).collect();
+        prop_assert_eq!(homes, [usize::from(world.entry_of().home.0)]);
+        prop_assert!(world.seen(usize::from(world.entry_of().home.0)).is_some());
+    }
+}

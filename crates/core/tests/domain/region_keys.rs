@@ -1,0 +1,34 @@
+//! The keys of the regions in the directory's log: who may do what with them.
+
+use crate::support::Shard;
+use kindred_core::command::{Command, Outcome, Proven};
+use kindred_core::id::{RegionIndex, RegionKeyId};
+use kindred_core::limits::SEALED_KEY_BYTES_MAX;
+use kindred_core::model::Rejection;
+use kindred_core::region_keys::{KeyStep, Purpose};
+use kindred_core::state::Key;
+
+#[test]
+fn the_cluster_makes_keys_and_operators_turn_them() {
+    let mut shard = Shard::default();
+    let id = RegionKeyId([1; 32]);
+    let publish = KeyStep::Publish { purpose: Purpose::Ticket, region: RegionIndex(0), id, sealed: vec![2; 60] };
+    let operator = || Proven::Operator("root".into());
+    let steps = [publish.clone(), KeyStep::Turn, KeyStep::Rotate { from: id, at_once: true }, KeyStep::Retire(id)];
+    for (step, is_operators) in steps.into_iter().zip([false, false, true, true]) {
+        let (may, may_not) = if is_operators { (operator(), Proven::Cluster) } else { (Proven::Cluster, operator()) };
+        let command = Command::RegionKeys(step);
+        let before = shard.memory.records.get(&Key::RegionKeys).cloned();
+        assert_eq!(shard.ask(may_not, command.clone()), Err(Rejection::CallerNotAllowed));
+        assert_eq!(shard.memory.records.get(&Key::RegionKeys).cloned(), before);
+        assert_eq!(shard.ask(may, command), Ok(Outcome::Done));
+    }
+    let huge = KeyStep::Publish {
+        purpose: Purpose::Ticket,
+        region: RegionIndex(0),
+        id,
+        sealed: vec![2; SEALED_KEY_BYTES_MAX + 1],
+    };
+    let refused = shard.ask(Proven::Cluster, Command::RegionKeys(huge));
+    assert_eq!(refused, Err(Rejection::InvalidRequest("sealed")));
+}

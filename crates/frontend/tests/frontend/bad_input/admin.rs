@@ -1,0 +1,163 @@
+//! Requests to kindred.admin.v1.Admin.
+
+use kindred_core::bundle::Bundle;
+use kindred_core::digest;
+use kindred_core::id::{AccountId, ClaimId, DeviceKey, RegionIndex, SessionId};
+use kindred_core::model::{Account, Device, Role, Session};
+use kindred_wire::bundle::bundle;
+use kindred_wire::convert::raw;
+use kindred_wire::pb::admin::v1 as pb;
+use prost::Message;
+
+use super::table::Case;
+use super::world::World;
+use crate::support::NODES;
+
+pub fn request(world: &World, name: &str, case: Case) -> Vec<u8> {
+    match name {
+        "ExportAccounts" => export(world, case).encode_to_vec(),
+        "ImportAccounts" => import(world, case).encode_to_vec(),
+        "ListRegionKeys" => pb::ListRegionKeysRequest {}.encode_to_vec(),
+        "RotateRegionKey" => pb::RotateRegionKeyRequest { name: key(world, case), at_once: true }.encode_to_vec(),
+        "RetireRegionKey" => pb::RetireRegionKeyRequest { name: key(world, case) }.encode_to_vec(),
+        "SweepSessions" => sweep(world, case).encode_to_vec(),
+        "GetTopology" => pb::GetTopologyRequest {}.encode_to_vec(),
+        "MoveAccount" => moved(world, case).encode_to_vec(),
+        "MoveShard" => {
+            let voters = vec![NODES[1].into(); if case == Case::Oversized { 6 } else { 1 }];
+            pb::MoveShardRequest { shard: 100, voters }.encode_to_vec()
+        }
+        "SetNodeState" => {
+            let state = if case == Case::UnknownEnum { 99 } else { pb::NodeState::Draining.into() };
+            pb::SetNodeStateRequest { node: node(case), state }.encode_to_vec()
+        }
+        "SetRegionPolicy" => policy(case).encode_to_vec(),
+        "TransferLeader" => pb::TransferLeaderRequest { shard: 100, node: node(case) }.encode_to_vec(),
+        _ => panic!("{name}: nobody makes its requests"),
+    }
+}
+
+fn moved(world: &World, case: Case) -> pb::MoveAccountRequest {
+    pb::MoveAccountRequest {
+        account: match case {
+            Case::ForeignAccount => raw(b"nobody"),
+            Case::Oversized => raw(&[b'a'; 65]),
+            _ => raw(world.phone.account.as_bytes()),
+        },
+        request_id: raw(&[3; 16][usize::from(case == Case::WrongLength)..]),
+        region: match case {
+            Case::UnknownRegion => "atlantis".into(),
+            Case::WrongRegion => "east".into(),
+            _ => "west".into(),
+        },
+    }
+}
+
+fn node(case: Case) -> String {
+    if case == Case::Oversized { "n".repeat(65) } else { NODES[1].into() }
+}
+
+fn policy(case: Case) -> pb::SetRegionPolicyRequest {
+    pb::SetRegionPolicyRequest {
+        region: if case == Case::UnknownRegion { "atlantis".into() } else { "west".into() },
+        survives: if case == Case::UnknownEnum { 99 } else { pb::Survival::Zone.into() },
+        voters: if case == Case::Oversized { 259 } else { 3 },
+    }
+}
+
+fn sweep(world: &World, case: Case) -> pb::SweepSessionsRequest {
+    let session = world.phone.session.as_bytes();
+    let named = pb::NamedSession {
+        account: if case == Case::ForeignAccount { raw(b"nobody") } else { raw(world.phone.account.as_bytes()) },
+        session: raw(&session[usize::from(case == Case::WrongLength)..]),
+    };
+    pb::SweepSessionsRequest { sessions: vec![named; if case == Case::Oversized { 65 } else { 1 }] }
+}
+
+fn key(world: &World, case: Case) -> String {
+    if case == Case::Oversized { "k".repeat(129) } else { world.key_name("west") }
+}
+
+fn export(world: &World, case: Case) -> pb::ExportAccountsRequest {
+    let shard = match case {
+        Case::WrongRegion => world.cluster.groups.account_shard("east", &world.phone.account).0,
+        Case::UnknownRegion => u32::MAX,
+        _ => world.cluster.groups.account_shard("west", &world.phone.account).0,
+    };
+    let account = match case {
+        Case::Oversized => raw(&[b'a'; 65]),
+        Case::ForeignAccount => raw(b"nobody"),
+        _ => raw(b"a"),
+    };
+    pb::ExportAccountsRequest { after: Some(pb::Cursor { shard, account }) }
+}
+
+fn import(world: &World, case: Case) -> pb::ImportAccountsRequest {
+    let id = match case {
+        Case::ForeignAccount => world.phone.account.clone(),
+        _ => AccountId::new(b"dora").unwrap(),
+    };
+    let mut account = bundle(&moving(id), "west".into());
+    if case == Case::UnknownEnum {
+        account.sessions[0].role = 99;
+    }
+    let item = pb::ImportItem {
+        request_id: raw(&[3; 16][usize::from(case == Case::WrongLength)..]),
+        account: Some(account),
+        home_region: match case {
+            Case::WrongRegion => "east".into(),
+            Case::UnknownRegion => "atlantis".into(),
+            _ => "west".into(),
+        },
+    };
+    pb::ImportAccountsRequest { items: vec![item; if case == Case::Oversized { 257 } else { 1 }] }
+}
+
+/// An account of another cluster with one phone.
+fn moving(id: AccountId) -> Bundle {
+    let phone = Session {
+        id: SessionId([1; 16]),
+        seq: 1,
+        device_key: DeviceKey([2; 32]),
+        role: Role::Primary,
+        device: Device::default(),
+        linked_at_ms: 1,
+        linked_wall_ms: 2,
+        linked_by: None,
+        ticket: None,
+        policy_version: 0,
+        key_generation: 1,
+        record_version: 1,
+        quarantine_until_ms: 0,
+        pinned: false,
+        presence: Default::default(),
+        status_index: 0,
+        connection: None,
+    };
+    let account = Account {
+        set_digest: digest::empty(&id),
+        id,
+        home: RegionIndex(2),
+        home_epoch: 1,
+        auth_epoch: 1,
+        set_version: 1,
+        next_session_seq: 2,
+        companion_limit: 4,
+        claim: ClaimId([4; 16]),
+        registered_at_ms: 1,
+        sessions: vec![phone],
+        locked_at_ms: None,
+        record_version: 1,
+        moves: Default::default(),
+        past: Vec::new(),
+    };
+    Bundle {
+        account,
+        tombstones: Vec::new(),
+        stubs: Vec::new(),
+        key_marks: Vec::new(),
+        linked: Vec::new(),
+        time_ms: 5,
+        idle_ms: 0,
+    }
+}

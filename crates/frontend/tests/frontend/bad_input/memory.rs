@@ -1,0 +1,113 @@
+//! What a message costs the server that is too large, or holds nothing but lists of nothing.
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use hyper::body::{Body, Frame};
+use kindred_wire::caller::Caller;
+use kindred_wire::reason::Reason;
+use prost::encode_length_delimiter;
+use prost::encoding::{WireType, encode_key};
+use tokio::runtime::Runtime;
+use tonic::Status;
+use tower::ServiceExt as _;
+
+use super::table::TABLE;
+use super::world::{World, bytes_max, lists, roles};
+
+/// Nothing of the message is held but the frame that it began in, so this is for the call itself.
+const BYTES_MAX: u64 = 64 * 1_024;
+/// The message, in a buffer that grew, and what its lists may take ([`kindred_wire::codec`]), in vectors that grow.
+const PER_BYTE: u64 = 3 + 3 * 16;
+
+/// A body in the frames that HTTP/2 cuts it into.
+struct Framed(Bytes);
+
+impl Body for Framed {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let end = self.0.len().min(16 * 1_024);
+        let next = self.0.split_to(end);
+        Poll::Ready((!next.is_empty()).then_some(Ok(Frame::data(next))))
+    }
+}
+
+async fn trailers(mut body: tonic::body::Body) -> Option<http::HeaderMap> {
+    while let Some(frame) = std::future::poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
+        if let Ok(trailers) = frame.unwrap().into_trailers() {
+            return Some(trailers);
+        }
+    }
+    None
+}
+
+/// What `body` comes to, and the most that was held meanwhile, in bytes.
+fn sent(runtime: &Runtime, world: &World, method: &str, body: Bytes) -> (Option<Status>, u64) {
+    let request = http::Request::post(format!("/{method}")).header("content-type", "application/grpc");
+    let mut request = request.body(Framed(body)).unwrap();
+    request.extensions_mut().insert(Caller::unproven(roles(method)[0]));
+    let routes = world.routes.clone();
+    let mut status = None;
+    let taken = allocation_counter::measure(|| {
+        status = runtime.block_on(async {
+            let response = routes.oneshot(request).await.unwrap();
+            match Status::from_header_map(response.headers()) {
+                // A stream of requests is answered before the first of them is read; then the status comes last.
+                None => Status::from_header_map(&trailers(response.into_body()).await?),
+                status => status,
+            }
+        });
+    });
+    (status, taken.bytes_max)
+}
+
+#[test]
+fn a_message_that_is_too_large_is_refused_by_its_announced_length() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let world = runtime.block_on(World::new());
+    // A length of 5 MiB with as many bytes, and one of 2 GiB with ten.
+    let whole = [&[0, 0, 0x50, 0, 0][..], &[b'a'; 0x50_0000]].concat();
+    for body in [whole, b"\0\x7F\x7F\x7F\x7Ften bytes.".to_vec()].map(Bytes::from) {
+        for row in TABLE {
+            let (status, taken) = sent(&runtime, &world, row.method, body.clone());
+            assert_eq!(status.as_ref().and_then(Reason::of), Some(Reason::InvalidRequest), "{}", row.method);
+            assert!(taken < BYTES_MAX, "{}: {taken} bytes were held", row.method);
+        }
+    }
+}
+
+/// A message of this many bytes, about, that is nothing but empty elements of one list.
+fn of_nothing(way: &[u32], bytes: usize) -> Vec<u8> {
+    let (list, outer) = way.split_last().unwrap();
+    let field = |number: u32, held: Vec<u8>| {
+        let mut field = Vec::new();
+        encode_key(number, WireType::LengthDelimited, &mut field);
+        encode_length_delimiter(held.len(), &mut field).unwrap();
+        [field, held].concat()
+    };
+    let element = field(*list, Vec::new());
+    let elements = element.repeat((bytes - 64) / element.len());
+    outer.iter().rev().fold(elements, |held, number| field(*number, held))
+}
+
+#[test]
+fn a_message_of_nothing_but_an_endless_list_takes_memory_in_proportion() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let world = runtime.block_on(World::new());
+    let mut found = 0;
+    for row in TABLE {
+        for way in lists(row.method) {
+            let message = of_nothing(&way, bytes_max(row.method));
+            let size = u64::try_from(message.len()).unwrap();
+            let head = [&[0][..], &u32::try_from(size).unwrap().to_be_bytes()].concat();
+            let (_, taken) = sent(&runtime, &world, row.method, Bytes::from([head, message].concat()));
+            assert!(taken < PER_BYTE * size, "{} {way:?}: {taken} bytes were held for {size}", row.method);
+            found += 1;
+        }
+    }
+    assert!(found > 10, "only {found} were found");
+}

@@ -1,0 +1,321 @@
+//! Tokens: who gets one, what it is good for, and what becomes of everything that looks like one.
+
+use std::time::Duration;
+
+use crate::support::{Cluster, OPS};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ed25519_dalek::{Signer as _, SigningKey};
+use kindred_client::tokens::Keeper;
+use kindred_client::{Client, Member};
+use kindred_core::id::RegionKeyId;
+use kindred_core::limits::{REGION_KEY_PASSIVE_MS, TOKEN_TTL_MS};
+use kindred_core::region_keys::Purpose;
+use kindred_wire::convert::raw;
+use kindred_wire::pb::edge::v1::KeyState;
+use kindred_wire::pb::pairing::v1::Linked;
+use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
+use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
+use kindred_wire::pb::session::v1::validate_reply::Verdict;
+use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
+use kindred_wire::pb::session::v1::why_signed_out_request::Which;
+use kindred_wire::pb::session::v1::{EndReason, Question, TokenProblem, ValidateRequest, ValidateStreamRequest};
+use kindred_wire::reason::Reason;
+use kindred_wire::signing::{KeySet, kid};
+use kindred_wire::token::{Audience, verify};
+use serde_json::{Value, json};
+
+/// What Validate says of a token, in short.
+#[derive(Debug, PartialEq)]
+enum Said {
+    Valid,
+    SignedOut(EndReason),
+    Suspended,
+    Stale(TokenProblem),
+    Malformed(TokenProblem),
+    Undetermined(Reason),
+}
+
+fn said(verdict: Option<Verdict>) -> Said {
+    match verdict.unwrap() {
+        Verdict::Valid(_) => Said::Valid,
+        Verdict::SignedOut(out) => Said::SignedOut(out.tombstone.unwrap().reason()),
+        Verdict::Suspended(_) => Said::Suspended,
+        Verdict::Stale(stale) => Said::Stale(stale.problem()),
+        Verdict::Malformed(malformed) => Said::Malformed(malformed.problem()),
+        Verdict::Undetermined(doubt) => {
+            Said::Undetermined(*Reason::ALL.iter().find(|reason| reason.proto() == doubt.reason()).unwrap())
+        }
+    }
+}
+
+async fn judged(client: &Client, token: &str) -> Said {
+    let request = ValidateRequest { token: token.to_owned(), ..ValidateRequest::default() };
+    said(client.validate(request).await.unwrap().verdict)
+}
+
+async fn renewed(cluster: &Cluster, member: &Member) -> String {
+    let client = cluster.client(&["east"]);
+    client.renew_token(member, Audience::Edge, || 0, cluster.request()).await.unwrap().token.unwrap().jwt
+}
+
+/// Header and claims of a token, to be changed and signed again by a key of our choice.
+struct Forger {
+    header: Value,
+    claims: Value,
+    secret: [u8; 32],
+}
+
+impl Forger {
+    /// With the key that signs in the west, which no forger should have.
+    fn of(cluster: &Cluster, token: &str) -> Self {
+        let part = |at| serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(at).unwrap()).unwrap());
+        let keys = cluster.groups.region_keys();
+        let secret = &keys.active(Purpose::Token, cluster.groups.region("west")).unwrap().sealed;
+        Self { header: part(0).unwrap(), claims: part(1).unwrap(), secret: secret.as_slice().try_into().unwrap() }
+    }
+
+    fn header(&self, changes: &Value) -> String {
+        self.signed(&merged(&self.header, changes), &self.claims)
+    }
+
+    fn claims(&self, changes: &Value) -> String {
+        self.signed(&self.header, &merged(&self.claims, changes))
+    }
+
+    fn signed(&self, header: &Value, claims: &Value) -> String {
+        let signed = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let signature = SigningKey::from_bytes(&self.secret).sign(signed.as_bytes()).to_bytes();
+        format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature))
+    }
+}
+
+fn merged(into: &Value, changes: &Value) -> Value {
+    let mut merged = into.clone();
+    for (name, value) in changes.as_object().unwrap() {
+        match value {
+            Value::Null => drop(merged.as_object_mut().unwrap().remove(name)),
+            value => merged[name] = value.clone(),
+        }
+    }
+    merged
+}
+
+#[tokio::test]
+async fn a_token_comes_with_linked_to_who_proves_the_device_key_and_to_nobody_else() {
+    let cluster = Cluster::start().await;
+    let mut phone = cluster.register("ann", "west").await;
+    let client = cluster.client(&["north"]);
+    let device = cluster.device();
+    let opened = client.open(&device, &Default::default(), cluster.request()).await.unwrap();
+    let qr = kindred_client::Qr::parse(&opened.qr_payload).unwrap();
+    let ticket = qr.ticket().unwrap();
+    client.scan(&mut phone, &qr.reference, cluster.request()).await.unwrap();
+    let what = kindred_client::Approve { ticket, device_key: qr.device_key, replaces: None, envelope: vec![1] };
+    client.approve(&phone, &what, cluster.request()).await.unwrap();
+
+    let secret = Access::WatchSecret(opened.watch_secret.clone());
+    let signed = Access::Proof(device.sign_watch(cluster.request(), &ticket));
+    let mut told: Vec<Linked> = Vec::new();
+    for access in [secret, signed] {
+        let event = client.watch_ticket(&ticket, access).next().await.unwrap().unwrap().event;
+        let Some(Event::Linked(linked)) = event else { panic!("{event:?}") };
+        told.push(linked);
+    }
+    assert_eq!(told[0].token, None);
+    let token = told[1].token.clone().unwrap();
+    assert_eq!(token.expires_after_ms, TOKEN_TTL_MS);
+    assert!((8 * 60_000..=12 * 60_000).contains(&token.renew_after_ms), "{token:?}");
+    let reply = client.validate(ValidateRequest { token: token.jwt, ..Default::default() }).await.unwrap();
+    assert_eq!(reply.subject.unwrap().session, told[1].session);
+    assert!(matches!(reply.verdict, Some(Verdict::Valid(_))));
+}
+
+#[tokio::test]
+async fn a_renewal_is_for_the_device_key_changes_nothing_and_voids_nothing() {
+    let cluster = Cluster::start().await;
+    let phone = cluster.register("ann", "west").await;
+    let client = cluster.client(&["east"]);
+    let before = cluster.groups.picture().into_iter().map(|(_, memory)| memory.records).collect::<Vec<_>>();
+    let first = renewed(&cluster, &phone).await;
+    let later_ms = cluster.env.clock.wall_ms() + 7_000;
+    let reply = client.renew_token(&phone, Audience::JwtOnly, || later_ms, cluster.request()).await.unwrap();
+    let second = reply.token.unwrap();
+    assert_eq!((reply.clock_ahead_ms, second.expires_after_ms), (Some(7_000), 5 * 60_000));
+    assert!(second.renew_after_ms <= second.expires_after_ms / 2);
+    for token in [&first, &second.jwt, &first] {
+        assert_eq!(judged(&client, token).await, Said::Valid);
+    }
+    let after = cluster.groups.picture().into_iter().map(|(_, memory)| memory.records).collect::<Vec<_>>();
+    assert_eq!(after, before, "a renewal is a read");
+    let claims = Forger::of(&cluster, &first).claims;
+    assert_eq!(
+        (&claims["iss"], claims.get("status")),
+        (&json!("https://kindred.example"), None),
+        "no list is named unasked"
+    );
+
+    let stranger = Member { device: cluster.device(), ..phone.clone() };
+    let refused = client.renew_token(&stranger, Audience::Edge, || 0, cluster.request()).await.unwrap_err();
+    assert_eq!(refused.reason(), Some(Reason::ProofInvalid));
+}
+
+#[tokio::test]
+async fn whatever_looks_like_a_token_gets_its_verdict_and_never_a_sign_out() {
+    use TokenProblem as P;
+    let cluster = Cluster::start().await;
+    let phone = cluster.register("ann", "west").await;
+    let client = cluster.client(&["north"]);
+    let good = renewed(&cluster, &phone).await;
+    let forger = Forger::of(&cluster, &good);
+    assert_eq!(judged(&client, &forger.claims(&json!({}))).await, Said::Valid, "the forger can do it");
+
+    let (head, rest) = good.split_once('.').unwrap();
+    let (claims, signature) = rest.split_once('.').unwrap();
+    let other_claims = URL_SAFE_NO_PAD.encode(merged(&forger.claims, &json!({ "exp": u32::MAX })).to_string());
+    let none = URL_SAFE_NO_PAD.encode(merged(&forger.header, &json!({ "alg": "none" })).to_string());
+    let stranger = Forger { secret: [9; 32], header: forger.header.clone(), claims: forger.claims.clone() };
+    let unknown_kid = kid("west", &RegionKeyId(SigningKey::from_bytes(&[9; 32]).verifying_key().to_bytes()));
+    for (what, token, expected) in [
+        ("tampered", format!("{head}.{other_claims}.{signature}"), Said::Malformed(P::TokenSignature)),
+        ("signed by a stranger", stranger.claims(&json!({})), Said::Malformed(P::TokenSignature)),
+        ("algorithm none", format!("{none}.{claims}."), Said::Malformed(P::TokenUnreadable)),
+        ("algorithm none, signed", forger.header(&json!({ "alg": "none" })), Said::Malformed(P::TokenUnreadable)),
+        ("another algorithm", forger.header(&json!({ "alg": "HS256" })), Said::Malformed(P::TokenUnreadable)),
+        ("another type", forger.header(&json!({ "typ": "JWT" })), Said::Malformed(P::TokenUnreadable)),
+        ("critical extensions", forger.header(&json!({ "crit": ["b64"] })), Said::Malformed(P::TokenUnreadable)),
+        ("an unknown key", stranger.header(&json!({ "kid": unknown_kid })), Said::Stale(P::TokenKey)),
+        ("of another cluster", forger.claims(&json!({ "iss": "https://x" })), Said::Malformed(P::TokenIssuer)),
+        ("for somebody else", forger.claims(&json!({ "aud": "bank" })), Said::Malformed(P::TokenAudience)),
+        ("foreign region", forger.claims(&json!({ "hr": "east" })), Said::Malformed(P::TokenRegion)),
+        ("no session in it", forger.claims(&json!({ "sid": null })), Said::Malformed(P::TokenUnreadable)),
+        ("expired", forger.claims(&json!({ "exp": 1_699_999_000 })), Said::Stale(P::TokenExpired)),
+        (
+            "unknown session",
+            forger.claims(&json!({ "sid": "07".repeat(16) })),
+            Said::Undetermined(Reason::SessionUnknown),
+        ),
+        ("unknown account", forger.claims(&json!({ "sub": "nobody" })), Said::Undetermined(Reason::AccountNotFound)),
+        ("from the future", forger.claims(&json!({ "sv": 99 })), Said::Undetermined(Reason::ShardUnavailable)),
+        ("another spelling", forger.claims(&json!({ "sub": "%61nn" })), Said::Malformed(P::TokenUnreadable)),
+        ("too long", format!("{good}{}", "A".repeat(2_048)), Said::Malformed(P::TokenUnreadable)),
+        ("no token at all", "hello".to_owned(), Said::Malformed(P::TokenUnreadable)),
+        ("replayed", good.clone(), Said::Valid),
+    ] {
+        assert_eq!(judged(&client, &token).await, expected, "{what}");
+        let question = Question { token, ..Question::default() };
+        let message = ValidateStreamRequest { questions: vec![question], ..Default::default() };
+        let mut streamed = client.validate_many(message).await.unwrap().replies;
+        assert_eq!(said(streamed.remove(0).verdict), expected, "{what}, on a stream");
+    }
+    let holder = |key: &[u8]| ValidateRequest { token: good.clone(), holder: raw(key), ..Default::default() };
+    let own = client.validate(holder(phone.device.key().as_bytes())).await.unwrap();
+    assert_eq!(said(own.verdict), Said::Valid);
+    let swapped = client.validate(holder(cluster.device().key().as_bytes())).await.unwrap();
+    assert_eq!(said(swapped.verdict), Said::Malformed(P::TokenHolder));
+}
+
+#[tokio::test]
+async fn a_token_follows_its_session() {
+    let cluster = Cluster::start().await;
+    let client = cluster.client(&["north"]);
+    let mut phone = cluster.register("ann", "west").await;
+    let (companion, _) = cluster.linked("north", &mut phone).await;
+    let (old, token) = (renewed(&cluster, &phone).await, renewed(&cluster, &companion).await);
+
+    let (rotated, _) = client.rotate_key(&phone, &cluster.device(), cluster.request()).await.unwrap();
+    assert_eq!(judged(&client, &old).await, Said::Stale(TokenProblem::TokenRotated));
+    assert_eq!(judged(&client, &renewed(&cluster, &rotated).await).await, Said::Valid);
+    assert_eq!(judged(&client, &token).await, Said::Valid, "a sibling's is as good as before");
+
+    client.unlink(&rotated, &companion.session, cluster.request()).await.unwrap();
+    let ended = Said::SignedOut(EndReason::UserUnlinkedFromPrimary);
+    assert_eq!(judged(&client, &token).await, ended);
+    cluster.advance(TOKEN_TTL_MS + 120_000);
+    assert_eq!(judged(&client, &token).await, ended, "that it is out of time as well says less");
+    let refused = client.renew_token(&companion, Audience::Edge, || 0, cluster.request()).await.unwrap_err();
+    assert_eq!(refused.reason(), Some(Reason::SignedOut));
+    let why = client.why(&phone.account, Which::Token(token), "").await.unwrap();
+    let Some(Why::Ended(tombstone)) = why.answer else { panic!("it has ended") };
+    assert_eq!((tombstone.reason(), why.advice.is_empty()), (EndReason::UserUnlinkedFromPrimary, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn whoever_keeps_a_token_has_the_latest_one_until_the_session_has_ended() {
+    let cluster = Cluster::start().await;
+    let mut phone = cluster.register("ann", "west").await;
+    let (companion, _) = cluster.linked("north", &mut phone).await;
+    let client = cluster.client(&["north", "east"]);
+    let keeper = Keeper::start(&client, &cluster.env, companion.clone(), Audience::Edge);
+    let first = keeper.token().await.unwrap();
+    assert_eq!(judged(&client, &first.jwt).await, Said::Valid);
+    assert_eq!(keeper.token().await.unwrap(), first, "it is not due yet");
+    tokio::time::sleep(Duration::from_millis(first.renew_after_ms + 2_000)).await;
+    let second = keeper.clone().token().await.unwrap();
+    assert_ne!(second.jwt, first.jwt);
+
+    // A gateway does not take it, whatever the reason.
+    let third = keeper.other_than(&second.jwt).await.unwrap();
+    assert_ne!(third.jwt, second.jwt);
+    client.unlink(&phone, &companion.session, cluster.request()).await.unwrap();
+    for ended in [keeper.other_than(&third.jwt).await, keeper.token().await] {
+        assert_eq!(ended.unwrap_err().reason(), Some(Reason::SignedOut));
+    }
+}
+
+#[tokio::test]
+async fn turning_keys_costs_nobody_anything_and_retiring_one_costs_a_renewal() {
+    let cluster = Cluster::start().await;
+    let phone = cluster.register("ann", "west").await;
+    let (client, operator) = (cluster.client(&["north"]), cluster.client(&[OPS]));
+    let first = renewed(&cluster, &phone).await;
+    let signing = async || {
+        let keys = client.signing_keys(0).await.unwrap().keys;
+        keys.into_iter().find(|key| key.region == "west" && key.state() == KeyState::Active).unwrap().kid
+    };
+    let old = signing().await;
+    let keys = operator.rotate_region_key(&old, true).await.unwrap();
+    assert_eq!(keys.iter().find(|key| key.name == old).unwrap().state(), KeyState::Passive);
+    cluster.advance(1_000);
+    let new = signing().await;
+    let second = renewed(&cluster, &phone).await;
+    assert!(new != old && !second.starts_with(first.split_once('.').unwrap().0));
+    for token in [&first, &second] {
+        assert_eq!(judged(&client, token).await, Said::Valid);
+    }
+    operator.retire_region_key(&old).await.unwrap();
+    cluster.advance(1_000);
+    assert_eq!(judged(&client, &first).await, Said::Stale(TokenProblem::TokenKey));
+    assert_eq!(judged(&client, &second).await, Said::Valid);
+    operator.retire_region_key(&new).await.unwrap();
+    cluster.advance(1_000);
+    assert_eq!(judged(&client, &second).await, Said::Stale(TokenProblem::TokenKey));
+    assert_eq!(judged(&client, &renewed(&cluster, &phone).await).await, Said::Valid);
+}
+
+#[tokio::test]
+async fn a_node_that_lacks_the_regions_keys_has_tokens_signed_at_home() {
+    let cluster = Cluster::start().await;
+    let phone = cluster.register("ann", "west").await;
+    let keyless = cluster.client(&[OPS]);
+    let renewed = keyless.renew_token(&phone, Audience::Edge, || 0, cluster.request()).await.unwrap();
+    assert_eq!(judged(&cluster.client(&["north"]), &renewed.token.unwrap().jwt).await, Said::Valid);
+}
+
+#[tokio::test]
+async fn the_published_keys_are_those_that_tokens_verify_with() {
+    let cluster = Cluster::start().await;
+    let phone = cluster.register("ann", "west").await;
+    let client = cluster.client(&["north"]);
+    let told = client.signing_keys(0).await.unwrap();
+    assert_eq!(told.keys.len(), 9, "three regions, each with one that signs and two ahead");
+    let public = told.keys.iter().map(|key| (key.region.clone(), RegionKeyId::from_slice(&key.public_key).unwrap()));
+    let set = KeySet::new(told.issuer.clone(), told.version, public);
+    let claims = verify(&renewed(&cluster, &phone).await, &set).unwrap();
+    assert_eq!((claims.account, claims.session), (phone.account.clone(), phone.session));
+    assert!(client.signing_keys(told.version).await.unwrap().keys.is_empty(), "it has them");
+    let waiting = told.keys.iter().filter(|key| key.state() == KeyState::Published);
+    assert!(
+        waiting.clone().count() == 6 && waiting.clone().all(|key| key.changes_after_ms <= REGION_KEY_PASSIVE_MS * 3)
+    );
+}

@@ -1,0 +1,70 @@
+//! An account that moves to another region between real processes, while its owner links, and whose old home then dies.
+
+use std::process::{Command, Output};
+
+use kindred_client::Member;
+use kindred_core::id::SessionId;
+use kindred_tests::people::{Level, validate};
+use kindred_tests::{Cluster, Options, People, REGIONS, Told, kindred, story};
+use serde_json::Value;
+
+/// So many companions are linked while the account moves, at most; an account has no more.
+const COMPANIONS: usize = 60;
+
+fn ctl(cluster: &Cluster, args: &[&str]) -> Command {
+    let mut command = kindred().unwrap();
+    command.args(["ctl", "account", "ann"]).args(args).arg("--tls").arg(cluster.tls());
+    command.args(["--output", "json", "--address", &cluster.nodes[0].gateway]);
+    command
+}
+
+#[track_caller]
+fn value(ran: &Output) -> Value {
+    assert!(ran.status.success(), "{ran:?}");
+    serde_json::from_slice(&ran.stdout).unwrap()
+}
+
+/// Links one more, and sees that nobody has left for it.
+async fn link(people: &People, cluster: &Cluster, phone: &mut Member, sessions: &mut Vec<SessionId>) {
+    let (companion, through) = (cluster.client(&[2, 0]).unwrap(), cluster.client(&[0, 2]).unwrap());
+    let receipt = people.link(phone, &companion, &through).await.unwrap().receipt;
+    assert_eq!(receipt.sessions_before, *sessions, "a sibling is lost");
+    sessions.push(receipt.session);
+}
+
+#[tokio::test]
+async fn an_account_moves_while_it_is_used_and_does_not_need_its_old_home() {
+    story(async {
+        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let all = cluster.client(&[0, 1, 2]).unwrap();
+        let people = People::new(&all).await.unwrap();
+        let mut phone = people.register(&all, "ann", REGIONS[1]).await.unwrap();
+        all.set_limit(&phone, 64, people.request()).await.unwrap();
+        let mut sessions = vec![phone.session];
+        link(&people, &cluster, &mut phone, &mut sessions).await;
+
+        let mut moves = ctl(&cluster, &["move", "--to", REGIONS[2]]);
+        let moved = tokio::task::spawn_blocking(move || moves.output().unwrap());
+        while !moved.is_finished() && sessions.len() < COMPANIONS {
+            link(&people, &cluster, &mut phone, &mut sessions).await;
+        }
+        let moved = value(&moved.await.unwrap());
+        assert_eq!((&moved["home_region"], &moved["home_epoch"]), (&REGIONS[2].into(), &2.into()), "{moved}");
+        assert_eq!(moved["moves"]["latest"]["from_region"], REGIONS[1], "{moved}");
+
+        // Whoever remembers the old home asks there, or where it was.
+        cluster.nodes[1].kill();
+        assert_eq!(phone.home_region, REGIONS[1]);
+        link(&people, &cluster, &mut phone, &mut sessions).await;
+        for session in &sessions {
+            assert_eq!(validate(&all, &phone.account, session, Level::Linearizable).await, Told::Valid, "{session}");
+        }
+        let past = value(&ctl(&cluster, &["timeline"]).output().unwrap());
+        assert_eq!(past["verified_from"], "BEGINNING", "the chain goes on");
+        assert_eq!(past["moved"]["from_region"], REGIONS[1]);
+
+        let nowhere = ctl(&cluster, &["move", "--to", "atlantis"]).output().unwrap();
+        assert!(String::from_utf8_lossy(&nowhere.stderr).contains("INVALID_REQUEST"), "{nowhere:?}");
+    })
+    .await;
+}
