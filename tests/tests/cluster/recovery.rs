@@ -79,7 +79,6 @@ async fn the_survivor_of_three_becomes_the_cluster_and_nobody_is_signed_out() {
         let people = People::new(&all).await.unwrap();
         let phone = people.register(&all, "ann", REGIONS[0]).await.unwrap();
         let mut household = Household { sessions: vec![phone.session], phone };
-        household.link(&people, &cluster, &[0, 1, 2]).await;
         household.link(&people, &cluster, &[2, 0, 1]).await;
         cluster.level(&[0, 1, 2]).await.unwrap();
         refused(&recover(&cluster, &[]), 1, "is the node stopped?");
