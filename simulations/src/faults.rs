@@ -273,6 +273,46 @@ impl Injection {
         }
     }
 
+    /// Makes it strike nodes of the cluster as it is now, whichever were drawn. Of several, those that are not there are left out.
+    pub fn among(&mut self, serving: &[usize]) {
+        let there =
+            |node: &mut usize| *node = if serving.contains(node) { *node } else { serving[*node % serving.len()] };
+        match self {
+            Self::Partition { nodes, .. }
+            | Self::OneWayPartition { nodes, .. }
+            | Self::PowerLoss { nodes, .. }
+            | Self::RestartStorm { nodes, .. } => {
+                if !nodes.iter().any(|node| serving.contains(node)) {
+                    nodes.iter_mut().take(1).for_each(there);
+                }
+                nodes.retain(|node| serving.contains(node));
+            }
+            Self::PartialPartition { a, b, .. } | Self::LeaderTransfer { node: a, to: b } => {
+                [a, b].into_iter().for_each(there)
+            }
+            Self::ConnectionReset { node }
+            | Self::HalfOpen { node }
+            | Self::NamesGone { node, .. }
+            | Self::BadConfig { node, .. }
+            | Self::Crash { node, .. }
+            | Self::CrashAtPoint { node, .. }
+            | Self::TornWrite { node, .. }
+            | Self::SyncError { node, .. }
+            | Self::ReadError { node, .. }
+            | Self::DiskFull { node, .. }
+            | Self::SlowDisk { node, .. }
+            | Self::BitRotLog { node, .. }
+            | Self::BitRotState { node, .. }
+            | Self::Wipe { node, .. }
+            | Self::Pause { node, .. }
+            | Self::ClockSkew { node, .. }
+            | Self::ClockDrift { node, .. }
+            | Self::ClockJump { node, .. }
+            | Self::ReplyLost { node, .. } => there(node),
+            _ => {}
+        }
+    }
+
     /// The node that it strikes, where it is one.
     pub fn node(&self) -> Option<usize> {
         match self {

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use kindred_check::{Body, Event, Operation, Outcome as Told};
+use kindred_check::{Body, Event, Note, Operation, Outcome as Told};
 use kindred_machine::Simulated;
 use serde::{Deserialize, Serialize};
 
@@ -222,7 +222,7 @@ fn played(args: &Args, filter: &Filter, history: Option<&Path>) -> anyhow::Resul
     witness.finish(&mut world, &stage);
     stage.recorder.finish()?;
     let plan = design.plan.iter().map(Drawn::new).collect();
-    let judged = judged(&world, &stage);
+    let judged = judged(&world, &stage, &design);
     // A story has said of each step what it must come to, however long nobody answered in between.
     let vacuous = judged.vacuous && design.story.is_empty();
     Ok(Outcome { broken: played.err().map(|failed| failed.to_string()), plan, vacuous, ..judged })
@@ -245,7 +245,7 @@ const DEVICES: &str = "devices";
 /// Their entropy is no node's.
 const CLIENTS: u64 = 100;
 
-fn judged(world: &World, stage: &Stage) -> Outcome {
+fn judged(world: &World, stage: &Stage, design: &Design) -> Outcome {
     let events = stage.recorder.events();
     let report = kindred_check::judge(&events);
     let mut violations = stage.found();
@@ -259,13 +259,17 @@ fn judged(world: &World, stage: &Stage) -> Outcome {
     for (fault, times) in stage.faults().all() {
         counts.add_many(fault, times);
     }
+    let steps = |word| {
+        events.iter().filter(|event| matches!(&event.body, Body::Note(Note::Step { name, .. }) if name == word)).count()
+    };
+    let upheavals = design.upheavals.iter().map(|kind| (kind.word().to_owned(), steps(kind.word()) as u64));
     let figures = world.figures();
     Outcome {
         vacuous: answered * 2 < asked,
         violations,
         simulated_ms: u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX),
         operations,
-        faults: counts.all().map(|(fault, times)| (fault.word().to_owned(), times)).collect(),
+        faults: counts.all().map(|(fault, times)| (fault.word().to_owned(), times)).chain(upheavals).collect(),
         points: world.points().clone(),
         leader_changes: figures.leader_changes,
         snapshots_installed: figures.snapshots_installed,

@@ -36,6 +36,7 @@ use std::time::Duration;
 use kindred_client::Client;
 use kindred_core::env::Env;
 use kindred_core::id::ShardId;
+use kindred_core::map::ShardMap;
 use kindred_replica::Replicas;
 use kindred_store::engine::{Column, Read as _};
 use kindred_store::simulated::SimEngine;
@@ -62,6 +63,8 @@ const PAUSES: u64 = 200;
 /// A world.
 pub struct World {
     setup: Setup,
+    /// The latest that any node was seen to have.
+    map: Arc<ShardMap>,
     wires: Wires,
     seats: Vec<Arc<Seat>>,
     /// Nodes that are part of the cluster, running or not.
@@ -111,6 +114,7 @@ impl World {
         let watch = Watch::new(&seats);
         Ok(Self {
             wires,
+            map: Arc::new(setup.map()),
             serving: (0..setup.founders()).collect(),
             paused: BTreeSet::new(),
             clients: Rc::default(),
@@ -186,8 +190,13 @@ impl World {
         if !self.serving.contains(&node) || seat.up.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
-        // Operators name a node that is still there.
-        self.setup.contact = self.serving.iter().copied().find(|other| *other != node).unwrap_or(node);
+        // Operators name nodes that are still there: to a founder all, to a later one just one.
+        let mut serving = self.serving.iter().copied();
+        self.setup.peers = if node < self.setup.founders() {
+            serving.collect()
+        } else {
+            vec![serving.find(|other| *other != node).unwrap_or(node)]
+        };
         let again = self.wires.start(&seat, &self.setup)?;
         self.restarts += u64::from(again);
         self.block();

@@ -10,6 +10,7 @@ use kindred_core::id::ShardId;
 use kindred_simulations::faults::{Fault, Injection, Refused};
 use kindred_simulations::pairing::{Failed, Owner};
 use kindred_simulations::world::{Death, Network, Setup, What, World};
+use kindred_wire::pb::error::v1::Reason;
 use kindred_wire::pb::session::v1::ValidateRequest;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::token::Audience;
@@ -134,8 +135,8 @@ fn what_a_gateway_is_told_comes_again_and_out_of_order_and_it_goes_on_hearing() 
     });
     world.run_for(Duration::from_secs(8)).unwrap();
     let faults = [
-        Injection::FeedReplay { per_mille: 300, for_ms: 5_000 },
-        Injection::FeedReorder { per_mille: 200, for_ms: 5_000 },
+        Injection::FeedReplay { per_mille: 300, for_ms: 12_000 },
+        Injection::FeedReorder { per_mille: 500, for_ms: 12_000 },
     ];
     faults.iter().for_each(|fault| world.inject(fault).unwrap());
     finish(&mut world);
@@ -331,8 +332,15 @@ fn a_node_without_a_regions_keys_leaves_its_shards_to_others_and_serves_everybod
         for _ in 0..4 {
             owner.link(&client, &client).await?;
             let renewed = client.renew_token(&owner.phone, Audience::Edge, || 0, request_id(&env)).await?;
-            let (token, request) = (renewed.token.ok_or("no token")?.jwt, ValidateRequest::default());
-            let verdict = client.validate(ValidateRequest { token, ..request }).await?.verdict;
+            let request = ValidateRequest { token: renewed.token.ok_or("no token")?.jwt, ..ValidateRequest::default() };
+            let mut verdict = client.validate(request.clone()).await?.verdict;
+            // In this story the shard loses its leader.
+            while let Some(Verdict::Undetermined(doubt)) = &verdict
+                && doubt.reason() == Reason::ShardUnavailable
+            {
+                tokio::time::sleep(Duration::from_millis(doubt.retry_after_ms)).await;
+                verdict = client.validate(request.clone()).await?.verdict;
+            }
             if !matches!(verdict, Some(Verdict::Valid(_))) {
                 return Err(format!("a token that a peer has signed is {verdict:?}").into());
             }

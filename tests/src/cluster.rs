@@ -209,7 +209,7 @@ impl Cluster {
 
     /// Waits until the node leads its own region's shard.
     pub async fn leads_at_home(&self, node: usize) -> anyhow::Result<()> {
-        let home = self.map().regions[node].shards[0];
+        let home = self.map().regions[node].shards[0].0;
         eventually("the leader to go home", SOON, async || {
             let seen = self.level(&[0, 1, 2]).await.map_err(|error| error.to_string())?;
             let leader = &seen[node][&home.0].leader;

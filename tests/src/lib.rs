@@ -38,12 +38,18 @@ const STORY_WITHIN: Duration = Duration::from_secs(150);
 
 /// Plays a test, and fails if it does not come to its end.
 pub async fn story<T>(story: impl Future<Output = T>) -> T {
+    long_story(1, story).await
+}
+
+/// The same for one that does as much as so many.
+pub async fn long_story<T>(times: u32, story: impl Future<Output = T>) -> T {
+    let within = STORY_WITHIN * times;
     let mut story = std::pin::pin!(story);
     tokio::select! {
         biased;
         told = &mut story => told,
         // While the story is still there: as it goes, its cluster tells what the nodes were at.
-        () = sleep(STORY_WITHIN) => panic!("the test did not end within {} s", STORY_WITHIN.as_secs()),
+        () = sleep(within) => panic!("the test did not end within {} s", within.as_secs()),
     }
 }
 

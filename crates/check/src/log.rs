@@ -54,6 +54,8 @@ pub struct Applied {
     pub home_epoch: u64,
     /// It has gone to live in another shard.
     pub is_away: bool,
+    /// It has come with its slot, from a shard that must not change it any more; its home_epoch is what it was.
+    pub is_brought: bool,
     /// Its live sessions.
     pub sessions: Vec<Live>,
     /// Everything that is told of its ended sessions; a stub has an empty command and version 0.

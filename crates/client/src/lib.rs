@@ -115,7 +115,7 @@ pub struct Patience {
     pub attempts: u32,
     /// One attempt may take this long; then the outcome counts as unknown.
     pub attempt: Duration,
-    /// First pause; doubled up to [`Self::pause_max`] unless the answer says better. By chance, each pause takes up to half as
+    /// First pause; doubled after each round over all nodes, up to [`Self::pause_max`] unless the answer says better. By chance, each pause takes up to half as
     /// long again.
     pub pause: Duration,
     /// Longest pause, before chance.
@@ -251,8 +251,10 @@ impl Client {
         }
     }
 
+    /// Pauses grow with each round over all nodes: that some are down says nothing of the next one.
     fn pause(&self, status: &Status, attempt: u32) -> Duration {
-        let doubled = self.patience.pause.saturating_mul(1 << attempt.saturating_sub(1).min(10));
+        let rounds = attempt.saturating_sub(1) as usize / self.channels.len();
+        let doubled = self.patience.pause.saturating_mul(1 << rounds.min(10));
         self.retries.spread(retry_after(status).unwrap_or(doubled).min(self.patience.pause_max))
     }
 }

@@ -30,6 +30,12 @@ impl Client {
         self.call(message, async |c, r| AdminClient::new(c).move_shard(r).await).await.map(drop)
     }
 
+    /// Has a shard give half of its slots to a new one, or all of them `into` another. `map_epoch` is [`Self::topology`]'s.
+    pub async fn move_slots(&self, shard: u32, into: Option<u32>, map_epoch: u64) -> Result<(), Error> {
+        let message = pb::MoveSlotsRequest { shard, into: into.unwrap_or_default(), map_epoch };
+        self.call(message, async |c, r| AdminClient::new(c).move_slots(r).await).await.map(drop)
+    }
+
     /// Has another node lead a shard.
     pub async fn transfer_leader(&self, shard: u32, node: &str) -> Result<(), Error> {
         let message = pb::TransferLeaderRequest { shard, node: node.to_owned() };

@@ -352,7 +352,9 @@ impl Feed {
             self.at.clear();
         }
         self.node += 1;
-        self.resumes_at = Instant::now() + self.client.pause(&status, self.failures);
+        // However long it has been: whichever node is the first to be back is found within one long pause.
+        let is_round_over = (self.failures as usize).is_multiple_of(self.client.channels.len());
+        self.resumes_at = Instant::now() + self.client.pause(&status, if is_round_over { self.failures } else { 1 });
         self.trouble = Some(status);
     }
 }

@@ -15,7 +15,7 @@ use crate::moving::elsewhere;
 use crate::query::window;
 use crate::rules::{self, Act};
 use crate::signatures::{Signed, verify_all};
-use crate::state::{Key, ReadError, Record, View};
+use crate::state::{Key, ReadError, Record, Shard, View};
 use crate::ticket_keys::TicketKeys;
 
 /// What the leader of a shard knows beside its state.
@@ -110,7 +110,10 @@ pub fn examine(
     submission: &Submission,
 ) -> Result<Result<Pending, Committed>, ReadError> {
     let nonce = gate.next_nonce(submission);
-    let answer = |reply, log_index| Committed { reply, log_index, shard_time_ms: gate.now_ms, nonce };
+    let answer = |reply, log_index| Committed { reply, log_index, shard_time_ms: gate.now_ms, nonce, shard: None };
+    if !Shard::of(view)?.changes(|| submission.envelope.command.slot()) {
+        return Ok(Err(answer(Err(Rejection::WrongShard), 0)));
+    }
     let completed = match completed(view, gate, submission)? {
         Ok(completed) => completed,
         Err(rejection) => return Ok(Err(answer(Err(rejection), 0))),
@@ -121,7 +124,7 @@ pub fn examine(
         && let Some(Record::Reply(kept)) = view.get(&key)?
     {
         let (reply, log_index) = repeat(&kept, &fingerprint(&envelope.command), &envelope.command, |k| view.get(k))?;
-        return Ok(Err(answer(reply, log_index)));
+        return Ok(Err(Committed { shard: kept.shard, ..answer(reply, log_index) }));
     }
     if let Some(account) = envelope.command.at_home()
         && let Some(whereabouts) = elsewhere(view, account, true)?

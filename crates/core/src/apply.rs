@@ -14,6 +14,7 @@ mod registry;
 mod revoked;
 mod suspensions;
 mod ticket;
+mod transfer;
 
 pub(crate) use revoked::revoked;
 pub(crate) use ticket::{closed, oversized};
@@ -38,10 +39,7 @@ type Step = Result<Reply, ReadError>;
 /// If the entry would break an invariant of the session set ([`crate::invariants`]): that replica must stop rather than
 /// go on with a set that nobody asked for.
 pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex) -> Result<Applied, ReadError> {
-    let shard = match view.get(&Key::Shard)? {
-        Some(Record::Shard(shard)) => shard,
-        _ => Shard::default(),
-    };
+    let shard = Shard::of(view)?;
     let elapsed_ms = entry.elapsed_ms.min(limits::SHARD_TIME_STEP_MS_MAX);
     #[cfg(kindred_mutants)]
     let elapsed_ms = if crate::mutants::is("apply-uncapped-wall") { entry.elapsed_ms } else { elapsed_ms };
@@ -178,6 +176,9 @@ impl Tx<'_> {
 
     /// Runs the command unless its request id was answered before; keeps the answer.
     fn once(&mut self, envelope: &Envelope) -> Result<(Reply, u64), ReadError> {
+        if !self.shard.changes(|| envelope.command.slot()) {
+            return Ok((Err(Rejection::WrongShard), self.log_index));
+        }
         let Some((key, removal)) = reply_key(envelope) else {
             return Ok((self.run(envelope)?, self.log_index));
         };
@@ -200,7 +201,7 @@ impl Tx<'_> {
             Ok(Outcome::Ticket(_)) => Ok(Outcome::Done),
             other => other.clone(),
         };
-        self.put(key, Record::Reply(KeptReply { command_hash, log_index: self.log_index, reply: kept }));
+        self.put(key, Record::Reply(KeptReply { command_hash, log_index: self.log_index, reply: kept, shard: None }));
         self.set_timer(self.now() + limits::RESULT_TTL_MS, removal);
         Ok((reply, self.log_index))
     }
@@ -250,6 +251,7 @@ impl Tx<'_> {
             Command::Registry(step) => self.registry(&envelope.proven, step),
             Command::MoveHome { account, to } => self.move_home(envelope, account, *to),
             Command::Move(step) => self.move_on(step),
+            Command::Transfer(step) => self.transfer(step),
             Command::Recall(recall) => self.recall(envelope, recall),
             Command::Touch { seen } => self.touch(seen),
             Command::Sweep { sessions } => self.sweep(envelope, sessions),
@@ -439,6 +441,7 @@ pub(crate) fn fingerprint(command: &Command) -> Digest {
         | Command::RegionKeys(_)
         | Command::Registry(_)
         | Command::Move(_)
+        | Command::Transfer(_)
         | Command::Recall(_)
         | Command::Touch { .. }
         | Command::Sweep { .. }

@@ -105,6 +105,7 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
         | Command::Connect { .. }
         | Command::MoveHome { .. }
         | Command::Move(_)
+        | Command::Transfer(_)
         | Command::Lift { .. } => return None,
     })
 }

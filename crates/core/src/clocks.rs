@@ -1,6 +1,8 @@
 //! Shard times of one shard as the clock of another shows them: an account that comes from elsewhere is as old there as it was here.
 
-use crate::model::{Account, Session, Tombstone};
+use crate::command::{Outcome, Reply};
+use crate::model::{Account, Rejection, Session, Ticket, TicketState, Tombstone};
+use crate::state::Record;
 
 /// Two clocks at one moment. What would lie before the beginning of the second becomes its beginning: younger, never older.
 pub(crate) struct Clocks {
@@ -47,6 +49,62 @@ impl Clocks {
         account.registered_at_ms = self.past(account.registered_at_ms);
         account.locked_at_ms = account.locked_at_ms.map(|at_ms| self.past(at_ms));
         account.moves.listed.iter_mut().for_each(|listed| listed.until_ms = self.until(listed.until_ms));
+        if let Some(leaving) = &mut account.moves.leaving {
+            leaving.since_ms = self.past(leaving.since_ms);
+        }
+    }
+
+    fn ticket(&self, ticket: &mut Ticket) {
+        (ticket.opened_at_ms, ticket.deadline_ms) = (self.past(ticket.opened_at_ms), self.until(ticket.deadline_ms));
+        match &mut ticket.state {
+            TicketState::Scanned(scan) => scan.scanned_at_ms = self.past(scan.scanned_at_ms),
+            TicketState::Approved { scan, approved_at_ms, .. } => {
+                (scan.scanned_at_ms, *approved_at_ms) = (self.past(scan.scanned_at_ms), self.past(*approved_at_ms));
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn record(&self, record: &mut Record) {
+        match record {
+            Record::Account(account) => self.account(account),
+            Record::Tombstone(tombstone) => self.tombstone(tombstone),
+            Record::Change(change) => {
+                change.added.iter_mut().for_each(|session| self.session(session));
+                change.ended.iter_mut().for_each(|tombstone| self.tombstone(tombstone));
+            }
+            Record::Reply(kept) => self.reply(&mut kept.reply),
+            Record::Codes(codes) => {
+                codes.until_ms = self.until(codes.until_ms);
+                if let Some(code) = &mut codes.attached {
+                    code.attached_at_ms = self.past(code.attached_at_ms);
+                }
+            }
+            Record::Ticket(ticket) => self.ticket(ticket),
+            Record::Deleted(deletion) => deletion.at_ms = self.past(deletion.at_ms),
+            Record::Luggage(luggage) => {
+                luggage.time_ms = self.past(luggage.time_ms);
+                luggage.records.iter_mut().for_each(|(_, record)| self.record(record));
+            }
+            Record::Suspensions(all) => {
+                for held in all {
+                    (held.since_ms, held.due_ms) = (self.past(held.since_ms), self.until(held.due_ms));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn reply(&self, reply: &mut Reply) {
+        match reply {
+            Ok(Outcome::Ended(tombstone)) | Err(Rejection::SessionEnded(tombstone)) => self.tombstone(tombstone),
+            Ok(Outcome::EndedOthers { tombstones, .. } | Outcome::Replaced { tombstones, .. }) => {
+                tombstones.iter_mut().for_each(|tombstone| self.tombstone(tombstone));
+            }
+            Ok(Outcome::Session(session) | Outcome::Changed { session, .. }) => self.session(session),
+            Err(Rejection::QuarantinedActor { until_ms }) => *until_ms = self.until(*until_ms),
+            _ => {}
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use crate::code::{MatchNumber, Standing};
 use crate::id::{
     AccountId, ClaimId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestId, SessionId, ShardId, Signature, TicketId,
 };
+use crate::map::ShardMap;
 use crate::model::{
     Account, Approval, Deletion, Device, DirectoryEntry, Method, Receipt, Rejection, Requester, Revoked, Scan, Session,
     SetChange, Stub, Ticket, TicketOutcome, Tombstone,
@@ -15,6 +16,7 @@ use crate::reconcile::{Believed, Verdict};
 use crate::region_keys::{KeyStep, RegionKeys};
 use crate::registry::{Registry, RegistryStep};
 use crate::suspension::{SignedUnlink, Suspension};
+use crate::transfer::TransferStep;
 
 /// One log entry: what the proposing leader stamped, and the commands it batched.
 ///
@@ -173,6 +175,8 @@ pub enum Command {
     Suspend { account: AccountId, session: SessionId, key: DeviceKey, unlink: SignedUnlink },
     /// Home has decided on what was held under this request: the session has ended, or it goes on.
     Lift { account: AccountId, session: SessionId, request: RequestId, has_ended: bool },
+    /// A step of a split or a merge.
+    Transfer(TransferStep),
 }
 
 /// A decision against linking.
@@ -258,8 +262,8 @@ pub enum Effect {
     DetachCode { account: AccountId, ticket: TicketId },
     /// Sees to the account that leaves here under this home_epoch, or was brought here under it.
     MoveHome { account: AccountId, home_epoch: u64 },
-    /// Account's shard → that of a former home: see [`MoveStep::EndPlaces`].
-    EndPlaces { account: AccountId, home: RegionIndex, places: Vec<u64> },
+    /// Account's shard → that of a former home: see [`MoveStep::EndPlaces`], and [`crate::moving::Listed`] for `shard`.
+    EndPlaces { account: AccountId, home: RegionIndex, shard: Option<ShardId>, places: Vec<u64> },
 }
 
 /// An effect in the outbox.
@@ -280,6 +284,8 @@ pub struct KeptReply {
     pub command_hash: Digest,
     /// Log index at which it was decided.
     pub log_index: u64,
+    /// In which shard, if it has come from another.
+    pub shard: Option<ShardId>,
     /// The answer.
     pub reply: Reply,
 }
@@ -321,6 +327,8 @@ pub enum Query {
     Holders(Option<AccountId>, Vec<SessionId>),
     /// [`Answer::Suspensions`]: those of this account, in a shard of another region.
     Suspensions(AccountId),
+    /// [`Answer::Map`].
+    Map,
     /// [`Answer::Signed`]: by the key of tokens of this name, which is sealed and does not open everywhere. Answered beside the
     /// state, by whoever leads.
     Sign {
@@ -423,6 +431,10 @@ pub enum Answer {
     Signed(Option<Signature>),
     /// To every question about one account: this shard does not answer for it.
     Elsewhere(Whereabouts),
+    /// The latest map in this shard's log, if any.
+    Map(Option<Box<ShardMap>>),
+    /// To every question about a slot that is not this shard's. Whoever routes asks the owner; no caller sees it.
+    WrongShard,
 }
 
 /// A view compared with the set.
@@ -489,6 +501,8 @@ pub struct Committed {
     pub reply: Reply,
     /// Log index of the decision.
     pub log_index: u64,
+    /// In which shard's log; none for the one that was asked.
+    pub shard: Option<ShardId>,
     /// Shard time at the answer.
     pub shard_time_ms: u64,
     /// Nonce for the caller's next proof at this shard; empty for the cluster's own commands.
@@ -511,7 +525,7 @@ impl Command {
             // Idempotent by its claim, for as long as the account exists.
             Self::Install { .. } => None,
             // Idempotent by what each step names.
-            Self::RegionKeys(_) | Self::Registry(_) | Self::Move(_) => None,
+            Self::RegionKeys(_) | Self::Registry(_) | Self::Move(_) | Self::Transfer(_) => None,
             // What is known is not forgotten.
             Self::Recall(_) => None,
             // What was done is not due again.

@@ -17,7 +17,7 @@
 //! was done beside links and sign-outs in [`past`]; every bound in [`limits`]. The keys of the regions are in [`region_keys`] and [`ticket_keys`], who is still there in [`presence`]. Nodes
 //! are in [`registry`], who votes in a shard in [`placement`], and how it comes to that in [`membership`]. What a recovery changes is in [`incarnation`], and who comes back after it in
 //! [`recall`]. What is done while an account's home does not answer is in [`suspension`]. How views are compared is in [`reconcile`], how accounts come and go as a whole in [`bundle`], and how
-//! their homes move in [`moving`].
+//! their homes move in [`moving`], their slots in [`transfer`].
 
 pub mod admit;
 pub mod apply;
@@ -51,6 +51,8 @@ pub mod region_keys;
 pub mod registry;
 pub mod rules;
 pub mod signatures;
+pub mod slots;
 pub mod state;
 pub mod suspension;
 pub mod ticket_keys;
+pub mod transfer;

@@ -272,3 +272,11 @@ const _: () = assert!(IDLE_WARNINGS_MS[0] > IDLE_WARNINGS_MS[1] && IDLE_WARNINGS
 const _: () = assert!(COMPANION_IDLE_MS > PRIMARY_IDLE_MS && PRIMARY_IDLE_MS > 2 * IDLE_WARNINGS_MS[0]);
 // The first jump of a new leader must not be able to eat a whole ref window.
 const _: () = assert!(SHARD_TIME_STEP_MS_MAX < REF_WINDOW_MS);
+
+/// Shards of one region, those included that have no slots any more.
+pub const SHARDS_PER_REGION_MAX: u32 = 100;
+/// Records that one step of a transfer brings or clears.
+pub const PARCEL_RECORDS_MAX: usize = 512;
+/// A parcel is full at this weight, in bytes. Its last record may be luggage.
+pub const PARCEL_BYTES_MAX: usize = 512 * 1024;
+const _: () = assert!(PARCEL_BYTES_MAX + LUGGAGE_BYTES_MAX < ENTRY_BYTES_MAX);

@@ -573,4 +573,6 @@ pub enum Rejection {
     },
     /// The account is not here, or on its way. Never kept: the same request id goes to wherever it is.
     AccountElsewhere(Whereabouts),
+    /// The slot is not this shard's, or frozen; or the map is another by now. Never kept, and no caller sees it.
+    WrongShard,
 }

@@ -10,10 +10,10 @@
 //! **Invariant:** between Fence and Enter no shard says anything of the account; before, the old home does, behind, the new one.
 
 use crate::clocks::Clocks;
-use crate::command::{Answer, Command, Outcome, Query, Reply};
-use crate::id::{AccountId, RegionIndex, SessionId};
+use crate::command::{Answer, Command, Outcome, Query};
+use crate::id::{AccountId, RegionIndex, SessionId, ShardId};
 use crate::limits::{LUGGAGE_BYTES_MAX, LUGGAGE_RECORDS_MAX};
-use crate::model::{Account, DirectoryEntry, DirectoryState, TicketOutcome};
+use crate::model::{Account, DirectoryEntry, DirectoryState, Ticket, TicketOutcome, TicketState};
 use crate::recall::Recall;
 use crate::state::{Key, ReadError, Record, Shard, View};
 
@@ -33,6 +33,8 @@ pub struct Moves {
 pub struct Listed {
     /// That home.
     pub home: RegionIndex,
+    /// The shard there; none for the one of the first map.
+    pub shard: Option<ShardId>,
     /// The session.
     pub session: SessionId,
     /// Its place, as in [`crate::model::Session`].
@@ -94,6 +96,8 @@ pub struct Luggage {
     pub account: AccountId,
     /// The home that it leaves.
     pub from: RegionIndex,
+    /// The shard there, as in [`Listed`]; whoever sends it fills this in.
+    pub shard: Option<ShardId>,
     /// Its home_epoch where it goes.
     pub home_epoch: u64,
     /// Shard time that all shard times in it count against.
@@ -271,33 +275,30 @@ impl Luggage {
             return Ok(None);
         };
         let Some(Leaving { home_epoch, .. }) = moves.leaving else { return Ok(None) };
-        let (time_ms, idle_ms) = match view.get(&Key::Shard)? {
-            Some(Record::Shard(Shard { time_ms, idle_ms, .. })) => (time_ms, idle_ms),
-            _ => (0, 0),
-        };
+        let Shard { time_ms, idle_ms, .. } = Shard::of(view)?;
         let records = with_what_fits(view.belongings(id, usize::MAX)?);
         #[cfg(kindred_mutants)]
         let records = without_tombstones_by_mistake(records);
-        Ok(Some(Self { account: id.clone(), from: home, home_epoch, time_ms, idle_ms, records }))
+        Ok(Some(Self { account: id.clone(), from: home, shard: None, home_epoch, time_ms, idle_ms, records }))
     }
 
     /// Whether the account has so little that it can be moved.
     pub(crate) fn fits(view: &dyn View, id: &AccountId) -> Result<bool, ReadError> {
         let all = view.belongings(id, LUGGAGE_RECORDS_MAX + 1)?;
-        let needed: usize = all.iter().filter(|(key, _)| !is_change(key)).map(|(_, record)| weight(record)).sum();
+        let needed: usize = all.iter().filter(|(key, _)| !is_change(key)).map(|(_, record)| record.weight()).sum();
         Ok(all.len() <= LUGGAGE_RECORDS_MAX && needed <= LUGGAGE_BYTES_MAX)
     }
 
     /// An upper estimate of its encoded size, in bytes.
     pub fn weight(&self) -> usize {
-        self.records.iter().map(|(_, record)| weight(record)).sum()
+        self.records.iter().map(|(_, record)| record.weight()).sum()
     }
 
     /// The same as the clocks of another shard show it.
     pub(crate) fn rebased(self, now_ms: u64, idle_ms: u64) -> Self {
         let clocks = Clocks { from_ms: self.time_ms, now_ms, idle: Some((self.idle_ms, idle_ms)) };
         let mut records = self.records;
-        records.iter_mut().for_each(|(_, record)| rebase(record, &clocks));
+        records.iter_mut().for_each(|(_, record)| clocks.record(record));
         Self { records, time_ms: now_ms, idle_ms, ..self }
     }
 }
@@ -309,10 +310,10 @@ fn is_change(key: &Key) -> bool {
 /// Everything but the oldest changes, if there is no room for them: a watch that asks for those gets a snapshot.
 fn with_what_fits(all: Vec<(Key, Record)>) -> Vec<(Key, Record)> {
     let (changes, mut kept): (Vec<_>, Vec<_>) = all.into_iter().partition(|(key, _)| is_change(key));
-    let needed: usize = kept.iter().map(|(_, record)| weight(record)).sum();
+    let needed: usize = kept.iter().map(|(_, record)| record.weight()).sum();
     let mut room = LUGGAGE_BYTES_MAX.saturating_sub(needed);
     for (key, record) in changes.into_iter().rev() {
-        let Some(left) = room.checked_sub(weight(&record)) else { break };
+        let Some(left) = room.checked_sub(record.weight()) else { break };
         room = left;
         kept.push((key, record));
     }
@@ -327,54 +328,32 @@ fn without_tombstones_by_mistake(mut records: Vec<(Key, Record)>) -> Vec<(Key, R
     records
 }
 
-/// An upper estimate of the encoded size of a record with its key, in bytes.
-fn weight(record: &Record) -> usize {
-    const SMALL: usize = 256;
-    const SESSION: usize = 1_024;
-    let sessions = match record {
-        Record::Stub(_) | Record::KeyIndex(_) => return SMALL,
-        Record::Outcome(TicketOutcome::Linked(receipt)) => {
-            return SMALL + 20 * (receipt.sessions_before.len() + receipt.sessions_after.len());
-        }
-        Record::Account(account) => account.sessions.len() + account.past.len() / 4 + account.moves.listed.len() / 16,
-        Record::Change(change) => change.added.len() + change.ended.len(),
-        Record::Reply(kept) => match &kept.reply {
-            Ok(Outcome::EndedOthers { tombstones, .. } | Outcome::Replaced { tombstones, .. }) => tombstones.len(),
-            _ => 1,
-        },
-        _ => 1,
-    };
-    SESSION * (1 + sessions)
-}
-
-fn rebase(record: &mut Record, clocks: &Clocks) {
-    match record {
-        Record::Account(account) => clocks.account(account),
-        Record::Tombstone(tombstone) => clocks.tombstone(tombstone),
-        Record::Change(change) => {
-            change.added.iter_mut().for_each(|session| clocks.session(session));
-            change.ended.iter_mut().for_each(|tombstone| clocks.tombstone(tombstone));
-        }
-        Record::Reply(kept) => rebase_reply(&mut kept.reply, clocks),
-        Record::Codes(codes) => {
-            codes.until_ms = clocks.until(codes.until_ms);
-            if let Some(code) = &mut codes.attached {
-                code.attached_at_ms = clocks.past(code.attached_at_ms);
+impl Record {
+    /// An upper estimate of its encoded size with its key, in bytes.
+    pub fn weight(&self) -> usize {
+        const SMALL: usize = 256;
+        const SESSION: usize = 1_024;
+        let sessions = match self {
+            Record::Luggage(luggage) => return luggage.weight(),
+            Record::Ticket(Ticket {
+                state: TicketState::Approved { envelope, .. } | TicketState::Linked { envelope, .. },
+                ..
+            }) => 4 + envelope.len() / SESSION,
+            Record::Suspensions(all) => all.len() / 4,
+            Record::Stub(_) | Record::KeyIndex(_) => return SMALL,
+            Record::Outcome(TicketOutcome::Linked(receipt)) => {
+                return SMALL + 20 * (receipt.sessions_before.len() + receipt.sessions_after.len());
             }
-        }
-        _ => {}
-    }
-}
-
-fn rebase_reply(reply: &mut Reply, clocks: &Clocks) {
-    use crate::model::Rejection;
-    match reply {
-        Ok(Outcome::Ended(tombstone)) | Err(Rejection::SessionEnded(tombstone)) => clocks.tombstone(tombstone),
-        Ok(Outcome::EndedOthers { tombstones, .. } | Outcome::Replaced { tombstones, .. }) => {
-            tombstones.iter_mut().for_each(|tombstone| clocks.tombstone(tombstone));
-        }
-        Ok(Outcome::Session(session) | Outcome::Changed { session, .. }) => clocks.session(session),
-        Err(Rejection::QuarantinedActor { until_ms }) => *until_ms = clocks.until(*until_ms),
-        _ => {}
+            Record::Account(account) => {
+                account.sessions.len() + account.past.len() / 4 + account.moves.listed.len() / 16
+            }
+            Record::Change(change) => change.added.len() + change.ended.len(),
+            Record::Reply(kept) => match &kept.reply {
+                Ok(Outcome::EndedOthers { tombstones, .. } | Outcome::Replaced { tombstones, .. }) => tombstones.len(),
+                _ => 1,
+            },
+            _ => 1,
+        };
+        SESSION * (1 + sessions)
     }
 }

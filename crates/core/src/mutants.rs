@@ -82,6 +82,8 @@ pub const ALL: &[Mutant] = &[
     mutant("move-copies-before-freeze", "an account that moves takes changes until it is fenced, and goes as it was copied before"),
     mutant("move-forgets-tombstones", "an account that moves leaves behind what is known of its ended sessions"),
     mutant("two-owners-after-a-partition", "an old home that hears nothing of the directory's decision takes the account back"),
+    mutant("stale-map", "a shard answers for whatever slot the caller's map sends to it"),
+    mutant("slots-copied-before-freeze", "slots take changes until they are fenced, and go as they were copied before"),
     mutant("vote-goes-first", "a vote that is to move is taken from its old node before the new one is ready for it"),
     mutant("drained-below-the-count", "a node is drained whoever is left, and its votes go though nobody takes them"),
     mutant("recovery-reuses-seq", "a recovery goes on with the session numbers that it finds, whatever was given out in what it lost"),

@@ -10,16 +10,21 @@ use crate::id::{AccountId, Digest, SessionId};
 use crate::limits::{
     CHANGES_KEPT, CODE_TICKET_TTL_MS, HOLDERS_SEEN_MAX, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, SESSIONS_ASKED_MAX,
 };
+use crate::map::ShardMap;
 use crate::model::{Account, Deletion, Method, Session, SetChange, Ticket};
 use crate::moving::{elsewhere, waits};
 use crate::reconcile::compare;
 use crate::region_keys::RegionKeys;
 use crate::registry::Registry;
-use crate::state::{Key, ReadError, Record, View};
+use crate::state::{Key, ReadError, Record, Shard, View};
 use crate::ticket_keys::TicketKeys;
 
 /// Answers `query`. `now_ms` is the replica's estimate of shard time; `keys` are the ticket keys of the shard's region.
 pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) -> Result<Answer, ReadError> {
+    let shard = Shard::of(view)?;
+    if !shard.owns(|| query.slot()) {
+        return Ok(Answer::WrongShard);
+    }
     if let Some(id) = query.account()
         && let Some(whereabouts) = elsewhere(view, id, false)?
     {
@@ -32,7 +37,10 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
         },
         Query::Session(id, session) => session_answer(view, id, Some(*session))?,
         Query::Sessions(asked) => {
-            let one = |(id, session): &(AccountId, SessionId)| brief(view, id, *session);
+            let one = |(id, session): &(AccountId, SessionId)| match shard.owns(|| Some(id.slot())) {
+                true => brief(view, id, *session),
+                false => Ok((Brief::Unknown, None)),
+            };
             Answer::Sessions(asked.iter().take(SESSIONS_ASKED_MAX).map(one).collect::<Result<_, _>>()?)
         }
         Query::SessionByKey(id, key) => {
@@ -75,6 +83,7 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
             Some(Record::RegionKeys(keys)) => keys,
             _ => RegionKeys::default(),
         }),
+        Query::Map => Answer::Map(ShardMap::of(view)?.map(Box::new)),
         Query::Revoked(after) => revoked(view, *after)?,
         Query::Registry => Answer::Registry(match view.get(&Key::Registry)? {
             Some(Record::Registry(registry)) => registry,

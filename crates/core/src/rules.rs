@@ -136,6 +136,7 @@ impl Act {
             | Command::Recall(_)
             | Command::Touch { .. }
             | Command::Move(_)
+            | Command::Transfer(_)
             | Command::Lift { .. } => Self::Bookkeeping,
         }
     }

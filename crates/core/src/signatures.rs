@@ -35,7 +35,7 @@ pub fn verify_all(signed: &[Signed]) -> Vec<bool> {
     signed.iter().map(|one| verify(&one.key, &one.message, &one.signature)).collect()
 }
 
-/// A signature (R, s) by the key A over a message with the hash k holds if s·B − k·A − R = 0. So does the sum of many, each
+/// A signature (R, s) by the key A over a message with the hash k holds if R + k·A − s·B = 0. So does the sum of many, each
 /// times a number z that nobody can choose (Bernstein et al., "High-speed high-security signatures", §5). One key's signatures
 /// in a row share its term. `None` if something is no point, no number, or of small order.
 fn hold_together(signed: &[Signed]) -> Option<bool> {
@@ -43,14 +43,15 @@ fn hold_together(signed: &[Signed]) -> Option<bool> {
     let mut latest: Option<(&DeviceKey, usize)> = None;
     let parts: Vec<_> = signed.iter().map(parts).collect::<Option<_>>()?;
     for ((one, Parts { r, s, k }), z) in signed.iter().zip(&parts).zip(factors(&parts)) {
-        scalars[0] += z * s;
-        scalars.push(-z);
+        scalars[0] -= z * s;
+        // Not negated, so that it stays half as long as the others.
+        scalars.push(z);
         points.push(*r);
         match latest {
-            Some((key, at)) if *key == one.key => scalars[at] -= z * k,
+            Some((key, at)) if *key == one.key => scalars[at] += z * k,
             _ => {
                 latest = Some((&one.key, scalars.len()));
-                scalars.push(-(z * k));
+                scalars.push(z * k);
                 points.push(point(&one.key.0)?);
             }
         }

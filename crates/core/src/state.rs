@@ -5,11 +5,13 @@ use crate::code::Codes;
 use crate::command::{KeptReply, OutboxItem};
 use crate::id::{AccountId, DeviceKey, Digest, RequestId, SessionId, TicketId};
 use crate::limits::TIMERS_PASSED_MAX;
+use crate::map::ShardMap;
 use crate::model::{Account, Deletion, DirectoryEntry, Revoked, SetChange, Stub, Ticket, TicketOutcome, Tombstone};
 use crate::moving::{Luggage, Moved};
 use crate::region_keys::RegionKeys;
 use crate::registry::Registry;
 use crate::suspension::Suspension;
+use crate::transfer::Holding;
 
 /// Key of a record within a shard. Order of the arms is the order on disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -59,6 +61,8 @@ pub enum Key {
     Moved(AccountId),
     /// One per account with sessions that are suspended here, since its home in another region did not answer.
     Suspensions(AccountId),
+    /// One in the directory's first shard, and in each that has got or given slots: the latest map that it has heard of.
+    Map,
 }
 
 impl Key {
@@ -86,7 +90,8 @@ impl Key {
             | Self::Forgotten(_)
             | Self::Luggage(_)
             | Self::Moved(_)
-            | Self::Suspensions(_) => None,
+            | Self::Suspensions(_)
+            | Self::Map => None,
         }
     }
 }
@@ -179,6 +184,8 @@ pub struct Shard {
     pub recovered_ms: u64,
     /// Accounts of other regions with sessions that are suspended here.
     pub suspending: u64,
+    /// What it answers for, once slots have come or gone.
+    pub holding: Option<Holding>,
 }
 
 /// A record's value.
@@ -227,6 +234,8 @@ pub enum Record {
     Moved(Moved),
     /// For [`Key::Suspensions`]; never empty.
     Suspensions(Vec<Suspension>),
+    /// For [`Key::Map`].
+    Map(Box<ShardMap>),
 }
 
 /// What stands for a device key in [`Key::KeyIndex`]: whoever has the key finds its session, also after the account was deleted,

@@ -53,6 +53,7 @@ pub const METHODS: &[Row] = &[
     Row("kindred.admin.v1.Admin/ListRegionKeys", OPERATORS),
     Row("kindred.admin.v1.Admin/MoveAccount", OPERATORS),
     Row("kindred.admin.v1.Admin/MoveShard", OPERATORS),
+    Row("kindred.admin.v1.Admin/MoveSlots", OPERATORS),
     Row("kindred.admin.v1.Admin/RetireRegionKey", OPERATORS),
     Row("kindred.admin.v1.Admin/RotateRegionKey", OPERATORS),
     Row("kindred.admin.v1.Admin/SetNodeState", OPERATORS),

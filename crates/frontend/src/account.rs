@@ -89,6 +89,8 @@ impl Front {
         if proof.account.as_ref() != Some(&account) || proof.session.is_some() || key != device_key {
             return Err(Failure::new(Reason::ProofInvalid));
         }
+        // A node that has no cluster yet cannot tell what the proof is for.
+        self.shards().cluster().ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
         // The directory takes the cluster's word for a claim; so look before giving it.
         if !self.verifies(&device_key, METHOD_REGISTER, &proof, &register(&account, &device_key, &device)) {
             return Err(Failure::new(Reason::ProofInvalid));

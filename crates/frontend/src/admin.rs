@@ -6,6 +6,7 @@ use futures::{Stream, StreamExt as _};
 use kindred_core::bundle::Page;
 use kindred_core::command::{Answer, Command, Envelope, Outcome, Proven, Query};
 use kindred_core::id::{AccountId, RegionIndex, RequestId, ShardId};
+use kindred_core::map::FIRST_EPOCH;
 use kindred_wire::bundle::{bundle, bundle_in, cursor_in};
 use kindred_wire::caller::Caller;
 use kindred_wire::convert::{self, raw};
@@ -30,14 +31,21 @@ impl pb::admin_server::Admin for Front {
     type ExportAccountsStream = Exported;
 
     async fn export_accounts(&self, request: Request<pb::ExportAccountsRequest>) -> Result<Response<Exported>, Status> {
-        let (shard, after) =
-            cursor_in(request.into_inner().after).map_err(|error| Status::from(Failure::from(error)))?;
-        let all = self.shards().map().shards().into_iter();
+        let (cursor, map) = (request.into_inner().after, self.shards().map());
+        let epoch = cursor.as_ref().map_or(map.epoch, |cursor| cursor.map_epoch.max(FIRST_EPOCH));
+        let (shard, after) = cursor_in(cursor).map_err(Failure::from)?;
+        if epoch > map.epoch {
+            return Err(Failure::new(Reason::ShardUnavailable).into());
+        }
+        if epoch < map.epoch || map.moving().is_some() {
+            return Err(slots_move().into());
+        }
+        let all = map.shards().into_iter();
         let left = all.filter_map(|(id, home)| home.map(|home| (id, home))).filter(|(id, _)| id.0 >= shard);
         let left: Vec<_> = left.collect();
         // Another shard than the cursor's is read from its beginning.
         let after = after.filter(|_| left.first().is_some_and(|(id, _)| id.0 == shard));
-        let export = Export { front: self.clone(), left, at: 0, after, over: false };
+        let export = Export { front: self.clone(), epoch, left, at: 0, after, over: false };
         Ok(Response::new(Box::pin(futures::stream::unfold(export, Export::step))))
     }
 
@@ -107,6 +115,12 @@ impl pb::admin_server::Admin for Front {
         Ok(Response::new(pb::MoveShardReply {}))
     }
 
+    async fn move_slots(&self, request: Request<pb::MoveSlotsRequest>) -> Result<Response<pb::MoveSlotsReply>, Status> {
+        let operator = operator(request.extensions())?;
+        self.begin_transfer(&operator, request.into_inner()).await?;
+        Ok(Response::new(pb::MoveSlotsReply {}))
+    }
+
     async fn transfer_leader(
         &self,
         request: Request<pb::TransferLeaderRequest>,
@@ -134,9 +148,16 @@ impl pb::admin_server::Admin for Front {
     }
 }
 
+fn slots_move() -> Failure {
+    invalid("after")
+        .with("why", "a shard is split or merged, and accounts could be missed; export anew once that is over")
+}
+
 /// An export under way. Holds one page at a time.
 struct Export {
     front: Front,
+    /// Of the map under which it began.
+    epoch: u64,
     left: Vec<(ShardId, RegionIndex)>,
     /// Index of the shard in `left`.
     at: usize,
@@ -162,6 +183,9 @@ impl Export {
                 Answer::Export(page) => page,
                 _ => return Err(unexpected()),
             };
+            if self.front.map_at(shard).await?.is_some_and(|map| map.epoch > self.epoch) {
+                return Err(slots_move());
+            }
             if let Some(last) = page.last.clone() {
                 self.after = Some(last);
                 return Ok(self.reply(shard, home, &page));
@@ -177,7 +201,7 @@ impl Export {
         let last = page.last.as_ref().map(|last| raw(last.as_bytes())).unwrap_or_default();
         pb::ExportAccountsReply {
             accounts: page.bundles.iter().map(|b| bundle(b, region.clone())).collect(),
-            cursor: Some(pb::Cursor { shard: shard.0, account: last }),
+            cursor: Some(pb::Cursor { shard: shard.0, account: last, map_epoch: self.epoch }),
             too_large: page.too_large.iter().map(|id| raw(id.as_bytes())).collect(),
             done: false,
         }

@@ -172,7 +172,8 @@ impl Front {
 
     pub(crate) async fn submit(&self, shard: ShardId, submission: Submission) -> Result<Committed, ShardError> {
         let submit = self.shards().submit(shard, submission);
-        tokio::time::timeout(SUBMIT_WITHIN, submit).await.unwrap_or(Err(ShardError::OutcomeUnknown))
+        let committed = tokio::time::timeout(SUBMIT_WITHIN, submit).await.unwrap_or(Err(ShardError::OutcomeUnknown))?;
+        Ok(Committed { shard: committed.shard.or(Some(shard)), ..committed })
     }
 
     /// Asks a shard by its name. One from which an account has gone since it was found there says nothing of it.
@@ -380,16 +381,6 @@ impl Front {
         Ok(entry)
     }
 
-    /// A place in the log of an account's home; none if nobody can say just now where that is.
-    pub(crate) async fn position(&self, account: &AccountId, log_index: u64) -> Option<ShardPosition> {
-        let home = match self.0.homes.get(account) {
-            Some(home) => home,
-            None => self.directory(account).await.ok()?.home,
-        };
-        let shard = self.account_shard(home, account).ok()?.0;
-        Some(ShardPosition { shard, position: Some(position(log_index)) })
-    }
-
     /// The shard that probably has the account; none if nobody says and it was not seen lately.
     pub(crate) fn likely_shard(&self, account: &AccountId, hint: &str) -> Option<ShardId> {
         let home = self.hinted(account, hint)?;
@@ -401,6 +392,11 @@ impl Front {
         let map = self.shards().map();
         if hint.is_empty() { self.0.homes.get(account) } else { map.region(hint) }
     }
+}
+
+/// Where in the feed of revocations a decision stands.
+pub(crate) fn position_of(committed: &Committed) -> Option<ShardPosition> {
+    Some(ShardPosition { shard: committed.shard?.0, position: Some(position(committed.log_index)) })
 }
 
 /// The ticket that a command was answered with.

@@ -26,6 +26,7 @@ mod heard;
 mod homes;
 pub mod keys;
 mod life;
+mod lost;
 pub mod metrics;
 mod moving;
 mod nodes;

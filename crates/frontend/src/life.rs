@@ -11,7 +11,7 @@ use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 
 use crate::by::{By, possession};
-use crate::front::{Answered, Asked, Front, invalid, unexpected};
+use crate::front::{Answered, Asked, Front, invalid, position_of, unexpected};
 
 impl Front {
     pub(crate) async fn change_limit(
@@ -77,7 +77,7 @@ impl Front {
                     set_version,
                     auth_epoch,
                     log_index: committed.log_index,
-                    position: self.position(by.account(), committed.log_index).await,
+                    position: position_of(&committed),
                     home_region,
                 };
                 Ok((reply, committed.nonce))
@@ -103,7 +103,7 @@ impl Front {
         match self.submit_account(by.account(), &request.home_region, by.submission(command)).await? {
             (Outcome::Deleted { stubs, set_version }, committed) => {
                 let (stubs, log_index) = (stubs.iter().map(convert::stub).collect(), committed.log_index);
-                let position = self.position(by.account(), log_index).await;
+                let position = position_of(&committed);
                 Ok((account::DeleteReply { stubs, set_version, log_index, position }, committed.nonce))
             }
             _ => Err(unexpected()),

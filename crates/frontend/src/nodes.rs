@@ -2,20 +2,24 @@
 //! the directory; the leaders of the shards bring it about.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::StreamExt as _;
-use kindred_core::command::{Answer, Command, Query};
+use kindred_core::command::{Answer, Command, Envelope, Proven, Query};
 use kindred_core::id::{RegionIndex, RequestId, ShardId};
 use kindred_core::limits::{NODE_NAME_BYTES_MAX, VOTERS_MAX};
+use kindred_core::map::ShardMap;
 use kindred_core::membership::{LEADER_BEHIND_MAX, Standing};
+use kindred_core::model::Rejection;
 use kindred_core::registry::{NodeState, Policy, Registry, RegistryStep, Survival, Wish};
+use kindred_core::transfer::{Transfer, TransferStep};
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 
 use crate::admin::by_operator;
-use crate::front::{Front, invalid, unexpected};
+use crate::front::{Front, POLICY_VERSION, by_cluster, invalid, unexpected};
 
 /// Leaders that are asked at the same time.
 const ASKED_AT_ONCE: usize = 64;
@@ -24,14 +28,22 @@ impl Front {
     pub(crate) async fn topology(&self) -> Result<pb::GetTopologyReply, Failure> {
         let observed = self.query(self.directory_shard()?, Query::Registry, Consistency::Linearizable).await?;
         let Answer::Registry(registry) = observed.answer else { return Err(unexpected()) };
-        let all = self.shards().map().shards();
-        let standings = all.into_iter().map(|(shard, home)| self.stands(shard, home));
+        let map = self.decided_map().await?;
+        let standings = map.hosted().into_iter().map(|(shard, home)| self.stands(shard, home));
         let standings: Vec<_> = futures::stream::iter(standings).buffered(ASKED_AT_ONCE).collect().await;
         Ok(pb::GetTopologyReply {
             nodes: self.nodes_told(&registry, &standings),
-            shards: standings.iter().map(|standing| self.shard_told(&registry, standing)).collect(),
+            shards: standings.iter().map(|standing| self.shard_told(&registry, &map, standing)).collect(),
             regions: self.regions_told(&registry),
             version: registry.version,
+            map_epoch: map.epoch,
+            transfer: map.transfer.map(|transfer| pb::SlotTransfer {
+                from: transfer.from.0,
+                to: transfer.to.0,
+                slots: transfer.slots.count(),
+                moved: transfer.slots.without(&map.to_go()).count(),
+                is_founding: map.founding().is_some(),
+            }),
         })
     }
 
@@ -81,6 +93,44 @@ impl Front {
             return Err(invalid("node").with("why", why_not(&standing, &node)));
         }
         if self.shards().transfer_leader(shard, node).await { Ok(()) } else { Err(unavailable()) }
+    }
+
+    pub(crate) async fn begin_transfer(&self, operator: &str, request: pb::MoveSlotsRequest) -> Result<(), Failure> {
+        let (map, from, into) = (self.decided_map().await?, ShardId(request.shard), ShardId(request.into));
+        let changed = || invalid("map_epoch").with("why", "the shards have changed since; look at them again");
+        if request.map_epoch != map.epoch {
+            let is_it = |transfer: Transfer| {
+                let is_split = transfer.slots != transfer.slots.with(&map.slots(from));
+                transfer.since > request.map_epoch
+                    && transfer.from == from
+                    && if is_split { into.0 == 0 } else { into == transfer.to }
+            };
+            return if map.transfer.is_some_and(is_it) { Ok(()) } else { Err(changed()) };
+        }
+        let next = if into.0 == 0 { map.split(from) } else { map.merge(from, into) };
+        let next = next.map_err(|why| invalid("shard").with("why", why.to_string()))?;
+        tracing::info!(operator, shard = from.0, into = into.0, "slots are to move");
+        let command = Command::Transfer(TransferStep::Decide(Box::new(next)));
+        let envelope =
+            Envelope { request: RequestId([0; 16]), policy_version: POLICY_VERSION, proven: Proven::Cluster, command };
+        match self.submit(self.directory_shard()?, by_cluster(envelope)).await?.reply {
+            Ok(_) => Ok(()),
+            Err(Rejection::WrongShard) => Err(changed()),
+            Err(rejection) => Err(Failure::from(&rejection).with("why", "no slots move within 49 h of a recovery")),
+        }
+    }
+
+    /// The map as the directory has it.
+    async fn decided_map(&self) -> Result<Arc<ShardMap>, Failure> {
+        Ok(self.map_at(self.directory_shard()?).await?.map_or_else(|| self.shards().map(), Arc::from))
+    }
+
+    /// The latest map in a shard's log.
+    pub(crate) async fn map_at(&self, shard: ShardId) -> Result<Option<Box<ShardMap>>, Failure> {
+        match self.query(shard, Query::Map, Consistency::Linearizable).await?.answer {
+            Answer::Map(map) => Ok(map),
+            _ => Err(unexpected()),
+        }
     }
 
     fn directory_shard(&self) -> Result<ShardId, Failure> {
@@ -133,10 +183,16 @@ impl Front {
         told.collect()
     }
 
-    fn shard_told(&self, registry: &Registry, (shard, home, standing): &Stands) -> pb::ShardStanding {
+    fn shard_told(&self, registry: &Registry, map: &ShardMap, (shard, home, standing): &Stands) -> pb::ShardStanding {
         let placed = registry.placed.get(shard).cloned().unwrap_or_default();
         let region = home.map(|home| self.region_name(home)).unwrap_or_default();
-        let told = pb::ShardStanding { shard: shard.0, region, placed, ..pb::ShardStanding::default() };
+        let told = pb::ShardStanding {
+            shard: shard.0,
+            region,
+            placed,
+            slots: map.slots(*shard).count(),
+            ..pb::ShardStanding::default()
+        };
         let Some(standing) = standing else { return told };
         let members = standing.members.iter().map(|member| pb::MemberStanding {
             node: member.node.clone(),

@@ -3,7 +3,7 @@
 //! **Invariant:** a token is signed only for a session that a linearizable read has just shown to be live.
 
 use kindred_core::arguments::{METHOD_RENEW, renew as renew_arguments};
-use kindred_core::id::{AccountId, RegionIndex, SessionId};
+use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
 use kindred_core::limits::{TOKEN_RENEW_JITTER_MS, TOKEN_RENEW_MS};
 use kindred_core::model::{Account, Session};
 use kindred_wire::convert;
@@ -28,13 +28,13 @@ impl Front {
         let asked = Asked { proof, key };
         let (id, session) = (asked.account()?, asked.session()?);
         let arguments = renew_arguments(&id, &session, audience.name());
-        let (home, mut account, _) = self.account_for(Some(&session), &id, &request.home_region).await?;
+        let (mut home, mut account, mut read) = self.account_for(Some(&session), &id, &request.home_region).await?;
         let is_held = account.sessions.iter().any(|s| s.id == session && s.device_key == asked.key);
         if !is_held
             && !request.token.is_empty()
             && self.readmit(home, &asked, (&request.token, account.set_version), (METHOD_RENEW, &arguments)).await?
         {
-            account = self.account_for(Some(&session), &id, &request.home_region).await?.1;
+            (home, account, read) = self.account_for(Some(&session), &id, &request.home_region).await?;
         }
         let Some(session) = account.sessions.iter().find(|s| s.id == session) else {
             return Err(self.not_live(home, &asked, METHOD_RENEW, &arguments).await);
@@ -43,14 +43,14 @@ impl Front {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         // A recorded proof must not give its reader tokens for ever.
-        let shard = self.account_shard(home, &id)?;
+        let shard = read.shard;
         let next = self.fresh(shard, &asked.proof.nonce).await?;
         // Whoever is locked out is there all the same.
         self.saw_record(shard, &id, session);
         if account.locked_at_ms.is_some() {
             return Err(Failure::new(Reason::AccountLocked));
         }
-        let token = self.token(home, &account, session, audience).await?;
+        let token = self.token((home, shard), &account, session, audience).await?;
         let reply = pb::RenewTokenReply {
             token: Some(token),
             clock_ahead_ms,
@@ -62,20 +62,20 @@ impl Front {
 
     /// The token that goes with LINKED; none if the session has ended since, or nobody could sign. RenewToken tells which.
     pub(crate) async fn first_token(&self, id: &AccountId, session: &SessionId) -> Option<pb::Token> {
-        let (home, account, _) = self.account(id, "").await.ok()?;
+        let (home, account, read) = self.account(id, "").await.ok()?;
         let session = account.sessions.iter().find(|s| s.id == *session).filter(|_| account.locked_at_ms.is_none())?;
-        self.token(home, &account, session, Audience::Edge).await.ok()
+        self.token((home, read.shard), &account, session, Audience::Edge).await.ok()
     }
 
+    /// `shard` is where the session was read: its place in the status lists is one of that shard's.
     async fn token(
         &self,
-        home: RegionIndex,
+        (home, shard): (RegionIndex, ShardId),
         account: &Account,
         session: &Session,
         audience: Audience,
     ) -> Result<pb::Token, Failure> {
         let (ring, key) = self.signing().signer(home).await?;
-        let shard = self.account_shard(home, &account.id)?;
         let names_list = audience == Audience::Edge && self.signing().names_lists();
         let now_ms = self.env().clock.wall_ms();
         let jitter_ms = u64::from(u16::from_be_bytes(self.env().random())) * 2 * TOKEN_RENEW_JITTER_MS / 0xFFFF;

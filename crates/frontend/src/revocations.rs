@@ -89,6 +89,8 @@ struct Watch {
     front: Front,
     messages: Fuse<Streaming<pb::WatchRequest>>,
     seat: Seat,
+    /// For a caller that follows all shards: which those are, and by which epoch of the map.
+    all: Option<(u64, BTreeSet<ShardId>)>,
     /// Told with the first message: what the caller is counted as, and the shards.
     first: Option<(Bytes, Vec<u32>)>,
     looks: FuturesUnordered<BoxFuture<'static, Look>>,
@@ -135,12 +137,16 @@ struct Seen {
 
 impl Watch {
     fn new(front: Front, follow: &pb::Follow, messages: Streaming<pb::WatchRequest>) -> Result<Self, Failure> {
+        let epoch = front.shards().map().epoch;
         let shards = followed(&front, &follow.shards)?;
-        if follow.after.len() > shards.len() {
+        // Who follows all may know of a shard that is no more, or of which this node has not heard yet.
+        let is_of_all = follow.shards.is_empty();
+        let places = || follow.after.iter().filter(|named| !is_of_all || shards.contains(&ShardId(named.shard)));
+        if places().count() > shards.len() {
             return Err(invalid("after"));
         }
         let mut after = BTreeMap::new();
-        for named in &follow.after {
+        for named in places() {
             let (shard, place) =
                 place_in(named).filter(|(shard, _)| shards.contains(shard)).ok_or_else(|| invalid("after"))?;
             after.insert(shard, place);
@@ -151,7 +157,7 @@ impl Watch {
         };
         let all: Vec<_> = shards.iter().copied().collect();
         let full = || Failure::new(Reason::Overloaded).after(FULL_RETRY_MS);
-        let seat = front.shards().gateways().enter(gateway, &all).ok_or_else(full)?;
+        let seat = front.shards().gateways().enter(gateway, &all, is_of_all).ok_or_else(full)?;
         let began_ms = front.env().clock.monotonic_ms();
         let begun = |shard: ShardId| {
             let at =
@@ -164,7 +170,8 @@ impl Watch {
         let first = Some((convert::raw(&gateway), all.iter().map(|shard| shard.0).collect()));
         let (looks, messages) = (all.into_iter().map(begun).collect(), messages.fuse());
         let (told, number, looked_ms) = (VecDeque::new(), 0, began_ms);
-        Ok(Self { front, messages, seat, first, looks, told, number, looked_ms })
+        let all = is_of_all.then_some((epoch, shards));
+        Ok(Self { front, messages, seat, all, first, looks, told, number, looked_ms })
     }
 
     fn news(self) -> News {
@@ -193,16 +200,29 @@ impl Watch {
             tokio::select! {
                 biased;
                 Some(message) = self.messages.next() => self.hear(&message?)?,
-                Some(look) = self.looks.next() => self.tell(look),
+                Some(look) = self.looks.next() => {
+                    self.follows_all()?;
+                    self.tell(look);
+                }
                 else => return Err(Failure::new(Reason::ShardUnavailable).into()),
             }
         }
     }
 
+    /// Ends the stream once a shard has come or gone; the caller resumes, and is told of them. Asked behind each look: the giver knows
+    /// of a new shard before anything can end there, so nobody is told that nothing is missing while something is.
+    fn follows_all(&mut self) -> Result<(), Failure> {
+        let latest = self.front.shards().map().epoch;
+        let Some((epoch, shards)) = self.all.as_mut().filter(|(epoch, _)| *epoch != latest) else { return Ok(()) };
+        *epoch = latest;
+        if *shards == followed(&self.front, &[])? { Ok(()) } else { Err(Failure::new(Reason::ShardUnavailable)) }
+    }
+
     fn hear(&self, message: &pb::WatchRequest) -> Result<(), Failure> {
         let Some(Message::Applied(applied)) = &message.message else { return Err(invalid("applied")) };
-        let took =
-            |named: &ShardPosition| place_in(named).is_some_and(|(shard, place)| self.seat.applied(shard, place));
+        let took = |named: &ShardPosition| {
+            place_in(named).is_some_and(|(shard, place)| self.seat.applied(shard, place) || self.all.is_some())
+        };
         if applied.positions.iter().all(took) { Ok(()) } else { Err(invalid("positions")) }
     }
 
@@ -279,7 +299,8 @@ impl Course {
 
 impl Seen {
     fn of(observed: Observed) -> Option<Self> {
-        let Observed { answer: Answer::Revoked { last, entries, .. }, age_ms, shard_time_ms, applied_index } = observed
+        let Observed { answer: Answer::Revoked { last, entries, .. }, age_ms, shard_time_ms, applied_index, .. } =
+            observed
         else {
             return None;
         };

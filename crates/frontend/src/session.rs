@@ -16,7 +16,7 @@ use kindred_wire::token::named;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::by::By;
-use crate::front::{Answered, Front, invalid, reply, unexpected};
+use crate::front::{Answered, Front, invalid, position_of, reply, unexpected};
 use crate::suspensions::{Unlinked, without_request};
 use crate::{validate, watch_account};
 
@@ -180,7 +180,7 @@ impl Front {
         let set_version = tombstone.set_version;
         // Not the tombstone's own index: an account that was imported brings those of another log.
         let log_index = committed.log_index;
-        let position = self.position(by.account(), log_index).await;
+        let position = position_of(&committed);
         let tombstone = Some(tombstone);
         let reply =
             pb::UnlinkReply { already_ended, tombstone, log_index, position, set_version, ..Default::default() };
@@ -204,7 +204,7 @@ impl Front {
         match self.submit_account(by.account(), &self.region_name(home), by.submission(command)).await? {
             (Outcome::EndedOthers { tombstones, set_version, auth_epoch }, committed) => {
                 let log_index = committed.log_index;
-                let position = self.position(by.account(), log_index).await;
+                let position = position_of(&committed);
                 let tombstones = tombstones.iter().map(convert::tombstone).collect();
                 Ok((
                     pb::UnlinkOthersReply { tombstones, set_version, auth_epoch, log_index, position },

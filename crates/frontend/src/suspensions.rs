@@ -27,9 +27,8 @@ use kindred_wire::status::Failure;
 use tokio::time::timeout;
 
 use crate::by::By;
-use crate::front::{Asked, Front};
+use crate::front::{Asked, Front, position_of};
 use crate::metrics;
-use crate::revocations::position;
 use crate::validate::undetermined;
 
 /// Home has so long before anybody looks whether it is cut off. It may still answer then.
@@ -140,7 +139,7 @@ impl Front {
                 let reply = pb::UnlinkReply {
                     suspension: Some(suspension),
                     retry_after_ms: RETRY_AFTER_MS,
-                    position: Some(pb::ShardPosition { shard: shard.0, position: Some(position(committed.log_index)) }),
+                    position: position_of(&committed),
                     ..pb::UnlinkReply::default()
                 };
                 Some(Ok(Unlinked::Held(reply, committed.nonce)))

@@ -77,9 +77,16 @@ impl Front {
             _ => None,
         };
         if let Some(later) = later {
-            answer = self.query_account(account, &later, query, level).await;
+            answer = self.query_account(account, &later, query.clone(), level).await;
         }
-        let (home, observed) = match answer {
+        // A place in a shard that has got or given the account's slot says nothing about how far a replica of this one is.
+        if let (Consistency::Local, Ok((home, seen)), Some(min)) = (level, &answer, request.min_position)
+            && min.shard != seen.shard.0
+            && self.shards().map().home(ShardId(min.shard)).is_none_or(|of| of == *home)
+        {
+            answer = self.query_account(account, "", query, Consistency::Linearizable).await;
+        }
+        let (_, observed) = match answer {
             Ok(answered) => answered,
             #[cfg(kindred_mutants)]
             Err(_) if kindred_core::mutants::is("failure-is-signed-out") => {
@@ -94,7 +101,7 @@ impl Front {
         if *status == SessionStatus::Unknown && kindred_core::mutants::is("unknown-is-signed-out") {
             return Ok(signed_out_by_mistake());
         }
-        let shard = self.account_shard(home, account)?;
+        let shard = observed.shard;
         let read = Read::from(&observed);
         let min_set_version = min_version(shard, read, request.min_position, request.min_set_version);
         let (brief, record) = split(status);

@@ -159,8 +159,8 @@ impl Watch {
         loop {
             let query = Query::Changes(self.account.clone(), self.version);
             let failure = match self.front.query_account(&self.account, "", query, Consistency::Linearizable).await {
-                Ok((home, observed)) => {
-                    self.shard = self.front.account_shard(home, &self.account)?;
+                Ok((_, observed)) => {
+                    self.shard = observed.shard;
                     self.requests.at(self.shard);
                     match observed.answer {
                         Answer::Changes { account: Some(account), changes } => {

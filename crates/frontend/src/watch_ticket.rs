@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures::Stream;
 use kindred_core::arguments::{METHOD_WATCH, watch as watch_arguments};
 use kindred_core::command::{Aggregate, TicketAnswer};
-use kindred_core::id::{ShardId, TicketId};
-use kindred_core::model::TicketState;
+use kindred_core::id::{TicketId, hex};
+use kindred_core::model::{Rejection, TicketState};
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
@@ -46,7 +46,6 @@ enum Shown {
 struct Watch {
     front: Front,
     ticket: TicketId,
-    shard: ShardId,
     by_device: bool,
     shown: Shown,
     told_contested: bool,
@@ -57,8 +56,7 @@ struct Watch {
 /// Checks who looks, then follows the ticket.
 pub(crate) async fn watch(front: Front, request: pb::WatchTicketRequest) -> Answered<Events> {
     let ticket = convert::ticket_id(&request.ticket, "ticket")?;
-    let shard = front.ticket_shard(&ticket)?;
-    let (answer, applied_index) = front.read_ticket(&ticket).await?;
+    let (answer, applied_index) = front.read_unless_lost(&ticket).await?;
     let (by_device, next) = match request.access.ok_or_else(|| invalid("access"))? {
         Access::WatchSecret(secret) => {
             // A secret from a key that is gone proves nothing; the device can still sign.
@@ -75,11 +73,11 @@ pub(crate) async fn watch(front: Front, request: pb::WatchTicketRequest) -> Answ
                 return Err(Failure::new(Reason::ProofInvalid));
             }
             // What it opens is the device's alone: a recorded proof must not open it again.
-            (true, front.fresh(shard, &proof.nonce).await?)
+            (true, front.fresh(front.ticket_shard(&ticket)?, &proof.nonce).await?)
         }
     };
     let seen = Some((answer, applied_index));
-    let watch = Watch { front, ticket, shard, by_device, shown: Shown::Nothing, told_contested: false, seen, looks: 0 };
+    let watch = Watch { front, ticket, by_device, shown: Shown::Nothing, told_contested: false, seen, looks: 0 };
     let events: Events = Box::pin(futures::stream::unfold(watch, |mut watch| async move {
         let event = watch.next().await?;
         Some((event, watch))
@@ -96,7 +94,8 @@ impl Watch {
         loop {
             // Listen before looking, or what happens in between is missed.
             let aggregate = Aggregate::Ticket(self.ticket);
-            let changed = self.front.shards().changed(self.shard, aggregate, LOOK_AGAIN_MS);
+            let changed =
+                self.front.shards().changed(self.front.ticket_shard(&self.ticket).ok()?, aggregate, LOOK_AGAIN_MS);
             let (answer, applied_index) = match self.look().await {
                 Ok(found) => found,
                 Err(failure) => {
@@ -134,7 +133,10 @@ impl Watch {
         }
         let mut failures = 0;
         loop {
-            match self.front.read_ticket(&self.ticket).await {
+            match self.front.read_unless_lost(&self.ticket).await {
+                Err(lost) if lost.reason == Reason::NewTicket => {
+                    return self.front.linked_after_all(&self.ticket).await.ok_or(lost);
+                }
                 Err(failure) if failure.retry_after_ms.is_some() && failures < FAILURES_MAX => {
                     failures += 1;
                     let pause_ms = failure.retry_after_ms.unwrap_or_default().clamp(50, 1_000);
@@ -167,6 +169,12 @@ impl Watch {
                     false => None,
                 };
                 (Shown::Terminal, Event::Linked(pb::Linked { token, ..linked(account, receipt, envelope) }))
+            }
+            // Its key was linked through a ticket of which it never heard the end, and this is how it finds that session.
+            TicketState::Refused { account, reason: reason @ Rejection::DeviceKeyAlreadyLinked { .. } }
+                if self.by_device =>
+            {
+                refused(Failure::from(reason).with("account", hex(account.as_bytes())))
             }
             TicketState::Refused { reason, .. } => refused(Failure::from(reason)),
             TicketState::Expired => refused(Failure::new(Reason::TicketExpired)),

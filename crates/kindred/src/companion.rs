@@ -66,6 +66,12 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     companion.link(Requester { device: about, location: args.location }, account).await
 }
 
+/// Account and session, where this key was linked through an earlier ticket whose end the device never heard.
+fn linked_before(refusal: &kindred_wire::pb::error::v1::Refusal) -> Option<(Vec<u8>, Vec<u8>)> {
+    let told = |key: &str| kindred_core::id::unhex(refusal.metadata.get(key)?);
+    told("account").zip(told("session"))
+}
+
 struct Companion {
     client: Client,
     file: KeyFile,
@@ -140,7 +146,13 @@ impl Companion {
         offer.clear();
         match ended {
             Some(Event::Linked(linked)) => self.linked(&linked).await,
-            Some(Event::Refused(refusal)) => Err(refused("not linked", &refusal)),
+            Some(Event::Refused(refusal)) => {
+                let Some((account, session)) = linked_before(&refusal) else {
+                    return Err(refused("not linked", &refusal));
+                };
+                self.linked(&pb::Linked { account: account.into(), session: session.into(), ..Default::default() })
+                    .await
+            }
             Some(_) => Err(Exit::error(exit::FAILED, "the watch ended without telling how; ask the phone with `list`")),
             None => self.cancel(&ticket).await,
         }

@@ -93,7 +93,7 @@ fn export_files() {
     let mut writer = Writer::create(&path, header).unwrap();
     for n in 1..=3 {
         let bundle = pb::AccountBundle { account: vec![n; 3].into(), ..pb::AccountBundle::default() };
-        let cursor = Some(pb::Cursor { shard: 100, account: vec![n; 3].into() });
+        let cursor = Some(pb::Cursor { map_epoch: 0, shard: 100, account: vec![n; 3].into() });
         let page = pb::ExportAccountsReply { accounts: vec![bundle], cursor, ..pb::ExportAccountsReply::default() };
         writer.add(page).unwrap();
     }

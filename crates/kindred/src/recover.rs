@@ -53,6 +53,7 @@ pub fn recover(what: &What, output: Output) -> anyhow::Result<()> {
     let directories: Vec<_> = std::iter::once(&config.node.data_dir).chain(&what.also).collect();
     let engines = directories.iter().map(|directory| open(directory)).collect::<anyhow::Result<Vec<_>>>()?;
     let disks: Vec<&dyn Engine> = engines.iter().map(|engine| engine.as_ref() as &dyn Engine).collect();
+    let map = recovery::latest_map(&disks, &map).map_err(told)?;
     let looked = disks.iter().zip(&directories).map(|(disk, directory)| {
         recovery::look(*disk, &map).map_err(told).with_context(|| directory.display().to_string())
     });
@@ -166,12 +167,13 @@ impl Report<'_> {
             );
         }
         let lost: Vec<_> = self.plan.shards.iter().filter(|source| !source.is_whole).collect();
-        if lost.is_empty() {
+        if self.plan.is_whole() {
             return "A majority of every shard is here, so nothing that was acknowledged is missing. You probably need no recovery: \
                     start these nodes again, and the cluster goes on."
                 .into();
         }
-        let shards: Vec<_> = lost.iter().map(|source| source.shard.to_string()).collect();
+        let shards: Vec<_> =
+            lost.iter().map(|source| &source.shard).chain(&self.plan.missing).map(ToString::to_string).collect();
         let times = lost.iter().filter_map(|source| self.found[source.from].shards.get(&source.shard));
         let since = times.map(|kept| kept.wall_ms).min().unwrap_or_default();
         format!(

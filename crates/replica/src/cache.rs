@@ -1,7 +1,6 @@
 //! Records as they were last read or written, decoded: the account and the ticket that one call reads, the next one and
 //! the entry behind it read again. One cache for all replicas of a node.
 
-use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -20,7 +19,7 @@ const BYTES_MAX: u64 = 64 << 20;
 const RECORDS: usize = 64 * 1024;
 
 /// A fixed hash: a simulation must not depend on chance, and a crowded bucket costs speed only.
-type Hasher = BuildHasherDefault<DefaultHasher>;
+type Hasher = foldhash::quality::FixedState;
 type At = (Space, Key);
 
 /// The records of one state in one generation; numbers are never used again in a process.
@@ -97,6 +96,11 @@ impl<'a> CachedView<'a> {
     /// Reads `stored`, which is what `space` stands for.
     pub fn new(stored: StateView<'a>, records: &'a Records, space: Space) -> Self {
         Self { stored, records, space }
+    }
+
+    /// The same past the cache.
+    pub fn stored(&self) -> StateView<'a> {
+        self.stored
     }
 
     /// A record of a kind that is kept.

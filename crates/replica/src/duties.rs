@@ -12,9 +12,9 @@ use kindred_core::id::{RequestId, ShardId, TicketId};
 use kindred_core::limits::{
     ACK_EFFECTS_MAX, EXPIRE_TICKETS_MAX, SHARD_TIME_STEP_MS_MAX, TICK_INTERVAL_MS, TICKS_AT_ONCE_MAX, TIMERS_SEEN_MAX,
 };
-use kindred_core::model::{Ticket, TicketState};
+use kindred_core::model::{Rejection, Ticket, TicketState};
 use kindred_core::moving::MoveStep;
-use kindred_core::state::{Key, ReadError, Record, Timer, View, due};
+use kindred_core::state::{Key, ReadError, Record, Shard, Timer, View, due};
 use kindred_wire::homes;
 use kindred_wire::shards::Shards;
 use tokio::task::JoinSet;
@@ -65,7 +65,10 @@ pub(crate) fn submission(envelope: Envelope) -> Submission {
 
 pub(crate) async fn propose(replica: &Replica, command: Command) -> bool {
     let deadline = Instant::now() + Duration::from_millis(PROPOSE_WITHIN_MS);
-    replica.propose(by_cluster(command), deadline).await.is_ok()
+    replica
+        .propose(by_cluster(command), deadline)
+        .await
+        .is_ok_and(|told| !matches!(told.reply, Err(Rejection::WrongShard)))
 }
 
 /// Ticks, and fires the deadlines that a tick made due.
@@ -142,7 +145,11 @@ struct Due {
 /// Each kind for itself, so that neither hides the other. `driven` had their turn lately.
 fn look(replica: &Replica, driven: &BTreeSet<TicketId>) -> Result<Due, ReadError> {
     replica.state.read(|view, live| {
-        let find = |wanted: &dyn Fn(&Timer) -> bool| due(view, live.time_ms, TIMERS_SEEN_MAX, |_, timer| wanted(timer));
+        let shard = Shard::of(view)?;
+        let is_here = |timer: &Timer| shard.changes(|| ticket_of(timer).map(|ticket| ticket.slot()));
+        let find = |wanted: &dyn Fn(&Timer) -> bool| {
+            due(view, live.time_ms, TIMERS_SEEN_MAX, |_, timer| wanted(timer) && is_here(timer))
+        };
         let ids = |timers: Vec<(u64, Timer)>| timers.into_iter().filter_map(|(_, timer)| ticket_of(&timer)).collect();
         let expired = ids(find(&|timer| matches!(timer, Timer::TicketDeadline(_)))?);
         let approved = ids(find(&|timer| matches!(timer, Timer::Saga(ticket) if !driven.contains(ticket)))?);
@@ -221,12 +228,11 @@ async fn perform_some(
     deaf: &mut BTreeMap<ShardId, Instant>,
     first: &mut u64,
 ) -> usize {
-    let map = shards.map();
     // Accounts on their way have a driver of their own. Both kinds may be many while a region is down.
     let is_wanted = |item: &OutboxItem| match &item.effect {
         Effect::MoveHome { .. } => false,
-        Effect::EndPlaces { account, home, .. } => {
-            map.account(*home, account).is_some_and(|shard| !deaf.contains_key(&shard))
+        Effect::EndPlaces { .. } => {
+            addressed(shards.as_ref(), item).is_some_and(|(shard, _)| !deaf.contains_key(&shard))
         }
         _ => true,
     };
@@ -275,10 +281,7 @@ pub(crate) fn outbox(
     first: &mut u64,
     is_wanted: impl Fn(&OutboxItem) -> bool,
 ) -> Result<Vec<OutboxItem>, ReadError> {
-    let next = match view.get(&Key::Shard)? {
-        Some(Record::Shard(shard)) => shard.next_effect,
-        _ => 0,
-    };
+    let next = Shard::of(view)?.next_effect;
     let (mut wanted, mut lowest, mut from, mut passed) = (Vec::new(), None, *first, 0);
     while wanted.len() < EFFECTS_SEEN_MAX && passed < EFFECTS_PASSED_MAX {
         let items = view.outbox(from, EFFECTS_SEEN_MAX)?;
@@ -323,9 +326,12 @@ fn addressed(shards: &dyn Shards, item: &OutboxItem) -> Option<(ShardId, Command
             let (account, ticket) = (account.clone(), *ticket);
             (map.directory(&account)?, Command::DetachCode { account, ticket })
         }
-        Effect::EndPlaces { account, home, places } => {
+        Effect::EndPlaces { account, home, shard, places } => {
             let (account, places) = (account.clone(), places.clone());
-            (map.account(*home, &account)?, Command::Move(MoveStep::EndPlaces { account, places }))
+            (
+                shard.unwrap_or_else(|| map.first_account(*home, &account)),
+                Command::Move(MoveStep::EndPlaces { account, places }),
+            )
         }
         // Many steps at several shards ([`crate::moves`]).
         Effect::MoveHome { .. } => return None,

@@ -28,6 +28,9 @@ pub enum Error {
     /// The cluster was recovered without this directory.
     #[error("the cluster was recovered without this data directory")]
     Over,
+    /// The shard is in the map no more.
+    #[error("the shard has been removed")]
+    Removed,
     /// The data directories that were given are not what a recovery needs; says what is wrong.
     #[error("{0}")]
     Unrecoverable(String),

@@ -96,8 +96,7 @@ pub async fn run(replicas: Arc<Replicas>) {
             sleep(PAUSE).await;
         }
     }
-    let joins = replicas.map().shards().into_iter().map(|(shard, _)| join(replicas.clone(), shard));
-    tokio::join!(futures::future::join_all(joins), call_the_quiet(&replicas));
+    tokio::join!(replicas.follow_map(), call_the_quiet(&replicas));
 }
 
 /// For as long as a cluster may be founded, so that nobody who has lost everything founds another one.
@@ -287,6 +286,7 @@ pub async fn join(replicas: Arc<Replicas>, shard: ShardId) {
         let pause = match try_join(&replicas, shard).await {
             Ok(true) => LOOK_AGAIN,
             Ok(false) => PAUSE,
+            Err(Error::Removed) => return,
             Err(error) => {
                 tracing::debug!(shard = shard.0, %error, "the replica cannot be opened");
                 LOOK_AGAIN

@@ -109,7 +109,8 @@ mod tests {
         }
         fn submit(&self, shard: ShardId, _: Submission) -> BoxFuture<'_, Result<Committed, ShardError>> {
             self.submitted.lock().unwrap().push(shard);
-            let committed = Committed { reply: Ok(Outcome::Done), log_index: 1, shard_time_ms: 1, nonce: Vec::new() };
+            let committed =
+                Committed { reply: Ok(Outcome::Done), log_index: 1, shard_time_ms: 1, nonce: Vec::new(), shard: None };
             Box::pin(async move { Ok(committed) })
         }
         fn query(
@@ -125,7 +126,7 @@ mod tests {
             let (claim, home) = (ClaimId([1; 16]), RegionIndex(1));
             let entry = DirectoryEntry { account, claim, home, state: DirectoryState::Claimed };
             let answer = Answer::Directory(known.then_some(entry));
-            let observed = Observed { answer, age_ms: 0, shard_time_ms: 1, applied_index: 1 };
+            let observed = Observed { answer, age_ms: 0, shard_time_ms: 1, applied_index: 1, shard: ShardId(1) };
             let silent = ShardError::Unavailable { retry_after_ms: 1 };
             let answer = if self.is_silent { Err(silent) } else { Ok(observed) };
             Box::pin(async move { answer })

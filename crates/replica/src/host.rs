@@ -1,6 +1,7 @@
 //! All replicas of one node, and the way from this node to every shard of the cluster.
 
 mod asked;
+pub(crate) mod following;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -32,6 +33,7 @@ use crate::health::Health;
 use crate::identity::{Identity, random_id};
 use crate::link::Links;
 use crate::log_store::{LogStore, put_meta, read_meta};
+use crate::maps::Maps;
 use crate::network::Network;
 use crate::peer::PeerService;
 use crate::points::LinkPoints;
@@ -77,7 +79,7 @@ pub struct Options {
     pub zone: String,
     /// A voter of which nothing is heard for so long loses its vote to another node.
     pub replace_after: Duration,
-    /// The shard map.
+    /// The first shard map.
     pub map: ShardMap,
     /// Raft timings.
     pub timings: Timings,
@@ -132,7 +134,7 @@ pub struct Replicas {
     pub(crate) replace_after: Duration,
     /// As the directory's replica here had it last.
     registry: RwLock<Arc<Registry>>,
-    map: Arc<ShardMap>,
+    pub(crate) maps: Maps,
     keyring: Arc<Keyring>,
     config: Arc<openraft::Config>,
     identity: Arc<Identity>,
@@ -174,8 +176,8 @@ impl Replicas {
         );
         let (verifier, verifying) = Verifier::start();
         let links = Arc::new(Links::start(&identity, &options.net, &options.book));
-        let map = Arc::new(options.map);
-        let keyring = Keyring::new(options.vault, map.clone());
+        let maps = Maps::new(options.map);
+        let keyring = Keyring::new(options.vault, maps.latest());
         let replicas = Arc::new(Self {
             engine: options.engine,
             log_writer: options.log_writer,
@@ -188,7 +190,7 @@ impl Replicas {
             replace_after: options.replace_after,
             registry: RwLock::default(),
             keyring: keyring.clone(),
-            map,
+            maps,
             config,
             identity,
             links,
@@ -204,14 +206,8 @@ impl Replicas {
             left_behind: watch::Sender::new(false),
             tasks: Mutex::new(vec![verifying]),
         });
-        let is_over = replicas.identity.lineage().is_over();
-        for (shard, _) in replicas.map.shards().into_iter().filter(|_| !is_over) {
-            // One shard's trouble is not the node's: the supervisor sees to it.
-            if replicas.stored_id(shard)?.is_some()
-                && let Err(error) = replicas.open(shard).await
-            {
-                replicas.failed(shard, &error);
-            }
+        if !replicas.identity.lineage().is_over() {
+            replicas.open_stored().await?;
         }
         replicas.spawn(crate::lineage::guard(replicas.clone()));
         replicas.spawn(crate::registry::follow(replicas.clone()));
@@ -220,6 +216,21 @@ impl Replicas {
         replicas.spawn(supervise(replicas.clone()));
         replicas.spawn(crate::region_keys::keep(replicas.clone(), keyring));
         Ok(replicas)
+    }
+
+    /// Opens the replicas that lie here, in order of id: each may know of a later map, with more of them.
+    async fn open_stored(self: &Arc<Self>) -> Result<(), Error> {
+        let mut opened = None;
+        while let Some((shard, _)) = self.maps.latest().hosted().into_iter().find(|(shard, _)| Some(*shard) > opened) {
+            opened = Some(shard);
+            // One shard's trouble is not the node's: the supervisor sees to it.
+            if self.stored_id(shard)?.is_some()
+                && let Err(error) = self.open(shard).await
+            {
+                self.failed(shard, &error);
+            }
+        }
+        Ok(())
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -311,8 +322,7 @@ impl Replicas {
             return Err(Error::Over);
         }
         let Some(cluster) = self.identity.cluster() else { return Err(Error::Raft("no cluster yet".into())) };
-        let shards = self.map.shards();
-        let home = shards.iter().find(|(id, _)| *id == shard).and_then(|(_, region)| *region);
+        let (_, home) = self.maps.latest().hosted().into_iter().find(|(id, _)| *id == shard).ok_or(Error::Removed)?;
         let id = match self.stored_id(shard)? {
             Some(id) => id,
             None => {
@@ -332,6 +342,7 @@ impl Replicas {
             health: health.clone(),
             records: self.records.clone(),
             points: self.points.clone(),
+            maps: self.maps.clone(),
         };
         let state = Arc::new(State::open(opening(), shard, region)?);
         let parts = Parts {
@@ -352,8 +363,9 @@ impl Replicas {
         let replica = Arc::new(started.map_err(told)?);
         let duties = crate::duties::run(replica.clone(), self.clone());
         let members = crate::members::keep(replica.clone(), self.clone());
+        let transfers = crate::transfers::run(replica.clone(), self.clone());
         let duties = tokio::spawn(async move {
-            tokio::join!(duties, members);
+            tokio::join!(duties, members, transfers);
         });
         let hosted = Hosted { replica: replica.clone(), duties };
         self.hosted.write().unwrap_or_else(PoisonError::into_inner).insert(shard, hosted);
@@ -389,7 +401,7 @@ impl Replicas {
         }
     }
 
-    /// Throws away a replica whose records are damaged; a new one, under a new id, is then filled by its peers.
+    /// Throws a replica away, with its id.
     async fn discard(&self, shard: ShardId) -> Result<(), Error> {
         self.close(shard).await;
         let (first, _) = keys::state_range(shard, 0);
@@ -402,8 +414,6 @@ impl Replicas {
         batch.extend(MetaKey::ALL.map(|key| Write::Delete(Column::Meta, keys::meta(shard, key))));
         // Behind everything that the old replica had queued.
         self.log_writer.write(batch).await?;
-        tracing::warn!(shard = shard.0, "a damaged replica was discarded; it is rebuilt from its peers under a new id");
-        metrics::counter!(crate::metrics::REPLICAS_REBUILT).increment(1);
         Ok(())
     }
 
@@ -493,7 +503,7 @@ async fn supervise(replicas: Arc<Replicas>) {
         let broken = replicas.broken.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for (shard, damaged) in broken {
             match mend(&replicas, shard, damaged).await {
-                Ok(()) => {
+                Ok(()) | Err(Error::Removed) => {
                     replicas.broken.lock().unwrap_or_else(PoisonError::into_inner).remove(&shard);
                 }
                 Err(error) => replicas.failed(shard, &error),
@@ -505,7 +515,7 @@ async fn supervise(replicas: Arc<Replicas>) {
 /// Opens a replica again. A damaged one is first thrown away, if its peers are well without it, for they have what it
 /// lacks; otherwise its data stays.
 async fn mend(replicas: &Arc<Replicas>, shard: ShardId, damaged: bool) -> Result<(), Error> {
-    if !damaged {
+    if !damaged || replicas.maps.latest().hosted().iter().all(|(id, _)| *id != shard) {
         replicas.open(shard).await?;
         return Ok(());
     }
@@ -520,6 +530,8 @@ async fn mend(replicas: &Arc<Replicas>, shard: ShardId, damaged: bool) -> Result
         }
     }
     replicas.discard(shard).await?;
+    tracing::warn!(shard = shard.0, "a damaged replica was discarded; it is rebuilt from its peers under a new id");
+    metrics::counter!(crate::metrics::REPLICAS_REBUILT).increment(1);
     replicas.open(shard).await?;
     Ok(())
 }

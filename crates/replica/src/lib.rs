@@ -15,7 +15,7 @@
 //! **Invariant:** a shard has one replica on each node, and only its leader changes who is a member and who votes.
 //!
 //! Reading order: [`host`], [`replica`], [`proposer`], [`machine`], [`log_store`], [`network`], [`peer`], [`forming`], [`registry`], [`members`];
-//! [`lineage`] and [`recovery`] for clusters that have lost their majorities.
+//! [`maps`] and [`transfers`] for shards that are split and merged; [`lineage`] and [`recovery`] for clusters that have lost their majorities.
 
 pub mod cache;
 pub mod codec;
@@ -36,6 +36,7 @@ mod lineage;
 mod link;
 pub mod log_store;
 pub mod machine;
+pub mod maps;
 mod members;
 pub mod metrics;
 mod moves;
@@ -52,7 +53,9 @@ mod replica;
 pub mod runtime;
 mod snapshot;
 pub mod state;
+mod survey;
 mod suspensions;
+mod transfers;
 pub mod types;
 mod verifier;
 

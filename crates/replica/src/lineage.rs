@@ -105,7 +105,7 @@ pub(crate) async fn guard(replicas: Arc<Replicas>) {
 
 /// Writes down that it is over. True if nothing was ever here, so that this node may go on in the later incarnation.
 async fn leave(replicas: &Replicas, latest: Incarnation) -> Result<bool, Error> {
-    let shards: Vec<_> = replicas.map().shards().into_iter().map(|(shard, _)| shard).collect();
+    let shards: Vec<_> = replicas.map().hosted().into_iter().map(|(shard, _)| shard).collect();
     let engine = replicas.engine();
     let held = shards.iter().map(|shard| holds_anything(engine.as_ref(), *shard)).collect::<Result<Vec<_>, _>>()?;
     if held.contains(&true) {

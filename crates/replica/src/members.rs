@@ -33,7 +33,7 @@ use crate::replica::{ALIVE_WITHIN, Refusal, Replica};
 use crate::types::{LogId, Member};
 
 /// How often the leader looks when nobody asks for anything.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Between two steps, and between two looks while somebody waits for its place.
 const PAUSE: Duration = Duration::from_millis(5);
 /// A change of membership takes two entries.

@@ -12,7 +12,7 @@ use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_core::limits::{LUGGAGE_KEPT_MS, MOVE_PATIENCE_MS};
 use kindred_core::model::{DirectoryEntry, DirectoryState};
 use kindred_core::moving::{Luggage, MoveStep, Place, decided, errands, is_given_up};
-use kindred_core::state::{Key, ReadError, Record, View};
+use kindred_core::state::{Key, ReadError, Record, Shard, View};
 use kindred_wire::homes;
 use kindred_wire::shards::{Consistency, Shards};
 use tokio::task::JoinSet;
@@ -114,6 +114,9 @@ impl Mover<'_> {
     async fn goes_on(&self) -> bool {
         let Some(here) = self.replica.home() else { return true };
         loop {
+            if self.replica.noted(self.replica.state.read(|view, _| self.waits_for_slot(view))) != Some(false) {
+                return false;
+            }
             let errands = self.replica.state.read(|view, _| errands(view, here, self.account, self.home_epoch));
             let Some(errands) = self.replica.noted(errands) else { return false };
             if errands.is_empty() {
@@ -128,6 +131,12 @@ impl Mover<'_> {
                 }
             }
         }
+    }
+
+    /// True while something of the account lies here and its slot is on its way: whoever has that next goes on.
+    fn waits_for_slot(&self, view: &dyn View) -> Result<bool, ReadError> {
+        let has = |key: fn(AccountId) -> Key| Ok::<_, ReadError>(view.get(&key(self.account.clone()))?.is_some());
+        Ok(!Shard::of(view)?.changes(|| Some(self.account.slot())) && (has(Key::Account)? || has(Key::Luggage)?))
     }
 
     /// False if it has to be done again.
@@ -163,7 +172,10 @@ impl Mover<'_> {
         }
     }
 
-    async fn submits(&self, shard: ShardId, step: MoveStep) -> Option<Reply> {
+    async fn submits(&self, shard: ShardId, mut step: MoveStep) -> Option<Reply> {
+        if let MoveStep::Bring(luggage) = &mut step {
+            luggage.shard = Some(self.replica.shard());
+        }
         let submitted = self.shards.submit(shard, submission(by_cluster(Command::Move(step))));
         Some(timeout(PERFORM_WITHIN, submitted).await.ok()?.ok()?.reply)
     }
@@ -254,7 +266,7 @@ mod tests {
     fn no_account_that_moves_waits_behind_others_that_do_not_get_on() {
         let (ann, mut memory) = (AccountId::new(b"ann").unwrap(), Memory::default());
         let home = RegionIndex(1);
-        let deaf = || Effect::EndPlaces { account: ann.clone(), home, places: vec![1] };
+        let deaf = || Effect::EndPlaces { shard: None, account: ann.clone(), home, places: vec![1] };
         let mut changes: Vec<_> = (10..3_000).map(|id| waits(id, deaf())).collect();
         changes.extend((3_000..3_004).map(|id| waits(id, Effect::MoveHome { account: ann.clone(), home_epoch: id })));
         memory.absorb(&changes);

@@ -7,6 +7,7 @@ use kindred_core::command::{Command, Committed, Entry, Envelope};
 use kindred_core::env::Env;
 use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX};
 use kindred_core::moving::MoveStep;
+use kindred_core::transfer::TransferStep;
 use kindred_store::codec::encode_entry;
 use kindred_wire::shards::ShardError;
 use tokio::sync::{mpsc, oneshot};
@@ -102,7 +103,8 @@ impl Proposer {
             Ok(response) => {
                 let shard_time_ms = response.data.time_ms;
                 for (reply, (outcome, log_index)) in waiting.into_iter().zip(response.data.replies) {
-                    let committed = Committed { reply: outcome, log_index, shard_time_ms, nonce: Vec::new() };
+                    let committed =
+                        Committed { reply: outcome, log_index, shard_time_ms, nonce: Vec::new(), shard: None };
                     let _ = reply.send(Ok(committed));
                 }
                 self.state.points().reach(ANSWERED, &links, response.log_id.index).await;
@@ -167,6 +169,8 @@ fn weight(envelope: &Envelope) -> usize {
         Command::Expire { tickets } => PLAIN + 20 * tickets.len(),
         Command::Install { bundle, .. } => bundle.weight(),
         Command::Move(MoveStep::Bring(luggage)) => luggage.weight(),
+        Command::Transfer(TransferStep::Bring(parcel)) => parcel.weight(),
+        Command::Transfer(TransferStep::Clear { keys, .. }) => PLAIN + 200 * keys.len(),
         _ => PLAIN,
     }
 }

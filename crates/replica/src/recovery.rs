@@ -14,6 +14,7 @@
 
 mod homes;
 mod rebuild;
+mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,7 @@ use crate::state::Applied;
 use crate::types::{LogEntry, LogId, Member, Membership};
 
 pub use crate::lineage::{Incarnation, Lineage};
+pub use slots::latest_map;
 
 use self::rebuild::Rebuild;
 
@@ -96,6 +98,8 @@ pub struct Plan {
     pub instead_of: Option<u64>,
     /// In order of id.
     pub shards: Vec<Source>,
+    /// Shards that a split has made and of which nothing is here. Their slots go back to a giver that still has them.
+    pub missing: Vec<ShardId>,
 }
 
 /// Where a shard comes from.
@@ -114,7 +118,7 @@ pub struct Source {
 impl Plan {
     /// Nothing that was acknowledged is missing anywhere.
     pub fn is_whole(&self) -> bool {
-        self.shards.iter().all(|source| source.is_whole)
+        self.missing.is_empty() && self.shards.iter().all(|source| source.is_whole)
     }
 }
 
@@ -146,7 +150,7 @@ pub struct Recovered {
     pub missing_some: Vec<AccountId>,
 }
 
-/// Looks at a data directory and changes nothing.
+/// Looks at a data directory and changes nothing. `map`, here and below, is the [`latest_map`].
 ///
 /// # Errors
 /// [`Error::Unrecoverable`] if it is of no cluster; others if it cannot be read.
@@ -160,7 +164,7 @@ pub fn look(engine: &dyn Engine, map: &ShardMap) -> Result<Found, Error> {
         return refused(format!("{node} has not founded its cluster yet; start it, and it goes on"));
     }
     let mut shards = BTreeMap::new();
-    for (shard, _) in map.shards() {
+    for (shard, _) in map.hosted() {
         if let Some(kept) = kept(engine, shard)? {
             shards.insert(shard, kept);
         }
@@ -278,9 +282,12 @@ pub fn plan(found: &[Found], map: &ShardMap) -> Result<Plan, Error> {
     if incarnation > INCARNATIONS_MAX {
         return refused(format!("this cluster was recovered {INCARNATIONS_MAX} times; move its accounts to a new one"));
     }
-    let sources = map.shards().into_iter().map(|(shard, home)| source(found, shard, home));
+    let is_lost = |shard: ShardId| !map.is_first(shard) && found.iter().all(|found| !found.shards.contains_key(&shard));
+    let missing = map.shards().into_iter().map(|(shard, _)| shard).filter(|shard| is_lost(*shard)).collect();
+    let sources =
+        map.hosted().into_iter().filter(|(shard, _)| !is_lost(*shard)).map(|(shard, home)| source(found, shard, home));
     let (instead_of, shards) = ((latest > own).then_some(latest), sources.collect::<Result<_, _>>()?);
-    let plan = Plan { cluster: survivor.cluster, incarnation, instead_of, shards };
+    let plan = Plan { cluster: survivor.cluster, incarnation, instead_of, shards, missing };
     // One that was left behind for good reason must not take the place of what there is. A majority shows that there was none.
     if instead_of.is_some() && !plan.is_whole() {
         return refused(format!(
@@ -321,7 +328,8 @@ pub fn recover(
             rebuild.stage(disks[source.from], source, kept)?;
         }
     }
-    rebuild.compare(map)?;
+    let map = rebuild.settle_slots(map)?;
+    rebuild.compare(&map)?;
     rebuild.switch()
 }
 

@@ -147,7 +147,7 @@ pub(crate) async fn keep(replicas: Arc<Replicas>, keyring: Arc<Keyring>) {
         let keys = read(&replicas).await;
         keyring.take(&keys);
         let leads = |named: &RegionShards| {
-            named.shards.first().and_then(|shard| replicas.replica(*shard)).is_some_and(|replica| replica.leads())
+            named.shards.first().and_then(|(shard, _)| replicas.replica(*shard)).is_some_and(|replica| replica.leads())
         };
         let steps = keyring.made(&keys, leads).into_iter().chain(turn(&replicas));
         let done = futures::future::join_all(steps.map(|step| propose(&replicas, step)));

@@ -276,7 +276,7 @@ impl Replicas {
 /// What the directory's leader does for nodes that leave: once no shard has a replica there, they have left.
 pub(crate) async fn close(replica: &Replica, replicas: &Replicas, registry: &Registry) {
     for (name, known) in registry.nodes.iter().filter(|(_, known)| known.state == NodeState::Leaving) {
-        let shards = replicas.map().shards();
+        let shards = replicas.map().hosted();
         let standings = shards.iter().map(|(shard, _)| replicas.standing(*shard));
         let standings = futures::future::join_all(standings).await;
         // A leader that has not heard yet that it leaves might take it in again.

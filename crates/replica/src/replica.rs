@@ -209,7 +209,7 @@ impl Replica {
     }
 
     /// Verifies, proposes, and waits for the decision.
-    pub async fn submit(&self, submission: Submission) -> Result<Committed, Refusal> {
+    pub async fn submit(&self, submission: &Submission) -> Result<Committed, Refusal> {
         if !self.leads() {
             return Err(self.not_leader());
         }
@@ -219,11 +219,12 @@ impl Replica {
         }
         let within = Duration::from_millis(submission.propose_within_ms.min(PROPOSE_WITHIN_MS_MAX));
         let deadline = Instant::now() + within;
-        let envelope = match self.admit(&submission).await? {
+        let envelope = match self.admit(submission).await? {
             Ok(envelope) => envelope,
-            Err(kept) if kept.log_index > 0 => return Ok(kept),
+            // A kept answer stands, and "wrong shard" decides nothing.
+            Err(kept) if kept.log_index > 0 || matches!(kept.reply, Err(Rejection::WrongShard)) => return Ok(kept),
             // It decides nothing, and whoever sends the same again with a good nonce is answered from the present state.
-            Err(stale) if matches!(stale.reply, Err(Rejection::NonceStale { .. })) && !may_be_held(&submission) => {
+            Err(stale) if matches!(stale.reply, Err(Rejection::NonceStale { .. })) && !may_be_held(submission) => {
                 return Ok(stale);
             }
             Err(_) => {
@@ -232,7 +233,7 @@ impl Replica {
                 if self.misses_key(&submission.envelope.command) {
                     self.learn_keys().await?;
                 }
-                match self.admit(&submission).await? {
+                match self.admit(submission).await? {
                     Ok(envelope) => envelope,
                     Err(committed) => return Ok(committed),
                 }
@@ -243,7 +244,7 @@ impl Replica {
             return Err(ShardError::DiskFull.into());
         }
         let committed = self.propose(envelope, deadline).await?;
-        let nonce = self.gate(&self.ticket_keys(), committed.shard_time_ms).next_nonce(&submission);
+        let nonce = self.gate(&self.ticket_keys(), committed.shard_time_ms).next_nonce(submission);
         Ok(Committed { nonce, ..committed })
     }
 
@@ -398,7 +399,7 @@ impl Replica {
             let now_ms = self.state.estimate(live);
             let answer = answer(view, &keys, now_ms, query)?;
             let applied_index = live.applied.map_or(0, |id| id.index);
-            Ok(Observed { answer, age_ms, shard_time_ms: now_ms, applied_index })
+            Ok(Observed { shard: self.shard(), answer, age_ms, shard_time_ms: now_ms, applied_index })
         });
         let observed = self.readable(looked)?;
         Ok(match query {

@@ -9,7 +9,8 @@ use kindred_core::command::Aggregate;
 use kindred_core::env::Env;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::limits::SHARD_TIME_STEP_MS_MAX;
-use kindred_core::state::{Key, Record, Shard, View as _};
+use kindred_core::map::ShardMap;
+use kindred_core::state::{Key, Record, Shard};
 use kindred_store::engine::{Batch, Column, Durability, Engine, Read, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::log_writer::LogWriter;
@@ -21,8 +22,13 @@ use crate::codec::{Compact, Malformed, take_option};
 use crate::error::Error;
 use crate::health::Health;
 use crate::log_store::{put_meta, read_meta};
+use crate::maps::Maps;
 use crate::points::LinkPoints;
+use crate::survey::Tap;
 use crate::types::{LogId, StoredMembership};
+
+/// The generation of a state that never was a snapshot.
+pub const FIRST_GENERATION: u32 = 1;
 
 /// The state of one shard on this node.
 pub struct State {
@@ -43,6 +49,9 @@ pub struct State {
     log_writer: LogWriter,
     records: Arc<Records>,
     points: LinkPoints,
+    maps: Maps,
+    /// Sees every write, while slots move.
+    pub(crate) tap: Tap,
     /// Next generation to stage a snapshot in; never one that was used before by this process.
     next_generation: Mutex<u32>,
     #[cfg(kindred_mutants)]
@@ -63,6 +72,8 @@ pub struct Opening {
     pub records: Arc<Records>,
     /// Where tests hold links.
     pub points: LinkPoints,
+    /// Hears of every map that is applied.
+    pub maps: Maps,
 }
 
 /// Where the state stands.
@@ -120,14 +131,14 @@ pub fn voters_at(record: &Bytes) -> Option<Vec<BTreeSet<u64>>> {
 impl State {
     /// Opens the shard's state, and clears what an interrupted snapshot left behind.
     pub fn open(opening: Opening, shard: ShardId, region: RegionIndex) -> Result<Self, Error> {
-        let Opening { engine, log_writer, env, health, records, points } = opening;
+        let Opening { engine, log_writer, env, health, records, points, maps } = opening;
         let stored = read_meta::<Applied>(engine.as_ref(), shard, MetaKey::Applied)?;
         let (generation, applied, membership) = match stored {
             Some(stored) => (stored.generation, stored.applied, stored.membership),
-            None => (1, None, StoredMembership::default()),
+            None => (FIRST_GENERATION, None, StoredMembership::default()),
         };
         engine.commit(others(shard, generation), Durability::Buffered)?;
-        let Shard { time_ms, suspending, .. } = clock(engine.as_ref(), shard, generation)?;
+        let Shard { time_ms, suspending, .. } = begin(StateView::new(engine.as_ref(), shard, generation), &maps)?;
         let (seen_at_ms, space) = (env.clock.monotonic_ms(), records.space());
         let live = Live { generation, applied, membership, time_ms, seen_at_ms, space };
         Ok(Self {
@@ -145,6 +156,8 @@ impl State {
             log_writer,
             records,
             points,
+            maps,
+            tap: Tap::default(),
             next_generation: Mutex::new(generation + 1),
             #[cfg(kindred_mutants)]
             before_latest: Mutex::default(),
@@ -229,10 +242,15 @@ impl State {
         batch.push(put_meta(self.shard, MetaKey::Applied, &record));
         #[cfg(kindred_mutants)]
         let batch = self.written_by_mistake(batch)?;
+        self.tap.writes(&batch);
         self.engine.commit(batch, Durability::Buffered)?;
         // The first in the order of keys, and in every entry that has commands.
         if let Some((Key::Shard, Some(Record::Shard(shard)))) = change.changes.first() {
             self.suspends.store(shard.suspending > 0, Ordering::Relaxed);
+        }
+        // The last in that order. Whoever is told "wrong shard" by this state finds the right one in the node's map.
+        if let Some((Key::Map, Some(Record::Map(map)))) = change.changes.last() {
+            self.maps.hear(map);
         }
         self.records.committed(live.space, change.changes);
         live.membership = record.membership;
@@ -295,7 +313,8 @@ impl State {
         membership: StoredMembership,
     ) -> Result<(), Error> {
         self.health.check()?;
-        let Shard { time_ms, suspending, .. } = clock(self.engine.as_ref(), self.shard, generation)?;
+        let Shard { time_ms, suspending, .. } =
+            begin(StateView::new(self.engine.as_ref(), self.shard, generation), &self.maps)?;
         let record = Applied { generation, applied, membership: membership.clone() };
         // Through the log writer, which ends the node if a sync fails. Until the switch below, readers see the old state.
         self.log_writer.write(vec![put_meta(self.shard, MetaKey::Applied, &record)]).await?;
@@ -305,6 +324,7 @@ impl State {
             #[cfg(kindred_mutants)]
             let space = if kindred_core::mutants::is("cache-outlives-install") { live.space } else { space };
             *live = Live { generation, applied, membership, time_ms, seen_at_ms, space };
+            self.tap.void();
             self.suspends.store(suspending > 0, Ordering::Relaxed);
             self.engine.commit(others(self.shard, generation), Durability::Buffered)?;
         }
@@ -392,12 +412,10 @@ pub struct Committing {
     pub effects: bool,
 }
 
-fn clock(engine: &dyn Read, shard: ShardId, generation: u32) -> Result<Shard, Error> {
-    let record = StateView::new(engine, shard, generation).get(&Key::Shard);
-    match record? {
-        Some(Record::Shard(shard)) => Ok(shard),
-        _ => Ok(Shard::default()),
-    }
+/// The record of a state that is about to be used; its map is told to the node.
+fn begin(view: StateView<'_>, maps: &Maps) -> Result<Shard, Error> {
+    ShardMap::of(&view)?.iter().for_each(|map| maps.hear(map));
+    Ok(Shard::of(&view)?)
 }
 
 type Senders = Arc<Mutex<BTreeMap<Aggregate, watch::Sender<u64>>>>;

@@ -9,7 +9,7 @@ use kindred_core::command::{Answer, Command, Envelope, Outcome, Proven, Query, S
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::incarnation::of;
 use kindred_core::model::{DirectoryEntry, Rejection};
-use kindred_core::state::View as _;
+use kindred_core::state::{Shard, View as _};
 use kindred_core::suspension::SignedUnlink;
 use kindred_wire::homes::{self, Search};
 use kindred_wire::shards::{Consistency, Shards};
@@ -51,8 +51,10 @@ pub(crate) async fn send_home(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
             let page = replica.noted(read).unwrap_or_default();
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
+            let Some(shard) = replica.noted(replica.state.read(|view, _| Shard::of(view))) else { break };
             let held: Vec<Held> = page
                 .into_iter()
+                .filter(|(account, _)| shard.changes(|| Some(account.slot())))
                 .flat_map(|(account, all)| {
                     all.into_iter().filter_map(move |held| Some((account.clone(), held.session, held.unlink?)))
                 })
@@ -160,11 +162,23 @@ mod tests {
         }
         fn submit(&self, _: ShardId, _: Submission) -> BoxFuture<'_, Result<Committed, ShardError>> {
             let reply = Err(self.refusal.clone());
-            Box::pin(std::future::ready(Ok(Committed { reply, log_index: 1, shard_time_ms: 1, nonce: Vec::new() })))
+            Box::pin(std::future::ready(Ok(Committed {
+                reply,
+                log_index: 1,
+                shard_time_ms: 1,
+                nonce: Vec::new(),
+                shard: None,
+            })))
         }
         fn query(&self, _: ShardId, _: Query, _: Consistency) -> BoxFuture<'_, Result<Observed, ShardError>> {
             let answer = Answer::Session { status: self.status.clone(), set_version: self.set_version };
-            Box::pin(std::future::ready(Ok(Observed { answer, age_ms: 0, shard_time_ms: 1, applied_index: 1 })))
+            Box::pin(std::future::ready(Ok(Observed {
+                answer,
+                age_ms: 0,
+                shard_time_ms: 1,
+                applied_index: 1,
+                shard: ShardId(1),
+            })))
         }
         fn changed(&self, _: ShardId, _: Aggregate, _: u64) -> BoxFuture<'static, ()> {
             Box::pin(std::future::pending())

@@ -30,6 +30,7 @@ mod reply;
 mod revoked;
 mod shard;
 mod suspension;
+mod transfer;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kindred_core::command::{Answer, Committed, Entry, Query, Submission};
@@ -111,6 +112,8 @@ pub enum Kind {
     Moved = 201,
     /// [`Record::Suspensions`].
     Suspensions = 230,
+    /// [`Record::Map`].
+    Map = 240,
 }
 
 /// Bytes that are not what they should be, and in what.
@@ -196,13 +199,15 @@ pub fn encode_record(record: &Record) -> Bytes {
         Record::Luggage(luggage) => sealed(Kind::Luggage, &pb::Luggage::from(luggage.as_ref())),
         Record::Moved(moved) => sealed(Kind::Moved, &pb::Moved::from(moved)),
         Record::Suspensions(all) => sealed(Kind::Suspensions, &suspension::all_to(all)),
+        Record::Map(map) => sealed(Kind::Map, &pb::ShardMap::from(map.as_ref())),
     }
 }
 
 /// Reads the record under `key`; a record of another arm there is malformed.
 pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
     Ok(match key {
-        Key::Shard => Record::Shard(unseal::<pb::Shard>(Kind::Shard, bytes, "shard")?.into()),
+        Key::Shard => Record::Shard(unseal::<pb::Shard>(Kind::Shard, bytes, "shard")?.try_into()?),
+        Key::Map => Record::Map(unseal::<pb::ShardMap>(Kind::Map, bytes, "shard map")?.try_into()?),
         Key::Directory(_) => {
             Record::Directory(unseal::<pb::DirectoryEntry>(Kind::Directory, bytes, "directory entry")?.try_into()?)
         }

@@ -35,6 +35,7 @@
 //! | 200 Luggage | account | one per account that was brought and does not live here yet | Move |
 //! | 201 Moved | account | one per account that has lived here, for ever | Move |
 //! | 230 Suspensions | account | one per account of another region that has any, for `SUSPENSION_MS_MAX` | Suspend, Lift, Tick |
+//! | 240 Map | none | one in the directory's first shard, and in each that has got or given slots | Transfer |
 //!
 //! # Column `meta`: shard ‖ tag (u8)
 //!
@@ -43,10 +44,14 @@
 //! Integers are big-endian. An account id is written with `00` escaped as `00 FF` and ends with `00 00`; all other ids
 //! have a fixed width. Both keep the order of the values, so the order of records is that of [`Key`].
 
+mod ranges;
+
 use kindred_core::id::{AccountId, Digest, RequestId, SessionId, ShardId, TicketId};
 use kindred_core::state::{Key, Timer};
 
 use crate::codec::{Kind, Malformed};
+
+pub use ranges::*;
 
 /// Not a shard: the prefix of what belongs to the node as a whole.
 pub const NODE: ShardId = ShardId(u32::MAX);
@@ -73,6 +78,7 @@ const FORGOTTEN: u8 = 190;
 const LUGGAGE: u8 = 200;
 const MOVED: u8 = 201;
 const SUSPENSIONS: u8 = 230;
+const MAP: u8 = 240;
 
 /// What goes with an account, in the order of keys.
 const BELONGINGS: [u8; 8] = [ACCOUNT, TOMBSTONE, CHANGE, OUTCOME, ACCOUNT_REPLY, KEY_INDEX, STUB, CODES];
@@ -185,126 +191,6 @@ pub fn state(shard: ShardId, generation: u32, key: &Key) -> Vec<u8> {
     out
 }
 
-/// The range of one generation of a shard's state: `from <= key < to`.
-pub fn state_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
-    let from = prefix(shard, generation);
-    let to = successor(&from);
-    (from, to)
-}
-
-/// The range of the timers due at or before `until_ms`.
-pub(crate) fn timers_range(shard: ShardId, generation: u32, until_ms: u64) -> (Vec<u8>, Vec<u8>) {
-    let mut from = prefix(shard, generation);
-    from.push(TIMER);
-    let mut until = from.clone();
-    until.extend_from_slice(&until_ms.to_be_bytes());
-    (from, successor(&until))
-}
-
-/// The range of the outbox from `number` on.
-pub(crate) fn outbox_range(shard: ShardId, generation: u32, number: u64) -> (Vec<u8>, Vec<u8>) {
-    let mut all = prefix(shard, generation);
-    all.push(OUTBOX);
-    (state(shard, generation, &Key::Outbox(number)), successor(&all))
-}
-
-/// The range of what entries behind log index `after` ended.
-pub(crate) fn revoked_range(shard: ShardId, generation: u32, after: u64) -> (Vec<u8>, Vec<u8>) {
-    let mut all = prefix(shard, generation);
-    all.push(REVOKED);
-    (successor(&state(shard, generation, &Key::Revoked(after))), successor(&all))
-}
-
-/// The range of the accounts behind `after`, or of all.
-pub(crate) fn accounts_range(shard: ShardId, generation: u32, after: Option<&AccountId>) -> (Vec<u8>, Vec<u8>) {
-    behind(shard, generation, ACCOUNT, after)
-}
-
-/// The range of the suspensions of accounts behind `after`, or of all.
-pub(crate) fn suspensions_range(shard: ShardId, generation: u32, after: Option<&AccountId>) -> (Vec<u8>, Vec<u8>) {
-    behind(shard, generation, SUSPENSIONS, after)
-}
-
-fn behind(shard: ShardId, generation: u32, tag: u8, after: Option<&AccountId>) -> (Vec<u8>, Vec<u8>) {
-    let mut all = prefix(shard, generation);
-    all.push(tag);
-    let to = successor(&all);
-    if let Some(after) = after {
-        push_account(&mut all, after);
-        all = successor(&all);
-    }
-    (all, to)
-}
-
-/// The range of all entries of the directory in this shard.
-pub fn directory_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
-    kind_range(shard, generation, DIRECTORY)
-}
-
-/// The range of the changes that are kept of all accounts.
-pub fn changes_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
-    kind_range(shard, generation, CHANGE)
-}
-
-/// The range of all accounts that were brought and do not live here yet.
-pub fn luggage_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
-    kind_range(shard, generation, LUGGAGE)
-}
-
-/// The range of the notes of all accounts that have lived here.
-pub fn moved_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
-    kind_range(shard, generation, MOVED)
-}
-
-/// The range of what is left of all deleted accounts.
-pub fn deletions_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
-    kind_range(shard, generation, DELETED)
-}
-
-fn kind_range(shard: ShardId, generation: u32, tag: u8) -> (Vec<u8>, Vec<u8>) {
-    let mut from = prefix(shard, generation);
-    from.push(tag);
-    let to = successor(&from);
-    (from, to)
-}
-
-/// The range of an account's tombstones.
-pub fn tombstones_range(shard: ShardId, generation: u32, account: &AccountId) -> (Vec<u8>, Vec<u8>) {
-    account_range(shard, generation, TOMBSTONE, account)
-}
-
-/// The range of what became of tickets at an account.
-pub(crate) fn outcomes_range(shard: ShardId, generation: u32, account: &AccountId) -> (Vec<u8>, Vec<u8>) {
-    account_range(shard, generation, OUTCOME, account)
-}
-
-/// The range of the device keys of an account's ended sessions.
-pub(crate) fn key_marks_range(shard: ShardId, generation: u32, account: &AccountId) -> (Vec<u8>, Vec<u8>) {
-    account_range(shard, generation, KEY_INDEX, account)
-}
-
-/// The range of an account's stubs.
-pub fn stubs_range(shard: ShardId, generation: u32, account: &AccountId) -> (Vec<u8>, Vec<u8>) {
-    account_range(shard, generation, STUB, account)
-}
-
-fn account_range(shard: ShardId, generation: u32, tag: u8, account: &AccountId) -> (Vec<u8>, Vec<u8>) {
-    let mut from = prefix(shard, generation);
-    from.push(tag);
-    push_account(&mut from, account);
-    let to = successor(&from);
-    (from, to)
-}
-
-/// The ranges of everything that goes with an account, in order.
-pub(crate) fn belongings_ranges(
-    shard: ShardId,
-    generation: u32,
-    account: &AccountId,
-) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
-    BELONGINGS.into_iter().map(move |tag| account_range(shard, generation, tag, account))
-}
-
 /// A key by itself, without shard and generation.
 pub(crate) fn record(key: &Key) -> Vec<u8> {
     let mut out = Vec::with_capacity(80);
@@ -347,6 +233,7 @@ fn parse_key(rest: &mut Rest<'_>) -> Result<Key, Malformed> {
         REGION_KEYS => Key::RegionKeys,
         REVOKED => Key::Revoked(rest.u64()?),
         REGISTRY => Key::Registry,
+        MAP => Key::Map,
         FORGOTTEN => Key::Forgotten(SessionId(rest.array()?)),
         LUGGAGE => Key::Luggage(rest.account()?),
         MOVED => Key::Moved(rest.account()?),
@@ -368,6 +255,7 @@ fn push_record_key(out: &mut Vec<u8>, key: &Key) {
         Key::Shard => out.push(SHARD),
         Key::RegionKeys => out.push(REGION_KEYS),
         Key::Registry => out.push(REGISTRY),
+        Key::Map => out.push(MAP),
         Key::Directory(account) => {
             out.push(DIRECTORY);
             push_account(out, account);

@@ -34,6 +34,14 @@ impl<'a> StateView<'a> {
         self.read.get(Column::State, key).map_err(unreadable)
     }
 
+    /// Keys of all kinds in order, those behind `after` if it is given, at most `limit`.
+    pub fn keys(&self, after: Option<&Key>, limit: usize) -> Result<Vec<Key>, ReadError> {
+        let (first, to) = keys::state_range(self.shard, self.generation);
+        let from = after.map_or(first, |key| [keys::state(self.shard, self.generation, key), vec![0]].concat());
+        let pairs = self.read.scan(Column::State, &from, &to, limit).map_err(unreadable)?;
+        pairs.iter().map(|(key, _)| Ok(keys::parse_state(key).map_err(damaged)?.2)).collect()
+    }
+
     fn range(&self, (from, to): (Vec<u8>, Vec<u8>), limit: usize) -> Result<Vec<(Key, Record)>, ReadError> {
         let pairs = self.read.scan(Column::State, &from, &to, limit).map_err(unreadable)?;
         pairs

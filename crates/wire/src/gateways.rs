@@ -76,6 +76,8 @@ struct Stream {
     /// None while it is open.
     ended_at: Option<Instant>,
     applied: BTreeMap<ShardId, Place>,
+    /// It follows whatever shards there are, and has applied nothing of one that is newer than the stream.
+    is_of_all: bool,
 }
 
 /// One stream of a gateway, for as long as this is kept.
@@ -89,8 +91,8 @@ impl Gateways {
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A gateway begins to follow these shards; none if there is no room for it.
-    pub fn enter(self: &Arc<Self>, gateway: GatewayId, shards: &[ShardId]) -> Option<Seat> {
+    /// A gateway begins to follow these shards, which it has named or which are all; none if there is no room for it.
+    pub fn enter(self: &Arc<Self>, gateway: GatewayId, shards: &[ShardId], is_of_all: bool) -> Option<Seat> {
         let mut streams = self.lock();
         streams.all.retain(|_, stream| stream.counts() && (stream.ended_at.is_none() || stream.gateway != gateway));
         if streams.all.values().filter(|stream| stream.ended_at.is_none()).count() >= GATEWAYS_MAX {
@@ -99,7 +101,7 @@ impl Gateways {
         let number = streams.next;
         streams.next += 1;
         let applied = shards.iter().map(|shard| (*shard, Place::default())).collect();
-        streams.all.insert(number, Stream { gateway, ended_at: None, applied });
+        streams.all.insert(number, Stream { gateway, ended_at: None, applied, is_of_all });
         Some(Seat { gateways: self.clone(), number })
     }
 
@@ -120,7 +122,10 @@ impl Gateways {
 
     fn look(&self, asked: &Asked) -> Heard {
         let streams = self.lock();
-        let follows = |stream: &Stream| Some((stream.gateway, *stream.applied.get(&asked.shard)? >= asked.place));
+        let follows = |stream: &Stream| match stream.applied.get(&asked.shard) {
+            Some(applied) => Some((stream.gateway, *applied >= asked.place)),
+            None => stream.is_of_all.then_some((stream.gateway, false)),
+        };
         streams.all.values().filter(|stream| stream.counts()).filter_map(follows).collect()
     }
 
@@ -176,8 +181,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn whoever_asks_for_more_is_answered_when_one_more_has_applied_it() {
         let gateways = Arc::<Gateways>::default();
-        let (first, second) = (gateways.enter([1; 16], &[SHARD]).unwrap(), gateways.enter([2; 16], &[SHARD]).unwrap());
-        let _elsewhere = gateways.enter([3; 16], &[ShardId(200)]).unwrap();
+        let (first, second) =
+            (gateways.enter([1; 16], &[SHARD], false).unwrap(), gateways.enter([2; 16], &[SHARD], false).unwrap());
+        let _elsewhere = gateways.enter([3; 16], &[ShardId(200)], false).unwrap();
         assert!(first.applied(SHARD, at(7)));
         assert!(!first.applied(ShardId(200), at(9)), "it does not follow that shard");
         assert_eq!(gateways.heard(asked(None, 60_000)).await, [([1; 16], true), ([2; 16], false)]);
@@ -194,5 +200,13 @@ mod tests {
         assert_eq!(gateways.heard(asked(None, 60_000)).await.len(), 2, "it may be on its way to another node");
         sleep(LINGERS).await;
         assert_eq!(gateways.heard(asked(None, 60_000)).await, [([2; 16], true)]);
+    }
+
+    #[tokio::test]
+    async fn who_follows_all_shards_is_waited_for_in_one_that_is_newer_than_its_stream() {
+        let gateways = Arc::new(Gateways::default());
+        let _seat = gateways.enter([1; 16], &[SHARD], true);
+        let asked = Asked { shard: ShardId(10_000), place: Place::default(), more_than: None, within_ms: 0 };
+        assert_eq!(gateways.heard(asked).await, [([1; 16], false)]);
     }
 }

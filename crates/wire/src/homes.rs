@@ -267,7 +267,7 @@ mod tests {
                 Said::Elsewhere(whereabouts) => Err(Rejection::AccountElsewhere(whereabouts)),
                 Said::Silent => return Box::pin(std::future::ready(Err(self.silence))),
             };
-            let committed = Committed { reply, log_index: 1, shard_time_ms: 1, nonce: Vec::new() };
+            let committed = Committed { reply, log_index: 1, shard_time_ms: 1, nonce: Vec::new(), shard: None };
             Box::pin(std::future::ready(Ok(committed)))
         }
         fn query(&self, _: ShardId, query: Query, _: Consistency) -> BoxFuture<'_, Result<Observed, ShardError>> {
@@ -280,7 +280,13 @@ mod tests {
                     home: RegionIndex(home),
                     state,
                 });
-                Observed { answer: Answer::Directory(entry), age_ms: 0, shard_time_ms: 1, applied_index: 1 }
+                Observed {
+                    answer: Answer::Directory(entry),
+                    age_ms: 0,
+                    shard_time_ms: 1,
+                    applied_index: 1,
+                    shard: ShardId(1),
+                }
             });
             Box::pin(std::future::ready(observed))
         }

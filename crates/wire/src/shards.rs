@@ -49,6 +49,8 @@ pub enum Consistency {
 /// An answer and how old it may be.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Observed {
+    /// Who has answered: another shard than the one that was asked, if the slot has moved.
+    pub shard: ShardId,
     /// The answer.
     pub answer: Answer,
     /// 0 for linearizable; for local, ms since the replica last heard from a leader that had nothing newer.
@@ -59,7 +61,8 @@ pub struct Observed {
     pub applied_index: u64,
 }
 
-/// Access to every shard of the cluster from one node.
+/// Access to every shard of the cluster from one node. What is about a slot goes on to its owner if the shard that is named has
+/// given it away, and waits a little while it moves; then [`Shards::map`] is as new as the answer.
 pub trait Shards: Send + Sync + 'static {
     /// The cluster; none before this node belongs to one, and then no shard answers either.
     fn cluster(&self) -> Option<ClusterId>;

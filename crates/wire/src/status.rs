@@ -22,6 +22,8 @@ use crate::shards::ShardError;
 pub const DOMAIN: &str = "kindred";
 /// Pause that is advised where nothing better is known.
 pub const RETRY_AFTER_MS: u64 = 250;
+/// Metadata of a NEW_TICKET that says nothing of what becomes of the ticket: the name of its region, which does not answer.
+pub const LOST_REGION: &str = "lost_region";
 
 const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 const RETRY_INFO: &str = "type.googleapis.com/google.rpc.RetryInfo";
@@ -113,6 +115,7 @@ impl Failure {
                 Self::new(Reason::TooFewNodes).with("left", left).with("needed", needed)
             }
             Rejection::AccountElsewhere(_) => Self::new(Reason::AccountMoving),
+            Rejection::WrongShard => Self::new(Reason::ShardUnavailable),
         }
     }
 

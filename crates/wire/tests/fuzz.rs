@@ -109,6 +109,7 @@ fn whole_accounts_and_cursors() {
     };
     holds(7, &[tell(&whole)], read, tell);
     let cursor = |(shard, account): &(u32, Option<kindred_core::id::AccountId>)| admin::Cursor {
+        map_epoch: 0,
         shard: *shard,
         account: account.as_ref().map(|id| convert::raw(id.as_bytes())).unwrap_or_default(),
     };

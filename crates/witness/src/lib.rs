@@ -24,7 +24,7 @@ mod watch;
 use kindred_check::Refusal;
 use kindred_client::Error;
 use kindred_wire::reason::Retry;
-use kindred_wire::status::tombstone;
+use kindred_wire::status::{LOST_REGION, metadata, tombstone};
 
 pub use ask::Ask;
 pub use gateway::{Edge, Follower};
@@ -36,7 +36,9 @@ pub use watch::Watcher;
 /// a deadline, any UNAVAILABLE.
 pub fn refusal(error: &Error) -> Option<Refusal> {
     let reason = error.reason()?;
-    if matches!(reason.retry(), Retry::After | Retry::SameRequestId) {
+    // What becomes of the ticket of a lost region nobody has said.
+    let is_lost = error.status().is_some_and(|status| metadata(status).contains_key(LOST_REGION));
+    if is_lost || matches!(reason.retry(), Retry::After | Retry::SameRequestId) {
         return None;
     }
     let tombstone = error.status().and_then(tombstone).map(|t| record::tombstone(&t));

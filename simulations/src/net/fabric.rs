@@ -370,6 +370,14 @@ impl Core {
             let Machine { state, group, .. } = &self.machines[packet.to];
             match (*state, *group) {
                 (State::Up, group) => self.inboxes[group].push_back(packet),
+                // Nobody listens there, and the machine says so at once.
+                (State::Refuses, _) if matches!(packet.kind, Kind::Open { .. }) => {
+                    if let Some(stream) = self.streams.get_mut(&packet.stream) {
+                        stream.dead = true;
+                        let refusal = Packet { to: stream.client, to_server: false, kind: Kind::Reset, ..packet };
+                        self.fly(now_us + BREAKS_SOON_US.0, refusal);
+                    }
+                }
                 (State::Refuses, _) if !matches!(packet.kind, Kind::Reset) => self.break_stream(packet.stream, false),
                 _ => {}
             }

@@ -12,6 +12,7 @@ use crate::workload::design::Design;
 use crate::workload::mix::Mix;
 use crate::workload::plan::{Event, Filter, Planned, Trouble, numbered};
 use crate::workload::steps::{Step, Verb};
+use crate::workload::upheavals::Upheaval;
 use crate::world::setup::REGION_NAMES;
 use crate::world::{Network, Setup, World};
 
@@ -30,6 +31,7 @@ built_in! {
     "add-only",
     "change-cut-short",
     "cut-off-leaders",
+    "cut-while-approved",
     "dead-code",
     "forgotten-votes",
     "founders-cut-off",
@@ -47,12 +49,15 @@ built_in! {
     "lost-renewal",
     "moves-that-break-off",
     "moving-homes",
+    "moving-slots",
     "new-phone",
     "old-state",
     "outage",
     "own-session",
     "refused-keeps-credentials",
     "region-cut-off",
+    "regions",
+    "registered-too-soon",
     "replays-end-nobody",
     "rolling-restart",
     "rot-does-not-travel",
@@ -137,12 +142,22 @@ struct Run {
     breath: String,
     /// Share of changes whose first reply is not waited for, per mille.
     hasty_per_mille: u32,
+    /// What befalls regions, and what operators do.
+    upheavals: Vec<Upheaval>,
 }
 
 impl Default for Run {
     fn default() -> Self {
         let breath = "800ms".into();
-        Self { storm: "90s".into(), accounts: 0, swarm: false, patient: false, breath, hasty_per_mille: 0 }
+        Self {
+            storm: "90s".into(),
+            accounts: 0,
+            swarm: false,
+            patient: false,
+            breath,
+            hasty_per_mille: 0,
+            upheavals: Vec::new(),
+        }
     }
 }
 
@@ -280,6 +295,7 @@ impl Scenario {
         if let Some(mix) = &self.mix {
             design.mix = mix.clone();
         }
+        design.upheavals.clone_from(&self.run.upheavals);
         design.story = self.step.iter().map(|step| told(step, &nodes)).collect::<anyhow::Result<_>>()?;
         design.ends_with_story = !design.story.is_empty();
         Ok(design)

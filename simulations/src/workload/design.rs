@@ -8,6 +8,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::mix::Mix;
 use super::plan::{self, Filter, Planned, Room};
 use super::steps::Step;
+use super::upheavals::Upheaval;
 
 /// Simulated time before the first fault of a drawn plan: the cluster is formed by then.
 pub const FORMED_MS: u64 = 5_000;
@@ -33,6 +34,8 @@ pub struct Design {
     pub is_patient: bool,
     /// What goes wrong.
     pub plan: Vec<Planned>,
+    /// What befalls regions, and what operators do, in an order that the seed draws.
+    pub upheavals: Vec<Upheaval>,
     /// What happens in order.
     pub story: Vec<Step>,
     /// The storm is over once the story is told.
@@ -59,6 +62,7 @@ impl Design {
             is_patient: chance.random_range(0..12_u32) == 0,
             plan: filter.apply(plan::draw(seed, room)),
             story: Vec::new(),
+            upheavals: Vec::new(),
             ends_with_story: false,
             nodes,
         }

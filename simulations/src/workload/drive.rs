@@ -46,21 +46,11 @@ impl Play<'_> {
         let storm = Duration::from_millis(design.storm_ms);
         while self.world.elapsed() < storm && !(design.ends_with_story && self.stage.is_story_over()) {
             while let Some(planned) = plan.next_if(|next| Duration::from_millis(next.at_ms) <= self.world.elapsed()) {
-                self.strike(planned.index, &planned.event);
-            }
-            for order in self.stage.take_orders() {
-                match order {
-                    Order::Inject(injection) => self.strike(usize::MAX, &Event::World(injection)),
-                    Order::Heal => self.world.heal()?,
-                    Order::Enter(node) => self.world.enter(node)?,
-                    Order::Retire(node) => self.world.retire(node)?,
-                    Order::Recover(node) => {
-                        self.witness.look(self.world, self.stage);
-                        self.witness.forgets();
-                        self.world.recover(node)?;
-                    }
+                let mut event = planned.event.clone();
+                if let (Event::World(injection), false) = (&mut event, design.upheavals.is_empty()) {
+                    injection.among(&self.world.serving());
                 }
-                self.stage.set_serving(self.world.serving());
+                self.strike(planned.index, &event);
             }
             self.step()?;
         }
@@ -72,19 +62,47 @@ impl Play<'_> {
         self.until(Phase::Done, SERVES_WITHIN)
     }
 
-    fn strike(&mut self, index: usize, event: &Event) {
+    /// False for a node that is down already, or a fault that this network does not have; it does not count.
+    fn strike(&mut self, index: usize, event: &Event) -> bool {
         match event {
             Event::Clients(trouble) => self.stage.errand(index, *trouble),
             Event::World(injection) => match self.world.inject(injection) {
                 Ok(()) => crate::trace::line(format_args!("#{index}: {injection:?}")),
-                // A node that is down already, or a fault that this network does not have; it does not count.
-                Err(refused) => crate::trace::line(format_args!("#{index}: {refused}")),
+                Err(refused) => {
+                    crate::trace::line(format_args!("#{index}: {refused}"));
+                    return false;
+                }
             },
         }
+        true
+    }
+
+    /// False if it cannot be done. After the storm nodes may still come and go, and nothing else.
+    fn obey(&mut self, order: Order) -> Result<bool, Failed> {
+        match order {
+            Order::Enter(node) => self.world.enter(node)?,
+            Order::Retire(node) => self.world.retire(node)?,
+            _ if self.stage.phase() != Phase::Storm => return Ok(false),
+            Order::Inject(injection) => return Ok(self.strike(usize::MAX, &Event::World(injection))),
+            Order::Heal => self.world.heal()?,
+            Order::Recover(node) => {
+                self.witness.look(self.world, self.stage);
+                self.witness.forgets();
+                self.world.recover(node)?;
+            }
+            Order::RecoverWhole => {
+                return self.world.whole_node().map_or(Ok(false), |node| self.obey(Order::Recover(node)));
+            }
+        }
+        self.stage.set_serving(self.world.serving());
+        Ok(true)
     }
 
     /// One step of the world, and what was seen of it into the history.
     fn step(&mut self) -> Result<(), Failed> {
+        for (order, done) in self.stage.take_orders() {
+            _ = done.send(self.obey(order)?);
+        }
         self.world.step()?;
         self.stage.set_now_us(u64::try_from(self.world.elapsed().as_micros()).unwrap_or(u64::MAX));
         for event in self.world.events() {

@@ -20,7 +20,7 @@ use super::linking::Way;
 use super::mix::Act;
 use super::people::{Actor, People, Route};
 use super::stage::Phase;
-use super::story;
+use super::{story, upheavals};
 
 /// Gateways ask mostly about the latest sessions, among whom something happens.
 const LATEST: usize = 40;
@@ -41,6 +41,7 @@ pub async fn run(people: &Arc<People>, design: &Rc<Design>) {
         all.push(Box::pin(gateway(people, node, design)));
     }
     all.push(Box::pin(story::tell(people, design)));
+    all.push(Box::pin(upheavals::bring_about(people, design)));
     while all.next().await.is_some() {}
 }
 

@@ -87,6 +87,7 @@ fn plain(seen: Seen) -> Applied {
         set_version: seen.set_version,
         home_epoch: seen.home_epoch,
         is_away: seen.is_away,
+        is_brought: seen.is_brought,
         sessions: live.map(|s| Live { id: s.id, seq: s.seq, digest: s.digest }).collect(),
         tombstones: ended
             .map(|ended| Tombstone {

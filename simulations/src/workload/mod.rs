@@ -37,11 +37,13 @@ pub mod steps;
 pub mod story;
 pub mod tokens;
 pub mod trouble;
+pub mod upheavals;
 pub mod watches;
 
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::StreamExt as _;
 use kindred_check::Note;
 use kindred_check::checkers::liveness::SERVE;
 use kindred_core::env::Env;
@@ -83,9 +85,15 @@ async fn look_on(people: &People, design: &Design) {
 }
 
 async fn live(stage: &Stage, people: &Arc<People>, design: &Rc<Design>) {
-    for index in 0..design.accounts {
+    let register = async |index| {
         let name = format!("a{index}");
-        match Household::register(people, &name, index % people.regions.len(), index).await {
+        (Household::register(people, &name, index % people.regions.len(), index).await, name)
+    };
+    // One after the other, so that some do it in the storm; but upheavals are to find everybody at work.
+    let at_once = if design.upheavals.is_empty() { 1 } else { design.accounts.max(1) };
+    let mut registering = futures::stream::iter(0..design.accounts).map(register).buffered(at_once);
+    while let Some((household, name)) = registering.next().await {
+        match household {
             Some(household) => people.moves_in(&household),
             None => stage.violates(Violation::new("liveness", format!("account {name} could not be registered"))),
         }

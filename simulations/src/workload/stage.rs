@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kindred_check::Recorder;
 use serde::Serialize;
+use tokio::sync::oneshot;
 use tokio::sync::watch;
 
 use super::plan::Trouble;
@@ -73,10 +74,8 @@ pub struct Stage {
 /// What a story asks of the world.
 #[derive(Default)]
 struct Orders {
-    open: Vec<Order>,
+    open: Vec<(Order, oneshot::Sender<bool>)>,
     /// How many were carried out, or refused.
-    done: usize,
-    given: usize,
     is_told: bool,
 }
 
@@ -93,6 +92,8 @@ pub enum Order {
     Retire(usize),
     /// All others are gone for good, and what this node has is to become the cluster.
     Recover(usize),
+    /// The same of some node that has all that was decided, if there is one.
+    RecoverWhole,
 }
 
 impl Stage {
@@ -183,23 +184,15 @@ impl Stage {
     }
 
     /// Completes once the world has carried it out; after the storm it carries out nothing more.
-    pub async fn order(&self, order: Order) {
-        let number = {
-            let mut orders = lock(&self.orders);
-            orders.open.push(order);
-            orders.given += 1;
-            orders.given
-        };
-        while lock(&self.orders).done < number && self.phase() == Phase::Storm {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+    pub async fn order(&self, order: Order) -> bool {
+        let (done, is_done) = oneshot::channel();
+        lock(&self.orders).open.push((order, done));
+        is_done.await.unwrap_or(false)
     }
 
-    /// What a story asked for; the world carries it out at once.
-    pub fn take_orders(&self) -> Vec<Order> {
-        let mut orders = lock(&self.orders);
-        orders.done = orders.given;
-        std::mem::take(&mut orders.open)
+    /// What a story asked for; the world carries it out at once, and says whether it could.
+    pub fn take_orders(&self) -> Vec<(Order, oneshot::Sender<bool>)> {
+        std::mem::take(&mut lock(&self.orders).open)
     }
 
     /// The story is told to its end.

@@ -23,6 +23,8 @@ pub enum Verb {
     Approve,
     /// The approval is sent once more, as it was.
     ApproveAgain,
+    /// The approval is sent through one node, once, whatever comes of it.
+    ApproveOnce,
     /// The scanned ticket is denied.
     Deny,
     /// The companion gives its ticket up.

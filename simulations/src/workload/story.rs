@@ -3,7 +3,7 @@
 mod changes;
 mod edge;
 mod moving;
-mod nodes;
+pub(super) mod nodes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,6 +29,8 @@ use super::steps::{Step, Verb};
 
 /// A companion waits so long for the end of its ticket.
 const WATCH: Duration = Duration::from_secs(30);
+/// Who approves once waits so long; less than it takes until a leader finishes what a frontend has left.
+const HASTE: Duration = Duration::from_millis(500);
 /// A question is asked so often while the answer is a doubt.
 const DOUBTS: usize = 100;
 
@@ -109,9 +111,13 @@ impl Story<'_> {
         }
         let Some(home) = self.homes.get(&step.account).cloned() else { return "NO_SUCH_ACCOUNT".into() };
         match step.verb {
-            Verb::Link | Verb::LinkByCode | Verb::Open | Verb::Scan | Verb::Approve | Verb::ApproveAgain => {
-                self.pair(&home, step).await
-            }
+            Verb::Link
+            | Verb::LinkByCode
+            | Verb::Open
+            | Verb::Scan
+            | Verb::Approve
+            | Verb::ApproveAgain
+            | Verb::ApproveOnce => self.pair(&home, step).await,
             Verb::Deny | Verb::Cancel | Verb::Watch => self.ticket(&home, step).await,
             Verb::Validate | Verb::List | Verb::Why | Verb::SignListWithout => self.ask(&home, step).await,
             Verb::Move | Verb::Lives => self.home(&home, step).await,
@@ -190,6 +196,12 @@ impl Story<'_> {
             }
             Verb::LinkByCode => self.link_by_code(home, step, (&who, &way)).await,
             Verb::Scan => self.scan(home, step, &who).await,
+            Verb::ApproveOnce => {
+                let Some((asked, _)) = self.signed.get(&key) else { return "NOT_SCANNED".into() };
+                let who = format!("{}/hasty phone", step.account);
+                let told = tokio::time::timeout(HASTE, self.people.ask(step.through, &who).approve(asked)).await;
+                if matches!(told, Ok(Ok(_))) { "ok" } else { "NO_ANSWER" }.into()
+            }
             Verb::Approve => self.approve(home, step, (&who, &way)).await,
             _ => {
                 let Some((asked, _)) = self.signed.get(&key).cloned() else { return "NOTHING_SIGNED".into() };

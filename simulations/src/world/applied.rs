@@ -8,7 +8,8 @@ use kindred_core::command::Command;
 use kindred_core::id::{AccountId, Digest, SessionId, ShardId, TicketId};
 use kindred_core::model::{ApprovalKind, Session};
 use kindred_core::recall::Recall;
-use kindred_core::state::{Key, Record, View as _};
+use kindred_core::state::{Key, Record, Shard, View as _};
+use kindred_core::transfer::TransferStep;
 use kindred_store::codec::{decode_entry, whole};
 use kindred_store::engine::{Column, Read};
 use kindred_store::keys;
@@ -44,6 +45,8 @@ pub struct Applied {
     pub home_epoch: u64,
     /// It has gone to live in another shard.
     pub is_away: bool,
+    /// It has come with its slot, and is not this shard's yet.
+    pub is_brought: bool,
     /// Its live sessions, in order of seq.
     pub sessions: Vec<Member>,
     /// Everything that is told of sessions that have ended, in order of session.
@@ -144,7 +147,8 @@ pub(super) fn applied(
         (found.set_version, found.home_epoch) = (account.set_version, account.home_epoch);
         found.sessions = account.sessions.iter().map(member).collect();
     }
-    found.is_away = account.is_none() && view.get(&Key::Moved(id.clone())).ok()?.is_some();
+    let is_stray = Shard::of(&view).ok()?.holding.is_some_and(|holding| !holding.owned.contains(id.slot()));
+    found.is_away = account.is_none() && (is_stray || view.get(&Key::Moved(id.clone())).ok()?.is_some());
     for tombstone in view.tombstones(id, ENDED_MAX).ok()? {
         found.ended.push(Ended {
             session: tombstone.session.id.to_string(),
@@ -179,6 +183,9 @@ pub(super) fn applied(
                 && account == id
             {
                 found.touched.push(session.to_string());
+            }
+            if let Command::Transfer(TransferStep::Bring(parcel)) = &envelope.command {
+                found.is_brought |= parcel.records.iter().any(|(key, _)| matches!(key, Key::Account(of) if of == id));
             }
             if let Command::Recall(Recall::Readmit(back)) = &envelope.command {
                 // It may have forgotten no more than its latest key.

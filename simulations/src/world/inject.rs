@@ -204,18 +204,16 @@ impl World {
         if is_missed && matches!(fault, Fault::Wipe | Fault::BitRotLog | Fault::BitRotState) {
             let mut impaired = self.impaired.clone();
             impaired.extend(named);
-            if impaired.len() > self.serving.len().min(VOTERS).saturating_sub(1) / 2 {
+            if impaired.len() > self.serving.len().min(VOTERS).saturating_sub(1) / 2 || self.lacks_votes() {
                 return Err(Refused::Majority(fault));
             }
         }
         Ok(())
     }
 
-    /// True if any replica that runs knows of a vote of this node.
-    fn votes(&self, node: usize) -> bool {
-        let name = self.setup.name(node);
-        let running = self.seats.iter().filter(|seat| seat.is_up()).filter_map(|seat| seat.replicas());
-        running.flat_map(|replicas| replicas.status()).any(|status| status.voters.contains(&name))
+    /// True while some shard that serves has no vote to spare, as after a recovery.
+    fn lacks_votes(&self) -> bool {
+        self.logs().iter().any(|logs| logs.voters.as_ref().is_some_and(|voters| voters.len() < VOTERS))
     }
 
     fn strike(&mut self, injection: &Injection) -> Result<(), Failed> {
@@ -321,7 +319,7 @@ impl World {
     /// counts as impaired until the shard's replica is another one.
     fn rot(&mut self, seat: &Seat, column: Column, records: u32) -> Result<(), Failed> {
         let disk = seat.disk();
-        let shards: Vec<ShardId> = self.setup.map().shards().into_iter().map(|(shard, _)| shard).collect();
+        let shards: Vec<ShardId> = self.map.shards().into_iter().map(|(shard, _)| shard).collect();
         let shard = *shards.iter().choose(&mut self.chance).ok_or("no shard")?;
         let (from, to) = match column {
             Column::Log => (keys::log(shard, 0), keys::log_end(shard)),

@@ -31,7 +31,7 @@ impl World {
     /// Every shard's logs.
     pub fn logs(&self) -> Vec<Logs> {
         let is_whole = self.impaired().next().is_none();
-        let shards = self.setup.map().shards();
+        let shards = self.map.shards();
         let logs = shards.into_iter().map(|(shard, _)| {
             let sound = || self.serving_seats().filter(move |seat| !self.is_rotten(seat.node, shard));
             let voters = sound().filter_map(|seat| voters(seat, shard)).max_by_key(|(applied, _)| *applied);
@@ -42,6 +42,18 @@ impl World {
             }
         });
         logs.collect()
+    }
+
+    /// True if any replica knows of a vote of this node: one that runs, or one that lies on a disk.
+    pub(super) fn votes(&self, node: usize) -> bool {
+        let name = self.setup.name(node);
+        let running = self.serving_seats().filter_map(|seat| seat.replicas());
+        let is_recorded = |(shard, _)| {
+            let mut ids = self.serving_seats().filter_map(|seat| voters(seat, shard)).flat_map(|(_, ids)| ids);
+            self.replica_id(node, shard).is_some_and(|own| ids.any(|id| id == own))
+        };
+        running.flat_map(|replicas| replicas.status()).any(|status| status.voters.contains(&name))
+            || self.map.hosted().into_iter().any(is_recorded)
     }
 }
 

@@ -11,12 +11,13 @@ use bytes::Bytes;
 use kindred_core::id::{AccountId, ClusterId, Digest, ShardId};
 use kindred_core::state::Key;
 use kindred_replica::codec::Compact as _;
-use kindred_replica::state::stood_at;
+use kindred_replica::state::{FIRST_GENERATION, stood_at};
 use kindred_replica::types::LogEntry;
 use kindred_store::codec::{self, Kind};
 use kindred_store::engine::{Column, Read, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::simulated::Observer;
+use kindred_wire::shards::Shards as _;
 use openraft::EntryPayload;
 use openraft::async_runtime::WatchReceiver as _;
 
@@ -26,8 +27,6 @@ use crate::world::event::{Event, What};
 use crate::world::seat::{Killer, Seat};
 use crate::world::{Figures, World};
 
-/// The generation of a state that never was a snapshot.
-const FIRST_GENERATION: u32 = 1;
 /// How often leaders are looked for, µs.
 const LOOK_EVERY_US: u64 = 50_000;
 /// Entries of a shard that are remembered until somebody applies them, by index behind the newest.
@@ -136,6 +135,7 @@ impl World {
                 let what = What::SecondCluster { node: seat.node, cluster: cluster.to_string() };
                 self.watch.events.push(Event { at_us: now_us, what });
             }
+            self.map = std::cmp::max_by_key(replicas.map(), self.map.clone(), |map| map.epoch);
             for replica in replicas.all() {
                 let metrics = replica.raft.metrics();
                 let (leads, term) = {

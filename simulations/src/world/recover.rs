@@ -22,6 +22,8 @@ use crate::world::{What, World};
 
 /// Its entropy is nobody else's.
 const OPERATOR: u64 = 300;
+/// Nor that of an earlier recovery.
+const RECOVERIES_APART: u64 = 600;
 
 impl World {
     /// Every other node loses its disk. What this one has becomes the cluster, as `kindred recover` does it; then everything heals, and
@@ -29,19 +31,34 @@ impl World {
     pub fn recover(&mut self, survivor: usize) -> Result<(), Failed> {
         self.crash(survivor)?;
         let seat = self.seat(survivor)?;
-        let shards: Vec<_> = self.setup.map().shards().into_iter().map(|(shard, _)| shard).collect();
+        seat.disk().set_free_bytes(None);
+        let map = recovery::latest_map(&[&*seat.disk()], &self.setup.map())?;
+        let shards: Vec<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
         let left: Vec<_> = shards.iter().map(|shard| self.left(&seat, *shard)).collect();
         for node in self.serving().into_iter().filter(|node| *node != survivor) {
             self.wipe(node)?;
         }
-        let (disk, env) = (seat.disk(), self.env(OPERATOR));
-        let done = recovery::recover(&[&*disk], &self.setup.map(), &env, &mut |_| {})?;
+        let (disk, env) = (seat.disk(), self.env(OPERATOR + self.restarts % RECOVERIES_APART));
+        let done = recovery::recover(&[&*disk], &map, &env, &mut |_| {})?;
+        self.map = recovery::latest_map(&[&*disk], &map)?.into();
         crate::trace::line(format_args!("recovered {} accounts in incarnation {}", done.accounts, done.incarnation));
         for (shard, (log_index, tickets)) in shards.into_iter().zip(left) {
             let accounts = accounts(&seat, shard);
             self.tell(What::Recovered { shard: shard.0, node: survivor, log_index, accounts, tickets });
         }
         self.heal()
+    }
+
+    /// A node that runs, has lost nothing, and has every entry that anybody has applied.
+    pub fn whole_node(&self) -> Option<usize> {
+        let applied =
+            |shard| self.serving_seats().filter_map(move |seat| state(seat, shard)).map(|((_, index), _)| index).max();
+        let has_all = |seat: &Seat| {
+            self.map.hosted().into_iter().all(|(shard, _)| Some(self.left(seat, shard).0) >= applied(shard))
+        };
+        self.serving_seats()
+            .find(|seat| self.impaired.is_empty() && self.is_ready(seat.node) && has_all(seat))
+            .map(|seat| seat.node)
     }
 
     /// Log index of the last entry that the survivor has of those that the shard has decided, and the tickets that later ones opened.

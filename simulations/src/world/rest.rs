@@ -33,7 +33,7 @@ pub struct Rest {
 impl World {
     /// Every replica that lies on a disk of a node that is part of the cluster, by node and shard.
     pub fn rests(&self) -> Vec<Rest> {
-        let shards = self.setup.map().shards();
+        let shards = self.map.shards();
         let all = self.serving_seats().flat_map(|seat| shards.iter().map(move |(shard, _)| (seat, *shard)));
         all.filter_map(|(seat, shard)| rest(seat, shard)).collect()
     }
@@ -63,7 +63,7 @@ impl World {
     pub fn tickets(&self) -> Vec<Note> {
         let mut notes = Vec::new();
         for seat in self.serving_seats() {
-            for (shard, _) in self.setup.map().shards() {
+            for (shard, _) in self.map.shards() {
                 let Some((_, pairs)) = state(seat, shard) else { continue };
                 let tickets: Vec<Held> = pairs
                     .iter()

@@ -235,9 +235,7 @@ impl Seat {
 
     fn options(&self, setup: &Setup) -> Options {
         let engine = self.disk();
-        let founders = setup.founders();
-        let known = if self.node < founders { 0..founders } else { setup.contact..setup.contact + 1 };
-        let peers = known.map(|node| (setup.name(node), setup.address(node)));
+        let peers = setup.peers.iter().map(|node| (setup.name(*node), setup.address(*node)));
         // A restarted process never draws the same random numbers again.
         let process = 1_000 + (self.starts.fetch_add(1, Ordering::Relaxed) << 8) + self.node as u64;
         Options {

@@ -127,8 +127,8 @@ pub struct Setup {
     pub nodes: usize,
     /// So many of them form the cluster; the others come when they are told to. None: all do.
     pub founders: Option<usize>,
-    /// The node that is named to one that comes.
-    pub contact: usize,
+    /// The nodes that the next one to start has as its `cluster.peers`.
+    pub peers: Vec<usize>,
     /// For so long from the beginning on a cluster may be founded.
     pub founds_for: Duration,
     /// After so long without a sign of life a node loses its votes.
@@ -154,7 +154,7 @@ impl Setup {
             regions: 3,
             nodes: 3,
             founders: None,
-            contact: 0,
+            peers: Vec::new(),
             founds_for: Duration::from_secs(24 * 3_600),
             replace_after: Duration::from_secs(600),
             shards_per_region: 1,

@@ -140,8 +140,8 @@ async fn import_with_kills(cluster: &mut Cluster, file: &Path, count: u64) -> Va
 
 #[tokio::test]
 async fn accounts_move_to_another_cluster_by_file_and_an_import_that_was_killed_goes_on() {
-    story(async {
-        let count = std::env::var("KINDRED_TEST_ACCOUNTS").ok().map_or(1_000, |count| count.parse().unwrap());
+    let count = std::env::var("KINDRED_TEST_ACCOUNTS").ok().map_or(1_000, |count| count.parse().unwrap());
+    kindred_tests::long_story(1 + u32::try_from(count / 50_000).unwrap(), async {
         let dir = tempfile::tempdir().unwrap();
         let (file, many) = (dir.path().join("accounts"), dir.path().join("many"));
         let people = {

@@ -141,6 +141,8 @@ async fn sessions_outlive_all_nodes_at_the_edge_and_an_unlink_gets_there() {
         let of_phone = token(&client, &people, &phone, Audience::Edge).await;
         let of_laptop = token(&client, &people, &laptop, Audience::Edge).await;
         let short = token(&client, &people, &laptop, Audience::JwtOnly).await;
+        let tablet = people.link(&mut phone, &client, &client).await.unwrap().member;
+        let of_tablet = token(&client, &people, &tablet, Audience::Edge).await;
 
         let gateway = Gateway::start(&client, &env::real(), Checks::default()).unwrap();
         let file = cluster.root().join("edge");
@@ -169,6 +171,7 @@ async fn sessions_outlive_all_nodes_at_the_edge_and_an_unlink_gets_there() {
 
         // SIGTERM writes the file; the next sidecar begins where no node answers.
         stop(&mut sidecar);
+        client.unlink(&phone, &tablet.session, people.request()).await.unwrap();
         cluster.kill_all();
         let sidecar = Sidecar::start(&cluster, &file);
         sidecar.ready().await;
@@ -205,6 +208,7 @@ async fn sessions_outlive_all_nodes_at_the_edge_and_an_unlink_gets_there() {
             (.., head) => Err(head),
         });
         assert!(refused.await.unwrap().contains("x-kindred-reason: USER_UNLINKED_FROM_PRIMARY"));
+        assert_eq!(sidecar.says(&of_tablet).await.unwrap().1, "SIGNED_OUT", "it goes on from the position in its file");
         let (code, headers) = sidecar.tells_envoy(&of_laptop).await.unwrap();
         assert_eq!((code, headers["x-kindred-verdict"].as_str()), (401, "SIGNED_OUT"), "{headers:?}");
         assert_eq!(headers["x-kindred-reason"], "USER_UNLINKED_FROM_PRIMARY");

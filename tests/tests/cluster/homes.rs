@@ -1,28 +1,14 @@
 //! An account that moves to another region between real processes, while its owner links, and whose old home then dies.
 
-use std::process::{Command, Output};
-
 use kindred_client::Member;
 use kindred_core::id::SessionId;
 use kindred_tests::people::{Level, validate};
-use kindred_tests::{Cluster, Options, People, REGIONS, Told, kindred, story};
-use serde_json::Value;
+use kindred_tests::{Cluster, Options, People, REGIONS, Told, story};
+
+use crate::ctl;
 
 /// So many companions are linked while the account moves, at most; an account has no more.
 const COMPANIONS: usize = 60;
-
-fn ctl(cluster: &Cluster, args: &[&str]) -> Command {
-    let mut command = kindred().unwrap();
-    command.args(["ctl", "account", "ann"]).args(args).arg("--tls").arg(cluster.tls());
-    command.args(["--output", "json", "--address", &cluster.nodes[0].gateway]);
-    command
-}
-
-#[track_caller]
-fn value(ran: &Output) -> Value {
-    assert!(ran.status.success(), "{ran:?}");
-    serde_json::from_slice(&ran.stdout).unwrap()
-}
 
 /// Links one more, and sees that nobody has left for it.
 async fn link(people: &People, cluster: &Cluster, phone: &mut Member, sessions: &mut Vec<SessionId>) {
@@ -43,12 +29,11 @@ async fn an_account_moves_while_it_is_used_and_does_not_need_its_old_home() {
         let mut sessions = vec![phone.session];
         link(&people, &cluster, &mut phone, &mut sessions).await;
 
-        let mut moves = ctl(&cluster, &["move", "--to", REGIONS[2]]);
-        let moved = tokio::task::spawn_blocking(move || moves.output().unwrap());
+        let moved = ctl(&cluster, &["account", "ann", "move", "--to", REGIONS[2]]);
         while !moved.is_finished() && sessions.len() < COMPANIONS {
             link(&people, &cluster, &mut phone, &mut sessions).await;
         }
-        let moved = value(&moved.await.unwrap());
+        let moved = moved.await.unwrap().unwrap();
         assert_eq!((&moved["home_region"], &moved["home_epoch"]), (&REGIONS[2].into(), &2.into()), "{moved}");
         assert_eq!(moved["moves"]["latest"]["from_region"], REGIONS[1], "{moved}");
 
@@ -59,12 +44,12 @@ async fn an_account_moves_while_it_is_used_and_does_not_need_its_old_home() {
         for session in &sessions {
             assert_eq!(validate(&all, &phone.account, session, Level::Linearizable).await, Told::Valid, "{session}");
         }
-        let past = value(&ctl(&cluster, &["timeline"]).output().unwrap());
+        let past = ctl(&cluster, &["account", "ann", "timeline"]).await.unwrap().unwrap();
         assert_eq!(past["verified_from"], "BEGINNING", "the chain goes on");
         assert_eq!(past["moved"]["from_region"], REGIONS[1]);
 
-        let nowhere = ctl(&cluster, &["move", "--to", "atlantis"]).output().unwrap();
-        assert!(String::from_utf8_lossy(&nowhere.stderr).contains("INVALID_REQUEST"), "{nowhere:?}");
+        let nowhere = ctl(&cluster, &["account", "ann", "move", "--to", "atlantis"]).await.unwrap().unwrap_err();
+        assert!(nowhere.contains("INVALID_REQUEST"), "{nowhere:?}");
     })
     .await;
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod accounts;
+mod by_hand;
 mod calls;
 mod codes;
 mod configuration;
@@ -16,7 +17,23 @@ mod operators;
 mod recovery;
 mod revocations;
 mod secrets;
+mod shards;
 mod stopping;
 mod tls;
 mod tokens;
 mod watching;
+
+use kindred_tests::{Cluster, kindred};
+use serde_json::Value;
+use tokio::task::{JoinHandle, spawn_blocking};
+
+/// `kindred ctl`, which runs from now on: the JSON that it prints, or what it says where it fails.
+fn ctl(cluster: &Cluster, args: &[&str]) -> JoinHandle<Result<Value, String>> {
+    let mut command = kindred().unwrap();
+    command.arg("ctl").args(args).arg("--tls").arg(cluster.tls());
+    command.args(["--output", "json", "--address", &cluster.nodes[0].gateway]);
+    spawn_blocking(move || match command.output().unwrap() {
+        ran if ran.status.success() => Ok(serde_json::from_slice(&ran.stdout).unwrap()),
+        ran => Err(String::from_utf8_lossy(&ran.stderr).into_owned()),
+    })
+}

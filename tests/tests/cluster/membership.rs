@@ -102,7 +102,7 @@ async fn with_two_of_three_directories_wiped_the_survivor_refuses_and_nothing_is
         }
         assert_nothing_is_invented(&cluster, &people, &household, &[0, 1, 2]).await;
         // What the survivor has stands.
-        let home = cluster.map().regions[survivor].shards[0].0;
+        let home = cluster.map().regions[survivor].shards[0].0.0;
         let now = cluster.nodes[survivor].status().await.unwrap();
         assert_eq!(now[&home].replica, before[survivor][&home].replica);
         assert!(now[&home].applied_index >= before[survivor][&home].applied_index, "{now:?}");

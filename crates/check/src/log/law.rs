@@ -10,7 +10,7 @@ type Wrong = (&'static str, String);
 /// An account that this shard did not have before: registered by this entry, come from another shard, or older than the observation.
 pub(super) fn first(applied: &Applied) -> Vec<Wrong> {
     let mut wrong = well_formed(applied);
-    let is_registered = applied.set_version == 1 && applied.home_epoch <= 1;
+    let is_registered = applied.set_version == 1 && applied.home_epoch <= 1 && !applied.is_brought;
     if is_registered && !applied.is_blind {
         let linked: BTreeSet<&str> = applied.linked.iter().map(String::as_str).collect();
         if ids(applied) != linked {

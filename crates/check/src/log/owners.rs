@@ -35,7 +35,7 @@ impl Owner {
         if applied.is_away {
             return Vec::new();
         }
-        if applied.home_epoch > epoch {
+        if applied.home_epoch > epoch || (applied.is_brought && applied.home_epoch == epoch) {
             let wrong = came(&self.last, applied);
             self.left_at.insert(shard, self.last.set_version);
             self.home = (applied.home_epoch, applied.shard);
@@ -46,7 +46,10 @@ impl Owner {
         if here == epoch {
             return vec![(HOME, format!("shard {shard} has it too, under the same home_epoch {epoch} (I16)"))];
         }
-        // The old home still has it for a moment, and answers nobody.
+        // The old home still has it for a moment, and answers nobody; its slot may move meanwhile.
+        if applied.is_brought && self.left_at.values().any(|version| *version == applied.set_version) {
+            self.left_at.insert(applied.shard, applied.set_version);
+        }
         let stays = self.left_at.get(&applied.shard) == Some(&applied.set_version);
         let text = format!(
             "version {} under home_epoch {here}, and shard {shard} has it under {epoch} (I16)",

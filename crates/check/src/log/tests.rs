@@ -328,3 +328,16 @@ fn an_account_comes_as_it_left() {
     assert_eq!(came(|there| there.set_version -= 1), [HOME]);
     assert_eq!(came(|there| drop(there.sessions.pop())), [HOME]);
 }
+
+#[test]
+fn an_account_that_comes_with_its_slot_keeps_its_home_epoch_and_the_giver_changes_it_no_more() {
+    let brought = |change: fn(&mut Vec<Applied>)| {
+        after_the_move(|states| {
+            (states[4].home_epoch, states[4].is_brought, states[6].home_epoch) = (1, true, 1);
+            change(states);
+        })
+    };
+    assert_eq!(brought(|_| {}), Vec::<String>::new());
+    assert!(brought(|states| states[4].is_brought = false).contains(&HOME.to_owned()));
+    assert!(brought(|states| states.swap(3, 4)).contains(&HOME.to_owned()));
+}

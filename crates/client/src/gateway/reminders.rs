@@ -68,12 +68,14 @@ impl Reminders {
 
 /// Who had ended before this incarnation, and is not among those that are known in it.
 async fn forgotten(knowledge: &Knowledge, (shard, incarnation): (u32, u64), named: &BTreeSet<SessionId>) -> Vec<Ended> {
-    let mut forgotten = Vec::new();
+    let (mut forgotten, shards) = (Vec::new(), knowledge.revoked().shards().clone());
+    // The recovery may have lost that a shard was ever made; its accounts are then where they were before.
+    let is_its = |at: u32| at == shard || !shards.contains_key(&at);
     for slice in 0..SLICES {
         let now_ms = knowledge.now_ms();
         let is_forgotten =
             |ended: &Ended| ended.keep_ms > 0 && of(ended.log_index) < incarnation && !named.contains(&ended.session);
-        let of_shard = |(at, ended): (u32, Ended)| (at == shard && is_forgotten(&ended)).then_some(ended);
+        let of_shard = |(at, ended): (u32, Ended)| (is_its(at) && is_forgotten(&ended)).then_some(ended);
         forgotten.extend(knowledge.revoked().told(slice, now_ms).filter_map(of_shard));
         tokio::task::yield_now().await;
     }

@@ -130,9 +130,14 @@ impl Revoked {
         if shards.is_empty() {
             return;
         }
+        if self.shards.keys().eq(shards) {
+            return;
+        }
+        // Nothing has ended in a new shard before all the others had told of it.
+        let before_ms = self.complete_ms().map(|(worst_ms, _)| worst_ms);
         self.shards.retain(|shard, _| shards.contains(shard));
         for shard in shards {
-            self.shards.entry(*shard).or_default();
+            self.shards.entry(*shard).or_insert(before_ms);
         }
     }
 

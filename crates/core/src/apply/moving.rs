@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::account::actor_of;
 use super::{Step, Tx};
-use crate::command::{Aggregate, Effect, Envelope, Outcome};
-use crate::id::{AccountId, RegionIndex};
+use crate::command::{Aggregate, Effect, Envelope, KeptReply, Outcome};
+use crate::id::{AccountId, RegionIndex, ShardId};
 use crate::invariants;
 use crate::limits::{
     MOVE_TAKEOVER_MS, OUTCOME_TTL_MS, PLACES_LISTED_MAX, RESULT_TTL_MS, TOKEN_TTL_MS, TOMBSTONE_TTL_MS,
@@ -27,6 +27,11 @@ impl Tx<'_> {
             Some(waits) => Ok(waits.then_some(Whereabouts::Moving)),
             None => gone(id, |key| self.get(key)),
         }
+    }
+
+    /// False while the account, or its slot, is on its way.
+    pub(super) fn takes_changes(&self, account: &Account) -> bool {
+        account.moves.leaving.is_none() && self.shard.changes(|| Some(account.id.slot()))
     }
 
     /// From here on the account takes no changes, and the leader sees to it that it gets there. To have it where it is takes that
@@ -65,8 +70,7 @@ impl Tx<'_> {
         let (home_epoch, since_ms) = (before.home_epoch + 1, self.now());
         let leaving = Some(Leaving { to, home_epoch, since_ms, is_fenced: false, by });
         self.put_moves(&before, Moves { leaving, ..before.moves.clone() }, before.home_epoch);
-        self.emit(Effect::MoveHome { account: id.clone(), home_epoch });
-        self.touched.push(Aggregate::Moves);
+        self.see_to_move(id, home_epoch, 0);
         Ok(Ok(Outcome::Done))
     }
 
@@ -94,14 +98,14 @@ impl Tx<'_> {
     /// Has the status lists of former homes say that these sessions have ended, as long as a token from there may be good.
     pub(super) fn end_places(&mut self, account: &Account, ended: &[Tombstone]) {
         let now_ms = self.now();
-        let mut homes: BTreeMap<RegionIndex, Vec<u64>> = BTreeMap::new();
+        let mut homes: BTreeMap<_, Vec<u64>> = BTreeMap::new();
         for listed in account.moves.listed.iter().filter(|listed| now_ms < listed.until_ms) {
             if ended.iter().any(|tombstone| tombstone.session.id == listed.session) {
-                homes.entry(listed.home).or_default().push(listed.status_index);
+                homes.entry((listed.home, listed.shard)).or_default().push(listed.status_index);
             }
         }
-        for (home, places) in homes {
-            self.emit(Effect::EndPlaces { account: account.id.clone(), home, places });
+        for ((home, shard), places) in homes {
+            self.emit(Effect::EndPlaces { account: account.id.clone(), home, shard, places });
         }
     }
 
@@ -118,8 +122,7 @@ impl Tx<'_> {
         }
         let luggage = luggage.clone().rebased(self.now(), self.shard.idle_ms);
         self.put(Key::Luggage(id.clone()), Record::Luggage(Box::new(luggage)));
-        self.emit_at(self.now() + MOVE_TAKEOVER_MS, Effect::MoveHome { account: id.clone(), home_epoch });
-        self.touched.push(Aggregate::Moves);
+        self.see_to_move(id, home_epoch, MOVE_TAKEOVER_MS);
         Ok(Ok(Outcome::Done))
     }
 
@@ -214,10 +217,11 @@ impl Tx<'_> {
 
     /// Sessions, numbers, versions, epochs and answers are what they were, so whatever is under way goes on here.
     fn unpack(&mut self, luggage: Luggage) {
-        let Luggage { account: id, from, home_epoch, records, .. } = luggage;
+        let Luggage { account: id, from, shard, home_epoch, records, .. } = luggage;
         for (key, record) in records {
             let record = match record {
-                Record::Account(account) => Record::Account(self.settled(account, (from, home_epoch))),
+                Record::Account(account) => Record::Account(self.settled(account, (from, shard), home_epoch)),
+                Record::Reply(kept) => Record::Reply(KeptReply { shard: kept.shard.or(shard), ..kept }),
                 other => other,
             };
             if let Some((due_ms, timer)) = self.keeping(&key, &record) {
@@ -230,18 +234,15 @@ impl Tx<'_> {
         self.touched.push(Aggregate::Account(id));
     }
 
-    fn settled(&mut self, mut account: Account, (from, home_epoch): (RegionIndex, u64)) -> Account {
+    fn settled(
+        &mut self,
+        mut account: Account,
+        (from, shard): (RegionIndex, Option<ShardId>),
+        home_epoch: u64,
+    ) -> Account {
         let by = account.moves.leaving.take().map(|leaving| leaving.by).unwrap_or_default();
-        // Places are those of a shard's own lists; tokens that name the old ones are good for a while.
-        let (mut listed, until_ms) = (std::mem::take(&mut account.moves.listed), self.now() + TOKEN_TTL_MS);
-        for session in &mut account.sessions {
-            let status_index = std::mem::replace(&mut session.status_index, self.next_status_index());
-            if status_index != 0 {
-                listed.push(Listed { home: from, session: session.id, status_index, until_ms });
-            }
-        }
-        listed.retain(|listed| self.now() < listed.until_ms);
-        listed.drain(..listed.len().saturating_sub(PLACES_LISTED_MAX));
+        self.relist(&mut account, (from, shard));
+        let listed = std::mem::take(&mut account.moves.listed);
         let came = Some(Came { from, set_version: account.set_version, wall_ms: self.wall_ms, by });
         let (moves, record_version) = (Moves { leaving: None, came, listed }, account.record_version + 1);
         let account = Account { home: self.region, home_epoch, moves, record_version, ..account };
@@ -251,8 +252,21 @@ impl Tx<'_> {
         account
     }
 
+    /// Places are those of a shard's own lists; tokens that name the old ones are good for a while.
+    pub(super) fn relist(&mut self, account: &mut Account, (home, shard): (RegionIndex, Option<ShardId>)) {
+        let (listed, until_ms) = (&mut account.moves.listed, self.now() + TOKEN_TTL_MS);
+        for session in &mut account.sessions {
+            let status_index = std::mem::replace(&mut session.status_index, self.next_status_index());
+            if status_index != 0 {
+                listed.push(Listed { home, shard, session: session.id, status_index, until_ms });
+            }
+        }
+        listed.retain(|listed| self.now() < listed.until_ms);
+        listed.drain(..listed.len().saturating_sub(PLACES_LISTED_MAX));
+    }
+
     /// Until when a record is kept that has just come: as long as if it were new, or, where it says its age, for what is left.
-    fn keeping(&self, key: &Key, record: &Record) -> Option<(u64, Timer)> {
+    pub(super) fn keeping(&self, key: &Key, record: &Record) -> Option<(u64, Timer)> {
         let now_ms = self.now();
         Some(match (key, record) {
             (Key::Tombstone(id, session), Record::Tombstone(tombstone)) => {
@@ -263,6 +277,11 @@ impl Tx<'_> {
                 (now_ms + RESULT_TTL_MS, Timer::AccountReplyRemoval(id.clone(), *request))
             }
             (Key::Codes(id), Record::Codes(codes)) => (codes.until_ms, Timer::CodesRemoval(id.clone())),
+            (_, Record::Ticket(ticket)) => self.ticket_timer(ticket),
+            (Key::TicketReply(ticket, request), _) => {
+                (now_ms + RESULT_TTL_MS, Timer::TicketReplyRemoval(*ticket, *request))
+            }
+            (Key::Deleted(id), _) => (now_ms, Timer::Erasure(id.clone())),
             _ => return None,
         })
     }

@@ -17,7 +17,7 @@ impl Tx<'_> {
     pub(super) fn touch(&mut self, seen: &[(AccountId, SessionId)]) -> Step {
         self.shard.heard_ms = self.now();
         for (id, named) in seen.iter().take(SEEN_MAX) {
-            let here = self.account(id)?.filter(|account| account.moves.leaving.is_none());
+            let here = self.account(id)?.filter(|account| self.takes_changes(account));
             let Some(before) = here else { continue };
             let Some(position) = before.sessions.iter().position(|s| s.id == *named) else { continue };
             let known = before.sessions[position].presence;
@@ -99,7 +99,7 @@ impl Tx<'_> {
     fn sweep_one(&mut self, envelope: &Envelope, id: &AccountId, named: &SessionId) -> Result<Swept, ReadError> {
         let Some(before) = self.account(id)? else { return Ok(Swept::Nothing) };
         // While its account is locked nobody hears of a session, whatever its device does. One that moves is looked at where it goes.
-        let is_still = before.locked_at_ms.is_some() || before.moves.leaving.is_some();
+        let is_still = before.locked_at_ms.is_some() || !self.takes_changes(&before);
         let found = before.sessions.iter().position(|s| s.id == *named).filter(|_| !is_still);
         let Some(position) = found else { return Ok(Swept::Nothing) };
         let mut account = before.clone();

@@ -100,6 +100,24 @@ impl Tx<'_> {
         self.put_suspensions(account, all)
     }
 
+    /// They have come with their slot, and this shard tells of them from now on.
+    pub(super) fn take_suspensions(&mut self, account: &AccountId, all: Vec<Suspension>) -> Result<(), ReadError> {
+        for known in &all {
+            self.set_timer(known.due_ms, Timer::Suspension(account.clone(), known.session));
+            self.tell(known);
+        }
+        self.put_suspensions(account, all)
+    }
+
+    /// They have gone with their slot. Gateways go by what the taker says, which may lift them.
+    pub(super) fn give_suspensions(&mut self, account: &AccountId) -> Result<(), ReadError> {
+        for known in self.suspensions(account)? {
+            self.delete(Key::Timer(known.due_ms, Timer::Suspension(account.clone(), known.session)));
+            self.tell_lifted(&known);
+        }
+        self.put_suspensions(account, Vec::new())
+    }
+
     fn look_again(&mut self, account: &AccountId, suspension: &mut Suspension, after_ms: u64) {
         suspension.due_ms = self.now() + after_ms;
         self.set_timer(suspension.due_ms, Timer::Suspension(account.clone(), suspension.session));

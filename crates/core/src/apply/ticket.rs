@@ -35,18 +35,22 @@ impl Tx<'_> {
             }
             _ => {}
         }
-        match &ticket.state {
-            TicketState::Open | TicketState::Scanned(_) => {
-                self.set_timer(ticket.deadline_ms, Timer::TicketDeadline(ticket.id));
-            }
-            TicketState::Approved { approved_at_ms, .. } => {
-                self.set_timer(approved_at_ms + limits::SAGA_TAKEOVER_MS, Timer::Saga(ticket.id));
-            }
-            _ => self.set_timer(self.now() + limits::TICKET_KEPT_MS, Timer::TicketRemoval(ticket.id)),
-        }
+        let (due_ms, timer) = self.ticket_timer(&ticket);
+        self.set_timer(due_ms, timer);
         self.touched.push(Aggregate::Ticket(ticket.id));
         self.put(Key::Ticket(ticket.id), Record::Ticket(ticket.clone()));
         Ok(Ok(Outcome::Ticket(Box::new(ticket))))
+    }
+
+    /// What is next for a ticket that has just come into its state, and when.
+    pub(super) fn ticket_timer(&self, ticket: &Ticket) -> (u64, Timer) {
+        match &ticket.state {
+            TicketState::Open | TicketState::Scanned(_) => (ticket.deadline_ms, Timer::TicketDeadline(ticket.id)),
+            TicketState::Approved { approved_at_ms, .. } => {
+                (approved_at_ms + limits::SAGA_TAKEOVER_MS, Timer::Saga(ticket.id))
+            }
+            _ => (self.now() + limits::TICKET_KEPT_MS, Timer::TicketRemoval(ticket.id)),
+        }
     }
 
     pub(super) fn open(&mut self, envelope: &Envelope) -> Step {
@@ -186,7 +190,7 @@ impl Tx<'_> {
         if ticket.id.region() != self.region || scan.home != self.region {
             return Ok(None);
         }
-        let Some(account) = self.account(&scan.account)?.filter(|account| account.moves.leaving.is_none()) else {
+        let Some(account) = self.account(&scan.account)?.filter(|account| self.takes_changes(account)) else {
             return Ok(None);
         };
         let outcome = match self.decided(&scan.account, &ticket.id)? {
@@ -233,7 +237,7 @@ impl Tx<'_> {
         for id in tickets.iter().take(limits::EXPIRE_TICKETS_MAX) {
             let Some(ticket) = self.ticket(id)? else { continue };
             let waiting = matches!(ticket.state, TicketState::Open | TicketState::Scanned(_));
-            if waiting && ticket.deadline_ms <= self.now() {
+            if waiting && ticket.deadline_ms <= self.now() && self.shard.changes(|| Some(id.slot())) {
                 let _ = self.advance(ticket, TicketState::Expired)?;
             }
         }

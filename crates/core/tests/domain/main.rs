@@ -23,3 +23,4 @@ mod sets;
 mod support;
 mod suspensions;
 mod tickets;
+mod transfer;

@@ -196,12 +196,12 @@ async fn a_cursor_of_a_shard_that_holds_no_accounts_hides_none() {
     let client = cluster.client(&["north"]);
     // The directory's shard, one between two, and none at all: what lies behind is told from its beginning.
     for shard in [0, 1, 99] {
-        let cursor = pb::Cursor { shard, account: raw(b"zzz") };
+        let cursor = pb::Cursor { map_epoch: 0, shard, account: raw(b"zzz") };
         assert_eq!(accounts(exported(&client, Some(cursor)).await).len(), 8, "{shard}");
     }
-    let behind = pb::Cursor { shard: u32::MAX, account: raw(b"") };
+    let behind = pb::Cursor { map_epoch: 0, shard: u32::MAX, account: raw(b"") };
     assert!(exported(&client, Some(behind)).await.is_empty());
-    let malformed = pb::Cursor { shard: 100, account: raw(&[1; 65]) };
+    let malformed = pb::Cursor { map_epoch: 0, shard: 100, account: raw(&[1; 65]) };
     let refused = client.export_accounts(Some(malformed)).next().await.unwrap_err();
     assert_eq!(refused.reason(), Some(Reason::InvalidRequest));
 }

@@ -428,6 +428,21 @@ async fn an_account_is_registered_once_and_its_registration_may_be_repeated() {
 }
 
 #[tokio::test]
+async fn of_phones_in_three_regions_that_race_for_an_id_behind_one_that_died_exactly_one_gets_it() {
+    let cluster = Cluster::start().await;
+    let (account, _) = broken_off(&cluster, &cluster.device(), cluster.request()).await;
+    let register = async |region| {
+        let told = cluster
+            .client(&[region])
+            .register(&cluster.device(), &account, &Device::default(), region, cluster.request())
+            .await;
+        told.err().map(|error| error.reason())
+    };
+    let refusals = futures::future::join_all(["west", "east", "north"].map(register)).await;
+    assert_eq!(refusals.into_iter().flatten().collect::<Vec<_>>(), [Some(Reason::AccountExists); 2]);
+}
+
+#[tokio::test]
 async fn a_phone_that_gave_up_half_way_does_not_keep_the_account_id() {
     let cluster = Cluster::start().await;
     let (gone, request, about) = (cluster.device(), cluster.request(), Device::default());

@@ -16,10 +16,13 @@ use kindred_wire::pb::edge::v1::KeyState;
 use kindred_wire::pb::pairing::v1::Linked;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
+use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
-use kindred_wire::pb::session::v1::{EndReason, Question, TokenProblem, ValidateRequest, ValidateStreamRequest};
+use kindred_wire::pb::session::v1::{
+    AcquireConnectionRequest, EndReason, Question, TokenProblem, ValidateRequest, ValidateStreamRequest,
+};
 use kindred_wire::reason::Reason;
 use kindred_wire::signing::{KeySet, kid};
 use kindred_wire::token::{Audience, verify};
@@ -318,4 +321,30 @@ async fn the_published_keys_are_those_that_tokens_verify_with() {
     assert!(
         waiting.clone().count() == 6 && waiting.clone().all(|key| key.changes_after_ms <= REGION_KEY_PASSIVE_MS * 3)
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_is_taken_once_by_a_request_and_never_by_a_token_that_is_changed_or_out_of_time() {
+    let cluster = Cluster::start().await;
+    let (ann, bob) = (cluster.register("ann", "west").await, cluster.register("bob", "west").await);
+    let (token, bobs) = (renewed(&cluster, &ann).await, renewed(&cluster, &bob).await);
+    let acquire = async |token: &str, request: u8| {
+        let request = AcquireConnectionRequest {
+            token: token.into(),
+            gateway: "g".into(),
+            continues: 0,
+            request_id: raw(&[request; 16]),
+        };
+        let told = SessionClient::new(cluster.channel("east")).acquire_connection(request).await;
+        told.map(tonic::Response::into_inner).map_err(|status| Reason::of(&status))
+    };
+    let first = acquire(&token, 1).await.unwrap();
+    assert_eq!(acquire(&token, 1).await, Ok(first));
+    let sessions = async |of: &Member| cluster.client(&["east"]).sessions(&of.account, "").await.unwrap().sessions;
+    let before = (sessions(&ann).await, sessions(&bob).await);
+    let transplanted = format!("{}.{}", bobs.rsplit_once('.').unwrap().0, token.rsplit_once('.').unwrap().1);
+    assert_eq!(acquire(&transplanted, 2).await, Err(Some(Reason::ProofInvalid)));
+    cluster.advance(TOKEN_TTL_MS + 3_600_000);
+    assert_eq!(acquire(&token, 3).await, Err(Some(Reason::ProofInvalid)));
+    assert_eq!((sessions(&ann).await, sessions(&bob).await), before);
 }

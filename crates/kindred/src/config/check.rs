@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
+use kindred_core::limits::SHARDS_PER_REGION_MAX;
 use kindred_wire::token::ISSUER_BYTES_MAX;
 
 use super::{Config, OFF};
 
 /// Most regions.
 const REGIONS_MAX: usize = 64;
-/// Most shards of a region: each is a Raft group on every node.
-const SHARDS_PER_REGION_MAX: u32 = 100;
 /// Most nodes.
 const PEERS_MAX: usize = 256;
 /// Longest name of a node or region.

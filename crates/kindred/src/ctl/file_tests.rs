@@ -8,7 +8,7 @@ fn header() -> pb::ExportHeader {
 fn page(n: u8) -> pb::ExportAccountsReply {
     let account = vec![n; 3].into();
     let bundle = pb::AccountBundle { account, set_version: n.into(), ..pb::AccountBundle::default() };
-    let cursor = Some(pb::Cursor { shard: 100, account: vec![n; 3].into() });
+    let cursor = Some(pb::Cursor { map_epoch: 0, shard: 100, account: vec![n; 3].into() });
     pb::ExportAccountsReply { accounts: vec![bundle], cursor, ..pb::ExportAccountsReply::default() }
 }
 

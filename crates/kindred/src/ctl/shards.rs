@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kindred_client::Client;
-use kindred_wire::pb::admin::v1::{GetTopologyReply, RegionStanding, ShardStanding, Survival};
+use kindred_wire::pb::admin::v1::{GetTopologyReply, RegionStanding, ShardStanding, SlotTransfer, Survival};
 use serde_json::{Value, json};
 
 use super::nodes::{Patience, is_told, topology};
@@ -24,6 +24,23 @@ pub(super) enum Act {
         /// Let the cluster decide again.
         #[arg(long, conflicts_with = "to")]
         auto: bool,
+        #[command(flatten)]
+        patience: Patience,
+    },
+    /// Give half of a shard's slots to a new shard, while it serves.
+    Split {
+        /// The shard.
+        shard: u32,
+        #[command(flatten)]
+        patience: Patience,
+    },
+    /// Give all of a shard's slots to another one of its region, while both serve. It goes by itself two days later.
+    Merge {
+        /// The shard.
+        shard: u32,
+        /// The one that takes them.
+        #[arg(long, value_name = "SHARD", value_parser = clap::value_parser!(u32).range(1..))]
+        into: u32,
         #[command(flatten)]
         patience: Patience,
     },
@@ -67,7 +84,9 @@ pub(super) enum Loss {
 
 pub(super) async fn run(client: &Client, act: Act, output: Output) -> anyhow::Result<()> {
     let (shard, topology) = match act {
-        Act::List => return list(&topology(client).await?.shards, output),
+        Act::List => return list(&topology(client).await?, |_| true, output),
+        Act::Split { shard, patience } => return move_slots(client, (shard, None), patience, output).await,
+        Act::Merge { shard, into, patience } => return move_slots(client, (shard, Some(into)), patience, output).await,
         Act::Move { shard, to, patience, .. } => {
             client.move_shard(shard, &to).await.map_err(|error| failed("move", &error))?;
             (shard, patience.wait(client, |topology| left(topology, |known| known.shard == shard)).await?)
@@ -77,8 +96,32 @@ pub(super) async fn run(client: &Client, act: Act, output: Output) -> anyhow::Re
             (shard, topology(client).await?)
         }
     };
-    let now: Vec<_> = topology.shards.into_iter().filter(|known| known.shard == shard).collect();
-    list(&now, output)
+    list(&topology, |known| known.shard == shard, output)
+}
+
+async fn move_slots(
+    client: &Client,
+    (shard, into): (u32, Option<u32>),
+    patience: Patience,
+    output: Output,
+) -> anyhow::Result<()> {
+    let before = topology(client).await?;
+    let begun = client.move_slots(shard, into, before.map_epoch).await;
+    begun.map_err(|error| failed(if into.is_some() { "merge" } else { "split" }, &error))?;
+    let after =
+        patience.wait(client, |now| now.transfer.filter(|transfer| transfer.from == shard).map(progress)).await?;
+    let region = before.shards.iter().find(|known| known.shard == shard).map(|known| &known.region);
+    list(&after, |known| Some(&known.region) == region, output)
+}
+
+fn progress(SlotTransfer { from, to, slots, moved, is_founding }: SlotTransfer) -> String {
+    if is_founding {
+        format!("shard {to} is founded, and waits for as many votes as shard {from} has")
+    } else if moved < slots {
+        format!("{moved} of {slots} slots have gone from shard {from} to shard {to}")
+    } else {
+        format!("shard {to} has all {slots} slots; shard {from} removes its copy once every node has heard of them")
+    }
 }
 
 pub(super) async fn run_region(client: &Client, act: RegionAct, output: Output) -> anyhow::Result<()> {
@@ -157,20 +200,27 @@ fn shard_json(shard: &ShardStanding) -> Value {
         "leader": if is_told(shard) { json!(shard.leader) } else { Value::Null },
         "members": shard.members.iter().map(member).collect::<Vec<_>>(),
         "wanted": shard.wanted,
+        "slots": shard.slots,
         "placed": shard.placed,
         "moves": what_moves(shard),
     })
 }
 
-fn list(shards: &[ShardStanding], output: Output) -> anyhow::Result<()> {
+fn list(topology: &GetTopologyReply, is_meant: impl Fn(&ShardStanding) -> bool, output: Output) -> anyhow::Result<()> {
+    let shards = topology.shards.iter().filter(|shard| is_meant(shard));
     if output == Output::Json {
-        return output::json(&json!({ "shards": shards.iter().map(shard_json).collect::<Vec<_>>() }));
+        let transfer = topology.transfer.map(|SlotTransfer { from, to, slots, moved, is_founding }| {
+            json!({ "from": from, "to": to, "slots": slots, "moved": moved, "founding": is_founding })
+        });
+        let shards: Vec<_> = shards.map(shard_json).collect();
+        return output::json(&json!({ "shards": shards, "map_epoch": topology.map_epoch, "transfer": transfer }));
     }
-    let mut shown = table(&["shard", "home", "leader", "votes", "follow", "placed by", "moves"]);
+    let mut shown = table(&["shard", "home", "slots", "leader", "votes", "follow", "placed by", "moves"]);
     for shard in shards {
         shown.add_row([
             shard.shard.to_string(),
             if shard.region.is_empty() { "directory".to_owned() } else { shard.region.clone() },
+            if shard.region.is_empty() { "-".to_owned() } else { shard.slots.to_string() },
             if is_told(shard) { shard.leader.clone() } else { "-".to_owned() },
             voters(shard),
             joined(&members(shard, false)),
@@ -179,6 +229,9 @@ fn list(shards: &[ShardStanding], output: Output) -> anyhow::Result<()> {
         ]);
     }
     println!("{shown}");
+    if let Some(transfer) = topology.transfer {
+        println!("{}", progress(transfer));
+    }
     Ok(())
 }
 

@@ -65,7 +65,7 @@ impl Stage<'_> {
     async fn leaders(&self) -> anyhow::Result<Vec<usize>> {
         let mut leaders = Vec::new();
         for region in &self.lab.map.regions {
-            let shard = *region.shards.first().context("a region without shards")?;
+            let (shard, _) = *region.shards.first().context("a region without shards")?;
             leaders.push(self.doors.leader(shard, SOON).await?);
         }
         Ok(leaders)

@@ -84,14 +84,14 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let (nodes, env) = (args.nodes.client()?, crate::env::real());
     let gateway = Gateway::start(&nodes, &env, options).context("--file")?;
     let mut serving = JoinSet::new();
-    let checks = listen(&args.listen).await?;
+    let checks = listen_nearby(&args.listen).await?;
     tracing::info!(listen = %checks.local_addr()?, "checks tokens");
     serving.spawn(http::checks(checks, gateway.clone(), env.clone()));
     if let Some(address) = &args.listen_grpc {
-        serving.spawn(grpc(listen(address).await?, gateway.clone(), env.clone()));
+        serving.spawn(grpc(listen_nearby(address).await?, gateway.clone(), env.clone()));
     }
     if let Some(address) = &args.listen_oauth {
-        serving.spawn(oauth::serve(listen(address).await?, gateway.clone(), nodes, env.clone()));
+        serving.spawn(oauth::serve(listen_nearby(address).await?, gateway.clone(), nodes, env.clone()));
     }
     if let Some(address) = &args.listen_operations {
         let render = telemetry::render(telemetry::metrics()?);
@@ -119,6 +119,15 @@ async fn grpc(listener: Box<dyn Listener>, gateway: Gateway, env: Env) {
         }
     };
     plain::serve_grpc(listener, routes, GRPC_CONNECTIONS_MAX, &env).await;
+}
+
+/// For what asks no caller who it is.
+async fn listen_nearby(address: &str) -> anyhow::Result<Box<dyn Listener>> {
+    let listener = listen(address).await?;
+    if !listener.local_addr()?.parse::<std::net::SocketAddr>()?.ip().is_loopback() {
+        tracing::warn!(address, "this is not loopback: tokens come here in the clear, and whoever reaches it may ask");
+    }
+    Ok(listener)
 }
 
 async fn listen(address: &str) -> anyhow::Result<Box<dyn Listener>> {

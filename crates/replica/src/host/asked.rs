@@ -4,16 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kindred_core::command::{Aggregate, Committed, Query, Submission};
-use kindred_core::id::{ClusterId, RegionIndex, ShardId};
+use kindred_core::command::{Aggregate, Answer, Committed, Query, Submission};
+use kindred_core::id::{ClusterId, RegionIndex, ShardId, Slot};
 use kindred_core::map::ShardMap;
 use kindred_core::membership::Standing;
+use kindred_core::model::Rejection;
 use kindred_store::codec::{
     self, decode_committed, decode_observed, decode_query, decode_submission, encode_committed, encode_observed,
     encode_query, encode_submission,
 };
 use kindred_wire::gateways::{Asked, Gateways, Heard};
 use kindred_wire::shards::{BoxFuture, Consistency, Observed, ShardError, Shards};
+use tokio::time::{Instant, sleep};
 
 use crate::codec::{Compact as _, put_all, take_all};
 use crate::frames::{Failed, Failure, Frame, Kind};
@@ -26,6 +28,11 @@ const FORWARD_SUBMIT_WITHIN: Duration = Duration::from_secs(12);
 /// A forwarded read may take this long.
 const FORWARD_QUERY_WITHIN: Duration = Duration::from_secs(3);
 
+/// A slot that is on its way to another shard is waited for as long as this.
+const MOVES_WITHIN: Duration = Duration::from_secs(2);
+/// Between two looks at it.
+const MOVING_PAUSE: Duration = Duration::from_millis(20);
+
 /// A question for gateways may wait this long at a peer; its caller asks again.
 const HEARD_WITHIN_MS: u64 = 2_000;
 /// The way there and back.
@@ -35,13 +42,13 @@ impl Replicas {
     pub(crate) async fn serve_submit(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, Failed> {
         let submission = decode_submission(&payload).map_err(|_| Failed::from(Failure::Refused))?;
         let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;
-        Ok(encode_committed(&replica.submit(submission).await?))
+        Ok(encode_committed(&replica.submit(&submission).await?))
     }
 
     pub(crate) async fn serve_query(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, Failed> {
         let query = decode_query(&payload).map_err(|_| Failed::from(Failure::Refused))?;
         let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;
-        let Observed { answer, age_ms, shard_time_ms, applied_index } = replica.query_linearizable(&query).await?;
+        let Observed { answer, age_ms, shard_time_ms, applied_index, .. } = replica.query_linearizable(&query).await?;
         Ok(encode_observed(&codec::Observed { answer, age_ms, shard_time_ms, applied_index }))
     }
 
@@ -71,9 +78,80 @@ impl Replicas {
         take_all(&mut answer).ok()
     }
 
-    async fn submit_here_or_there(&self, shard: ShardId, submission: Submission) -> Result<Committed, ShardError> {
+    async fn submit_at_owner(&self, mut shard: ShardId, submission: Submission) -> Result<Committed, ShardError> {
+        let mut until = None;
+        loop {
+            let committed = self.submit_here_or_there(shard, &submission).await?;
+            let is_wrong = matches!(committed.reply, Err(Rejection::WrongShard));
+            let Some(slot) = is_wrong.then(|| submission.envelope.command.slot()).flatten() else {
+                return Ok(Committed { shard: committed.shard.or(Some(shard)), ..committed });
+            };
+            shard = Box::pin(self.owner_instead(shard, slot, &mut until)).await?;
+        }
+    }
+
+    async fn query_at_owner(
+        &self,
+        mut shard: ShardId,
+        query: Query,
+        level: Consistency,
+    ) -> Result<Observed, ShardError> {
+        let mut until = None;
+        loop {
+            let near = (level == Consistency::Local).then(|| self.replica(shard)?.query_local(&query).ok()).flatten();
+            // A replica that knows nothing of its new slots is late; its leader is not.
+            let is_late = |seen: &Observed| matches!(seen.answer, Answer::WrongShard) && until.is_some();
+            let observed = match near.filter(|seen| !is_late(seen)) {
+                Some(observed) => observed,
+                None => {
+                    let observed = self.query_here_or_there(shard, &query).await?;
+                    // Who hears that nothing else has ended there must have heard of the shards to which it has given slots.
+                    if matches!(query, Query::Revoked(_)) {
+                        Box::pin(self.hear_map_of(shard)).await?;
+                    }
+                    observed
+                }
+            };
+            let is_wrong = matches!(observed.answer, Answer::WrongShard);
+            let Some(slot) = is_wrong.then(|| query.slot()).flatten() else { return Ok(observed) };
+            shard = Box::pin(self.owner_instead(shard, slot, &mut until)).await?;
+        }
+    }
+
+    /// Whom to ask after a shard has said that it is the wrong one. It knows a later map than this node, or the slot is on its way.
+    async fn owner_instead(
+        &self,
+        wrong: ShardId,
+        slot: Slot,
+        until: &mut Option<Instant>,
+    ) -> Result<ShardId, ShardError> {
+        let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
+        if Instant::now() >= *until.get_or_insert_with(|| Instant::now() + MOVES_WITHIN) {
+            return Err(unavailable);
+        }
+        let owner = || {
+            let map = self.maps.latest();
+            map.slot(map.home(wrong)?, slot)
+        };
+        if owner() == Some(wrong) {
+            sleep(MOVING_PAUSE).await;
+        }
+        if owner() == Some(wrong) {
+            self.hear_map_of(wrong).await?;
+        }
+        owner().ok_or(unavailable)
+    }
+
+    async fn hear_map_of(&self, shard: ShardId) -> Result<(), ShardError> {
+        if let Answer::Map(Some(map)) = self.query_here_or_there(shard, &Query::Map).await?.answer {
+            self.maps.hear(&map);
+        }
+        Ok(())
+    }
+
+    async fn submit_here_or_there(&self, shard: ShardId, submission: &Submission) -> Result<Committed, ShardError> {
         let here = match self.replica(shard) {
-            Some(replica) if replica.leads() => replica.submit(submission.clone()).await,
+            Some(replica) if replica.leads() => replica.submit(submission).await,
             Some(replica) => Err(Refusal::NotLeader(replica.leader())),
             None => Err(Refusal::NotLeader(None)),
         };
@@ -82,7 +160,7 @@ impl Replicas {
             Err(Refusal::Shard(error)) => return Err(error),
             Err(Refusal::NotLeader(leader)) => leader,
         };
-        let payload = self.forward(shard, leader, Kind::Submit, encode_submission(&submission)).await?;
+        let payload = self.forward(shard, leader, Kind::Submit, encode_submission(submission)).await?;
         // It was decided; what cannot be read is asked again under the same request id.
         decode_committed(&payload).map_err(|_| ShardError::OutcomeUnknown)
     }
@@ -117,7 +195,7 @@ impl Replicas {
         if let Some(replica) = self.replica(shard) {
             replica.state.remember_by_mistake(&answer);
         }
-        Ok(Observed { answer, age_ms, shard_time_ms, applied_index })
+        Ok(Observed { shard, answer, age_ms, shard_time_ms, applied_index })
     }
 
     /// One forward to the leader that we know of; no second one.
@@ -165,7 +243,7 @@ impl Shards for Replicas {
     }
 
     fn map(&self) -> Arc<ShardMap> {
-        self.map.clone()
+        self.maps.latest()
     }
 
     fn region(&self) -> RegionIndex {
@@ -173,7 +251,7 @@ impl Shards for Replicas {
     }
 
     fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<Committed, ShardError>> {
-        Box::pin(self.submit_here_or_there(shard, submission))
+        Box::pin(self.submit_at_owner(shard, submission))
     }
 
     fn query(
@@ -182,16 +260,7 @@ impl Shards for Replicas {
         query: Query,
         consistency: Consistency,
     ) -> BoxFuture<'_, Result<Observed, ShardError>> {
-        Box::pin(async move {
-            let local = match (consistency, self.replica(shard)) {
-                (Consistency::Local, Some(replica)) => replica.query_local(&query).ok(),
-                _ => None,
-            };
-            match local {
-                Some(observed) => Ok(observed),
-                None => self.query_here_or_there(shard, &query).await,
-            }
-        })
+        Box::pin(self.query_at_owner(shard, query, consistency))
     }
 
     fn changed(&self, shard: ShardId, aggregate: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()> {

@@ -162,7 +162,7 @@ impl Rebuild<'_> {
     }
 
     /// As many commands as fit into one entry.
-    fn decide(&mut self, shard: ShardId, proven: &Proven, commands: Vec<Command>) -> Result<(), Error> {
+    pub(super) fn decide(&mut self, shard: ShardId, proven: &Proven, commands: Vec<Command>) -> Result<(), Error> {
         let env = self.env;
         let envelope = |command| {
             let request = RequestId(env.random());

@@ -1,7 +1,7 @@
 //! The state of each shard as it is to be from now on, made beside the one that is there, like a snapshot that arrives; and the one
 //! batch that puts all of them in force.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use kindred_core::apply::apply;
@@ -18,11 +18,12 @@ use openraft::EntryPayload;
 
 use super::{Kept, Progress, Recovered, Source, refused, unapplied};
 use crate::error::Error;
+use crate::host::following::alone;
 use crate::identity::{Stored, random_id};
 use crate::lineage::{Incarnation, Lineage};
-use crate::log_store::{put_meta, read_meta};
+use crate::log_store::read_meta;
 use crate::state::{Applied, others};
-use crate::types::{Member, Membership, StoredMembership, Vote, log_id};
+use crate::types::{Member, log_id};
 
 /// Records that are copied at once.
 const COPIED_AT_ONCE: usize = 256;
@@ -230,19 +231,7 @@ impl<'a> Rebuild<'a> {
         let term = incarnation::place(self.term + 1, self.incarnation);
         let mut batch = Batch::new();
         for (shard, Staged { generation, index, .. }) in &self.staged {
-            let (shard, replica, last) = (*shard, random_id(self.env), log_id(term, *index));
-            let alone = Membership::new(vec![BTreeSet::from([replica])], BTreeMap::from([(replica, member.clone())]));
-            let alone = alone.map_err(|error| Error::Unrecoverable(error.to_string()))?;
-            let membership = StoredMembership::new(Some(last), alone);
-            let applied = Applied { generation: *generation, applied: Some(last), membership };
-            batch.extend([
-                Write::DeleteRange(Column::Log, keys::log(shard, 0), keys::log_end(shard)),
-                put_meta(shard, MetaKey::Replica, &replica),
-                put_meta(shard, MetaKey::Vote, &Vote::new(term, replica)),
-                put_meta(shard, MetaKey::Purged, &last),
-                put_meta(shard, MetaKey::Committed, &last),
-                put_meta(shard, MetaKey::Applied, &applied),
-            ]);
+            batch.extend(alone(*shard, (random_id(self.env), member.clone()), log_id(term, *index), *generation)?);
         }
         let begun = Incarnation { number: self.incarnation, tag: random_id(self.env) };
         batch.push(Stored { lineage: Lineage::of(begun), ..own }.write());

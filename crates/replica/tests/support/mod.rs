@@ -39,6 +39,7 @@ pub fn env() -> Env {
 pub fn store(engine: Arc<dyn Engine>) -> (LogStore, Machine) {
     let writer = LogWriter::run_task(engine.clone());
     let opening = || Opening {
+        maps: kindred_replica::maps::Maps::new(kindred_core::map::ShardMap::fixed(&[], 1)),
         engine: engine.clone(),
         log_writer: writer.clone(),
         env: env(),

@@ -305,6 +305,7 @@ impl From<&Rejection> for pb::Rejection {
                 Reason::TooFewNodes(pb::TooFewNodes { left: *left, needed: *needed })
             }
             Rejection::AccountElsewhere(whereabouts) => Reason::AccountElsewhere(whereabouts.into()),
+            Rejection::WrongShard => Reason::WrongShard(UNIT),
         };
         Self { reason: Some(reason) }
     }
@@ -348,6 +349,7 @@ impl TryFrom<pb::Rejection> for Rejection {
             Reason::ConnectionReplaced(by) => Self::ConnectionReplaced(Box::new(by.into())),
             Reason::TooFewNodes(pb::TooFewNodes { left, needed }) => Self::TooFewNodes { left, needed },
             Reason::AccountElsewhere(whereabouts) => Self::AccountElsewhere(whereabouts.try_into()?),
+            Reason::WrongShard(_) => Self::WrongShard,
         })
     }
 }

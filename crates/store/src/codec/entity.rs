@@ -23,13 +23,26 @@ impl From<&Shard> for pb::Shard {
             last_status_index,
             recovered_ms,
             suspending,
+            holding,
         } = *shard;
-        Self { time_ms, next_effect, last_revoked, idle_ms, heard_ms, last_status_index, recovered_ms, suspending }
+        let holding = holding.as_ref().map(Into::into);
+        Self {
+            time_ms,
+            next_effect,
+            last_revoked,
+            idle_ms,
+            heard_ms,
+            last_status_index,
+            recovered_ms,
+            suspending,
+            holding,
+        }
     }
 }
 
-impl From<pb::Shard> for Shard {
-    fn from(shard: pb::Shard) -> Self {
+impl TryFrom<pb::Shard> for Shard {
+    type Error = Malformed;
+    fn try_from(shard: pb::Shard) -> Result<Self, Malformed> {
         let pb::Shard {
             time_ms,
             next_effect,
@@ -39,8 +52,20 @@ impl From<pb::Shard> for Shard {
             last_status_index,
             recovered_ms,
             suspending,
+            holding,
         } = shard;
-        Self { time_ms, next_effect, last_revoked, idle_ms, heard_ms, last_status_index, recovered_ms, suspending }
+        let holding = holding.map(TryInto::try_into).transpose()?;
+        Ok(Self {
+            time_ms,
+            next_effect,
+            last_revoked,
+            idle_ms,
+            heard_ms,
+            last_status_index,
+            recovered_ms,
+            suspending,
+            holding,
+        })
     }
 }
 

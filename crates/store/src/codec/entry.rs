@@ -202,6 +202,7 @@ fn account_arm(command: &Command) -> Arm {
         | Command::Settle { .. } => unreachable!("a command of a ticket"),
         Command::RegionKeys(step) => Arm::RegionKeys(step.into()),
         Command::Registry(step) => Arm::Registry(step.into()),
+        Command::Transfer(step) => Arm::Transfer(step.into()),
         Command::Recall(recall) => Arm::Recall(recall.into()),
         Command::MoveHome { account, to } => {
             Arm::MoveHome(pb::MoveHome { account: raw_account(account), to: to.0.into() })
@@ -299,6 +300,7 @@ impl TryFrom<pb::Command> for Command {
             Arm::Install(c) => install_from(c)?,
             Arm::RegionKeys(step) => Self::RegionKeys(step.try_into()?),
             Arm::Registry(step) => Self::Registry(step.try_into()?),
+            Arm::Transfer(step) => Self::Transfer(step.try_into()?),
             Arm::Recall(recall) => Self::Recall(recall.try_into()?),
             Arm::MoveHome(c) => Self::MoveHome { account: account(&c.account)?, to: region(c.to)? },
             Arm::MoveStep(step) => Self::Move(step.try_into()?),

@@ -1,7 +1,8 @@
 //! Accounts whose homes move, in the log, on disk and between nodes.
 
-use kindred_core::id::{AccountId, RegionIndex};
+use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_core::moving::{Came, Leaving, Listed, Luggage, MoveStep, Moved, Moves, Whereabouts};
+use kindred_core::state::{Key, Record};
 
 use super::Malformed;
 use super::convert::{UNIT, account, id, need, parts, raw, raw_account, region};
@@ -32,21 +33,37 @@ impl From<&Came> for pb::Came {
 
 impl From<&Listed> for pb::Listed {
     fn from(listed: &Listed) -> Self {
-        let Listed { home, session, status_index, until_ms } = listed;
-        Self { home: home.0.into(), session: raw(session), status_index: *status_index, until_ms: *until_ms }
+        let Listed { home, shard, session, status_index, until_ms } = listed;
+        Self {
+            home: home.0.into(),
+            shard: shard.map(|shard| shard.0),
+            session: raw(session),
+            status_index: *status_index,
+            until_ms: *until_ms,
+        }
     }
 }
 
 impl TryFrom<pb::Listed> for Listed {
     type Error = Malformed;
     fn try_from(listed: pb::Listed) -> Result<Self, Malformed> {
-        let pb::Listed { home, session, status_index, until_ms } = listed;
-        Ok(Self { home: region(home)?, session: id(&session)?, status_index, until_ms })
+        let pb::Listed { home, shard, session, status_index, until_ms } = listed;
+        Ok(Self { home: region(home)?, shard: shard.map(ShardId), session: id(&session)?, status_index, until_ms })
     }
 }
 
-pub(super) fn end_places(account: &AccountId, home: RegionIndex, places: &[u64]) -> pb::EndPlaces {
-    pb::EndPlaces { account: raw_account(account), home: home.0.into(), places: places.to_vec() }
+pub(super) fn end_places(
+    account: &AccountId,
+    home: RegionIndex,
+    shard: Option<ShardId>,
+    places: &[u64],
+) -> pb::EndPlaces {
+    pb::EndPlaces {
+        account: raw_account(account),
+        home: home.0.into(),
+        shard: shard.map(|shard| shard.0),
+        places: places.to_vec(),
+    }
 }
 
 pub(super) fn moves_from(
@@ -100,19 +117,34 @@ impl TryFrom<pb::Whereabouts> for Whereabouts {
     }
 }
 
+pub(super) fn belongings_to(records: &[(Key, Record)]) -> Vec<pb::Belonging> {
+    let packed =
+        |(key, record): &_| pb::Belonging { key: keys::record(key).into(), record: super::encode_record(record) };
+    records.iter().map(packed).collect()
+}
+
+pub(super) fn belongings_from(
+    all: &[pb::Belonging],
+    may_come: impl Fn(&Key) -> bool,
+) -> Result<Vec<(Key, Record)>, Malformed> {
+    let unpacked = |belonging: &pb::Belonging| {
+        let key = Some(keys::parse_record(&belonging.key)?).filter(&may_come);
+        let key = key.ok_or(Malformed("record in the luggage of another account"))?;
+        super::decode_record(&key, &belonging.record).map(|record| (key, record))
+    };
+    all.iter().map(unpacked).collect()
+}
+
 impl From<&Luggage> for pb::Luggage {
     fn from(luggage: &Luggage) -> Self {
-        let records = luggage
-            .records
-            .iter()
-            .map(|(key, record)| pb::Belonging { key: keys::record(key).into(), record: super::encode_record(record) });
         Self {
             account: raw_account(&luggage.account),
             from: luggage.from.0.into(),
             home_epoch: luggage.home_epoch,
             time_ms: luggage.time_ms,
             idle_ms: luggage.idle_ms,
-            records: records.collect(),
+            shard: luggage.shard.map(|shard| shard.0),
+            records: belongings_to(&luggage.records),
         }
     }
 }
@@ -121,18 +153,18 @@ impl TryFrom<pb::Luggage> for Luggage {
     type Error = Malformed;
     fn try_from(luggage: pb::Luggage) -> Result<Self, Malformed> {
         let of = account(&luggage.account)?;
-        let records = luggage.records.iter().map(|belonging| {
-            let key = keys::parse_record(&belonging.key)?;
-            // Nothing else may be written with it, and luggage holds no luggage.
-            if key.belongs_to() != Some(&of) {
-                return Err(Malformed("record in the luggage of another account"));
-            }
-            let record = super::decode_record(&key, &belonging.record)?;
-            Ok((key, record))
-        });
-        let records = records.collect::<Result<_, Malformed>>()?;
+        // Nothing else may be written with it, and luggage holds no luggage.
+        let records = belongings_from(&luggage.records, |key| key.belongs_to() == Some(&of))?;
         let pb::Luggage { from, home_epoch, time_ms, idle_ms, .. } = luggage;
-        Ok(Self { account: of, from: region(from)?, home_epoch, time_ms, idle_ms, records })
+        Ok(Self {
+            account: of,
+            from: region(from)?,
+            shard: luggage.shard.map(ShardId),
+            home_epoch,
+            time_ms,
+            idle_ms,
+            records,
+        })
     }
 }
 
@@ -152,7 +184,9 @@ impl From<&MoveStep> for pb::MoveStep {
             MoveStep::Enter { account, home_epoch } => Step::Enter(moving_to(account, *home_epoch)),
             MoveStep::Leave { account, home_epoch } => Step::Leave(moving_to(account, *home_epoch)),
             MoveStep::Forget { account, home_epoch } => Step::Forget(moving_to(account, *home_epoch)),
-            MoveStep::EndPlaces { account, places } => Step::EndPlaces(end_places(account, RegionIndex(0), places)),
+            MoveStep::EndPlaces { account, places } => {
+                Step::EndPlaces(end_places(account, RegionIndex(0), None, places))
+            }
         };
         Self { step: Some(step) }
     }

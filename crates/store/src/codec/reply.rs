@@ -1,6 +1,7 @@
 //! Outcomes, kept replies and the outbox.
 
 use kindred_core::command::{Effect, KeptReply, OutboxItem, Outcome, Reply};
+use kindred_core::id::ShardId;
 use kindred_core::state::Timer;
 
 use super::Malformed;
@@ -121,14 +122,24 @@ pub(super) fn reply_from(reply: Option<pb::Reply>) -> Result<Reply, Malformed> {
 
 impl From<&KeptReply> for pb::KeptReply {
     fn from(kept: &KeptReply) -> Self {
-        Self { command_hash: raw(&kept.command_hash), log_index: kept.log_index, reply: Some(reply_to(&kept.reply)) }
+        Self {
+            shard: kept.shard.map(|shard| shard.0),
+            command_hash: raw(&kept.command_hash),
+            log_index: kept.log_index,
+            reply: Some(reply_to(&kept.reply)),
+        }
     }
 }
 
 impl TryFrom<pb::KeptReply> for KeptReply {
     type Error = Malformed;
     fn try_from(kept: pb::KeptReply) -> Result<Self, Malformed> {
-        Ok(Self { command_hash: id(&kept.command_hash)?, log_index: kept.log_index, reply: reply_from(kept.reply)? })
+        Ok(Self {
+            shard: kept.shard.map(ShardId),
+            command_hash: id(&kept.command_hash)?,
+            log_index: kept.log_index,
+            reply: reply_from(kept.reply)?,
+        })
     }
 }
 
@@ -155,7 +166,9 @@ impl From<&OutboxItem> for pb::OutboxItem {
             Effect::HoldCode { account, ticket } => Arm::HoldCode(of_account(account, ticket)),
             Effect::DetachCode { account, ticket } => Arm::DetachCode(of_account(account, ticket)),
             Effect::MoveHome { account, home_epoch } => Arm::MoveHome(moving_to(account, *home_epoch)),
-            Effect::EndPlaces { account, home, places } => Arm::EndPlaces(end_places(account, *home, places)),
+            Effect::EndPlaces { account, home, shard, places } => {
+                Arm::EndPlaces(end_places(account, *home, *shard, places))
+            }
         };
         Self { id: item.id, due_ms: item.due_ms, effect: Some(effect) }
     }
@@ -185,7 +198,7 @@ impl TryFrom<pb::OutboxItem> for OutboxItem {
             Arm::MoveHome(of) => Effect::MoveHome { account: account(&of.account)?, home_epoch: of.home_epoch },
             Arm::EndPlaces(ended) => {
                 let (account, home) = (account(&ended.account)?, region(ended.home)?);
-                Effect::EndPlaces { account, home, places: ended.places }
+                Effect::EndPlaces { account, home, shard: ended.shard.map(ShardId), places: ended.places }
             }
         };
         Ok(Self { id: item.id, due_ms: item.due_ms, effect })

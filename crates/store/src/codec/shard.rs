@@ -66,6 +66,7 @@ impl TryFrom<pb::Submission> for Submission {
 impl From<&Committed> for pb::Committed {
     fn from(committed: &Committed) -> Self {
         Self {
+            shard: committed.shard.map(|shard| shard.0),
             reply: Some(reply_to(&committed.reply)),
             log_index: committed.log_index,
             shard_time_ms: committed.shard_time_ms,
@@ -78,6 +79,7 @@ impl TryFrom<pb::Committed> for Committed {
     type Error = Malformed;
     fn try_from(committed: pb::Committed) -> Result<Self, Malformed> {
         Ok(Self {
+            shard: committed.shard.map(ShardId),
             reply: reply_from(committed.reply)?,
             log_index: committed.log_index,
             shard_time_ms: committed.shard_time_ms,
@@ -117,6 +119,7 @@ impl From<&Query> for pb::Query {
             Query::RegionKeys => Arm::RegionKeys(UNIT),
             Query::Revoked(after) => Arm::Revoked(*after),
             Query::Registry => Arm::Registry(UNIT),
+            Query::Map => Arm::ShardMap(UNIT),
             Query::Holders(after, sessions) => Arm::Holders(recall::holders_to(after.as_ref(), sessions)),
             Query::Suspensions(account) => Arm::Suspensions(raw_account(account)),
             Query::Sign { key, sealed, message } => Arm::Sign(pb::SignQuery {
@@ -148,6 +151,7 @@ impl TryFrom<pb::Query> for Query {
             Arm::RegionKeys(_) => Self::RegionKeys,
             Arm::Revoked(after) => Self::Revoked(after),
             Arm::Registry(_) => Self::Registry,
+            Arm::ShardMap(_) => Self::Map,
             Arm::Holders(query) => {
                 let (after, sessions) = recall::holders_from(&query)?;
                 Self::Holders(after, sessions)
@@ -188,6 +192,9 @@ impl From<&Answer> for pb::Answer {
             Answer::Suspensions(all) => Arm::Suspensions(suspension::all_to(all)),
             Answer::Deleted(deletion) => Arm::Deleted(deletion.into()),
             Answer::Elsewhere(whereabouts) => Arm::Elsewhere(whereabouts.into()),
+            Answer::Map(Some(map)) => Arm::ShardMap(map.as_ref().into()),
+            Answer::Map(None) => Arm::NoMap(UNIT),
+            Answer::WrongShard => Arm::WrongShard(UNIT),
             Answer::Nonce { is_fresh, next } => {
                 Arm::Nonce(pb::NonceAnswer { is_fresh: *is_fresh, next: Bytes::copy_from_slice(next) })
             }
@@ -227,6 +234,9 @@ impl TryFrom<pb::Answer> for Answer {
             Arm::Suspensions(all) => Self::Suspensions(suspension::all_from(all)?),
             Arm::Deleted(deletion) => Self::Deleted(deletion.into()),
             Arm::Elsewhere(whereabouts) => Self::Elsewhere(whereabouts.try_into()?),
+            Arm::ShardMap(map) => Self::Map(Some(map.try_into()?)),
+            Arm::NoMap(_) => Self::Map(None),
+            Arm::WrongShard(_) => Self::WrongShard,
             Arm::Nonce(a) => Self::Nonce { is_fresh: a.is_fresh, next: a.next.into() },
             Arm::Code(pb::CodeAnswer { ticket: None, .. }) => Self::Code(None),
             Arm::Code(a) => Self::Code(Some(Box::new(a.try_into()?))),

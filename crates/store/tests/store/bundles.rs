@@ -90,7 +90,8 @@ fn installs_exports_and_views_come_back() {
     let submission = Submission { envelope, proof: None, reference: None, possession: None, propose_within_ms: 5 };
     assert_eq!(codec::decode_submission(&codec::encode_submission(&submission)), Ok(submission));
     for outcome in outcomes() {
-        let committed = Committed { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new() };
+        let committed =
+            Committed { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
         assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
     }
     for query in queries() {
@@ -118,7 +119,8 @@ fn bytes_of_installs_are_what_they_always_were() {
     let entry = samples::entry(vec![samples::envelope(Proven::Operator("ops".into()), install())]);
     writeln!(now, "entry.install {}", hex(&codec::encode_entry(&entry))).unwrap();
     for (n, outcome) in outcomes().into_iter().enumerate() {
-        let committed = Committed { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new() };
+        let committed =
+            Committed { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
         writeln!(now, "committed.{n} {}", hex(&codec::encode_committed(&committed))).unwrap();
     }
     for (n, query) in queries().into_iter().enumerate() {

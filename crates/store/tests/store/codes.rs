@@ -60,8 +60,12 @@ fn records() -> Vec<(Key, Record)> {
         all.push((Key::Outbox(id), Record::Outbox(OutboxItem { id, due_ms: 10, effect })));
     }
     for reason in rejections() {
-        let reply =
-            kindred_core::command::KeptReply { command_hash: Digest([1; 32]), log_index: 2, reply: Err(reason) };
+        let reply = kindred_core::command::KeptReply {
+            command_hash: Digest([1; 32]),
+            log_index: 2,
+            reply: Err(reason),
+            shard: None,
+        };
         all.push((Key::TicketReply(TicketId([1; 16]), RequestId([1; 16])), Record::Reply(reply)));
     }
     all
@@ -108,7 +112,8 @@ fn records_commands_and_messages_of_codes_come_back() {
         assert_eq!(codec::decode_submission(&codec::encode_submission(&submission)), Ok(submission));
     }
     for rejection in rejections() {
-        let committed = Committed { reply: Err(rejection), log_index: 1, shard_time_ms: 2, nonce: Vec::new() };
+        let committed =
+            Committed { reply: Err(rejection), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
         assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
     }
     let query = Query::Code(samples::account_id());

@@ -39,7 +39,7 @@ fn records_commands_and_refusals_come_back() {
     }
     assert_eq!(codec::decode_entry(&codec::encode_entry(&entry())), Ok(entry()));
     let reply = Err(Rejection::ConnectionReplaced(Box::new(connection())));
-    let refused = Committed { reply, log_index: 8, shard_time_ms: 9, nonce: Vec::new() };
+    let refused = Committed { reply, log_index: 8, shard_time_ms: 9, nonce: Vec::new(), shard: None };
     assert_eq!(codec::decode_committed(&codec::encode_committed(&refused)), Ok(refused));
 }
 

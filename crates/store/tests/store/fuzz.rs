@@ -10,7 +10,7 @@ use kindred_core::state::{Key, Record};
 use kindred_store::codec::{self, Kind, Malformed, Observed};
 use kindred_store::keys;
 
-use crate::{registry, samples};
+use crate::{registry, samples, transfer};
 
 #[path = "../../../../tests/support/allocation.rs"]
 mod allocation;
@@ -77,7 +77,7 @@ fn mangled_seals_do_not_open() {
 fn mangled_entries_and_submissions_are_malformed_or_values() {
     holds(41, &samples::entries(), codec::encode_entry, codec::decode_entry);
     holds(42, &samples::submissions(), codec::encode_submission, codec::decode_submission);
-    let committed = |reply| Committed { reply, log_index: 1, shard_time_ms: 2, nonce: vec![3; 24] };
+    let committed = |reply| Committed { reply, log_index: 1, shard_time_ms: 2, nonce: vec![3; 24], shard: None };
     let committed: Vec<_> = samples::replies().into_iter().map(committed).collect();
     holds(43, &committed, codec::encode_committed, codec::decode_committed);
 }
@@ -103,6 +103,11 @@ fn mangled_nodes_are_malformed_or_values() {
     let entry = |step| samples::entry(vec![samples::envelope(Proven::Cluster, Command::Registry(step))]);
     let entries: Vec<_> = registry::steps().into_iter().map(entry).collect();
     holds(49, &entries, codec::encode_entry, codec::decode_entry);
+}
+
+#[test]
+fn mangled_maps_and_parcels_are_malformed_or_values() {
+    holds(50, &transfer::entries(), codec::encode_entry, codec::decode_entry);
 }
 
 #[test]

@@ -20,3 +20,4 @@ mod samples;
 mod simulated;
 mod state;
 mod suspensions;
+mod transfer;

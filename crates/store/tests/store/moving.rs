@@ -21,7 +21,8 @@ const SHARD: kindred_core::id::ShardId = kindred_core::id::ShardId(300);
 fn leaving() -> Account {
     let leaving = Leaving { to: RegionIndex(1), home_epoch: 4, since_ms: 5, is_fenced: true, by: "ops".into() };
     let came = Came { from: RegionIndex(6), set_version: 7, wall_ms: 8, by: "root".into() };
-    let listed = Listed { home: RegionIndex(5), session: SessionId([1; 16]), status_index: 300, until_ms: 9 };
+    let listed =
+        Listed { shard: None, home: RegionIndex(5), session: SessionId([1; 16]), status_index: 300, until_ms: 9 };
     Account { moves: Moves { leaving: Some(leaving), came: Some(came), listed: vec![listed] }, ..samples::account() }
 }
 
@@ -37,13 +38,13 @@ fn luggage() -> Luggage {
         }
     }
     let account = samples::account_id();
-    Luggage { account, from: RegionIndex(2), home_epoch: 4, time_ms: 9, idle_ms: 10, records }
+    Luggage { shard: None, account, from: RegionIndex(2), home_epoch: 4, time_ms: 9, idle_ms: 10, records }
 }
 
 fn records() -> Vec<(Key, Record)> {
     let (account, home_epoch) = (samples::account_id(), 4);
     let effect = Effect::MoveHome { account: account.clone(), home_epoch };
-    let ended = Effect::EndPlaces { account: account.clone(), home: RegionIndex(5), places: vec![300, 7] };
+    let ended = Effect::EndPlaces { shard: None, account: account.clone(), home: RegionIndex(5), places: vec![300, 7] };
     vec![
         (Key::Account(account.clone()), Record::Account(leaving())),
         (Key::Moved(account.clone()), Record::Moved(Moved { home: RegionIndex(1), home_epoch })),
@@ -79,7 +80,13 @@ fn whereabouts() -> [Whereabouts; 2] {
 fn refusals() -> Vec<Committed> {
     let refused = |place| Err(Rejection::AccountElsewhere(place));
     whereabouts()
-        .map(|place| Committed { reply: refused(place), log_index: 1, shard_time_ms: 2, nonce: Vec::new() })
+        .map(|place| Committed {
+            reply: refused(place),
+            log_index: 1,
+            shard_time_ms: 2,
+            nonce: Vec::new(),
+            shard: None,
+        })
         .into()
 }
 

@@ -44,7 +44,7 @@ fn records_commands_and_answers_come_back() {
         let entry = samples::entry(vec![samples::envelope(Proven::Cluster, command)]);
         assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
     }
-    let committed = Committed { reply: Ok(swept()), log_index: 8, shard_time_ms: 9, nonce: Vec::new() };
+    let committed = Committed { reply: Ok(swept()), log_index: 8, shard_time_ms: 9, nonce: Vec::new(), shard: None };
     assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
 }
 

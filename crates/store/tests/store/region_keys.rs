@@ -83,7 +83,8 @@ fn answers_that_tell_a_set_version_come_back() {
         Outcome::Changed { session, set_version: 0 },
     ];
     for outcome in told {
-        let committed = Committed { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new() };
+        let committed =
+            Committed { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
         assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
     }
 }

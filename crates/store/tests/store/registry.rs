@@ -66,6 +66,7 @@ fn nodes_steps_and_messages_come_back() {
         log_index: 1,
         shard_time_ms: 2,
         nonce: Vec::new(),
+        shard: None,
     };
     assert_eq!(codec::decode_committed(&codec::encode_committed(&refused)), Ok(refused));
     let bytes = keys::state(ShardId(1), 3, &Key::Registry);

@@ -257,7 +257,7 @@ pub fn later_replies() -> Vec<Reply> {
 }
 
 fn kept(reply: Reply) -> Record {
-    Record::Reply(KeptReply { command_hash: Digest([1; 32]), log_index: 2, reply })
+    Record::Reply(KeptReply { command_hash: Digest([1; 32]), log_index: 2, reply, shard: None })
 }
 
 pub fn timers() -> Vec<Timer> {

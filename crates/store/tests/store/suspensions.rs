@@ -50,8 +50,13 @@ fn suspensions_and_what_is_asked_and_told_of_them_come_back() {
         let entry = samples::entry(vec![samples::envelope(Proven::Cluster, command)]);
         assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
     }
-    let committed =
-        Committed { reply: Ok(Outcome::Suspended { since_ms: 0 }), log_index: 1, shard_time_ms: 2, nonce: vec![4; 24] };
+    let committed = Committed {
+        reply: Ok(Outcome::Suspended { since_ms: 0 }),
+        log_index: 1,
+        shard_time_ms: 2,
+        nonce: vec![4; 24],
+        shard: None,
+    };
     assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
     let query = Query::Suspensions(account("ann"));
     assert_eq!(codec::decode_query(&codec::encode_query(&query)), Ok(query));

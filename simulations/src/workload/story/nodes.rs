@@ -91,7 +91,7 @@ fn operator() -> Actor {
 }
 
 /// Every node has one replica of each shard and is heard of, and those vote who should.
-fn is_settled(topology: &GetTopologyReply, nodes: usize) -> bool {
+pub fn is_settled(topology: &GetTopologyReply, nodes: usize) -> bool {
     let is_there = |shard: &ShardStanding| {
         let wanted: BTreeSet<_> = shard.wanted.iter().collect();
         let votes: BTreeSet<_> = shard.members.iter().filter(|m| m.votes).map(|m| &m.node).collect();

@@ -27,6 +27,15 @@ pub fn request(world: &World, name: &str, case: Case) -> Vec<u8> {
             let voters = vec![NODES[1].into(); if case == Case::Oversized { 6 } else { 1 }];
             pb::MoveShardRequest { shard: 100, voters }.encode_to_vec()
         }
+        "MoveSlots" => {
+            let into = match case {
+                Case::WrongRegion => 200,
+                Case::UnknownRegion => 900,
+                _ => 0,
+            };
+            let shard = if case == Case::Oversized { u32::MAX } else { 101 };
+            pb::MoveSlotsRequest { shard, into, map_epoch: u64::from(case != Case::Expired) }.encode_to_vec()
+        }
         "SetNodeState" => {
             let state = if case == Case::UnknownEnum { 99 } else { pb::NodeState::Draining.into() };
             pb::SetNodeStateRequest { node: node(case), state }.encode_to_vec()
@@ -89,7 +98,7 @@ fn export(world: &World, case: Case) -> pb::ExportAccountsRequest {
         Case::ForeignAccount => raw(b"nobody"),
         _ => raw(b"a"),
     };
-    pb::ExportAccountsRequest { after: Some(pb::Cursor { shard, account }) }
+    pb::ExportAccountsRequest { after: Some(pb::Cursor { map_epoch: 0, shard, account }) }
 }
 
 fn import(world: &World, case: Case) -> pb::ImportAccountsRequest {

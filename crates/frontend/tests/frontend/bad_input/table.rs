@@ -389,6 +389,26 @@ pub const TABLE: &[Row] = &[
         ],
     },
     Row {
+        method: "kindred.admin.v1.Admin/MoveSlots",
+        expect: &[
+            (C::Empty, Field("map_epoch")),
+            (C::Oversized, Field("shard")),
+            (C::TooLarge, INVALID),
+            (C::Malformed, INVALID),
+            (C::WrongLength, Na("it has nothing but numbers")),
+            (C::WrongKey, BY_OPERATOR),
+            (C::Expired, Field("map_epoch")),
+            (C::Deadline, UNKNOWN),
+            (C::Replayed, Answered("it is under way, once")),
+            (C::Transplanted, BY_OPERATOR),
+            (C::ForeignAccount, NO_ACCOUNT),
+            (C::WrongRole, FORBIDDEN),
+            (C::WrongRegion, Field("shard")),
+            (C::UnknownRegion, Field("shard")),
+            (C::UnknownEnum, NO_ENUM),
+        ],
+    },
+    Row {
         method: "kindred.admin.v1.Admin/RetireRegionKey",
         expect: &[
             (C::Empty, Field("name")),

@@ -170,6 +170,14 @@ impl Groups {
         self.map.region(name).unwrap()
     }
 
+    /// The shard's idle clock goes on, as if others had been heard of all the while.
+    pub fn idle_for(&self, shard: ShardId, ms: u64) {
+        let mut groups = self.groups.lock().unwrap();
+        if let Some(Record::Shard(clock)) = groups.get_mut(&shard).unwrap().memory.records.get_mut(&Key::Shard) {
+            clock.idle_ms += ms;
+        }
+    }
+
     pub fn ticket_shard(&self, ticket: &TicketId) -> ShardId {
         self.map.ticket(ticket).unwrap()
     }
@@ -291,6 +299,7 @@ impl Groups {
             log_index,
             shard_time_ms,
             nonce: Vec::new(),
+            shard: None,
         });
         let committed = committed.collect();
         drop(groups);
@@ -353,7 +362,7 @@ impl Groups {
                         }
                         continue;
                     }
-                    Effect::EndPlaces { account, home, places } => {
+                    Effect::EndPlaces { account, home, places, .. } => {
                         let at = self.map.account(home, &account).unwrap();
                         (at, Command::Move(MoveStep::EndPlaces { account, places }))
                     }
@@ -494,7 +503,7 @@ impl Shards for MemoryShards {
                 }
             };
             let age_ms = group.silent_for_ms.unwrap_or_default();
-            Ok(Observed { answer, age_ms, shard_time_ms: group.time_ms, applied_index: group.index })
+            Ok(Observed { shard, answer, age_ms, shard_time_ms: group.time_ms, applied_index: group.index })
         })
     }
 

@@ -45,7 +45,7 @@ pub(super) fn text(report: &Report) -> String {
         text += &format!(
             "\n## What only Kindred does\n\n\
                  *Coalesced* links are those of as many callers as are in flight, who share one client for each connection; it \
-                 sends\nwhat meets in one message. Validations on streams come {QUESTIONS} to a message, as many as it may have, and \
+                 sends\nwhat meets in one message. Validations on streams ask by ids, not by tokens, and come {QUESTIONS} to a message, as many as it may have, and \
                  as many messages are in flight.\n*Shard-level commit* is the command of a link submitted to the leader of its \
                  shard as a frontend does, without the public rpc.\nWith 16 groups (five shards in each of three regions, and the directory), four \
                  of five tickets lie in another shard than\ntheir account, so the public link is a saga over two shards; \

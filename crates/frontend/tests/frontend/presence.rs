@@ -1,0 +1,40 @@
+//! Whoever is asked about, or renews, is there; only the others are warned, and in the end swept.
+
+use std::time::Duration;
+
+use kindred_client::Member;
+use kindred_core::limits::{COMPANION_IDLE_MS, IDLE_WARNINGS_MS};
+use kindred_wire::convert::raw;
+use kindred_wire::pb::admin::v1::NamedSession;
+use kindred_wire::pb::session::v1::ValidateRequest;
+use kindred_wire::token::Audience;
+
+use crate::support::{Cluster, OPS};
+
+#[tokio::test(start_paused = true)]
+async fn of_three_that_were_warned_only_the_one_that_stays_silent_ends() {
+    let cluster = Cluster::start().await;
+    let (client, operator) = (cluster.client(&["east"]), cluster.client(&[OPS]));
+    let mut phone = cluster.register("ann", "west").await;
+    let mut companions = Vec::new();
+    for _ in 0..3 {
+        companions.push(cluster.linked("west", &mut phone).await.0);
+    }
+    let named = |of: &Member| NamedSession { account: raw(of.account.as_bytes()), session: raw(of.session.as_bytes()) };
+    let warnings_after = async |idle_ms| {
+        // On a paused clock this ends once everybody else has nothing more to do.
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        cluster.groups.idle_for(cluster.groups.account_shard("west", &phone.account), idle_ms);
+        operator.sweep_sessions(companions.iter().map(named).collect()).await.unwrap();
+        let listed = client.sessions(&phone.account, "").await.unwrap().sessions;
+        listed.iter().skip(1).map(|session| session.idle_warnings).collect::<Vec<_>>()
+    };
+    let [first_ms, second_ms] = IDLE_WARNINGS_MS;
+    assert_eq!(warnings_after(COMPANION_IDLE_MS - first_ms).await, [1, 1, 1]);
+
+    let NamedSession { account, session } = named(&companions[0]);
+    client.validate(ValidateRequest { account, session, ..ValidateRequest::default() }).await.unwrap();
+    client.renew_token(&companions[1], Audience::Edge, || 0, cluster.request()).await.unwrap();
+    assert_eq!(warnings_after(first_ms - second_ms).await, [0, 0, 2]);
+    assert_eq!(warnings_after(second_ms).await, [0, 0]);
+}

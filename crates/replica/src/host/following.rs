@@ -1,0 +1,106 @@
+//! The replicas of a node follow the map: one is made for a shard that is new, and deleted with a shard that is no more.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, PoisonError};
+
+use kindred_core::id::ShardId;
+use kindred_core::incarnation;
+use kindred_core::map::FIRST_EPOCH;
+use kindred_core::transfer::Stage;
+use kindred_store::engine::{Batch, Column, Write};
+use kindred_store::keys::{self, MetaKey};
+use tokio::task::JoinSet;
+
+use super::{Replicas, SUPERVISE_INTERVAL};
+use crate::error::Error;
+use crate::log_store::{put_meta, read_meta};
+use crate::state::{Applied, FIRST_GENERATION};
+use crate::types::{LogId, Member, Membership, StoredMembership, Vote, log_id};
+
+impl Replicas {
+    /// Runs until aborted.
+    pub(crate) async fn follow_map(self: &Arc<Self>) {
+        let (mut maps, mut joins) = (self.maps.watch(), JoinSet::new());
+        let mut joining = BTreeSet::new();
+        loop {
+            let map = maps.borrow_and_update().clone();
+            let wanted: BTreeSet<_> = map.hosted().into_iter().map(|(shard, _)| shard).collect();
+            for shard in wanted.difference(&joining) {
+                joins.spawn(crate::forming::join(self.clone(), *shard));
+            }
+            while joins.try_join_next().is_some() {}
+            let followed = async {
+                // Nothing is deleted for a configuration that is wrong, nor for a map that is older than the shard.
+                let is_gone = |shard: &&ShardId| map.epoch > FIRST_EPOCH && **shard < map.next_shard;
+                for shard in self.stored().await?.difference(&wanted).filter(is_gone) {
+                    self.remove(*shard).await?;
+                }
+                match map.founding().map(|split| (split.to, split.stage)) {
+                    Some((shard, Stage::Founding(founder))) => self.found(shard, founder).await,
+                    _ => Ok(()),
+                }
+            };
+            match followed.await {
+                Ok(()) => _ = maps.changed().await,
+                Err(error) => {
+                    tracing::error!(%error, "the replicas of this node are not those of the map");
+                    tokio::time::sleep(SUPERVISE_INTERVAL).await;
+                }
+            }
+            joining = wanted;
+        }
+    }
+
+    /// The shards of which anything lies here.
+    async fn stored(&self) -> Result<BTreeSet<ShardId>, Error> {
+        let _opening = self.opening.lock().await;
+        let pairs = self.engine.scan(Column::Meta, &[], &keys::meta_range(keys::NODE).0, usize::MAX)?;
+        Ok(pairs.iter().filter_map(|(key, _)| key.first_chunk()).map(|id| ShardId(u32::from_be_bytes(*id))).collect())
+    }
+
+    async fn remove(&self, shard: ShardId) -> Result<(), Error> {
+        let _opening = self.opening.lock().await;
+        self.discard(shard).await?;
+        self.broken.lock().unwrap_or_else(PoisonError::into_inner).remove(&shard);
+        tracing::info!(shard = shard.0, "the replica of a shard that is no more was deleted");
+        Ok(())
+    }
+
+    /// If the replica here is the founder, and has not begun yet, it becomes the shard's only voter. Its log begins in the cluster's
+    /// incarnation, as the others do.
+    async fn found(self: &Arc<Self>, shard: ShardId, founder: u64) -> Result<(), Error> {
+        {
+            let _opening = self.opening.lock().await;
+            if self.stored_id(shard)? != Some(founder)
+                || read_meta::<Applied>(self.engine.as_ref(), shard, MetaKey::Applied)?.is_some()
+            {
+                return Ok(());
+            }
+            self.close(shard).await;
+            let first = incarnation::place(1, self.identity.lineage().own.number);
+            self.log_writer
+                .write(alone(shard, (founder, self.member()), log_id(first, first), FIRST_GENERATION)?)
+                .await?;
+        }
+        self.open(shard).await.map(drop)
+    }
+}
+
+/// Makes a replica the only voter of a shard whose log begins behind `last`, with the state of that generation.
+pub(crate) fn alone(
+    shard: ShardId,
+    (replica, member): (u64, Member),
+    last: LogId,
+    generation: u32,
+) -> Result<Batch, Error> {
+    let alone = Membership::new(vec![BTreeSet::from([replica])], BTreeMap::from([(replica, member)]));
+    let membership = StoredMembership::new(Some(last), alone.map_err(|error| Error::Raft(error.to_string()))?);
+    Ok(vec![
+        Write::DeleteRange(Column::Log, keys::log(shard, 0), keys::log_end(shard)),
+        put_meta(shard, MetaKey::Replica, &replica),
+        put_meta(shard, MetaKey::Vote, &Vote::new(last.leader_id.term, replica)),
+        put_meta(shard, MetaKey::Purged, &last),
+        put_meta(shard, MetaKey::Committed, &last),
+        put_meta(shard, MetaKey::Applied, &Applied { generation, applied: Some(last), membership }),
+    ])
+}

@@ -1,0 +1,158 @@
+//! Which records some slots have. Keys do not lie in the order of their slots, so the whole shard is read for it, while it serves;
+//! what is written meanwhile is noted as it is written. Slots are then frozen only for as long as their own records take.
+//!
+//! **Invariant:** every record of a slot that is covered has been handed out, or will be; and once more each time that it is written.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use kindred_core::id::Slot;
+use kindred_core::slots::Slots;
+use kindred_core::state::{Key, ReadError};
+use kindred_store::engine::{Column, Write};
+use kindred_store::keys;
+
+use crate::state::State;
+
+/// Keys in memory, some 50 MiB; slots beyond wait for the next survey. One slot is covered whatever it has.
+const KEYS_MAX: usize = 400_000;
+/// Keys that are read while nothing is applied.
+const KEYS_READ: usize = 512;
+
+/// Where a state tells a survey what it writes.
+#[derive(Default)]
+pub(crate) struct Tap(Mutex<Weak<Mutex<Found>>>);
+
+/// The keys of some slots, for as long as this is kept.
+pub(crate) struct Survey(Arc<Mutex<Found>>);
+
+#[derive(Default)]
+struct Found {
+    covered: Slots,
+    keys: BTreeMap<Slot, BTreeSet<Key>>,
+    count: usize,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Tap {
+    /// To be called before anybody can read what the batch writes.
+    pub(crate) fn writes(&self, batch: &[Write]) {
+        let Some(found) = lock(&self.0).upgrade() else { return };
+        let written = batch.iter().filter_map(|write| match write {
+            Write::Put(Column::State, key, _) => Some(keys::parse_state(key).ok()?.2),
+            _ => None,
+        });
+        lock(&found).note(written, KEYS_MAX);
+    }
+
+    /// A snapshot has taken the place of the state, and nobody knows what it has changed.
+    pub(crate) fn void(&self) {
+        if let Some(found) = lock(&self.0).upgrade() {
+            *lock(&found) = Found::default();
+        }
+    }
+}
+
+impl Found {
+    fn note(&mut self, keys: impl IntoIterator<Item = Key>, keys_max: usize) {
+        for key in keys {
+            let Some(slot) = key.slot().filter(|slot| self.covered.contains(*slot)) else { continue };
+            self.count += usize::from(self.keys.entry(slot).or_default().insert(key));
+        }
+        while self.count > keys_max
+            && self.keys.len() > 1
+            && let Some((Slot(last), keys)) = self.keys.pop_last()
+        {
+            self.count -= keys.len();
+            self.covered = self.covered.without(&Slots::range(last..Slot::COUNT));
+        }
+    }
+}
+
+impl Survey {
+    /// Reads the state for these slots, or for as many of the lowest as fit. One survey of a state at a time.
+    pub(crate) async fn of(state: &State, slots: Slots) -> Result<Self, ReadError> {
+        let found = Arc::new(Mutex::new(Found { covered: slots, ..Found::default() }));
+        *lock(&state.tap.0) = Arc::downgrade(&found);
+        let mut after = None;
+        loop {
+            let keys = state.read(|view, _| view.stored().keys(after.as_ref(), KEYS_READ))?;
+            after = keys.last().cloned();
+            if after.is_none() {
+                return Ok(Self(found));
+            }
+            lock(&found).note(keys, KEYS_MAX);
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// The lowest of `slots` that are covered, until they have `keys_max` keys or are `slots_max`.
+    pub(crate) fn lowest(&self, slots: &Slots, keys_max: usize, slots_max: usize) -> Slots {
+        let (found, mut count) = (lock(&self.0), 0);
+        let fits = |slot: &Slot| {
+            let fits = count < keys_max && found.covered.contains(*slot);
+            count += found.keys.get(slot).map_or(0, BTreeSet::len);
+            fits
+        };
+        slots.iter().take(slots_max).take_while(fits).collect()
+    }
+
+    /// The keys of these slots that have not been handed out since they were written; `None` unless all are covered. Of an account
+    /// its index and its own record come last: who finds those finds the rest.
+    pub(crate) fn take(&self, slots: &Slots) -> Option<Vec<Key>> {
+        let mut found = lock(&self.0);
+        if !slots.without(&found.covered).is_empty() {
+            return None;
+        }
+        let mut keys: Vec<_> = slots.iter().filter_map(|slot| found.keys.remove(&slot)).flatten().collect();
+        found.count -= keys.len();
+        keys.sort_by_key(|key| (matches!(key, Key::Account(_) | Key::Deleted(_)), matches!(key, Key::KeyIndex(..))));
+        Some(keys)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_core::id::{ShardId, TicketId};
+
+    use super::*;
+
+    fn ticket(slot: u8, number: u8) -> Key {
+        let mut id = [number; 16];
+        id[..4].copy_from_slice(&[0, 0, 0, slot]);
+        Key::Ticket(TicketId(id))
+    }
+
+    fn survey(slots: Slots) -> (Survey, Tap) {
+        let found = Arc::new(Mutex::new(Found { covered: slots, ..Found::default() }));
+        let tap = Tap(Mutex::new(Arc::downgrade(&found)));
+        (Survey(found), tap)
+    }
+
+    #[test]
+    fn what_is_written_after_it_was_handed_out_is_handed_out_again_until_a_snapshot_comes() {
+        let slots = Slots::range(1..2);
+        let (survey, tap) = survey(slots);
+        let put = |key| Write::Put(Column::State, keys::state(ShardId(100), 1, &key), bytes::Bytes::new());
+        for _ in 0..2 {
+            tap.writes(&[put(ticket(1, 7)), put(ticket(2, 7)), put(Key::Shard)]);
+            assert_eq!(survey.take(&slots), Some(vec![ticket(1, 7)]));
+            assert_eq!(survey.take(&slots), Some(Vec::new()));
+        }
+        tap.void();
+        assert_eq!(survey.take(&slots), None);
+    }
+
+    #[test]
+    fn slots_that_do_not_fit_are_left_out_whole() {
+        let slots = Slots::range(0..8);
+        let (survey, _tap) = survey(slots);
+        lock(&survey.0).note([ticket(1, 1), ticket(1, 2), ticket(3, 1), ticket(5, 1), ticket(5, 2)], 4);
+        assert_eq!(survey.take(&slots), None);
+        assert_eq!(survey.lowest(&slots, 100, 100), Slots::range(0..5));
+        assert_eq!(survey.lowest(&slots, 1, 100), Slots::range(0..2));
+    }
+}

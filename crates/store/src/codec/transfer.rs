@@ -1,0 +1,152 @@
+//! The shard map and slots that move, in the log, on disk and between nodes.
+
+use kindred_core::id::{ShardId, Slot};
+use kindred_core::map::{RegionShards, ShardMap};
+use kindred_core::slots::Slots;
+use kindred_core::transfer::{Holding, Parcel, Stage, Transfer, TransferStep};
+
+use super::Malformed;
+use super::convert::{UNIT, each, need, part, parts};
+use super::moving::{belongings_from, belongings_to};
+use crate::keys;
+use crate::proto::storage::v1 as pb;
+
+impl From<&Slots> for pb::Slots {
+    fn from(slots: &Slots) -> Self {
+        Self { bounds: slots.ranges().into_iter().flat_map(|range| [range.start, range.end]).map(u32::from).collect() }
+    }
+}
+
+impl TryFrom<pb::Slots> for Slots {
+    type Error = Malformed;
+    fn try_from(pb::Slots { bounds }: pb::Slots) -> Result<Self, Malformed> {
+        let (ranges, odd) = bounds.as_chunks::<2>();
+        if !odd.is_empty() || !bounds.is_sorted_by(|a, b| a < b) || bounds.last() > Some(&Slot::COUNT.into()) {
+            return Err(Malformed("bounds of slots"));
+        }
+        Ok(ranges.iter().flat_map(|[from, to]| *from..*to).flat_map(u16::try_from).map(Slot).collect())
+    }
+}
+
+impl From<&Holding> for pb::Holding {
+    fn from(Holding { shard, owned, frozen, since_ms }: &Holding) -> Self {
+        Self { shard: shard.0, owned: Some(owned.into()), frozen: Some(frozen.into()), since_ms: *since_ms }
+    }
+}
+
+impl TryFrom<pb::Holding> for Holding {
+    type Error = Malformed;
+    fn try_from(pb::Holding { shard, owned, frozen, since_ms }: pb::Holding) -> Result<Self, Malformed> {
+        Ok(Self { shard: ShardId(shard), owned: part(owned, "slots")?, frozen: part(frozen, "slots")?, since_ms })
+    }
+}
+
+impl From<&ShardMap> for pb::ShardMap {
+    fn from(map: &ShardMap) -> Self {
+        Self {
+            epoch: map.epoch,
+            directory: map.directory.iter().map(|shard| shard.0).collect(),
+            regions: each(&map.regions),
+            first_per_region: map.first_per_region,
+            next_shard: map.next_shard.0,
+            transfer: map.transfer.as_ref().map(Into::into),
+        }
+    }
+}
+
+impl TryFrom<pb::ShardMap> for Box<ShardMap> {
+    type Error = Malformed;
+    fn try_from(map: pb::ShardMap) -> Result<Self, Malformed> {
+        Ok(Self::new(ShardMap {
+            epoch: map.epoch,
+            directory: map.directory.into_iter().map(ShardId).collect(),
+            regions: parts(map.regions)?,
+            first_per_region: map.first_per_region,
+            next_shard: ShardId(map.next_shard),
+            transfer: map.transfer.map(TryInto::try_into).transpose()?,
+        }))
+    }
+}
+
+impl From<&RegionShards> for pb::RegionShards {
+    fn from(region: &RegionShards) -> Self {
+        let shards = region.shards.iter().map(|(id, slots)| pb::ShardSlots { shard: id.0, slots: Some(slots.into()) });
+        Self { name: region.name.clone(), shards: shards.collect() }
+    }
+}
+
+impl TryFrom<pb::RegionShards> for RegionShards {
+    type Error = Malformed;
+    fn try_from(region: pb::RegionShards) -> Result<Self, Malformed> {
+        let shards = region.shards.into_iter().map(|of| Ok((ShardId(of.shard), part(of.slots, "slots")?)));
+        Ok(Self { name: region.name, shards: shards.collect::<Result<_, Malformed>>()? })
+    }
+}
+
+impl From<&Transfer> for pb::Transfer {
+    fn from(Transfer { from, to, slots, since, stage }: &Transfer) -> Self {
+        let stage = match stage {
+            Stage::Wanted => pb::transfer::Stage::Wanted(UNIT),
+            Stage::Founding(replica) => pb::transfer::Stage::Founding(*replica),
+            Stage::Moving => pb::transfer::Stage::Moving(UNIT),
+        };
+        Self { from: from.0, to: to.0, slots: Some(slots.into()), since: *since, stage: Some(stage) }
+    }
+}
+
+impl TryFrom<pb::Transfer> for Transfer {
+    type Error = Malformed;
+    fn try_from(pb::Transfer { from, to, slots, since, stage }: pb::Transfer) -> Result<Self, Malformed> {
+        let stage = match need(stage, "stage of a transfer")? {
+            pb::transfer::Stage::Wanted(_) => Stage::Wanted,
+            pb::transfer::Stage::Founding(replica) => Stage::Founding(replica),
+            pb::transfer::Stage::Moving(_) => Stage::Moving,
+        };
+        Ok(Self { from: ShardId(from), to: ShardId(to), slots: part(slots, "slots")?, since, stage })
+    }
+}
+
+impl From<&TransferStep> for pb::TransferStep {
+    fn from(step: &TransferStep) -> Self {
+        use pb::transfer_step::Step;
+        let (epoch, step) = match step {
+            TransferStep::Decide(map) => (0, Step::Decide(map.as_ref().into())),
+            TransferStep::Learn { shard, map } => {
+                (0, Step::Learn(pb::LearnMap { shard: shard.0, map: Some(map.as_ref().into()) }))
+            }
+            TransferStep::Freeze { epoch, slots } => (*epoch, Step::Freeze(slots.into())),
+            TransferStep::Bring(parcel) => {
+                let Parcel { epoch, time_ms, idle_ms, ref records } = **parcel;
+                (epoch, Step::Bring(pb::Parcel { time_ms, idle_ms, records: belongings_to(records) }))
+            }
+            TransferStep::Fence { epoch } => (*epoch, Step::Fence(UNIT)),
+            TransferStep::Clear { epoch, keys } => {
+                (*epoch, Step::Clear(pb::Strays { keys: keys.iter().map(|key| keys::record(key).into()).collect() }))
+            }
+            TransferStep::Finish { epoch } => (*epoch, Step::Finish(UNIT)),
+        };
+        Self { epoch, step: Some(step) }
+    }
+}
+
+impl TryFrom<pb::TransferStep> for TransferStep {
+    type Error = Malformed;
+    fn try_from(pb::TransferStep { epoch, step }: pb::TransferStep) -> Result<Self, Malformed> {
+        use pb::transfer_step::Step;
+        Ok(match need(step, "step of a transfer")? {
+            Step::Decide(map) => Self::Decide(map.try_into()?),
+            Step::Learn(told) => Self::Learn { shard: ShardId(told.shard), map: part(told.map, "shard map")? },
+            Step::Freeze(slots) => Self::Freeze { epoch, slots: slots.try_into()? },
+            Step::Bring(pb::Parcel { time_ms, idle_ms, records }) => {
+                let records = belongings_from(&records, |key| key.slot().is_some())?;
+                Self::Bring(Box::new(Parcel { epoch, time_ms, idle_ms, records }))
+            }
+            Step::Fence(_) => Self::Fence { epoch },
+            Step::Clear(strays) => Self::Clear {
+                epoch,
+                keys: strays.keys.iter().map(|key| keys::parse_record(key)).collect::<Result<_, _>>()?,
+            },
+            Step::Finish(_) => Self::Finish { epoch },
+        })
+    }
+}

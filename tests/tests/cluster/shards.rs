@@ -1,0 +1,61 @@
+//! A shard that is split and merged again between real processes, while its people link.
+
+use kindred_client::Member;
+use kindred_core::id::SessionId;
+use kindred_tests::people::{Level, validate};
+use kindred_tests::{Cluster, Options, People, REGIONS, Told, story};
+use serde_json::Value;
+
+use crate::ctl;
+
+const ACCOUNTS: usize = 16;
+/// Links of each while slots move, at most; twice as many fit into an account.
+const LINKS: usize = 30;
+
+type Household = (Member, Vec<SessionId>);
+
+/// Everybody links, in turn, for as long as the command runs. What it says in the end of shards and their slots.
+async fn beside(cluster: &Cluster, (people, all): (&People, &mut [Household]), args: &[&str]) -> Vec<(Value, Value)> {
+    let (client, command) = (cluster.client(&[0, 1, 2]).unwrap(), ctl(cluster, args));
+    for turn in (0..ACCOUNTS * LINKS).take_while(|_| !command.is_finished()) {
+        let (phone, sessions) = &mut all[turn % ACCOUNTS];
+        let receipt = people.link(phone, &client, &client).await.unwrap().receipt;
+        assert_eq!(receipt.sessions_before, *sessions, "a sibling is lost");
+        sessions.push(receipt.session);
+    }
+    let told = command.await.unwrap().unwrap();
+    told["shards"].as_array().unwrap().iter().map(|shard| (shard["shard"].clone(), shard["slots"].clone())).collect()
+}
+
+#[tokio::test]
+async fn a_shard_is_split_and_merged_while_it_serves_and_the_map_outlives_all_processes() {
+    story(async {
+        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let client = cluster.client(&[0, 1, 2]).unwrap();
+        let (people, mut all) = (People::new(&client).await.unwrap(), Vec::new());
+        for number in 0..ACCOUNTS {
+            let phone = people.register(&client, &format!("a{number}"), REGIONS[0]).await.unwrap();
+            client.set_limit(&phone, 64, people.request()).await.unwrap();
+            all.push((phone.clone(), vec![phone.session]));
+        }
+        let steps: [(&[&str], _); 2] =
+            [(&["shard", "split", "100"], 512), (&["shard", "merge", "10000", "--into", "100"], 0)];
+        for (args, slots) in steps {
+            let shards = beside(&cluster, (&people, &mut all), args).await;
+            assert_eq!(shards, [(100.into(), (1_024 - slots).into()), (10_000.into(), slots.into())]);
+            cluster.kill_all();
+            cluster.nodes.iter_mut().for_each(|node| node.start().unwrap());
+            cluster.serves().await.unwrap();
+            for (phone, session) in
+                all.iter().flat_map(|(phone, sessions)| sessions.iter().map(move |one| (phone, one)))
+            {
+                assert_eq!(validate(&client, &phone.account, session, Level::Linearizable).await, Told::Valid);
+            }
+            let swept = ctl(&cluster, &["idle"]).await.unwrap().unwrap();
+            assert_eq!((&swept["accounts"], &swept["done"]), (&ACCOUNTS.into(), &Value::Null), "each is in one shard");
+        }
+        let refused = ctl(&cluster, &["shard", "merge", "100", "--into", "200"]).await.unwrap().unwrap_err();
+        assert!(refused.contains("another shard of the same region"), "{refused}");
+    })
+    .await;
+}
