@@ -80,6 +80,8 @@ pub struct World {
     numbers: u64,
     /// Nodes that lost or garbled what they had, and are not whole again.
     impaired: BTreeSet<usize>,
+    /// The node from which the cluster was last recovered.
+    survivor: Option<usize>,
     /// Replicas with damaged records that they may not have met yet, by id.
     rotten: BTreeMap<(usize, ShardId), u64>,
     /// For how long a node stays away once it has died as it was told.
@@ -125,6 +127,7 @@ impl World {
             agenda: BTreeMap::new(),
             numbers: 0,
             impaired: BTreeSet::new(),
+            survivor: None,
             rotten: BTreeMap::new(),
             down_ms: BTreeMap::new(),
             watch,
@@ -190,13 +193,11 @@ impl World {
         if !self.serving.contains(&node) || seat.up.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
-        // Operators name nodes that are still there: to a founder all, to a later one just one.
-        let mut serving = self.serving.iter().copied();
-        self.setup.peers = if node < self.setup.founders() {
-            serving.collect()
-        } else {
-            vec![serving.find(|other| *other != node).unwrap_or(node)]
-        };
+        // Founders know of each other, a later node of one that is still there; and all of the survivor of a recovery.
+        let founders = self.setup.founders();
+        let contact = self.serving.iter().copied().find(|other| *other != node).unwrap_or(node);
+        let known = if node < founders { 0..founders } else { contact..contact + 1 };
+        self.setup.peers = known.chain(self.survivor).collect();
         let again = self.wires.start(&seat, &self.setup)?;
         self.restarts += u64::from(again);
         self.block();

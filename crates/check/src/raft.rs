@@ -1,4 +1,5 @@
-//! What Raft promises of the logs of one shard: log matching, state machine safety, and commit on a real quorum.
+//! What Raft promises of the logs of one shard: log matching, state machine safety, and commit on a real quorum. And what
+//! placement adds: no change of membership leaves too few voters.
 //!
 //! Plain data, read from the disks: of each replica the latest entries that it holds, each by a digest. That there is one
 //! leader per term is judged from the history ([`crate::checkers::elections`]).
@@ -11,6 +12,10 @@ use crate::report::Violation;
 pub const NAME: &str = "logs_differ";
 /// Committed entries that no majority holds.
 pub const QUORUM: &str = "commit_without_quorum";
+/// A change of membership after which no voter could be lost.
+pub const VOTERS: &str = "too_few_voters";
+/// So many outlive the loss of one.
+const VOTERS_MIN: usize = 3;
 
 /// An entry of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -21,6 +26,8 @@ pub struct Entry {
     pub term: u64,
     /// Digest of its payload.
     pub digest: String,
+    /// If it is a joint configuration: how many vote before the change, and how many after it.
+    pub voters: Option<(usize, usize)>,
 }
 
 /// The log of one replica as its disk has it: what would be there after a loss of power.
@@ -59,6 +66,9 @@ pub fn check(shard: u32, voters: Option<&[u64]>, logs: &[ReplicaLog]) -> Vec<Vio
     }
     if let Some(text) = voters.and_then(|voters| lonely(voters, logs)) {
         say(QUORUM, text);
+    }
+    if let Some(text) = logs.iter().flat_map(|log| &log.entries).find_map(thinned) {
+        say(VOTERS, text);
     }
     found
 }
@@ -113,6 +123,12 @@ fn lonely(voters: &[u64], logs: &[ReplicaLog]) -> Option<String> {
     })
 }
 
+/// A shard may have few voters, as after a recovery; it never gives away one that it needs.
+fn thinned(entry: &Entry) -> Option<String> {
+    let (before, after) = entry.voters?;
+    (after < before.min(VOTERS_MIN)).then(|| format!("entry {} leaves {after} of {before} voters", entry.index))
+}
+
 fn entry(log: &ReplicaLog, index: u64) -> Option<&Entry> {
     let position = log.entries.binary_search_by_key(&index, |entry| entry.index).ok()?;
     log.entries.get(position)
@@ -125,7 +141,7 @@ mod tests {
     fn log(node: &str, terms: &[u64], committed: u64) -> ReplicaLog {
         let entry = |(position, term): (usize, &u64)| {
             let index = position as u64 + 1;
-            Entry { index, term: *term, digest: format!("{index}.{term}") }
+            Entry { index, term: *term, digest: format!("{index}.{term}"), voters: None }
         };
         let entries = terms.iter().enumerate().map(entry).collect();
         // Replica 1 is on node n1, and so on.
@@ -135,6 +151,17 @@ mod tests {
 
     fn found(logs: &[ReplicaLog]) -> Vec<String> {
         check(200, Some(&[1, 2, 3]), logs).into_iter().map(|violation| violation.checker).collect()
+    }
+
+    #[test]
+    fn votes_come_and_move_and_only_spare_ones_go() {
+        for (change, expected) in
+            [((1, 2), &[][..]), ((3, 3), &[]), ((4, 3), &[]), ((3, 2), &[VOTERS]), ((2, 1), &[VOTERS])]
+        {
+            let mut changed = log("n1", &[1], 0);
+            changed.entries[0].voters = Some(change);
+            assert_eq!(found(&[changed]), expected, "{change:?}");
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use kindred_replica::types::{LogEntry, LogId};
 use kindred_store::codec::{self, Kind};
 use kindred_store::engine::{Column, Read};
 use kindred_store::keys::{self, MetaKey};
+use openraft::EntryPayload;
 
 use crate::world::World;
 use crate::world::observe::replica_of;
@@ -89,8 +90,13 @@ fn entries(durable: &dyn Read, shard: ShardId) -> Option<(u64, Vec<Entry>)> {
 }
 
 fn entry(record: &bytes::Bytes) -> Option<Entry> {
-    let LogEntry { log_id, .. } = LogEntry::decode(codec::open(Kind::Entry, record).ok()?).ok()?;
+    let LogEntry { log_id, payload } = LogEntry::decode(codec::open(Kind::Entry, record).ok()?).ok()?;
     // The record's own checksum is over all of it.
     let digest = record.last_chunk::<4>().map(|sum| format!("{:08x}", u32::from_be_bytes(*sum)))?;
-    Some(Entry { index: log_id.index, term: log_id.leader_id.term, digest })
+    let configurations = match &payload {
+        EntryPayload::Membership(membership) => membership.get_joint_config().as_slice(),
+        _ => &[],
+    };
+    let voters = configurations.first_chunk().map(|[before, after]| (before.len(), after.len()));
+    Some(Entry { index: log_id.index, term: log_id.leader_id.term, digest, voters })
 }

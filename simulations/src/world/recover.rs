@@ -46,6 +46,7 @@ impl World {
             let accounts = accounts(&seat, shard);
             self.tell(What::Recovered { shard: shard.0, node: survivor, log_index, accounts, tickets });
         }
+        self.survivor = Some(survivor);
         self.heal()
     }
 

@@ -1,6 +1,6 @@
 //! What a world is made of.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kindred_core::map::ShardMap;
@@ -128,7 +128,7 @@ pub struct Setup {
     /// So many of them form the cluster; the others come when they are told to. None: all do.
     pub founders: Option<usize>,
     /// The nodes that the next one to start has as its `cluster.peers`.
-    pub peers: Vec<usize>,
+    pub peers: BTreeSet<usize>,
     /// For so long from the beginning on a cluster may be founded.
     pub founds_for: Duration,
     /// After so long without a sign of life a node loses its votes.
@@ -154,7 +154,7 @@ impl Setup {
             regions: 3,
             nodes: 3,
             founders: None,
-            peers: Vec::new(),
+            peers: BTreeSet::new(),
             founds_for: Duration::from_secs(24 * 3_600),
             replace_after: Duration::from_secs(600),
             shards_per_region: 1,
