@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kindred_check::{Level, Note};
+use kindred_check::{Body, Level, Note, Operation};
 use kindred_client::request_id;
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -180,6 +180,7 @@ async fn verdict(people: &People, (lane, first): (usize, usize), known: &Known, 
                 people.insist(&who, Route::read(node), why).await.ok();
                 return;
             }
+            Some(Verdict::Suspended(_)) if Instant::now() >= deadline && is_unlink_void(people, known) => return,
             _ if Instant::now() >= deadline => break,
             _ => tokio::time::sleep(PAUSE).await,
         }
@@ -189,6 +190,14 @@ async fn verdict(people: &People, (lane, first): (usize, usize), known: &Known, 
         session: Some(known.session.to_string()),
         ..Violation::new("liveness", "nobody can say whether this session is valid after everything healed")
     });
+}
+
+/// Its unlink was signed before a recovery. If that was held, the session stays denied until it is asked for again (docs/recovery.md).
+fn is_unlink_void(people: &People, known: &Known) -> bool {
+    let (events, id) = (people.stage.recorder.events(), known.session.to_string());
+    let is_unlink = |body: &Body| matches!(body, Body::Call(Operation::Unlink { session, .. }) if *session == id);
+    let mut since = events.iter().skip_while(|event| !is_unlink(&event.body));
+    since.any(|event| matches!(event.body, Body::Note(Note::Recovered { .. })))
 }
 
 fn step(people: &People, name: &str, began: Instant) {
