@@ -50,14 +50,18 @@ fn a_bench_does_every_operation_and_every_replica_takes_part() {
 
 #[test]
 fn gateways_check_every_session_without_any_node_and_then_refuse_exactly_who_has_ended() {
-    let output = bench(&["outage", "--sessions", "300", "--unlinked", "6", "--output", "json"], None);
+    let example = kindred_tests::binary().unwrap().with_file_name("examples/gateway");
+    let output = bench(
+        &["outage", "--example", example.to_str().unwrap(), "--sessions", "300", "--unlinked", "6", "--output", "json"],
+        None,
+    );
     let told = String::from_utf8_lossy(&output.stderr);
     let figures: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no figures: {told}"));
     assert_eq!((output.status.code(), &figures["wrong"]), (Some(0), &Value::from(0)), "{figures} {told}");
     let passes = figures["passes"].as_array().unwrap();
     let at =
         |at: &str| passes.iter().filter(|pass| pass["at"] == at && pass["checks_per_s"].as_f64() > Some(0.0)).count();
-    assert_eq!((at("gateway"), at("sidecar")), (2, 3), "{figures}");
+    assert_eq!((at("gateway"), at("sidecar"), at("example gateway")), (2, 3, 1), "{figures}");
     assert!(figures["refused_after_ms"]["max"].as_f64().unwrap() > 0.0, "{figures}");
 }
 

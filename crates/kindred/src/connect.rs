@@ -154,6 +154,10 @@ pub fn failed(doing: &str, error: &Error) -> anyhow::Error {
     };
     let waits = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
     let code = if waits { exit::UNAVAILABLE } else { exit::REFUSED };
+    // What the node says of this very case is better than the advice for all of its kind.
+    if let Some(why) = error.status().and_then(|status| metadata(status).remove("why")) {
+        return Exit::error(code, format!("{doing}: {}: {why}", reason.name()));
+    }
     Exit::error(code, format!("{doing}: {}{}: {}", reason.name(), details(error), reason.advice()))
 }
 

@@ -1,10 +1,11 @@
 //! `kindred bench outage`: all nodes die, and gateways go on. Every session is checked at a gateway in this process and at
 //! `kindred edge` beside it; then nodes come back, some sessions end, and exactly those are refused. The first answer counts.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::io;
-use std::process::{Child, Stdio};
+use std::io::{self, BufRead as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -48,6 +49,9 @@ pub(super) struct Args {
     /// Companions among them that are unlinked once the nodes are back, one after the other.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(2..=10_000))]
     unlinked: u32,
+    /// The example gateway (`cargo build --workspace --example gateway`): it checks every session too, while the nodes are dead.
+    #[arg(long, value_name = "PROGRAM", conflicts_with = "plaintext")]
+    example: Option<PathBuf>,
     #[command(flatten)]
     local: Local,
     /// How to print.
@@ -85,6 +89,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let members = phones.chain(staying.iter().chain(ending).map(|(household, companion)| (household.home, *companion)));
     let mut shown = lab.renewed(members.collect()).await?;
     let edges = Edges::start(&lab, &env, &shown).await?;
+    let example = args.example.as_deref().map(|program| Example::start(program, &lab, &shown[0])).transpose()?;
 
     lab.cluster.kill_all();
     tell("all nodes are dead");
@@ -93,6 +98,10 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
         edges.sidecar("no node, first check", &shown).await?,
         edges.sidecar("no node, known token", &shown).await?,
     ];
+    if let Some(example) = example.map(RefCell::new) {
+        let check = async |_: usize, shown: &Shown| example.borrow_mut().lets_in(shown);
+        passes.push(Pass { at: "example gateway", when: "no node", load: each(&shown, 1, check).await? });
+    }
     for node in &mut lab.cluster.nodes {
         node.spawn()?;
     }
@@ -223,6 +232,40 @@ fn says(verdict: &Verdict) -> String {
         Verdict::Valid(_) => "VALID".to_owned(),
         Verdict::SignedOut(_) => "SIGNED_OUT".to_owned(),
         other => format!("{other:?}"),
+    }
+}
+
+/// The example gateway of the client crate, as long as it is held: a token in, a line out.
+struct Example {
+    child: Child,
+    tokens: ChildStdin,
+    lines: io::Lines<io::BufReader<ChildStdout>>,
+}
+
+impl Example {
+    /// Once it has let this one in.
+    fn start(program: &Path, lab: &Lab<'_>, first: &Shown) -> anyhow::Result<Self> {
+        let mut command = Command::new(program);
+        command.env("KINDRED_ADDRESS", lab.cluster.gateways().join(","));
+        command.envs(lab.cluster.tls.iter().map(|dir| ("KINDRED_TLS", dir)));
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start the example")?;
+        let (tokens, lines) = child.stdin.take().zip(child.stdout.take()).context("the example has no pipes")?;
+        let mut example = Self { child, tokens, lines: io::BufReader::new(lines).lines() };
+        example.lets_in(first).map_err(anyhow::Error::msg)?;
+        Ok(example)
+    }
+
+    fn lets_in(&mut self, shown: &Shown) -> Answer {
+        writeln!(self.tokens, "{}", shown.token).map_err(|error| error.to_string())?;
+        let said = self.lines.next().and_then(Result::ok).ok_or("the example has ended")?;
+        if said.starts_with("let in") { Ok(None) } else { Err(said) }
+    }
+}
+
+impl Drop for Example {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }
 
