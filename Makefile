@@ -125,7 +125,7 @@ bench: release ## links, validations, pairings, watches: per second and latency,
 
 bench-compare: release ## the same work by etcd, PostgreSQL and Redis; writes docs/performance.md (COMPARE=flags)
 	@scripts/bench-peers
-	@"$(RELEASED)/kindred" bench compare --plaintext --round 8000 --report docs/performance.md $(COMPARE)
+	@"$(RELEASED)/kindred" bench compare --plaintext --threads 2 --round 8000 --report docs/performance.md $(COMPARE)
 
 mutants-core: setup ## changes core line by line and sees whether its tests notice (CORE="--shard 0/8")
 	@scripts/mutants-core $(CORE)

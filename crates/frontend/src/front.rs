@@ -17,6 +17,7 @@ use kindred_wire::pb::session::v1::ShardPosition;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::{Consistency, Observed, Points, ShardError, Shards};
 use kindred_wire::status::Failure;
+use kindred_wire::turnstile::Turnstile;
 use tokio::sync::Semaphore;
 use tonic::{Response, Status};
 
@@ -56,6 +57,7 @@ struct Inner {
     call_within: Duration,
     /// Callers of Await.
     waiting: Semaphore,
+    bulk: Turnstile,
 }
 
 /// A device's request for a command: its proof and the key that it claims to be by.
@@ -121,7 +123,8 @@ impl Front {
     ) -> Self {
         let waiting = Semaphore::new(crate::heard::WAITING_MAX);
         let (homes, seen, silences) = (Homes::default(), Seen::default(), Silences::default());
-        Self(Arc::new(Inner { shards, points, env, homes, seen, signing, silences, call_within, waiting }))
+        let bulk = Turnstile::default();
+        Self(Arc::new(Inner { shards, points, env, homes, seen, signing, silences, call_within, waiting, bulk }))
     }
 
     pub(crate) fn signing(&self) -> &Signing {
@@ -139,6 +142,11 @@ impl Front {
     /// A place for each caller of Await.
     pub(crate) fn waiting(&self) -> &Semaphore {
         &self.0.waiting
+    }
+
+    /// What the work of streams passes.
+    pub(crate) fn bulk(&self) -> &Turnstile {
+        &self.0.bulk
     }
 
     pub(crate) fn shards(&self) -> &dyn Shards {

@@ -125,6 +125,7 @@ impl Front {
         if questions.is_empty() || questions.len() > SESSIONS_ASKED_MAX {
             return Err(invalid("questions"));
         }
+        self.bulk().pass().await;
         let mut replies = vec![malformed(); questions.len()];
         let (mut by_shard, mut singles) = (BTreeMap::<ShardId, Vec<Asked>>::new(), Vec::new());
         let (tokens, ids): (Vec<_>, Vec<_>) =
@@ -195,6 +196,7 @@ impl Front {
 
     /// By way of the directory, as [`Front::verdict`].
     async fn alone(&self, request: pb::ValidateRequest) -> pb::ValidateReply {
+        self.bulk().pass().await;
         match self.verdict(request).await {
             Ok(reply) => without_record(reply),
             Err(failure) if failure.reason == Reason::InvalidRequest => malformed(),

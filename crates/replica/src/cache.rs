@@ -14,7 +14,7 @@ use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 
 /// Memory for all records of a node, in bytes as [`Weight`] estimates them.
-const BYTES_MAX: u64 = 64 << 20;
+const BYTES_MAX: u64 = 256 << 20;
 /// Records that are expected; more only cost some growing.
 const RECORDS: usize = 64 * 1024;
 

@@ -14,6 +14,7 @@ use kindred_core::query::answer;
 use kindred_core::state::{Key, ReadError, Record, View as _};
 use kindred_core::ticket_keys::TicketKeys;
 use kindred_wire::shards::{Observed, ShardError};
+use kindred_wire::turnstile::Turnstile;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{Instant as _, ReadPolicy};
@@ -82,6 +83,8 @@ pub struct Replica {
     pub(crate) places: Places,
     home: Option<RegionIndex>,
     stepping_down: AtomicBool,
+    /// For reads of many sessions: one confirmation wakes all that wait.
+    bulk: Turnstile,
     cluster: ClusterId,
     keyring: Arc<Keyring>,
     full: Arc<AtomicBool>,
@@ -149,6 +152,7 @@ impl Replica {
             places: Places::default(),
             home: parts.home,
             stepping_down: AtomicBool::new(false),
+            bulk: Turnstile::default(),
             cluster: parts.cluster,
             keyring: parts.keyring,
             full: parts.full,
@@ -377,6 +381,9 @@ impl Replica {
             return Err(self.not_leader());
         }
         self.confirm().await?;
+        if matches!(query, Query::Sessions(_)) {
+            self.bulk.pass().await;
+        }
         let observed = self.look(query, 0)?;
         if matches!(&observed.answer, Answer::Ticket(Some(ticket)) if ticket.is_keyless) {
             self.learn_keys().await?;

@@ -33,3 +33,4 @@ pub mod status;
 pub mod status_list;
 pub mod tls;
 pub mod token;
+pub mod turnstile;
