@@ -93,7 +93,8 @@ impl State {
 impl LogStore {
     /// Reads the pointers of the shard's log.
     pub fn open(opening: Opening, shard: ShardId) -> Result<Self, Error> {
-        let Opening { engine, log_writer: writer, health, points, .. } = opening;
+        let Opening { engine, log_writer, health, points, .. } = opening;
+        let writer = log_writer.chained();
         let purged: Option<LogId> = read_meta(engine.as_ref(), shard, MetaKey::Purged)?;
         let last = match engine.last(Column::Log, &keys::log(shard, 0), &keys::log_end(shard))? {
             Some((_, record)) => Some(decode_entry(&record)?.log_id),

@@ -16,7 +16,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -40,7 +40,11 @@ pub type OnFailure = Box<dyn Fn(Error) + Send>;
 pub struct LogWriter {
     queue: UnboundedSender<Item>,
     counters: Arc<Counters>,
+    chain: Chain,
 }
+
+/// Of batches that stand on each other: whether one of them has found the disk full.
+type Chain = Option<Arc<AtomicBool>>;
 
 /// What the writer has done so far; each number only rises.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -96,14 +100,21 @@ impl LogWriter {
         let (sender, queue) = unbounded_channel();
         let counters = Arc::new(Counters::default());
         let rounds = Rounds { engine, on_failure, counters: counters.clone(), failed: None };
-        (Self { queue: sender, counters }, queue, rounds)
+        (Self { queue: sender, counters, chain: None }, queue, rounds)
+    }
+
+    /// A handle for batches that stand on each other, as those of one log do. Once one has found the disk full, all later ones
+    /// fail with [`Error::Full`] too, queued already or not: a smaller one that fitted would leave a hole behind it.
+    #[must_use]
+    pub fn chained(&self) -> Self {
+        Self { chain: Some(Arc::default()), ..self.clone() }
     }
 
     /// Queues `batch`. `done` runs on the writer once the batch is durable; it must neither block nor panic. Batches
     /// become durable in the order in which they were submitted.
     pub fn submit(&self, batch: Batch, done: Done) {
         let bytes = size(&batch);
-        if let Err(refused) = self.queue.send(Item { batch, bytes, done }) {
+        if let Err(refused) = self.queue.send(Item { batch, bytes, done, chain: self.chain.clone() }) {
             (refused.0.done)(Err(stopped()));
         }
     }
@@ -130,6 +141,7 @@ struct Item {
     batch: Batch,
     bytes: usize,
     done: Done,
+    chain: Chain,
 }
 
 #[derive(Default)]
@@ -150,13 +162,16 @@ struct Rounds {
 impl Rounds {
     /// One synced write: `first` and what else has queued.
     fn round(&mut self, first: Item, queue: &mut UnboundedReceiver<Item>) {
-        let (mut batch, mut bytes) = (first.batch, first.bytes);
-        let mut waiting = vec![first.done];
+        let (mut batch, mut bytes, mut waiting, mut first) = (Batch::new(), 0, Vec::new(), Some(first));
         while waiting.len() < ITEMS_MAX && bytes < BYTES_MAX {
-            let Ok(mut item) = queue.try_recv() else { break };
+            let Some(mut item) = first.take().or_else(|| queue.try_recv().ok()) else { break };
+            if item.chain.as_ref().is_some_and(|is_broken| is_broken.load(Ordering::Relaxed)) {
+                (item.done)(Err(Error::Full));
+                continue;
+            }
             batch.append(&mut item.batch);
             bytes += item.bytes;
-            waiting.push(item.done);
+            waiting.push((item.done, item.chain));
         }
         let result = self.commit(batch);
         if result.is_ok() && bytes > 0 {
@@ -164,7 +179,10 @@ impl Rounds {
             self.counters.batches.fetch_add(waiting.len() as u64, Ordering::Relaxed);
             self.counters.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         }
-        for done in waiting {
+        for (done, chain) in waiting {
+            if let (Err(Error::Full), Some(is_broken)) = (&result, chain) {
+                is_broken.store(true, Ordering::Relaxed);
+            }
             done(result.clone());
         }
     }

@@ -117,6 +117,20 @@ fn a_full_disk_is_told_and_the_writer_goes_on() {
 }
 
 #[test]
+fn behind_a_batch_that_found_no_room_nothing_of_its_log_is_written() {
+    runtime().block_on(async {
+        let engine = SimEngine::new();
+        let writer = LogWriter::run_task(engine.clone());
+        let (log, another) = (writer.chained(), writer.chained());
+        engine.set_free_bytes(Some(50));
+        assert!(matches!(log.write(put(0, 100)).await, Err(Error::Full)));
+        let (later, beside) = tokio::join!(log.write(put(1, 1)), another.write(put(2, 1)));
+        assert!(matches!((later, beside), (Err(Error::Full), Ok(()))));
+        assert_eq!(engine.scan(Column::Log, &[0], &[1], 10).unwrap().len(), 1);
+    });
+}
+
+#[test]
 fn the_thread_writes_and_ends_with_its_last_handle() {
     let engine = SimEngine::new();
     let writer = LogWriter::run_thread(engine.clone(), Box::new(|error| panic!("{error}"))).unwrap();
