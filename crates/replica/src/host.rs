@@ -5,7 +5,7 @@ pub(crate) mod following;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
 use std::time::Duration;
 
 use kindred_core::env::Env;
@@ -278,8 +278,8 @@ impl Replicas {
         self.registry.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn set_registry(&self, registry: Registry) {
-        *self.registry.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(registry);
+    pub(crate) fn registry_mut(&self) -> RwLockWriteGuard<'_, Arc<Registry>> {
+        self.registry.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// This node's replica of the shard.

@@ -215,14 +215,13 @@ impl Link {
     }
 
     /// Says hello on a connection of its own, and nothing else. A peer that is empty belongs to our cluster once it has heard it.
-    async fn hail(&self, net: Arc<dyn Net>) {
-        let Ok(calls) = calls_to_node(net, &self.address(0), &self.name) else { return };
+    async fn hail(&self, net: Arc<dyn Net>, address: &str) -> Option<Hello> {
+        let calls = calls_to_node(net, address, &self.name).ok()?;
         let (queue, outgoing) = mpsc::channel(1);
-        if queue.try_send(Frame::to_node(Kind::Hello, self.identity.hello().encode())).is_ok()
-            && let Ok(answer) = PeerClient::new(calls).exchange(pack(outgoing)).await
-        {
-            let _ = answer.into_inner().message().await;
-        }
+        queue.try_send(Frame::to_node(Kind::Hello, self.identity.hello().encode())).ok()?;
+        let mut answers = PeerClient::new(calls).exchange(pack(outgoing)).await.ok()?.into_inner();
+        let answer = answers.message().await.ok()??.frames.into_iter().next()?;
+        Hello::decode(answer.result().ok()?).ok().filter(|hello| hello.name == self.name)
     }
 
     /// One connection from dialling to its end; true if it was ever up.
@@ -393,11 +392,15 @@ impl Links {
     /// Calls everybody of whom nothing was heard of late, whether there is a connection or not.
     pub(crate) async fn call_the_quiet(&self) {
         let quiet = self.all().into_iter().filter(|link| link.is_quiet());
-        let calls = quiet.map(|link| {
-            let net = self.net.clone();
-            async move { timeout(CALL_WITHIN, link.hail(net)).await }
-        });
-        futures::future::join_all(calls).await;
+        futures::future::join_all(
+            quiet.map(|link| async move { self.hail(&link, &link.address(0), CALL_WITHIN).await }),
+        )
+        .await;
+    }
+
+    /// Who answers there now, whether there is a connection or not.
+    pub(crate) async fn hail(&self, link: &Link, address: &str, within: Duration) -> Option<Hello> {
+        timeout(within, link.hail(self.net.clone(), address)).await.ok()?
     }
 
     /// Ends all connections.

@@ -321,6 +321,7 @@ impl Replicas {
     pub(crate) async fn serve_join(&self, shard: ShardId, caller: &str, payload: Bytes) -> Result<Bytes, Failed> {
         let mut input = payload;
         let (id, member) = (u64::take(&mut input)?, Member::take(&mut input)?);
+        crate::registry::learn(self);
         let registry = self.registry();
         if member.name != caller || !registry.may_have_replicas(caller) {
             return Err(Failure::Refused.into());
@@ -330,8 +331,8 @@ impl Replicas {
         if registry.is_anothers(caller, member.node_id) {
             return Err(Failure::Unavailable.into());
         }
-        // Whether it is leaving is not known here yet. The directory itself has to be filled first.
-        if registry.version == 0 && self.map().directory.first() != Some(&shard) {
+        // Whether it has the name, or is leaving, is not known here yet. The directory itself has to be filled first.
+        if !registry.nodes.contains_key(caller) && self.map().directory.first() != Some(&shard) {
             return Err(Failure::Unavailable.into());
         }
         let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;

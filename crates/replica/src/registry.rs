@@ -35,8 +35,8 @@ use crate::replica::Replica;
 
 /// How often the record is looked at, and what this node says of itself compared with it.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// An announcement is an entry of the directory's log, a forward included.
-const ANNOUNCE_WITHIN: Duration = Duration::from_secs(5);
+/// An announcement is a call to whoever had the name, and an entry of the directory's log, a forward included.
+const ANNOUNCE_WITHIN: Duration = Duration::from_secs(6);
 /// So much of it whoever is told of a node gives the directory, so that it can answer even if there is none.
 const REGISTER_WITHIN: Duration = Duration::from_secs(3);
 /// Another node answers within this time.
@@ -150,8 +150,9 @@ async fn tell_the_new(replicas: &Replicas) {
 
 /// Keeps what is newer than what is known here, and connects to whoever is new.
 fn take(replicas: &Replicas, registry: Registry) {
+    let mut kept = replicas.registry_mut();
     // A replica that is made anew begins with nothing.
-    if registry.version <= replicas.registry().version {
+    if registry.version <= kept.version {
         return;
     }
     for (name, known) in &registry.nodes {
@@ -161,7 +162,7 @@ fn take(replicas: &Replicas, registry: Registry) {
             replicas.links.know(name, &addresses(replicas, name, &known.node.address));
         }
     }
-    replicas.set_registry(registry);
+    *kept = Arc::new(registry);
 }
 
 /// Where a node is probably reached: as it said last, else as the configuration says.
@@ -239,7 +240,7 @@ impl Replicas {
         if announced.0 != caller || !is_good {
             return Err(Failure::Refused.into());
         }
-        if let Some(address) = self.has_name(caller, announced.1.id) {
+        if let Some(address) = self.has_name(caller, &announced.1).await {
             return Err(Failed::shut_out(&format!(
                 "another process runs under this node's name, at {address}, with a data directory of its own: stop the one that is not \
                  meant, and give it another name and an empty directory"
@@ -258,12 +259,20 @@ impl Replicas {
         }
     }
 
-    /// Where another process than the one with this id is reached, if it has the name and answers here.
-    fn has_name(&self, name: &str, id: u64) -> Option<String> {
-        let registry = self.registry();
-        let known = registry.nodes.get(name).filter(|known| known.node.id != id)?;
-        let peer = self.links.get(name)?.peer()?;
-        (peer.node_id == known.node.id).then(|| known.node.address.clone())
+    /// Where another process than this one is reached, if it has the name and answers here. That it has the name may not have
+    /// come here yet: then whoever answers has it.
+    async fn has_name(&self, name: &str, asking: &Node) -> Option<String> {
+        learn(self);
+        let known = self.registry().nodes.get(name).map(|known| (known.node.id, known.node.address.clone()));
+        let (registered, address) = known.unzip();
+        let link = self.links.get(name).filter(|_| registered != Some(asking.id))?;
+        let address = address.unwrap_or_else(|| link.address(0));
+        let there = match link.peer() {
+            None if address != asking.address => self.links.hail(&link, &address, ASK_WITHIN).await,
+            connected => connected,
+        }?;
+        let has_it = there.node_id != asking.id && registered.is_none_or(|id| id == there.node_id);
+        has_it.then_some(address)
     }
 
     /// Where this node finds others, and itself. Who has left is not among them.
