@@ -85,7 +85,7 @@ pub struct Node {
 }
 
 impl Cluster {
-    /// Three nodes that serve.
+    /// Three nodes that serve, each the leader of its region: no hand-over is still to come.
     pub async fn start(options: Options) -> anyhow::Result<Self> {
         let turn = TURNS.acquire().await?;
         let root = tempfile::Builder::new().prefix("kindred-test-").tempdir()?;
@@ -104,7 +104,7 @@ impl Cluster {
         for node in &mut cluster.nodes {
             node.start()?;
         }
-        cluster.serves().await?;
+        cluster.rests().await?;
         Ok(cluster)
     }
 
@@ -148,6 +148,15 @@ impl Cluster {
             eventually(&format!("{} to serve", node.name), SOON, async || node.check_health().await).await?;
         }
         Ok(())
+    }
+
+    /// Waits until all three serve, and every leader has gone home.
+    async fn rests(&mut self) -> anyhow::Result<()> {
+        self.serves().await?;
+        for node in 0..REGIONS.len() {
+            self.leads_at_home(node).await?;
+        }
+        self.serves().await
     }
 
     /// A client that asks these nodes, in this order, until somebody answers.

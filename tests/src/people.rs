@@ -11,6 +11,8 @@ use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1 as session;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 
+use crate::{SOON, eventually};
+
 pub use kindred_wire::pb::session::v1::Level;
 
 /// Everybody who has to do with one cluster. Keys and request ids follow from a counter: they must differ within the
@@ -134,6 +136,15 @@ pub async fn validate(client: &Client, account: &AccountId, session: &SessionId,
         Ok(reply) => Told::Nothing(format!("{:?}", reply.verdict)),
         Err(error) => Told::Nothing(error.to_string()),
     }
+}
+
+/// The first linearizable answer that is not "ask again": that is a right one while leaders change, as after a restart.
+pub async fn verdict(client: &Client, account: &AccountId, session: &SessionId) -> anyhow::Result<Told> {
+    eventually("a verdict", SOON, async || match validate(client, account, session, Level::Linearizable).await {
+        Told::Undetermined(why) if why == "SHARD_UNAVAILABLE" => Err(why),
+        told => Ok(told),
+    })
+    .await
 }
 
 /// What a device of a test says of itself.

@@ -2,7 +2,7 @@
 
 use kindred_client::Member;
 use kindred_core::id::SessionId;
-use kindred_tests::people::{Level, validate};
+use kindred_tests::people::verdict;
 use kindred_tests::{Cluster, Options, People, REGIONS, Told, story};
 
 use crate::ctl;
@@ -42,7 +42,7 @@ async fn an_account_moves_while_it_is_used_and_does_not_need_its_old_home() {
         assert_eq!(phone.home_region, REGIONS[1]);
         link(&people, &cluster, &mut phone, &mut sessions).await;
         for session in &sessions {
-            assert_eq!(validate(&all, &phone.account, session, Level::Linearizable).await, Told::Valid, "{session}");
+            assert_eq!(verdict(&all, &phone.account, session).await.unwrap(), Told::Valid, "{session}");
         }
         let past = ctl(&cluster, &["account", "ann", "timeline"]).await.unwrap().unwrap();
         assert_eq!(past["verified_from"], "BEGINNING", "the chain goes on");

@@ -6,7 +6,7 @@ use kindred_client::Member;
 use kindred_core::id::SessionId;
 use kindred_tests::cluster::NEWCOMER;
 use kindred_tests::http::get;
-use kindred_tests::people::{Level, validate};
+use kindred_tests::people::verdict;
 use kindred_tests::{Cluster, Options, People, REGIONS, SOON, Told, eventually, kindred, story};
 use serde_json::Value;
 
@@ -57,6 +57,11 @@ async fn registered(cluster: &Cluster) {
     .unwrap();
 }
 
+/// Waits until the node serves. One that has lost its name never does again.
+async fn serves(cluster: &mut Cluster, node: usize) {
+    eventually("the node to serve", SOON, async || cluster.nodes[node].check_health().await).await.unwrap();
+}
+
 /// Waits until the node says that it does not serve, and why.
 async fn says(cluster: &Cluster, node: usize, why: &str) {
     let address = &cluster.nodes[node].operations;
@@ -75,15 +80,14 @@ async fn two_processes_of_one_name_do_not_take_the_place_from_each_other() {
         registered(&cluster).await;
         cluster.imitate(2, 1).unwrap();
         says(&cluster, 3, "another process runs under this node's name").await;
-        cluster.nodes[2].check_health().await.unwrap();
+        serves(&mut cluster, 2).await;
 
         // It has the place once the first one is gone, and keeps it when that comes back.
         cluster.nodes[2].kill();
-        let other = &mut cluster.nodes[3];
-        eventually("the other one to serve", SOON, async || other.check_health().await).await.unwrap();
+        serves(&mut cluster, 3).await;
         cluster.nodes[2].start().unwrap();
         says(&cluster, 2, "another process has taken this node's name").await;
-        cluster.nodes[3].check_health().await.unwrap();
+        serves(&mut cluster, 3).await;
         assert_eq!(states(&cluster).len(), 3);
     })
     .await;
@@ -125,7 +129,7 @@ async fn a_node_comes_and_another_one_goes_and_nobody_notices() {
         for node in 0..3 {
             let client = cluster.once(node).unwrap();
             for session in &household.sessions {
-                let told = validate(&client, &household.phone.account, session, Level::Linearizable).await;
+                let told = verdict(&client, &household.phone.account, session).await.unwrap();
                 assert_eq!(told, Told::Valid, "{session} through {}", cluster.nodes[node].name);
             }
         }

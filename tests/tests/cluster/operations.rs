@@ -30,7 +30,8 @@ async fn a_node_that_serves_is_live_ready_started_and_counts() {
         let (_, text) = get(port, "/metrics").await.unwrap();
         assert_eq!(metric(&text, links, ""), Some(1.0), "{text}");
         assert_eq!(metric(&text, "kindred_frontend_call_seconds_count", approve), Some(1.0), "{text}");
-        assert_eq!(metric(&text, "kindred_node_connections", "listener=\"node\""), Some(2.0), "{text}");
+        // One for each peer, and another one for a moment if that finds this node quiet.
+        assert!(matches!(metric(&text, "kindred_node_connections", "listener=\"node\""), Some(2.0..=4.0)), "{text}");
         assert_eq!(metric(&text, "kindred_replica_hosted_shards", ""), Some(4.0), "{text}");
         for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             assert!(line.starts_with("kindred_"), "{line}");

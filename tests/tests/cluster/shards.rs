@@ -2,7 +2,7 @@
 
 use kindred_client::Member;
 use kindred_core::id::SessionId;
-use kindred_tests::people::{Level, validate};
+use kindred_tests::people::verdict;
 use kindred_tests::{Cluster, Options, People, REGIONS, Told, story};
 use serde_json::Value;
 
@@ -49,7 +49,7 @@ async fn a_shard_is_split_and_merged_while_it_serves_and_the_map_outlives_all_pr
             for (phone, session) in
                 all.iter().flat_map(|(phone, sessions)| sessions.iter().map(move |one| (phone, one)))
             {
-                assert_eq!(validate(&client, &phone.account, session, Level::Linearizable).await, Told::Valid);
+                assert_eq!(verdict(&client, &phone.account, session).await.unwrap(), Told::Valid);
             }
             let swept = ctl(&cluster, &["idle"]).await.unwrap().unwrap();
             assert_eq!((&swept["accounts"], &swept["done"]), (&ACCOUNTS.into(), &Value::Null), "each is in one shard");
