@@ -4,6 +4,7 @@
 //! ```text
 //!   a node asks for its place ─► learner ─ filled ─► it has the place of what its node had before
 //!   a learner that should vote, filled ─► votes instead of one that should not, which stays a learner
+//!   a lone voter, as a recovery leaves it ─ two learners filled ─► three vote
 //!   a node that leaves: its vote goes first, its replica after it
 //! ```
 //!
@@ -246,7 +247,7 @@ impl Picture<'_> {
         (!gone.is_empty()).then_some(Step::Remove(gone))
     }
 
-    /// One vote comes, goes or moves.
+    /// One vote comes, goes or moves; but see [`Self::first_votes`].
     fn votes(&self, wanted: &[String]) -> Next {
         let voting: Vec<_> = self.members.iter().filter(|member| member.votes).collect();
         let count = usize::from(self.registry.policy(self.home).voters);
@@ -258,6 +259,9 @@ impl Picture<'_> {
         let may_go = |old: &&&Member| old.replica != self.leader && (!old.is_heard || away.is_none());
         let goes = surplus.iter().filter(may_go).min_by_key(|member| (member.is_heard, member.replica)).copied();
         let comes = missing.iter().find(|member| self.is_ready(member)).copied();
+        if let Some(next) = (voting.len() == 1).then(|| self.first_votes(&missing)).flatten() {
+            return next;
+        }
         let is_over = missing.is_empty() && voting.len() > count;
         // Who comes may be the only other one with the region's keys. So it votes beside the leader, and then takes over.
         let is_led_by_surplus = voting.len() <= count && surplus.iter().any(|old| old.replica == self.leader);
@@ -274,7 +278,18 @@ impl Picture<'_> {
         }
     }
 
-    fn vote(&self, comes: Option<&Member>, goes: Option<&Member>) -> Next {
+    /// A lone voter is joined by two at once, for of two voters neither may be lost. It takes a single one if no third is in sight, since
+    /// two disks are better than one, or if it lacks the keys and can serve nobody before it has handed over.
+    fn first_votes(&self, missing: &[&Member]) -> Option<Next> {
+        let (ready, late): (Vec<&Member>, Vec<&Member>) = missing.iter().partition(|member| self.is_ready(member));
+        match (ready.as_slice(), late.first()) {
+            ([second, third, ..], _) => Some(self.vote([*second, *third], None)),
+            ([_], Some(late)) if self.has_keys => Some(self.why_not((Some(late), None), None)),
+            _ => None,
+        }
+    }
+
+    fn vote<'s>(&'s self, comes: impl IntoIterator<Item = &'s Member>, goes: Option<&Member>) -> Next {
         let stay = self.members.iter().filter(|member| member.votes && goes.is_none_or(|old| old != *member));
         let voters = stay.chain(comes).map(|member| member.replica).collect();
         Next::Do(Step::Vote { voters, keeps: true })

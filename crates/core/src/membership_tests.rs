@@ -94,7 +94,8 @@ impl World {
             }
             Step::Vote { voters, keeps } => {
                 assert!(voters.contains(&self.leader), "who leads goes on voting");
-                assert!(voters.difference(&before).count() <= 1 && before.difference(&voters).count() <= 1);
+                let comes_max = if before.len() == 1 { 2 } else { 1 };
+                assert!(voters.difference(&before).count() <= comes_max && before.difference(&voters).count() <= 1);
                 self.members.retain(|member| keeps || voters.contains(&member.replica) || !member.votes);
                 self.members.iter_mut().for_each(|member| member.votes = voters.contains(&member.replica));
             }
@@ -379,4 +380,23 @@ fn whatever_happens_on_the_way_a_shard_gets_where_it_should_be() {
         world.is_as_wanted();
         assert_eq!(world.members.len() as u64, count, "seed {seed}");
     }
+}
+
+#[test]
+fn a_lone_voter_is_joined_by_two_at_once() {
+    let mut world = World::new(1);
+    world.comes(1);
+    world.comes(2);
+    world.tries();
+    world.of(1).for_each(|member| member.behind = 0);
+    assert_eq!(world.picture().next(), Next::Wait(Wait::Filling { node: "n2".into(), behind: 1_000 }));
+    world.of(2).for_each(|member| member.behind = 0);
+    assert_eq!(world.picture().next(), Next::Do(Step::Vote { voters: [1, 2, 3].into(), keeps: true }));
+}
+
+#[test]
+fn a_lone_voter_takes_a_single_one_if_there_is_no_third() {
+    let mut world = World::new(1);
+    world.comes(1);
+    assert_eq!((world.settle(), world.voters().len()), (Next::Settled, 2));
 }

@@ -199,8 +199,8 @@ impl World {
         if !fits {
             return Err(Refused::Node(fault));
         }
-        // Who does not vote has nothing that others do not have.
-        let is_missed = fault != Fault::Wipe || named.iter().any(|node| self.votes(*node));
+        // Who does not vote has nothing that others do not have; but where votes are lacking it may get one any moment.
+        let is_missed = fault != Fault::Wipe || self.lacks_votes() || named.iter().any(|node| self.votes(*node));
         if is_missed && matches!(fault, Fault::Wipe | Fault::BitRotLog | Fault::BitRotState) {
             let mut impaired = self.impaired.clone();
             impaired.extend(named);
@@ -209,11 +209,6 @@ impl World {
             }
         }
         Ok(())
-    }
-
-    /// True while some shard that serves has no vote to spare, as after a recovery.
-    fn lacks_votes(&self) -> bool {
-        self.logs().iter().any(|logs| logs.voters.as_ref().is_some_and(|voters| voters.len() < VOTERS))
     }
 
     fn strike(&mut self, injection: &Injection) -> Result<(), Failed> {
@@ -364,7 +359,7 @@ impl World {
 }
 
 /// Replicas of a shard that vote.
-const VOTERS: usize = kindred_core::limits::VOTERS_DEFAULT as usize;
+pub(super) const VOTERS: usize = kindred_core::limits::VOTERS_DEFAULT as usize;
 /// How long a process is away that died of itself, where nobody said, ms.
 const DOWN_MS: u64 = 500;
 

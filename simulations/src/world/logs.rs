@@ -1,5 +1,7 @@
 //! The logs of a shard's replicas at one moment, as a loss of power would leave them.
 
+use std::collections::BTreeSet;
+
 use kindred_check::raft::{Entry, ReplicaLog};
 use kindred_core::id::ShardId;
 use kindred_replica::codec::Compact as _;
@@ -11,6 +13,7 @@ use kindred_store::keys::{self, MetaKey};
 use openraft::EntryPayload;
 
 use crate::world::World;
+use crate::world::inject::VOTERS;
 use crate::world::observe::replica_of;
 use crate::world::seat::Seat;
 
@@ -34,15 +37,26 @@ impl World {
         let is_whole = self.impaired().next().is_none();
         let shards = self.map.shards();
         let logs = shards.into_iter().map(|(shard, _)| {
-            let sound = || self.serving_seats().filter(move |seat| !self.is_rotten(seat.node, shard));
-            let voters = sound().filter_map(|seat| voters(seat, shard)).max_by_key(|(applied, _)| *applied);
+            let sound = self.serving_seats().filter(move |seat| !self.is_rotten(seat.node, shard));
             Logs {
                 shard: shard.0,
-                voters: voters.map(|(_, ids)| ids).filter(|_| is_whole),
-                replicas: sound().filter_map(|seat| log(seat, shard)).collect(),
+                voters: self.voters(shard).and_then(|mut sets| sets.pop()).map(Vec::from_iter).filter(|_| is_whole),
+                replicas: sound.filter_map(|seat| log(seat, shard)).collect(),
             }
         });
         logs.collect()
+    }
+
+    /// Who votes, as whoever has applied most knows.
+    fn voters(&self, shard: ShardId) -> Option<Vec<BTreeSet<u64>>> {
+        let sound = self.serving_seats().filter(|seat| !self.is_rotten(seat.node, shard));
+        sound.filter_map(|seat| voters(seat, shard)).max_by_key(|(applied, _)| *applied).map(|(_, sets)| sets)
+    }
+
+    /// True while some shard that serves has no vote to spare, as after a recovery.
+    pub(super) fn lacks_votes(&self) -> bool {
+        let mut sets = self.map.shards().into_iter().filter_map(|(shard, _)| self.voters(shard)).flatten();
+        sets.any(|voters| voters.len() < VOTERS)
     }
 
     /// True if any replica knows of a vote of this node: one that runs, or one that lies on a disk.
@@ -50,7 +64,8 @@ impl World {
         let name = self.setup.name(node);
         let running = self.serving_seats().filter_map(|seat| seat.replicas());
         let is_recorded = |(shard, _)| {
-            let mut ids = self.serving_seats().filter_map(|seat| voters(seat, shard)).flat_map(|(_, ids)| ids);
+            let mut ids =
+                self.serving_seats().filter_map(|seat| voters(seat, shard)).flat_map(|(_, sets)| sets).flatten();
             self.replica_id(node, shard).is_some_and(|own| ids.any(|id| id == own))
         };
         running.flat_map(|replicas| replicas.status()).any(|status| status.voters.contains(&name))
@@ -58,10 +73,10 @@ impl World {
     }
 }
 
-/// Who votes after the last entry that the replica has applied, and which that is.
-fn voters(seat: &Seat, shard: ShardId) -> Option<(u64, Vec<u64>)> {
+/// Who votes after the last entry that the replica has applied, and which that is. While they change there are two sets, the next one last.
+fn voters(seat: &Seat, shard: ShardId) -> Option<(u64, Vec<BTreeSet<u64>>)> {
     let record = seat.disk().get(Column::Meta, &keys::meta(shard, MetaKey::Applied)).ok()??;
-    let voters = voters_at(&record)?.pop()?.into_iter().collect();
+    let voters = voters_at(&record)?;
     Some((stood_at(&record)?.1.map_or(0, |id| id.index), voters))
 }
 

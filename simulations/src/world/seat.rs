@@ -226,7 +226,8 @@ impl Seat {
                     let membership = metrics.membership_config.membership();
                     membership.voter_ids().find(|id| membership.get_node(id).is_some_and(|member| member.name == to))
                 };
-                if let Some(successor) = successor {
+                // No node hands over to itself: openraft would wait for another leader, and a lone voter for ever.
+                if let Some(successor) = successor.filter(|id| *id != replica.id) {
                     let _ = replica.raft.trigger().transfer_leader(successor).await;
                 }
             }
