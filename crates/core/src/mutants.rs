@@ -112,6 +112,8 @@ pub const ALL: &[Mutant] = &[
     mutant("snapshot-label-late", "a snapshot is labelled with one entry more than it holds"),
     mutant("cache-outlives-install", "records stay in the cache when a snapshot has replaced the state"),
     mutant("suspension-lost", "a home that does not answer counts as one that has refused, and the suspension is lifted"),
+    mutant("roll-outlives-a-change", "what streams remember of an account is kept when the account changes"),
+    mutant("append-behind-a-full-disk", "behind an append that found no room, a smaller one is written"),
     // frontend
     mutant("suspension-is-signed-out", "Validate says SIGNED_OUT of a session that is only suspended"),
     mutant("suspension-over-reaches", "with one session of an account all of them are suspended"),

@@ -12,7 +12,7 @@ use crate::limits::{
 };
 use crate::map::ShardMap;
 use crate::model::{Account, Deletion, Method, Session, SetChange, Ticket};
-use crate::moving::{elsewhere, waits};
+use crate::moving::elsewhere;
 use crate::reconcile::compare;
 use crate::region_keys::RegionKeys;
 use crate::registry::Registry;
@@ -190,11 +190,7 @@ fn session_answer(view: &dyn View, id: &AccountId, session: Option<SessionId>) -
 
 /// The same without the record, and without a copy of the account.
 fn brief(view: &dyn View, id: &AccountId, session: SessionId) -> Result<(Brief, Option<u64>), ReadError> {
-    let mut found = None;
-    view.look_at_account(id, &mut |account| {
-        let live = account.sessions.iter().find(|s| s.id == session).map(Session::connection_number);
-        found = (!waits(account, false)).then_some((account.set_version, live, account.locked_at_ms));
-    })?;
+    let found = view.glance(id, session)?.map(|glance| (glance.set_version, glance.connection, glance.locked_at_ms));
     let status = match found {
         Some((set_version, Some(connection), None)) => return Ok((Brief::Active { connection }, Some(set_version))),
         Some((set_version, Some(_), Some(since_ms))) => return Ok((Brief::Suspended { since_ms }, Some(set_version))),

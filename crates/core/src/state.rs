@@ -6,8 +6,10 @@ use crate::command::{KeptReply, OutboxItem};
 use crate::id::{AccountId, DeviceKey, Digest, RequestId, SessionId, TicketId};
 use crate::limits::TIMERS_PASSED_MAX;
 use crate::map::ShardMap;
-use crate::model::{Account, Deletion, DirectoryEntry, Revoked, SetChange, Stub, Ticket, TicketOutcome, Tombstone};
-use crate::moving::{Luggage, Moved};
+use crate::model::{
+    Account, Deletion, DirectoryEntry, Revoked, Session, SetChange, Stub, Ticket, TicketOutcome, Tombstone,
+};
+use crate::moving::{Luggage, Moved, waits};
 use crate::region_keys::RegionKeys;
 use crate::registry::Registry;
 use crate::suspension::Suspension;
@@ -254,6 +256,26 @@ pub struct ReadError {
     pub damaged: bool,
 }
 
+/// An account, as far as a verdict on one session goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Glance {
+    /// Version of its set of sessions.
+    pub set_version: u64,
+    /// Shard time since which it is locked.
+    pub locked_at_ms: Option<u64>,
+    /// Number of the session's connection; none if the session is not among the live ones.
+    pub connection: Option<u64>,
+}
+
+impl Glance {
+    /// None while the account is fenced for a move.
+    pub fn at(account: &Account, session: SessionId) -> Option<Self> {
+        let Account { set_version, locked_at_ms, .. } = *account;
+        let connection = account.sessions.iter().find(|live| live.id == session).map(Session::connection_number);
+        (!waits(account, false)).then_some(Self { set_version, locked_at_ms, connection })
+    }
+}
+
 /// Read access to one shard's state at one point of its log.
 pub trait View {
     /// The record under `key`.
@@ -265,6 +287,13 @@ pub trait View {
             look(&account);
         }
         Ok(())
+    }
+
+    /// What a verdict on the session needs of the account, if that answers here. A view may have it nearer at hand than the account.
+    fn glance(&self, id: &AccountId, session: SessionId) -> Result<Option<Glance>, ReadError> {
+        let mut found = None;
+        self.look_at_account(id, &mut |account| found = Glance::at(account, session))?;
+        Ok(found)
     }
 
     /// Timers due at or before `until_ms`, earliest first, at most `limit`.

@@ -1,5 +1,10 @@
 //! Records as they were last read or written, decoded: the account and the ticket that one call reads, the next one and
 //! the entry behind it read again. One cache for all replicas of a node.
+//!
+//! Beside them, for accounts that streams ask about, a roll of their sessions: a tenth of the size and in one piece, for what a validation costs is
+//! mostly the wait for memory.
+//!
+//! **Invariant:** nothing here is older than the state: whatever is committed for a key replaces or removes what was kept of it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -7,14 +12,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kindred_core::command::OutboxItem;
 use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
 use kindred_core::model::{Account, Revoked, Stub, Ticket, TicketOutcome, TicketState, Tombstone};
-use kindred_core::state::{Change, Key, ReadError, Record, Timer, View};
+use kindred_core::state::{Change, Glance, Key, ReadError, Record, Timer, View};
 use kindred_core::suspension::Suspension;
 use kindred_store::state::StateView;
 use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
+use smallvec::SmallVec;
 
 /// Memory for all records of a node, in bytes as [`Weight`] estimates them.
 const BYTES_MAX: u64 = 256 << 20;
+/// The same for all rolls: some 260,000 accounts.
+const ROLL_BYTES_MAX: u64 = 64 << 20;
 /// Records that are expected; more only cost some growing.
 const RECORDS: usize = 64 * 1024;
 
@@ -26,16 +34,39 @@ type At = (Space, Key);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Space(u64);
 
+/// An account's live sessions, with the numbers of their connections.
+#[derive(Clone)]
+struct Roll {
+    set_version: u64,
+    locked_at_ms: Option<u64>,
+    /// A phone and four companions lie in place.
+    live: SmallVec<[(SessionId, u64); 5]>,
+}
+
+impl Roll {
+    fn of(account: &Account) -> Self {
+        let live = account.sessions.iter().map(|session| (session.id, session.connection_number())).collect();
+        Self { set_version: account.set_version, locked_at_ms: account.locked_at_ms, live }
+    }
+
+    fn glance(&self, session: SessionId) -> Glance {
+        let connection = self.live.iter().find(|(id, _)| *id == session).map(|(_, connection)| *connection);
+        Glance { set_version: self.set_version, locked_at_ms: self.locked_at_ms, connection }
+    }
+}
+
 /// The cache.
 pub struct Records {
     cache: Cache<At, Arc<Record>, Weight, Hasher>,
+    rolls: Cache<(Space, AccountId), Roll, Weight, Hasher>,
     spaces: AtomicU64,
 }
 
 impl Default for Records {
     fn default() -> Self {
         let cache = Cache::with(RECORDS, BYTES_MAX, Weight, Hasher::default(), DefaultLifecycle::default());
-        Self { cache, spaces: AtomicU64::new(0) }
+        let rolls = Cache::with(RECORDS, ROLL_BYTES_MAX, Weight, Hasher::default(), DefaultLifecycle::default());
+        Self { cache, rolls, spaces: AtomicU64::new(0) }
     }
 }
 
@@ -48,6 +79,9 @@ impl Records {
     /// Takes over what was committed. Nobody may read the space meanwhile.
     pub fn committed(&self, space: Space, changes: Vec<Change>) {
         for (key, record) in changes {
+            if let Key::Account(id) = &key {
+                self.forget_roll(space, id);
+            }
             match record {
                 Some(record) if is_kept(&key) => self.cache.insert((space, key), Arc::new(record)),
                 None if is_kept(&key) => {
@@ -56,6 +90,14 @@ impl Records {
                 _ => {}
             }
         }
+    }
+
+    fn forget_roll(&self, space: Space, id: &AccountId) {
+        #[cfg(kindred_mutants)]
+        if kindred_core::mutants::is("roll-outlives-a-change") {
+            return;
+        }
+        self.rolls.remove(&(space, id.clone()));
     }
 }
 
@@ -82,6 +124,14 @@ impl Weighter<At, Arc<Record>> for Weight {
             _ => PLAIN,
         };
         bytes as u64
+    }
+}
+
+impl Weighter<(Space, AccountId), Roll> for Weight {
+    fn weight(&self, _: &(Space, AccountId), roll: &Roll) -> u64 {
+        const PLAIN: usize = 256;
+        let beside = if roll.live.spilled() { size_of_val(roll.live.as_slice()) } else { 0 };
+        (PLAIN + beside) as u64
     }
 }
 
@@ -130,6 +180,18 @@ impl View for CachedView<'_> {
             look(account);
         }
         Ok(())
+    }
+
+    fn glance(&self, id: &AccountId, session: SessionId) -> Result<Option<Glance>, ReadError> {
+        let at = (self.space, id.clone());
+        if let Some(roll) = self.records.rolls.get(&at) {
+            return Ok(Some(roll.glance(session)));
+        }
+        let mut found = None;
+        self.look_at_account(id, &mut |account| {
+            found = Glance::at(account, session).inspect(|_| self.records.rolls.insert(at.clone(), Roll::of(account)));
+        })?;
+        Ok(found)
     }
 
     fn timers(&self, until_ms: u64, limit: usize) -> Result<Vec<(u64, Timer)>, ReadError> {

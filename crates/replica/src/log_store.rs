@@ -95,6 +95,8 @@ impl LogStore {
     pub fn open(opening: Opening, shard: ShardId) -> Result<Self, Error> {
         let Opening { engine, log_writer, health, points, .. } = opening;
         let writer = log_writer.chained();
+        #[cfg(kindred_mutants)]
+        let writer = if kindred_core::mutants::is("append-behind-a-full-disk") { log_writer } else { writer };
         let purged: Option<LogId> = read_meta(engine.as_ref(), shard, MetaKey::Purged)?;
         let last = match engine.last(Column::Log, &keys::log(shard, 0), &keys::log_end(shard))? {
             Some((_, record)) => Some(decode_entry(&record)?.log_id),

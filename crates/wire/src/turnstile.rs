@@ -3,12 +3,23 @@
 
 use std::sync::Arc;
 
-use tokio::sync::Mutex;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, yield_now};
 
-/// Lets callers pass one by one, in the order in which they came; between two, the runtime sees to sockets, timers and other tasks.
-#[derive(Debug, Default)]
-pub struct Turnstile(Arc<Mutex<()>>);
+/// Callers that pass in one turn, for each thread of the runtime. With one, all threads but one are idle.
+const ABREAST: usize = 4;
+
+/// Lets callers pass a few at a time, in the order in which they came; in between, the runtime sees to sockets, timers and other tasks.
+#[derive(Debug)]
+pub struct Turnstile(Arc<Semaphore>);
+
+impl Default for Turnstile {
+    fn default() -> Self {
+        let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+        Self(Arc::new(Semaphore::new(ABREAST * threads)))
+    }
+}
 
 impl Turnstile {
     /// Nothing is held afterwards: who then waits for a region that is lost holds up nobody.
@@ -16,7 +27,7 @@ impl Turnstile {
         // A task stands in the queue for the caller, who is not polled while its client does not read.
         let (queue, mut turn) = (self.0.clone(), JoinSet::new());
         turn.spawn(async move {
-            let _first = queue.lock().await;
+            let _turn = queue.acquire().await;
             yield_now().await;
         });
         turn.join_next().await;
@@ -44,14 +55,14 @@ mod tests {
         }
         crowd.join_next().await;
         let before = tokio::spawn(async move { passed.load(Ordering::Relaxed) }).await;
-        assert!(matches!(before, Ok(1..10)), "{before:?}");
+        assert!(matches!(before, Ok(1..20)), "{before:?}");
         assert_eq!(crowd.join_all().await.len(), 999);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_caller_that_is_not_polled_holds_up_nobody() {
         let turnstile = Turnstile::default();
-        let mut forgotten = std::pin::pin!(turnstile.pass());
+        let mut forgotten = futures::future::join_all((0..ABREAST).map(|_| turnstile.pass()));
         assert_eq!((&mut forgotten).now_or_never(), None);
         assert!(tokio::time::timeout(std::time::Duration::from_secs(1), turnstile.pass()).await.is_ok());
     }

@@ -93,18 +93,32 @@ impl Ask<'_> {
         (of, target): (&AccountId, SessionId),
         level: Level,
     ) -> Result<session::ValidateReply, Error> {
-        let asked = match level {
-            Level::Linearizable => session::Level::Linearizable,
-            Level::Local => session::Level::Local,
-        };
         let request = session::ValidateRequest {
             account: raw(of.as_bytes()),
             session: raw(target.as_bytes()),
-            level: asked.into(),
+            level: asked(level).into(),
             ..session::ValidateRequest::default()
         };
         let op = Operation::Validate { account: of.to_string(), session: target.to_string(), level, token: None };
         self.attempt(op, self.client.validate(request), record::validated).await
+    }
+
+    /// The same question in a message of a stream.
+    pub async fn validate_streamed(
+        self,
+        (of, target): (&AccountId, SessionId),
+        level: Level,
+    ) -> Result<session::ValidateReply, Error> {
+        let question =
+            session::Question { account: raw(of.as_bytes()), session: raw(target.as_bytes()), ..Default::default() };
+        let message = session::ValidateStreamRequest {
+            level: asked(level).into(),
+            questions: vec![question],
+            ..Default::default()
+        };
+        let reply = async { Ok(self.client.validate_many(message).await?.replies.pop().unwrap_or_default()) };
+        let op = Operation::Validate { account: of.to_string(), session: target.to_string(), level, token: None };
+        self.attempt(op, reply, record::validated).await
     }
 
     /// Why a session was signed out.
@@ -112,5 +126,12 @@ impl Ask<'_> {
         let op = Operation::Why { account: of.to_string(), session: target.to_string() };
         let which = Which::Session(raw(target.as_bytes()));
         self.attempt(op, self.client.why(of, which, ""), record::explained).await
+    }
+}
+
+fn asked(level: Level) -> session::Level {
+    match level {
+        Level::Linearizable => session::Level::Linearizable,
+        Level::Local => session::Level::Local,
     }
 }

@@ -50,6 +50,7 @@ built_in! {
     "moves-that-break-off",
     "moving-homes",
     "moving-slots",
+    "nearly-full",
     "new-phone",
     "old-state",
     "outage",

@@ -164,7 +164,11 @@ async fn gateway(people: &People, node: usize, design: &Design) {
         if let Some(known) = people.known_before_last(back) {
             let level = if chance.random_bool(0.35) { Level::Local } else { Level::Linearizable };
             let name = who.name();
-            let _ = people.ask(node, &name).validate((&known.account, known.session), level).await;
+            let (ask, about) = (people.ask(node, &name), (&known.account, known.session));
+            let _ = match chance.random_bool(0.4) {
+                true => ask.validate_streamed(about, level).await,
+                false => ask.validate(about, level).await,
+            };
         }
         tokio::time::sleep(Duration::from_millis(chance.random_range(design.question_ms.clone()))).await;
     }
