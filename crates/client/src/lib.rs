@@ -47,7 +47,7 @@ use kindred_wire::convert::Invalid;
 use kindred_wire::net::Net;
 use kindred_wire::nonce;
 use kindred_wire::reason::{Reason, Retry};
-use kindred_wire::status::{metadata, retry_after};
+use kindred_wire::status::{Failure, metadata, retry_after};
 use tonic::{Code, Status};
 
 use crate::device::Signing;
@@ -278,7 +278,9 @@ where
                     stale += 1;
                     by.iter().for_each(|signing| signing.keep(&nonce));
                 }
-                _ => return Err(error),
+                // Who asks for yet another nonce speaks for itself: an unlink may be on its way home while another region would hold it.
+                Some(_) => return Err(Status::from(Failure::new(Reason::OutcomeUnknown)).into()),
+                None => return Err(error),
             },
         }
     }
@@ -293,5 +295,16 @@ fn may_retry(status: &Status) -> bool {
             status.code(),
             Code::Unavailable | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded | Code::Internal
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_call_for_which_no_nonce_will_do_is_not_taken_for_refused() {
+        let told = signed::<(), _>(&[], || async { Err(Status::from(nonce::stale(&[1; 24])).into()) }).await;
+        assert_eq!(told.map_err(|error| error.reason()), Err(Some(Reason::OutcomeUnknown)));
     }
 }
