@@ -252,4 +252,16 @@ mod tests {
         }
         assert!(AccountId::new(&[]).is_none() && AccountId::new(&[1; 65]).is_none());
     }
+
+    #[test]
+    fn hexadecimal_is_read_in_either_case_and_in_whole_bytes_only() {
+        assert_eq!(unhex("00a7Ff"), Some(vec![0, 0xa7, 0xff]));
+        assert_eq!([unhex("a7f"), unhex("ag"), unhex("ä")], [None, None, None]);
+    }
+
+    #[test]
+    fn an_account_that_could_forge_a_line_of_a_log_is_shown_in_hexadecimal() {
+        let [plain, broken] = [&b"ann"[..], b"a\nb"].map(|bytes| AccountId::new(bytes).unwrap());
+        assert_eq!(format!("{plain} {broken:?} {}", ShardId(100)), "ann AccountId(0x610a62) 100");
+    }
 }

@@ -480,4 +480,36 @@ mod tests {
         let long = RegistryStep::Announce { name: "n".repeat(NODE_NAME_BYTES_MAX + 1), node: node(1) };
         assert_eq!(of(1).after(&long), Err(Rejection::InvalidRequest("node")));
     }
+
+    fn place(shard: u32, voters: std::ops::RangeInclusive<u8>) -> RegistryStep {
+        RegistryStep::Place { shard: ShardId(shard), voters: voters.map(|n| format!("n{n}")).collect() }
+    }
+
+    #[test]
+    fn policies_and_placements_are_taken_up_to_their_bounds() {
+        let taken = |step: fn(u16) -> RegistryStep| {
+            (0..1_000).scan(of(6), |all, n| all.after(&step(n)).ok().map(|next| *all = next)).count()
+        };
+        const ZONE: Policy = Policy { survives: Survival::Zone, voters: VOTERS_DEFAULT };
+        assert_eq!(taken(|n| RegistryStep::Policy { region: RegionIndex(n), policy: ZONE }), POLICIES_MAX);
+        assert_eq!(taken(|n| place(n.into(), 1..=1)), PLACED_MAX);
+        assert_eq!([0, 1].map(|more| of(6).after(&place(1, 1..=VOTERS_MAX + more)).is_ok()), [true, false]);
+    }
+
+    #[test]
+    fn a_recovery_keeps_the_survivor_and_who_was_sent_away() {
+        let steps = [
+            place(1, 1..=2),
+            place(2, 2..=3),
+            wish("n4", Wish::Leave),
+            RegistryStep::Close { name: "n4".into(), id: 4 },
+        ];
+        let before = steps.iter().fold(of(4), |all, step| all.after(step).unwrap());
+        let after = crate::incarnation::registry(before, "n1");
+        assert_eq!(
+            ["n1", "n2", "n4"].map(|name| after.state(name)),
+            [Some(NodeState::Active), None, Some(NodeState::Gone)]
+        );
+        assert_eq!(after.placed, [(ShardId(1), vec!["n1".to_owned()])].into());
+    }
 }

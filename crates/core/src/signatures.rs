@@ -162,4 +162,19 @@ mod tests {
         let forged = Signed { key: DeviceKey(neutral), message: b"anything".to_vec(), signature: Signature(signature) };
         assert_eq!(verify_all(&[signed(1, 1), forged]), [true, false]);
     }
+
+    #[test]
+    fn a_point_has_one_encoding() {
+        // Below, at and above 2^255 − 19, and what differs from those in one byte.
+        for (first, middle, last) in
+            (0xd8..=0xff).flat_map(|y| [(y, 0xff, 0x7f), (y, 0xff, 0xff), (y, 0xfe, 0x7f), (y, 0xff, 0x7e)])
+        {
+            let mut bytes = [0xff; 32];
+            (bytes[0], bytes[15], bytes[31]) = (first, middle, last);
+            let own = CompressedEdwardsY(bytes)
+                .decompress()
+                .filter(|point| point.compress().0 == bytes && !point.is_small_order());
+            assert_eq!(point(&bytes), own, "{bytes:02x?}");
+        }
+    }
 }

@@ -3,6 +3,8 @@
 use crate::support::*;
 use kindred_core::command::{Command, Outcome, Proven, Reply};
 use kindred_core::id::AccountId;
+use kindred_core::incarnation::place;
+use kindred_core::limits::LABEL_BYTES_MAX;
 use kindred_core::model::{Connection, EndReason, Rejection, Session};
 
 struct Home {
@@ -121,4 +123,14 @@ fn every_session_of_a_shard_has_a_place_of_its_own_in_the_status_lists() {
     let unlink = Command::Unlink { account: home.id.clone(), session: tablet.id };
     home.shard.ask(Proven::Operator("ops".into()), unlink).unwrap();
     assert_eq!(home.shard.linked(&home.id.clone(), &home.phone.clone(), 3).status_index, 5, "never used again");
+}
+
+#[test]
+fn a_connection_that_a_recovery_has_lost_goes_on_and_one_that_was_replaced_before_does_not() {
+    let (mut home, east) = (Home::new(), "e".repeat(LABEL_BYTES_MAX));
+    (0..2).for_each(|_| _ = home.connect("west", 0).unwrap());
+    assert!(home.connect(&east, 5).is_err(), "nothing was lost");
+    home.shard.index = place(home.shard.index, 1);
+    assert!(home.connect(&east, 1).is_err(), "it was replaced");
+    assert_eq!(home.connect(&east, 5), Ok((place(1, 1), east)));
 }

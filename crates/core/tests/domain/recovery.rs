@@ -1,14 +1,17 @@
 //! What a shard makes of what a recovery has forgotten (I24), and that it goes on in the next incarnation as in any other.
 
+use crate::support::samples::{Samples, stub};
 use crate::support::*;
 use kindred_core::command::{Answer, Command, Outcome, Proven, Query, SessionStatus};
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::incarnation::{self, of, place};
-use kindred_core::limits::{INCARNATION_NUMBERS, REVOCATION_TTL_MS};
-use kindred_core::model::{Actor, ApprovalKind, EndReason, Rejection, Role, Session, Stub};
+use kindred_core::limits::{INCARNATION_NUMBERS, LABEL_BYTES_MAX, QUARANTINE_MS, REVOCATION_TTL_MS};
+use kindred_core::model::{Account, Actor, ApprovalKind, EndReason, Rejection, Role, Session, Stub};
+use kindred_core::moving::{Leaving, Moves};
 use kindred_core::query::answer;
 use kindred_core::recall::{Forgotten, Recall};
-use kindred_core::state::{Key, Record};
+use kindred_core::region_keys::RegionKeys;
+use kindred_core::state::{Key, Record, Timer};
 
 /// An account with a phone and a tablet, as a survivor has it; and what happened behind its back.
 struct Story {
@@ -255,4 +258,70 @@ fn sessions_are_found_in_whichever_account_they_are() {
     let Answer::Holders { held: found, last } = look(None) else { panic!("another answer") };
     assert_eq!((found, &last), (vec![held[2].clone(), held[5].clone()], &Some(held[7].0.clone())));
     assert_eq!(look(last), Answer::Holders { held: vec![], last: None });
+}
+
+fn incarnations(account: &Account) -> [u64; 4] {
+    [account.set_version, account.next_session_seq, account.auth_epoch, account.record_version].map(of)
+}
+
+#[test]
+fn every_counter_goes_on_behind_what_may_be_lost_and_a_move_is_over() {
+    let samples = Samples::new();
+    let leaving = Some(Leaving { to: ABROAD, home_epoch: 2, since_ms: 0, is_fenced: true, by: "ops".into() });
+    let before = Account { moves: Moves { leaving: leaving.clone(), ..Moves::default() }, ..samples.account.clone() };
+    let mut after = incarnation::account(before.clone(), false);
+    assert_eq!((incarnations(&after), of(after.home_epoch), &after.moves.leaving), ([1; 4], 1, &None));
+    let change = (Key::Change(account(1), 4), Record::Change(samples.change(4)));
+    let luggage =
+        incarnation::luggage(samples.luggage(vec![(Key::Account(account(1)), Record::Account(before)), change]), false);
+    after.moves.leaving = leaving;
+    assert_eq!(
+        (of(luggage.home_epoch), luggage.records),
+        (1, vec![(Key::Account(account(1)), Record::Account(after))])
+    );
+    assert_eq!(incarnation::region_keys(RegionKeys { version: 7, keys: Vec::new() }).version, place(7, 1));
+    assert!(incarnation::shard(samples.shard.clock()).last_status_index > 1_000_000);
+    assert_eq!([place(place(7, 1), 3), incarnation::begun(7, place(9, 3))], [3 << 40 | 7; 2]);
+}
+
+#[test]
+fn an_import_after_a_recovery_is_not_mistaken_for_one_that_was_lost() {
+    let (mut bundle, mut shard) = (Samples::new().bundle(), Shard::default());
+    shard.index = place(0, 1);
+    shard.unwatched();
+    bundle.account.home = ABROAD;
+    bundle.account.moves.leaving =
+        Some(Leaving { to: REGION, home_epoch: 2, since_ms: 0, is_fenced: false, by: "ops".into() });
+    let install = Command::Install { bundle: Box::new(bundle.clone()), claim: claim(1), home: REGION };
+    shard.ask(Proven::Operator("ops".into()), install.clone()).unwrap();
+    let ann = shard.account(&account(1));
+    assert_eq!((incarnations(&ann), ann.past[0].version), ([1; 4], ann.record_version));
+    assert_eq!((ann.home, ann.moves), (REGION, Moves::default()));
+    assert_eq!(ann.sessions[1].presence.seen_wall_ms, bundle.account.sessions[1].presence.seen_wall_ms);
+    let registered = recovered(Samples::new().shard).ask(Proven::Operator("ops".into()), install);
+    assert_eq!(registered, Err(Rejection::AccountExists), "a phone has registered under that claim");
+}
+
+#[test]
+fn who_comes_back_is_what_its_token_says() {
+    let mut story = Story::new();
+    let laptop = story.forgotten(&story.laptop);
+    let shown = |bytes| Forgotten { platform: "x".repeat(bytes), key_generation: 4, ..laptop.clone() };
+    assert_eq!(story.readmit(shown(LABEL_BYTES_MAX + 1)), Err(Rejection::SessionUnknown));
+    story.shard.sleep(HOUR_MS);
+    let Ok(Outcome::Session(back)) = story.readmit(shown(LABEL_BYTES_MAX)) else { panic!("not let in") };
+    assert_eq!((back.device.platform.len(), back.key_generation), (LABEL_BYTES_MAX, 4));
+    assert_eq!(back.quarantine_until_ms, story.shard.now() + QUARANTINE_MS);
+}
+
+#[test]
+fn only_ends_from_before_the_recovery_are_noted_and_for_as_long_as_tokens_last() {
+    let mut story = Story::new();
+    let (before, since) = (story.ended[0], Stub { log_index: story.shard.index, ..stub(9) });
+    story.recall(Recall::Note(vec![before, since]));
+    let due = [before, since].map(|stub| story.shard.due(&Timer::ForgottenRemoval(stub.session)));
+    assert_eq!(due, [vec![story.shard.now() + REVOCATION_TTL_MS], vec![]]);
+    story.recall(Recall::End { gateway: "g".repeat(LABEL_BYTES_MAX), sessions: vec![(account(1), before.session)] });
+    let actor = story.shard.tombstone(&story.id, &before.session).unwrap().actor;
+    assert!(matches!(actor, Actor::Operator(name) if name.len() == LABEL_BYTES_MAX));
 }

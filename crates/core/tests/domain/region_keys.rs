@@ -1,7 +1,7 @@
 //! The keys of the regions in the directory's log: who may do what with them.
 
 use crate::support::Shard;
-use kindred_core::command::{Command, Outcome, Proven};
+use kindred_core::command::{Answer, Command, Outcome, Proven, Query};
 use kindred_core::id::{RegionIndex, RegionKeyId};
 use kindred_core::limits::SEALED_KEY_BYTES_MAX;
 use kindred_core::model::Rejection;
@@ -31,4 +31,16 @@ fn the_cluster_makes_keys_and_operators_turn_them() {
     };
     let refused = shard.ask(Proven::Cluster, Command::RegionKeys(huge));
     assert_eq!(refused, Err(Rejection::InvalidRequest("sealed")));
+}
+
+#[test]
+fn a_key_is_published_beside_those_that_there_are() {
+    let mut shard = Shard::default();
+    for n in [1, 2] {
+        let (region, id) = (RegionIndex(n.into()), RegionKeyId([n; 32]));
+        shard
+            .by_cluster(Command::RegionKeys(KeyStep::Publish { purpose: Purpose::Ticket, region, id, sealed: vec![n] }))
+            .unwrap();
+    }
+    assert!(matches!(shard.says(&Query::RegionKeys), Answer::RegionKeys(all) if all.keys.len() == 2));
 }

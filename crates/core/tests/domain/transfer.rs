@@ -5,12 +5,11 @@ use kindred_core::id::{AccountId, RegionIndex, ShardId, Slot};
 use kindred_core::limits::{QR_TICKET_TTL_MS, SHARDS_PER_REGION_MAX};
 use kindred_core::map::{ShardMap, Unchanged};
 use kindred_core::model::{Rejection, Session, TicketState};
-use kindred_core::query::answer;
 use kindred_core::slots::Slots;
 use kindred_core::state::{Key, Record, Timer, View as _};
 use kindred_core::transfer::{Parcel, Stage, TransferStep};
 
-use crate::support::{HOUR_MS, REGION, Shard, TICKET_KEYS, ended, envelope, open, proven, request, ticket_id};
+use crate::support::{HOUR_MS, REGION, Shard, ended, envelope, open, proven, request, ticket_id};
 
 const GIVER: ShardId = ShardId(100);
 const TAKER: ShardId = ShardId(10_000);
@@ -27,10 +26,6 @@ fn all() -> Slots {
 
 fn does(shard: &mut Shard, step: TransferStep) -> Reply {
     shard.by_cluster(Command::Transfer(step))
-}
-
-fn says(shard: &Shard, query: &Query) -> Answer {
-    answer(&shard.memory, &TICKET_KEYS, shard.now(), query).unwrap()
 }
 
 /// All slots are to go to a new shard, from one that is an hour old and has ann, her phone and her laptop.
@@ -94,9 +89,9 @@ impl World {
     /// Whether giver and taker answer for ann; whoever does not says "wrong shard", and nothing else.
     fn answer_for_ann(&self) -> [bool; 2] {
         [&self.giver, &self.taker].map(|shard| {
-            let many = says(shard, &Query::Sessions(vec![(self.ann.clone(), self.phone.id)]));
+            let many = shard.says(&Query::Sessions(vec![(self.ann.clone(), self.phone.id)]));
             let is_unknown = many == Answer::Sessions(vec![(Brief::Unknown, None)]);
-            match says(shard, &Query::Account(self.ann.clone())) {
+            match shard.says(&Query::Account(self.ann.clone())) {
                 Answer::Account(Some(_)) if !is_unknown => true,
                 Answer::WrongShard if is_unknown => false,
                 other => panic!("{other:?}, {many:?}"),

@@ -5,20 +5,23 @@ pub mod bridge;
 pub mod laws;
 pub mod model;
 mod model_life;
+pub mod samples;
 
 use std::sync::LazyLock;
 
 use kindred_core::apply::apply;
 use kindred_core::canonical::{TicketKey, sha256};
-use kindred_core::command::{Command, Entry, Envelope, Outcome, Proven, Reply};
-use kindred_core::id::{AccountId, ClaimId, DeviceKey, RegionIndex, RequestId, SessionId, Signature, Slot, TicketId};
+use kindred_core::command::{Answer, Command, Entry, Envelope, Outcome, Proven, Query, Reply};
+use kindred_core::id::{
+    AccountId, ClaimId, DeviceKey, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot, TicketId,
+};
 use kindred_core::limits::SILENCE_MS;
 use kindred_core::memory::Memory;
 use kindred_core::model::{
     Account, Approval, ApprovalKind, Device, EndReason, Method, Receipt, Rejection, Requester, Scan, Session, Stub,
     Ticket, TicketOutcome, TicketState, Tombstone,
 };
-use kindred_core::state::{Key, Record, Shard as Clock, View as _};
+use kindred_core::state::{Key, Record, Shard as Clock, Timer, View as _};
 use kindred_core::ticket_keys::TicketKeys;
 
 pub const REGION: RegionIndex = RegionIndex(0);
@@ -139,6 +142,20 @@ impl Shard {
             Some(Record::Outcome(outcome)) => Some(outcome),
             _ => None,
         }
+    }
+
+    pub fn says(&self, query: &Query) -> Answer {
+        kindred_core::query::answer(&self.memory, &TICKET_KEYS, self.now(), query).unwrap()
+    }
+
+    /// When this timer is set for, by itself or among others.
+    pub fn due(&self, timer: &Timer) -> Vec<u64> {
+        let set = self.memory.records.iter().filter_map(|pair| match pair {
+            (Key::Timer(due_ms, _), Record::Removals(many)) => many.contains(timer).then_some(*due_ms),
+            (Key::Timer(due_ms, one), _) => (one == timer).then_some(*due_ms),
+            _ => None,
+        });
+        set.collect()
     }
 
     pub fn count(&self, wanted: impl Fn(&Key) -> bool) -> usize {

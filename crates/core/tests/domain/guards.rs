@@ -1,0 +1,60 @@
+//! The checks that stand before every write, shown what `apply` never does.
+
+use kindred_core::invariants::{check_account, check_change, check_records, check_step, check_ticket};
+use kindred_core::limits::CODE_TRIES_MAX;
+use kindred_core::model::{Account, Method, Ticket, TicketState};
+
+use crate::support::samples::Samples;
+use crate::support::*;
+
+#[test]
+fn a_link_over_the_limit_or_one_that_skips_a_version_is_stopped() {
+    let mut samples = Samples::new();
+    let before = samples.account.clone();
+    samples.shard.linked(&before.id, &before.sessions[0], 9);
+    let (after, change) = (samples.shard.account(&before.id), samples.change(5));
+    assert_eq!(check_change(&before, &after, &change), Ok(()));
+    assert!(
+        check_change(&before, &Account { companion_limit: 1, ..after.clone() }, &change).unwrap_err().contains("I8")
+    );
+    assert!(check_change(&Account { set_version: 3, ..before }, &after, &change).unwrap_err().contains("I5"));
+}
+
+#[test]
+fn only_the_session_that_is_named_changes_and_only_in_what_may() {
+    let mut before = Samples::new().account;
+    before.sessions[1].status_index = 0;
+    let passes = |named: usize, change: fn(&mut Account)| {
+        let mut after = Account { record_version: before.record_version + 1, ..before.clone() };
+        after.sessions[named].record_version += 1;
+        change(&mut after);
+        check_records(&before, &after, Some(&before.sessions[named].id)).is_ok()
+    };
+    assert!(passes(1, |after| after.sessions[1].status_index = 7), "it had no place");
+    assert!(!passes(0, |after| after.sessions[0].status_index = 7), "it had one");
+    assert!(!passes(0, |after| after.sessions[1].record_version += 1), "a sibling");
+    assert!(!passes(0, |after| after.set_version += 1));
+    assert!(!passes(0, |after| after.auth_epoch -= 1));
+}
+
+#[test]
+fn two_sessions_never_have_one_number() {
+    let mut ann = Samples::new().account;
+    ann.sessions[1].seq = ann.sessions[0].seq;
+    assert!(check_account(&ann).is_err());
+}
+
+#[test]
+fn a_ticket_that_is_over_stays_so_and_is_locked_by_its_last_guess() {
+    assert!(check_step(&TicketState::Expired, &TicketState::Open).is_err());
+    let ticket = Samples::new().ticket;
+    let passes = |wrong_tries| {
+        let method = || Method::Code { account: account(1), wrong_tries };
+        [TicketState::Open, TicketState::Locked]
+            .map(|state| check_ticket(&Ticket { method: method(), state, ..ticket.clone() }).is_ok())
+    };
+    assert_eq!(
+        [CODE_TRIES_MAX - 1, CODE_TRIES_MAX, CODE_TRIES_MAX + 1].map(passes),
+        [[true, false], [false, true], [false, false]]
+    );
+}

@@ -1,0 +1,82 @@
+//! One of each record, as a shard has made them.
+
+use kindred_core::bundle::{Bundle, Page};
+use kindred_core::command::KeptReply;
+use kindred_core::model::SetChange;
+use kindred_core::moving::Luggage;
+
+use super::*;
+
+/// Ann has a phone and a laptop, had a tablet, and somebody has opened a ticket; all at the same moment.
+pub struct Samples {
+    pub shard: Shard,
+    pub account: Account,
+    pub laptop: Session,
+    pub tablet: Tombstone,
+    pub ticket: Ticket,
+}
+
+impl Samples {
+    pub fn new() -> Self {
+        Self::at(HOUR_MS)
+    }
+
+    pub fn at(time_ms: u64) -> Self {
+        let mut shard = Shard::default();
+        shard.unwatched();
+        shard.sleep(time_ms);
+        let (id, phone) = shard.registered(1);
+        let [laptop, tablet] = [2, 3].map(|n| shard.linked(&id, &phone, n));
+        let unlink = Command::Unlink { account: id.clone(), session: tablet.id };
+        let tablet = ended(&shard.ask(proven(&shard.account(&id), &phone), unlink));
+        shard.run(open(4, 1)).unwrap();
+        Self { account: shard.account(&id), ticket: shard.ticket(&ticket_id(4, 1)), shard, laptop, tablet }
+    }
+
+    pub fn page(&self) -> Page {
+        let Answer::Export(page) = self.shard.says(&Query::Export(None)) else { panic!("another answer") };
+        *page
+    }
+
+    pub fn bundle(&self) -> Bundle {
+        self.page().bundles.remove(0)
+    }
+
+    pub fn luggage(&self, records: Vec<(Key, Record)>) -> Luggage {
+        let (account, time_ms) = (self.account.id.clone(), self.shard.now());
+        Luggage { account, from: ABROAD, shard: None, home_epoch: 2, time_ms, idle_ms: 0, records }
+    }
+
+    /// The one that led to this version: 3 brought the tablet, 4 ended it.
+    pub fn change(&self, version: u64) -> SetChange {
+        match &self.shard.memory.records[&Key::Change(self.account.id.clone(), version)] {
+            Record::Change(change) => change.clone(),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn scan(&self) -> Scan {
+        Scan { scanned_at_ms: self.shard.now(), ..scan(&self.account, &self.laptop) }
+    }
+
+    pub fn approved(&self, envelope: Vec<u8>) -> Ticket {
+        let (scan, approval) = (self.scan(), approval(&self.account, &self.laptop, &self.ticket.id, 4));
+        let state = TicketState::Approved {
+            scan,
+            approval,
+            envelope,
+            approved_at_ms: self.shard.now(),
+            approved_by: request(2),
+        };
+        Ticket { state, ..self.ticket.clone() }
+    }
+}
+
+pub fn kept(reply: Reply) -> Record {
+    Record::Reply(KeptReply { command_hash: sha256(&[]), log_index: 1, shard: Some(ShardId(100)), reply })
+}
+
+/// What is left of the session of this number.
+pub fn stub(seq: u64) -> Stub {
+    Stub { session: SessionId(request(seq).0), seq, reason: EndReason::SelfLogout, log_index: 1, status_index: 0 }
+}
