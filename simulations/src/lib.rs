@@ -21,6 +21,7 @@ pub mod faults;
 pub mod mutants;
 pub mod net;
 pub mod pairing;
+mod panics;
 pub mod run;
 pub mod scenarios;
 pub mod tool;

@@ -145,8 +145,9 @@ impl Outcome {
 pub fn run(args: &Args) -> Outcome {
     // Libraries ask the machine for the time (h2 forgets streams by it), and must not learn how fast the run is.
     let _clocks = Simulated::begin();
-    let mut outcome = match begin(args) {
-        Ok(outcome) => outcome,
+    let (played, panic) = crate::panics::during(|| begin(args));
+    let mut outcome = match played {
+        Ok(outcome) => Outcome { broken: panic.or(outcome.broken), ..outcome },
         Err(error) => Outcome { misuse: Some(format!("{error:#}")), ..Outcome::default() },
     };
     outcome.scenario.clone_from(&args.scenario);

@@ -8,7 +8,7 @@ use serde::Deserialize;
 use toml::{Table, Value};
 
 use crate::faults::{Fault, Injection};
-use crate::workload::design::Design;
+use crate::workload::design::{Crowd, Design};
 use crate::workload::mix::Mix;
 use crate::workload::plan::{Event, Filter, Planned, Trouble, numbered};
 use crate::workload::steps::{Step, Verb};
@@ -64,6 +64,7 @@ built_in! {
     "rot-does-not-travel",
     "shown-codes-hold",
     "slow-hop",
+    "sparse",
     "stale-list",
     "stampede",
     "two-gateways",
@@ -110,6 +111,8 @@ struct RawWorld {
     networks: Vec<Network>,
     /// Whether nodes run with settings that the seed draws.
     knobs: bool,
+    /// Whether nodes have the timings for regions that are far apart; otherwise those for one region.
+    far_apart: bool,
 }
 
 impl Default for RawWorld {
@@ -124,6 +127,7 @@ impl Default for RawWorld {
             snapshot_every_entries: 1_000,
             networks: vec![Network::Tonic, Network::Messages],
             knobs: false,
+            far_apart: false,
         }
     }
 }
@@ -137,6 +141,8 @@ struct Run {
     accounts: usize,
     /// Everything but the world is drawn from the seed.
     swarm: bool,
+    /// The swarm has few accounts, which take their time.
+    sparse: bool,
     /// Whether it waits for the end of abandoned tickets.
     patient: bool,
     /// Between two acts of a phone, at most.
@@ -154,6 +160,7 @@ impl Default for Run {
             storm: "90s".into(),
             accounts: 0,
             swarm: false,
+            sparse: false,
             patient: false,
             breath,
             hasty_per_mille: 0,
@@ -231,6 +238,7 @@ impl Scenario {
         // turmoil knows a host from its start on, and its name not before.
         let is_known = *founders == 0 || *networks == [Network::Messages];
         anyhow::ensure!(is_known, "world.founders: only with networks = [\"messages\"]");
+        anyhow::ensure!(scenario.run.swarm || !scenario.run.sparse, "run.sparse: only with swarm = true");
         // Everything in it must make sense, whichever seed it is run with.
         scenario.design(1, &Filter::default())?;
         Ok(scenario)
@@ -239,6 +247,11 @@ impl Scenario {
     /// It has steps, and each says what it must come to.
     pub fn is_story(&self) -> bool {
         !self.step.is_empty()
+    }
+
+    /// Its faults are drawn from the seed, out of all that there are.
+    pub fn is_swarm(&self) -> bool {
+        self.run.swarm
     }
 
     /// The networks on which it makes sense.
@@ -250,6 +263,9 @@ impl Scenario {
         let RawWorld { nodes, regions, shards_per_region, snapshot_every_entries, .. } = self.world;
         let mut setup = Setup { nodes, regions, shards_per_region, limit: LONGEST, ..Setup::new(seed, network) };
         setup.knobs.snapshot_every_entries = snapshot_every_entries;
+        if self.world.far_apart {
+            setup.knobs = setup.knobs.across_regions();
+        }
         setup.founders = Some(self.world.founders).filter(|founders| *founders > 0);
         setup.replace_after = Duration::from_millis(ms(&self.world.replace_after)?);
         setup.founds_for = Duration::from_millis(ms(&self.world.founds_for)?);
@@ -279,7 +295,8 @@ impl Scenario {
     pub fn design(&self, seed: u64, filter: &Filter) -> anyhow::Result<Design> {
         let (setup, storm_ms) = (self.setup(seed, Network::default())?, ms(&self.run.storm)?);
         let nodes: Vec<String> = (0..setup.nodes).map(|node| setup.name(node)).collect();
-        let mut design = Design::draw(seed, nodes.clone(), storm_ms, filter);
+        let crowd = if self.run.sparse { Crowd::SPARSE } else { Crowd::BUSY };
+        let mut design = Design::draw(seed, (nodes.clone(), crowd), storm_ms, filter);
         if !self.run.swarm {
             let breath_ms = ms(&self.run.breath)?.max(2);
             design.accounts = self.run.accounts;

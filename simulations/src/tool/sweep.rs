@@ -63,7 +63,7 @@ pub struct Args {
     /// Runs spent on minimising one seed.
     #[arg(long, value_name = "N", default_value_t = 80)]
     minimise_runs: usize,
-    /// What must have happened for the sweep to count; all of it for `default` and `regions`, `operations` for
+    /// What must have happened for the sweep to count; all of it for a swarm, `operations` for
     /// other files, nothing for a story and for what records nothing. `none` for nothing.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     gates: Option<Vec<String>>,
@@ -169,11 +169,11 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
 fn gates(asked: Option<&[String]>, scenario: &str) -> anyhow::Result<Vec<Gate>> {
     use clap::ValueEnum as _;
     let Some(asked) = asked else {
-        return Ok(match scenario {
-            "default" | "regions" => Gate::value_variants().to_vec(),
-            told if list::is_told(told) => Vec::new(),
+        return Ok(match Scenario::find(scenario) {
+            _ if list::is_told(scenario) => Vec::new(),
+            Ok(file) if file.is_swarm() => Gate::value_variants().to_vec(),
             // Each of its steps says what it must come to.
-            story if Scenario::find(story).is_ok_and(|scenario| scenario.is_story()) => Vec::new(),
+            Ok(file) if file.is_story() => Vec::new(),
             _ => vec![Gate::Operations],
         });
     };

@@ -13,6 +13,21 @@ use super::upheavals::Upheaval;
 /// Simulated time before the first fault of a drawn plan: the cluster is formed by then.
 pub const FORMED_MS: u64 = 5_000;
 
+/// How many people a swarm may draw, and how busy they are.
+#[derive(Clone, Debug)]
+pub struct Crowd {
+    accounts: Range<usize>,
+    /// All pauses are so many times as long.
+    leisure: u64,
+}
+
+impl Crowd {
+    /// Operations race with each other.
+    pub const BUSY: Self = Self { accounts: 3..10, leisure: 1 };
+    /// Operations race mostly with faults. Two accounts at least, so that there is a wrong phone.
+    pub const SPARSE: Self = Self { accounts: 2..4, leisure: 3 };
+}
+
 /// The clients' side of a run, and its plan.
 #[derive(Clone, Debug)]
 pub struct Design {
@@ -46,10 +61,10 @@ pub struct Design {
 
 impl Design {
     /// The swarm: what this seed draws, on these nodes, with what `filter` leaves of the plan.
-    pub fn draw(seed: u64, nodes: Vec<String>, storm_ms: u64, filter: &Filter) -> Self {
+    pub fn draw(seed: u64, (nodes, crowd): (Vec<String>, Crowd), storm_ms: u64, filter: &Filter) -> Self {
         let mut chance = StdRng::seed_from_u64(seed ^ 0x0DE5_1600);
-        let accounts = chance.random_range(3..10);
-        let pace = [1, 1, 2, 4][chance.random_range(0..4_usize)];
+        let accounts = chance.random_range(crowd.accounts);
+        let pace = crowd.leisure * [1, 1, 2, 4][chance.random_range(0..4_usize)];
         let room = Room { nodes: nodes.len(), accounts, from_ms: FORMED_MS, until_ms: storm_ms };
         Self {
             seed,

@@ -144,7 +144,10 @@ fn machine(fault: Fault, (victim, room): (usize, Room), chance: &mut StdRng) -> 
         Fault::Crash => Injection::Crash { node, down_ms },
         Fault::CrashAtPoint => {
             let point = POINTS[chance.random_range(0..POINTS.len())].to_owned();
-            Injection::CrashAtPoint { node, point, skip: chance.random_range(0..4), down_ms }
+            let skip = chance.random_range(0..4);
+            // A node drives few moves in a run: if it lets some pass, mostly there is no next one.
+            let skip = if point.starts_with("move.") { 0 } else { skip };
+            Injection::CrashAtPoint { node, point, skip, down_ms }
         }
         Fault::PowerLoss => {
             let is_all = chance.random_bool(0.3);

@@ -72,7 +72,8 @@ impl Default for Knobs {
 
 impl Knobs {
     /// The settings for nodes that are far apart (docs/configuration.md); the default ones are for nodes of one region.
-    fn across_regions(self) -> Self {
+    #[must_use]
+    pub fn across_regions(self) -> Self {
         Self { heartbeat_ms: 300, election_min_ms: 1_500, election_max_ms: 2_500, ..self }
     }
 
