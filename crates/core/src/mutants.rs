@@ -127,6 +127,7 @@ pub const ALL: &[Mutant] = &[
     mutant("watch-out-of-order", "changes that wait to be told are told last first"),
     mutant("feed-skips", "of several entries that ended sessions, gateways are not told of the first"),
     mutant("feed-reorders", "gateways are told of ended sessions last first"),
+    mutant("feed-set-back-by-clock", "a node that is behind goes by its clock to call a position one of another log"),
     mutant("feed-resumes-from-latest", "a feed that is resumed goes on from the latest end, not from its position"),
     // client
     mutant("snapshot-removes", "a gateway takes a snapshot of ended sessions for all that there are"),

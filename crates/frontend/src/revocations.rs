@@ -113,6 +113,8 @@ struct Course {
     fresh_ms: Option<u64>,
     /// What lies before is missing, so all that matters is told.
     is_snapshot: bool,
+    /// This log seems never to have had `at`, so the next look is linearizable.
+    is_doubted: bool,
     alive_due_ms: u64,
 }
 
@@ -164,7 +166,7 @@ impl Watch {
                 after.get(&shard).filter(|place| place.incarnation == of(place.log_index)).map(|place| place.log_index);
             let (at, is_snapshot) = (at.unwrap_or_default(), at.is_none());
             let (since_ms, alive_due_ms) = (began_ms, began_ms);
-            let course = Course { shard, at, since_ms, fresh_ms: None, is_snapshot, alive_due_ms };
+            let course = Course { shard, at, since_ms, fresh_ms: None, is_snapshot, is_doubted: false, alive_due_ms };
             look(front.clone(), course, None).boxed()
         };
         let first = Some((convert::raw(&gateway), all.iter().map(|shard| shard.0).collect()));
@@ -230,17 +232,23 @@ impl Watch {
     fn tell(&mut self, Look { mut course, news, seen, looked_ms }: Look) {
         let (mut news, now_ms) = (Some(news), self.front.env().clock.monotonic_ms());
         self.looked_ms = looked_ms;
+        let is_sure = std::mem::take(&mut course.is_doubted);
         let seen = seen.ok().and_then(Seen::of);
         #[cfg(kindred_mutants)]
         let seen = seen.map(|seen| seen.by_mistake(&course));
         if let Some(seen) = seen {
             let is_later = seen.age_ms + APPEND_WAY_MS < looked_ms.saturating_sub(course.since_ms);
+            #[cfg(kindred_mutants)]
+            let is_sure = is_sure || (is_later && kindred_core::mutants::is("feed-set-back-by-clock"));
             // A recovery has cut off what was behind some place before that one, and nobody knows which.
             let is_cut = !course.is_snapshot && of(course.at) < of(seen.applied_index);
-            if is_cut || (course.at > seen.applied_index && is_later) {
+            if is_cut || (course.at > seen.applied_index && is_sure) {
                 // Or all that was committed when the caller named its place is applied here, and it is not there: this log
                 // never had it.
                 (course.at, course.is_snapshot, news) = (0, true, None);
+            } else if course.at > seen.applied_index && is_later {
+                // Ages rest on clocks and on how long an append is on its way; nobody is set back for less than a majority's word.
+                (course.is_doubted, news) = (true, None);
             } else if !course.take(&seen, now_ms, &mut self.told) {
                 news = None;
                 if self.told.is_empty() {
@@ -357,7 +365,7 @@ fn last_first_by_mistake(mut revocations: Vec<pb::Revocation>) -> Vec<pb::Revoca
     revocations
 }
 
-/// Waits for a reason, then reads what lies behind the course's place at the nearest replica.
+/// Waits for a reason, then reads what lies behind the course's place: at the nearest replica, unless that place is doubted.
 async fn look(front: Front, course: Course, news: Option<BoxFuture<'static, ()>>) -> Look {
     if let Some(news) = news {
         news.await;
@@ -365,7 +373,8 @@ async fn look(front: Front, course: Course, news: Option<BoxFuture<'static, ()>>
     // Listen before looking, or what happens in between is told late.
     let news = front.shards().changed(course.shard, Aggregate::Revoked, ALIVE_EVERY_MS);
     let looked_ms = front.env().clock.monotonic_ms();
-    let seen = front.query(course.shard, Query::Revoked(course.at), Consistency::Local).await;
+    let consistency = if course.is_doubted { Consistency::Linearizable } else { Consistency::Local };
+    let seen = front.query(course.shard, Query::Revoked(course.at), consistency).await;
     if let Ok(Observed { answer: Answer::Revoked { entries, .. }, .. }) = &seen
         && entries.is_empty()
     {

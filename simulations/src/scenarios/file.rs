@@ -33,6 +33,7 @@ built_in! {
     "cut-off-leaders",
     "cut-while-approved",
     "dead-code",
+    "feed-at-a-stale-leader",
     "forgotten-votes",
     "founders-cut-off",
     "founders-lost",

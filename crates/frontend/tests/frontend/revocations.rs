@@ -112,7 +112,7 @@ async fn whoever_was_away_for_longer_than_ends_are_kept_begins_with_a_snapshot()
 async fn a_position_that_the_log_never_had_begins_with_a_snapshot() {
     let mut story = Story::new().await;
     let ended = story.ends().await;
-    let beyond = Position { log_index: 1 << 40, ..Position::default() };
+    let beyond = Position { log_index: 1 << 30, ..Position::default() };
     let other = Position { incarnation: 1, log_index: 1, ..Position::default() };
     for position in [beyond, other] {
         let mut feed = story.follow(BTreeMap::from([(story.shard, position)]));
