@@ -243,6 +243,15 @@ fn clocks_skew_drift_and_jump_and_nobody_is_signed_out() {
 }
 
 #[test]
+fn faults_find_the_time_of_the_world_between_its_steps() {
+    for network in BOTH {
+        let mut world = world(network);
+        world.run_for(Duration::from_secs(1)).unwrap();
+        assert_eq!(kindred_simulations::world::now(), world.elapsed(), "over {}", network.word());
+    }
+}
+
+#[test]
 fn connections_break_go_dead_and_swallow_answers() {
     for network in BOTH {
         strikes(network, &Injection::ConnectionReset { node: 1 });

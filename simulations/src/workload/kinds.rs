@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
+use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use super::plan::{Event, Room, Trouble};
 use crate::faults::{Fault, Injection, POINTS};
@@ -143,11 +143,11 @@ fn machine(fault: Fault, (victim, room): (usize, Room), chance: &mut StdRng) -> 
     Some(match fault {
         Fault::Crash => Injection::Crash { node, down_ms },
         Fault::CrashAtPoint => {
-            let point = POINTS[chance.random_range(0..POINTS.len())].to_owned();
-            let skip = chance.random_range(0..4);
-            // A node drives few moves in a run: if it lets some pass, mostly there is no next one.
-            let skip = if point.starts_with("move.") { 0 } else { skip };
-            Injection::CrashAtPoint { node, point, skip, down_ms }
+            // A node sees few moves and snapshots in a run: those are waited for more often, and none is let pass.
+            let is_rare = |point: &str| point.starts_with("move.") || point == "snapshot.mid";
+            let point = *POINTS.choose_weighted(chance, |point| if is_rare(point) { 3_u32 } else { 1 }).ok()?;
+            let skip = if is_rare(point) { 0 } else { chance.random_range(0..4) };
+            Injection::CrashAtPoint { node, point: point.to_owned(), skip, down_ms }
         }
         Fault::PowerLoss => {
             let is_all = chance.random_bool(0.3);

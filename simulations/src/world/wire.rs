@@ -238,7 +238,13 @@ impl Wires {
     pub(super) fn step(&mut self) -> Result<(), Failed> {
         match self {
             // Whether clients are done is counted by the world itself.
-            Self::Tonic(tonic) => tonic.sim.step().map(|_| ()),
+            Self::Tonic(tonic) => {
+                clock::follow_turmoil();
+                let stepped = tonic.sim.step();
+                // Faults strike between steps, where turmoil does not tell the time.
+                clock::stand_at(tonic.sim.elapsed());
+                stepped.map(|_| ())
+            }
             Self::Messages(messages) => {
                 messages.lockstep.step();
                 Ok(())
