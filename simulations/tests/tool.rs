@@ -51,6 +51,8 @@ fn every_command_explains_itself() {
 fn wrong_use_is_code_two_and_says_what_would_be_right() {
     let dir = tempfile::tempdir().unwrap();
     assert!(ends("sweep --seeds 9..3", dir.path(), 2).contains("ends before it begins"));
+    assert!(ends("twice link --network messages", dir.path(), 2).contains("leave out --network"));
+    assert!(ends("judge /dev/null", dir.path(), 2).contains("nothing to judge"));
     assert!(ends("sweep link --gates weather", dir.path(), 2).contains("operations"));
     assert!(ends("run link --trace off --output json", dir.path(), 2).contains("choose one"));
     assert!(ends("run nothing-of-this-name", dir.path(), 2).contains("sim scenarios"));
@@ -128,4 +130,15 @@ fn scenarios_are_listed_with_what_happens_in_them() {
     for name in ["default", "link", "two-wiped"] {
         assert!(text.contains(name), "{name}\n{text}");
     }
+}
+
+#[test]
+fn a_run_that_broke_or_was_stopped_is_no_verdict() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(ends("twice --seeds 1 --network tonic --seed-limit 0", dir.path(), 3).contains("not compared"));
+    ends("run add-only --out kept", dir.path(), 0);
+    let summary = dir.path().join("kept/summary.json");
+    let broken = std::fs::read_to_string(&summary).unwrap().replacen('{', r#"{"broken": "a task panicked","#, 1);
+    std::fs::write(&summary, broken).unwrap();
+    assert!(ends("explain --dir kept --html none", dir.path(), 3).contains("a task panicked"));
 }

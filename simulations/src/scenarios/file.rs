@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use serde::Deserialize;
 use toml::{Table, Value};
 
-use crate::faults::{Fault, Injection};
+use crate::faults::{Fault, Injection, POINTS};
 use crate::workload::design::{Crowd, Design};
 use crate::workload::mix::Mix;
 use crate::workload::plan::{Event, Filter, Planned, Trouble, numbered};
@@ -306,7 +306,7 @@ impl Scenario {
             design.question_ms = breath_ms / 4..breath_ms;
             design.haste = f64::from(self.run.hasty_per_mille.min(1_000)) / 1_000.0;
             design.is_patient = self.run.patient;
-            let plan = self.fault.iter().map(|fault| planned(fault, &nodes)).collect::<anyhow::Result<_>>()?;
+            let plan = self.fault.iter().map(|fault| planned(fault, &design)).collect::<anyhow::Result<_>>()?;
             design.plan = filter.apply(numbered(plan));
         } else if !self.fault.is_empty() {
             bail!("run.swarm draws the faults; [[fault]] does not go with it");
@@ -361,11 +361,16 @@ fn told(raw: &RawStep, nodes: &[String]) -> anyhow::Result<Step> {
     })
 }
 
-fn planned(table: &Table, nodes: &[String]) -> anyhow::Result<Planned> {
+fn planned(table: &Table, design: &Design) -> anyhow::Result<Planned> {
     let mut table = table.clone();
     let at = table.remove("at").context("a fault needs `at`, like \"12.5s\"")?;
     let at_ms = ms(at.as_str().context("at: like \"12.5s\"")?)?;
-    Ok(Planned { index: 0, at_ms, event: event(table, nodes)? })
+    anyhow::ensure!(at_ms < design.storm_ms, "a fault at {at_ms} ms never strikes: run.storm is over by then");
+    let event = event(table, &design.nodes)?;
+    if let Event::Clients(Trouble { account, .. }) = event {
+        anyhow::ensure!(account < design.accounts, "there is no account {account}: run.accounts are counted from 0");
+    }
+    Ok(Planned { index: 0, at_ms, event })
 }
 
 /// A fault as a table: names of nodes become indexes, durations become ms under the name that ends with `_ms`.
@@ -403,6 +408,13 @@ fn event(table: Table, nodes: &[String]) -> anyhow::Result<Event> {
     if let Some(unknown) = given.iter().find(|key| !known.contains_key(*key)) {
         bail!("fault {word} has no `{unknown}`; it has {}", known.keys().cloned().collect::<Vec<_>>().join(", "));
     }
+    if let Injection::CrashAtPoint { point, .. } = &injection {
+        anyhow::ensure!(
+            POINTS.contains(&point.as_str()),
+            "there is no point `{point}`; there are {}",
+            POINTS.join(", ")
+        );
+    }
     Ok(Event::World(injection))
 }
 
@@ -431,7 +443,6 @@ fn signed_ms(text: &str) -> anyhow::Result<i64> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::faults::POINTS;
 
     #[test]
     fn every_scenario_that_is_built_in_makes_sense_and_says_what_it_is_about() {
@@ -477,6 +488,10 @@ mod tests {
         assert!(fault("fault = \"crash\"\nnode = \"paris-0\"\ndown = \"1s\"").contains("amsterdam-0"));
         assert!(fault("fault = \"crash\"\nnode = \"boston-0\"\ndown = \"1s\"\nhard = 3").contains("hard"));
         assert!(fault("fault = \"crash\"\nnode = \"boston-0\"\ndown = \"soon\"").contains("soon"));
+        let point = "fault = 'crash_at_point'\nnode = 'boston-0'\nskip = 0\ndown = '1s'\npoint = 'link.sinced'";
+        assert!(fault(point).contains("link.synced"));
+        assert!(fault("fault = 'stampede'\naccount = 1").contains("no account 1"));
+        assert!(wrong("[[fault]]\nat = '1h'\nfault = 'stampede'").contains("run.storm"));
         assert!(wrong("[[step]]\ndo = \"dance\"").contains("dance"));
     }
 }

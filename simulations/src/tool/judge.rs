@@ -17,6 +17,9 @@ pub struct Args {
 pub fn run(args: &Args, output: Output) -> anyhow::Result<u8> {
     let events =
         read_file(&args.file).map_err(|error| Exit::usage(format!("{error}; docs/history.md has the format")))?;
+    if events.is_empty() {
+        return Err(Exit::usage(format!("{} holds no event, so there is nothing to judge", args.file.display())));
+    }
     let report = judge(&events);
     match output {
         Output::Json => output::json(&report)?,

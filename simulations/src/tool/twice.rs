@@ -137,13 +137,16 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         Output::Json => output::json(&pairs)?,
         Output::Table => print(text(&pairs)),
     }
-    Ok(if pairs.iter().any(|pair| !pair.identical || pair.ended == Ended::Violated) {
-        exit::VIOLATION
-    } else if pairs.iter().any(|pair| pair.ended != Ended::Ok) {
-        exit::BROKEN
-    } else {
-        exit::OK
-    })
+    Ok(
+        if pairs.iter().any(|pair| (!pair.identical && pair.ended != Ended::TimedOut) || pair.ended == Ended::Violated)
+        {
+            exit::VIOLATION
+        } else if pairs.iter().any(|pair| pair.ended != Ended::Ok) {
+            exit::BROKEN
+        } else {
+            exit::OK
+        },
+    )
 }
 
 fn jobs(args: &Args) -> anyhow::Result<Vec<Job>> {
@@ -167,6 +170,9 @@ fn jobs(args: &Args) -> anyhow::Result<Vec<Job>> {
             }));
         }
     }
+    if jobs.is_empty() {
+        return Err(Exit::usage("none of these scenarios is made for that network; leave out --network"));
+    }
     Ok(jobs)
 }
 
@@ -176,17 +182,19 @@ async fn pair(program: &Path, job: Job, dir: PathBuf, limit: Duration, keep: Opt
         return Err(Exit::usage(first.trouble().trim_start_matches("sim: ").to_owned()));
     }
     let second = child::run(program, job.clone(), dir.join("second"), limit).await?;
-    let (lines, difference) = compare(&first, &second)?;
+    // Where a process was stopped depends on the machine.
+    let stopped = [&first, &second].into_iter().find(|ran| ran.ended == Ended::TimedOut);
+    let (lines, difference) = if stopped.is_some() { (0, None) } else { compare(&first, &second)? };
     let replay = Job { trace: None, ..job.clone() }.command();
-    let identical = difference.is_none() && first.ended == second.ended;
+    let identical = stopped.is_none() && difference.is_none() && first.ended == second.ended;
     if let (Some(keep), false) = (keep, identical) {
         let to = keep.join(format!("{}-{}-{}", job.scenario.replace('/', "_"), job.network, job.seed));
         sweep::copy_dir(&first.dir, &to.join("first"))?;
         sweep::copy_dir(&second.dir, &to.join("second"))?;
     }
+    let worse = stopped.unwrap_or(if first.ended == Ended::Ok { &second } else { &first });
+    let (ended, trouble) = (worse.ended, worse.trouble());
     std::fs::remove_dir_all(&dir)?;
-    let ended = if first.ended == Ended::Ok { second.ended } else { first.ended };
-    let trouble = if first.ended == Ended::Ok { second.trouble() } else { first.trouble() };
     let Job { scenario, seed, network, .. } = job;
     Ok(Pair { scenario, seed, network, identical, ended, lines, difference, replay, trouble })
 }
@@ -253,7 +261,11 @@ impl Pair {
     fn text(&self) -> String {
         let Self { replay, trouble, .. } = self;
         let Some(difference) = &self.difference else {
-            let said = if self.identical { "the same twice, and no good" } else { "two processes ended differently" };
+            let said = match (self.ended, self.identical) {
+                (Ended::TimedOut, _) => "not compared",
+                (_, true) => "the same twice, and no good",
+                (_, false) => "two processes ended differently",
+            };
             return format!("{replay}\n  {said}: {trouble}");
         };
         let mut text = format!("{replay}\n  two processes part at line {} of {}\n", difference.line, difference.file);

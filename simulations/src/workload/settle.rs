@@ -54,7 +54,16 @@ pub async fn serve(people: &People) {
     for_each(&households, |household| async move {
         let who = household.actor("phone at last");
         let way = Way { companion_at: household.home + 1, phone_at: household.home, ..Way::default() };
-        let linked = tokio::time::timeout(SERVES_WITHIN, household.link(&who, &way)).await;
+        let links = async {
+            loop {
+                match household.link(&who, &way).await {
+                    // A link of the storm whose phone had given up may be finished only now, and take the room that was made.
+                    None if household.make_room().await => {}
+                    linked => return linked,
+                }
+            }
+        };
+        let linked = tokio::time::timeout(SERVES_WITHIN, links).await;
         let Ok(Some(receipt)) = linked else {
             let text = format!("no link within {} s after everything healed", SERVES_WITHIN.as_secs());
             let violation = Violation::new("liveness", text);
@@ -146,11 +155,11 @@ impl Household {
         }
     }
 
-    /// One companion must fit: as many as it takes are signed out, the oldest first.
-    async fn make_room(&self) {
+    /// One companion must fit: as many as it takes are signed out, the oldest first. True if the account was full.
+    async fn make_room(&self) -> bool {
         let who = self.actor("phone makes room");
         let told = self.people.insist(&who, Route::read(self.home), async |ask| ask.list(&self.account).await).await;
-        let Told::Ok(reply) = told else { return };
+        let Told::Ok(reply) = told else { return false };
         self.know_epoch(reply.auth_epoch);
         let phone = self.phone();
         let others = reply.sessions.iter().filter_map(|s| kindred_core::id::SessionId::from_slice(&s.session));
@@ -159,6 +168,7 @@ impl Household {
         for target in others.into_iter().take(surplus) {
             self.unlink(&who, &phone, target, Route::write(self.home)).await;
         }
+        surplus > 0
     }
 }
 

@@ -89,9 +89,10 @@ fn missing_from_sets(
         let by_version = birth.version.zip(set.version).is_some_and(|(born, seen)| born <= seen);
         let is_due = (by_time || by_version) && !timeline.losses.excuse(session, set.version);
         if is_due && !ids(set.sessions).contains(session) {
+            let version = set.version.map(|version| format!(" of version {version}")).unwrap_or_default();
             let text = format!(
-                "session {session} of account {} is missing from the set of version {:?}, though nothing named it",
-                birth.account, set.version
+                "session {session} of account {} is missing from the set{version}, though nothing named it",
+                birth.account
             );
             found.push(Violation::new(NAME, session, text, [birth.told_by, set.op.id]));
         }

@@ -41,7 +41,7 @@ fn without_proof(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
     for (op, done, tombstone) in timeline.tombstones() {
         if !is_cited(timeline, op, done, tombstone) {
             let text = format!(
-                "the tombstone of {} cites command {} ({}), and no operation called before names the session under it",
+                "the tombstone of {} cites command `{}` ({}), and no operation called before names the session under it",
                 tombstone.session, tombstone.command, tombstone.reason
             );
             found.push(Violation::new(NAME, &tombstone.session, text, [op.id]));

@@ -74,15 +74,15 @@ struct Document<'a> {
 /// Explains a run; its exit code says what the run was, as `sim run` would.
 pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     let scratch = tempfile::tempdir()?;
-    let from = match (&args.dir, &args.out) {
-        (Some(path), _) => path.clone(),
+    let (from, broken) = match (&args.dir, &args.out) {
+        (Some(path), _) => (path.clone(), None),
         (None, out) => {
             let dir = out.clone().unwrap_or_else(|| scratch.path().to_owned());
-            play(&args, dir.clone()).await?;
-            dir
+            (dir.clone(), play(&args, dir).await?)
         }
     };
-    let story = Story::read(&from)?;
+    let mut story = Story::read(&from)?;
+    story.summary.broken = story.summary.broken.or(broken);
     let page = write_page(&args, &story)?;
     let (rows, left_out) = args.filter.choose(&story);
     match output {
@@ -100,10 +100,15 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
             }
         }
     }
-    Ok(if story.violations.is_empty() { exit::OK } else { exit::VIOLATION })
+    match &story.summary.broken {
+        _ if !story.violations.is_empty() => Ok(exit::VIOLATION),
+        Some(why) => Err(Exit::broken(format!("the run broke, so this is what it recorded until then: {why}"))),
+        None => Ok(exit::OK),
+    }
 }
 
-async fn play(args: &Args, dir: PathBuf) -> anyhow::Result<()> {
+/// Why the run broke, if it did.
+async fn play(args: &Args, dir: PathBuf) -> anyhow::Result<Option<String>> {
     let job = Job {
         scenario: args.scenario.clone(),
         seed: args.seed,
@@ -116,13 +121,10 @@ async fn play(args: &Args, dir: PathBuf) -> anyhow::Result<()> {
     };
     let ran = child::run(&child::this_program()?, job, dir, Duration::from_secs(args.seed_limit)).await?;
     match ran.ended {
-        Ended::Ok | Ended::Violated => Ok(()),
+        Ended::Ok | Ended::Violated => Ok(None),
         Ended::Refused => Err(Exit::usage(ran.trouble().trim_start_matches("sim: ").to_owned())),
         // Its history up to there says most about why.
-        _ if ran.dir.join(super::summary::HISTORY).exists() => {
-            eprintln!("the run broke, so this is what it recorded until then: {}", ran.trouble());
-            Ok(())
-        }
+        _ if ran.dir.join(super::summary::HISTORY).exists() => Ok(Some(ran.trouble())),
         _ => Err(Exit::broken(format!("the run broke: {}\n  {}", ran.trouble(), ran.job.command()))),
     }
 }

@@ -24,6 +24,7 @@ struct Data<'a> {
     lanes: Lanes,
     rows: &'a [Row],
     violations: &'a [Violation],
+    broken: Option<&'a str>,
     plan: &'a [Planned],
     facts: Vec<(&'static str, String)>,
 }
@@ -48,6 +49,7 @@ pub fn html(story: &Story) -> anyhow::Result<String> {
         lanes: Lanes::new(story),
         rows: &story.rows,
         violations: &story.violations,
+        broken: summary.broken.as_deref(),
         plan: &summary.plan,
         facts: vec![
             ("operations", format!("{} ok, {} refused, {} unknown", total.ok, total.refused, total.unknown)),

@@ -98,6 +98,7 @@ pub fn text(story: &Story, rows: &[&Row], left_out: usize) -> String {
         ));
     }
     let verdict = match story.violations.len() {
+        0 if story.summary.broken.is_some() => "no verdict".to_owned(),
         0 => "no violation".to_owned(),
         1 => "1 violation".to_owned(),
         more => format!("{more} violations"),

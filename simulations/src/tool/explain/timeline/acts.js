@@ -323,7 +323,7 @@ function start() {
             v.detail
           )
         )
-      : [el('p', { textContent: '✓ no violation' })])
+      : [D.broken ? el('b', { textContent: `No verdict, the run broke: ${D.broken}` }) : el('p', { textContent: '✓ no violation' })])
   );
   legend();
   layOut();
