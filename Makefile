@@ -21,6 +21,7 @@ SEED ?= 1
 FUZZ_ROUNDS ?= 50
 SEEDS ?= 1..10000
 NETWORK ?= messages
+SCENARIO ?= default
 
 .PHONY: help setup build release demo test check tidy fix fuzz demo-soak kill-loops region-loss sim-smoke sim-sweep sim-mutants \
 	mutants-core bench bench-compare
@@ -101,8 +102,8 @@ sim-smoke: setup ## the same seeds in two processes first, then some fifty seeds
 	@"$(SIM)" sweep --seeds 1..40 --network messages --gates operations,leaders
 	@"$(SIM)" sweep --seeds 1..8 --network tonic --gates operations,leaders
 
-sim-sweep: release ## SEEDS (1..10000) in the simulated NETWORK (messages), all gates; the summary goes to simulations/sweeps/NETWORK
-	@"$(RELEASED)/sim" sweep --seeds "$(SEEDS)" --network "$(NETWORK)" --out "simulations/sweeps/$(NETWORK)"
+sim-sweep: release ## SEEDS (1..10000) of SCENARIO (default) in the simulated NETWORK (messages), all gates; the summary goes to simulations/sweeps/NETWORK
+	@"$(RELEASED)/sim" sweep "$(SCENARIO)" --seeds "$(SEEDS)" --network "$(NETWORK)" --out "simulations/sweeps/$(NETWORK)"
 
 sim-mutants: setup ## puts known bugs back, one at a time; each must be found; writes simulations/mutants.md
 	@$(MAKE) --no-print-directory build
