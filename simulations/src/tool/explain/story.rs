@@ -232,9 +232,14 @@ fn accounts_of_tickets(rows: &mut [Row]) {
 
 /// What the run said, with the events that prove it where the checkers know them, then what only the checkers say.
 fn violations(summary: &Summary, events: &[Event]) -> Vec<Violation> {
-    let mut all = summary.violations.clone();
+    // Of what is seen again and again, the first time, with the events that show it then.
+    let (mut all, mut told) = (summary.violations.clone(), BTreeSet::new());
+    all.sort_by_key(|violation| violation.at_us.unwrap_or(u64::MAX));
+    all.retain(|one| told.insert((one.rule.clone(), one.detail.clone(), one.account.clone())));
     let times: BTreeMap<u64, u64> = events.iter().map(|event| (event.id, event.at_us)).collect();
-    for found in kindred_check::judge(events).violations {
+    let mut judged = kindred_check::judge(events).violations;
+    judged.sort_by_key(|found| found.events.iter().max().and_then(|id| times.get(id)).copied());
+    for found in judged {
         let same = all.iter_mut().find(|known| known.rule == found.checker && known.detail.contains(&found.text));
         match same {
             Some(known) if known.events.is_empty() => known.events = found.events,
@@ -254,4 +259,18 @@ fn violations(summary: &Summary, events: &[Event]) -> Vec<Violation> {
     all.sort_by_key(|violation| violation.at_us.unwrap_or(u64::MAX));
     all.truncate(VIOLATIONS_MAX);
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_seen_again_and_again_is_told_once_at_its_first_time() {
+        let seen =
+            |detail: &str, at_us| Violation { detail: detail.into(), at_us: Some(at_us), ..Violation::default() };
+        let summary = Summary { violations: vec![seen("a", 9), seen("b", 5), seen("a", 2)], ..Summary::default() };
+        let told: Vec<_> = violations(&summary, &[]).into_iter().map(|one| (one.detail, one.at_us)).collect();
+        assert_eq!(told, [("a".into(), Some(2)), ("b".into(), Some(5))]);
+    }
 }
