@@ -30,6 +30,7 @@ built_in! {
     "accepted-and-completed",
     "add-only",
     "change-cut-short",
+    "changes-that-race",
     "cut-off-leaders",
     "cut-while-approved",
     "dead-code",
