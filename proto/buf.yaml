@@ -1,15 +1,15 @@
-# `buf lint` and `buf breaking` for whoever changes the protocols (npm @bufbuild/buf).
+# Configuration for `buf lint` and `buf breaking` (npm package @bufbuild/buf). Run both after changing a protocol.
 version: v2
 lint:
   use: [STANDARD]
   except:
-    # Names follow the dictionary: reasons are bare words, replies are called replies, services are named for what they serve.
+    # Project naming: enum values may be unprefixed, responses end in `Reply`, and services have no suffix.
     - ENUM_VALUE_PREFIX
     - ENUM_ZERO_VALUE_SUFFIX
     - RPC_RESPONSE_STANDARD_NAME
     - SERVICE_SUFFIX
   ignore_only:
-    # Nodes send one another the same frames both ways.
+    # The peer protocol uses the same message in both directions.
     RPC_REQUEST_RESPONSE_UNIQUE: [kindred/raft]
     RPC_REQUEST_STANDARD_NAME: [kindred/raft]
 breaking:
