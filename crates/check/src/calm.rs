@@ -1,32 +1,28 @@
-//! The parts of a history in which nothing is broken: from a step `serve` to the next fault.
+//! The fault-free periods of a history: each runs from a `serve` step to the next fault.
 
 use crate::history::Note;
 use crate::timeline::{Position, Timeline};
 
-/// Name of the step from which on everything must be answered.
+/// Name of the step that starts a fault-free period, in which the cluster must answer every request.
 pub const SERVE: &str = "serve";
 
-/// One such part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Calm {
-    /// Where it begins.
     pub(crate) from: Position,
-    /// When that is.
     pub(crate) from_us: u64,
-    /// The fault that ends it; `Position::MAX` if none does.
+    /// The fault that ends the period; `Position::MAX` if there is none.
     pub(crate) until: Position,
-    /// When that is; without a fault, the end of the history.
+    /// Time of that fault, or of the end of the history.
     pub(crate) until_us: u64,
 }
 
 impl Calm {
-    /// Whether an event stands in it.
     pub(crate) fn has(&self, position: Position) -> bool {
         (self.from..self.until).contains(&position)
     }
 }
 
-/// All of them, in order.
+/// All fault-free periods, in order.
 pub(crate) fn calm(timeline: &Timeline<'_>) -> Vec<Calm> {
     let mut calm: Vec<Calm> = Vec::new();
     for (at_us, position, note) in &timeline.notes {

@@ -1,28 +1,28 @@
-//! Whom commands name: the sessions that they may end (docs/history.md, "What is concluded").
+//! Determines which sessions a command names, that is, may end. See `docs/testing/history-format.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::Operation;
 use crate::timeline::{Birth, Op};
 
-/// A node that is asked to end "all others" finds out who they are within this time, or not at all. Sessions that were asked
-/// for later are not among them, answered or not: else one lost answer would excuse every sibling that is lost from then on.
-/// Far longer than any node works at a request, because recorders stand still, too.
+/// A node resolves "all other sessions" within this time or not at all, so the command does not name sessions requested
+/// later. Without this bound, one lost reply would excuse every later sibling loss. It is far longer than any request
+/// takes, because the recorder can stall too.
 const FINDS_OUT_WITHIN_US: u64 = 60_000_000;
 
-/// What is known of the commands that name many sessions, by request id.
+/// The commands that name several sessions, by request id.
 ///
-/// One request is one command: what one answer tells of it holds for every attempt, the unanswered ones too.
+/// A reply to one attempt applies to all attempts with that request id, including unanswered ones.
 #[derive(Debug, Default)]
 pub(crate) struct Commands<'a>(BTreeMap<&'a str, Known<'a>>);
 
 #[derive(Debug, Default)]
 struct Known<'a> {
-    /// When it was last asked for.
+    /// Time of the latest attempt.
     called_us: u64,
-    /// The version whose sessions it named: the one before that which it made.
+    /// The version whose sessions it names: the one before the version it created.
     about: Option<u64>,
-    /// Those whom it ended, all of them.
+    /// The exact sessions that it ended, if a reply lists them.
     ended: Option<BTreeSet<&'a str>>,
 }
 
@@ -41,17 +41,17 @@ impl<'a> Commands<'a> {
             let Some(answer) = op.answer() else { continue };
             let ends_nobody = answer.tombstones.is_empty();
             let is_others = matches!(op.op, Operation::UnlinkOthers { .. });
-            // A command that ended nobody made no version.
+            // A command that ended no session created no version.
             let made = u64::from(!(is_others && ends_nobody));
             known.about = answer.set_version.map(|version| version.saturating_sub(made));
-            // The others always end somebody: without tombstones the answer does not say whom.
+            // The other commands always end a session, so a reply without tombstones just omits the list.
             let is_told = !ends_nobody || is_others;
             known.ended = is_told.then(|| answer.tombstones.iter().map(|t| t.session.as_str()).collect());
         }
         Self(known)
     }
 
-    /// Whether `op`, which was not refused, names `session` of that birth.
+    /// Whether `op`, which was not refused, names `session`.
     pub(crate) fn names(&self, op: &Op<'_>, session: &str, birth: Option<&Birth<'_>>) -> bool {
         match op.op {
             Operation::Unlink { session: named, .. } => named == session,
@@ -69,7 +69,7 @@ impl<'a> Commands<'a> {
         }
     }
 
-    /// Whether the session was in the set that the command is about, as far as anybody was told.
+    /// Whether the session may have been in the set that the command applied to.
     fn is_among(
         &self,
         request: &str,
@@ -86,7 +86,7 @@ impl<'a> Commands<'a> {
         if known.is_some_and(|known| birth.asked_us > known.called_us + FINDS_OUT_WITHIN_US) {
             return false;
         }
-        // Born under a later version than the one that the command is about: not among those named.
+        // A session linked after the command's base version is not named.
         birth.account == account && !matches!((about, birth.version), (Some(of), Some(born)) if born > of)
     }
 }
@@ -152,7 +152,7 @@ mod tests {
         };
         let before = story.events.len();
         story.ok("phone", Story::approve("t4", "k4"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        assert_eq!(named(&story), [true, true], "it may have found it there");
+        assert_eq!(named(&story), [true, true], "the command may have seen the new session");
         story.events[before..].iter_mut().for_each(|event| event.at_us += super::FINDS_OUT_WITHIN_US + 100);
         assert_eq!(named(&story), [true, false]);
     }

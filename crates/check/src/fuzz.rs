@@ -1,4 +1,4 @@
-//! Mangled histories: a line that is named, an order that is named, or a judgement; never a panic.
+//! A fuzzed history yields an error or a report, never a panic.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 #[path = "../../../tests/support/fuzz.rs"]

@@ -1,156 +1,139 @@
-//! The history format: one JSON object per line. docs/history.md shows it line by line.
+//! The history format: one JSON object per line. See `docs/testing/history-format.md`.
 
 use serde::{Deserialize, Serialize};
 
 pub use crate::note::{Held, Kept, Note, TicketState};
 pub use crate::operation::{Level, Operation};
 
-/// Most events of one history; a recorder stops there and says so in [`crate::Recorder::finish`].
+/// Maximum events per history. A recorder drops further events and reports that from [`crate::Recorder::finish`].
 pub const EVENTS_MAX: usize = 4_000_000;
 
-/// One line.
+/// One line of a history.
 ///
-/// The order of the lines is the order of events: a `call` stands before anything was sent, a `return` after the
-/// answer was seen. `at_us` is for people and for durations; two events may share it (simulated time stands still
-/// while code runs).
+/// Line order is event order: a `call` is written before the request is sent, a `return` after the reply is received.
+/// `at_us` is used only for display and durations. Events can share it, because simulated time stands still while code
+/// runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Number of the operation, the same in its call and its return; a note has its own.
+    /// Shared by an operation's call and return. A note has its own.
     pub id: u64,
-    /// Who acted. One client has one operation under way at a time; after an unknown outcome it may go on.
+    /// A client has one operation in flight at a time. It may continue after an unknown outcome.
     pub client: String,
-    /// Microseconds of the recorder's monotonic clock.
+    /// Microseconds on the recorder's monotonic clock.
     pub at_us: u64,
-    /// What happened.
     #[serde(flatten)]
     pub body: Body,
 }
 
-/// What an event tells.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Body {
-    /// An operation begins.
     Call(Operation),
-    /// Its outcome is known, or is known to stay unknown.
+    /// The operation completed, or the client gave up on it.
     Return {
-        /// The operation's name, for people and for `grep`.
+        /// The operation's name, repeated for readability and `grep`.
         op: String,
-        /// What came of it.
         #[serde(flatten)]
         outcome: Outcome,
     },
-    /// Something that is no operation.
     Note(Note),
 }
 
-/// What came of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Outcome {
-    /// It was answered.
     Ok(Box<Answer>),
-    /// It was refused and has no effect, now or later. Whatever *may* have had one is [`Outcome::Unknown`].
+    /// Definitely had no effect and never will. Anything that *may* have had one is [`Outcome::Unknown`].
     Refused(Refusal),
-    /// No answer, or OUTCOME_UNKNOWN: it may happen at any time since its call, or never.
+    /// No reply, or OUTCOME_UNKNOWN. The operation may take effect at any time after its call, or never.
     Unknown,
 }
 
-/// What an answer said; a field that it did not speak of is absent.
+/// A successful reply. Fields that it did not contain are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Answer {
-    /// The account, where the call did not name it (`watch_linked`).
+    /// Set if the call did not name the account (`watch_linked`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
-    /// The session that came of it (`register`, `approve`, `watch_linked`).
+    /// The new session (`register`, `approve`, `watch_linked`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
-    /// Its number.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seq: Option<u64>,
-    /// The whole session set as of `set_version` (`list`; `approve`: the receipt's "after").
+    /// The full session set at `set_version` (`list`, and the receipt of `approve`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sessions: Option<Vec<Member>>,
-    /// set_version that the answer speaks of: for a mutation the one that it made, for a read the one that it saw.
+    /// The version that a mutation created or a read saw.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub set_version: Option<u64>,
-    /// The ticket (`open`).
+    /// Set by `open`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ticket: Option<String>,
-    /// The device key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device_key: Option<String>,
-    /// The verdict (`validate`, `check`).
+    /// Set by `validate` and `check`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
-    /// It rests on an unlink that another region holds while the account's home does not answer: with `unlink`, nothing has ended yet; with
-    /// SUSPENDED, the account is not locked (`unlink`, `validate`, `check`).
+    /// Another region holds an unlink because the home region is unreachable. For `unlink`, no session has ended yet.
+    /// For `validate` and `check`, SUSPENDED is due to that unlink and not to a lock.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
-    /// What is wrong with the token that was shown, spelt as in the public interface (`validate`, `check`).
+    /// Why the token was rejected, named as in the public API (`validate`, `check`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// The token that came of it (`renew`): any name that no other has.
+    /// A unique label for the issued token (`renew`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
-    /// The key that signed it (`renew`).
+    /// The key that signed the token (`renew`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// Proofs of sign-out: of `validate`, `check` and `why` the one asked for, of `unlink` and `unlink_others` all that it made, of
-    /// `revocations` those that were told, in the order of the shard's log.
+    /// For `validate`, `check` and `why`, the session's tombstone. For `unlink` and `unlink_others`, all that the
+    /// command created. For `revocations`, those delivered, in log order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tombstones: Vec<Tombstone>,
     /// Log index of the decision.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_index: Option<u64>,
-    /// What a watch told (`watch`), in the order in which it did.
+    /// The events of a `watch`, in order of delivery.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub told: Vec<Told>,
     /// The shard in which these sessions ended (`revocations`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
-    /// Part of all that have ended, as opposed to the latest (`revocations`).
+    /// The tombstones are part of a snapshot and not new revocations (`revocations`).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub snapshot: bool,
 }
 
-/// One step of a watch of an account.
+/// One event of an account watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
 pub enum Told {
-    /// The whole set as it stands: the start of a watch from 0, or where the changes asked for are no longer kept.
+    /// The full set. Sent when a watch starts from 0 or the requested changes are no longer retained.
     Snapshot {
-        /// Version of the set.
         set_version: u64,
-        /// The set.
         sessions: Vec<Member>,
     },
-    /// The next change: its version is one above the last.
+    /// The next change; its version is one above the last.
     Change {
-        /// Version that it made.
         set_version: u64,
-        /// Who came.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         added: Vec<Member>,
-        /// Who left.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         ended: Vec<Tombstone>,
     },
-    /// Nothing new, or nothing new in the membership: the version is the one that was told last.
+    /// The membership is unchanged since the last reported version.
     Same {
-        /// Version of the set.
         set_version: u64,
     },
-    /// The account was deleted; the last step.
+    /// The account was deleted. This is the last event.
     Deleted {
-        /// Version after it.
         set_version: u64,
     },
 }
 
 impl Told {
-    /// The version that it speaks of.
     pub fn set_version(&self) -> u64 {
         match self {
             Self::Snapshot { set_version, .. }
@@ -164,68 +147,64 @@ impl Told {
 /// A session in a set.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Member {
-    /// Its id.
     pub id: String,
-    /// Its number in the account; absent where an answer gives ids only (a receipt).
+    /// Absent if the reply lists only ids, as a receipt does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seq: Option<u64>,
 }
 
-/// A verdict on a session, spelt as in the public interface.
+/// A verdict on a session, named as in the public API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Verdict {
-    /// Live.
     Valid,
     /// Ended, with a tombstone.
     SignedOut,
-    /// Denied for now, credentials kept.
+    /// Provisionally denied; the device keeps its credentials.
     Suspended,
-    /// Renew first.
+    /// The token must be renewed.
     Stale,
-    /// Not a credential.
+    /// Not a valid credential.
     Malformed,
-    /// Nobody knows just now.
+    /// No verdict is possible right now.
     Undetermined,
 }
 
-/// A refusal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// The reason, spelt as in the public interface.
+    /// Named as in the public API.
     pub reason: String,
-    /// With reason SIGNED_OUT (of the caller) or SESSION_ENDED: the proof.
+    /// Present with SIGNED_OUT (the caller's session ended) and SESSION_ENDED.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tombstone: Option<Tombstone>,
 }
 
-/// Proof that a session ended.
+/// The record of an ended session.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Tombstone {
-    /// The session.
     pub session: String,
-    /// Why, spelt as in the public interface (`SELF_LOGOUT`, …).
+    /// Named as in the public API, such as `SELF_LOGOUT`.
     pub reason: String,
-    /// Request id of the command that ended it.
+    /// Request id of the command that ended the session.
     pub command: String,
     /// Log index of that command.
     pub log_index: u64,
-    /// set_version after it; 0 if it is not told.
+    /// The version that the command created; 0 if not reported.
     pub set_version: u64,
 }
 
 impl Tombstone {
-    /// What is left after 90 days or a deletion: it names no command and no version any more.
+    /// Whether this is the minimal form left after 90 days or account deletion, without command and version.
     pub fn is_stub(&self) -> bool {
         self.command.is_empty()
     }
 
-    /// Version from which on the session is over, if it is told.
+    /// The first version without the session, if reported.
     pub fn version(&self) -> Option<u64> {
         Some(self.set_version).filter(|version| *version > 0)
     }
 
-    /// Whether both can be of one and the same end; a stub says less, and nothing else.
+    /// Whether both can record the same end. A stub is compared only on the fields that it has.
     pub fn agrees(&self, other: &Self) -> bool {
         if self.is_stub() || other.is_stub() {
             let of = |t: &Self| (t.session.clone(), t.reason.clone(), t.log_index);

@@ -1,22 +1,24 @@
-//! Judges Kindred from outside: what clients asked, what they were told, and whether both can be true at once.
+//! Black-box checkers for Kindred: they verify that a recorded history of requests and replies satisfies the invariants
+//! in `docs/design/invariants.md`.
 //!
 //! ```text
-//!   phones, companions ──calls and answers──► Recorder ──JSON lines──► read ──► Timeline ──► checkers/* ──► Report
+//!   clients ──calls and replies──► Recorder ──JSON lines──► read ──► Timeline ──► checkers ──► Report
 //! ```
 //!
 //! ```text
-//!   disks of replicas ──every entry as applied──► log::LogCheck ──► violations
-//!                     ──logs, at one moment────► raft::check   ──► violations
+//!   replica disks ──each applied entry──► log::LogCheck ──► violations
+//!                 ──all Raft logs───────► raft::check   ──► violations
 //! ```
 //!
-//! Owns: the history format (docs/history.md) and one checker per promise. Must not know: how Kindred works. It links
-//! no other crate of the workspace, so that it cannot share a mistake with what it judges; ids are plain text here.
+//! This crate owns the history format (`docs/testing/history-format.md`) and one checker per property. It must not know
+//! how Kindred works: it depends on no other workspace crate, so that it cannot share a bug with the system it checks.
+//! Ids are plain strings.
 //!
-//! **Invariant:** a write whose answer was not seen is *unknown*, never absent: it may have happened at any time since
-//! its call, or never. **Invariant:** no clock is taken here; the recorder is given one.
+//! A write without a reply is *unknown*, never absent: it may take effect at any time after its call, or never. The
+//! crate reads no clock; the recorder takes one as an argument.
 //!
-//! Reading order: [`history`], [`operation`], [`note`], [`recorder`], [`mod@read`], [`timeline`], [`checkers`], [`report`];
-//! then [`mod@log`], [`raft`] and [`mod@search`], which stand by themselves.
+//! Start with [`history`], then [`timeline`], [`checkers`] and [`report`]. [`mod@log`], [`raft`] and [`mod@search`] are
+//! separate checks.
 
 mod calm;
 pub mod checkers;
@@ -47,39 +49,31 @@ pub use read::{read, read_file};
 pub use recorder::{Pending, Recorder};
 pub use report::{Report, Violation, judge, judge_file};
 
-/// What can go wrong with a history itself, as opposed to with what it tells.
+/// A history that cannot be read, written or indexed. Broken invariants are [`Violation`]s instead.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The file cannot be read or written.
-    #[error("history {path}: {source}")]
+    #[error("cannot access history {path}: {source}")]
     Io {
-        /// Which file.
         path: String,
-        /// Why.
         source: std::io::Error,
     },
-    /// A line is not an event.
-    #[error("history line {line}: {source}")]
+    /// A line is not a valid event.
+    #[error("invalid event on history line {line}: {source}")]
     Line {
-        /// Counted from 1.
+        /// One-based.
         line: usize,
-        /// Why.
         source: serde_json::Error,
     },
-    /// An event cannot follow those before it.
+    /// An event is inconsistent with the events before it.
     #[error("event {position} (id {id}): {what}")]
     Order {
-        /// Position in the history, counted from 0.
+        /// Zero-based.
         position: usize,
-        /// The event's id.
         id: u64,
-        /// What does not fit.
         what: &'static str,
     },
-    /// More events than a history may hold.
-    #[error("more than {max} events")]
+    #[error("history exceeds the limit of {max} events")]
     TooLong {
-        /// The limit.
         max: usize,
     },
 }

@@ -1,11 +1,12 @@
-//! The log check: what every entry did to every account on every replica, as it is applied.
+//! Checks the effect of every applied log entry on every account, on every replica.
 //!
-//! The first replica that applies an entry is judged by the law: the set changes by exactly the sessions that the entry's
-//! commands name. Every other replica, and the same one after a crash, must then come to the same state at the same index.
-//! So a snapshot, a replay and a late replica need no rules of their own. An account that moves to another shard must live in one at a
-//! time, and come as it left. Streaming, O(n); what is kept of an account is bounded by [`INDEXES_KEPT`].
+//! The first replica to apply an entry is checked against the session-set invariants: the set changes by exactly the
+//! sessions that the entry's commands name. Every other replica, and the same one after a crash, must reach the same
+//! state at the same index, so snapshots, replays and lagging replicas need no rules of their own. A migrating account
+//! must have one owner at a time and arrive unchanged. The check is streaming and O(n); [`INDEXES_KEPT`] bounds the
+//! retained states per account.
 //!
-//! Plain data in, violations out: whoever reads the disks turns records into [`Applied`].
+//! The caller reads the disks and converts the records to [`AppliedState`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,94 +16,81 @@ use crate::report::Violation;
 mod law;
 mod owners;
 
-/// Contradictions of the law of the session set, seen in one entry.
+/// One entry breaks a session-set invariant.
 pub const LAW: &str = "log_law";
-/// An account that lives in two shards, in none, or came to one as it had not left the other.
+/// An account is in two shards or in none, or changed during a migration.
 pub const HOME: &str = "one_home";
-/// Replicas that differ at the same index or version.
+/// Replicas differ at the same index or version.
 pub const AGREEMENT: &str = "replicas_differ";
-/// Replicas that are not equal, or not even near each other, at the end.
+/// Replicas differ, or lag too far, at the end of the run.
 pub const END: &str = "not_converged";
 
-/// Log indices, and versions, that are remembered of an account; a replica further behind is compared only at the end.
+/// Log indexes and versions retained per account. A replica that lags further is compared only at the end.
 pub const INDEXES_KEPT: usize = 4_096;
-/// Entries by which a replica may be behind another at the end: a tick may be under way.
+/// Maximum lag at the end, in entries. Some lag is normal, because a tick may be in flight.
 pub const BEHIND_MAX: u64 = 64;
-/// Violations that are kept; there are never fewer because of it than one per run.
+/// Further violations are dropped.
 const VIOLATIONS_MAX: usize = 1_000;
 
-/// What one entry left of one account on one replica.
+/// The state of one account on one replica after one entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Applied {
-    /// The replica's node.
     pub node: String,
-    /// Its id.
     pub replica: u64,
-    /// Its shard.
     pub shard: u32,
-    /// The entry.
     pub log_index: u64,
-    /// Its term.
     pub term: u64,
-    /// When, simulated µs.
+    /// Simulated time.
     pub at_us: u64,
-    /// The account.
     pub account: String,
-    /// Its version after the entry; 0 once it is deleted, or has gone to live elsewhere.
+    /// 0 if the account is deleted or has migrated away.
     pub set_version: u64,
-    /// Its home_epoch; 0 where it is not there.
+    /// 0 if the account is not in this shard.
     pub home_epoch: u64,
-    /// It has gone to live in another shard.
+    /// The account has migrated to another shard.
     pub is_away: bool,
-    /// It has come with its slot, from a shard that must not change it any more; its home_epoch is what it was.
+    /// The account arrived with its slot and keeps its `home_epoch`. The source shard must no longer change it.
     pub is_brought: bool,
-    /// Its live sessions.
     pub sessions: Vec<Live>,
-    /// Everything that is told of its ended sessions; a stub has an empty command and version 0.
+    /// A stub has an empty command and version 0.
     pub tombstones: Vec<Tombstone>,
-    /// Digest of all its records, for comparing replicas.
+    /// Digest of all the account's records, for comparing replicas.
     pub digest: String,
-    /// Sessions that a command of the entry may have started.
+    /// Sessions that the entry's commands may have created.
     pub linked: Vec<String>,
-    /// Sessions that a command of the entry names to be ended, whether or not it did.
+    /// Sessions that the entry's commands name for ending, whether or not they ended.
     pub named: Vec<String>,
-    /// Sessions whose record a command of the entry may change without ending them (a pin, a key).
+    /// Sessions whose record the entry's commands may change without ending them, such as by a pin or key rotation.
     pub touched: Vec<String>,
-    /// What the entry's commands are is not known: `linked`, `named` and `touched` say nothing.
+    /// The entry's commands are unknown, so `linked`, `named` and `touched` are meaningless.
     pub is_blind: bool,
-    /// Only its digest is told, because another replica had the same at this index.
+    /// Only `digest` is filled in, because another replica had the same state at this index.
     pub is_repeat: bool,
 }
 
-/// A live session on a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Live {
-    /// Its id.
     pub id: String,
-    /// Its number.
     pub seq: u64,
-    /// Digest of its record; empty if nobody looked.
+    /// Digest of the session's record; empty if not computed.
     pub digest: String,
 }
 
-/// A replica at the end.
+/// A replica at the end of the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaState {
-    /// Its node.
     pub node: String,
-    /// Its id.
     pub replica: u64,
-    /// Its shard.
     pub shard: u32,
-    /// The last entry that it applied.
+    /// The last applied entry.
     pub log_index: u64,
-    /// Digest of the whole state; empty if nobody looked.
+    /// Digest of the whole state; empty if not computed.
     pub digest: String,
-    /// Digest of each account's records, as in [`Applied::digest`].
+    /// Digest of each account's records, as in [`AppliedState::digest`].
     pub accounts: BTreeMap<String, String>,
 }
 
-/// An account as some replica was seen to have it.
+/// An account's state as first seen at one index.
 #[derive(Clone, Debug)]
 struct State {
     node: String,
@@ -110,20 +98,20 @@ struct State {
     digest: String,
 }
 
-/// What is known of an account.
+/// What has been seen of one account in one shard.
 #[derive(Debug, Default)]
 struct Account {
     /// The latest state, in full.
     last: Applied,
     /// By log index.
     states: BTreeMap<u64, State>,
-    /// By version: who was live.
+    /// The live sessions at each version.
     sets: BTreeMap<u64, BTreeMap<String, u64>>,
-    /// Every number that was ever given out, and to whom.
+    /// Every `seq` ever assigned, and its session.
     seqs: BTreeMap<u64, String>,
 }
 
-/// The check under way.
+/// The state of a running check.
 #[derive(Debug, Default)]
 pub struct LogCheck {
     accounts: BTreeMap<(u32, String), Account>,
@@ -134,13 +122,11 @@ pub struct LogCheck {
 }
 
 impl LogCheck {
-    /// Nothing seen so far.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes the next thing that a replica did. The first contradiction in it is returned; all are kept for
-    /// [`Self::finish`].
+    /// Checks the next applied state and returns its first violation. All violations are kept for [`Self::finish`].
     pub fn applied(&mut self, applied: &Applied) -> Result<(), Violation> {
         self.seen += 1;
         let account = self.accounts.entry((applied.shard, applied.account.clone())).or_default();
@@ -149,7 +135,7 @@ impl LogCheck {
             self.compared += 1;
             wrong.extend(differs(known, applied));
         } else if applied.is_repeat {
-            // It is so old that nothing is remembered to compare it with; whoever told it before was judged.
+            // Too old to compare with a retained state. The first report of it was already checked.
         } else if account.states.is_empty() {
             wrong.extend(law::first(applied));
             wrong.extend(self.owners.entry(applied.account.clone()).or_default().see(applied));
@@ -157,14 +143,14 @@ impl LogCheck {
         } else if account.last.log_index < applied.log_index {
             wrong.extend(match (account.last.is_away, applied.is_away) {
                 (false, false) => law::step(&account.last, applied),
-                // It comes back, and has been changed elsewhere.
+                // The account migrates back and may have changed elsewhere.
                 (true, false) => law::first(applied),
                 (_, true) => Vec::new(),
             });
             wrong.extend(self.owners.entry(applied.account.clone()).or_default().see(applied));
             account.accept(applied);
         } else if account.states.first_key_value().is_some_and(|(oldest, _)| *oldest < applied.log_index) {
-            let text = "the entry changed the account here, and not on the replicas that applied it before";
+            let text = "the entry changed the account on this replica, but not on those that applied it earlier";
             wrong.push((AGREEMENT, text.to_owned()));
         }
         wrong.extend(account.numbers(applied));
@@ -175,19 +161,19 @@ impl LogCheck {
         first.map_or(Ok(()), Err)
     }
 
-    /// The cluster was recovered, and may have lost the entries that were applied last. What they left of accounts, and where these
-    /// lived, counts no more; which numbers and versions they gave out does.
+    /// Records a disaster recovery, which may lose the latest entries. Forgets account states and owners, but keeps the
+    /// assigned sequence numbers and versions, which must not be reused.
     pub fn recovered(&mut self) {
         self.accounts.values_mut().for_each(|account| account.states.clear());
         self.owners.clear();
     }
 
-    /// How many states were taken, and how many of them were compared with another replica's at the same index.
+    /// The number of states checked, and how many of them were compared with another at the same index.
     pub fn figures(&self) -> (u64, u64) {
         (self.seen, self.compared)
     }
 
-    /// Everything that was found, and what the end says: all replicas of a shard are equal.
+    /// Checks that the replicas of each shard have converged, and returns all violations.
     pub fn finish(self, replicas: &[ReplicaState]) -> Vec<Violation> {
         let mut found = self.found;
         let mut by_shard: BTreeMap<u32, Vec<&ReplicaState>> = BTreeMap::new();
@@ -201,19 +187,19 @@ impl LogCheck {
                 let subject = format!("shard {shard}");
                 let mut say = |text: String| found.push(Violation::new(END, &subject, text, []));
                 if replica.log_index + BEHIND_MAX < last {
-                    say(format!("{} stands at {} and another replica at {last}", replica.node, replica.log_index));
+                    say(format!("{} is at index {}, but another replica is at {last}", replica.node, replica.log_index));
                 }
                 let other = *whole.entry(replica.log_index).or_insert(replica);
                 if !replica.digest.is_empty() && !other.digest.is_empty() && replica.digest != other.digest {
                     let at = replica.log_index;
-                    say(format!("{} and {} have different states at {at}", other.node, replica.node));
+                    say(format!("{} and {} have different states at index {at}", other.node, replica.node));
                 }
                 let accounts = self.accounts.range((shard, String::new())..).take_while(|((of, _), _)| *of == shard);
                 for ((_, id), account) in accounts {
                     let Some((at, state)) = account.states.range(..=replica.log_index).next_back() else { continue };
                     if let Some(digest) = replica.accounts.get(id).filter(|digest| **digest != state.digest) {
                         say(format!(
-                            "{} has account {id} as {digest} at {}, and {} had it as {} since {at}",
+                            "{} has account {id} with digest {digest} at index {}, but {} had digest {} since index {at}",
                             replica.node, replica.log_index, state.node, state.digest
                         ));
                     }
@@ -237,13 +223,13 @@ impl Account {
         self.last = applied.clone();
     }
 
-    /// One version is one set, and a number is one session's, for ever (I4, I5).
+    /// Checks that each version has one set and each `seq` one session (I4, I5).
     fn numbers(&mut self, applied: &Applied) -> Vec<(&'static str, String)> {
         let mut wrong = Vec::new();
         for live in &applied.sessions {
             let owner = self.seqs.entry(live.seq).or_insert_with(|| live.id.clone());
             if *owner != live.id {
-                wrong.push((LAW, format!("number {} was {owner}'s and is {}'s", live.seq, live.id)));
+                wrong.push((LAW, format!("seq {} of session {owner} was reused for session {}", live.seq, live.id)));
             }
         }
         if applied.set_version > 0 {
@@ -251,7 +237,7 @@ impl Account {
             let known = self.sets.entry(applied.set_version).or_insert_with(|| set.clone());
             if *known != set {
                 let version = applied.set_version;
-                wrong.push((AGREEMENT, format!("version {version} was {:?} and is {:?}", known.keys(), set.keys())));
+                wrong.push((AGREEMENT, format!("version {version} has two sets: {:?} and {:?}", known.keys(), set.keys())));
             }
         }
         wrong
@@ -261,9 +247,9 @@ impl Account {
 fn differs(known: &State, applied: &Applied) -> Option<(&'static str, String)> {
     let State { node, term, digest } = known;
     if *term != applied.term {
-        return Some((AGREEMENT, format!("the entry is of term {}, and of term {term} on {node}", applied.term)));
+        return Some((AGREEMENT, format!("the entry has term {} here, but term {term} on {node}", applied.term)));
     }
-    (*digest != applied.digest).then(|| (AGREEMENT, format!("it left {}, and {digest} on {node}", applied.digest)))
+    (*digest != applied.digest).then(|| (AGREEMENT, format!("the digest is {} here, but {digest} on {node}", applied.digest)))
 }
 
 fn violation(rule: &str, applied: &Applied, text: &str) -> Violation {
@@ -272,7 +258,6 @@ fn violation(rule: &str, applied: &Applied, text: &str) -> Violation {
     Violation { at_us: Some(*at_us), ..Violation::new(rule, account, text, []) }
 }
 
-/// The ids of live sessions.
 fn ids(applied: &Applied) -> BTreeSet<&str> {
     applied.sessions.iter().map(|live| live.id.as_str()).collect()
 }

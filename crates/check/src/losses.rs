@@ -1,9 +1,9 @@
-//! What recoveries have lost (docs/history.md, "What a recovery excuses"): the only excuse for a session that is missing though nothing
-//! named it.
+//! Links lost in a disaster recovery: the only case in which a session may be missing although no command named it. See
+//! `docs/testing/history-format.md`.
 //!
-//! A link is lost if it was decided behind what was left of its shard's log, before the account went on. Its session may be missing from
-//! there on, until anybody is shown it again: it comes back by its token, under another number. Nothing else is excused, and whoever was
-//! lost is never told to be signed out.
+//! A link is lost if it was committed before the recovery but after the last surviving entry of its shard's log. The
+//! session may be missing until a reply shows it again, readmitted by its token with a new `seq`. It must still never
+//! be reported as signed out.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,30 +11,29 @@ use std::ops::Range;
 use crate::history::{Note, Operation, Verdict};
 use crate::timeline::{Position, Timeline};
 
-/// What the notes of recoveries say of accounts, and the links that were lost.
 #[derive(Debug, Default)]
 pub(crate) struct Losses<'a> {
     /// Per account, in the order of the notes.
     recoveries: BTreeMap<&'a str, Vec<Recovery>>,
-    /// Per session that was lost the versions of which it may be missing.
+    /// For each lost session, the versions from which it may be missing.
     links: BTreeMap<&'a str, Range<u64>>,
 }
 
 /// An account after a recovery.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Recovery {
-    /// Where the note stands.
+    /// Position of the `recovered` note.
     pub(crate) at: Position,
-    /// Version with which the account goes on.
+    /// The version at which the account resumes.
     pub(crate) set_version: u64,
-    /// Links that it has lost. Each of them may come back, once.
+    /// Number of lost links. Each may be readmitted once.
     pub(crate) lost: u64,
-    /// The last entry that was left of the shard's log.
+    /// The last surviving entry of the shard's log.
     log_index: u64,
 }
 
 impl<'a> Losses<'a> {
-    /// Needs the births of the timeline.
+    /// Requires `timeline.origins` to be filled in.
     pub(crate) fn new(timeline: &Timeline<'a>) -> Self {
         let mut recoveries: BTreeMap<&'a str, Vec<Recovery>> = BTreeMap::new();
         for &(_, at, note) in &timeline.notes {
@@ -58,28 +57,27 @@ impl<'a> Losses<'a> {
         Self { recoveries, links }
     }
 
-    /// Whether a recovery has lost the link of this session.
     pub(crate) fn has(&self, session: &str) -> bool {
         self.links.contains_key(session)
     }
 
-    /// Whether a set of this version may lack the session though nothing named it.
+    /// Whether the set at `version` may lack the session.
     pub(crate) fn excuse(&self, session: &str, version: Option<u64>) -> bool {
         self.links.get(session).zip(version).is_some_and(|(lost, version)| lost.contains(&version))
     }
 
-    /// Whether a set of this version shows the session after it was lost and came back.
+    /// Whether the session was lost and, by `version`, readmitted.
     pub(crate) fn is_back(&self, session: &str, version: Option<u64>) -> bool {
         self.links.get(session).zip(version).is_some_and(|(lost, version)| lost.end <= version)
     }
 
-    /// The recovery that this version of the account comes after; none if there was none before it.
+    /// The latest recovery at or before this version of the account.
     pub(crate) fn before(&self, account: &str, version: u64) -> Option<&Recovery> {
         self.recoveries.get(account)?.iter().rfind(|recovery| recovery.set_version <= version)
     }
 }
 
-/// The first version from `from` on in which anybody was shown the session.
+/// The first version at or after `from` in which a reply shows the session.
 fn shown_again(timeline: &Timeline<'_>, account: &str, session: &str, from: u64) -> u64 {
     let shown = timeline.sets(account).filter(|set| set.sessions.iter().any(|member| member.id == session));
     let valid = timeline.of_account(account).filter_map(|op| {
@@ -99,11 +97,11 @@ mod tests {
     use crate::history::{Answer, Body, Kept, Level, Note, Operation, Outcome, Verdict};
     use crate::story::Story;
 
-    /// The version with which accounts go on.
+    /// The version at which accounts resume.
     const AFTER: u64 = 1_002;
 
-    /// The family, in which `s2` was linked at log index 12 and `s3` at 13. Then the cluster is recovered, and this is the last entry
-    /// that was left; `account` lives in the shard.
+    /// The base history, with `s2` linked at log index 12 and `s3` at 13, followed by a recovery of the shard of
+    /// `account` in which `log_index` is the last surviving entry.
     fn recovered(log_index: u64, account: &str) -> Story {
         let mut story = Story::family();
         for event in &mut story.events {

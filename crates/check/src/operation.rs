@@ -1,233 +1,188 @@
-//! What clients ask for. docs/history.md shows each as a line.
+//! The client operations in a history. See `docs/testing/history-format.md`.
 
 use serde::{Deserialize, Serialize};
 
-/// What a client asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Operation {
-    /// Makes an account with its primary session.
+    /// Creates an account with its primary session.
     Register {
-        /// The account.
         account: String,
-        /// The primary's key.
         device_key: String,
     },
     /// A companion opens a ticket.
     Open {
-        /// The companion's key.
         device_key: String,
     },
-    /// The phone scans it.
+    /// The primary scans a ticket.
     Scan {
-        /// The scanning account.
         account: String,
-        /// The ticket.
         ticket: String,
     },
-    /// The phone approves: the link.
+    /// The primary approves a ticket, which links the companion.
     Approve {
-        /// The approving account.
         account: String,
-        /// The ticket.
         ticket: String,
         /// The companion's key.
         device_key: String,
-        /// Request id.
         request: String,
-        /// The session that the approval names as replaced.
+        /// The session that the link replaces.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         replaces: Option<String>,
     },
-    /// The phone denies.
+    /// The primary denies a ticket.
     Deny {
-        /// The account.
         account: String,
-        /// The ticket.
         ticket: String,
     },
-    /// The companion gives up.
+    /// The companion cancels its ticket.
     Cancel {
-        /// The ticket.
         ticket: String,
     },
     /// Reads the session set.
     List {
-        /// The account.
         account: String,
-        /// How fresh the answer must be.
         #[serde(default)]
         level: Level,
     },
-    /// Asks for the verdict on one session.
+    /// Requests a node's verdict on a session.
     Validate {
-        /// The account.
         account: String,
-        /// The session.
         session: String,
-        /// How fresh the answer must be.
         #[serde(default)]
         level: Level,
-        /// The token that was shown instead of the two; one that `renew` gave for this session, or one that nobody was given.
+        /// The token presented in place of the ids: one that `renew` issued for this session, or a forged one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         token: Option<String>,
     },
-    /// A gateway judges a token by itself, without asking a node; so it is answered at once, whatever is down.
+    /// A gateway checks a token locally. This returns at once, whatever is down.
     Check {
-        /// The account.
         account: String,
-        /// The session that the token is of.
         session: String,
-        /// The token; one that `renew` gave for this session, or one that nobody was given.
+        /// A token that `renew` issued for this session, or a forged one.
         token: String,
     },
-    /// A gateway that follows the revocations waits for the next sessions that have ended, of whatever shard.
+    /// A gateway waits for the next revocations on its feed, from any shard.
     Revocations,
-    /// A device asks for the next token of its session. Changes nothing.
+    /// A device requests a new token. Changes no state.
     Renew {
-        /// The account.
         account: String,
-        /// The session.
         session: String,
     },
-    /// An operator has another key of a region sign tokens, or what tickets show.
+    /// An operator rotates a region's token-signing key or ticket key.
     TurnKey {
-        /// The key that is to sign no more.
+        /// The key being replaced.
         key: String,
-        /// It goes at once, and what it has signed counts no more.
+        /// The key is retired at once, which invalidates everything it signed.
         retires: bool,
     },
-    /// Ends one session, by name.
+    /// Ends one session.
     Unlink {
-        /// The account.
         account: String,
-        /// The session that it names.
         session: String,
-        /// Request id: the command that a tombstone will cite.
+        /// The request id, which the tombstone will cite.
         request: String,
     },
-    /// Ends all sessions of `set_version` but one; it names each of them.
+    /// Ends all sessions but one.
     UnlinkOthers {
-        /// The account.
         account: String,
-        /// The session that stays.
+        /// The session to keep.
         keep: String,
-        /// Request id: the command that the tombstones will cite.
+        /// The request id, which the tombstones will cite.
         request: String,
-        /// The version whose sessions it names; without it, it names whatever there is.
+        /// The version whose sessions it names; if absent, the current one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         set_version: Option<u64>,
     },
     /// Asks why a session was signed out.
     Why {
-        /// The account.
         account: String,
-        /// The session.
         session: String,
     },
-    /// The companion's watch of its ticket: returns when it is told its session, or the ticket's other end.
+    /// The companion watches its ticket. Returns with the new session or the ticket's failure.
     WatchLinked {
-        /// The ticket.
         ticket: String,
-        /// The companion's key.
         device_key: String,
     },
-    /// A companion opens a ticket that is typed as a code, for the account that its user names.
+    /// A companion opens a ticket for the given account, to be paired by a typed code.
     OpenCode {
-        /// The companion's key.
         device_key: String,
-        /// The account.
         account: String,
     },
-    /// The phone types a code.
+    /// The primary submits a typed code.
     ScanCode {
-        /// The scanning account.
         account: String,
-        /// Whether it typed another code than any that a companion was shown for this account.
+        /// The code differs from every code displayed for this account.
         #[serde(default)]
         wrong: bool,
     },
-    /// Waits for the next steps of an account's watch.
+    /// Waits for the next events of an account watch.
     Watch {
-        /// The account.
         account: String,
-        /// The set_version that the watcher has; 0 for none.
+        /// The watcher's `set_version`; 0 if it has none.
         from: u64,
     },
-    /// Puts another phone in the primary's place. Names the primary, and the companions too if they are not kept.
+    /// Replaces the primary. Names the old primary, and the companions unless they are kept.
     ReplacePrimary {
-        /// The account.
         account: String,
-        /// The new phone's key.
+        /// The new primary's key.
         device_key: String,
-        /// Whether the companions stay.
         keep_companions: bool,
-        /// Request id: the command that the tombstones will cite.
+        /// The request id, which the tombstones will cite.
         request: String,
-        /// The sessions that the command names, if whoever asks knows them.
+        /// The sessions that the command names, if the caller knows them.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ends: Option<Vec<String>>,
     },
-    /// Gives a session another key. Ends nobody.
+    /// Replaces a session's device key. Ends no session.
     RotateKey {
-        /// The account.
         account: String,
-        /// The session.
         session: String,
-        /// Its new key.
+        /// The new key.
         device_key: String,
-        /// Request id.
         request: String,
     },
-    /// An operator locks the account: its sessions are suspended, and none ends.
+    /// An operator locks the account, which suspends its sessions without ending them.
     Lock {
-        /// The account.
         account: String,
-        /// Request id.
         request: String,
     },
-    /// An operator unlocks it.
+    /// An operator unlocks the account.
     Unlock {
-        /// The account.
         account: String,
-        /// Request id.
         request: String,
     },
-    /// An operator has the account live in another region. Names nobody.
+    /// An operator migrates the account to another home region. Names no session.
     MoveHome {
-        /// The account.
         account: String,
-        /// The region.
+        /// The destination region.
         to: String,
-        /// Request id.
         request: String,
     },
-    /// Deletes the account. Names every session of it.
+    /// Deletes the account. Names all its sessions.
     Delete {
-        /// The account.
         account: String,
-        /// Request id.
         request: String,
     },
 }
 
-/// Freshness of a read.
+/// Read consistency.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
-    /// Not older than anything that was acknowledged before the call.
+    /// Sees everything acknowledged before the call.
     #[default]
     Linearizable,
-    /// As one replica sees it, with its age. Exempt from the rules of real time, not from those of versions.
+    /// Reads one replica and may be stale. Exempt from the real-time checks, but not from the version checks.
     Local,
 }
 
 impl Operation {
-    /// Names of what gateways do by themselves. It goes on while every node is down, so it says nothing of how well nodes
-    /// answer.
+    /// The operations that gateways perform locally. They continue while all nodes are down, so they are no measure of
+    /// node availability.
     pub const AT_GATEWAYS: [&str; 2] = ["check", "revocations"];
 
-    /// Its name, as in `op`.
+    /// The value of the `op` field.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Register { .. } => "register",
@@ -258,7 +213,6 @@ impl Operation {
         }
     }
 
-    /// The account that it names.
     pub fn account(&self) -> Option<&str> {
         match self {
             Self::Register { account, .. }
@@ -289,7 +243,7 @@ impl Operation {
         }
     }
 
-    /// A read to which the rules of real time apply. `why` is none: it may be answered from an older replica.
+    /// Whether this read is subject to the real-time checks. `why` is not: a stale replica may answer it.
     pub fn is_linearizable_read(&self) -> bool {
         matches!(
             self,
@@ -297,7 +251,7 @@ impl Operation {
         )
     }
 
-    /// The request id under which a retry is the same command; none where the operation has none of its own.
+    /// The request id that identifies retries of one command, if the operation has one.
     pub fn request(&self) -> Option<&str> {
         match self {
             Self::Approve { request, .. }
@@ -313,7 +267,6 @@ impl Operation {
         }
     }
 
-    /// Whether it only looks.
     pub fn is_read(&self) -> bool {
         matches!(
             self,

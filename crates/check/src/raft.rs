@@ -1,53 +1,46 @@
-//! What Raft promises of the logs of one shard: log matching, state machine safety, and commit on a real quorum. And what
-//! placement adds: no change of membership leaves too few voters.
+//! Checks Raft's guarantees on the logs of one shard: log matching, state machine safety and commit on a real quorum.
+//! Also checks that no membership change leaves too few voters.
 //!
-//! Plain data, read from the disks: of each replica the latest entries that it holds, each by a digest. That there is one
-//! leader per term is judged from the history ([`crate::checkers::elections`]).
+//! The input is the tail of each replica's on-disk log, with a digest per entry. Election safety is checked from the
+//! history, by [`crate::checkers::cluster::elections`].
 
 use std::collections::BTreeMap;
 
 use crate::report::Violation;
 
-/// Logs that contradict each other, or themselves.
+/// A log is malformed or conflicts with another.
 pub const NAME: &str = "logs_differ";
-/// Committed entries that no majority holds.
+/// A committed entry is not on a majority.
 pub const QUORUM: &str = "commit_without_quorum";
-/// A change of membership after which no voter could be lost.
+/// A membership change removed a voter that the shard needed.
 pub const VOTERS: &str = "too_few_voters";
-/// So many outlive the loss of one.
+/// The smallest group that survives the loss of one voter.
 const VOTERS_MIN: usize = 3;
 
-/// An entry of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
-    /// Its index.
     pub index: u64,
-    /// Its term.
     pub term: u64,
-    /// Digest of its payload.
     pub digest: String,
-    /// If it is a joint configuration: how many vote before the change, and how many after it.
+    /// For a joint configuration: the number of voters before and after the change.
     pub voters: Option<(usize, usize)>,
 }
 
-/// The log of one replica as its disk has it: what would be there after a loss of power.
+/// A replica's durable log: what would survive a power loss.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaLog {
-    /// Its node.
     pub node: String,
-    /// Its id.
     pub replica: u64,
-    /// From this index on entries are shown. Those before it were compared earlier, or a snapshot holds them.
+    /// The index at which `entries` starts. Earlier entries were compared before or are in a snapshot.
     pub first: u64,
-    /// The entries, in order.
     pub entries: Vec<Entry>,
-    /// The last entry that it has applied, or knows to be committed.
+    /// The last entry that the replica has applied or knows to be committed.
     pub committed: u64,
 }
 
-/// Checks the logs of one shard, taken at one moment. `voters` are the ids of the replicas that vote, those whose disk is not
-/// shown here included: a replica that is not shown counts as one that holds nothing. Without them nobody is asked for a
-/// majority: a disk was lost, say, and what it held is not back yet.
+/// Checks the logs of one shard, captured at the same instant. `voters` lists the ids of all voting replicas; one
+/// without a log here counts as empty. `None` skips the quorum check, for example while a destroyed disk is being
+/// rebuilt.
 pub fn check(shard: u32, voters: Option<&[u64]>, logs: &[ReplicaLog]) -> Vec<Violation> {
     let mut found = Vec::new();
     let subject = format!("shard {shard}");
@@ -73,14 +66,14 @@ pub fn check(shard: u32, voters: Option<&[u64]>, logs: &[ReplicaLog]) -> Vec<Vio
     found
 }
 
-/// Indices follow each other and terms never fall.
+/// Indexes must be consecutive and terms must not decrease.
 fn broken(log: &ReplicaLog) -> Option<String> {
     let mut next = (log.first, 0);
     for Entry { index, term, .. } in &log.entries {
         if *index != next.0 || *term < next.1 {
             let (next, at_least) = next;
             return Some(format!(
-                "{} has entry {index} of term {term} where {next} of {at_least} or later is",
+                "{} has entry {index} with term {term}, expected entry {next} with term {at_least} or later",
                 log.node
             ));
         }
@@ -89,8 +82,8 @@ fn broken(log: &ReplicaLog) -> Option<String> {
     None
 }
 
-/// Log matching: an entry of one index and term is the same, and so is all that is before it. State machine safety: what
-/// both know to be committed is the same.
+/// Log matching: logs that share an index and term are identical up to that index. State machine safety: entries that
+/// both replicas know to be committed are identical.
 fn parted(one: &ReplicaLog, other: &ReplicaLog) -> Option<String> {
     let theirs: BTreeMap<u64, &Entry> = other.entries.iter().map(|entry| (entry.index, entry)).collect();
     let committed = one.committed.min(other.committed);
@@ -100,7 +93,7 @@ fn parted(one: &ReplicaLog, other: &ReplicaLog) -> Option<String> {
         must_match |= mine.term == their.term || mine.index <= committed;
         if must_match && (mine.term, &mine.digest) != (their.term, &their.digest) {
             return Some(format!(
-                "entry {} is {} of term {} on {} and {} of term {} on {}",
+                "entry {} is {} with term {} on {}, but {} with term {} on {}",
                 mine.index, mine.digest, mine.term, one.node, their.digest, their.term, other.node
             ));
         }
@@ -108,7 +101,7 @@ fn parted(one: &ReplicaLog, other: &ReplicaLog) -> Option<String> {
     None
 }
 
-/// The last entry that anybody knows to be committed is held by a majority of the voters.
+/// The highest committed entry must be on a majority of the voters.
 fn lonely(voters: &[u64], logs: &[ReplicaLog]) -> Option<String> {
     let furthest = logs.iter().max_by_key(|log| log.committed)?;
     let last = furthest.committed;
@@ -119,11 +112,11 @@ fn lonely(voters: &[u64], logs: &[ReplicaLog]) -> Option<String> {
     };
     let holders = logs.iter().filter(holds).count();
     (last > 0 && holders * 2 <= voters.len()).then(|| {
-        format!("entry {last}, committed on {}, is held by {holders} of {} voters", furthest.node, voters.len())
+        format!("entry {last} is committed on {}, but stored on only {holders} of {} voters", furthest.node, voters.len())
     })
 }
 
-/// A shard may have few voters, as after a recovery; it never gives away one that it needs.
+/// A shard may have too few voters, as after a recovery, but must never remove one that it needs.
 fn thinned(entry: &Entry) -> Option<String> {
     let (before, after) = entry.voters?;
     (after < before.min(VOTERS_MIN)).then(|| format!("entry {} leaves {after} of {before} voters", entry.index))
@@ -197,9 +190,9 @@ mod tests {
     fn what_is_committed_is_held_by_a_majority() {
         let logs = [log("n1", &[1, 1], 2), log("n2", &[1], 1), log("n3", &[1], 1)];
         assert_eq!(found(&logs), [QUORUM]);
-        assert_eq!(check(200, None, &logs), [], "a disk was lost");
+        assert_eq!(check(200, None, &logs), [], "a disk was destroyed");
         assert_eq!(found(&[log("n1", &[1, 1], 2), log("n2", &[1, 1], 1)]), Vec::<String>::new());
-        assert_eq!(found(&[log("n1", &[1, 1], 2), log("n2", &[1, 2], 1)]), [QUORUM], "another entry at that index");
+        assert_eq!(found(&[log("n1", &[1, 1], 2), log("n2", &[1, 2], 1)]), [QUORUM], "a different entry at that index");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Random histories that are right, single changes that make them wrong, and what the checkers say of both.
+//! Tests the checkers on random valid histories and on single corruptions of them.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
 
 mod changes;

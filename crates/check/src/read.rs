@@ -1,4 +1,4 @@
-//! Reads a history.
+//! Parses a history file.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -7,8 +7,7 @@ use std::path::Path;
 use crate::Error;
 use crate::history::{EVENTS_MAX, Event};
 
-/// Reads JSON lines; blank lines are passed over. That the events fit together is for
-/// [`crate::timeline::Timeline::new`] to say.
+/// Parses JSON lines, skipping blank ones. [`crate::timeline::Timeline::new`] checks that the events are consistent.
 pub fn read(source: impl BufRead) -> Result<Vec<Event>, Error> {
     let mut events = Vec::new();
     for (index, line) in source.lines().enumerate() {

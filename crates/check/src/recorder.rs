@@ -1,4 +1,4 @@
-//! Writes a history while it happens. Safe to share between threads and tasks.
+//! Records a history as it happens. Safe to share between threads and tasks.
 
 use std::fs::File;
 use std::io::Write;
@@ -8,10 +8,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crate::Error;
 use crate::history::{Answer, Body, EVENTS_MAX, Event, Note, Operation, Outcome, Refusal, Tombstone};
 
-/// Collects events in memory and, if it has a file, writes each as a line at once, so that a crash of the recording
-/// process leaves everything up to it.
+/// Collects events in memory. With a file, it also writes each event at once, so that the history survives a crash of
+/// the recording process.
 ///
-/// Recording never fails in the middle of a scenario; the first trouble is kept and told by [`Recorder::finish`].
+/// Recording never interrupts a scenario: [`Recorder::finish`] returns the first error.
 pub struct Recorder {
     now_us: Box<dyn Fn() -> u64 + Send + Sync>,
     inner: Mutex<Inner>,
@@ -25,9 +25,9 @@ struct Inner {
     trouble: Option<Error>,
 }
 
-/// An operation under way. Dropped without an answer it stays in the history as a call without a return: unknown.
+/// An operation in flight. If dropped, it remains in the history as a call with an unknown outcome.
 #[derive(Debug)]
-#[must_use = "an operation that is never answered counts as unknown"]
+#[must_use = "an operation without a recorded return has an unknown outcome"]
 pub struct Pending {
     id: u64,
     client: String,
@@ -35,7 +35,7 @@ pub struct Pending {
 }
 
 impl Recorder {
-    /// Records into memory only. `now_us` is monotonic; readings that run back are lifted to the last one.
+    /// Records to memory only. A reading of `now_us` that goes backwards is clamped to the previous one.
     pub fn in_memory(now_us: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self {
             now_us: Box::new(now_us),
@@ -43,7 +43,7 @@ impl Recorder {
         }
     }
 
-    /// Records into memory and into `path`, which is made anew together with its directory.
+    /// Records to memory and to `path`. Creates the parent directory and truncates an existing file.
     pub fn to_file(path: &Path, now_us: impl Fn() -> u64 + Send + Sync + 'static) -> Result<Self, Error> {
         let name = path.display().to_string();
         let io = |source| Error::Io { path: name.clone(), source };
@@ -56,7 +56,7 @@ impl Recorder {
         Ok(recorder)
     }
 
-    /// To be called *before* anything of the operation is sent.
+    /// Call this *before* sending the request.
     pub fn call(&self, client: &str, op: Operation) -> Pending {
         let name = op.name();
         let mut inner = self.lock();
@@ -65,40 +65,37 @@ impl Recorder {
         Pending { id, client: client.to_owned(), op: name }
     }
 
-    /// To be called *after* the answer was seen.
+    /// Call this *after* receiving the reply.
     pub fn done(&self, pending: Pending, outcome: Outcome) {
         let body = Body::Return { op: pending.op.to_owned(), outcome };
         self.lock().push(&self.now_us, pending.id, &pending.client, body);
     }
 
-    /// It was answered.
     pub fn ok(&self, pending: Pending, answer: Answer) {
         self.done(pending, Outcome::Ok(Box::new(answer)));
     }
 
-    /// It was refused without any effect, now or later.
+    /// Records a refusal that had no effect and never will.
     pub fn refused(&self, pending: Pending, reason: &str, tombstone: Option<Tombstone>) {
         self.done(pending, Outcome::Refused(Refusal { reason: reason.to_owned(), tombstone }));
     }
 
-    /// It may have happened.
+    /// Records that the operation may or may not take effect.
     pub fn unknown(&self, pending: Pending) {
         self.done(pending, Outcome::Unknown);
     }
 
-    /// Something that is no operation.
     pub fn note(&self, client: &str, note: Note) {
         let mut inner = self.lock();
         let id = inner.take_id();
         inner.push(&self.now_us, id, client, Body::Note(note));
     }
 
-    /// All events so far.
     pub fn events(&self) -> Vec<Event> {
         self.lock().events.clone()
     }
 
-    /// Brings the file to the disk; the first trouble of the whole recording, if there was any.
+    /// Returns the first recording error, or else syncs the file.
     pub fn finish(&self) -> Result<(), Error> {
         let mut inner = self.lock();
         if let Some(trouble) = inner.trouble.take() {
@@ -122,7 +119,7 @@ impl Inner {
         id
     }
 
-    /// The clock is read under the lock: the order of lines and of times is one.
+    /// Reads the clock under the lock, so that timestamps follow line order.
     fn push(&mut self, now_us: &(dyn Fn() -> u64 + Send + Sync), id: u64, client: &str, body: Body) {
         if self.events.len() >= EVENTS_MAX {
             self.trouble.get_or_insert(Error::TooLong { max: EVENTS_MAX });

@@ -1,4 +1,4 @@
-//! The verdict on a history.
+//! Runs all checkers on a history and summarizes the result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,63 +14,57 @@ use crate::history::{Event, Note, Operation, Verdict};
 use crate::read::read_file;
 use crate::timeline::{Op, Position, Timeline};
 
-/// What the checkers say, in figures and in full. Counts are of distinct sessions (or versions), not of sightings.
+/// The result of checking a history. Violation counters count distinct subjects, not occurrences.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
-    /// Operations called.
     pub operations: u64,
-    /// Operations answered.
     pub answered: u64,
-    /// Operations refused without effect.
     pub refused: u64,
-    /// Operations that may have happened: answered so, or never answered.
+    /// Operations that may or may not have taken effect.
     pub unknown: u64,
-    /// Tickets that somebody approved.
+    /// Tickets with at least one approval call.
     pub links_attempted: u64,
-    /// Of those, the ones of which an answer told the session.
+    /// Of those, the tickets for which a reply reported a session.
     pub links_completed: u64,
-    /// Sessions too many.
     pub duplicate_sessions: u64,
-    /// Sessions that a link or anything else ended without naming them.
+    /// Sessions that ended although no command named them.
     pub siblings_lost: u64,
-    /// Sessions told to be signed out without proof.
+    /// Sessions reported as signed out without a valid tombstone.
     pub signed_out_without_tombstone: u64,
-    /// Acknowledged links, unlinks and accounts that are gone.
+    /// Acknowledged links, unlinks and accounts that were lost.
     pub durability_lost: u64,
-    /// Versions with two sets, or read after a later one.
+    /// Versions that have two sets or were read after a later version.
     pub version_conflicts: u64,
-    /// Longest time from the kill of a node (other than a power loss of all) to the next acknowledged mutation, ms.
-    /// None without such a kill, or if one was never followed by a mutation.
+    /// Longest time from a node kill, other than a power loss, to the next acknowledged mutation. `None` if there was
+    /// no such kill, or if one was never followed by a mutation.
     pub failover_ms: Option<u64>,
-    /// Whether everybody was confirmed after the last power loss of all: each acknowledged session that nothing names
-    /// by a linearizable VALID, each whose end was acknowledged by a SIGNED_OUT. None without a power loss.
+    /// Whether linearizable reads after the last power loss confirmed every session: VALID for each acknowledged
+    /// session that no command names, SIGNED_OUT for each acknowledged end. `None` without a power loss.
     pub durable_after_power_loss: Option<bool>,
-    /// Properties that this history says nothing of, by the name under which they are counted: no listing of tickets, no
-    /// note of a leader, no step `serve`, no word of a gateway. A clean report does not cover them.
+    /// Checkers for which the history has no input: no `tickets` or `leader` note, `serve` step or gateway operation. A
+    /// clean report does not cover them.
     #[serde(default)]
     pub not_judged: Vec<String>,
-    /// Everything that contradicts a promise, in the order of the checkers.
+    /// In checker order.
     pub violations: Vec<Violation>,
 }
 
-/// One contradiction.
+/// Evidence that an invariant is broken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// What it counts as.
+    /// The counter under which it is reported.
     pub checker: String,
-    /// Whom it concerns: a session, an account, or `account@version`.
+    /// A session, an account or `account@version`.
     pub subject: String,
-    /// The contradiction, in words.
     pub text: String,
-    /// Ids of the events that contradict each other.
+    /// Ids of the conflicting events.
     pub events: Vec<u64>,
-    /// When it showed, µs of the recorder's or the simulation's clock.
+    /// When it became visible, on the recorder's or the simulation's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_us: Option<u64>,
 }
 
 impl Violation {
-    /// A violation shown by these operations.
     pub fn new(checker: &str, subject: &str, text: String, events: impl IntoIterator<Item = u64>) -> Self {
         let events = BTreeSet::from_iter(events).into_iter().collect();
         Self { checker: checker.to_owned(), subject: subject.to_owned(), text, events, at_us: None }
@@ -78,7 +72,6 @@ impl Violation {
 }
 
 impl Report {
-    /// Whether nothing contradicts a promise.
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty()
     }
@@ -90,7 +83,7 @@ impl Report {
     }
 }
 
-/// Runs every checker. A history that does not fit together is a violation too (`history`), never a clean report.
+/// Runs every checker. An inconsistent history yields a `history` violation, never a clean report.
 pub fn judge(events: &[Event]) -> Report {
     let timeline = match Timeline::new(events) {
         Ok(timeline) => timeline,
@@ -139,8 +132,7 @@ pub fn judge(events: &[Event]) -> Report {
     report
 }
 
-/// [`judge`] for a file of JSON lines. Fails if it cannot be read or a line is no event; events that do not fit together
-/// are a violation.
+/// [`check_history`] for a JSON-lines file. Fails if the file cannot be read or parsed.
 pub fn judge_file(path: &Path) -> Result<Report, Error> {
     Ok(judge(&read_file(path)?))
 }
@@ -161,7 +153,7 @@ fn not_judged(timeline: &Timeline<'_>) -> Vec<String> {
     judged.into_iter().filter(|(_, is_judged)| !is_judged).map(|(name, _)| name.to_owned()).collect()
 }
 
-/// Silence is no proof: whoever is not asked about after the power came back is not confirmed.
+/// A session that is not validated after the power loss counts as unconfirmed.
 fn after_power_loss(timeline: &Timeline<'_>) -> Option<bool> {
     let dark = timeline.notes.iter().filter_map(|(_, position, note)| match note {
         Note::Kill { point, .. } if point == "power_loss" => Some(*position),
@@ -186,7 +178,7 @@ fn after_power_loss(timeline: &Timeline<'_>) -> Option<bool> {
         } else if timeline.named_from(birth.account, session) == Position::MAX {
             confirmed(birth.account, session, Verdict::Valid)
         } else {
-            // Something named it and nobody knows what came of that: either answer would do.
+            // A command with an unknown outcome named it, so either verdict is correct.
             true
         }
     }))
@@ -205,7 +197,7 @@ fn failover_ms(timeline: &Timeline<'_>) -> Option<u64> {
     gaps.collect::<Option<Vec<_>>>()?.into_iter().max()
 }
 
-/// `watch_linked` stands for the link that it tells of.
+/// Includes `watch_linked`, which acknowledges the link that it reports.
 fn is_acknowledged_mutation(op: &Operation) -> bool {
     !op.is_read()
 }
@@ -259,7 +251,7 @@ mod tests {
 
     #[test]
     fn a_long_history_is_judged_in_one_sweep() {
-        // One hot account: a thousand devices come and go, and every change is read. Quadratic work would show.
+        // One hot account: a thousand devices are linked and unlinked. A quadratic checker would be visibly slow.
         let mut story = Story::family();
         let mut version = 3;
         for number in 4..1000 {
@@ -288,7 +280,7 @@ mod tests {
         story.validate("s1", Verdict::Valid, 4, None);
         story.validate("s2", Verdict::SignedOut, 4, Some("r2"));
         story.validate("s3", Verdict::Undetermined, 4, None);
-        assert_eq!(judge(&story.events).durable_after_power_loss, Some(false), "s3 was not confirmed since");
+        assert_eq!(judge(&story.events).durable_after_power_loss, Some(false), "s3 was not confirmed after the power loss");
         story.validate("s3", Verdict::Valid, 4, None);
         assert_eq!(judge(&story.events).durable_after_power_loss, Some(true));
     }
@@ -299,7 +291,7 @@ mod tests {
         let kill = Note::Kill { node: "n1".into(), shard: None, point: "link.committed".into(), log_index: None };
         let at_us = story.events.last().unwrap().at_us;
         story.events.push(Event { id: 900, client: "demo".into(), at_us, body: Body::Note(kill) });
-        assert_eq!(judge(&story.events).failover_ms, None, "never healed");
+        assert_eq!(judge(&story.events).failover_ms, None, "no mutation followed the kill");
         story.ok("phone", Story::approve("t4", "k4"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
         story.events.last_mut().unwrap().at_us = at_us + 700_000;
         assert_eq!(judge(&story.events).failover_ms, Some(700));

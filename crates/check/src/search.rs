@@ -1,10 +1,10 @@
-//! Linearizability by search: Wing and Gong's, with Lowe's memory of what was tried ("Testing for linearizability", 2017),
-//! account by account.
+//! Checks linearizability per account by search: the Wing and Gong algorithm with Lowe's memoization ("Testing for
+//! linearizability", 2017).
 //!
-//! Slower than the sweep by version ([`crate::checkers::linearizable`]) and of another make: it needs no versions, and
-//! where they are told it only compares them. It is the cross-check of the sweep, for short histories. An unknown
-//! operation may take effect at any time since its call, or never. A read with a free choice is placed at once: it changes
-//! nothing, so no order is lost by it.
+//! This is an independent cross-check of [`crate::checkers::session_set::linearizability`] for short histories. It is
+//! slower, but needs no versions and only compares those that are reported. An operation with an unknown outcome may
+//! take effect at any time after its call, or never. A read is linearized as soon as it matches the state; since it
+//! changes nothing, that rules out no order.
 
 use std::collections::BTreeSet;
 
@@ -14,23 +14,21 @@ mod steps;
 
 use steps::{State, Step};
 
-/// Operations of an account beyond which nothing is searched.
+/// Accounts with more operations are not searched.
 pub const OPERATIONS_MAX: usize = 200;
-/// Points of the search beyond which it gives up.
+/// The search gives up after visiting this many states.
 pub const POINTS_MAX: usize = 100_000;
 
-/// What a search says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// There is an order that fits real time and every answer.
+    /// An order exists that is consistent with real time and every reply.
     Order,
-    /// There is none.
     NoOrder,
-    /// Too long, too tangled, or an account that is older than the history.
+    /// A limit was exceeded, the operations are ambiguous, or the account predates the history.
     Undecided,
 }
 
-/// Searches an order of what happened in `account`. Without `versions`, those that answers told are passed over.
+/// Searches for a linearization of `account`. If `versions` is false, ignores the reported versions.
 pub fn search(timeline: &Timeline<'_>, account: &str, versions: bool) -> Found {
     let Some(steps) = steps::of(timeline, account, versions) else { return Found::Undecided };
     if steps.len() > OPERATIONS_MAX {
@@ -40,7 +38,7 @@ pub fn search(timeline: &Timeline<'_>, account: &str, versions: bool) -> Found {
     search.from(Placed::default(), State::default())
 }
 
-/// The steps that have their place, one bit each.
+/// Bit set of the steps that are already linearized.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Placed([u64; OPERATIONS_MAX.div_ceil(64)]);
 
@@ -63,12 +61,12 @@ struct Search<'s, 'a> {
 }
 
 impl<'a> Search<'_, 'a> {
-    /// Whether the rest can be placed after what is placed. Recursion is as deep as there are steps.
+    /// Tries to linearize the remaining steps. The recursion depth is bounded by the number of steps.
     fn from(&mut self, mut placed: Placed, state: State<'a>) -> Found {
         let steps = self.steps;
         loop {
             let open = || steps.iter().enumerate().filter(|(index, _)| !placed.has(*index));
-            // The first answer that is still without a place: nothing that was called after it can come before it.
+            // The earliest return among the remaining steps. A step called after it cannot come next.
             let Some(limit) = open().filter_map(|(_, step)| step.done).min() else { return Found::Order };
             let can_be_next = |(_, step): &(usize, &Step<'a>)| step.call < limit;
             let read = open().filter(can_be_next).find(|(_, step)| step.is_read() && step.after(&state).is_some());
@@ -101,7 +99,6 @@ impl<'a> Search<'_, 'a> {
     }
 }
 
-/// The earlier of two places.
 fn earlier(one: Option<Position>, other: Position) -> Option<Position> {
     Some(one.map_or(other, |one| one.min(other)))
 }

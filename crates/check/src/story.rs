@@ -1,8 +1,8 @@
-//! Writes short histories by hand, for tests.
+//! Builds short histories for tests.
 
 use crate::history::{Answer, Body, Event, Level, Member, Note, Operation, Outcome, Refusal, Tombstone, Verdict};
 
-/// A history under construction. Unless said otherwise everything is about account `a`.
+/// Uses account `a` unless stated otherwise.
 #[derive(Default)]
 pub(crate) struct Story {
     pub(crate) events: Vec<Event>,
@@ -19,11 +19,11 @@ impl Story {
         story
     }
 
-    /// The family, with an unlink of `s2`, unknown answers and retries: everything as it should be.
+    /// A valid history: the base history plus an unlink of `s2`, unknown outcomes and retries.
     pub(crate) fn good() -> Self {
         let mut story = Self::family();
         story.list(3, &["s1", "s2", "s3"]);
-        // A link whose answer is lost, told to the companion all the same, then repeated.
+        // A link whose reply is lost. The companion's watch reports it, and the primary retries later.
         let lost = story.call("phone", Self::approve("t4", "k4"));
         story.ret(lost, Outcome::Unknown);
         let watch = Operation::WatchLinked { ticket: "t4".into(), device_key: "k4".into() };
@@ -37,7 +37,7 @@ impl Story {
         let refused = story.call("web2", Self::unlink("s3", "r7"));
         let tombstone = Some(Self::tombstone("s2", "r2", 5));
         story.ret(refused, Outcome::Refused(Refusal { reason: "SIGNED_OUT".into(), tombstone }));
-        // A link that never answers: it may or may not be in later sets.
+        // A link that never returns may or may not appear in later sets.
         story.call("phone", Self::approve("t5", "k5"));
         story.list(6, &["s1", "s3", "s4", "s5"]);
         story
@@ -53,7 +53,7 @@ impl Story {
         id
     }
 
-    /// Panics if there is no such call; these stories are written by hand.
+    /// Records the return of call `id`. Panics if there is no such call.
     pub(crate) fn ret(&mut self, id: u64, outcome: Outcome) {
         let called = self.events.iter().find(|event| event.id == id && matches!(event.body, Body::Call(_)));
         let Some(Event { client, body: Body::Call(op), .. }) = called else { panic!("no call {id}") };
@@ -80,13 +80,13 @@ impl Story {
         self.ok("gateway", op, answer)
     }
 
-    /// The token `t-SESSION`, signed by the key `k`, was given.
+    /// Issues the token `t-SESSION`, signed by key `k`.
     pub(crate) fn renewed(&mut self, session: &str) {
         let answer = Answer { token: Some(format!("t-{session}")), key: Some("k".into()), ..Answer::default() };
         self.ok(session, Operation::Renew { account: "a".into(), session: session.into() }, answer);
     }
 
-    /// The gateway `edge` says this of that token by itself.
+    /// Records gateway `edge`'s local verdict on the token `t-SESSION`.
     pub(crate) fn check(&mut self, session: &str, verdict: Verdict, problem: &str) -> u64 {
         let (account, token) = ("a".into(), format!("t-{session}"));
         let op = Operation::Check { account, session: session.into(), token };
@@ -94,7 +94,7 @@ impl Story {
         self.ok("edge", op, Answer { verdict: Some(verdict), problem, ..Answer::default() })
     }
 
-    /// The gateway `feed` is told that these have ended, each at its index in the log of shard 100.
+    /// Delivers revocations to gateway `feed`, each with its index in the log of shard 100.
     pub(crate) fn revoked(&mut self, sessions: &[(&str, u64)]) -> u64 {
         let stub = |(session, log_index): &(&str, u64)| Tombstone {
             log_index: *log_index,
@@ -104,12 +104,12 @@ impl Story {
         self.ok("feed", Operation::Revocations, Answer { shard: Some(100), tombstones, ..Answer::default() })
     }
 
-    /// Everything is whole from here on.
+    /// Starts a fault-free period.
     pub(crate) fn serve(&mut self) {
         self.note(Note::Step { name: crate::calm::SERVE.into(), ms: 1 });
     }
 
-    /// So much time passes, and nothing happens.
+    /// Advances the clock.
     pub(crate) fn pass(&mut self, us: u64) {
         self.note(Note::Step { name: "later".into(), ms: us / 1_000 });
         self.events.iter_mut().next_back().into_iter().for_each(|event| event.at_us += us);

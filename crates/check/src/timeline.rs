@@ -1,8 +1,7 @@
-//! A history made ready for the checkers: operations with their place in real time, and what follows from them.
+//! A history indexed for the checkers: calls paired with returns, and the facts derived from them.
 //!
-//! Time here is the *position* of an event in the history: `a` was over before `b` began if and only if `a.done <
-//! b.call`. Nothing else about time is ever concluded, but for one thing: how long a command may take to find out whom it
-//! names ([`crate::commands`]).
+//! Order is the *position* of an event in the history: `a` finished before `b` began if and only if `a.done < b.call`.
+//! The timeline uses timestamps only to bound which sessions a command can name (`commands`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,111 +14,92 @@ use crate::views::{self, Gap, View};
 /// Position of an event in the history.
 pub type Position = usize;
 
-/// The history, indexed.
 #[derive(Debug)]
 pub struct Timeline<'a> {
-    /// All operations in the order of their calls.
+    /// In call order.
     pub operations: Vec<Op<'a>>,
-    /// All notes with the time at which they were made.
+    /// Each note with its time in µs and its position.
     pub notes: Vec<(u64, Position, &'a Note)>,
-    /// Sessions of which some acknowledged answer said that they began.
+    /// The sessions whose creation a reply reported.
     pub births: BTreeMap<&'a str, Birth<'a>>,
-    /// Per account what happened in it, by index into [`Self::operations`].
+    /// Each account's operations, as indexes into [`Self::operations`].
     pub accounts: BTreeMap<&'a str, Vec<usize>>,
-    /// Where a watch left something out, repeated it or went back.
+    /// Watch events that skipped, repeated or went back a version.
     pub gaps: Vec<Gap>,
     /// Time of the last event.
     pub end_us: u64,
-    /// Sets that follow from what watches told, per account.
+    /// The sets derived from watches, per account.
     views: BTreeMap<&'a str, Vec<View>>,
-    /// What answers tell of the commands that name many sessions.
+    /// The commands that name several sessions.
     commands: Commands<'a>,
-    /// Links that recoveries have lost.
+    /// Links lost in recoveries.
     pub(crate) losses: Losses<'a>,
 }
 
-/// One operation.
 #[derive(Clone, Debug)]
 pub struct Op<'a> {
-    /// Its id in the history.
     pub id: u64,
-    /// Who asked.
     pub client: &'a str,
-    /// Where its call stands.
     pub call: Position,
-    /// Time of the call.
     pub called_us: u64,
-    /// Where its return stands; none if there is none.
+    /// `None` if the history has no return.
     pub done: Option<Position>,
-    /// Time of the return.
     pub done_us: u64,
-    /// What was asked.
     pub op: &'a Operation,
-    /// What came of it; a missing return is an unknown outcome.
+    /// Unknown if there is no return.
     pub outcome: &'a Outcome,
-    /// The account concerned, named by the call, the answer, or an approval of the same ticket.
+    /// Taken from the call, the reply, or an approval of the same ticket.
     pub account: Option<&'a str>,
-    /// An unlink on which the account's home has yet to decide. Its outcome is unknown.
+    /// An unlink that the home region has yet to decide. Its outcome is unknown.
     pub is_held: bool,
 }
 
-/// How a session began.
+/// How a session was created.
 #[derive(Clone, Debug)]
 pub struct Birth<'a> {
-    /// In which account.
     pub account: &'a str,
-    /// set_version that it made, if an answer told.
+    /// The version that its creation produced, if reported.
     pub version: Option<u64>,
-    /// Its number, if an answer told.
     pub seq: Option<u64>,
-    /// Log index of what made it, if an answer told.
     pub log_index: Option<u64>,
-    /// Return of the first answer that told of it.
+    /// Position of the first reply that reported the session.
     pub acknowledged: Position,
-    /// Earliest call of what made it.
+    /// Earliest call of the operation that created it.
     pub asked: Position,
-    /// When that was.
     pub asked_us: u64,
-    /// The operation that told first.
+    /// The operation that reported it first.
     pub told_by: u64,
-    /// The device key with which it began.
+    /// Its initial device key.
     pub device_key: &'a str,
-    /// It is a phone that owns the account, not a companion.
     pub is_primary: bool,
 }
 
-/// An acknowledged statement of a whole session set.
+/// A full session set that a reply showed.
 #[derive(Clone, Debug)]
 pub struct SetSeen<'a> {
-    /// The operation that was answered.
     pub op: &'a Op<'a>,
-    /// Where the answer stands.
     pub done: Position,
-    /// set_version of the set, if the answer tells it.
+    /// The set's version, if reported.
     pub version: Option<u64>,
-    /// The sessions.
     pub sessions: &'a [Member],
-    /// A linearizable read, as opposed to a local one or a receipt, which may be told long after it was true.
+    /// True for a linearizable read. Local reads, receipts and watches may arrive long after the set was current.
     pub is_current: bool,
 }
 
-/// An acknowledged statement that a session is over.
+/// A reply stating that a session has ended.
 #[derive(Clone, Debug)]
 pub struct SignOut<'a> {
-    /// The operation that was answered.
     pub op: &'a Op<'a>,
-    /// Where the answer stands.
     pub done: Position,
-    /// The session; none if a refusal did not even say whose sign-out it is.
+    /// `None` for a refusal without a tombstone.
     pub session: Option<&'a str>,
-    /// The proof.
     pub tombstone: Option<&'a Tombstone>,
 }
 
 const NO_ANSWER: &Outcome = &Outcome::Unknown;
 
 impl<'a> Timeline<'a> {
-    /// Pairs calls and returns; fails if they do not fit together.
+    /// Pairs calls with returns. Fails if the events are inconsistent.
     pub fn new(events: &'a [Event]) -> Result<Self, Error> {
         let mut operations: Vec<Op<'a>> = Vec::new();
         let mut notes = Vec::new();
@@ -128,14 +108,14 @@ impl<'a> Timeline<'a> {
         for (position, event) in events.iter().enumerate() {
             let wrong = |what| Error::Order { position, id: event.id, what };
             if event.at_us < last_us {
-                return Err(wrong("time runs back"));
+                return Err(wrong("timestamp is earlier than the previous event's"));
             }
             last_us = event.at_us;
             match &event.body {
                 Body::Note(note) => notes.push((event.at_us, position, note)),
                 Body::Call(op) => {
                     if by_id.insert(event.id, operations.len()).is_some() {
-                        return Err(wrong("a second call under this id"));
+                        return Err(wrong("duplicate call id"));
                     }
                     operations.push(Op {
                         id: event.id,
@@ -151,13 +131,13 @@ impl<'a> Timeline<'a> {
                     });
                 }
                 Body::Return { op, outcome } => {
-                    let index = *by_id.get(&event.id).ok_or_else(|| wrong("a return without a call"))?;
+                    let index = *by_id.get(&event.id).ok_or_else(|| wrong("return without a matching call"))?;
                     let called = &mut operations[index];
                     if called.done.is_some() {
-                        return Err(wrong("a second return under this id"));
+                        return Err(wrong("duplicate return id"));
                     }
                     if called.op.name() != op || called.client != event.client {
-                        return Err(wrong("the return is of another operation or client than the call"));
+                        return Err(wrong("return has a different operation or client than its call"));
                     }
                     called.done = Some(position);
                     called.done_us = event.at_us;
@@ -178,12 +158,11 @@ impl<'a> Timeline<'a> {
         Ok(timeline)
     }
 
-    /// The operations of an account.
     pub fn of_account<'t>(&'t self, account: &str) -> impl Iterator<Item = &'t Op<'a>> + use<'t, 'a> {
         self.accounts.get(account).into_iter().flatten().map(|&index| &self.operations[index])
     }
 
-    /// Whether `op` names `session` as one to end. What was refused had no effect and names nobody.
+    /// Whether `op` names `session` as one to end. A refused operation names none.
     pub fn names(&self, op: &Op<'_>, session: &str) -> bool {
         if op.is_refused() {
             return false;
@@ -191,12 +170,12 @@ impl<'a> Timeline<'a> {
         self.commands.names(op, session, self.births.get(session))
     }
 
-    /// Earliest call of an operation that names `session`; from there on it may be over. `Position::MAX` if none does.
+    /// Earliest call that names `session`, after which it may have ended. `Position::MAX` if there is none.
     pub fn named_from(&self, account: &str, session: &str) -> Position {
         self.of_account(account).find(|op| self.names(op, session)).map_or(Position::MAX, |op| op.call)
     }
 
-    /// The sessions of which the answer to `op` says that they are over through it, or were before.
+    /// The sessions whose end the reply to `op` acknowledges, including any that had already ended.
     pub fn ended_by(&self, op: &Op<'a>) -> Vec<&'a str> {
         let Some(answer) = op.answer() else { return Vec::new() };
         match op.op {
@@ -209,7 +188,7 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    /// Every acknowledged statement of a session set of `account`, what follows from watches too.
+    /// Every session set shown for `account`, including those derived from watches.
     pub fn sets<'t>(&'t self, account: &str) -> impl Iterator<Item = SetSeen<'t>> + use<'t, 'a> {
         let told = self.views.get(account).into_iter().flatten().map(|view| SetSeen {
             op: &self.operations[view.op],
@@ -231,7 +210,7 @@ impl<'a> Timeline<'a> {
         answered.chain(told)
     }
 
-    /// Every statement that a session is over: verdicts of nodes and gateways, and refusals for that reason.
+    /// Every SIGNED_OUT verdict of a node or gateway, and every refusal due to an ended session.
     pub fn sign_outs(&self) -> impl Iterator<Item = SignOut<'_>> {
         self.operations.iter().filter_map(|op| {
             let done = op.done?;
@@ -250,7 +229,7 @@ impl<'a> Timeline<'a> {
         })
     }
 
-    /// For each session that is over who was shown a tombstone of it first, and when (µs): from then on it is known.
+    /// For each ended session, the operation that first showed its tombstone and the time in µs.
     pub fn ends(&self) -> BTreeMap<&str, (u64, u64)> {
         let mut ends: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
         for (op, _, tombstone) in self.tombstones() {
@@ -262,7 +241,7 @@ impl<'a> Timeline<'a> {
         ends
     }
 
-    /// Every tombstone that anybody was shown, in refusals and watches too.
+    /// Every tombstone in any reply, refusal or watch event.
     pub fn tombstones(&self) -> impl Iterator<Item = (&Op<'a>, Position, &Tombstone)> {
         self.operations.iter().flat_map(|op| {
             let shown: Vec<&Tombstone> = match op.outcome {
@@ -338,7 +317,7 @@ impl<'a> Timeline<'a> {
 }
 
 impl<'a> Op<'a> {
-    /// What was answered, if it was.
+    /// The reply, if the operation succeeded.
     pub fn answer(&self) -> Option<&'a Answer> {
         match self.outcome {
             Outcome::Ok(answer) => Some(answer),
@@ -346,7 +325,7 @@ impl<'a> Op<'a> {
         }
     }
 
-    /// It was refused: no effect, now or later.
+    /// A refused operation had no effect and never will.
     pub fn is_refused(&self) -> bool {
         matches!(self.outcome, Outcome::Refused(_))
     }
@@ -359,7 +338,6 @@ fn ended(told: &Told) -> &[Tombstone] {
     }
 }
 
-/// The ids of a set.
 pub(crate) fn ids(sessions: &[Member]) -> BTreeSet<&str> {
     sessions.iter().map(|member| member.id.as_str()).collect()
 }
@@ -398,7 +376,7 @@ mod tests {
         story.ok("phone", Story::unlink_others("s1", "r9", None), Story::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]));
         story.ok("phone", Story::approve("t4", "k4"), Story::linked("s4", 5, &["s1", "s4"]));
         let timeline = Timeline::new(&story.events).unwrap();
-        assert_eq!(timeline.named_from("a", "s4"), Position::MAX, "linked after it");
+        assert_eq!(timeline.named_from("a", "s4"), Position::MAX, "linked after the command");
         assert_eq!(timeline.named_from("a", "s2"), timeline.operations[3].call);
         assert_eq!(timeline.ended_by(&timeline.operations[4]), ["s2", "s3"]);
     }

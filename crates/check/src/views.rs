@@ -1,42 +1,39 @@
-//! What a watch told, folded: the set that follows from it, and where it left something out.
+//! Replays account watches to derive the session set after each event and to find gaps.
 
 use std::collections::BTreeMap;
 
 use crate::history::{Member, Operation, Told, Tombstone};
 use crate::timeline::{Op, Position};
 
-/// A set that follows from what a watch told.
+/// A session set derived from a watch.
 #[derive(Debug)]
 pub(crate) struct View {
-    /// Index of the operation that told the last of it.
+    /// Index of the operation that delivered the last event.
     pub(crate) op: usize,
-    /// Where its answer stands.
     pub(crate) done: Position,
-    /// Version of the set.
     pub(crate) version: u64,
-    /// The set, by id.
+    /// Sorted by id.
     pub(crate) sessions: Vec<Member>,
 }
 
-/// A step of a watch that does not follow from those before it.
+/// A watch event that does not follow from the earlier ones.
 #[derive(Debug)]
 pub struct Gap {
-    /// Index of the operation that told it.
+    /// Index of the operation that delivered it.
     pub op: usize,
-    /// What does not fit, in words.
     pub text: String,
 }
 
-/// What a watcher has of an account.
+/// One client's view of one account.
 #[derive(Default)]
 struct Watcher {
     version: u64,
-    /// None where the watch began in the middle.
+    /// `None` if the watch started midway or had a gap.
     set: Option<BTreeMap<String, Member>>,
     is_over: bool,
 }
 
-/// Folds every watch of every client, in the order in which the steps were told.
+/// Replays every client's watches in order of delivery.
 pub(crate) fn follow<'a>(operations: &[Op<'a>]) -> (BTreeMap<&'a str, Vec<View>>, Vec<Gap>) {
     let mut views: BTreeMap<&str, Vec<View>> = BTreeMap::new();
     let mut gaps = Vec::new();
@@ -65,7 +62,7 @@ pub(crate) fn follow<'a>(operations: &[Op<'a>]) -> (BTreeMap<&'a str, Vec<View>>
 }
 
 impl Watcher {
-    /// The watcher says what it has. What it has of another version than was told here is not known.
+    /// Resumes at version `from`. The set is unknown unless that is 0 or the last delivered version.
     fn resume(&mut self, from: u64) {
         if from == 0 {
             *self = Self { set: Some(BTreeMap::new()), ..Self::default() };
@@ -76,12 +73,12 @@ impl Watcher {
 
     fn take(&mut self, step: &Told) -> Result<(), String> {
         let (had, version) = (self.version, step.set_version());
-        // Whoever asks again is told again that it is over.
+        // A resumed watch may repeat the deletion.
         if self.is_over && matches!(step, Told::Deleted { .. }) && version == had {
             return Ok(());
         }
         if self.is_over {
-            return Err(format!("version {version} was told after the account was deleted"));
+            return Err(format!("version {version} arrived after the account was deleted"));
         }
         match step {
             Told::Snapshot { sessions, .. } => {
@@ -92,12 +89,12 @@ impl Watcher {
                 self.version = version;
                 if version != had.saturating_add(1) {
                     self.set = None;
-                    return Err(format!("version {version} was told after version {had}"));
+                    return Err(format!("version {version} arrived after version {had}"));
                 }
                 return self.fold(added, ended);
             }
             Told::Same { .. } if version != had => {
-                return Err(format!("version {version} is said to be what was told, which was version {had}"));
+                return Err(format!("heartbeat reports version {version}, but the last delivered version was {had}"));
             }
             Told::Same { .. } => {}
             Told::Deleted { .. } => {
@@ -105,7 +102,7 @@ impl Watcher {
             }
         }
         if version < had {
-            return Err(format!("version {version} was told after version {had}"));
+            return Err(format!("version {version} arrived after version {had}"));
         }
         Ok(())
     }
@@ -114,23 +111,23 @@ impl Watcher {
         let version = self.version;
         if let Some(other) = ended.iter().find(|t| t.set_version != version && !t.is_stub()) {
             return Err(format!(
-                "the change to version {version} shows the tombstone of version {}",
+                "the change to version {version} has a tombstone with version {}",
                 other.set_version
             ));
         }
         let Some(set) = &mut self.set else { return Ok(()) };
         for tombstone in ended {
             if set.remove(&tombstone.session).is_none() {
-                return Err(format!("session {} left at version {version} and was not there", tombstone.session));
+                return Err(format!("session {} ended at version {version}, but was not in the set", tombstone.session));
             }
         }
         for member in added {
             if set.insert(member.id.clone(), member.clone()).is_some() {
-                return Err(format!("session {} came at version {version} and was there", member.id));
+                return Err(format!("session {} was added at version {version}, but was already in the set", member.id));
             }
         }
         if added.is_empty() && ended.is_empty() {
-            return Err(format!("nobody came and nobody left at version {version}"));
+            return Err(format!("the change to version {version} is empty"));
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
-//! A link is of the key that was approved (I7).
+//! A link uses the device key that was approved (I7).
 //!
-//! The phone approves the key that it read off the companion's screen. If the ticket was opened with another one, somebody
-//! stands between them, and the approval links nobody.
+//! The primary approves the key that it read from the companion's screen. If the ticket was opened with a different
+//! key, there is a man in the middle and the approval must not link.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,8 @@ use crate::history::Operation;
 use crate::report::Violation;
 use crate::timeline::Timeline;
 
-/// The name under which violations are counted.
 pub const NAME: &str = "wrong_key_linked";
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut keys: BTreeMap<&str, (&str, u64)> = BTreeMap::new();
     for op in &timeline.operations {
@@ -27,7 +25,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         let Operation::Approve { ticket, device_key, .. } = op.op else { continue };
         let Some(session) = op.answer().and_then(|answer| answer.session.as_deref()) else { continue };
         if let Some((key, opened)) = keys.get(ticket.as_str()).filter(|(key, _)| key != device_key) {
-            let text = format!("ticket {ticket} is of key {key}, was approved for {device_key}, and linked {session}");
+            let text = format!("ticket {ticket} was opened with key {key} and approved for key {device_key}, but linked session {session}");
             found.push(Violation::new(NAME, session, text, [*opened, op.id]));
         }
     }

@@ -1,8 +1,8 @@
-//! A ticket is not over before its time (I13, I18).
+//! A ticket does not expire early (I13, I18).
 //!
-//! Its time counts in shard time, which is never faster than real time but for the drift of one clock. So nobody is told
-//! TICKET_EXPIRED of a ticket sooner than [`TICKET_LIVES_US`] after somebody was told that it is open. (That it is not
-//! *later* than its deadline cannot be told from outside: time without a leader counts for nothing.)
+//! Deadlines are in shard time, which never runs faster than real time except for one clock's drift. So no client may
+//! get TICKET_EXPIRED sooner than [`TICKET_TTL_MIN_US`] after the reply that opened the ticket. Late expiry cannot be
+//! detected from outside, because shard time stops while there is no leader.
 
 use std::collections::BTreeMap;
 
@@ -10,14 +10,12 @@ use crate::history::{Operation, Outcome};
 use crate::report::Violation;
 use crate::timeline::Timeline;
 
-/// The name under which violations are counted.
 pub const NAME: &str = "expired_early";
 
-/// Kindred's shortest-lived ticket lives for 160 s. An Open whose first answer was lost may be answered a good deal later
-/// than its ticket was opened, and shard time may take a few seconds where a clock jumps.
+/// The shortest ticket lifetime is 160 s. The margin covers an Open that is answered late, after a lost reply, and the
+/// few seconds by which shard time can advance when a clock jumps.
 pub const TICKET_LIVES_US: u64 = 100_000_000;
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut opened: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     let mut found = Vec::new();
@@ -39,7 +37,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
                 let after_us = op.done_us.saturating_sub(*at_us);
                 if after_us < TICKET_LIVES_US {
                     let text =
-                        format!("ticket {ticket} was over {} s after it was told to be open", after_us / 1_000_000);
+                        format!("ticket {ticket} expired {} s after it was opened", after_us / 1_000_000);
                     found.push(Violation::new(NAME, ticket, text, [*told_by, op.id]));
                 }
             }

@@ -1,8 +1,7 @@
-//! Logout-others closes doors (I22).
+//! `UnlinkOthers` and `ReplacePrimary` invalidate pending approvals (I22).
 //!
-//! An approval rests on the auth_epoch that its scan read. Logout-others, and another phone in the primary's place, raise
-//! it; so a ticket whose scan was answered before such a command was first called links nobody after it: its link has no
-//! later version.
+//! An approval is bound to the `auth_epoch` that its scan read, and both commands raise the epoch. So a ticket whose
+//! scan returned before such a command was first called must not link at a later version than the command's.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,20 +9,18 @@ use crate::history::Operation;
 use crate::report::Violation;
 use crate::timeline::{Position, Timeline};
 
-/// The name under which violations are counted.
 pub const NAME: &str = "door_left_open";
 
-/// A command that closes doors.
+/// A command that raises `auth_epoch`.
 struct Closing<'a> {
     account: &'a str,
     /// First call of any of its attempts.
     called: Position,
-    /// set_version after it.
+    /// `set_version` after the command.
     version: u64,
     told_by: u64,
 }
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let closings = closings(timeline);
     let scanned = scanned(timeline);
@@ -37,7 +34,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         };
         if let Some(closing) = closings.iter().find(late) {
             let text = format!(
-                "ticket {ticket} was scanned before the command that made version {}, and linked session {session} after it",
+                "ticket {ticket} was scanned before the command that created version {}, but linked session {session} after it",
                 closing.version
             );
             found.push(Violation::new(NAME, session, text, [closing.told_by, op.id]));
@@ -63,7 +60,7 @@ fn closings<'a>(timeline: &'a Timeline<'_>) -> Vec<Closing<'a>> {
     closings
 }
 
-/// Per ticket where its last scan was answered; none for a ticket of which a scan may still be under way.
+/// The position of each ticket's last scan reply. Omits tickets with a scan that may still be in flight.
 fn scanned<'a>(timeline: &'a Timeline<'_>) -> BTreeMap<&'a str, Position> {
     let (mut answered, mut open): (BTreeMap<&str, Position>, BTreeSet<&str>) = (BTreeMap::new(), BTreeSet::new());
     for op in timeline.operations.iter().filter(|op| !op.is_refused()) {

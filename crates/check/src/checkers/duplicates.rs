@@ -1,9 +1,8 @@
-//! Exactly once (P3, I4, I6).
+//! A ticket creates at most one session (P3, I4, I6).
 //!
-//! All answers about a ticket tell the same session, no session comes of two tickets, a device key has at most one
-//! live session in an account, and an account never shows more sessions than its links can explain: a link repeated
-//! by the cluster makes a second session that no answer ever mentions. A session that was given another key has left its
-//! old one.
+//! All replies about a ticket report the same session, and no session comes from two tickets. A device key has at most
+//! one live session per account; key rotation frees the old key. An account never shows more sessions than its links
+//! explain, which catches a link applied twice whose second session no reply mentions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +10,8 @@ use crate::history::Operation;
 use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline};
 
-/// The name under which violations are counted.
 pub const NAME: &str = "duplicate_sessions";
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     let tickets = one_session_per_ticket(timeline, &mut found);
@@ -25,7 +22,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     found
 }
 
-/// The session of each ticket, as told first.
+/// Returns the session first reported for each ticket.
 fn one_session_per_ticket<'t>(
     timeline: &'t Timeline<'_>,
     found: &mut Vec<Violation>,
@@ -37,12 +34,12 @@ fn one_session_per_ticket<'t>(
         let Some(session) = op.answer().and_then(|answer| answer.session.as_deref()) else { continue };
         let (first, told_by) = *of_ticket.entry(ticket).or_insert((session, op.id));
         if first != session {
-            let text = format!("ticket {ticket} made session {first} and session {session}");
+            let text = format!("ticket {ticket} created both session {first} and session {session}");
             found.push(Violation::new(NAME, session, text, [told_by, op.id]));
         }
         let (other, told_by) = *of_session.entry(session).or_insert((ticket, op.id));
         if other != ticket {
-            let text = format!("session {session} came of ticket {other} and of ticket {ticket}");
+            let text = format!("session {session} was created by both ticket {other} and ticket {ticket}");
             found.push(Violation::new(NAME, session, text, [told_by, op.id]));
         }
     }
@@ -58,18 +55,18 @@ fn one_live_session_per_key(timeline: &Timeline<'_>, found: &mut Vec<Violation>)
         sessions.sort_by_key(|session| timeline.births[session].acknowledged);
         for pair in sessions.windows(2) {
             let (old, new) = (&timeline.births[pair[0]], &timeline.births[pair[1]]);
-            // The old one may have ended, or left its key, before the new one was acknowledged only if something asked for
-            // that by then.
+            // The key is free only if a call that ends the old session or rotates its key precedes the new
+            // acknowledgement.
             let left_from = timeline.named_from(account, pair[0]).min(rotated_from(timeline, account, pair[0]));
             if left_from > new.acknowledged {
-                let text = format!("device key {key} has sessions {} and {} at once", pair[0], pair[1]);
+                let text = format!("device key {key} has two live sessions, {} and {}", pair[0], pair[1]);
                 found.push(Violation::new(NAME, pair[1], text, [old.told_by, new.told_by]));
             }
         }
     }
 }
 
-/// Earliest call that may have given the session another key.
+/// Earliest call that may have rotated the session's key.
 fn rotated_from(timeline: &Timeline<'_>, account: &str, session: &str) -> Position {
     let is_it =
         |op: &&Op<'_>| !op.is_refused() && matches!(op.op, Operation::RotateKey { session: of, .. } if of == session);
@@ -98,10 +95,10 @@ fn no_ghosts(
             _ => {}
         }
     }
-    // What one attempt was told of, the others were about too.
+    // A reply to one attempt accounts for all attempts of that request.
     let of_phones = phones.iter().filter(|(_, attempts)| attempts.iter().all(|op| op.answer().is_none()));
     unanswered.extend(of_phones.map(|(request, _)| *request));
-    // An account that is older than this history may hold sessions that it does not explain.
+    // An account that predates the history may have sessions that the history does not explain.
     if !is_registered_here {
         return;
     }
@@ -113,7 +110,7 @@ fn no_ghosts(
     }
     for (session, shown_by) in unexplained.into_iter().skip(unanswered.len()) {
         let text = format!(
-            "account {account} shows session {session}, and no link is left that could have made it ({} unanswered)",
+            "account {account} shows session {session}, which no link explains ({} unanswered)",
             unanswered.len()
         );
         found.push(Violation::new(NAME, session, text, [shown_by]));

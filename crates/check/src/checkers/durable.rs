@@ -1,17 +1,15 @@
-//! Acknowledged is durable (P6).
+//! Acknowledged writes are durable (P6).
 //!
-//! Looks only at what a linearizable read says after an acknowledgement, across every kill: a link that was
-//! acknowledged is there unless something named it, an unlink that was acknowledged stays done, and an account that
-//! was acknowledged is not forgotten. Only a recovery may lose links (`losses`).
+//! Checks the linearizable reads that follow an acknowledgement, whatever was killed in between. A linked session is
+//! present unless a command named it, an unlinked session stays absent, and a registered account still exists. Only a
+//! disaster recovery may lose links (`timeline::recovery`).
 
 use crate::history::{Operation, Outcome, Verdict};
 use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline, ids};
 
-/// The name under which violations are counted.
 pub const NAME: &str = "durability_lost";
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     links_stay(timeline, &mut found);
@@ -26,7 +24,7 @@ fn links_stay(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
         let later = timeline.sets(birth.account).filter(|set| set.is_current && birth.acknowledged < set.op.call);
         let later = later.filter(|set| !timeline.losses.excuse(session, set.version));
         for set in later.filter(|set| set.done < named_from && !ids(set.sessions).contains(session)) {
-            let text = format!("the acknowledged link of session {session} is gone from a later list");
+            let text = format!("session {session} is missing from a list read after its link was acknowledged");
             found.push(Violation::new(NAME, session, text, [birth.told_by, set.op.id]));
         }
     }
@@ -49,7 +47,7 @@ fn unlink_stays(timeline: &Timeline<'_>, unlink: &Op<'_>, session: &str, found: 
             _ => answer.sessions.as_deref().is_some_and(|set| ids(set).contains(session)),
         };
         if is_back {
-            let text = format!("session {session} is back after its end was acknowledged");
+            let text = format!("session {session} is live after its end was acknowledged");
             found.push(Violation::new(NAME, session, text, [unlink.id, op.id]));
         }
     }
@@ -65,7 +63,7 @@ fn accounts_stay(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
             if op.done.is_some_and(|done| done < deleted_from)
                 && matches!(op.outcome, Outcome::Refused(refusal) if refusal.reason == "ACCOUNT_NOT_FOUND")
             {
-                let text = format!("account {account} is unknown after it was registered");
+                let text = format!("account {account} is not found after its registration was acknowledged");
                 found.push(Violation::new(NAME, account, text, [register.id, op.id]));
             }
         }

@@ -6,10 +6,8 @@ use crate::history::Note;
 use crate::report::Violation;
 use crate::timeline::Timeline;
 
-/// The name under which violations are counted.
 pub const NAME: &str = "two_leaders";
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     let mut leaders: BTreeMap<(u32, u64), &str> = BTreeMap::new();
@@ -17,7 +15,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         let Note::Leader { shard, node, term } = note else { continue };
         let first = leaders.entry((*shard, *term)).or_insert(node);
         if *first != node {
-            let text = format!("shard {shard} had {first} and, at {at_us} us, {node} for its leader in term {term}");
+            let text = format!("shard {shard} had two leaders in term {term}: {first} and, at {at_us} us, {node}");
             found.push(Violation::new(NAME, &format!("shard {shard}"), text, []));
         }
     }

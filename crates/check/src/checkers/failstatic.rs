@@ -1,8 +1,8 @@
-//! Whoever a gateway has let in stays in, whatever is down (I10).
+//! A gateway keeps accepting a token that it has accepted, whatever is down (I10).
 //!
-//! A gateway that has said VALID of a token says nothing less of it until the session has ended, the key that signed the
-//! token was retired, or the token's day is over; the first doubt counts, not the last of many. And once everything has been
-//! whole for a while, a gateway has heard enough to judge every token that was given.
+//! After a VALID verdict, a single UNDETERMINED or STALE for the same token is a violation, unless the signing key was
+//! retired or the token's day is over. Also, some time into a fault-free period, a gateway must reach a verdict on
+//! every issued token.
 
 use std::collections::BTreeMap;
 
@@ -11,24 +11,22 @@ use crate::history::{Note, Operation, Verdict};
 use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline};
 
-/// The name under which violations are counted.
 pub const NAME: &str = "turned_away";
 
-/// Tokens for gateways live a day, and gateways go on for a day without a word from a node; less an hour, for clocks differ.
+/// The token lifetime and the fail-static window are both one day. One hour is subtracted for clock skew.
 const LASTS_US: u64 = 23 * 3_600_000_000;
-/// So long after everything is whole, or after its own first word, a gateway can judge whatever it is shown.
+/// A gateway must reach a verdict this long after the start of a fault-free period or its own first check.
 const KNOWS_WITHIN_US: u64 = 30_000_000;
 
-/// What the history tells of tokens, and of what may have voided them.
+/// The issued tokens, and the events that may have invalidated them.
 struct Tokens<'t, 'a> {
     given: BTreeMap<&'a str, &'t Op<'a>>,
-    /// Earliest call that takes a key away.
+    /// Earliest call that retires each key.
     retired: BTreeMap<&'a str, Position>,
-    /// Somebody has touched a clock; which one was wrong when, nobody knows.
+    /// A clock fault was injected. The history does not show which clock was wrong when.
     are_clocks_wrong: bool,
 }
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let (tokens, calm) = (Tokens::new(timeline), calm(timeline));
     let mut began: BTreeMap<&str, u64> = BTreeMap::new();
@@ -51,9 +49,9 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         let before = let_in.get(&(op.client, token.as_str()));
         let knows = |calm: &Calm| calm.has(op.call) && op.called_us >= calm.from_us.max(began_us) + KNOWS_WITHIN_US;
         let text = match before {
-            Some(_) => format!("{} had let session {session} in, and says {verdict:?} of the same token", op.client),
+            Some(_) => format!("{} accepted session {session}, then returned {verdict:?} for the same token", op.client),
             None if verdict == Verdict::Undetermined && calm.iter().any(knows) => {
-                format!("{} cannot judge a token of session {session}, though all has been whole for long", op.client)
+                format!("{} returned UNDETERMINED for session {session} long after all faults were healed", op.client)
             }
             None => continue,
         };
@@ -79,7 +77,7 @@ impl<'t, 'a> Tokens<'t, 'a> {
         Self { given, retired, are_clocks_wrong }
     }
 
-    /// Whether there is any reason not to take this token; one that nobody was given needs none.
+    /// Whether the gateway may reject this token. True for a token that was never issued.
     fn may_be_void(&self, token: &str, (shown, began_us): (&Op<'_>, u64), problem: Option<&str>) -> bool {
         let Some(renewal) = self.given.get(token) else { return true };
         let key = renewal.answer().and_then(|answer| answer.key.as_deref()).unwrap_or_default();
@@ -112,7 +110,7 @@ mod tests {
     #[test]
     fn the_first_doubt_about_whoever_was_let_in_counts() {
         let mut story = let_in();
-        assert_eq!(found(check, &story), Vec::<String>::new(), "it may begin with a doubt");
+        assert_eq!(found(check, &story), Vec::<String>::new(), "the first verdict may be UNDETERMINED");
         story.pass(3_600_000_000);
         story.check("s2", Verdict::Undetermined, "");
         story.check("s2", Verdict::Valid, "");
@@ -150,7 +148,7 @@ mod tests {
         assert_eq!(found(check, &story), Vec::<String>::new());
         story.pass(KNOWS_WITHIN_US);
         story.check("s3", Verdict::Undetermined, "");
-        assert_eq!(found(check, &story), Vec::<String>::new(), "nobody was given that one");
+        assert_eq!(found(check, &story), Vec::<String>::new(), "that token was never issued");
         story.check("s2", Verdict::Undetermined, "");
         assert_eq!(found(check, &story), ["turned_away s2"]);
     }

@@ -1,4 +1,4 @@
-//! A token that nobody was given lets nobody in, neither at a node nor at a gateway.
+//! Neither a node nor a gateway accepts a token that was never issued.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +6,8 @@ use crate::history::{Operation, Verdict};
 use crate::report::Violation;
 use crate::timeline::Timeline;
 
-/// The name under which violations are counted.
 pub const NAME: &str = "forged_token_taken";
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let renewals = timeline.operations.iter().filter(|op| matches!(op.op, Operation::Renew { .. }));
     let given: BTreeSet<&str> = renewals.filter_map(|op| op.answer()?.token.as_deref()).collect();
@@ -21,7 +19,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         };
         let is_taken = op.answer().is_some_and(|answer| answer.verdict == Some(Verdict::Valid));
         if is_taken && !given.contains(token.as_str()) {
-            let text = format!("{} took a token of session {session} that nobody was given", op.client);
+            let text = format!("{} accepted a token for session {session} that was never issued", op.client);
             found.push(Violation::new(NAME, session, text, [op.id]));
         }
     }

@@ -1,9 +1,9 @@
-//! What a companion shows can be read for as long as it is shown (P3).
+//! A ticket can be scanned for as long as the companion displays it (P3).
 //!
-//! A QR code follows from a key of its region, which outlives its ticket whatever turns keys take. So nobody who scans within
-//! [`FIRST_REF_US`] of the first call that may have opened the ticket is told TICKET_NOT_FOUND, and no companion NEW_TICKET. But for
-//! a cause: an operator has retired a key of tickets. Which one a ticket follows from, and which node had not heard of it yet,
-//! a history does not tell; so any of them is one.
+//! A QR code is derived from a region key that outlives the ticket, even across rotations. So a scan within
+//! [`FIRST_REF_US`] of the first Open call must not get TICKET_NOT_FOUND, and no companion may get NEW_TICKET. The
+//! exception is an operator retiring a ticket key. A history does not show which key a ticket uses, so any retirement
+//! excuses the errors that follow it.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,21 @@ use crate::history::{Operation, Outcome};
 use crate::report::Violation;
 use crate::timeline::{Op, Timeline};
 
-/// The name under which violations are counted.
 pub const NAME: &str = "ticket_forgotten";
 
-/// The first ref of a ticket is shown for 60 s of shard time, which may be ahead by some seconds where clocks jump.
+/// A ticket's first ref is displayed for 60 s of shard time, which can gain some seconds when clocks jump.
 pub const FIRST_REF_US: u64 = 30_000_000;
 
-/// In the names of keys that tickets follow from, between region and thumbprint.
+/// The part of a ticket key's name between its region and its thumbprint.
 const OF_TICKETS: &str = ".ticket.";
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let is_retirement = |op: &&Op<'_>| {
         let retires = matches!(op.op, Operation::TurnKey { key, retires: true } if key.contains(OF_TICKETS));
         retires && !op.is_refused()
     };
     let retired = timeline.operations.iter().filter(is_retirement).map(|op| op.call).min();
-    // By the companion's key: an attempt of which nobody was told may have opened the ticket.
+    // First Open call per device key: an unanswered attempt may have opened the ticket.
     let mut asked: BTreeMap<&str, u64> = BTreeMap::new();
     let mut opened: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     let mut found = Vec::new();
@@ -51,7 +49,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             _ => false,
         };
         if is_forgotten && retired.is_none_or(|retired| op.done.is_some_and(|done| done < retired)) {
-            let text = format!("ticket {ticket} was open, and then {}, though no key was retired", refusal.reason);
+            let text = format!("ticket {ticket} was opened and then refused with {}, although no key was retired", refusal.reason);
             found.push(Violation::new(NAME, ticket, text, [*told_by, op.id]));
         }
     }
@@ -69,7 +67,7 @@ mod tests {
         story.ok("operator", Operation::TurnKey { key: key.into(), retires }, Answer::default());
     }
 
-    /// A ticket is opened, `between` happens, and so much later its phone is told that.
+    /// Opens a ticket, runs `between`, and refuses a scan with `reason` `after_us` later.
     fn told(reason: &str, after_us: u64, between: impl Fn(&mut Story)) -> Vec<String> {
         let mut story = Story::family();
         let answer = Answer { ticket: Some("t4".into()), ..Answer::default() };
@@ -97,7 +95,7 @@ mod tests {
         };
         assert_eq!(told("TICKET_NOT_FOUND", 1_000_000, turns), ["ticket_forgotten t4"]);
         assert_eq!(told("NEW_TICKET", 2 * FIRST_REF_US, turns), ["ticket_forgotten t4"]);
-        assert_eq!(told("TICKET_NOT_FOUND", 2 * FIRST_REF_US, turns), Vec::<String>::new(), "the ref may be old");
+        assert_eq!(told("TICKET_NOT_FOUND", 2 * FIRST_REF_US, turns), Vec::<String>::new(), "the ref may have expired");
         assert_eq!(told("TICKET_ALREADY_USED", 1_000_000, turns), Vec::<String>::new());
     }
 

@@ -1,23 +1,22 @@
-//! What a phone has unlinked while its account's home did not answer is denied for now, and home decides (I23).
+//! An unlink sent while the home region is unreachable suspends the session until the home region decides (I23).
 //!
-//! SUSPENDED on the strength of an unlink needs one that names this very session and was called before the answer. And an unlink that
-//! was held is not forgotten: once everything has been whole for a while its session is not valid any more, unless home may have refused
-//! it, because something that voids what was signed before was asked of the account.
+//! Such a SUSPENDED verdict requires an unlink that names the session and was called before the reply. A held unlink
+//! must also take effect: some time into a fault-free period the session is no longer valid, unless a command that
+//! invalidates earlier signatures may have made the home region refuse it.
 
 use crate::calm::{Calm, calm};
 use crate::history::{Operation, Verdict};
 use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline, ids};
 
-/// Sessions that are suspended though nobody has unlinked them.
+/// A session is suspended without an unlink.
 pub const NAME: &str = "suspended_without_unlink";
-/// Unlinks that were held and came to nothing.
+/// A held unlink never took effect.
 pub const LOST: &str = "suspension_lost";
 
-/// Home has decided after so long.
+/// The home region must decide within this time.
 const DECIDED_WITHIN_US: u64 = 20_000_000;
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for account in timeline.accounts.keys() {
@@ -26,7 +25,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             let (Some(done), Some(answer)) = (op.done, op.answer()) else { continue };
             let is_held = answer.held && answer.verdict == Some(Verdict::Suspended);
             if is_held && !is_unlinked(timeline, account, session, done) {
-                let text = format!("session {session} is suspended, and no unlink that was called before names it");
+                let text = format!("session {session} is suspended, but no earlier unlink names it");
                 found.push(Violation::new(NAME, session, text, [op.id]));
             }
         }
@@ -55,14 +54,14 @@ fn lost(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
                 _ => answer.sessions.as_deref().is_some_and(|set| ids(set).contains(session.as_str())),
             };
             if is_live && !may_be_refused(timeline, account, op) {
-                let text = format!("session {session} goes on, though its unlink was held until home could decide");
+                let text = format!("session {session} is still live long after its unlink was held for the home region");
                 found.push(Violation::new(LOST, session, text, [held.id, op.id]));
             }
         }
     }
 }
 
-/// Whether anything was asked for that raises auth_epoch, or gives the phone another key.
+/// Whether an earlier call may have raised `auth_epoch` or rotated a device key.
 fn may_be_refused(timeline: &Timeline<'_>, account: &str, seen: &Op<'_>) -> bool {
     let voids = |op: &Op<'_>| {
         let is_it = matches!(
@@ -95,7 +94,7 @@ mod tests {
         Operation::Validate { account, session: session.into(), level, token: None }
     }
 
-    /// The unlink of s2 is held.
+    /// A history in which the unlink of s2 is held.
     fn cut_off() -> Story {
         let mut story = Story::family();
         story.ok("phone", Story::unlink("s2", "r2"), held());
@@ -125,7 +124,7 @@ mod tests {
         story.list(3, &["s1", "s2", "s3"]);
         story.serve();
         story.list(3, &["s1", "s2", "s3"]);
-        assert_eq!(found(check, &story), Vec::<String>::new(), "home has had a moment only");
+        assert_eq!(found(check, &story), Vec::<String>::new(), "the home region still has time to decide");
         story.pass(DECIDED_WITHIN_US);
         let mut ended = Story { events: story.events.clone() };
         ended.list(4, &["s1", "s3"]);

@@ -1,9 +1,9 @@
-//! There is one order of all mutations and reads of an account that fits real time (I19).
+//! The mutations and reads of each account are linearizable (I19).
 //!
-//! The order is not searched for: every answer carries set_version, so the mutations are ordered by it and the
-//! intervals are swept once (O(n log n)). A retried mutation is one mutation, from its earliest call to its earliest
-//! answer. What must hold: versions follow real time, each is made by one mutation, a read sees all that was
-//! acknowledged before its call, and nothing that was not yet called at its return.
+//! Every reply carries `set_version`, so this checker sorts the mutations by version and sweeps them once, in O(n log
+//! n), instead of searching for an order. A retried mutation counts once, from its earliest call to its earliest reply.
+//! Versions must follow real time and each must come from one mutation. A read must see everything acknowledged before
+//! its call and nothing called after its return.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +11,21 @@ use crate::history::Operation;
 use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline};
 
-/// The name under which violations are counted.
 pub const NAME: &str = "not_linearizable";
 
 /// One mutation with all its attempts.
 #[derive(Clone, Debug, Default)]
 struct Mutation {
-    /// Earliest call; none if the history does not hold it (only a companion's watch told of the link).
+    /// Earliest call; `None` if only the companion's watch reported the link.
     call: Option<Position>,
     /// Earliest acknowledgement.
     done: Option<Position>,
-    /// The version that it made.
     version: Option<u64>,
-    /// The operation that told so.
+    /// The operation that acknowledged it first.
     told_by: u64,
 }
 
-/// What makes two attempts the same mutation.
+/// Identifies the attempts of one mutation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Key<'a> {
     Register,
@@ -38,7 +36,6 @@ enum Key<'a> {
     Delete,
 }
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for account in timeline.accounts.keys() {
@@ -67,7 +64,7 @@ fn mutations<'t>(timeline: &'t Timeline<'_>, account: &str, found: &mut Vec<Viol
         let (Some(version), Some(done)) = (version, op.done) else { continue };
         if mutation.version.is_some_and(|known| known != version) {
             let text =
-                format!("{key:?} in account {account} made version {:?} and version {version}", mutation.version);
+                format!("{key:?} in account {account} created both version {:?} and version {version}", mutation.version);
             found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [mutation.told_by, op.id]));
         }
         if mutation.done.is_none_or(|known| done < known) {
@@ -78,7 +75,7 @@ fn mutations<'t>(timeline: &'t Timeline<'_>, account: &str, found: &mut Vec<Viol
     mutations
 }
 
-/// The mutation that `op` attempts, and the version that it made if the answer tells so.
+/// The mutation that `op` attempts, and the version it created if the reply reports one.
 fn mutation_of<'a>(op: &Op<'a>) -> Option<(Key<'a>, Option<u64>)> {
     let answer = op.answer();
     let version_of_link = || answer.filter(|answer| answer.session.is_some()).and_then(|answer| answer.set_version);
@@ -89,14 +86,14 @@ fn mutation_of<'a>(op: &Op<'a>) -> Option<(Key<'a>, Option<u64>)> {
         Operation::Unlink { session, request, .. } => {
             let Some(answer) = answer else { return Some((Key::Unlink(session), None)) };
             match answer.tombstones.first() {
-                // Another command had ended it: this one changed nothing.
+                // Another command had already ended the session, so this one changed nothing.
                 Some(tombstone) if tombstone.command != *request => None,
                 Some(tombstone) => Some((Key::Unlink(session), tombstone.version())),
                 None => Some((Key::Unlink(session), answer.set_version)),
             }
         }
         Operation::UnlinkOthers { request, .. } => match answer {
-            // Nobody to end: no new version.
+            // No session ended, so there is no new version.
             Some(answer) if answer.tombstones.is_empty() => None,
             Some(answer) => Some((Key::UnlinkOthers(request), answer.set_version)),
             None => Some((Key::UnlinkOthers(request), None)),
@@ -110,12 +107,12 @@ fn mutation_of<'a>(op: &Op<'a>) -> Option<(Key<'a>, Option<u64>)> {
 fn one_mutation_per_version(account: &str, ordered: &[(u64, &Mutation)], found: &mut Vec<Violation>) {
     for pair in ordered.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
         let version = pair[0].0;
-        let text = format!("two mutations of account {account} made version {version}");
+        let text = format!("two mutations of account {account} created version {version}");
         found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [pair[0].1.told_by, pair[1].1.told_by]));
     }
 }
 
-/// Swept from the highest version down: no mutation was over before one of a lower version was called.
+/// Checks, from the highest version down, that no mutation returned before one with a lower version was called.
 fn versions_follow_time(account: &str, ordered: &[(u64, &Mutation)], found: &mut Vec<Violation>) {
     let mut earliest: Option<(Position, u64, u64)> = None;
     for (version, mutation) in ordered.iter().rev() {
@@ -124,7 +121,7 @@ fn versions_follow_time(account: &str, ordered: &[(u64, &Mutation)], found: &mut
             && higher > *version
         {
             let text =
-                format!("account {account}: version {version} was asked for after version {higher} was acknowledged");
+                format!("account {account}: version {version} was requested after version {higher} was acknowledged");
             found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [told_by, mutation.told_by]));
         }
         if let Some(done) = mutation.done
@@ -139,18 +136,18 @@ fn read_fits(account: &str, op: &Op<'_>, ordered: &[(u64, &Mutation)], found: &m
     let (Some(version), Some(done)) = (op.answer().and_then(|answer| answer.set_version), op.done) else { return };
     let seen = ordered.partition_point(|(made, _)| *made <= version);
     if let Some((made, missed)) = ordered[seen..].iter().find(|(_, m)| m.done.is_some_and(|done| done < op.call)) {
-        let text = format!("a read of account {account} saw version {version}, and {made} was acknowledged before it");
+        let text = format!("a read of account {account} saw version {version}, but version {made} was already acknowledged");
         found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [missed.told_by, op.id]));
     }
     if let Some((made, early)) = ordered[..seen].iter().find(|(_, m)| m.call.is_some_and(|call| call > done)) {
-        let text = format!("a read of account {account} saw version {version}, and {made} was not yet asked for");
+        let text = format!("a read of account {account} saw version {version}, but version {made} was not yet requested");
         found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [op.id, early.told_by]));
     }
 }
 
-/// A version is +1 per mutation, so a read cannot be further ahead than there were mutations to get there. After a recovery that is
-/// counted from the version with which the account went on: what was acknowledged before made none since, and each link that was lost
-/// may come back.
+/// Each mutation adds one to the version, so a read cannot be further ahead than the number of mutations called so far.
+/// After a recovery the count restarts at the version the account resumed with: mutations acknowledged earlier add
+/// nothing, and each lost link may add one when it is readmitted.
 fn read_is_possible(
     timeline: &Timeline<'_>,
     account: &str,
@@ -167,7 +164,7 @@ fn read_is_possible(
     let possible = back + changes.filter(|(_, m)| m.call.is_none_or(|call| call < done)).count() as u64;
     if version > first.saturating_add(possible) {
         let text = format!(
-            "a read of account {account} saw version {version}, and only {possible} mutations after {first} were asked for"
+            "a read of account {account} saw version {version}, but only {possible} mutations were requested after version {first}"
         );
         found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [op.id]));
     }

@@ -1,10 +1,8 @@
-//! After the storm everything heals, converges and serves (L1, L2).
+//! The cluster serves requests once all faults are healed (L1, L2).
 //!
-//! A note `step` named `serve` says that everything that was broken is whole again. From there on, until the next fault,
-//! whoever asks for something and asks again is answered: of each question of each client at least one attempt has an
-//! answer or a refusal, and UNDETERMINED is none. One attempt that is not repeated says nothing: a leader may change at any
-//! time. A client that got no answer may go on under another name: what stands
-//! behind a `~` in it does not count.
+//! From a `serve` step until the next fault, every request that a client retries must get a reply or a refusal on at
+//! least one attempt. UNDETERMINED does not count. A single failed attempt is allowed, because the leader can change at
+//! any time. A client may retry under a new name; the part after `~` is ignored.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +13,12 @@ use crate::timeline::{Position, Timeline};
 
 pub use crate::calm::SERVE;
 
-/// The name under which violations are counted.
 pub const NAME: &str = "not_served";
 
-/// A question: the calm in which it was asked, by whom, its name, and all of it.
+/// Start of the fault-free period, client, operation name and the full operation.
 type Question<'t> = (Position, &'t str, &'t str, String);
 
-/// How often a question was asked, whether it was answered, and the operation that asked first.
+/// The attempts of one request.
 #[derive(Default)]
 struct Attempts {
     made: u64,
@@ -29,12 +26,12 @@ struct Attempts {
     first: u64,
 }
 
-/// Runs the check; without a step `serve` there is nothing to say.
+/// Finds nothing in a history without a `serve` step.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let calm = calm(timeline);
     let mut asked: BTreeMap<Question<'_>, Attempts> = BTreeMap::new();
     for op in &timeline.operations {
-        // Watches wait for what may never come, and what a gateway says by itself is no matter of nodes.
+        // Watches may wait indefinitely, and a gateway's local operations do not involve nodes.
         if matches!(op.op, Operation::Watch { .. } | Operation::WatchLinked { .. })
             || Operation::AT_GATEWAYS.contains(&op.op.name())
         {
@@ -44,7 +41,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         let is_answered = match op.outcome {
             Outcome::Ok(answer) => answer.verdict != Some(Verdict::Undetermined),
             Outcome::Refused(_) => true,
-            // The next storm may have swallowed it.
+            // The next fault may have dropped it.
             Outcome::Unknown => calm.until < Position::MAX && op.done.is_none_or(|done| done > calm.until),
         };
         let client = op.client.split('~').next().unwrap_or_default();
@@ -56,13 +53,13 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let unanswered = asked.into_iter().filter(|(_, attempts)| attempts.made > 1 && !attempts.is_answered);
     unanswered
         .map(|((_, client, name, _), Attempts { first: id, .. })| {
-            let text = format!("{name} by {client} was never answered, though everything had healed");
+            let text = format!("{name} by {client} was never answered, although all faults were healed");
             Violation::new(NAME, client, text, [id])
         })
         .collect()
 }
 
-/// Whether the history has a part in which everything must be answered.
+/// Whether the history has a fault-free period.
 pub fn is_judged(timeline: &Timeline<'_>) -> bool {
     !calm(timeline).is_empty()
 }
@@ -90,7 +87,7 @@ mod tests {
         story.serve();
         let lost = story.call("reader", list());
         story.ret(lost, Outcome::Unknown);
-        assert_eq!(found(check, &story), Vec::<String>::new(), "it may ask again");
+        assert_eq!(found(check, &story), Vec::<String>::new(), "one failed attempt is allowed");
         let lost = story.call("reader~1", list());
         story.ret(lost, Outcome::Unknown);
         assert_eq!(found(check, &story), ["not_served reader"]);

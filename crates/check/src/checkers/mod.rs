@@ -1,33 +1,34 @@
-//! One property per file. Each takes the whole timeline and returns what contradicts the property; none knows another.
+//! One checker per property. Each takes the whole timeline and returns its violations, independently of the others. A
+//! checker's `NAME` is the counter under which its violations are reported.
 //!
-//! | file | promise | counts as |
+//! | module | property | counter |
 //! |---|---|---|
-//! | [`siblings`] | a link ends no sibling (P1, I1, I2) | `siblings_lost` |
-//! | [`unproven`] | no proof, no logout (P2, I3, I9) | `signed_out_without_tombstone`, `tombstones` |
-//! | [`duplicates`] | one ticket, one session (P3, I4, I6) | `duplicate_sessions` |
-//! | [`versions`] | one version, one set; versions never go back (I5) | `version_conflicts` |
-//! | [`durable`] | acknowledged is durable (P6) | `durability_lost` |
-//! | [`linearizable`] | one order that fits real time (I19) | `not_linearizable` |
-//! | [`watches`] | a watch leaves nothing out (I5, L2) | `watch_gaps` |
-//! | [`suspended`] | suspended only while locked | `suspended_without_lock` |
-//! | [`held`] | suspended only on an unlink, which is not forgotten (I23) | `suspended_without_unlink`, `suspension_lost` |
-//! | [`tokens`] | a token that was given is taken until its time is over (I11) | `token_not_taken` |
-//! | [`refusals`] | a refusal is harmless, a ticket is decided once (I6, I17) | `refused_with_effect` |
-//! | [`tickets`] | no ticket is lost (I6, L1) | `tickets_lost` |
-//! | [`repeats`] | one request, one answer (I6, I17) | `answered_twice` |
-//! | [`doors`] | logout-others closes doors (I22) | `door_left_open` |
-//! | [`binding`] | a link is of the key that was approved (I7) | `wrong_key_linked` |
-//! | [`deadlines`] | a ticket is not over before its time (I13, I18) | `expired_early` |
-//! | [`forgotten`] | what a companion shows can be read (P3) | `ticket_forgotten` |
-//! | [`elections`] | one leader per shard and term | `two_leaders` |
-//! | [`liveness`] | after the storm everybody is answered (L1) | `not_served` |
-//! | [`failstatic`] | whoever a gateway has let in stays in (I10) | `turned_away` |
-//! | [`refusing`] | an end reaches every gateway in time (P4) | `still_let_in` |
-//! | [`returning`] | a gateway takes no end back (I3) | `let_in_again` |
-//! | [`revocations`] | gateways hear exactly what has ended (P4, L2) | `revocations` |
-//! | [`forged`] | a token that nobody was given lets nobody in | `forged_token_taken` |
+//! | [`session_set::siblings`] | a link ends no sibling (P1, I1, I2) | `siblings_lost` |
+//! | [`session_set::tombstones`] | a sign-out has proof (P2, I3, I9) | `signed_out_without_tombstone`, `tombstones` |
+//! | [`session_set::duplicates`] | a ticket creates one session (P3, I4, I6) | `duplicate_sessions` |
+//! | [`session_set::versions`] | a version has one set and never decreases (I5) | `version_conflicts` |
+//! | [`session_set::durability`] | acknowledged writes persist (P6) | `durability_lost` |
+//! | [`session_set::linearizability`] | each account is linearizable (I19) | `not_linearizable` |
+//! | [`session_set::watches`] | a watch has no gaps (I5, L2) | `watch_gaps` |
+//! | [`account::locks`] | a lock suspends all sessions until it is lifted | `suspended_without_lock` |
+//! | [`account::suspensions`] | held unlinks suspend, then end (I23) | `suspended_without_unlink`, `suspension_lost` |
+//! | [`account::refusals`] | a refusal has no effect (I6, I17) | `refused_with_effect` |
+//! | [`account::idempotency`] | retries get the same reply (I6, I17) | `answered_twice` |
+//! | [`pairing::ticket_states`] | no ticket is lost (I6, L1) | `tickets_lost` |
+//! | [`pairing::auth_epoch`] | `UnlinkOthers` invalidates pending approvals (I22) | `door_left_open` |
+//! | [`pairing::key_binding`] | a link uses the approved key (I7) | `wrong_key_linked` |
+//! | [`pairing::deadlines`] | a ticket does not expire early (I13, I18) | `expired_early` |
+//! | [`pairing::ticket_availability`] | a displayed ticket can be scanned (P3) | `ticket_forgotten` |
+//! | [`cluster::elections`] | one leader per shard and term | `two_leaders` |
+//! | [`cluster::liveness`] | requests are answered after healing (L1) | `not_served` |
+//! | [`gateway::token_validity`] | an issued token is accepted until it expires (I11) | `token_not_taken` |
+//! | [`gateway::forged_tokens`] | a forged token is rejected | `forged_token_taken` |
+//! | [`gateway::failstatic`] | an accepted token stays accepted (I10) | `turned_away` |
+//! | [`gateway::revocation_latency`] | a revocation is enforced in time (P4) | `still_let_in` |
+//! | [`gateway::revocation_finality`] | a revocation is permanent (I3) | `let_in_again` |
+//! | [`gateway::revocation_feed`] | the feed is complete and ordered (P4, L2) | `revocations` |
 //!
-//! What is not a history is judged beside them: [`mod@crate::log`] and [`crate::raft`].
+//! [`mod@crate::log`] and [`crate::raft`] check replica state instead of histories.
 
 use crate::report::Violation;
 use crate::timeline::Timeline;
@@ -57,10 +58,8 @@ pub mod unproven;
 pub mod versions;
 pub mod watches;
 
-/// A checker.
 pub type Check = fn(&Timeline<'_>) -> Vec<Violation>;
 
-/// All of them.
 pub const ALL: [Check; 24] = [
     siblings::check,
     unproven::check,
@@ -94,7 +93,7 @@ pub(crate) mod testing {
     use crate::story::Story;
     use crate::timeline::Timeline;
 
-    /// The subjects of what `check` finds, sorted, each once.
+    /// The violations as `"checker subject"`, sorted and deduplicated.
     #[track_caller]
     #[allow(clippy::unwrap_used)]
     pub(crate) fn found(check: Check, story: &Story) -> Vec<String> {
@@ -105,7 +104,7 @@ pub(crate) mod testing {
         subjects
     }
 
-    /// The good story passes, and so does every history that breaks off in it.
+    /// Asserts that the valid history and all its prefixes pass.
     #[track_caller]
     pub(crate) fn passes_good(check: Check) {
         let mut story = Story::good();

@@ -1,8 +1,7 @@
-//! A refusal is harmless (I17), and a ticket is decided once (I6).
+//! A refusal has no effect (I17), and a ticket is decided once (I6).
 //!
-//! What was refused has no effect, now or later: no tombstone cites a command of which every attempt was refused, no
-//! ticket of which every approval was refused makes a session, and a ticket of which somebody was told that it came to
-//! nothing never makes one.
+//! No tombstone cites a command whose attempts were all refused. A ticket creates no session if all its approvals were
+//! refused, or if a client saw it fail terminally.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,15 +9,13 @@ use crate::history::{Operation, Outcome};
 use crate::report::Violation;
 use crate::timeline::Timeline;
 
-/// The name under which violations are counted.
 pub const NAME: &str = "refused_with_effect";
 
-/// Reasons that say what became of a ticket, as opposed to of one call about it. (TICKET_EXPIRED may be said of one
-/// approval whose lifetime is over; told by a watch it is final.)
+/// Reasons that report a ticket's terminal state rather than the failure of one call. TICKET_EXPIRED is terminal only
+/// from a watch, because it can also mean that one approval expired.
 const FINAL: [&str; 5] =
     ["TICKET_CANCELLED", "TICKET_LOCKED", "TICKET_DENIED", "COMPANION_LIMIT_REACHED", "DEVICE_KEY_ALREADY_LINKED"];
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     refused_commands_are_not_cited(timeline, &mut found);
@@ -48,7 +45,7 @@ fn refused_commands_are_not_cited(timeline: &Timeline<'_>, found: &mut Vec<Viola
 }
 
 fn refused_tickets_make_no_session(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
-    // Per ticket: the refusal that is final, or that of an approval, and whether another attempt may have linked it.
+    // Per ticket: a terminal refusal, a refused approval, and whether another attempt may have linked it.
     let mut over: BTreeMap<&str, u64> = BTreeMap::new();
     let mut refused: BTreeMap<&str, u64> = BTreeMap::new();
     let mut may_link: BTreeSet<&str> = BTreeSet::new();
@@ -75,7 +72,7 @@ fn refused_tickets_make_no_session(timeline: &Timeline<'_>, found: &mut Vec<Viol
         let refusal = over.get(ticket.as_str());
         let refusal = refusal.or_else(|| refused.get(ticket.as_str()).filter(|_| !may_link.contains(ticket.as_str())));
         if let Some(refusal) = refusal {
-            let text = format!("ticket {ticket} was refused and made session {session}");
+            let text = format!("ticket {ticket} was refused, but created session {session}");
             found.push(Violation::new(NAME, session, text, [*refusal, op.id]));
         }
     }
@@ -86,7 +83,7 @@ fn wrong_codes_open_nothing(timeline: &Timeline<'_>, found: &mut Vec<Violation>)
         if let Operation::ScanCode { account, wrong: true } = op.op
             && op.answer().is_some()
         {
-            let text = format!("a code that no companion was shown was accepted for account {account}");
+            let text = format!("a wrong pairing code was accepted for account {account}");
             found.push(Violation::new(NAME, account, text, [op.id]));
         }
     }

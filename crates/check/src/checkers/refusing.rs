@@ -1,20 +1,17 @@
-//! Whoever has ended is refused at every gateway, soon (P4).
+//! Every gateway rejects an ended session within a bounded time (P4).
 //!
-//! How soon is said for times in which nothing is broken: from the step `serve` on, no gateway lets a session in of whose end
-//! anybody was told half a minute ago.
+//! The bound applies in fault-free periods only: no gateway accepts a session 30 s after any client saw its tombstone.
 
 use crate::calm::{Calm, calm};
 use crate::history::{Operation, Verdict};
 use crate::report::Violation;
 use crate::timeline::Timeline;
 
-/// The name under which violations are counted.
 pub const NAME: &str = "still_let_in";
 
-/// An end is in force at every gateway after so long.
 const REFUSED_WITHIN_US: u64 = 30_000_000;
 
-/// Runs the check; without a step `serve` there is nothing to say.
+/// Finds nothing in a history without a `serve` step.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let (calm, ends) = (calm(timeline), timeline.ends());
     let mut found = Vec::new();
@@ -26,7 +23,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         };
         let is_late = |calm: &Calm| calm.has(op.call) && op.called_us >= calm.from_us.max(*at_us) + REFUSED_WITHIN_US;
         if calm.iter().any(is_late) {
-            let text = format!("{} lets session {session} in, long after it has ended", op.client);
+            let text = format!("{} accepted session {session} long after it ended", op.client);
             found.push(Violation::new(NAME, session, text, [*told_by, op.id]));
         }
     }
@@ -56,10 +53,10 @@ mod tests {
         let mut story = ended();
         story.pass(REFUSED_WITHIN_US);
         story.check("s2", Verdict::Valid, "");
-        assert_eq!(found(check, &story), Vec::<String>::new(), "nobody says that everything is whole");
+        assert_eq!(found(check, &story), Vec::<String>::new(), "there is no fault-free period");
         story.serve();
         story.check("s2", Verdict::Valid, "");
-        assert_eq!(found(check, &story), Vec::<String>::new(), "it has been whole for a moment");
+        assert_eq!(found(check, &story), Vec::<String>::new(), "the fault-free period has just begun");
         story.pass(REFUSED_WITHIN_US);
         story.check("s3", Verdict::Valid, "");
         assert_eq!(found(check, &story), Vec::<String>::new());

@@ -1,9 +1,8 @@
-//! One request, one answer (I6, I17).
+//! Retries of a request get the same reply (I6, I17).
 //!
-//! A command runs once under its request id, and its answer is kept longer than any history: whoever asks again is told
-//! the same. So no request is both done and refused, whichever attempt was told which, and none is cited by a tombstone
-//! and refused. Only reasons count that the account, or the ticket, gives of what it was asked for; those about one call (an
-//! old nonce, say) tell nothing of other attempts.
+//! A command runs once per request id, and its reply is stored for longer than any history lasts. So a request is never
+//! both refused and either acknowledged or cited by a tombstone. Only stored refusals count; one that concerns a single
+//! attempt, such as a stale nonce, implies nothing about the others.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +10,9 @@ use crate::history::Outcome;
 use crate::report::Violation;
 use crate::timeline::Timeline;
 
-/// The name under which violations are counted.
 pub const NAME: &str = "answered_twice";
 
-/// Refusals that are kept as the answer to their request.
+/// Refusals that are stored as the reply to their request id.
 const KEPT: [&str; 9] = [
     "EPOCH_CHANGED",
     "SET_VERSION_CONFLICT",
@@ -27,7 +25,6 @@ const KEPT: [&str; 9] = [
     "COMPANION_LIMIT_REACHED",
 ];
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut refused: BTreeMap<&str, (u64, &str)> = BTreeMap::new();
     for op in &timeline.operations {
@@ -40,14 +37,14 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for op in timeline.operations.iter().filter(|op| op.answer().is_some()) {
         if let Some((request, (refusal, reason))) = op.op.request().and_then(|r| Some((r, refused.get(r)?))) {
-            let text = format!("request {request} was done, and it was refused with {reason}");
+            let text = format!("request {request} succeeded and was also refused with {reason}");
             found.push(Violation::new(NAME, request, text, [*refusal, op.id]));
         }
     }
     for (op, _, tombstone) in timeline.tombstones() {
         if let Some((refusal, reason)) = refused.get(tombstone.command.as_str()) {
             let text = format!(
-                "the tombstone of {} cites request {}, and that was refused with {reason}",
+                "the tombstone of {} cites request {}, which was refused with {reason}",
                 tombstone.session, tombstone.command
             );
             found.push(Violation::new(NAME, &tombstone.command, text, [*refusal, op.id]));

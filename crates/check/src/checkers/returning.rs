@@ -1,4 +1,4 @@
-//! A gateway takes no end back: whom it has once called signed out it never lets in again (I3).
+//! A gateway never accepts a session that it has reported as signed out (I3).
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,8 @@ use crate::history::{Operation, Verdict};
 use crate::report::Violation;
 use crate::timeline::Timeline;
 
-/// The name under which violations are counted.
 pub const NAME: &str = "let_in_again";
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut refused: BTreeMap<(&str, &str), (u64, usize)> = BTreeMap::new();
     let mut found = Vec::new();
@@ -22,7 +20,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             Some(Verdict::SignedOut) => _ = refused.entry(place).or_insert((op.id, done)),
             Some(Verdict::Valid) => {
                 if let Some((before, _)) = refused.get(&place).filter(|(_, done)| *done < op.call) {
-                    let text = format!("{} lets session {session} in, which it had called signed out", op.client);
+                    let text = format!("{} accepted session {session} after reporting it as signed out", op.client);
                     found.push(Violation::new(NAME, session, text, [*before, op.id]));
                 }
             }
@@ -54,7 +52,7 @@ mod tests {
         assert_eq!(found(check, &story), Vec::<String>::new());
         let another = Operation::Check { account: "a".into(), session: "s2".into(), token: "t".into() };
         story.ok("edge~1", another, Answer { verdict: Some(Verdict::Valid), ..Answer::default() });
-        assert_eq!(found(check, &story), Vec::<String>::new(), "another gateway may not have heard yet");
+        assert_eq!(found(check, &story), Vec::<String>::new(), "another gateway may not have the revocation yet");
         story.check("s2", Verdict::Valid, "");
         assert_eq!(found(check, &story), ["let_in_again s2"]);
     }

@@ -1,7 +1,7 @@
-//! Gateways hear exactly what has ended: each end once, in the order of its shard's log, and soon (P4, L2).
+//! The revocation feed delivers each revocation once, in the order of its shard's log, and in time (P4, L2).
 //!
-//! Parts of a snapshot may repeat what was told before. How soon is said for times in which nothing is broken: ten seconds
-//! into the calm, or after the end, every gateway that has waited for news all the while has heard of it.
+//! Snapshots may repeat revocations. The time bound applies in fault-free periods only: a waiting gateway must have a
+//! revocation 10 s after the session ended or the period began, whichever is later.
 
 use std::collections::BTreeMap;
 
@@ -10,24 +10,21 @@ use crate::history::Operation;
 use crate::report::Violation;
 use crate::timeline::{Op, Timeline};
 
-/// The name under which violations are counted.
 pub const NAME: &str = "revocations";
 
-/// An end is told to every gateway after so long.
 const TOLD_WITHIN_US: u64 = 10_000_000;
 
-/// A gateway that follows.
+/// A gateway that follows the feed.
 #[derive(Default)]
 struct Follower<'t> {
-    /// When it was told of whom, µs.
+    /// When it received each session's revocation, in µs.
     told: BTreeMap<&'t str, u64>,
-    /// Log index of the latest end, by shard.
+    /// Log index of the latest revocation, by shard.
     latest: BTreeMap<u32, u64>,
-    /// From when until when it waited for news; without an answer, for ever.
+    /// The intervals in which it waited for events. A call without a reply never ends.
     waits: Vec<(u64, u64)>,
 }
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut followers: BTreeMap<&str, Follower<'_>> = BTreeMap::new();
     let mut found = Vec::new();
@@ -51,7 +48,7 @@ fn left_out(timeline: &Timeline<'_>, followers: &BTreeMap<&str, Follower<'_>>, f
                 due_us < calm.until_us && due_us < told_us && follower.is_waiting(due_us)
             });
             if is_missed {
-                let text = format!("{name} was not told in time that session {session} has ended");
+                let text = format!("{name} did not receive the revocation of session {session} in time");
                 found.push(Violation::new(NAME, session, text, [*told_by]));
             }
         }
@@ -76,7 +73,7 @@ impl<'t> Follower<'t> {
             };
             if let Some(how) = how {
                 let (session, at) = (&tombstone.session, tombstone.log_index);
-                let text = format!("{} was told {how} of the end of {session}, at {at} after {latest}", op.client);
+                let text = format!("{} received the revocation of {session} {how}, at log index {at} after {latest}", op.client);
                 found.push(Violation::new(NAME, session, text, [op.id]));
             }
             *latest = tombstone.log_index;
@@ -126,7 +123,7 @@ mod tests {
         story.revoked(&[("s2", 104)]);
         story.revoked(&[("s2", 104), ("s3", 105)]);
         let last = story.events.iter_mut().next_back().map(|event| &mut event.body);
-        let Some(Body::Return { outcome: Outcome::Ok(answer), .. }) = last else { panic!("it was told") };
+        let Some(Body::Return { outcome: Outcome::Ok(answer), .. }) = last else { panic!("expected a reply") };
         **answer = Answer { snapshot: true, ..(**answer).clone() };
         assert_eq!(found(check, &story), Vec::<String>::new());
     }
@@ -138,7 +135,7 @@ mod tests {
         story.serve();
         story.call("feed", Operation::Revocations);
         story.pass(TOLD_WITHIN_US - 20);
-        assert_eq!(found(check, &story), Vec::<String>::new(), "there is time left");
+        assert_eq!(found(check, &story), Vec::<String>::new(), "the deadline has not passed");
         story.list(5, &["s1"]);
         assert_eq!(found(check, &story), ["revocations s3"]);
     }

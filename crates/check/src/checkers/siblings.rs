@@ -1,19 +1,17 @@
 //! No sibling is lost (P1, I1, I2).
 //!
-//! From the acknowledgement of its link up to the first call of an operation that names it, a session is in every set
-//! that anybody is shown and is never said to be signed out. Sets are also compared by version, whenever they were
-//! told: the receipt of a link that drops a sibling betrays itself. A session of whose link no answer told counts from the
-//! first set that shows it. A link that a recovery has lost may be missing until it is back (`losses`).
+//! From the acknowledgement of its link until the first call that names it, a session appears in every set and is never
+//! reported as signed out. Sets are also compared by version, regardless of timing, which catches a link receipt that
+//! omits a sibling. A session whose link no reply reported counts from the first set that shows it. A link lost in a
+//! recovery may be missing until it is readmitted (`timeline::recovery`).
 
 use std::collections::BTreeMap;
 
 use crate::report::Violation;
 use crate::timeline::{Birth, Position, Timeline, ids};
 
-/// The name under which violations are counted.
 pub const NAME: &str = "siblings_lost";
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     let said_over = said_over(timeline);
@@ -24,7 +22,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             if birth.acknowledged < *done && *done < named_from {
                 let account = birth.account;
                 let text =
-                    format!("session {session} of account {account} is told to be signed out, though nothing named it");
+                    format!("session {session} of account {account} was reported as signed out, but no command named it");
                 found.push(Violation::new(NAME, session, text, [birth.told_by, *id]));
             }
         }
@@ -38,7 +36,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     found
 }
 
-/// Sessions that sets show and of whose link no answer told, each as if its first sight had told of it.
+/// Sessions that appear in sets but in no link reply. The first appearance stands in for the acknowledgement.
 fn shown_only<'t>(timeline: &'t Timeline<'_>, account: &'t str) -> BTreeMap<&'t str, Birth<'t>> {
     let mut shown: BTreeMap<&str, Birth<'_>> = BTreeMap::new();
     for set in timeline.sets(account) {
@@ -64,8 +62,7 @@ fn shown_only<'t>(timeline: &'t Timeline<'_>, account: &'t str) -> BTreeMap<&'t 
     shown
 }
 
-/// Per session where it was said to be over, and by which operation: by a verdict, a refusal, or any tombstone that was
-/// shown.
+/// For each session, the position and operation of every verdict, refusal or tombstone that reported it as ended.
 fn said_over<'t>(timeline: &'t Timeline<'_>) -> BTreeMap<&'t str, Vec<(Position, u64)>> {
     let mut said: BTreeMap<&str, Vec<(Position, u64)>> = BTreeMap::new();
     for out in timeline.sign_outs() {
@@ -91,7 +88,7 @@ fn missing_from_sets(
         if is_due && !ids(set.sessions).contains(session) {
             let version = set.version.map(|version| format!(" of version {version}")).unwrap_or_default();
             let text = format!(
-                "session {session} of account {} is missing from the set{version}, though nothing named it",
+                "session {session} of account {} is missing from the set{version}, but no command named it",
                 birth.account
             );
             found.push(Violation::new(NAME, session, text, [birth.told_by, set.op.id]));

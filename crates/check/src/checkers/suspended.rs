@@ -1,17 +1,16 @@
-//! Suspended only while locked, and while locked nobody is valid.
+//! Sessions are suspended while their account is locked, and only then.
 //!
-//! SUSPENDED needs a lock of the account that was called before the answer and may still be in force: none that was
-//! acknowledged before an unlock was called, which was acknowledged before this call. From the acknowledgement of a lock
-//! up to the first call of an unlock, a linearizable read never says VALID. What rests on an unlink is for [`super::held`].
+//! SUSPENDED requires a lock that was called before the reply and may still be in force. A lock is certainly lifted
+//! only if a later unlock was acknowledged before the read began. From the acknowledgement of a lock until the first
+//! call of an unlock, no linearizable read returns VALID. [`super::suspensions`] checks suspensions caused by an
+//! unlink.
 
 use crate::history::{Operation, Verdict};
 use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline};
 
-/// The name under which violations are counted.
 pub const NAME: &str = "suspended_without_lock";
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for account in timeline.accounts.keys() {
@@ -29,7 +28,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
                 Some(Verdict::Suspended)
                     if !answer.held && !may_be_locked(&locks, &unlocks, is_current, (op.call, done)) =>
                 {
-                    let text = format!("session {session} is suspended, and no lock of account {account} is in force");
+                    let text = format!("session {session} is suspended, but account {account} is not locked");
                     found.push(Violation::new(NAME, session, text, [op.id]));
                 }
                 Some(Verdict::Valid) if is_current => {
@@ -61,7 +60,7 @@ fn locked_for_certain<'t, 'a>(
 ) -> Option<&'t Op<'a>> {
     let holds = |lock: &&&Op<'_>| {
         let is_before = lock.answer().is_some() && lock.done.is_some_and(|done| done < call);
-        // An unlock that was over before the lock was asked for is none of this lock; any other may have lifted it.
+        // Any unlock may have lifted this lock, unless it returned before the lock was called.
         let may_lift = |unlock: &&Op<'_>| {
             let is_over_before = unlock.answer().is_some() && unlock.done.is_some_and(|over| over < lock.call);
             unlock.call < done && !is_over_before

@@ -1,9 +1,9 @@
-//! No ticket is lost, and each says of itself what clients were told of it (L1, I6).
+//! No ticket is lost, and its stored state matches what clients saw (L1, I6).
 //!
-//! Needs the note `tickets`: what replicas hold at the end. Every ticket that somebody was given is held by some replica,
-//! open or in an end state; no ticket is held that nobody can have opened; and one that was acknowledged as linked,
-//! denied or given up stands so. A recovery may lose those that its note names, and what became of
-//! tickets whose links it has lost.
+//! Uses the `tickets` notes, which list what each replica stores at the end. Every opened ticket is stored on some
+//! replica, and every stored ticket can be explained by an Open. A ticket acknowledged as linked, denied or cancelled
+//! is in a matching state. A recovery may lose the tickets that its note lists, and the outcome of tickets whose links
+//! it lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,19 +11,18 @@ use crate::history::{Held, Note, Operation, TicketState};
 use crate::report::Violation;
 use crate::timeline::Timeline;
 
-/// The name under which violations are counted.
 pub const NAME: &str = "tickets_lost";
 
-/// Runs the check; without a listing there is nothing to say.
+/// Finds nothing in a history without a `tickets` note.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let Some(held) = listed(timeline) else { return Vec::new() };
     let mut found = Vec::new();
     let mut opened: BTreeMap<&str, u64> = BTreeMap::new();
-    // A key may have asked many times; under one request that is one ticket, so each unanswered call counts as one.
+    // Each unanswered Open may have created one ticket.
     let mut unanswered = 0;
     for op in timeline.operations.iter().filter(|op| !op.is_refused()) {
         match op.answer() {
-            // A scan tells of a ticket too, where the answer to its opening was lost.
+            // A scan also reveals a ticket whose Open reply was lost.
             Some(answer) => {
                 if let Some(ticket) = answer.ticket.as_deref() {
                     opened.entry(ticket).or_insert(op.id);
@@ -36,20 +35,19 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let lost = lost(timeline);
     let gone = opened.iter().filter(|(ticket, _)| !held.contains_key(*ticket) && !lost.contains(*ticket));
     for (ticket, told_by) in gone {
-        let text = format!("ticket {ticket} was opened, and no replica holds it at the end");
+        let text = format!("ticket {ticket} was opened, but no replica stores it at the end");
         found.push(Violation::new(NAME, ticket, text, [*told_by]));
     }
     let unexplained: Vec<_> = held.keys().filter(|ticket| !opened.contains_key(*ticket)).collect();
     for ticket in unexplained.into_iter().skip(unanswered) {
-        let text = format!("ticket {ticket} is held, and nobody is left who may have opened it");
+        let text = format!("ticket {ticket} is stored, but no Open call explains it");
         found.push(Violation::new(NAME, ticket, text, []));
     }
     states_fit(timeline, &held, &mut found);
     found
 }
 
-/// Per ticket what is held of it, on whichever replica; none if nobody looked. A note replaces an earlier one of the
-/// same replica.
+/// Each ticket's copies on all replicas, from the latest note per replica. `None` if there are no notes.
 fn listed<'t>(timeline: &'t Timeline<'_>) -> Option<BTreeMap<&'t str, Vec<&'t Held>>> {
     let mut latest: BTreeMap<(u32, &str), &[Held]> = BTreeMap::new();
     for (_, _, note) in &timeline.notes {
@@ -67,7 +65,7 @@ fn listed<'t>(timeline: &'t Timeline<'_>) -> Option<BTreeMap<&'t str, Vec<&'t He
     Some(held)
 }
 
-/// Tickets whose opening a recovery has lost.
+/// Tickets lost in a recovery.
 fn lost<'t>(timeline: &'t Timeline<'_>) -> BTreeSet<&'t str> {
     let lost = timeline.notes.iter().filter_map(|(_, _, note)| match note {
         Note::Recovered { tickets, .. } => Some(tickets),
@@ -85,28 +83,27 @@ fn states_fit(timeline: &Timeline<'_>, held: &BTreeMap<&str, Vec<&Held>>, found:
             continue;
         }
         let (ticket, allowed): (&str, &[TicketState]) = match op.op {
-            // The account decides; the ticket learns of it later.
+            // The account's shard decides first; the ticket is updated later.
             Operation::Approve { ticket, .. } | Operation::WatchLinked { ticket, .. } if session.is_some() => {
                 (ticket, &[Approved, Linked])
             }
             Operation::Deny { ticket, .. } => (ticket, &[Denied]),
-            // An answer to `cancel` may say that it was over before: linked, refused, whatever; but not that it lives on.
-            // Cancelled at the account, the ticket learns of it later.
+            // A cancel may find the ticket already in any terminal state, but must not leave it open. An approved
+            // ticket is cancelled at the account first and updated later.
             Operation::Cancel { ticket } => {
                 (ticket, &[Approved, Cancelled, Linked, Denied, Expired, TicketState::Refused, TicketState::Locked])
             }
             _ => continue,
         };
         let Some(holders) = held.get(ticket) else { continue };
-        // A replica that is behind holds an earlier state: one that fits is enough. That replicas agree is for the log
-        // check to see.
+        // A lagging replica has an earlier state, so one match is enough. The log check verifies that replicas agree.
         let fits = |held: &&Held| {
             let is_same = session.is_none() || held.session.is_none() || held.session.as_deref() == session;
             allowed.contains(&held.state) && (held.state != Linked || is_same)
         };
         if !holders.iter().any(fits) {
             let states: Vec<_> = holders.iter().map(|held| (held.state, held.session.as_deref())).collect();
-            let text = format!("{} of ticket {ticket} was acknowledged, and it is held as {states:?}", op.op.name());
+            let text = format!("{} of ticket {ticket} was acknowledged, but its stored states are {states:?}", op.op.name());
             found.push(Violation::new(NAME, ticket, text, [op.id]));
         }
     }
@@ -166,7 +163,7 @@ mod tests {
         listing(&mut story, tickets.to_vec());
         assert_eq!(found(check, &story), ["tickets_lost t5"]);
         story.call("web5", Operation::Open { device_key: "k5".into() });
-        assert_eq!(found(check, &story), Vec::<String>::new(), "its answer may have been lost");
+        assert_eq!(found(check, &story), Vec::<String>::new(), "the Open reply may have been lost");
     }
 
     #[test]

@@ -1,10 +1,9 @@
-//! A token that was given is taken until its time is over (I11).
+//! An issued token is accepted until it expires (I11).
 //!
-//! What a renewal gave is never MALFORMED. It is STALE only for a cause that names it: the key that signed it was retired, or
-//! its session has got another device key; both asked for before the answer. Neither another renewal, of this session or of a
-//! sibling, nor a key that takes its turn is one. It is out of time no sooner than minutes after it was given, unless somebody
-//! has touched a clock: clocks that decide it may be wrong, which costs a renewal. All of that holds for gateways that judge by
-//! themselves, but that one may not have heard of a new key yet; of a key that it knows, [`super::failstatic`] says more.
+//! An issued token is never MALFORMED. It is STALE only if an earlier call retired its signing key or rotated its
+//! session's device key; neither a renewal nor a signing-key rotation invalidates it. It does not expire within minutes
+//! of being issued, unless a clock fault was injected. The same applies to a gateway's local checks, except that a
+//! gateway may not have a new key yet. [`super::failstatic`] covers the keys that it has.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +11,11 @@ use crate::history::{Note, Operation, Verdict};
 use crate::report::Violation;
 use crate::timeline::{Op, Timeline};
 
-/// The name under which violations are counted.
 pub const NAME: &str = "token_not_taken";
 
-/// Every token lives longer than this: the shortest has five minutes, less one that clocks may differ.
+/// The shortest token lifetime, five minutes, minus one minute for clock skew.
 const LIVES_US: u64 = 4 * 60_000_000;
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let renewals = timeline.operations.iter().filter(|op| matches!(op.op, Operation::Renew { .. }));
     let given: BTreeMap<&str, &Op<'_>> = renewals.filter_map(|op| Some((op.answer()?.token.as_deref()?, op))).collect();
@@ -37,14 +34,14 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             _ => false,
         };
         if is_wrong {
-            let text = format!("the token of session {session} was not taken ({problem}), and nothing had voided it");
+            let text = format!("a token of session {session} was rejected ({problem}), but nothing had invalidated it");
             found.push(Violation::new(NAME, session, text, [renewal.id, op.id]));
         }
     }
     found
 }
 
-/// Whether anything that was asked for before the answer, and may have been done, makes this problem one.
+/// Whether something that may have happened before the reply justifies `problem`.
 fn has_cause(timeline: &Timeline<'_>, problem: &str, (renewal, shown): (&Op<'_>, &Op<'_>), session: &str) -> bool {
     if problem == "TOKEN_KEY" && matches!(shown.op, Operation::Check { .. }) {
         return true;
@@ -70,7 +67,7 @@ mod tests {
     use crate::history::{Answer, Level};
     use crate::story::Story;
 
-    /// s2 has a token, of this name and signed by k.
+    /// Issues `token` to s2, signed by key `k`.
     fn renewed(story: &mut Story, token: &str) {
         let answer = Answer { token: Some(token.into()), key: Some("k".into()), ..Answer::default() };
         story.ok("web2", Operation::Renew { account: "a".into(), session: "s2".into() }, answer);
@@ -130,7 +127,7 @@ mod tests {
         assert_eq!(found(check, &later), Vec::<String>::new());
         let fault = Note::Fault { fault: "clock_jump".into(), node: None, peer: None, detail: None };
         story.note(fault);
-        assert_eq!(found(check, &story), Vec::<String>::new(), "whose clock was wrong when, nobody knows");
+        assert_eq!(found(check, &story), Vec::<String>::new(), "a clock fault excuses any expiry");
     }
 
     #[test]

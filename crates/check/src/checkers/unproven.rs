@@ -1,8 +1,7 @@
-//! No proof, no logout (P2, I3, I9), and no way back.
+//! Every sign-out has a tombstone and is permanent (P2, I3, I9).
 //!
-//! A signed-out answer carries a tombstone of that very session, and the tombstone cites a command of this history
-//! that names the session and was called before the answer. All tombstones of a session are one and the same. After
-//! a signed-out answer the session is never valid again.
+//! A signed-out reply carries a tombstone of that session. The tombstone cites a command in the history that names the
+//! session and was called before the reply. All tombstones of a session agree, and the session is never valid again.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +9,11 @@ use crate::history::{Operation, Tombstone, Verdict};
 use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline, ids};
 
-/// Sign-outs without proof.
+/// A sign-out without a valid tombstone.
 pub const NAME: &str = "signed_out_without_tombstone";
-/// Proofs that contradict each other, or a session that comes back after one.
+/// Conflicting tombstones, or a session that is live after its tombstone.
 pub const TOMBSTONES: &str = "tombstones";
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     without_proof(timeline, &mut found);
@@ -28,20 +26,20 @@ fn without_proof(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
     for out in timeline.sign_outs() {
         let Some(tombstone) = out.tombstone else {
             let whose = out.session.unwrap_or(out.op.client);
-            let text = format!("{whose} is told to be signed out without a tombstone");
+            let text = format!("{whose} was reported as signed out without a tombstone");
             found.push(Violation::new(NAME, whose, text, [out.op.id]));
             continue;
         };
         if out.session != Some(tombstone.session.as_str()) {
             let whose = out.session.unwrap_or(out.op.client);
-            let text = format!("{whose} is told to be signed out by the tombstone of {}", tombstone.session);
+            let text = format!("{whose} was reported as signed out with the tombstone of {}", tombstone.session);
             found.push(Violation::new(NAME, whose, text, [out.op.id]));
         }
     }
     for (op, done, tombstone) in timeline.tombstones() {
         if !is_cited(timeline, op, done, tombstone) {
             let text = format!(
-                "the tombstone of {} cites command `{}` ({}), and no operation called before names the session under it",
+                "the tombstone of {} cites command `{}` ({}), but no earlier call with that id names the session",
                 tombstone.session, tombstone.command, tombstone.reason
             );
             found.push(Violation::new(NAME, &tombstone.session, text, [op.id]));
@@ -52,7 +50,7 @@ fn without_proof(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
 fn is_cited(timeline: &Timeline<'_>, shown_by: &Op<'_>, done: Position, tombstone: &Tombstone) -> bool {
     let cites = |op: &Op<'_>| {
         fits(op.op, &tombstone.reason)
-            // The link is a command of the cluster's own, under a request id that no client chose.
+            // The cluster issues the link command itself, under a request id that no client chose.
             && (matches!(op.op, Operation::Approve { .. })
                 || tombstone.is_stub()
                 || op.op.request() == Some(&tombstone.command))
@@ -61,12 +59,12 @@ fn is_cited(timeline: &Timeline<'_>, shown_by: &Op<'_>, done: Position, tombston
     let is_it = |op: &Op<'_>| op.call < done && cites(op) && timeline.names(op, &tombstone.session);
     match account {
         Some(account) => timeline.of_account(account).any(is_it),
-        // Revocations name no account, and of this session's link nobody was told.
+        // Revocations carry no account, and no reply reported this session's link.
         None => timeline.operations.iter().any(is_it),
     }
 }
 
-/// Whether an operation of this kind ends sessions for this reason (domain.md §2).
+/// Whether this kind of operation ends sessions with this reason.
 fn fits(op: &Operation, reason: &str) -> bool {
     match op {
         Operation::Approve { .. } => reason == "REPLACED_BY_LINK",
@@ -85,7 +83,7 @@ fn fits(op: &Operation, reason: &str) -> bool {
     }
 }
 
-/// The first tombstone of each session, and when it was shown first.
+/// Returns each session's first tombstone and where it first appeared.
 fn one_tombstone_each<'t>(
     timeline: &'t Timeline<'_>,
     found: &mut Vec<Violation>,
@@ -129,7 +127,7 @@ fn came_back(timeline: &Timeline<'_>, ends: &BTreeMap<&str, (u64, Position, &Tom
             let by_version = tombstone.version().zip(set.version).is_some_and(|(ended, seen)| ended <= seen);
             if by_version || (set.is_current && *at < set.op.call) {
                 let text = format!(
-                    "session {session} is in the set of version {:?}, though its tombstone is of version {}",
+                    "session {session} is in the set at version {:?}, but its tombstone has version {}",
                     set.version, tombstone.set_version
                 );
                 found.push(Violation::new(TOMBSTONES, session, text, [*told_by, set.op.id]));
@@ -196,7 +194,7 @@ mod tests {
     fn a_reason_must_fit_the_command_that_it_cites() {
         let mut story = Story::family();
         story.ok("phone", Story::unlink_others("s1", "r9", None), Story::ended(&[("s2", "r9", 4)]));
-        assert_eq!(found(check, &story), ["signed_out_without_tombstone s2"], "unlinked, says the tombstone");
+        assert_eq!(found(check, &story), ["the tombstone's reason is that of a single unlink"], "unlinked, says the tombstone");
     }
 
     #[test]

@@ -1,8 +1,7 @@
-//! One version, one set; versions never go back (I5).
+//! Each version has one session set, and versions never decrease (I5).
 //!
-//! Equal set_version means the same sessions, for all clients and at every level of freshness; a verdict on one session
-//! says something of the set of its version, too. A linearizable read is
-//! never behind a version that anybody was told before it was called; that a client never goes back follows.
+//! Replies with the same `set_version` show the same sessions, for every client and read consistency level, and
+//! verdicts agree with that set. A linearizable read never returns a version older than one reported before its call.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +9,8 @@ use crate::history::{Member, Operation, Verdict};
 use crate::report::Violation;
 use crate::timeline::{Op, Timeline, ids};
 
-/// The name under which violations are counted.
 pub const NAME: &str = "version_conflicts";
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for account in timeline.accounts.keys() {
@@ -32,26 +29,25 @@ fn one_set_per_version(timeline: &Timeline<'_>, account: &str, found: &mut Vec<V
             let (first, told_by) = *known.entry(version).or_insert((set.sessions, set.op.id));
             if ids(first) != ids(set.sessions) {
                 let text =
-                    format!("account {account} at version {version} is {:?} and {:?}", ids(first), ids(set.sessions));
+                    format!("account {account} has two sets at version {version}: {:?} and {:?}", ids(first), ids(set.sessions));
                 found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [told_by, set.op.id]));
             }
         }
-        // A session keeps its number for its whole life, so numbers are compared across versions too. One that a recovery has lost gets
-        // another when it comes back.
+        // A session keeps its `seq` across versions. One that was lost in a recovery gets a new `seq` on readmission.
         for (id, seq) in set.sessions.iter().filter_map(|member| Some((member.id.as_str(), member.seq?))) {
             let is_back = timeline.losses.is_back(id, set.version);
             let birth = timeline.births.get(id).filter(|_| !is_back);
             let birth_seq = birth.and_then(|birth| birth.seq.map(|seq| (seq, birth.told_by)));
             let (first, told_by) = *seqs.entry((id, is_back)).or_insert(birth_seq.unwrap_or((seq, set.op.id)));
             if first != seq {
-                let text = format!("session {id} of account {account} has seq {first} and seq {seq}");
+                let text = format!("session {id} of account {account} has both seq {first} and seq {seq}");
                 found.push(Violation::new(NAME, id, text, [told_by, set.op.id]));
             }
         }
     }
 }
 
-/// A verdict and a set, or two verdicts, of one version agree on whether the session is live.
+/// Verdicts and sets at the same version must agree on whether a session is live.
 fn verdicts_fit_sets(timeline: &Timeline<'_>, account: &str, found: &mut Vec<Violation>) {
     let sets: BTreeMap<u64, (&[Member], u64)> =
         timeline.sets(account).filter_map(|set| Some((set.version?, (set.sessions, set.op.id)))).collect();
@@ -60,7 +56,8 @@ fn verdicts_fit_sets(timeline: &Timeline<'_>, account: &str, found: &mut Vec<Vio
         let (Operation::Validate { session, .. }, Some(answer)) = (op.op, op.answer()) else { continue };
         let Some(version) = answer.set_version else { continue };
         let is_live = match answer.verdict {
-            // Another shard has said that, which knows of an unlink; the replica of home that was read may be older than the session.
+            // This verdict came from the shard that holds the unlink. The home replica that was read may predate the
+            // session.
             _ if answer.held => continue,
             Some(Verdict::Valid | Verdict::Suspended) => true,
             Some(Verdict::SignedOut) => false,
@@ -71,7 +68,7 @@ fn verdicts_fit_sets(timeline: &Timeline<'_>, account: &str, found: &mut Vec<Vio
         if known != is_live {
             let word = |is_live| if is_live { "live" } else { "over" };
             let text = format!(
-                "session {session} of account {account} is {} and {} at version {version}",
+                "session {session} of account {account} is both {} and {} at version {version}",
                 word(known),
                 word(is_live)
             );
@@ -81,7 +78,7 @@ fn verdicts_fit_sets(timeline: &Timeline<'_>, account: &str, found: &mut Vec<Vio
 }
 
 fn never_back(timeline: &Timeline<'_>, account: &str, found: &mut Vec<Violation>) {
-    // Acknowledged versions in the order of their returns, each lifted to the highest so far.
+    // The running maximum of the acknowledged versions, in order of return.
     let mut told: Vec<(usize, u64, u64)> =
         timeline.of_account(account).filter_map(|op| Some((op.done?, op.answer()?.set_version?, op.id))).collect();
     told.sort_unstable();
@@ -99,7 +96,7 @@ fn never_back(timeline: &Timeline<'_>, account: &str, found: &mut Vec<Violation>
         let Some((_, floor, told_by)) = before.checked_sub(1).and_then(|last| told.get(last)) else { continue };
         if version < *floor {
             let text = format!(
-                "{} of account {account} by {} saw version {version} after version {floor} was told",
+                "{} of account {account} by {} saw version {version} after version {floor} was reported",
                 op.op.name(),
                 op.client
             );

@@ -1,21 +1,19 @@
-//! A watch leaves nothing out and never goes back (I5, L2).
+//! A watch has no gaps and never goes backwards (I5, L2).
 //!
-//! The change after version v makes version v + 1, it takes out who was there and puts in who was not, a heartbeat says
-//! the version that was told last, and nothing follows a deletion. The sets that follow from a watch are compared with all
-//! others by the other checkers.
+//! Each change increments the version by one, removes only present sessions and adds only absent ones. A heartbeat
+//! repeats the last version, and nothing follows a deletion. The other checkers compare the sets derived from a watch
+//! with all other sets.
 
 use crate::report::Violation;
 use crate::timeline::Timeline;
 
-/// The name under which violations are counted.
 pub const NAME: &str = "watch_gaps";
 
-/// Runs the check.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let gaps = timeline.gaps.iter().map(|gap| {
         let op = &timeline.operations[gap.op];
         let account = op.account.unwrap_or_default();
-        let text = format!("the watch of account {account} by {}: {}", op.client, gap.text);
+        let text = format!("watch of account {account} by {}: {}", op.client, gap.text);
         Violation::new(NAME, account, text, [op.id])
     });
     gaps.collect()
@@ -83,7 +81,7 @@ mod tests {
                 tell(&mut story, 0, vec![snapshot(3, &["s1", "s2", "s3"])]);
             }
             tell(&mut story, from, told);
-            // The last case knows the set only because the first watch told it.
+            // Some cases depend on the set that the first watch delivered.
             assert_eq!(found(check, &story), ["watch_gaps a"], "case {number}");
         }
     }

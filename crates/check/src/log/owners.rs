@@ -1,5 +1,5 @@
-//! Accounts that move from shard to shard: one shard has an account under one home_epoch, the set goes on from where the last home
-//! left it, and what has ended there has ended here (I16, I3, I5).
+//! Checks migrations between shards: one shard owns an account per `home_epoch`, and the session set and tombstones
+//! arrive unchanged (I16, I3, I5).
 
 use std::collections::BTreeMap;
 
@@ -8,19 +8,19 @@ use crate::history::Tombstone;
 
 type Wrong = (&'static str, String);
 
-/// What is known of an account in whatever shard it lives.
+/// The ownership of one account across shards.
 #[derive(Debug, Default)]
 pub(super) struct Owner {
-    /// The highest home_epoch that was seen, and the shard that has the account under it.
+    /// The highest `home_epoch` seen, and the shard that owns the account in it.
     home: (u64, u32),
-    /// As it was there last.
+    /// The latest state in that shard.
     last: Applied,
-    /// The last version in each shard that had it before.
+    /// The last version in each former owner.
     left_at: BTreeMap<u32, u64>,
 }
 
 impl Owner {
-    /// The next state of it that some replica was the first to have.
+    /// Checks a state that no replica has reported before.
     pub(super) fn see(&mut self, applied: &Applied) -> Vec<Wrong> {
         let (epoch, shard) = self.home;
         let is_known = self.last.log_index > 0;
@@ -30,7 +30,7 @@ impl Owner {
                 self.home = (epoch.max(applied.home_epoch), applied.shard);
                 self.last = applied.clone();
             }
-            return is_gone.then(|| (HOME, "it left, and lives nowhere else".to_owned())).into_iter().collect();
+            return is_gone.then(|| (HOME, "the account left its shard before another shard had it".to_owned())).into_iter().collect();
         }
         if applied.is_away {
             return Vec::new();
@@ -44,22 +44,22 @@ impl Owner {
         }
         let here = applied.home_epoch;
         if here == epoch {
-            return vec![(HOME, format!("shard {shard} has it too, under the same home_epoch {epoch} (I16)"))];
+            return vec![(HOME, format!("shard {shard} also owns the account at home_epoch {epoch} (I16)"))];
         }
-        // The old home still has it for a moment, and answers nobody; its slot may move meanwhile.
+        // The former owner briefly keeps a copy that it does not serve. The copy's slot may move in that time.
         if applied.is_brought && self.left_at.values().any(|version| *version == applied.set_version) {
             self.left_at.insert(applied.shard, applied.set_version);
         }
         let stays = self.left_at.get(&applied.shard) == Some(&applied.set_version);
         let text = format!(
-            "version {} under home_epoch {here}, and shard {shard} has it under {epoch} (I16)",
+            "the account has version {} at home_epoch {here}, but shard {shard} owns it at home_epoch {epoch} (I16)",
             applied.set_version
         );
         (!stays).then_some((HOME, text)).into_iter().collect()
     }
 }
 
-/// A shard has it that did not have it before: it is what it was.
+/// Checks that an account arrives in a shard unchanged.
 fn came(before: &Applied, after: &Applied) -> Vec<Wrong> {
     let mut wrong = Vec::new();
     let seqs =
@@ -67,7 +67,7 @@ fn came(before: &Applied, after: &Applied) -> Vec<Wrong> {
     if (before.set_version, seqs(before)) != (after.set_version, seqs(after)) {
         let (left, came) = (ids(before), ids(after));
         let text = format!(
-            "version {} with {left:?} left shard {}, and version {} with {came:?} came (I5)",
+            "version {} with {left:?} left shard {}, but version {} with {came:?} arrived (I5)",
             before.set_version, before.shard, after.set_version
         );
         wrong.push((HOME, text));
@@ -75,7 +75,7 @@ fn came(before: &Applied, after: &Applied) -> Vec<Wrong> {
     let now: BTreeMap<&str, &Tombstone> = after.tombstones.iter().map(|t| (t.session.as_str(), t)).collect();
     for tombstone in &before.tombstones {
         if !now.get(tombstone.session.as_str()).is_some_and(|other| tombstone.agrees(other)) {
-            wrong.push((LAW, format!("the tombstone of {} did not come along (I3)", tombstone.session)));
+            wrong.push((LAW, format!("the tombstone of {} was lost or changed in the migration (I3)", tombstone.session)));
         }
     }
     wrong

@@ -1,7 +1,7 @@
 #![allow(clippy::unwrap_used)]
 use super::*;
 
-/// An account on its way through a log, as one replica after the other applies it.
+/// Builds the successive states of one account.
 struct Tale {
     state: Applied,
 }
@@ -17,7 +17,7 @@ impl Tale {
         tale
     }
 
-    /// The next entry, with what it names.
+    /// Starts the next entry, with the sessions that it links and names.
     fn entry(&mut self, linked: &[&str], named: &[&str]) -> &mut Self {
         self.state.log_index += 1;
         self.state.linked = linked.iter().map(|id| (*id).to_owned()).collect();
@@ -66,7 +66,7 @@ fn good() -> Vec<Applied> {
     states
 }
 
-/// What is found if the last state is changed like this, by rule.
+/// The rules violated after applying `change` to the last state.
 #[track_caller]
 fn found(change: impl FnOnce(&mut Applied)) -> Vec<String> {
     let mut states = good();
@@ -96,7 +96,7 @@ fn a_good_log_passes_on_every_replica_and_again_after_a_crash() {
     let mut all = states.clone();
     all.extend(on("n2", &states));
     all.extend(states[2..].iter().cloned());
-    // A replica that came late, from a snapshot.
+    // A late replica that starts from a snapshot.
     all.extend(on("n3", &states[3..]));
     assert_eq!(run(&all), Vec::<String>::new());
 }
@@ -107,7 +107,7 @@ fn several_commands_in_one_entry_are_several_versions() {
     let first = tale.state.clone();
     let both = tale.entry(&["s2", "s3"], &["s2"]).link("s2").link("s3").end("s2").state.clone();
     assert_eq!(run(&[first.clone(), both]), Vec::<String>::new());
-    // A link that replaces: one version, one comes and one leaves.
+    // A replacing link adds one session and ends another in a single version.
     let mut tale = Tale::registered();
     let two = tale.entry(&["s2"], &[]).link("s2").state.clone();
     tale.entry(&["s3"], &["s2"]).end("s2");
@@ -202,7 +202,7 @@ fn a_replica_that_differs_is_found_at_the_index_and_at_the_end() {
     alone[0].log_index = 100;
     let mut late = states.clone();
     late.extend(alone);
-    assert_eq!(run(&late), [LAW], "an old state that comes back");
+    assert_eq!(run(&late), [LAW], "an old state reappears");
 }
 
 #[test]
@@ -260,7 +260,7 @@ fn at_the_end_replicas_are_equal_and_near_each_other() {
     assert_eq!(end(&[at("n1", 20, "x"), stale]), [END]);
 }
 
-/// Registered in shard 200 with one companion that ended, it goes to live in shard 300.
+/// An account in shard 200, with one ended companion, migrates to shard 300.
 fn moved() -> Vec<Applied> {
     let mut tale = Tale::registered();
     tale.state.home_epoch = 1;
@@ -280,7 +280,7 @@ fn moved() -> Vec<Applied> {
     states
 }
 
-/// What is found if these states come after the move.
+/// The rules violated after applying `change` to the migration's states.
 fn after_the_move(change: impl FnOnce(&mut Vec<Applied>)) -> Vec<String> {
     let mut states = moved();
     change(&mut states);
@@ -298,7 +298,7 @@ fn an_account_moves_and_comes_back() {
 
 #[test]
 fn two_shards_do_not_have_one_account() {
-    // The old home goes on under the same home_epoch, or under its own with another change.
+    // The former owner applies another entry, at the new `home_epoch` or at its own.
     let stays = |home_epoch, version| {
         after_the_move(|states| {
             let mut old = states[3].clone();
@@ -308,10 +308,10 @@ fn two_shards_do_not_have_one_account() {
             states.truncate(6);
         })
     };
-    assert_eq!(stays(1, 0), Vec::<String>::new(), "it is only still there");
+    assert_eq!(stays(1, 0), Vec::<String>::new(), "an unchanged leftover copy is allowed");
     assert_eq!(stays(2, 0), [HOME]);
     assert!(stays(1, 1).contains(&HOME.to_owned()));
-    // It leaves before anybody else has it.
+    // The account leaves before another shard has it.
     assert_eq!(after_the_move(|states| drop(states.remove(4))), [HOME]);
 }
 

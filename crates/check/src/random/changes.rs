@@ -1,5 +1,5 @@
-//! Single changes of a good history, each of which makes it wrong. A change picks a place where it contradicts something
-//! that the history itself holds, or does not apply.
+//! Corruptions that each make a valid history invalid. A corruption applies only where the result contradicts something
+//! else in the history.
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
@@ -9,7 +9,7 @@ use crate::history::{
 };
 use crate::timeline::{Op, Timeline, ids};
 
-/// One kind of change: where it applies, by index of the operation in the timeline, and what it does to its outcome.
+/// One kind of corruption: which operations it applies to, and how it changes their outcome.
 pub(super) struct Change {
     pub(super) name: &'static str,
     applies: fn(&Timeline<'_>, &Op<'_>) -> bool,
@@ -17,7 +17,7 @@ pub(super) struct Change {
 }
 
 impl Change {
-    /// The history with one such change; none if there is no place for it.
+    /// Corrupts one randomly chosen operation. `None` if there is no suitable one.
     pub(super) fn apply(&self, events: &[Event], chance: &mut StdRng) -> Option<Vec<Event>> {
         let timeline = Timeline::new(events).unwrap();
         let places: Vec<_> = timeline.operations.iter().filter(|op| (self.applies)(&timeline, op)).collect();
@@ -30,13 +30,12 @@ impl Change {
     }
 }
 
-/// All kinds.
 pub(super) const ALL: &[Change] = &[
     Change { name: "a list drops a sibling", applies: |t, op| sibling(t, op).is_some(), change: drop_sibling },
     Change { name: "a receipt drops a sibling", applies: |t, op| in_receipt(t, op).is_some(), change: drop_in_receipt },
-    Change { name: "a list brings back who was unlinked", applies: |t, op| gone(t, op).is_some(), change: resurrect },
-    Change { name: "a list shows a session that nobody linked", applies: all_explained, change: add_ghost },
-    Change { name: "a list gives a session another number", applies: numbered, change: renumber },
+    Change { name: "a list shows an unlinked session", applies: |t, op| gone(t, op).is_some(), change: resurrect },
+    Change { name: "a list shows a session that was never linked", applies: all_explained, change: add_ghost },
+    Change { name: "a list changes a session's seq", applies: numbered, change: renumber },
     Change { name: "a read goes back by one version", applies: newest, change: |_, _, o| shift(o, -1) },
     Change { name: "a read is far ahead", applies: newest, change: |_, _, o| shift(o, 50) },
     Change { name: "VALID becomes SIGNED_OUT, forged", applies: valid, change: forge },
@@ -45,45 +44,45 @@ pub(super) const ALL: &[Change] = &[
         applies: signed_out,
         change: |_, _, o| answer(o).tombstones.clear(),
     },
-    Change { name: "a tombstone cites a foreign command", applies: signed_out, change: cite_foreign },
-    Change { name: "a tombstone tells another reason", applies: shown_twice, change: other_reason },
+    Change { name: "a tombstone cites an unrelated command", applies: signed_out, change: cite_foreign },
+    Change { name: "a tombstone changes its reason", applies: shown_twice, change: other_reason },
     Change { name: "SIGNED_OUT becomes VALID", applies: dead, change: revive },
     Change { name: "VALID becomes SUSPENDED without a lock", applies: never_locked, change: suspend },
     Change { name: "SUSPENDED becomes VALID under a lock", applies: locked, change: revive },
-    Change { name: "a ticket tells a second session", applies: told_twice, change: second_session },
+    Change { name: "a ticket reports a second session", applies: told_twice, change: second_session },
     Change { name: "two links swap their versions", applies: linked_late, change: |_, _, o| shift(o, -1) },
-    Change { name: "an unlink is refused and happens", applies: unlink_shown, change: refuse },
+    Change { name: "a refused unlink takes effect", applies: unlink_shown, change: refuse },
     Change {
-        name: "a watch leaves a change out",
+        name: "a watch skips a change",
         applies: told_many,
         change: |_, _, o| drop(answer(o).told.remove(0)),
     },
-    Change { name: "a watch tells a change twice", applies: told_some, change: tell_twice },
+    Change { name: "a watch repeats a change", applies: told_some, change: tell_twice },
     Change { name: "a watch ends a sibling", applies: told_with_sibling, change: watch_ends },
     Change {
-        name: "a gateway turns away whom it let in",
+        name: "a gateway rejects a token it accepted",
         applies: |t, op| again(t, op, Verdict::Valid),
         change: doubt,
     },
     Change {
-        name: "a gateway lets in whom it refused",
+        name: "a gateway accepts a signed-out session",
         applies: |t, op| again(t, op, Verdict::SignedOut),
         change: revive,
     },
     Change {
-        name: "a gateway is told of an end twice",
+        name: "a gateway receives a revocation twice",
         applies: |_, op| matches!(op.op, Operation::Revocations) && op.answer().is_some(),
         change: |_, _, o| answer(o).tombstones.extend_from_within(..1),
     },
-    Change { name: "an account is forgotten", applies: registered, change: forget },
+    Change { name: "an account is lost", applies: registered, change: forget },
     Change {
-        name: "a question is never answered in the calm",
+        name: "a request is never answered after healing",
         applies: in_calm,
         change: |_, _, o| *o = Outcome::Unknown,
     },
 ];
 
-/// Changes of notes.
+/// Corrupts a note: 0 drops a ticket, 1 adds tickets that were never opened, 2 adds a second leader.
 pub(super) fn of_notes(events: &[Event], which: usize) -> Option<Vec<Event>> {
     let mut changed = events.to_vec();
     let notes = changed.iter_mut().filter_map(|event| match &mut event.body {
@@ -137,7 +136,7 @@ fn is_list(op: &Op<'_>) -> bool {
     matches!(op.op, Operation::List { .. }) && op.op.is_linearizable_read() && op.answer().is_some()
 }
 
-/// A session in the list that was acknowledged before it and that nothing had named by its answer.
+/// A listed session that was acknowledged before the call and that no command named before the reply.
 fn sibling(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
     let done = op.done.filter(|_| is_list(op))?;
     ids(op.answer()?.sessions.as_deref()?)
@@ -172,7 +171,7 @@ fn drop_in_receipt(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) 
     answer(outcome).sessions.as_mut().unwrap().retain(|member| member.id != session);
 }
 
-/// A session of the account whose end was acknowledged before the list was asked for.
+/// A session whose end was acknowledged before the list was called.
 fn gone(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
     let account = op.account.filter(|_| is_list(op))?;
     let before = |other: &&Op<'_>| other.done.is_some_and(|done| done < op.call);
@@ -219,7 +218,7 @@ fn renumber(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
     answer(outcome).sessions.as_mut().unwrap()[0].seq = Some(999);
 }
 
-/// A linearizable read of the very version that somebody was told before it was asked for.
+/// Whether `op` is a linearizable read of a version that was already reported before its call.
 fn newest(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     let Some(version) = op.answer().and_then(|answer| answer.set_version).filter(|_| op.op.is_linearizable_read())
     else {
@@ -240,7 +239,7 @@ fn valid(_: &Timeline<'_>, op: &Op<'_>) -> bool {
 }
 
 fn forge(_: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
-    let Operation::Validate { session, .. } = op.op else { panic!("a verdict") };
+    let Operation::Validate { session, .. } = op.op else { panic!("expected a validate operation") };
     let answer = answer(outcome);
     let set_version = answer.set_version.unwrap_or_default();
     let (reason, command) = ("SELF_LOGOUT".into(), "forged".into());
@@ -270,7 +269,7 @@ fn other_reason(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
     answer(outcome).tombstones[0].reason = "ADMIN_REVOKED".into();
 }
 
-/// Signed out, and its end was acknowledged before the question.
+/// Whether `op` returned SIGNED_OUT for a session whose end was acknowledged before the call.
 fn dead(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     let Operation::Validate { session, account, .. } = op.op else { return false };
     let before = |other: &&Op<'_>| other.done.is_some_and(|done| done < op.call);
@@ -284,7 +283,7 @@ fn revive(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
     answer.verdict = Some(Verdict::Valid);
 }
 
-/// What a gateway says by itself of a token of which it has said the same before.
+/// Whether `op` is a gateway check that repeats an earlier verdict on the same token.
 fn again(timeline: &Timeline<'_>, op: &Op<'_>, verdict: Verdict) -> bool {
     let says = |op: &Op<'_>| op.answer().is_some_and(|answer| answer.verdict == Some(verdict));
     let before = |other: &Op<'_>| other.op == op.op && other.done < Some(op.call) && says(other);
@@ -323,7 +322,7 @@ fn second_session(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
     answer(outcome).session = Some("another".into());
 }
 
-/// A link that was called after the version before it was acknowledged.
+/// Whether `op` is a link that was called after the previous version was acknowledged.
 fn linked_late(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     let Operation::Approve { ticket, .. } = op.op else { return false };
     let Some(version) = op.answer().and_then(|answer| answer.set_version) else { return false };
@@ -335,7 +334,7 @@ fn linked_late(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     timeline.of_account(op.account.unwrap()).any(before)
 }
 
-/// An unlink by the command that the tombstone cites, asked for once, whose tombstone others were shown.
+/// Whether `op` is an unlink with one attempt, whose tombstone also appears in other replies.
 fn unlink_shown(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     let Operation::Unlink { request, .. } = op.op else { return false };
     let once = timeline.operations.iter().filter(|other| other.op.request() == Some(request)).count() == 1;
@@ -372,7 +371,7 @@ fn watched_sibling(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
 
 fn watch_ends(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
     let session = watched_sibling(timeline, op).unwrap();
-    let Some(Told::Change { set_version, ended, .. }) = answer(outcome).told.first_mut() else { panic!("a change") };
+    let Some(Told::Change { set_version, ended, .. }) = answer(outcome).told.first_mut() else { panic!("expected a change event") };
     let (reason, command, log_index) = ("SELF_LOGOUT".into(), "forged".into(), 1);
     ended.push(Tombstone { session, reason, command, log_index, set_version: *set_version });
 }

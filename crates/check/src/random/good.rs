@@ -1,5 +1,5 @@
-//! Random histories of people who ask the model, each operation at one instant between its call and its answer. Answers are
-//! lost, requests that were lost take effect late or never, and whoever got no answer asks again.
+//! Generates valid histories by running random clients against the model. Each operation takes effect at one instant
+//! between its call and its reply. Replies get lost, lost requests take effect late or never, and clients retry.
 
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
@@ -8,7 +8,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::model::Model;
 use crate::history::{Answer, Body, Event, Level, Note, Operation, Outcome, TicketState, Tombstone, Verdict};
 
-/// An operation under way, or one whose client has given up.
+/// An operation in flight.
 struct Pending {
     id: u64,
     client: String,
@@ -21,15 +21,15 @@ struct People {
     model: Model,
     events: Vec<Event>,
     pending: Vec<Pending>,
-    /// Lost on the way there: they may still arrive.
+    /// Requests that timed out before being applied and may still arrive.
     ghosts: Vec<Operation>,
-    /// To be asked again.
+    /// Requests to retry, with their clients.
     again: Vec<(String, Operation)>,
     watched: std::collections::BTreeMap<String, u64>,
     made: u64,
 }
 
-/// A history of about `actions` events about `accounts`, right in every respect.
+/// A valid history of `actions` random steps on `accounts`.
 pub(super) fn history(seed: u64, actions: usize, accounts: &[&str]) -> Vec<Event> {
     let mut people = People {
         chance: StdRng::seed_from_u64(seed),
@@ -85,7 +85,7 @@ impl People {
         self.note(Note::Leader { shard: 200, node, term });
     }
 
-    /// Somebody asks for something.
+    /// Starts a retry or a new request.
     fn ask(&mut self, accounts: &[&str]) {
         if self.chance.random_bool(0.6)
             && let Some(index) = (0..self.again.len()).choose(&mut self.chance)
@@ -121,7 +121,7 @@ impl People {
         format!("r{}", self.chance.random::<u32>())
     }
 
-    /// Mostly a ticket that stands in one of these states; now and then any of the latest.
+    /// Usually picks a ticket in one of `states`, and sometimes any recent ticket.
     fn ticket(&mut self, account: &str, states: &[TicketState]) -> Option<(String, String)> {
         let held: Vec<String> = self.model.held().into_iter().rev().take(4).map(|held| held.ticket).collect();
         let fits = self.model.tickets_of(account, states);
@@ -140,7 +140,7 @@ impl People {
             30..62 => {
                 let (ticket, device_key) = self.ticket(&account, &[TicketState::Scanned])?;
                 let replaces = one.filter(|_| self.chance.random_bool(0.2));
-                // The request of an approval is the ticket's: a retry is the same one.
+                // The request id is derived from the ticket, so that retries share it.
                 Operation::Approve { account, request: format!("a-{ticket}"), ticket, device_key, replaces }
             }
             62..65 => Operation::Deny { ticket: self.ticket(&account, &[TicketState::Scanned])?.0, account },
@@ -157,7 +157,7 @@ impl People {
             89..93 => Operation::RotateKey { account, session: one?, device_key: format!("k-{request}"), request },
             93..95 => Operation::Lock { account, request },
             95..99 => Operation::Unlock { account, request },
-            // Only one of the accounts is ever deleted, and late.
+            // Only one account is ever deleted, and only late in the run.
             _ if account == "b" && self.events.len() > 150 => Operation::Delete { account, request },
             _ => Operation::List { account, level: Level::Linearizable },
         })
@@ -194,7 +194,7 @@ impl People {
         })
     }
 
-    /// The cluster does something of what it was asked for.
+    /// Applies one pending request to the model.
     fn serve(&mut self) {
         let age = self.chance.random_range(0..3);
         let waiting: Vec<usize> = (0..self.pending.len()).filter(|i| self.pending[*i].outcome.is_none()).collect();
@@ -203,7 +203,7 @@ impl People {
         pending.outcome = self.model.apply(&pending.op, age);
     }
 
-    /// Somebody is answered, or gives up.
+    /// Delivers one reply, or lets a request time out.
     fn answer(&mut self) {
         let Some(index) = (0..self.pending.len()).choose(&mut self.chance) else { return };
         let is_lost = self.chance.random_bool(0.08);
@@ -235,7 +235,7 @@ impl People {
         self.push(pending.id, &pending.client, Body::Return { op, outcome });
     }
 
-    /// What was lost arrives after all.
+    /// Applies a delayed request.
     fn haunt(&mut self) {
         if let Some(index) = (0..self.ghosts.len()).choose(&mut self.chance) {
             let op = self.ghosts.swap_remove(index);
@@ -243,7 +243,7 @@ impl People {
         }
     }
 
-    /// Everything that is under way ends; then everybody is asked about, and nothing may fail.
+    /// Completes all pending operations, then validates every session in a fault-free period.
     fn settle(&mut self, accounts: &[&str]) {
         for mut pending in std::mem::take(&mut self.pending) {
             if pending.outcome.is_none() {
@@ -266,7 +266,7 @@ impl People {
             let mut ops: Vec<Operation> = everybody.into_iter().map(validate).collect();
             ops.push(Operation::List { account: name.clone(), level: Level::Linearizable });
             for op in ops {
-                // The first attempt at the list is lost, and that is no harm yet.
+                // The first attempt at the list is lost, which the liveness checker allows.
                 if matches!(op, Operation::List { .. }) {
                     self.call("scan", op.clone());
                     let lost = self.pending.remove(0);
@@ -285,7 +285,7 @@ impl People {
 }
 
 impl People {
-    /// One gateway hears of all that has ended; another one judges a token of everybody by itself, twice.
+    /// One gateway receives all revocations. Another checks a token of every session twice.
     fn ask_gateways(&mut self, accounts: &[&str]) {
         let mut ended = Vec::new();
         for account in accounts {
@@ -314,7 +314,7 @@ impl People {
         }
     }
 
-    /// Somebody is told something at once.
+    /// Records a call and its immediate reply.
     fn hear(&mut self, client: &str, op: Operation, answer: Answer) {
         self.call(client, op);
         if let Some(pending) = self.pending.pop() {
@@ -327,7 +327,7 @@ fn checked(account: &str, session: &str) -> Operation {
     Operation::Check { account: account.into(), session: session.into(), token: format!("token of {session}") }
 }
 
-/// The same without any version, as a system would tell it that has none.
+/// The same history without versions, as a system that has none would produce it.
 pub(super) fn without_versions(events: &[Event]) -> Vec<Event> {
     let mut events = events.to_vec();
     for event in &mut events {

@@ -1,4 +1,4 @@
-//! What a correct cluster would answer: one account, one ticket at a time, nothing lost. Written from domain.md.
+//! A sequential reference model of a correct cluster, written from the specification.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ struct Live {
     is_primary: bool,
 }
 
-/// An account at one moment, as an older replica would still have it.
+/// An earlier state of an account, as a lagging replica would have it.
 #[derive(Clone)]
 struct Past {
     version: u64,
@@ -32,7 +32,7 @@ pub(super) struct Account {
     is_locked: bool,
     is_deleted: bool,
     next_seq: u64,
-    /// Raised by what voids earlier scans (I22).
+    /// Raised by commands that invalidate earlier scans (I22).
     epoch: u64,
     phone_key: Option<String>,
 }
@@ -41,10 +41,10 @@ struct Ticket {
     key: String,
     state: TicketState,
     account: Option<String>,
-    /// Of the account, when the ticket was scanned last.
+    /// The account's epoch at the last scan.
     epoch: u64,
     outcome: Option<Outcome>,
-    /// Whom the approval that was accepted replaces.
+    /// The session that the accepted approval replaces.
     replaced: Option<String>,
 }
 
@@ -92,7 +92,7 @@ impl Account {
         Member { id, seq: Some(seq) }
     }
 
-    /// One change: who comes is in `live` already, who leaves is taken out here.
+    /// Commits one change. The `added` sessions are already in `live`; those in `leave` are removed here.
     fn change(
         &mut self,
         added: Vec<Member>,
@@ -117,8 +117,7 @@ impl Account {
 }
 
 impl Model {
-    /// What the operation does and is answered; none if it has nothing to say yet. `age` is by how many states a local
-    /// read is behind.
+    /// Applies `op` and returns its outcome, or `None` if it must keep waiting. A local read lags by `age` states.
     pub(super) fn apply(&mut self, op: &Operation, age: usize) -> Option<Outcome> {
         self.log_index += 1;
         if let Some(kept) = op.request().filter(|_| !matches!(op, Operation::Approve { .. })) {
@@ -149,7 +148,7 @@ impl Model {
         self.tickets.iter().map(held).collect()
     }
 
-    /// Tickets in one of these states that this account may still do something about.
+    /// The tickets in one of `states` that are not bound to another account.
     pub(super) fn tickets_of(&self, account: &str, states: &[TicketState]) -> Vec<String> {
         let fits = |ticket: &Ticket| {
             states.contains(&ticket.state) && ticket.account.as_ref().is_none_or(|bound| bound == account)
@@ -236,7 +235,7 @@ impl Model {
                 let stubs = leave.iter().map(|id| account.ended[id].clone()).collect();
                 ended(stubs, account.version)
             }
-            other => panic!("{other:?} is no command of an account"),
+            other => panic!("{other:?} is not an account command"),
         }
     }
 
@@ -278,7 +277,7 @@ impl Model {
                 let told = account.told(*from, age.is_multiple_of(2));
                 ok(Answer { told, ..Answer::default() })
             }
-            other => panic!("{other:?} is no read"),
+            other => panic!("{other:?} is not a read"),
         }
     }
 
@@ -297,7 +296,7 @@ impl Model {
         | Operation::Cancel { ticket: id }
         | Operation::WatchLinked { ticket: id, .. }) = op
         else {
-            panic!("{op:?} is about no ticket")
+            panic!("{op:?} is not a ticket operation")
         };
         let Some(ticket) = self.tickets.get_mut(id) else { return Some(refused("TICKET_NOT_FOUND")) };
         let over = ticket.outcome.clone();

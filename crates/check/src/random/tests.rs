@@ -1,5 +1,4 @@
-//! The checkers against themselves: no alarm on good histories, an alarm on every bad one, and two makes of one check that
-//! agree.
+//! The checkers accept every valid history and flag every corrupted one, and the two linearizability checks agree.
 use std::collections::BTreeMap;
 
 use rand::SeedableRng as _;
@@ -44,7 +43,7 @@ fn every_single_change_is_found() {
     for seed in 0..150 {
         let events = history(seed, 700, &ACCOUNTS);
         let mut chance = StdRng::seed_from_u64(seed);
-        let of_notes = ["a ticket is lost", "tickets that nobody opened", "two leaders of one term"];
+        let of_notes = ["a ticket is lost", "stored tickets were never opened", "two leaders in one term"];
         let by_note = of_notes.into_iter().enumerate().map(|(which, name)| (name, changes::of_notes(&events, which)));
         let by_outcome = changes::ALL.iter().map(|change| (change.name, change.apply(&events, &mut chance)));
         for (name, changed) in by_outcome.chain(by_note) {
@@ -61,9 +60,9 @@ fn every_single_change_is_found() {
         println!("{name:<46} {made:>6} {found:>6} {without:>17}");
         (all, bare) = (all + made, bare + without);
     }
-    println!("without versions {bare} of {all} are found");
+    println!("without versions, {bare} of {all} are detected");
     for (name, (made, found, _)) in &table {
-        assert!(*made >= 20, "{name}: only {made} were made");
+        assert!(*made >= 20, "{name}: only {made} cases were generated");
         assert_eq!(made, found, "{name}");
     }
     assert_eq!(table.len(), changes::ALL.len() + 3);
@@ -71,10 +70,10 @@ fn every_single_change_is_found() {
 
 #[test]
 fn the_sweep_by_version_and_the_search_agree() {
-    // Kinds of change that both can see: they are about sets, verdicts and the order of versions.
+    // Corruptions that both checks can detect: those of sets, verdicts and version order.
     let both = [
         "a list drops a sibling",
-        "a list brings back who was unlinked",
+        "a list shows an unlinked session",
         "a read goes back by one version",
         "a read is far ahead",
         "SIGNED_OUT becomes VALID",
@@ -97,12 +96,13 @@ fn the_sweep_by_version_and_the_search_agree() {
             if found == Found::Undecided {
                 continue;
             }
-            // Of a session of whose link nobody was told the search knows nothing, and the sweep what sets and tombstones show.
+            // The search ignores sessions whose link no reply reported; the sweep learns of them from sets and
+            // tombstones.
             let may_miss = !swept.is_empty() && has_untold(&timeline);
             if (found == Found::Order) != swept.is_empty() && !(found == Found::Order && may_miss) {
                 let line = |event| serde_json::to_string(event).unwrap() + "\n";
                 let lines = events.iter().map(line).collect::<String>();
-                panic!("seed {seed}, {name}: the search says {found:?}, the sweep {swept:?} of\n{lines}");
+                panic!("seed {seed}, {name}: the search returned {found:?}, but the sweep returned {swept:?} for\n{lines}");
             }
             match found {
                 Found::Order => decided.0 += u64::from(!may_miss),
@@ -110,7 +110,7 @@ fn the_sweep_by_version_and_the_search_agree() {
             }
         }
     }
-    println!("{} orders and {} without one, the same by sweep and by search", decided.0, decided.1);
+    println!("sweep and search agree on {} linearizable and {} non-linearizable histories", decided.0, decided.1);
     assert!(decided.0 >= 150 && decided.1 >= 300, "{decided:?} were decided");
 }
 

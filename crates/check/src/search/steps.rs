@@ -1,5 +1,5 @@
-//! What the search places: each mutation with all its attempts as one step, each linearizable read as one; and what a
-//! step makes of a session set. Written from domain.md, as the smallest model that can tell right from wrong.
+//! The steps that the search orders, and their effect on a minimal model of the session set. A step is one linearizable
+//! read, or one mutation with all its attempts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,37 +7,36 @@ use super::earlier;
 use crate::history::{Answer, Operation, Verdict};
 use crate::timeline::{Op, Position, Timeline, ids};
 
-/// The session set, as far as a history can know it.
+/// The session set, as far as the history reveals it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct State<'a> {
     version: u64,
     live: BTreeSet<&'a str>,
-    /// Live companions of which no answer told; links of unknown outcome make them.
+    /// Live companions whose id no reply reported, created by links with an unknown outcome.
     nameless: usize,
-    /// And phones.
+    /// The same for primaries.
     nameless_phones: usize,
 }
 
-/// One step.
 #[derive(Clone, Debug)]
 pub(super) struct Step<'a> {
     /// Earliest call.
     pub(super) call: Position,
-    /// Earliest answer; none if its outcome is unknown, and then it may never happen.
+    /// Earliest reply. `None` if the outcome is unknown, in which case the step may never happen.
     pub(super) done: Option<Position>,
     what: What<'a>,
-    /// The version that it made or saw, as each answer tells it: one, if all is right.
+    /// The version that it created or saw, according to each reply. A correct history has at most one.
     versions: BTreeSet<u64>,
-    /// The whole set after it, as each answer tells it.
+    /// The set after this step, according to each reply.
     sets: BTreeSet<BTreeSet<&'a str>>,
     known: std::rc::Rc<Known<'a>>,
-    /// Its attempts do not ask for the same.
+    /// The attempts have different arguments.
     is_unclear: bool,
-    /// An attempt was answered: that is the one.
+    /// An attempt was answered, so its arguments are authoritative.
     is_told: bool,
 }
 
-/// What is known of an account's sessions from the whole history.
+/// The account's sessions whose ids were reported anywhere in the history.
 #[derive(Debug)]
 struct Known<'a> {
     named: BTreeSet<&'a str>,
@@ -46,11 +45,10 @@ struct Known<'a> {
 
 #[derive(Clone, Debug)]
 enum What<'a> {
-    /// A companion comes, of this id if it is known; these leave.
+    /// Adds a companion, whose id may be unknown, and ends some sessions.
     Come(Option<&'a str>, Ends<'a>),
-    /// A phone comes; these leave.
+    /// Adds a primary and ends some sessions.
     Phone(Option<&'a str>, Ends<'a>),
-    /// These leave.
     Leave(Ends<'a>),
     Set,
     One(&'a str, bool),
@@ -59,9 +57,8 @@ enum What<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Ends<'a> {
     These(Vec<&'a str>),
-    /// All but this one and the primary.
+    /// All sessions except this one and the primary.
     AllBut(&'a str),
-    /// The primary.
     Primary,
     Everybody,
 }
@@ -71,7 +68,7 @@ impl<'a> Step<'a> {
         matches!(self.what, What::Set | What::One(..))
     }
 
-    /// The state after it; none if it cannot come here.
+    /// The state after this step; `None` if the step is impossible in `state`.
     pub(super) fn after(&self, state: &State<'a>) -> Option<State<'a>> {
         let mut after = state.clone();
         match &self.what {
@@ -101,7 +98,7 @@ impl<'a> Step<'a> {
         fits.then_some(after)
     }
 
-    /// A set shows the live sessions that are known, and as many others as there are nameless ones.
+    /// Whether `set` has exactly the known live sessions, plus one other session for each anonymous one.
     fn shows(&self, set: &BTreeSet<&'a str>, state: &State<'a>) -> bool {
         let (named, others): (BTreeSet<&str>, BTreeSet<&str>) =
             set.iter().copied().partition(|session| self.known.named.contains(session));
@@ -117,7 +114,7 @@ impl<'a> Step<'a> {
                     if named.contains(session) {
                         state.live.remove(session).then_some(())?;
                     } else if of_phone && state.nameless_phones > 0 {
-                        // Another phone ends the one before, whoever else it ends.
+                        // Replacing the primary always ends the previous one.
                         state.nameless_phones -= 1;
                     } else {
                         state.nameless = state.nameless.checked_sub(1)?;
@@ -142,7 +139,7 @@ impl<'a> Step<'a> {
     }
 }
 
-/// The steps of an account; none if it is older than the history, or a link is told of that nobody asked for.
+/// The steps of an account. `None` if it predates the history, or a link has no call or is ambiguous.
 pub(super) fn of<'a>(timeline: &Timeline<'a>, account: &str, versions: bool) -> Option<Vec<Step<'a>>> {
     let of_account = || timeline.births.iter().filter(|(_, birth)| birth.account == account);
     let known = std::rc::Rc::new(Known {
@@ -183,7 +180,8 @@ pub(super) fn of<'a>(timeline: &Timeline<'a>, account: &str, versions: bool) -> 
 }
 
 impl<'a> Step<'a> {
-    /// What another attempt tells. An answer is exact; a watch of a ticket knows the session, and not who was replaced.
+    /// Merges another attempt. A reply is authoritative; a ticket watch reports the new session, but not the replaced
+    /// one.
     fn merge(&mut self, op: &Op<'a>, what: What<'a>) {
         let is_exact = op.answer().is_some() || self.done.is_none();
         self.what = match (self.what.clone(), what) {
@@ -205,7 +203,7 @@ impl<'a> Step<'a> {
 
     fn learn(&mut self, answer: &'a Answer, done: Position, versions: bool) {
         self.done = earlier(self.done, done);
-        // The tombstone knows better than an answer that an earlier command had made it so.
+        // Prefer the tombstone's version: an earlier command may have ended the session.
         let version = answer.tombstones.iter().find_map(|tombstone| tombstone.version()).or(answer.set_version);
         self.versions.extend(version.filter(|_| versions));
         self.sets.extend(answer.sessions.as_deref().map(ids));
@@ -219,9 +217,9 @@ fn read<'a>(op: &Op<'a>, known: &std::rc::Rc<Known<'a>>, versions: bool) -> Opti
     let answer = op.answer()?;
     let (what, set) = match op.op {
         Operation::Validate { session, .. } => match answer.verdict? {
-            // Of a session that no answer told of nothing is known but the version.
+            // For a session whose link was never reported, only the version can be checked.
             _ if !known.named.contains(session.as_str()) => (What::Set, None),
-            // Whatever home says of it.
+            // A held unlink implies nothing about the state in the home region.
             Verdict::Suspended if answer.held => (What::Set, None),
             Verdict::Valid | Verdict::Suspended => (What::One(session, true), None),
             Verdict::SignedOut => (What::One(session, false), None),
@@ -243,8 +241,8 @@ fn read<'a>(op: &Op<'a>, known: &std::rc::Rc<Known<'a>>, versions: bool) -> Opti
     })
 }
 
-/// Which mutation an operation attempts, under a name that all its attempts share, and what it does as far as this attempt
-/// tells. None if it is none, or is known to have changed nothing.
+/// The key shared by all attempts of the mutation, and its effect according to this attempt. `None` if `op` is not a
+/// mutation or is known to have changed nothing.
 fn mutation<'a>(op: &Op<'a>) -> Option<(String, What<'a>)> {
     let answer = op.answer();
     let session = answer.and_then(|answer| answer.session.as_deref());
