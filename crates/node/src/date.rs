@@ -1,4 +1,4 @@
-//! The `date` header from the node's own clock: hyper would take the machine's, and simulated runs would differ.
+//! Sets the `date` header from the node's clock. hyper would use the system clock, which breaks simulation determinism.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -11,7 +11,6 @@ use kindred_core::env::Env;
 pub struct DateLayer(Env);
 
 impl DateLayer {
-    /// From this clock.
     pub fn new(env: Env) -> Self {
         Self(env)
     }

@@ -1,14 +1,17 @@
-//! Composes a whole node: replicas, frontends and listeners, over whatever engine, clock and network it is given.
+//! Assembles a node (replicas, frontend and listeners) from an injected storage engine, clock and network. Start
+//! reading at [`Node::start`].
 //!
 //! ```text
-//!   gateways ──gRPC──► who may ──► frontend ──Shards──► replicas ──peer stream──► other nodes
-//!                                                          │
-//!                                                    Engine, LogWriter
+//!   gateways ──gRPC──► authz ──► frontend ──Shards──► replicas ──peer stream──► other nodes
+//!                                                        │
+//!                                                  Engine, LogWriter
 //! ```
 //!
-//! **Invariant:** nothing here names RocksDB, a socket type, TLS or a clock; the binary and the simulator construct the
-//! same node from different parts. **Invariant:** every connection has a [`kindred_wire::caller::Caller`]: proved by its
-//! certificate or, where the configuration says plaintext, granted.
+//! This crate must not depend on RocksDB, a socket type, TLS or the system clock: the binary and the simulator build
+//! the same node from different parts.
+//!
+//! **Invariant:** every connection has a [`kindred_wire::caller::Caller`], taken from its certificate or, in plaintext
+//! mode, from the configuration.
 
 mod date;
 mod limits;
@@ -39,117 +42,97 @@ use tonic::service::Routes;
 
 pub use limits::Limits;
 
-/// Calls under way may take this long to finish once the node stops.
+/// Grace period for in-flight calls at shutdown.
 const FINISH_WITHIN: Duration = Duration::from_secs(1);
-/// How often health is looked at while the node does not serve: whoever waits for it is told soon.
+/// Health poll interval while the node is not serving. Short, so that readiness is reported promptly.
 const LOOKS_SOON: Duration = Duration::from_millis(50);
-/// And while it does. It loses touch with a leader only after seconds.
+/// Health poll interval while the node is serving. Losing contact with a leader takes seconds anyway.
 const LOOKS_AGAIN: Duration = Duration::from_millis(500);
 
-/// What a node is made of.
+/// Dependencies and configuration of a node.
 pub struct Options {
-    /// Where it keeps everything.
     pub engine: Arc<dyn Engine>,
-    /// The node's one log writer, over the same engine.
+    /// Must write to `engine`.
     pub log_writer: LogWriter,
-    /// Time and chance.
     pub env: Env,
-    /// Sockets.
     pub net: Arc<dyn Net>,
-    /// This node's name.
     pub name: String,
-    /// Where other nodes reach it, `host:port`.
+    /// Advertised peer address, `host:port`.
     pub address: String,
-    /// This node's region.
     pub region: String,
-    /// Its zone within the region; empty for none.
+    /// Empty if the node has no zone.
     pub zone: String,
-    /// Node-to-node addresses by node name. The nodes in it form a new cluster; one that is not in it joins theirs.
+    /// Peer addresses by node name. The listed nodes bootstrap a new cluster; an unlisted node joins it.
     pub peers: BTreeMap<String, String>,
-    /// For so long from now on a cluster may be founded; then this node only joins one ([`kindred_replica::Options::founds_for`]).
+    /// How long after start the node may bootstrap a cluster. After that it can only join one.
     pub founds_for: Duration,
-    /// A node of which nothing is heard for so long loses its votes to others.
+    /// A node that is unreachable for this long is replaced as a voter.
     pub replace_after: Duration,
-    /// The shard map.
     pub map: ShardMap,
-    /// Open the secret keys of the regions whose shards it may lead.
+    /// Decrypt the secret keys of the regions whose shards this node may lead.
     pub keks: vault::Keks,
-    /// Where gateways connect.
+    /// Listen address for gateways.
     pub listen_gateway: String,
-    /// Where other nodes connect.
+    /// Listen address for other nodes.
     pub listen_node: String,
-    /// Raft timings.
     pub raft: Raft,
-    /// Who may hold the saga at named points.
     pub points: NamedPoints,
-    /// Bounds of both listeners.
+    /// Applies to both gRPC listeners.
     pub limits: Limits,
-    /// Who connections are from that prove nothing. None: they are refused.
+    /// Roles for unauthenticated connections. `None` refuses them.
     pub plaintext: Option<Plaintext>,
-    /// The operations port; simulations have none.
+    /// The health and metrics port. `None` in simulations.
     pub operations: Option<operations::Options>,
-    /// Tokens that it signs.
     pub tokens: Tokens,
 }
 
-/// Tokens: what they call the cluster, and where their public keys are fetched.
+/// Token issuer settings.
 #[derive(Default)]
 pub struct Tokens {
-    /// What they have as `iss`; without one it follows from the cluster's id.
+    /// The `iss` claim. Derived from the cluster id by default.
     pub issuer: Option<String>,
-    /// Whether they name their status lists, which must then be found under the issuer.
+    /// Whether tokens reference their status lists, which must then be served under the issuer URL.
     pub status_lists: bool,
-    /// Public keys over HTTP.
+    /// HTTP listener for public keys and status lists.
     pub web: Option<web::Options>,
 }
 
-/// Who may hold the saga at named points.
+/// Who controls the failpoints that pause the pairing saga.
 #[derive(Clone, Default)]
 pub enum NamedPoints {
-    /// Nobody.
     #[default]
     Off,
-    /// Whoever calls the testing service (proto/kindred/testing/v1).
+    /// Callers of the testing service (proto/kindred/testing/v1).
     Served,
-    /// Whoever made the node.
+    /// The code that constructs the node.
     Given(Arc<dyn Points>),
 }
 
-/// Roles without proof. Whoever reaches the gateway listener has `gateway`, whoever reaches the node listener is a node.
+/// Roles of unauthenticated connections. Any client of the node listener is treated as a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plaintext {
-    /// Role of whoever connects to the gateway listener.
+    /// Role of any client of the gateway listener.
     pub gateway: Role,
 }
 
-/// Raft timings.
 #[derive(Debug, Clone, Copy)]
 pub struct Raft {
-    /// Between heartbeats, ms.
     pub heartbeat_ms: u64,
-    /// Shortest election timeout, ms.
     pub election_min_ms: u64,
-    /// Longest election timeout, ms.
     pub election_max_ms: u64,
-    /// Entries between snapshots.
     pub snapshot_every_entries: u64,
 }
 
-/// Why a node did not start.
+/// Failure to start a node.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The region is not in the map.
     #[error("region `{0}` is not in the shard map")]
     UnknownRegion(String),
-    /// An address cannot be bound.
-    #[error("listen on {address}: {source}")]
+    #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// The address.
         address: String,
-        /// Why.
         source: std::io::Error,
     },
-    /// The replicas did not start.
     #[error(transparent)]
     Replica(#[from] kindred_replica::Error),
 }
@@ -161,13 +144,13 @@ pub struct Node {
     leaving: CancellationToken,
     stop: CancellationToken,
     servers: Vec<tokio::task::JoinHandle<()>>,
-    /// Tells how the node is, up to its very end.
+    /// Health reporting and HTTP tasks, which run until shutdown completes.
     watching: Vec<tokio::task::JoinHandle<()>>,
 }
 
 impl Node {
-    /// Starts it. Returns once all listeners are bound; health tells when it serves.
-    // Boxed, so that it is compiled once, here.
+    /// Returns once all listeners are bound. The health service reports when the node is serving.
+    // Boxed so that the future is compiled once, in this crate.
     #[inline(never)]
     pub fn start(options: Options) -> LocalBoxFuture<'static, Result<Self, Error>> {
         Box::pin(Self::assemble(options))
@@ -253,18 +236,17 @@ impl Node {
         Ok(Self { replicas, gateway_address, leaving, stop, servers, watching })
     }
 
-    /// Where gateways connect.
+    /// The bound address of the gateway listener.
     pub fn gateway_address(&self) -> &str {
         &self.gateway_address
     }
 
-    /// The replicas, for status.
     pub fn replicas(&self) -> &Arc<Replicas> {
         &self.replicas
     }
 
-    /// Unready first, so that nobody is sent here any more; then leadership is handed over, what is under way is finished,
-    /// connections are told to go away, and all stops. Membership never changes.
+    /// Shuts down gracefully: reports not ready so that no new traffic arrives, transfers leadership, sends GOAWAY,
+    /// drains in-flight calls and stops the replicas. Raft membership does not change.
     pub async fn shutdown(self, within: Duration) {
         self.leaving.cancel();
         let _ = tokio::time::timeout(within, async {
@@ -272,7 +254,7 @@ impl Node {
             self.stop.cancel();
             let aborts: Vec<_> = self.servers.iter().map(tokio::task::JoinHandle::abort_handle).collect();
             let finished = futures::future::join_all(self.servers);
-            // Calls end by themselves; watches do not, and are resumed elsewhere.
+            // Unary calls finish on their own. Watches do not; clients resume them on another node.
             if tokio::time::timeout(FINISH_WITHIN, finished).await.is_err() {
                 aborts.iter().for_each(tokio::task::AbortHandle::abort);
             }
@@ -283,7 +265,7 @@ impl Node {
     }
 }
 
-/// What gateways and operators may call, but for health.
+/// The services for gateways and operators, except health.
 fn public(
     replicas: &Arc<Replicas>,
     (points, holds): (Arc<dyn Points>, Option<points::Holds>),
@@ -301,7 +283,7 @@ fn public(
     routes.add_service(points::Service::new(holds, status))
 }
 
-/// Serving while every shard of the node has a leader that it knows; NOT_SERVING before that and once it is leaving.
+/// Reports SERVING while every hosted shard has a known leader and the node is not shutting down.
 async fn report_health(
     replicas: Arc<Replicas>,
     reporter: tonic_health::server::HealthReporter,
@@ -327,8 +309,8 @@ async fn report_health(
     }
 }
 
-/// A node that the cluster was recovered without could only say UNDETERMINED, for as long as it runs, and clients take that for an
-/// answer. So it takes no calls any more, and they ask another node.
+/// Closes the gateway listener once a disaster recovery has fenced this node. It could only return UNDETERMINED, which
+/// clients accept as an answer; refusing connections makes them try another node.
 async fn close_if_left_behind(replicas: Arc<Replicas>, open: CancellationToken) {
     replicas.left_behind().await;
     open.cancel();

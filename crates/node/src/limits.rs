@@ -1,33 +1,31 @@
-//! Bounds of the listeners (architecture.md §10). The defaults here are the defaults of the configuration.
+//! Listener limits (docs/reference/limits.md). These defaults are also the configuration defaults.
 
 use std::time::Duration;
 
-/// What a node takes from whoever connects.
+/// Resource limits for incoming connections.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Connections of gateways and operators; the next one is closed unheard.
+    /// Gateway and operator connections. Any beyond this are closed before the handshake.
     pub connections_max: usize,
-    /// Connections of other nodes.
     pub node_connections_max: usize,
-    /// Calls under way on one connection.
     pub streams_per_connection_max: u32,
-    /// Names and values of the headers of one call, bytes.
+    /// Total size of one call's header names and values.
     pub header_bytes_max: u32,
-    /// One request of the public services, bytes.
+    /// Size of one request to the public services.
     pub request_bytes_max: usize,
-    /// From the connection to the end of its handshake, and from there to its first request's connection preface.
+    /// Timeout for the TLS handshake, and again for the HTTP/2 preface after it.
     pub handshake_within: Duration,
-    /// Work on one call; a stream counts until it begins.
+    /// Deadline for one call. For a streaming call it applies until the stream starts.
     pub call_within: Duration,
-    /// A connection on which nothing was heard for so long is asked whether it lives.
+    /// Idle time before a keepalive ping.
     pub keepalive_interval: Duration,
-    /// That long it has to answer.
+    /// Time allowed for the reply to a keepalive ping.
     pub keepalive_within: Duration,
-    /// A gateway's connection takes no new calls after this time, give or take a tenth: its client connects anew.
+    /// Age (±10%) at which a gateway connection gets GOAWAY, so that its client reconnects.
     pub connection_age: Duration,
-    /// The same for the connection of a node, whose one stream is cut.
+    /// Like `connection_age`, for a peer connection. Its single stream is cut.
     pub node_connection_age: Duration,
-    /// What is under way on a connection that is too old may take that long.
+    /// Time that in-flight calls have to finish after GOAWAY.
     pub connection_grace: Duration,
 }
 

@@ -1,20 +1,13 @@
-//! Names and help texts of this crate's metrics.
+//! Metric names and descriptions.
 
 use metrics::{Unit, describe_counter, describe_gauge};
 
-/// Open connections, by listener.
 pub const CONNECTIONS: &str = "kindred_node_connections";
-/// Connections that came to nothing, by listener and why.
 pub const CONNECTIONS_REFUSED: &str = "kindred_node_connections_refused_total";
-/// Connections that were told to go away because of their age, by listener.
 pub const CONNECTIONS_AGED: &str = "kindred_node_connections_aged_total";
-/// 1 while the node is ready.
 pub const READY: &str = "kindred_node_ready";
-/// Synced writes of the log writer.
 pub const LOG_SYNCS: &str = "kindred_node_log_syncs_total";
-/// Batches of all shards in them.
 pub const LOG_BATCHES: &str = "kindred_node_log_batches_total";
-/// Bytes in them.
 pub const LOG_BYTES: &str = "kindred_node_log_bytes_total";
 
 const LISTENERS: &str = "listener: gateway, node";
@@ -26,16 +19,16 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
         CONNECTIONS_REFUSED,
         "counter",
         "listener: gateway, node; why: full, handshake, late",
-        "Connections refused: too many, a handshake that failed, a handshake that took too long",
+        "Connections refused: limit reached (full), handshake failed (handshake) or timed out (late)",
     ),
-    (CONNECTIONS_AGED, "counter", LISTENERS, "Connections told to go away because of their age"),
+    (CONNECTIONS_AGED, "counter", LISTENERS, "Connections closed on reaching their maximum age"),
     (READY, "gauge", "", "1 while the node is ready"),
-    (LOG_SYNCS, "counter", "", "Synced writes of the log writer"),
-    (LOG_BATCHES, "counter", "", "Batches of all shards in the synced writes"),
-    (LOG_BYTES, "counter", "", "Bytes of keys and values in the synced writes"),
+    (LOG_SYNCS, "counter", "", "Synced writes by the log writer"),
+    (LOG_BATCHES, "counter", "", "Batches in synced writes, over all shards"),
+    (LOG_BYTES, "counter", "", "Key and value bytes in synced writes"),
 ];
 
-/// Registers the help texts.
+/// Registers the descriptions.
 pub fn describe() {
     for (name, kind, labels, help) in ALL {
         let unit = if *name == LOG_BYTES { Unit::Bytes } else { Unit::Count };
@@ -43,7 +36,7 @@ pub fn describe() {
             "counter" => describe_counter!(*name, unit, *help),
             _ => describe_gauge!(*name, unit, *help),
         }
-        // Whoever alarms on a rise needs the zero before it.
+        // Alerts on an increase need an initial zero sample.
         if *kind == "counter" && labels.is_empty() {
             ::metrics::counter!(*name).increment(0);
         }

@@ -1,10 +1,13 @@
-//! The operations port: plain HTTP/1.1 for whoever watches the process. It tells nothing of accounts and changes nothing.
+//! The operations port: health probes and metrics over plain HTTP/1.1. It is read-only and exposes no account data.
 //!
 //! ```text
-//!   /livez     200 while the runtime and the disk answer; never a matter of quorum: a restart would not bring one
-//!   /readyz    200 while this node serves        /startupz  200 once it belongs to a cluster and runs its replicas
-//!   /metrics   Prometheus text                   anything but 200 comes with the reasons, as JSON
+//!   /livez     200 while the runtime and the disk respond; ignores quorum, which a restart would not restore
+//!   /readyz    200 while this node is serving
+//!   /startupz  200 once the node belongs to a cluster and runs its replicas
+//!   /metrics   Prometheus text
 //! ```
+//!
+//! A failing probe lists its reasons as JSON.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,29 +28,25 @@ use tokio_util::sync::CancellationToken;
 
 use crate::metrics;
 
-/// Connections at a time.
 const CONNECTIONS_MAX: usize = 64;
-/// Between two looks at the runtime and the disk.
 const BEAT: Duration = Duration::from_millis(500);
-/// A runtime that was not seen to run for so long is not alive.
+/// Liveness fails if the runtime stalls for this long.
 const LOOP_SILENCE_MAX_MS: u64 = 10_000;
-/// A log writer that has not got through for so long is not alive: fdatasync hangs.
+/// Liveness fails if no log write completes for this long, as when fdatasync hangs.
 const DISK_SILENCE_MAX_MS: u64 = 20_000;
 
 /// Renders the metrics as Prometheus text.
 pub type Render = Arc<dyn Fn() -> String + Send + Sync>;
 
-/// The operations port.
 pub struct Options {
-    /// Plain sockets.
+    /// Must not use TLS.
     pub net: Arc<dyn Net>,
-    /// Where it listens, `host:port`.
+    /// `host:port`.
     pub listen: String,
-    /// What /metrics answers.
     pub render: Render,
 }
 
-/// When runtime and disk were last seen to work, by the node's monotonic clock, ms.
+/// When the runtime and the disk last made progress, on the monotonic clock.
 struct Pulse {
     loop_ms: AtomicU64,
     disk_ms: AtomicU64,
@@ -58,11 +57,11 @@ impl Pulse {
         Self { loop_ms: AtomicU64::new(now_ms), disk_ms: AtomicU64::new(now_ms) }
     }
 
-    /// What was not seen to work for too long, one line each.
+    /// One message per stalled component.
     fn silent(&self, now_ms: u64) -> Vec<String> {
         let parts = [
-            (&self.loop_ms, LOOP_SILENCE_MAX_MS, "the runtime has run nothing"),
-            (&self.disk_ms, DISK_SILENCE_MAX_MS, "the log writer has not got through"),
+            (&self.loop_ms, LOOP_SILENCE_MAX_MS, "the async runtime has been stalled"),
+            (&self.disk_ms, DISK_SILENCE_MAX_MS, "the log writer has been stalled"),
         ];
         let silent = parts.into_iter().map(|(at, max_ms, what)| {
             let silent_ms = now_ms.saturating_sub(at.load(Ordering::Relaxed));
@@ -72,13 +71,13 @@ impl Pulse {
     }
 }
 
-/// What the port tells of.
+/// The parts of the node that this port reports on.
 #[derive(Clone)]
 pub(crate) struct Watched {
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) log_writer: LogWriter,
     pub(crate) env: Env,
-    /// Set as soon as the node is told to stop.
+    /// Cancelled when shutdown begins.
     pub(crate) leaving: CancellationToken,
 }
 
@@ -89,7 +88,7 @@ struct Told {
     render: Render,
 }
 
-/// Serves until it is aborted.
+/// Serves until aborted.
 pub(crate) async fn run(watched: Watched, listener: Box<dyn Listener>, render: Render) {
     let now_ms = watched.env.clock.monotonic_ms();
     let pulse = Arc::new(Pulse::begin(now_ms));
@@ -106,7 +105,6 @@ pub(crate) async fn run(watched: Watched, listener: Box<dyn Listener>, render: R
     crate::plain::serve(listener, router, CONNECTIONS_MAX, &env).await;
 }
 
-/// The runtime runs this.
 async fn beat(watched: Watched, pulse: Arc<Pulse>) {
     loop {
         pulse.loop_ms.store(watched.env.clock.monotonic_ms(), Ordering::Relaxed);
@@ -114,7 +112,7 @@ async fn beat(watched: Watched, pulse: Arc<Pulse>) {
     }
 }
 
-/// What is looked up rather than counted, at the moment of asking.
+/// Updates the metrics that are sampled at scrape time.
 fn sample(watched: &Watched) {
     let gauge = |name: &'static str, count: usize| {
         ::metrics::gauge!(name).set(f64::from(u32::try_from(count).unwrap_or(u32::MAX)));
@@ -130,7 +128,7 @@ fn sample(watched: &Watched) {
     ::metrics::counter!(metrics::LOG_BYTES).absolute(stats.bytes);
 }
 
-/// Asks whether the log writer gets through. One that has failed ends the process by itself.
+/// Records whether the log writer makes progress. A failed log writer terminates the process itself.
 async fn probe(watched: Watched, pulse: Arc<Pulse>) {
     loop {
         if watched.log_writer.write(Vec::new()).await.is_ok() {
@@ -140,7 +138,6 @@ async fn probe(watched: Watched, pulse: Arc<Pulse>) {
     }
 }
 
-/// What keeps the node from being ready, one line each.
 pub(crate) fn unready(watched: &Watched) -> Vec<String> {
     if watched.leaving.is_cancelled() {
         return vec!["this node is stopping".to_owned()];
@@ -165,7 +162,8 @@ async fn rendered(State(told): State<Told>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], (told.render)())
 }
 
-/// `{"ready":false,"why":["shard 100: no leader is known"]}`, with 503; or 200 and no reasons.
+/// Builds a probe response: 200 if there are no reasons, otherwise 503 with a body such as
+/// `{"ready":false,"why":["shard 100: no leader is known"]}`.
 pub fn verdict<T: AsRef<str>>(what: &str, why: &[T]) -> (StatusCode, [(header::HeaderName, &'static str); 1], String) {
     let code = if why.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let lines: Vec<_> = why.iter().map(AsRef::as_ref).collect();
@@ -182,8 +180,8 @@ mod tests {
         let pulse = Pulse::begin(1_000);
         assert!(pulse.silent(1_000 + LOOP_SILENCE_MAX_MS).is_empty());
         pulse.loop_ms.store(40_000, Ordering::Relaxed);
-        assert_eq!(pulse.silent(40_000), ["the log writer has not got through for 39000 ms"]);
+        assert_eq!(pulse.silent(40_000), ["the log writer has been stalled for 39000 ms"]);
         pulse.disk_ms.store(60_000, Ordering::Relaxed);
-        assert_eq!(pulse.silent(60_000), ["the runtime has run nothing for 20000 ms"]);
+        assert_eq!(pulse.silent(60_000), ["the async runtime has been stalled for 20000 ms"]);
     }
 }

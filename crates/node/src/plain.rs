@@ -1,4 +1,4 @@
-//! Plain HTTP on a listener of its own, with a bound on everything: HTTP/1.1, or gRPC.
+//! Plaintext HTTP/1.1 and gRPC listeners with bounded resources.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,15 +22,15 @@ use crate::date::DateLayer;
 use crate::limits::Limits;
 use crate::server::{Served, jittered};
 
-/// A request's head has to come within this time, and an idle connection is kept that long.
+/// Timeout for the request headers; also the idle timeout.
 const HEAD_WITHIN: Duration = Duration::from_secs(5);
-/// A connection that is older than this, give or take a tenth, takes no further request.
+/// Age (±10%) after which a connection accepts no more requests.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
-/// And has so long to answer the one that it has.
+/// Time that an expired connection has to finish its current request.
 const FINISH_WITHIN: Duration = Duration::from_secs(5);
 
-/// Serves gRPC until it is dropped, to whoever connects: nobody proves anything, and the method table is not asked. So many
-/// connections at a time, and otherwise within the default [`Limits`] of a node.
+/// Serves gRPC without authentication or authorization until dropped. Apart from `connections_max`, the default
+/// [`Limits`] apply.
 pub async fn serve_grpc(listener: Box<dyn Listener>, routes: Routes, connections_max: usize, env: &Env) {
     let limits = Limits::default();
     let served = Served {
@@ -46,7 +46,7 @@ pub async fn serve_grpc(listener: Box<dyn Listener>, routes: Routes, connections
     Arc::new(served).run(listener, CancellationToken::new()).await;
 }
 
-/// Serves HTTP/1.1 until it is dropped, so many connections at a time; more are closed.
+/// Serves HTTP/1.1 until dropped. Connections beyond `connections_max` are closed.
 pub async fn serve(mut listener: Box<dyn Listener>, router: Router, connections_max: usize, env: &Env) {
     let room = Arc::new(Semaphore::new(connections_max));
     let mut connections = JoinSet::new();
@@ -84,6 +84,6 @@ async fn connection(stream: Stream, router: Router, age: Duration) {
         }
     };
     if let Ok(Err(error)) = served {
-        tracing::debug!(%error, "a connection in plain HTTP broke");
+        tracing::debug!(%error, "plaintext HTTP connection failed");
     }
 }

@@ -1,4 +1,4 @@
-//! Points of the saga that a test may hold (proto/kindred/testing/v1). Off unless the configuration asks for them.
+//! Failpoints: tests pause the pairing saga at a named step (proto/kindred/testing/v1). Disabled unless configured.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -9,13 +9,12 @@ use kindred_wire::shards::{BoxFuture, Points};
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status};
 
-/// Generated code of kindred.testing.v1.
+/// Generated from kindred.testing.v1.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod pb {
     tonic::include_proto!("kindred.testing.v1");
 }
 
-/// Most points armed at once on a node.
 const ARMED_MAX: usize = 256;
 
 type Armed = Arc<Mutex<BTreeMap<(String, AccountId), Hold>>>;
@@ -23,11 +22,11 @@ type Armed = Arc<Mutex<BTreeMap<(String, AccountId), Hold>>>;
 struct Hold {
     number: u64,
     reached: mpsc::Sender<Result<pb::Reached, Status>>,
-    // Dropped with the hold; that is what lets the waiting go on.
+    // Dropping this releases the paused tasks.
     open: watch::Sender<()>,
 }
 
-/// The armed points of one node.
+/// The armed failpoints of one node.
 #[derive(Clone, Default)]
 pub struct Holds {
     node: String,
@@ -36,19 +35,18 @@ pub struct Holds {
 }
 
 impl Holds {
-    /// Nothing armed yet.
     pub fn new(node: &str) -> Self {
         Self { node: node.to_owned(), ..Self::default() }
     }
 
-    /// Arms a point until the returned stream is dropped.
+    /// Arms a failpoint until the returned stream is dropped.
     pub fn arm(&self, request: pb::HoldRequest) -> Result<HoldStream, Status> {
         let account = AccountId::new(&request.account).ok_or_else(|| Status::invalid_argument("account"))?;
         let (reached, events) = mpsc::channel(64);
         let number = self.numbers.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let mut armed = self.armed.lock().unwrap_or_else(PoisonError::into_inner);
         if armed.len() >= ARMED_MAX {
-            return Err(Status::resource_exhausted("too many armed points"));
+            return Err(Status::resource_exhausted("too many armed failpoints"));
         }
         let _ = reached.try_send(Ok(pb::Reached { node: String::new(), log_index: 0 }));
         let key = (request.point, account);
@@ -62,7 +60,7 @@ impl Points for Holds {
     fn reach(&self, point: &'static str, account: &AccountId, log_index: u64) -> BoxFuture<'static, ()> {
         let armed = self.armed.lock().unwrap_or_else(PoisonError::into_inner);
         let held = armed.get(&(point.to_owned(), account.clone())).map(|hold| {
-            // A full channel drops the report, never the hold.
+            // If the channel is full, the event is dropped but the task still pauses.
             let _ = hold.reached.try_send(Ok(pb::Reached { node: self.node.clone(), log_index }));
             hold.open.subscribe()
         });
@@ -79,7 +77,7 @@ impl Points for Holds {
     }
 }
 
-/// Arrivals at an armed point; dropping it disarms.
+/// Reports each hit of an armed failpoint. Dropping it disarms the failpoint.
 pub struct HoldStream {
     events: mpsc::Receiver<Result<pb::Reached, Status>>,
     armed: Armed,
@@ -104,17 +102,16 @@ impl futures::Stream for HoldStream {
     }
 }
 
-/// What [`Service`] reports about the node's replicas.
+/// Supplies the replica status that [`Service`] reports.
 pub type StatusSource = Arc<dyn Fn() -> Vec<pb::ShardStatus> + Send + Sync>;
 
-/// The gRPC face of [`Holds`].
+/// gRPC service for [`Holds`].
 pub struct Service {
     holds: Holds,
     status: StatusSource,
 }
 
 impl Service {
-    /// Serves `holds`, and `status` beside them.
     pub fn new(holds: Holds, status: StatusSource) -> pb::points_server::PointsServer<Self> {
         pb::points_server::PointsServer::new(Self { holds, status })
     }

@@ -1,7 +1,6 @@
-//! One listener: how many connections, for how long, and what each of them may cost before it has said anything.
+//! The accept loop of a gRPC listener. It limits the number of connections, their age and the handshake time.
 //!
-//! tonic's own server knows no jitter of ages and no bound on connections or handshakes, so the loop over connections is
-//! here; what is served is tonic's.
+//! tonic's server has no connection limit, handshake timeout or age jitter, so only its routing is used.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -29,32 +28,32 @@ use crate::date::{DateLayer, Dated};
 use crate::limits::Limits;
 use crate::metrics::{CONNECTIONS, CONNECTIONS_AGED, CONNECTIONS_REFUSED};
 
-/// Length of the bytes that open an HTTP/2 connection (RFC 9113 §3.4).
+/// Length of the HTTP/2 connection preface (RFC 9113 §3.4).
 const PREFACE_BYTES: usize = 24;
-/// After an accept that failed, of want of file descriptors, say.
+/// Delay after a failed accept, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// A listener and what it serves.
+/// The routes and limits of one listener.
 pub(crate) struct Served {
-    /// For metrics: `gateway` or `node`.
+    /// Metric label: `gateway` or `node`.
     pub(crate) name: &'static str,
     pub(crate) routes: Dated<Routes>,
     pub(crate) limits: Limits,
     pub(crate) connections_max: usize,
     pub(crate) connection_age: Duration,
-    /// Who a connection is from that proves nothing; none refuses it.
+    /// Role of unauthenticated connections. `None` refuses them.
     pub(crate) unproven: Option<Role>,
     pub(crate) env: Env,
     pub(crate) told: Seldom,
 }
 
-/// Serves until `stop`, then lets every connection finish what it has. Aborting it cuts them.
+/// Serves until `stop` is cancelled, then drains the connections. Aborting the task cuts them.
 pub(crate) fn spawn(served: Served, listener: Box<dyn Listener>, stop: CancellationToken) -> JoinHandle<()> {
     tokio::spawn(Arc::new(served).run(listener, stop))
 }
 
 impl Served {
-    /// `routes` behind the method table, with the bounds of the gateway listener.
+    /// Puts `routes` behind authorization, with the limits of the gateway listener.
     pub(crate) fn new(name: &'static str, routes: Routes, unproven: Option<Role>, limits: Limits, env: &Env) -> Self {
         let guarded = kindred_frontend::access::guarded(routes, env.clone()).prepare();
         Self {
@@ -71,7 +70,7 @@ impl Served {
 
     pub(crate) async fn run(self: Arc<Self>, mut listener: Box<dyn Listener>, stop: CancellationToken) {
         if self.unproven.is_some_and(|role| listener.serve_calls(self.calls(role))) {
-            // There are no connections; dropping the listener ends what is under way.
+            // This transport has no connections. Dropping the listener cancels in-flight calls.
             return stop.cancelled().await;
         }
         let room = Arc::new(Semaphore::new(self.connections_max));
@@ -105,7 +104,7 @@ impl Served {
         while connections.join_next().await.is_some() {}
     }
 
-    /// What is served, for a network that carries whole calls.
+    /// The service for a simulated network that carries whole calls instead of bytes.
     fn calls(&self, role: Role) -> ServedCalls {
         let caller = Caller::unproven(role);
         ServedCalls::new(self.routes.clone().map_request(move |mut request: http::Request<tonic::body::Body>| {
@@ -118,13 +117,13 @@ impl Served {
         metrics::counter!(CONNECTIONS_REFUSED, "listener" => self.name, "why" => why).increment(1);
     }
 
-    /// The handshake, within its time.
+    /// Completes the handshake within its timeout and identifies the caller.
     async fn admit(&self, secured: impl Future<Output = io::Result<Stream>>) -> Option<(Stream, Caller)> {
         let stream = match timeout(self.limits.handshake_within, secured).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {
                 if self.told.may() {
-                    tracing::info!(listener = self.name, %error, "a connection was refused");
+                    tracing::info!(listener = self.name, %error, "refused connection: handshake failed");
                 }
                 self.refuse("handshake");
                 return None;
@@ -167,7 +166,7 @@ impl Served {
                 biased;
                 served = connection.as_mut() => {
                     if let Err(error) = served {
-                        tracing::debug!(listener = self.name, %error, "a connection broke");
+                        tracing::debug!(listener = self.name, %error, "connection failed");
                     }
                     return;
                 }
@@ -179,7 +178,7 @@ impl Served {
                     metrics::counter!(CONNECTIONS_AGED, "listener" => self.name).increment(1);
                 }
             }
-            // GOAWAY: no new calls, those under way go on.
+            // GOAWAY: refuse new calls and let in-flight ones finish.
             connection.as_mut().graceful_shutdown();
             is_leaving = true;
             alarm.as_mut().reset(Instant::now() + limits.connection_grace);
@@ -187,13 +186,13 @@ impl Served {
     }
 }
 
-/// Give or take a tenth, so that connections that were made together do not all end together.
+/// Adds ±10% jitter, so that connections opened together do not expire together.
 pub(crate) fn jittered(age: Duration, env: &Env) -> Duration {
     let drawn = u32::from(u16::from_be_bytes(env.random()));
     age.mul_f64(0.9 + 0.2 * f64::from(drawn) / f64::from(u16::MAX))
 }
 
-/// Counts a connection for as long as it is there.
+/// Counts a connection in the gauge until dropped.
 struct Open(&'static str);
 
 impl Open {
@@ -209,7 +208,7 @@ impl Drop for Open {
     }
 }
 
-/// A stream that must open its HTTP/2 connection in time: TLS or not, whoever says nothing is not kept.
+/// Fails reads unless the HTTP/2 preface arrives in time, so that an idle client cannot hold a connection.
 struct Prompt {
     stream: Stream,
     deadline: Option<Pin<Box<Sleep>>>,
@@ -232,7 +231,7 @@ impl AsyncRead for Prompt {
             if self.read_bytes >= PREFACE_BYTES {
                 self.deadline = None;
             } else if late {
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "no HTTP/2 preface in time")));
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the HTTP/2 preface")));
             }
         }
         polled

@@ -1,5 +1,5 @@
-//! Secret keys at rest: sealed with AES-256-GCM under the key-encryption key of their region, which lies elsewhere
-//! (docs/region-keys.md).
+//! Encrypts region keys at rest with AES-256-GCM, under a per-region key-encryption key (KEK) that is stored separately
+//! (docs/how-to/rotate-keys.md).
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use kindred_core::region_keys::Purpose;
 use kindred_wire::signing::{Secret, Vault};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
-/// Domain tag of what is authenticated beside a secret.
+/// Domain tag of the associated data.
 const TAG: &str = "kindred/region-key/v1";
 
 /// A key-encryption key. No Debug: it is a secret.
@@ -19,20 +19,20 @@ struct Kek(LessSafeKey);
 
 impl Kek {
     fn new(bytes: &[u8; 32]) -> Self {
-        let Ok(key) = UnboundKey::new(&AES_256_GCM, bytes) else { unreachable!("AES-256 takes every key of 32 bytes") };
+        let Ok(key) = UnboundKey::new(&AES_256_GCM, bytes) else { unreachable!("AES-256 accepts any 32-byte key") };
         Self(LessSafeKey::new(key))
     }
 
-    /// A secret of 32 bytes, sealed: nonce (12) ‖ ciphertext (32) ‖ tag (16).
+    /// Returns nonce (12) ‖ ciphertext (32) ‖ tag (16).
     fn seal(&self, bound_to: Canonical, secret: &[u8; 32], env: &Env) -> Vec<u8> {
         let nonce: [u8; NONCE_LEN] = env.random();
         let (mut sealed, aad) = (secret.to_vec(), Aad::from(bound_to.finish()));
         let done = self.0.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut sealed);
-        let Ok(()) = done else { unreachable!("AES-GCM seals 32 bytes") };
+        let Ok(()) = done else { unreachable!("AES-GCM cannot fail on 32 bytes") };
         [nonce.as_slice(), &sealed].concat()
     }
 
-    /// Opens what [`Self::seal`] made under this key and for this; nothing else opens.
+    /// Decrypts the output of [`Self::seal`]. Fails unless the key and the associated data match.
     fn open(&self, bound_to: Canonical, sealed: &[u8]) -> Option<[u8; 32]> {
         let (nonce, sealed) = sealed.split_at_checked(NONCE_LEN)?;
         let mut sealed = sealed.to_vec();
@@ -42,12 +42,12 @@ impl Kek {
     }
 }
 
-/// The key-encryption keys of those regions whose shards a node may lead. No Debug: they are secrets.
+/// The KEKs of the regions whose shards a node may lead. No Debug: they are secrets.
 #[derive(Clone, Default)]
 pub struct Keks(BTreeMap<String, Vec<Kek>>);
 
 impl Keks {
-    /// Keys with the names of their regions. The first one of a region seals; the others open what was sealed under them.
+    /// Takes (region, key) pairs. A region's first key encrypts; all of its keys are tried for decryption.
     pub fn new<'a>(keys: impl IntoIterator<Item = (&'a str, &'a [u8; 32])>) -> Self {
         let mut all = Self::default();
         for (region, key) in keys {
@@ -57,7 +57,7 @@ impl Keks {
     }
 }
 
-/// What a secret is bound to: it cannot be passed off as another region's, nor as that of another key, nor for another purpose.
+/// Binds a ciphertext to its purpose, region and key id, so that it cannot be substituted for another.
 fn bound_to(purpose: Purpose, region: &str, id: &RegionKeyId) -> Canonical {
     let purpose: &[u8] = match purpose {
         Purpose::Token => b"token",
@@ -66,7 +66,7 @@ fn bound_to(purpose: Purpose, region: &str, id: &RegionKeyId) -> Canonical {
     Canonical::new(TAG).bytes(purpose).bytes(region.as_bytes()).bytes(id.as_bytes())
 }
 
-/// The regions' keys, each under the key-encryption key of its region.
+/// A [`Vault`] that encrypts each region's keys under that region's KEK.
 pub(crate) struct Sealed {
     pub(crate) keks: Keks,
     pub(crate) env: Env,
@@ -131,14 +131,14 @@ mod tests {
         for (purpose, another) in [(Purpose::Token, Purpose::Ticket), (Purpose::Ticket, Purpose::Token)] {
             let ((id, sealed), (other, _)) = (vault.make(purpose, "eu").unwrap(), vault.make(purpose, "eu").unwrap());
             assert_eq!(vault.open(purpose, "eu", &id, &sealed).map(|secret| secret.id(purpose)), Some(id));
-            assert!(vault.open(purpose, "us", &id, &sealed).is_none(), "the same key-encryption key is not enough");
+            assert!(vault.open(purpose, "us", &id, &sealed).is_none(), "a key is bound to its region even if the KEK is shared");
             assert!(vault.open(another, "eu", &id, &sealed).is_none());
             assert!(vault.open(purpose, "eu", &other, &sealed).is_none());
             let cut = [&sealed[1..], &[]];
             assert!(cut.iter().all(|sealed| vault.open(purpose, "eu", &id, sealed).is_none()));
         }
         let (_, sealed) = self::vault(&[("eu", 9)]).make(Purpose::Ticket, "eu").unwrap();
-        assert!(!sealed.windows(4).any(|part| part == [1; 4]), "the secret is 32 times 1");
+        assert!(!sealed.windows(4).any(|part| part == [1; 4]), "the plaintext secret must not appear");
     }
 
     #[test]

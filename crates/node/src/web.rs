@@ -1,5 +1,5 @@
-//! What whoever checks tokens fetches over HTTP: the public keys, the metadata and the status lists (docs/tokens.md). It is the same for
-//! everybody and tells nothing of accounts, so caches may stand in front of it.
+//! Serves public keys, issuer metadata and status lists to token verifiers over HTTP (docs/reference/tokens.md).
+//! Responses are the same for every client and contain no account data, so they can be cached.
 
 use std::sync::Arc;
 
@@ -11,18 +11,16 @@ use kindred_core::env::Env;
 use kindred_frontend::signing::Signing;
 use kindred_wire::net::{Listener, Net};
 
-/// Connections at a time.
 const CONNECTIONS_MAX: usize = 256;
 
-/// The listener for these documents.
 pub struct Options {
-    /// Plain sockets.
+    /// Must not use TLS.
     pub net: Arc<dyn Net>,
-    /// Where it listens, `host:port`.
+    /// `host:port`.
     pub listen: String,
 }
 
-/// Serves until it is dropped.
+/// Serves until dropped.
 pub(crate) async fn run(listener: Box<dyn Listener>, signing: Arc<Signing>, env: Env) {
     let router = Router::new().fallback(document).with_state(signing);
     crate::plain::serve(listener, router, CONNECTIONS_MAX, &env).await;

@@ -1,4 +1,4 @@
-//! What the listeners of a node take from whoever connects: real sockets, small limits.
+//! Tests listener limits and authentication over real sockets.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod support;
@@ -22,11 +22,11 @@ use tonic_health::pb::health_client::HealthClient;
 
 const SHORT: Duration = Duration::from_millis(200);
 
-/// Reads until the other end closes.
+/// Reads until the server closes the connection.
 async fn closed(stream: &mut Stream) {
     let mut rest = Vec::new();
     let read = tokio::time::timeout(SOON, stream.read_to_end(&mut rest)).await;
-    assert!(read.is_ok(), "the connection is kept");
+    assert!(read.is_ok(), "the connection was not closed");
 }
 
 #[tokio::test]
@@ -45,7 +45,7 @@ async fn a_node_that_is_the_whole_cluster_serves() {
     let plaintext = Some(Plaintext { gateway: Role::Gateway });
     let alone = Alone::start_beside(&[], Limits::default(), Handshake::None, plaintext).await;
     let mut health = HealthClient::new(alone.client());
-    eventually("a node that serves", async || {
+    eventually("the node to serve", async || {
         let told = health.check(HealthCheckRequest::default()).await.unwrap().into_inner();
         told.status() == ServingStatus::Serving
     })
@@ -75,7 +75,7 @@ async fn one_connection_too_many_is_closed_and_there_is_room_again_when_another_
     closed(&mut third).await;
     answers(&second).await.unwrap();
     drop(first);
-    eventually("room for another", async || answers(&alone.client()).await.is_ok()).await;
+    eventually("a free connection slot", async || answers(&alone.client()).await.is_ok()).await;
 }
 
 #[tokio::test]
@@ -93,7 +93,7 @@ async fn an_old_connection_goes_away_and_its_client_does_not_notice() {
     let alone = Alone::start(limits).await;
     let client = alone.client();
     let before = alone.accepted.load(Ordering::SeqCst);
-    // What is under way on the first connection goes on.
+    // A stream on the first connection must survive GOAWAY.
     let mut watch = HealthClient::new(client.clone()).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
     watch.message().await.unwrap().unwrap();
     eventually("three connections", async || {
@@ -102,7 +102,7 @@ async fn an_old_connection_goes_away_and_its_client_does_not_notice() {
     })
     .await;
     let next = futures::poll!(std::pin::pin!(watch.message()));
-    assert!(next.is_pending(), "the watch was cut within its grace: {next:?}");
+    assert!(next.is_pending(), "the watch was cut during the grace period: {next:?}");
 }
 
 #[tokio::test]
@@ -111,7 +111,7 @@ async fn a_stream_that_outlives_the_grace_is_cut() {
     let alone = Alone::start(limits).await;
     let mut watch = HealthClient::new(alone.client()).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
     watch.message().await.unwrap().unwrap();
-    let end = tokio::time::timeout(SOON, watch.message()).await.expect("the stream is kept");
+    let end = tokio::time::timeout(SOON, watch.message()).await.expect("the stream was not closed");
     assert!(!matches!(end, Ok(Some(_))), "{end:?}");
 }
 
@@ -122,7 +122,7 @@ async fn a_request_that_is_too_large_is_refused_with_a_reason() {
     let request = |bytes: usize| GetAccountRequest { account: vec![b'a'; bytes].into(), ..Default::default() };
     let status = client.get_account(request(128 * 1024)).await.unwrap_err();
     assert_eq!((status.code(), Reason::of(&status)), (Code::InvalidArgument, Some(Reason::InvalidRequest)));
-    // The connection is as good as before.
+    // The connection is still usable.
     let status = client.get_cluster(GetClusterRequest::default()).await.unwrap_err();
     assert_eq!(Reason::of(&status), Some(Reason::ShardUnavailable));
 }
@@ -145,7 +145,7 @@ async fn headers_that_are_too_large_are_refused() {
 async fn a_stream_too_many_waits_for_another_to_end() {
     let alone = Alone::start(Limits { streams_per_connection_max: 2, ..Limits::default() }).await;
     let client = alone.client();
-    // The client learns the limit from the first answer.
+    // The client learns the limit from the first response.
     answers(&client).await.unwrap();
     let watch = async || {
         let mut watch =
@@ -155,7 +155,7 @@ async fn a_stream_too_many_waits_for_another_to_end() {
     };
     let (first, _second) = (watch().await, watch().await);
     let mut third = Box::pin(answers(&client));
-    // Another connection's calls come and go, and this one still waits.
+    // Calls on other connections complete while this one waits.
     for _ in 0..20 {
         assert!(futures::poll!(third.as_mut()).is_pending());
         answers(&alone.client()).await.unwrap();
@@ -205,7 +205,7 @@ async fn a_node_that_claims_another_name_than_its_certificates_is_told_nothing()
 
 /// FAILURE_REFUSED of peer.proto.
 const REFUSED: i32 = 7;
-/// What needs no payload: HELLO, PING and STANDING.
+/// Frame kinds that need no payload: HELLO, PING and STANDING.
 const BARE: [i32; 3] = [1, 2, 21];
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -230,9 +230,9 @@ struct Frame {
     failure: i32,
 }
 
-/// The frame with which a node of this cluster, or of none, introduces itself.
+/// A HELLO frame. `cluster` is empty for a node that has not joined one.
 fn introduction(name: &str, cluster: &[u8]) -> Frame {
-    // The format, the cluster if there is one, a node id, the name.
+    // Format version, optional cluster id, node id, name.
     let mut payload = vec![0, 1, u8::from(!cluster.is_empty())];
     payload.extend_from_slice(cluster);
     payload.extend_from_slice(&7_u64.to_be_bytes());
@@ -241,14 +241,14 @@ fn introduction(name: &str, cluster: &[u8]) -> Frame {
     Frame { kind: 1, payload, ..Frame::default() }
 }
 
-/// Sends these to the node port in one message. Answers come until there are as many, or the node ends the stream.
+/// Sends `frames` to the node port in one message. Collects one reply per frame, or fewer if the node ends the stream.
 async fn exchanged(alone: &Alone, frames: Vec<Frame>) -> Result<Vec<Frame>, tonic::Status> {
     let count = frames.len();
     let mut grpc = tonic::client::Grpc::new(channel(std::sync::Arc::new(Tcp), &alone.peer).unwrap());
     grpc.ready().await.unwrap();
     let codec = tonic_prost::ProstCodec::<Frames, Frames>::default();
     let path = http::uri::PathAndQuery::from_static("/kindred.raft.v1.Peer/Exchange");
-    // The stream stays open, as that of a peer does.
+    // Keep the stream open, as a peer does.
     let requests = futures::stream::iter([Frames { frames }]).chain(futures::stream::pending());
     let exchange = async {
         let mut answers = grpc.streaming(Request::new(requests), path, codec).await?.into_inner();
@@ -260,15 +260,15 @@ async fn exchanged(alone: &Alone, frames: Vec<Frame>) -> Result<Vec<Frame>, toni
         }
         Ok(told)
     };
-    tokio::time::timeout(SOON, exchange).await.expect("no answer")
+    tokio::time::timeout(SOON, exchange).await.expect("no reply")
 }
 
-/// Introduces itself to the node port as an empty node of this name.
+/// Sends HELLO as a node that has no cluster.
 async fn hello(alone: &Alone, name: &str) -> Result<Frame, tonic::Status> {
     Ok(exchanged(alone, vec![introduction(name, &[])]).await?.remove(0))
 }
 
-/// The one rpc that is not in the table of bad input (crates/frontend/tests/frontend/bad_input), for only nodes may call it.
+/// Covers the one RPC missing from crates/frontend/tests/frontend/bad_input, which only nodes may call.
 #[tokio::test]
 async fn whatever_a_peer_says_wrongly_is_refused_and_the_node_goes_on() {
     let plaintext = Some(Plaintext { gateway: Role::Gateway });
@@ -284,7 +284,7 @@ async fn whatever_a_peer_says_wrongly_is_refused_and_the_node_goes_on() {
     })
     .await;
 
-    // Another cluster's node, one that begins with something else, and one of which nothing can be read.
+    // Bad first frames: a foreign cluster, a kind other than HELLO, a truncated payload and an empty frame.
     let foreign = introduction("b", &[9; 16]);
     let ping = Frame { kind: 2, ..introduction("b", &cluster) };
     let cut = Frame { payload: vec![0, 1, 1, 7], ..foreign.clone() };
@@ -293,7 +293,7 @@ async fn whatever_a_peer_says_wrongly_is_refused_and_the_node_goes_on() {
         assert!(matches!(&told[..], [Frame { failure: REFUSED, .. }]), "{first:?}: {told:?}");
     }
 
-    // Every kind there is, and some that there are not, with nothing or nonsense in it, for nobody or for somebody who is gone.
+    // Known and unknown kinds, with empty or garbage payloads, addressed to missing replicas.
     let mut frames = vec![introduction("b", &cluster)];
     for kind in (-1..=30).chain([i32::MAX]) {
         for (payload, (shard, replica)) in [(vec![], (0, 0)), (vec![0xFF; 3], (100, 5)), (vec![0xFF; 3], (u32::MAX, 0))]
@@ -306,7 +306,7 @@ async fn whatever_a_peer_says_wrongly_is_refused_and_the_node_goes_on() {
     told.sort_by_key(|answer| answer.correlation);
     assert_eq!(told.len(), frames.len());
     for (answer, asked) in told.iter().zip(&frames) {
-        assert_eq!((answer.correlation, answer.kind), (asked.correlation, asked.kind), "each is answered once");
+        assert_eq!((answer.correlation, answer.kind), (asked.correlation, asked.kind), "one reply per frame");
         assert!(answer.failure != 0 || BARE.contains(&asked.kind), "{asked:?}: {answer:?}");
     }
     client.get_cluster(GetClusterRequest::default()).await.unwrap();

@@ -1,10 +1,10 @@
-//! Records as they were last read or written, decoded: the account and the ticket that one call reads, the next one and
-//! the entry behind it read again. One cache for all replicas of a node.
+//! Cache of decoded records, shared by all replicas of a node. Consecutive calls and the log entries they propose tend
+//! to read the same account and ticket.
 //!
-//! Beside them, for accounts that streams ask about, a roll of their sessions: a tenth of the size and in one piece, for what a validation costs is
-//! mostly the wait for memory.
+//! Accounts that are validated over streams also get a compact session index. It is contiguous and a tenth of the
+//! record's size, which matters because validation is bound by memory latency.
 //!
-//! **Invariant:** nothing here is older than the state: whatever is committed for a key replaces or removes what was kept of it.
+//! **Invariant:** the cache is never stale. Every commit replaces or evicts the entries for its keys.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,27 +19,27 @@ use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use smallvec::SmallVec;
 
-/// Memory for all records of a node, in bytes as [`Weight`] estimates them.
+/// Memory budget for records, as estimated by [`Weight`].
 const BYTES_MAX: u64 = 256 << 20;
-/// The same for all rolls: some 260,000 accounts.
+/// Memory budget for session indexes: about 260,000 accounts.
 const ROLL_BYTES_MAX: u64 = 64 << 20;
-/// Records that are expected; more only cost some growing.
+/// Initial capacity; the cache can grow beyond it.
 const RECORDS: usize = 64 * 1024;
 
-/// A fixed hash: a simulation must not depend on chance, and a crowded bucket costs speed only.
+/// Fixed seed, for deterministic simulation. Collisions only cost speed.
 type Hasher = foldhash::quality::FixedState;
 type At = (Space, Key);
 
-/// The records of one state in one generation; numbers are never used again in a process.
+/// Identifies one generation of one replica's state. Never reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Space(u64);
 
-/// An account's live sessions, with the numbers of their connections.
+/// An account's live sessions with their connection numbers.
 #[derive(Clone)]
 struct Roll {
     set_version: u64,
     locked_at_ms: Option<u64>,
-    /// A phone and four companions lie in place.
+    /// A primary and four companions fit inline.
     live: SmallVec<[(SessionId, u64); 5]>,
 }
 
@@ -55,7 +55,6 @@ impl Roll {
     }
 }
 
-/// The cache.
 pub struct Records {
     cache: Cache<At, Arc<Record>, Weight, Hasher>,
     rolls: Cache<(Space, AccountId), Roll, Weight, Hasher>,
@@ -71,12 +70,12 @@ impl Default for Records {
 }
 
 impl Records {
-    /// A space that nothing is cached in.
+    /// Allocates an empty namespace.
     pub fn space(&self) -> Space {
         Space(self.spaces.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Takes over what was committed. Nobody may read the space meanwhile.
+    /// Applies committed changes. The caller must exclude readers of the namespace meanwhile.
     pub fn committed(&self, space: Space, changes: Vec<Change>) {
         for (key, record) in changes {
             if let Key::Account(id) = &key {
@@ -101,7 +100,7 @@ impl Records {
     }
 }
 
-/// What is read again soon. Everything else is read once, if at all.
+/// Only keys that are likely to be read again soon are cached.
 fn is_kept(key: &Key) -> bool {
     matches!(key, Key::Shard | Key::RegionKeys | Key::Directory(_) | Key::Account(_) | Key::Ticket(_))
 }
@@ -135,7 +134,7 @@ impl Weighter<(Space, AccountId), Roll> for Weight {
     }
 }
 
-/// A state as it is stored, through the cache.
+/// A read-through view of stored state.
 pub struct CachedView<'a> {
     stored: StateView<'a>,
     records: &'a Records,
@@ -143,17 +142,17 @@ pub struct CachedView<'a> {
 }
 
 impl<'a> CachedView<'a> {
-    /// Reads `stored`, which is what `space` stands for.
+    /// `space` must be the namespace of `stored`.
     pub fn new(stored: StateView<'a>, records: &'a Records, space: Space) -> Self {
         Self { stored, records, space }
     }
 
-    /// The same past the cache.
+    /// The underlying view, bypassing the cache.
     pub fn stored(&self) -> StateView<'a> {
         self.stored
     }
 
-    /// A record of a kind that is kept.
+    /// Reads a cacheable key, filling the cache on a miss.
     fn kept(&self, key: &Key) -> Result<Option<Arc<Record>>, ReadError> {
         let at = (self.space, key.clone());
         if let Some(record) = self.records.cache.get(&at) {

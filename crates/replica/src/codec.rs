@@ -1,8 +1,14 @@
-//! Compact binary forms of openraft's types, the same in the log, in records and between nodes. Integers big-endian.
+//! Binary encoding of openraft's types, shared by the log, stored records and the peer protocol. Integers are
+//! big-endian; sizes are in bytes.
 //!
-//! log id = term (8) ‖ index (8); option = 0 or 1 (1) ‖ value; vote = term (8) ‖ replica (8) ‖ committed (1);
-//! entry = log id ‖ kind (1) ‖ length (4) ‖ payload; membership = configs (2) × (ids (2) × id (8)) ‖ nodes (2) ×
-//! (id (8) ‖ node id (8) ‖ region (2) ‖ name length (1) ‖ name).
+//! ```text
+//! log id     = term (8) ‖ index (8)
+//! option     = 0 or 1 (1) ‖ value
+//! vote       = term (8) ‖ replica (8) ‖ committed (1)
+//! entry      = log id ‖ kind (1) ‖ length (4) ‖ payload
+//! membership = configs (2) × (ids (2) × id (8)) ‖ nodes (2) × node
+//! node       = id (8) ‖ node id (8) ‖ region (2) ‖ name length (1) ‖ name
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,38 +21,36 @@ use openraft::raft::{
 
 use crate::types::{Data, LogEntry, LogId, Member, Membership, SnapshotMeta, StoredMembership, Types, Vote, log_id};
 
-/// Bytes that are not what they should be.
+/// A decoding error. Names the part that is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {0}")]
 pub struct Malformed(pub &'static str);
 
 type Read<T> = Result<T, Malformed>;
 
-/// What a follower made of one append.
+/// A follower's response to one append.
 pub type Appended = openraft::raft::StreamAppendResult<Types>;
 
-/// Has a compact form.
+/// A type with a compact binary encoding.
 pub trait Compact: Sized {
-    /// Appends it.
     fn put(&self, out: &mut BytesMut);
-    /// Takes it from the front.
+    /// Consumes one value from the front of `input`.
     fn take(input: &mut Bytes) -> Read<Self>;
 
-    /// Alone.
     fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(128);
         self.put(&mut out);
         out.freeze()
     }
 
-    /// Alone, and nothing after it.
+    /// Decodes exactly one value and rejects trailing bytes.
     fn decode(mut input: Bytes) -> Read<Self> {
         let value = Self::take(&mut input)?;
         if input.is_empty() { Ok(value) } else { Err(Malformed("trailing bytes")) }
     }
 }
 
-/// Takes `n` bytes without copying.
+/// Splits off `n` bytes without copying.
 pub fn take_bytes(input: &mut Bytes, n: usize) -> Read<Bytes> {
     if input.len() < n {
         return Err(Malformed("length"));
@@ -115,7 +119,7 @@ impl<T: Compact> Compact for Option<T> {
     }
 }
 
-/// [`Compact::take`] of an option, which has a method of that name already.
+/// Decodes an optional value.
 pub fn take_option<T: Compact>(input: &mut Bytes) -> Read<Option<T>> {
     <Option<T> as Compact>::take(input)
 }
@@ -241,7 +245,7 @@ impl Compact for LogEntry {
     }
 }
 
-/// Size of an entry in the log or in an append, near enough to bound a batch.
+/// Approximate encoded size, for limiting batches.
 pub fn entry_bytes(entry: &LogEntry) -> usize {
     32 + match &entry.payload {
         EntryPayload::Normal(data) => data.0.len(),
@@ -265,7 +269,6 @@ impl Compact for AppendEntriesRequest<Types> {
     }
 }
 
-/// [`Appended`] between nodes.
 pub fn put_appended(result: &Appended) -> Bytes {
     let mut out = BytesMut::with_capacity(24);
     match result {
@@ -285,13 +288,12 @@ pub fn put_appended(result: &Appended) -> Bytes {
     out.freeze()
 }
 
-/// Reads what [`put_appended`] wrote.
 pub fn take_appended(mut input: Bytes) -> Read<Appended> {
     Ok(match u8::take(&mut input)? {
         0 => Ok(take_option(&mut input)?),
         1 => Err(StreamAppendError::Conflict(LogId::take(&mut input)?)),
         2 => Err(StreamAppendError::HigherVote(Vote::take(&mut input)?)),
-        _ => return Err(Malformed("append answer")),
+        _ => return Err(Malformed("append response")),
     })
 }
 
@@ -330,7 +332,6 @@ impl Compact for TransferLeaderRequest<Types> {
     }
 }
 
-/// A transfer's answer between nodes.
 pub fn put_transferred(result: &TransferLeaderResponse<Types>) -> Bytes {
     let mut out = BytesMut::with_capacity(48);
     match result {
@@ -349,14 +350,13 @@ pub fn put_transferred(result: &TransferLeaderResponse<Types>) -> Bytes {
     out.freeze()
 }
 
-/// Reads what [`put_transferred`] wrote.
 pub fn take_transferred(mut input: Bytes) -> Read<TransferLeaderResponse<Types>> {
     let input = &mut input;
     Ok(match u8::take(input)? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged { expected: Vote::take(input)?, actual: Vote::take(input)? }),
         2 => Err(TransferLeaderError::LogNotFlushed { expected: take_option(input)?, actual: take_option(input)? }),
-        _ => return Err(Malformed("transfer answer")),
+        _ => return Err(Malformed("leadership transfer response")),
     })
 }
 

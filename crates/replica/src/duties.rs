@@ -1,4 +1,5 @@
-//! What only a leader does, unasked: move shard time, fire deadlines, finish sagas that a frontend left, perform effects.
+//! Background work of a shard leader: advancing shard time, firing deadlines, finishing sagas that a frontend
+//! abandoned, and delivering outbox effects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,39 +23,39 @@ use tokio::time::{Instant, MissedTickBehavior, timeout};
 
 use crate::replica::Replica;
 
-/// Where nothing happens and nothing is due, shard time is written down this often.
+/// Maximum time between ticks on an idle shard.
 const IDLE_TICK_MS: u64 = 4_000;
-// One entry makes up for no more than a step; what is beyond would be lost to the deadlines.
+// One entry advances shard time by at most one step. Any excess would be lost and delay deadlines.
 const _: () = assert!(IDLE_TICK_MS + TICK_INTERVAL_MS <= SHARD_TIME_STEP_MS_MAX);
-/// Effects looked at together; more than are performed, so that one deaf shard does not hide the others' effects.
+/// Effects read per round. More than are delivered, so that an unreachable shard does not starve the others.
 const EFFECTS_SEEN_MAX: usize = 1_024;
-/// Effects that one look passes over to find those that are wanted.
+/// Outbox items that one scan may read in search of matching effects.
 const EFFECTS_PASSED_MAX: usize = 16_384;
-/// One effect, or one step of a saga, may take this long.
+/// Timeout for one effect or one saga step.
 pub(crate) const PERFORM_WITHIN: Duration = Duration::from_secs(3);
-/// Effects that come within this time are performed together.
+/// Effects that arrive within this window are delivered as one batch.
 const GATHER: Duration = Duration::from_millis(8);
-/// A shard that took no effect is left alone for this long.
+/// How long to skip a shard after a delivery to it fails.
 const DEAF_FOR: Duration = Duration::from_millis(500);
-/// Sagas driven at once for one shard.
+/// Concurrent sagas per shard.
 const SAGAS_MAX: usize = 64;
-/// A shard without a leader for so many ticks takes one that lacks the keys of its region: several elections fit in.
+/// After this many ticks without a leader (several election timeouts), replicas without region keys also campaign.
 const SILENT_TICKS: u32 = 4;
-/// The cluster's own commands wait this long to be proposed.
+/// How long an internal command may wait in the proposal queue.
 const PROPOSE_WITHIN_MS: u64 = 2_000;
 
-/// Runs the duties of one replica, whenever it leads, until aborted.
+/// Runs until aborted. The tasks are idle unless the replica is the leader.
 pub async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     let mut tasks = JoinSet::new();
     tasks.spawn(keep_time(replica.clone(), shards.clone()));
     tasks.spawn(crate::moves::run(replica.clone(), shards.clone()));
     tasks.spawn(perform_effects(replica.clone(), shards.clone()));
     tasks.spawn(crate::suspensions::send_home(replica, shards));
-    // All run for ever; dropping the set ends them.
+    // The tasks never return; dropping the set aborts them.
     while tasks.join_next().await.is_some() {}
 }
 
-/// A command of the cluster's own. Its request id is kept nowhere.
+/// Wraps an internal command. Its request id is not stored.
 pub(crate) fn by_cluster(command: Command) -> Envelope {
     Envelope { request: RequestId([0; 16]), policy_version: 0, proven: Proven::Cluster, command }
 }
@@ -71,7 +72,7 @@ pub(crate) async fn propose(replica: &Replica, command: Command) -> bool {
         .is_ok_and(|told| !matches!(told.reply, Err(Rejection::WrongShard)))
 }
 
-/// Ticks, and fires the deadlines that a tick made due.
+/// Proposes ticks, expires tickets and resumes sagas. Also updates candidacy, on followers too.
 async fn keep_time(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     let mut tick = tokio::time::interval(Duration::from_millis(TICK_INTERVAL_MS));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -85,16 +86,16 @@ async fn keep_time(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
         replica.stand(silent_ticks >= SILENT_TICKS);
         while sagas.try_join_next().is_some() {}
         if sagas.is_empty() {
-            // Only now does anybody get a second turn, so those whose home is deaf do not hide the others.
+            // Start a new round only now, so that sagas for an unreachable region do not starve the others.
             driven.clear();
         }
         if !replica.leads() {
             continue;
         }
-        // Time counts from a leader's first entry on, so that one is not long in coming.
+        // Shard time resumes with a leader's first entry, so propose one promptly.
         let is_new = term.replace(replica.term()) != Some(replica.term());
         if (is_new || replica.noted(is_time(&replica)) == Some(true)) && !tick_all(&replica).await {
-            // Tried again at the next look, whatever may have become of it.
+            // The outcome is unknown; tick again in the next iteration.
             term = None;
             continue;
         }
@@ -112,7 +113,7 @@ async fn keep_time(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     }
 }
 
-/// Whether shard time has to be written down: something is due, or none of the entries that come anyway has done it for long.
+/// Whether a timer is due or no entry has advanced shard time for [`IDLE_TICK_MS`].
 fn is_time(replica: &Replica) -> Result<bool, ReadError> {
     replica.state.read(|view, live| {
         let now_ms = replica.state.estimate(live);
@@ -121,8 +122,8 @@ fn is_time(replica: &Replica) -> Result<bool, ReadError> {
     })
 }
 
-/// Moves shard time, and removes what has outlived its keeping, in as many entries as it takes. Else a busy hour would leave
-/// behind, a day later, more than one Tick a second removes, on the disk and in front of every deadline.
+/// Proposes ticks until no expired records remain. With only one tick per second, the records of a busy hour would pile
+/// up a day later, using disk and delaying every deadline.
 async fn tick_all(replica: &Replica) -> bool {
     for _ in 0..TICKS_AT_ONCE_MAX {
         if !propose(replica, Command::Tick).await {
@@ -136,13 +137,13 @@ async fn tick_all(replica: &Replica) -> bool {
     true
 }
 
-/// Tickets whose time is over, and approved ones that nobody has finished.
+/// Expired tickets, and approved tickets whose saga is unfinished.
 struct Due {
     expired: Vec<TicketId>,
     approved: Vec<TicketId>,
 }
 
-/// Each kind for itself, so that neither hides the other. `driven` had their turn lately.
+/// Scans each kind separately, so that neither starves the other. Skips the sagas in `driven`, which ran recently.
 fn look(replica: &Replica, driven: &BTreeSet<TicketId>) -> Result<Due, ReadError> {
     replica.state.read(|view, live| {
         let shard = Shard::of(view)?;
@@ -164,14 +165,14 @@ fn ticket_of(timer: &Timer) -> Option<TicketId> {
     }
 }
 
-/// Has an approved ticket decided at the account's shard, and writes the decision here. Every step may be repeated.
+/// Has the account's shard decide an approved ticket, then settles the ticket here. Every step is idempotent.
 async fn drive(replica: &Replica, shards: &dyn Shards, id: TicketId) {
     let read = replica.state.read(|view, live| (view.get(&Key::Ticket(id)), live.time_ms));
     let (Ok(Some(Record::Ticket(ticket))), now_ms) = read else { return };
     let TicketState::Approved { scan, .. } = &ticket.state else { return };
     let Some(envelope) = decision(&ticket, now_ms) else { return };
-    tracing::info!(shard = replica.shard().0, ticket = %id, "finishing a link that its frontend left");
-    // The account may live elsewhere since it was scanned for.
+    tracing::info!(shard = replica.shard().0, ticket = %id, "resuming a link that its frontend abandoned");
+    // The account may have migrated since the scan.
     let at = (&scan.account, scan.home);
     let Ok(committed) = homes::submit(shards, at, &submission(envelope), Duration::ZERO).await else { return };
     if let Ok(Outcome::Decided(outcome)) = committed.reply {
@@ -179,7 +180,7 @@ async fn drive(replica: &Replica, shards: &dyn Shards, id: TicketId) {
     }
 }
 
-/// What is asked of the account's home: a link, or, once the ticket's time is over, that there will be none.
+/// The command for the account's shard: a link, or an expiry decision if the ticket's deadline has passed.
 fn decision(ticket: &Ticket, now_ms: u64) -> Option<Envelope> {
     let TicketState::Approved { scan, .. } = &ticket.state else { return None };
     let is_in_time = now_ms < ticket.deadline_ms;
@@ -192,7 +193,7 @@ fn decision(ticket: &Ticket, now_ms: u64) -> Option<Envelope> {
     Some(by_cluster(Command::DecideTicket { account, ticket: ticket.id, decision: Decision::Expired }))
 }
 
-/// Performs what the outbox holds, then has it acknowledged. An effect may be performed twice; all are idempotent.
+/// Delivers outbox effects, then acknowledges them in the log. Delivery is at least once; all effects are idempotent.
 async fn perform_effects(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     let mut news = replica.state.watch_effects();
     let mut retry = tokio::time::interval(DEAF_FOR);
@@ -206,7 +207,7 @@ async fn perform_effects(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
                 if changed.is_err() {
                     return;
                 }
-                // Nobody waits for an effect as for an answer; together they cost one entry here and one there.
+                // Effects are not latency-sensitive, and a batch costs only one entry on each shard.
                 tokio::time::sleep(GATHER).await;
             }
             _ = retry.tick() => {}
@@ -221,14 +222,14 @@ async fn perform_effects(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     }
 }
 
-/// One round; how many effects were performed.
+/// Runs one round and returns the number of effects acknowledged.
 async fn perform_some(
     replica: &Replica,
     shards: &Arc<dyn Shards>,
     deaf: &mut BTreeMap<ShardId, Instant>,
     first: &mut u64,
 ) -> usize {
-    // Accounts on their way have a driver of their own. Both kinds may be many while a region is down.
+    // Migrations have their own driver. Both kinds filtered here can be numerous during a region outage.
     let is_wanted = |item: &OutboxItem| match &item.effect {
         Effect::MoveHome { .. } => false,
         Effect::EndPlaces { .. } => {
@@ -243,7 +244,7 @@ async fn perform_some(
         let is_stale = crate::homing::is_stale(&command, item.due_ms, now_ms);
         (!deaf.contains_key(&target)).then_some((item.id, target, command, is_stale))
     });
-    // Notices last: those for a home that is down must not stand in front of what has to be told.
+    // Expiring effects go last, so that those for an unreachable region do not delay mandatory ones.
     let (notices, others): (Vec<_>, Vec<_>) =
         addressed.partition(|(_, _, command, _)| crate::homing::kept_ms(command).is_some());
     let known_deaf: BTreeSet<_> = deaf.keys().copied().collect();
@@ -259,7 +260,7 @@ async fn perform_some(
     let mut effects = Vec::new();
     while let Some((id, is_stale, performed)) = performing.next().await {
         if let Err(Some(silent)) = performed {
-            // One that was deaf before was not asked: it is not to stay deaf for that.
+            // A shard that is already backing off was not contacted, so do not extend its backoff.
             deaf.entry(silent).or_insert(Instant::now() + DEAF_FOR);
         }
         if performed.is_ok() || is_stale {
@@ -274,8 +275,8 @@ async fn perform_some(
     count
 }
 
-/// What waits in the outbox and is wanted. `first` follows its lowest number, which never falls, so that no look passes over the graves
-/// of all effects that ever were.
+/// Returns the outbox items that match `is_wanted`. `first` tracks the lowest live id, which never decreases, so that
+/// scans skip the deletion markers of past effects.
 pub(crate) fn outbox(
     view: &dyn View,
     first: &mut u64,
@@ -299,7 +300,8 @@ pub(crate) fn outbox(
     Ok(wanted)
 }
 
-/// Who hears of it first. What is for an account's home is sent by way of the directory ([`crate::homing`]).
+/// The first shard to contact and the command to deliver. Effects for an account's home region are routed through the
+/// directory shard ([`crate::homing`]).
 fn addressed(shards: &dyn Shards, item: &OutboxItem) -> Option<(ShardId, Command)> {
     let map = shards.map();
     Some(match &item.effect {
@@ -333,7 +335,7 @@ fn addressed(shards: &dyn Shards, item: &OutboxItem) -> Option<(ShardId, Command
                 Command::Move(MoveStep::EndPlaces { account, places }),
             )
         }
-        // Many steps at several shards ([`crate::moves`]).
+        // Handled by [`crate::moves`].
         Effect::MoveHome { .. } => return None,
     })
 }

@@ -1,43 +1,38 @@
-//! Why a replica or a node cannot go on.
+//! Errors that stop a replica or a node.
 
 use kindred_store::engine;
 
-/// Failure of the replica layer.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The engine failed.
     #[error(transparent)]
     Engine(#[from] engine::Error),
-    /// A record's bytes are not what was written.
-    #[error("a stored record is damaged: {0}")]
+    /// A checksum or consistency check failed.
+    #[error("corrupt stored record: {0}")]
     Damaged(String),
-    /// A whole record that this program does not know: a newer one may have written it. Nothing is thrown away for it.
-    #[error("a stored record cannot be read: {0}")]
+    /// An intact record in an unknown format, possibly from a newer version. It never causes data to be discarded.
+    #[error("cannot decode stored record: {0}")]
     Record(String),
-    /// The data directory belongs to another node.
-    #[error("the data directory belongs to node `{directory}`, not to `{name}`; give `{name}` a directory of its own")]
+    #[error("the data directory belongs to node `{directory}`, not to `{name}`; give `{name}` its own data directory")]
     ForeignDirectory {
-        /// Whose it is.
+        /// Name of the node that owns the data directory.
         directory: String,
         /// The configured name.
         name: String,
     },
-    /// The data directory belongs to another cluster.
     #[error("the data directory belongs to another cluster")]
     ForeignCluster,
-    /// The cluster was recovered without this directory.
+    /// The data directory belongs to an earlier incarnation.
     #[error("the cluster was recovered without this data directory")]
     Over,
-    /// The shard is in the map no more.
+    /// The shard is no longer in the shard map.
     #[error("the shard has been removed")]
     Removed,
-    /// The data directories that were given are not what a recovery needs; says what is wrong.
+    /// The data directories given to a recovery are unsuitable.
     #[error("{0}")]
     Unrecoverable(String),
-    /// openraft does not accept the timings.
-    #[error("raft timings: {0}")]
+    #[error("invalid Raft timings: {0}")]
     Timings(String),
-    /// A replica stopped.
+    /// A replica stopped or could not start.
     #[error("raft: {0}")]
     Raft(String),
 }
@@ -61,13 +56,13 @@ impl From<crate::codec::Malformed> for Error {
 }
 
 impl Error {
-    /// True if the replica's stored bytes are not what was written, so that only its peers have what it should hold.
+    /// Whether the stored data is corrupt, so that the replica must be rebuilt from its peers.
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged(_) | Self::Engine(engine::Error::Corrupt(_)))
     }
 }
 
-/// In openraft's words. Damage keeps its kind, so that the supervisor can tell it from a full disk.
+/// Converts to the error type that openraft expects, keeping corruption distinct from a full disk.
 pub fn io(error: impl Into<Error>) -> std::io::Error {
     let error = error.into();
     let kind = match &error {

@@ -1,18 +1,20 @@
-//! How an empty node gets its replicas: the founder forms a cluster of empty nodes; anybody else who is empty joins the
-//! cluster that its peers are in, whether they know of it or not.
+//! Bootstraps a new cluster or joins an existing one. An empty node joins the cluster that its peers belong to, whether
+//! or not they know the node.
 //!
-//! **Invariant:** only the node with the lowest name in `cluster.peers` forms a cluster, and only when every configured peer has
-//! answered that it is empty. A founder that dies half-way goes on where it was: its cluster id is durable before it is
-//! told to anybody. (A founder whose *directory* is lost half-way leaves peers that belong to a cluster that never came
-//! to be; they hold no data, and the operator wipes them.)
+//! **Invariant:** only the node with the lowest name in `cluster.peers` bootstraps, and only after every configured
+//! peer has reported that it is empty. It persists the cluster id before sending it, so it can resume after a crash. If
+//! its data directory is lost midway, the peers belong to a cluster that never formed; they hold no data, and the
+//! operator wipes them.
 //!
-//! All of them are empty too if all of them have lost what they had, while others of their cluster live on. Nothing that they have left
-//! tells the two apart, and no waiting does, for the others may be cut off, or start later. So:
+//! If every node in `cluster.peers` loses its data while other members survive, the empty nodes could bootstrap a
+//! second cluster. Waiting cannot rule that out, because the survivors may be partitioned or start later. Two rules
+//! guard against it.
 //!
-//! **Invariant:** nobody founds a cluster with keys that were made more than a day ago ([`Youth`]; docs/nodes.md).
+//! **Invariant:** bootstrap is allowed only for 24 hours after the key file is created or extended
+//! ([`BootstrapWindow`]; docs/how-to/manage-nodes.md).
 //!
-//! On that first day the nodes of a cluster call everybody who is silent. An empty node that is called belongs to the cluster of who
-//! calls, and a founder waits longer than such a call takes. This is as good as the network is.
+//! During that window, members probe silent peers more often than [`BOOTSTRAP_DELAY`], and an empty node joins the
+//! cluster that probes it. This second rule depends on the network.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,22 +35,21 @@ use crate::link::{CALL_WITHIN, CallError, Link, QUIET_AFTER};
 use crate::members::has_place;
 use crate::types::Member;
 
-/// Between attempts of anything here.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Between two calls to who is silent.
+/// Interval between probes of silent peers.
 const CALL_EVERY: Duration = Duration::from_millis(200);
-/// A founder has run for so long before it founds: whoever belongs to a cluster has called it by then.
+/// Minimum uptime before bootstrap, long enough for an existing cluster to probe this node.
 const CALLED_WITHIN: Duration = Duration::from_millis(1_500);
 const _: () =
     assert!(QUIET_AFTER.as_millis() + CALL_EVERY.as_millis() + CALL_WITHIN.as_millis() < CALLED_WITHIN.as_millis());
 const _: () = assert!(CALL_EVERY.as_millis() + 2 * CALL_WITHIN.as_millis() < CALLED_WITHIN.as_millis());
 const ASK_WITHIN: Duration = Duration::from_secs(2);
-/// A replica may have to be filled first, which takes as long as its shard is large; what is not done is asked for again.
+/// Joining includes catch-up, which grows with shard size. A request that times out is retried.
 const JOIN_WITHIN: Duration = Duration::from_secs(35);
-/// How often a replica that has its place looks whether it still has it.
+/// How often a replica checks that it is still a member.
 const LOOK_AGAIN: Duration = Duration::from_secs(2);
 
-/// Whether a cluster may still be founded, and what an empty node waits for.
+/// The period in which this node may bootstrap a cluster, and the latest reason why it has none.
 pub(crate) struct Youth {
     started: Instant,
     founds_for: Duration,
@@ -56,9 +57,8 @@ pub(crate) struct Youth {
 }
 
 impl Youth {
-    /// From now on a cluster may be founded for so long.
     pub(crate) fn new(founds_for: Duration) -> Self {
-        Self { started: Instant::now(), founds_for, waits: Mutex::new("it has just started".into()) }
+        Self { started: Instant::now(), founds_for, waits: Mutex::new("the node has just started".into()) }
     }
 
     fn may_found(&self) -> bool {
@@ -69,7 +69,7 @@ impl Youth {
         self.started.elapsed() < self.founds_for
     }
 
-    /// True if that is another reason than the last time.
+    /// Returns true if the reason changed.
     fn waits_for(&self, why: String) -> bool {
         let mut waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);
         let is_news = *waits != why;
@@ -78,7 +78,7 @@ impl Youth {
     }
 }
 
-/// Brings an empty node into a cluster; then sees to it that each of its replicas is a member of its shard.
+/// Gets the node into a cluster, then keeps each of its replicas a member of its shard.
 pub async fn run(replicas: Arc<Replicas>) {
     loop {
         let belonging = replicas.identity().belonging();
@@ -90,8 +90,8 @@ pub async fn run(replicas: Arc<Replicas>) {
         if let Err(error) = step {
             let is_news = replicas.youth.waits_for(error.to_string());
             match error {
-                NotYet::Old if is_news => tracing::error!(%error, "no cluster"),
-                _ => tracing::debug!(%error, "no cluster yet"),
+                NotYet::Old if is_news => tracing::error!(%error, "cannot bootstrap or join a cluster"),
+                _ => tracing::debug!(%error, "waiting for a cluster"),
             }
             sleep(PAUSE).await;
         }
@@ -99,7 +99,7 @@ pub async fn run(replicas: Arc<Replicas>) {
     tokio::join!(replicas.follow_map(), call_the_quiet(&replicas));
 }
 
-/// For as long as a cluster may be founded, so that nobody who has lost everything founds another one.
+/// Runs during the bootstrap window, so that a wiped peer rejoins instead of bootstrapping a second cluster.
 async fn call_the_quiet(replicas: &Replicas) {
     while replicas.youth.may_found() {
         sleep(CALL_EVERY).await;
@@ -107,20 +107,20 @@ async fn call_the_quiet(replicas: &Replicas) {
     }
 }
 
-/// A peer that does not help now.
+/// Why this node cannot bootstrap or join a cluster yet.
 #[derive(Debug, thiserror::Error)]
 enum NotYet {
     #[error("node {0}: {1}")]
     Peer(String, CallError),
-    #[error("node {0} gave an answer that cannot be read")]
+    #[error("node {0} sent a malformed response")]
     Malformed(String),
-    #[error("nodes that are not in cluster.peers are empty as well")]
+    #[error("some empty peers are not listed in cluster.peers")]
     Mixed,
-    #[error("{0} founds the cluster, of nodes that are all up and empty; its /readyz says what it waits for")]
+    #[error("waiting for {0} to bootstrap the cluster once all peers are up and empty; see its /readyz")]
     Other(String),
-    #[error("this node is not among cluster.peers, and none of those belongs to a cluster")]
+    #[error("this node is not in cluster.peers, and no node in it belongs to a cluster yet")]
     Stranger,
-    #[error("a cluster that this node was part of may still call it")]
+    #[error("delaying bootstrap in case an existing cluster contacts this node")]
     Early,
     #[error(
         "all nodes in cluster.peers are empty, and with keys that were made more than a day ago no cluster is founded, for these nodes may \
@@ -137,13 +137,13 @@ async fn ask(link: &Arc<Link>, kind: Kind, payload: Bytes) -> Result<Bytes, NotY
     answer.map_err(|error| NotYet::Peer(link.name().to_owned(), error))
 }
 
-/// Adopts the cluster of a peer, or, if all are empty and this node is the founder, starts one.
+/// Joins a peer's cluster, or starts a new one if all peers are empty and this is the bootstrap node.
 async fn find_cluster(replicas: &Arc<Replicas>) -> Result<(), NotYet> {
     let writer = &replicas.log_writer;
     let mut empty = 0;
     let mut failed = None;
     for link in replicas.links.all() {
-        // Asked anew: what a peer said when it connected may be old.
+        // Ask again: the hello from connection time may be stale.
         let hello = match ask(&link, Kind::Ping, Bytes::new()).await {
             Ok(answer) => Hello::decode(answer).map_err(|_| NotYet::Malformed(link.name().to_owned()))?,
             Err(error) => {
@@ -181,7 +181,7 @@ async fn find_cluster(replicas: &Arc<Replicas>) -> Result<(), NotYet> {
     }
     let cluster = ClusterId(replicas.env().random());
     replicas.identity().belong(writer, Belonging { cluster: Some(cluster), founding: true }).await?;
-    tracing::info!(%cluster, "founding a cluster");
+    tracing::info!(%cluster, "bootstrapping a new cluster");
     Ok(())
 }
 
@@ -201,7 +201,7 @@ impl Compact for Ids {
     }
 }
 
-/// Has every node make its replicas, then initialises every shard with them.
+/// Has every node create its replicas, then initializes each Raft group with them.
 async fn form(replicas: &Arc<Replicas>, cluster: ClusterId) -> Result<(), NotYet> {
     let mut members: BTreeMap<u32, BTreeMap<u64, Member>> = BTreeMap::new();
     let mut add = |ids: Ids, member: Member| {
@@ -234,7 +234,7 @@ async fn open_all(replicas: &Arc<Replicas>) -> Result<Ids, Error> {
     Ok(Ids(ids))
 }
 
-/// A node's answer to FORM.
+/// The response to FORM.
 pub(crate) struct Formed {
     pub(crate) member: Member,
     pub(crate) ids: Ids,
@@ -251,12 +251,12 @@ impl Compact for Formed {
 }
 
 impl Replicas {
-    /// Why this node belongs to no cluster yet.
+    /// Why this node has no cluster yet.
     pub(crate) fn lacks_cluster(&self) -> String {
         self.youth.waits.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// An empty node belongs to its peer's cluster from now on, if that has one.
+    /// If this node is empty and the peer has a cluster, joins it.
     pub(crate) async fn adopt(&self, peer: &Hello) -> Result<(), Error> {
         let Some(cluster) = peer.cluster.filter(|_| self.identity().cluster().is_none()) else { return Ok(()) };
         self.identity().join(&self.log_writer, peer).await?;
@@ -264,7 +264,7 @@ impl Replicas {
         Ok(())
     }
 
-    /// FORM: this node belongs to the cluster from now on, and has a replica of every shard.
+    /// Handles FORM: joins the cluster and creates a replica of every shard.
     pub(crate) async fn serve_form(self: &Arc<Self>, payload: Bytes) -> Result<Bytes, Failed> {
         let cluster = ClusterId::decode(payload)?;
         let to = Belonging { cluster: Some(cluster), founding: false };
@@ -272,15 +272,15 @@ impl Replicas {
         match open_all(self).await {
             Ok(ids) => Ok(Formed { member: self.member(), ids }.encode()),
             Err(error) => {
-                tracing::error!(%error, "the replicas of a new cluster cannot be opened");
+                tracing::error!(%error, "cannot open the replicas of the new cluster");
                 Err(Failure::Unavailable.into())
             }
         }
     }
 }
 
-/// Sees to it that this node's replica is a member of the shard, for as long as the node runs: a membership that was seen
-/// and not committed may go again, and a rebuilt replica has a new id.
+/// Keeps this node's replica a member of the shard. It never stops checking: an uncommitted membership can be rolled
+/// back, and a rebuilt replica has a new id.
 pub async fn join(replicas: Arc<Replicas>, shard: ShardId) {
     loop {
         let pause = match try_join(&replicas, shard).await {
@@ -288,7 +288,7 @@ pub async fn join(replicas: Arc<Replicas>, shard: ShardId) {
             Ok(false) => PAUSE,
             Err(Error::Removed) => return,
             Err(error) => {
-                tracing::debug!(shard = shard.0, %error, "the replica cannot be opened");
+                tracing::debug!(shard = shard.0, %error, "cannot open replica");
                 LOOK_AGAIN
             }
         };
@@ -297,18 +297,18 @@ pub async fn join(replicas: Arc<Replicas>, shard: ShardId) {
 }
 
 async fn try_join(replicas: &Arc<Replicas>, shard: ShardId) -> Result<bool, Error> {
-    // A replica that was closed is the supervisor's; one that never was is made here.
+    // The supervisor reopens failed replicas. Only new ones are created here.
     if replicas.is_broken(shard) {
         return Ok(false);
     }
     let replica = replicas.open(shard).await?;
     let name = &replicas.identity().name;
-    // Nobody tells a replica that it was removed: the last membership that it has seen still names it, and all it notices is silence.
+    // A removed replica is not notified. Its last membership still lists it; it only loses contact with the leader.
     let had_place = has_place(&replica, replica.id, name);
     if had_place && replica.is_in_touch() {
         return Ok(true);
     }
-    // One that leaves is refused, and asks now and then whether it was taken back: the directory tells it nothing more.
+    // A decommissioned node is refused and gets no registry updates, so it polls slowly in case it is readmitted.
     let is_patient = had_place || !replicas.registry().may_have_replicas(name);
     let mut payload = BytesMut::new();
     replica.id.put(&mut payload);
@@ -317,7 +317,7 @@ async fn try_join(replicas: &Arc<Replicas>, shard: ShardId) -> Result<bool, Erro
     if replica.leads() {
         return Ok(replicas.serve_join(shard, name, payload).await.is_ok());
     }
-    // Whoever leads answers; the others say at once that they do not.
+    // The leader handles the request; other nodes refuse at once.
     for link in replicas.links.all() {
         let frame = Frame::request(shard.0, 0, Kind::Join, payload.clone());
         if link.call(frame, JOIN_WITHIN).await.is_ok() {

@@ -1,4 +1,4 @@
-//! The messages between nodes and how they are packed: many frames in one message, across shards.
+//! Frames of the peer protocol. One gRPC message batches frames from many shards.
 
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
@@ -17,27 +17,27 @@ pub mod proto {
 
 pub use proto::{Failure, Frame, Frames, Kind};
 
-/// Frames that wait for the writer of one stream.
+/// Send queue length per stream.
 pub const FRAMES_QUEUED_MAX: usize = 4_096;
-/// Frames in one message.
+/// Frames per message.
 const FRAMES_PACKED_MAX: usize = 256;
-/// A message is sent once it holds this much.
+/// A message is sent once its payloads reach this size.
 const PACKED_BYTES: usize = 1 << 20;
-/// Largest message accepted: one packed message and an append of the largest entries on top.
+/// Leaves room for a full batch plus one append of maximum-size entries.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 impl Frame {
-    /// A request to a replica of `shard`.
+    /// A request addressed to a replica of `shard`.
     pub fn request(shard: u32, replica: u64, kind: Kind, payload: Bytes) -> Self {
         Self { shard, replica, correlation: 0, kind: kind.into(), payload, failure: Failure::None.into() }
     }
 
-    /// A request to the node.
+    /// A request addressed to the node itself.
     pub fn to_node(kind: Kind, payload: Bytes) -> Self {
         Self::request(0, 0, kind, payload)
     }
 
-    /// The answer to this request.
+    /// Builds the response to this request.
     pub fn answer(&self, result: Result<Bytes, Failed>) -> Self {
         let (payload, failure) = match result {
             Ok(payload) => (payload, Failure::None),
@@ -58,7 +58,7 @@ impl Frame {
         }
     }
 
-    /// The answer's content.
+    /// Converts a response into its payload or error.
     pub fn result(self) -> Result<Bytes, Failed> {
         match self.failure() {
             Failure::None => Ok(self.payload),
@@ -67,18 +67,17 @@ impl Frame {
     }
 }
 
-/// An answer that is none.
+/// An error response from a peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .failure.as_str_name())]
 pub struct Failed {
-    /// Why.
     pub failure: Failure,
-    /// For NOT_LEADER: who leads, if known; for SHUT_OUT: why.
+    /// The leader's name, if known, for NOT_LEADER; the reason for SHUT_OUT.
     pub detail: Bytes,
 }
 
 impl Failed {
-    /// The cluster takes nothing from the caller.
+    /// The caller is barred from the cluster.
     pub(crate) fn shut_out(why: &impl ToString) -> Self {
         Self { failure: Failure::ShutOut, detail: why.to_string().into() }
     }
@@ -105,22 +104,19 @@ impl Compact for ClusterId {
     }
 }
 
-/// Version of what nodes say to one another, and of the entries and snapshots in it. Nodes of different versions keep apart, for
-/// the one would not understand what the other has decided.
+/// Version of the peer protocol, including the entries and snapshots it carries. Nodes with different versions refuse
+/// to connect, because one could not apply the other's entries.
 pub const FORMAT: u16 = 1;
 
-/// How a node introduces itself; also its answer to "are you empty?".
+/// A node's identity, sent in the handshake and in pings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
-    /// Its [`FORMAT`]; first, whatever else a later version says.
+    /// The sender's [`FORMAT`]. Must remain the first field in every version.
     pub format: u16,
-    /// Its cluster; none if it is empty.
+    /// `None` if the node is empty.
     pub cluster: Option<ClusterId>,
-    /// Its id.
     pub node_id: u64,
-    /// Its name.
     pub name: String,
-    /// Which incarnation of its cluster it belongs to.
     pub lineage: Lineage,
 }
 
@@ -157,7 +153,7 @@ impl Compact for Asked {
     }
 }
 
-/// A gateway and whether it has got so far.
+/// A gateway and whether it has acknowledged the requested position.
 impl Compact for (GatewayId, bool) {
     fn put(&self, out: &mut BytesMut) {
         out.extend_from_slice(&self.0);
@@ -169,7 +165,7 @@ impl Compact for (GatewayId, bool) {
     }
 }
 
-/// Drains the queue into messages of many frames. Ends when all senders are gone.
+/// Batches queued frames into messages. Ends when all senders are dropped.
 pub fn pack(queue: mpsc::Receiver<Frame>) -> impl Stream<Item = Frames> + Send + 'static {
     futures::stream::unfold(queue, |mut queue| async move {
         let first = queue.recv().await?;

@@ -1,15 +1,14 @@
-//! How old a follower's state is: the time since the last append whose commit index is applied here. openraft shows no
-//! such age, so the router notes what it hears.
+//! Tracks a follower's staleness: the time since the latest append whose commit index it has applied. openraft does not
+//! expose this, so the peer server records each append.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
 use kindred_core::env::Env;
 
-/// Appends whose commit index is not applied yet; the oldest ones matter, the newest is kept in any case.
+/// Limit on appends whose commit index is not applied yet. When full, a new one replaces the newest.
 const PENDING_MAX: usize = 256;
 
-/// What one replica heard from its leaders.
 pub struct Freshness {
     env: Env,
     heard: Mutex<Heard>,
@@ -17,24 +16,23 @@ pub struct Freshness {
 
 #[derive(Default)]
 struct Heard {
-    /// (commit index, when), ascending.
+    /// (commit index, time), ascending.
     pending: VecDeque<(u64, u64)>,
-    /// When the latest append was heard whose commit index is applied.
+    /// Time of the latest append whose commit index is applied.
     fresh_at_ms: Option<u64>,
 }
 
 impl Freshness {
-    /// Nothing heard yet.
     pub fn new(env: Env) -> Self {
         Self { env, heard: Mutex::default() }
     }
 
-    /// This node's clock, to be read when an append arrives.
+    /// Read this when an append arrives.
     pub fn now_ms(&self) -> u64 {
         self.env.clock.monotonic_ms()
     }
 
-    /// A leader that was accepted knew at `now_ms` that nothing newer than its commit index was acknowledged.
+    /// Records that, as of `now_ms`, an accepted leader had acknowledged nothing beyond `commit_index`.
     pub fn heard(&self, now_ms: u64, commit_index: u64, applied_index: u64) {
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         heard.settle(applied_index);
@@ -47,7 +45,7 @@ impl Freshness {
         heard.settle(applied_index);
     }
 
-    /// Age in ms; none before anything was heard.
+    /// `None` until the commit index of some append has been applied.
     pub fn age_ms(&self, applied_index: u64) -> Option<u64> {
         let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
         heard.settle(applied_index);
@@ -106,7 +104,7 @@ mod tests {
         at(&world, 150);
         freshness.heard(150, 9, 5);
         at(&world, 200);
-        assert_eq!(freshness.age_ms(5), Some(100), "what was heard at 150 is not applied");
+        assert_eq!(freshness.age_ms(5), Some(100), "the append at 150 is not applied yet");
         assert_eq!(freshness.age_ms(9), Some(50));
     }
 

@@ -1,5 +1,5 @@
-//! Mangled bytes to everything that reads another node or this node's own log: malformed, or a value that is written and
-//! read as itself; and memory in proportion.
+//! Fuzzes every decoder of peer messages and log records. Input must be rejected or round-trip, with memory use
+//! proportional to its size.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,11 +34,11 @@ use allocation::bounded;
 
 const ROUNDS: usize = 3_000;
 
-/// Whatever decodes encodes to something that decodes to something that encodes the same.
+/// Checks that any input that decodes has a stable re-encoding.
 fn holds<T: Compact>(seed: u64, values: &[T]) {
     let samples: Vec<_> = values.iter().map(|value| value.encode().to_vec()).collect();
     for sample in &samples {
-        assert_eq!(T::decode(Bytes::copy_from_slice(sample)).unwrap().encode(), sample, "a sample is none");
+        assert_eq!(T::decode(Bytes::copy_from_slice(sample)).unwrap().encode(), sample, "invalid sample");
     }
     mangled::run(seed, samples, ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
@@ -182,7 +182,7 @@ fn frames() {
         if let Ok(read) = bounded(bytes, || Frames::decode(shared)) {
             assert_eq!(Frames::decode(read.encode_to_vec().as_slice()), Ok(read.clone()));
             for frame in read.frames {
-                // Kinds and failures that nobody knows are among them.
+                // Includes unknown kinds and failure codes.
                 let _ = (Kind::try_from(frame.kind), frame.head(), frame.result());
             }
         }
@@ -191,7 +191,7 @@ fn frames() {
 
 #[test]
 fn counts_that_nothing_follows_take_no_memory() {
-    // A vote, no previous log id, no commit, then four thousand million entries.
+    // A vote, no previous log id, no commit, then a count of four billion entries.
     let mut append = BytesMut::new();
     Vote::new(1, 2).put(&mut append);
     append.extend_from_slice(&[0, 0, 0xFF, 0xFF, 0xFF, 0xFF]);

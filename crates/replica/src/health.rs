@@ -1,10 +1,10 @@
-//! What must be known of one replica wherever it is written or read.
+//! Corruption and retirement flags shared by a replica's log store and state.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::Error;
 
-/// Flags of one replica; each is only ever raised.
+/// Once set, a flag is never cleared.
 #[derive(Debug, Default)]
 pub struct Health {
     damaged: AtomicBool,
@@ -12,19 +12,18 @@ pub struct Health {
 }
 
 impl Health {
-    /// Remembers whether `error` is damage: then this replica must be rebuilt from its peers.
+    /// Marks the replica for a rebuild from its peers if `error` is corruption.
     pub fn note(&self, error: &Error) {
         if error.is_damage() {
             self.damaged.store(true, Ordering::SeqCst);
         }
     }
 
-    /// True once a record could not be read because it is damaged.
     pub fn is_damaged(&self) -> bool {
         self.damaged.load(Ordering::SeqCst)
     }
 
-    /// From here on nothing is written under this replica's id.
+    /// Blocks all further writes under this replica's id.
     pub fn retire(&self) {
         self.retired.store(true, Ordering::SeqCst);
     }

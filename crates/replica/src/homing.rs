@@ -1,5 +1,5 @@
-//! Effects for an account's home, of which the ticket's shard knows only the account's id. Nobody waits for them, so it
-//! cannot be told from outside whether there is such an account.
+//! Delivers outbox effects to an account's home region when the ticket's shard knows only the account id. Delivery is
+//! asynchronous, so clients cannot use it to learn whether the account exists.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,8 +15,8 @@ use tokio::time::timeout;
 
 use crate::duties::{PERFORM_WITHIN, by_cluster, submission};
 
-/// Performs one effect, at the account's home if that is whom it is for, else at `target`. The error names the shard that
-/// did not answer; none if it has to wait for the account. One of those in `deaf` is not asked again so soon.
+/// Delivers one effect: to the account's shard for a code notice, otherwise to `target`. Account shards in
+/// `unreachable` are skipped. The error is the shard that did not respond, or `None` if the account is migrating.
 pub(crate) async fn perform(
     shards: &dyn Shards,
     target: ShardId,
@@ -29,7 +29,7 @@ pub(crate) async fn perform(
             return shards.submit(target, submission(by_cluster(command))).await.is_ok();
         };
         let home = match homes::entry(shards, &account).await {
-            // There is no such account: nobody is to be told, and that is all.
+            // No such account, so there is nothing to deliver.
             Ok(None) => return true,
             Ok(Some(entry)) => entry.home,
             Err(_) => return false,
@@ -48,21 +48,21 @@ pub(crate) async fn perform(
     if performed { Ok(()) } else { Err(asked) }
 }
 
-/// True for a notice that nobody needs any more, whether it was heard or not.
+/// Whether the effect has expired and can be dropped undelivered.
 pub(crate) fn is_stale(command: &Command, since_ms: u64, now_ms: u64) -> bool {
     kept_ms(command).is_some_and(|kept_ms| now_ms.saturating_sub(since_ms) >= kept_ms)
 }
 
-/// For how long a notice is of use, if it is one.
+/// `None` for effects that must always be delivered.
 pub(crate) fn kept_ms(command: &Command) -> Option<u64> {
     match command {
-        // A former home may be down for good. By then no token names these places.
+        // A former home region may never return. After the TTL no valid token refers to these indexes.
         Command::Move(MoveStep::EndPlaces { .. }) => Some(TOKEN_TTL_MS),
         _ => for_home(command).map(|_| CODE_NOTICE_TTL_MS),
     }
 }
 
-/// The account whose home is to be told, if it is a notice of a code.
+/// The target account, if the command is a pairing-code notice.
 pub(crate) fn for_home(command: &Command) -> Option<&AccountId> {
     match command {
         Command::AttachCode { account, .. }
@@ -89,7 +89,7 @@ mod tests {
     const DIRECTORY: ShardId = ShardId(1);
     const HOME: ShardId = ShardId(200);
 
-    /// A directory that knows ann, at home in the second region, and nobody else; and what was submitted where.
+    /// A directory shard that knows only ann, whose home region is the second one. Records where commands are sent.
     #[derive(Default)]
     struct Town {
         is_silent: bool,
@@ -121,7 +121,7 @@ mod tests {
         ) -> BoxFuture<'_, Result<Observed, ShardError>> {
             assert_eq!(shard, DIRECTORY);
             let Query::Directory(account) = query else { panic!("{query:?}") };
-            // The nearest replica is behind: it knows nobody yet.
+            // The local replica lags and knows no accounts.
             let known = level == Consistency::Linearizable && account.as_bytes() == b"ann";
             let (claim, home) = (ClaimId([1; 16]), RegionIndex(1));
             let entry = DirectoryEntry { account, claim, home, state: DirectoryState::Claimed };
@@ -160,7 +160,7 @@ mod tests {
         let stale = |command: &Command, age_ms| is_stale(command, 1_000, 1_000 + age_ms);
         assert!(!stale(&notice, CODE_NOTICE_TTL_MS - 1) && stale(&notice, CODE_NOTICE_TTL_MS));
         assert!(!stale(&settle, u64::MAX / 2));
-        // A former home that is gone for good must not keep them for ever.
+        // These must expire too, in case the former home region never returns.
         let account = AccountId::new(b"ann").unwrap();
         let places = Command::Move(MoveStep::EndPlaces { account, places: vec![1] });
         assert!(!stale(&places, TOKEN_TTL_MS - 1) && stale(&places, TOKEN_TTL_MS));

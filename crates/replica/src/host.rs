@@ -1,4 +1,4 @@
-//! All replicas of one node, and the way from this node to every shard of the cluster.
+//! Hosts all replicas of a node: starts, supervises and rebuilds them, and routes requests to any shard.
 
 mod asked;
 pub(crate) mod following;
@@ -43,81 +43,64 @@ use crate::state::{Opening, State};
 use crate::types::Member;
 use crate::verifier::Verifier;
 
-/// A question to every peer may take this long.
 const ASK_WITHIN: Duration = Duration::from_secs(3);
-/// Log entries kept behind a snapshot, for followers that are a little late.
+/// Log entries kept behind a snapshot for slightly lagging followers.
 const LOG_KEPT_ENTRIES: u64 = 1_024;
-/// Writes are refused below this much free space, early enough that votes and hand-overs go on.
+/// Writes are refused below this much free space, which leaves room for votes and leadership transfers.
 const FREE_BYTES_MIN: u64 = 256 << 20;
-/// One hand-over may take this long.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
-/// How often damage and free space are looked at.
+/// How often the supervisor checks replica health and free space.
 const SUPERVISE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the replicas of a node need.
+/// Dependencies and configuration of [`Replicas`].
 pub struct Options {
-    /// Where everything is kept.
     pub engine: Arc<dyn Engine>,
-    /// The node's one log writer, over the same engine.
+    /// Must write to `engine`.
     pub log_writer: LogWriter,
-    /// Time and chance.
     pub env: Env,
-    /// Sockets.
     pub net: Arc<dyn Net>,
-    /// Node-to-node addresses by name. The nodes in it form a new cluster; one that is not in it joins theirs.
+    /// Peer addresses by node name. The listed nodes bootstrap a new cluster; an unlisted node joins it.
     pub book: BTreeMap<String, String>,
-    /// For so long from now on a cluster may be founded; then this node only joins one. Nothing for a node whose cluster was founded long
-    /// ago.
+    /// How long after start the node may bootstrap a cluster. After that, or if zero, it can only join one.
     pub founds_for: Duration,
-    /// This node's name.
     pub name: String,
-    /// Where other nodes reach it.
+    /// Advertised peer address.
     pub address: String,
-    /// This node's region.
     pub region: RegionIndex,
-    /// Its zone within the region; empty for none.
+    /// Empty if the node has no zone.
     pub zone: String,
-    /// A voter of which nothing is heard for so long loses its vote to another node.
+    /// A voter that is unreachable for this long is replaced.
     pub replace_after: Duration,
-    /// The first shard map.
+    /// The initial shard map.
     pub map: ShardMap,
-    /// Raft timings.
     pub timings: Timings,
-    /// Entries between snapshots.
+    /// Log entries between snapshots.
     pub snapshot_every: u64,
-    /// Where tests hold links.
     pub points: Arc<dyn Points>,
-    /// Makes and opens the secret keys of the regions whose shards it may lead.
+    /// Generates and decrypts the secret keys of the regions whose shards this node may lead.
     pub vault: Arc<dyn Vault>,
 }
 
-/// Raft timings, in ms.
+/// Heartbeat interval and election timeout range.
 #[derive(Debug, Clone, Copy)]
 pub struct Timings {
-    /// Between heartbeats.
     pub heartbeat_ms: u64,
-    /// Shortest election timeout.
     pub election_min_ms: u64,
-    /// Longest election timeout.
     pub election_max_ms: u64,
 }
 
-/// One replica, for status.
+/// Status of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    /// The shard.
     pub shard: ShardId,
-    /// Name of the node that leads it, if known.
+    /// Name of the leader's node, if known.
     pub leader: Option<String>,
-    /// Raft term.
     pub term: u64,
-    /// Last applied log index.
     pub applied_index: u64,
-    /// This replica's id.
     pub replica: u64,
-    /// Names of the voters' nodes.
+    /// Node names of the voters.
     pub voters: Vec<String>,
-    /// Entries applied since the process started.
+    /// Since the process started.
     pub entries_applied: u64,
 }
 
@@ -132,7 +115,7 @@ pub struct Replicas {
     region: RegionIndex,
     pub(crate) zone: String,
     pub(crate) replace_after: Duration,
-    /// As the directory's replica here had it last.
+    /// Latest copy from the local replica of the directory shard.
     registry: RwLock<Arc<Registry>>,
     pub(crate) maps: Maps,
     keyring: Arc<Keyring>,
@@ -140,17 +123,17 @@ pub struct Replicas {
     identity: Arc<Identity>,
     pub(crate) links: Arc<Links>,
     hosted: RwLock<BTreeMap<ShardId, Hosted>>,
-    /// One replica is opened at a time, so that no shard ever gets two ids at once.
+    /// Serializes opening, so that a shard never gets two replica ids on this node.
     opening: tokio::sync::Mutex<()>,
     full: Arc<AtomicBool>,
     verifier: Verifier,
     records: Arc<Records>,
     points: LinkPoints,
-    /// Shards whose replica does not run, and whether its records are damaged.
+    /// Shards whose replica is down. The value is true if its data is corrupt.
     broken: Mutex<BTreeMap<ShardId, bool>>,
     pub(crate) gateways: Arc<Gateways>,
     stopping: watch::Sender<bool>,
-    /// The cluster was recovered without this directory, and nothing here will ever serve again.
+    /// Set permanently once the cluster was recovered without this data directory.
     pub(crate) left_behind: watch::Sender<bool>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -161,8 +144,8 @@ struct Hosted {
 }
 
 impl Replicas {
-    /// Starts this node's replicas: those it has, or, on an empty node, those it gets by forming or joining a cluster.
-    // An `async fn` is compiled by whoever polls it: unboxed, all of openraft would be compiled again in every crate above.
+    /// Opens the stored replicas. An empty node gets its replicas by bootstrapping or joining a cluster.
+    // Boxed because an `async fn` is compiled in the crate that polls it, which would recompile openraft there.
     #[inline(never)]
     pub fn start(options: Options) -> BoxFuture<'static, Result<Arc<Self>, Error>> {
         Box::pin(Self::assemble(options))
@@ -218,12 +201,12 @@ impl Replicas {
         Ok(replicas)
     }
 
-    /// Opens the replicas that lie here, in order of id: each may know of a later map, with more of them.
+    /// Opens stored replicas in shard order. Each may hold a newer shard map that lists more of them.
     async fn open_stored(self: &Arc<Self>) -> Result<(), Error> {
         let mut opened = None;
         while let Some((shard, _)) = self.maps.latest().hosted().into_iter().find(|(shard, _)| Some(*shard) > opened) {
             opened = Some(shard);
-            // One shard's trouble is not the node's: the supervisor sees to it.
+            // One failed shard does not fail the node; the supervisor retries it.
             if self.stored_id(shard)?.is_some()
                 && let Err(error) = self.open(shard).await
             {
@@ -237,7 +220,7 @@ impl Replicas {
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(tokio::spawn(task));
     }
 
-    /// The peer protocol, to be mounted on the node's listener.
+    /// The gRPC service to mount on the node listener.
     pub fn peer_service(self: &Arc<Self>) -> PeerServer<PeerService> {
         PeerServer::new(PeerService::new(self.clone()))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -252,28 +235,27 @@ impl Replicas {
         &self.env
     }
 
-    /// This node as the members of a shard name it.
+    /// This node as it appears in a Raft membership.
     pub(crate) fn member(&self) -> Member {
         Member { node_id: self.identity.node_id, region: self.region.0, name: self.identity.name.clone() }
     }
 
-    /// True once the node is stopping, for streams that would not end by themselves.
+    /// Becomes true at shutdown, to end long-lived streams.
     pub(crate) fn stopping(&self) -> watch::Receiver<bool> {
         self.stopping.subscribe()
     }
 
-    /// Completes once the cluster is known to have been recovered without this directory: no replica runs here from then on.
+    /// Completes once the node learns that the cluster was recovered without it. No replica runs after that.
     pub async fn left_behind(&self) {
         let mut told = self.left_behind.subscribe();
         let _ = told.wait_for(|is_so| *is_so).await;
     }
 
-    /// Who this node is.
     pub fn identity(&self) -> &Arc<Identity> {
         &self.identity
     }
 
-    /// The nodes, as far as this one knows.
+    /// The latest known node registry.
     pub(crate) fn registry(&self) -> Arc<Registry> {
         self.registry.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -282,19 +264,18 @@ impl Replicas {
         self.registry.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// This node's replica of the shard.
     pub fn replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
         let hosted = self.hosted.read().unwrap_or_else(PoisonError::into_inner);
         hosted.get(&shard).map(|hosted| hosted.replica.clone())
     }
 
-    /// All replicas of this node, by shard.
+    /// Ordered by shard.
     pub fn all(&self) -> Vec<Arc<Replica>> {
         let hosted = self.hosted.read().unwrap_or_else(PoisonError::into_inner);
         hosted.values().map(|hosted| hosted.replica.clone()).collect()
     }
 
-    /// Shards whose replica here holds suspended sessions.
+    /// Shards whose local replica holds suspensions.
     pub(crate) fn suspending_shards(&self) -> Vec<ShardId> {
         let hosted = self.hosted.read().unwrap_or_else(PoisonError::into_inner);
         hosted.iter().filter(|(_, hosted)| hosted.replica.state.suspends()).map(|(shard, _)| *shard).collect()
@@ -312,7 +293,7 @@ impl Replicas {
         read_meta(self.engine.as_ref(), shard, MetaKey::Replica)
     }
 
-    /// The node's replica of the shard; made, under a new random id, if there is none.
+    /// Returns the local replica of the shard, creating it with a new random id if needed.
     pub(crate) async fn open(self: &Arc<Self>, shard: ShardId) -> Result<Arc<Replica>, Error> {
         let _opening = self.opening.lock().await;
         if let Some(replica) = self.replica(shard) {
@@ -321,7 +302,7 @@ impl Replicas {
         if self.identity.lineage().is_over() {
             return Err(Error::Over);
         }
-        let Some(cluster) = self.identity.cluster() else { return Err(Error::Raft("no cluster yet".into())) };
+        let Some(cluster) = self.identity.cluster() else { return Err(Error::Raft("this node has no cluster yet".into())) };
         let (_, home) = self.maps.latest().hosted().into_iter().find(|(id, _)| *id == shard).ok_or(Error::Removed)?;
         let id = match self.stored_id(shard)? {
             Some(id) => id,
@@ -358,7 +339,7 @@ impl Replicas {
         };
         let network = Network { links: self.links.clone(), shard: shard.0, raft: Arc::default() };
         let started = Replica::start(parts, self.config.clone(), network).await;
-        // openraft reads the log before it runs, and what it says of a damaged record is only text.
+        // openraft reads the log at startup and reports corruption only as text.
         let told = |error: Error| if health.is_damaged() { Error::Damaged(error.to_string()) } else { error };
         let replica = Arc::new(started.map_err(told)?);
         let duties = crate::duties::run(replica.clone(), self.clone());
@@ -377,13 +358,13 @@ impl Replicas {
         self.broken.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&shard)
     }
 
-    /// Remembers a replica that could not be opened, or stopped.
+    /// Records a replica that stopped or could not be opened.
     fn failed(&self, shard: ShardId, error: &Error) {
-        tracing::error!(shard = shard.0, %error, "a replica does not run");
+        tracing::error!(shard = shard.0, %error, "replica failed");
         self.broken.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, error.is_damage());
     }
 
-    /// Takes a replica out of service. Whatever of it still runs can write nothing more.
+    /// Stops a replica. Any of its tasks that still run can no longer write.
     async fn close(&self, shard: ShardId) {
         let hosted = self.hosted.write().unwrap_or_else(PoisonError::into_inner).remove(&shard);
         if let Some(hosted) = hosted {
@@ -393,7 +374,7 @@ impl Replicas {
         }
     }
 
-    /// Takes all of them out of service, those included that are just being opened.
+    /// Stops all replicas, including one that is being opened.
     pub(crate) async fn close_all(&self) {
         let _opening = self.opening.lock().await;
         for replica in self.all() {
@@ -401,7 +382,7 @@ impl Replicas {
         }
     }
 
-    /// Throws a replica away, with its id.
+    /// Deletes a replica's data and id.
     async fn discard(&self, shard: ShardId) -> Result<(), Error> {
         self.close(shard).await;
         let (first, _) = keys::state_range(shard, 0);
@@ -410,19 +391,18 @@ impl Replicas {
             Write::DeleteRange(Column::State, first, last),
             Write::DeleteRange(Column::Log, keys::log(shard, 0), keys::log_end(shard)),
         ];
-        // The id goes first and last in one batch: what is left of the old replica is never opened under any id.
+        // Delete the id in the same batch, so that leftover data is never opened under any id.
         batch.extend(MetaKey::ALL.map(|key| Write::Delete(Column::Meta, keys::meta(shard, key))));
-        // Behind everything that the old replica had queued.
+        // The log writer orders this after everything that the old replica queued.
         self.log_writer.write(batch).await?;
         Ok(())
     }
 
-    /// Every replica of this node.
     pub fn status(&self) -> Vec<Status> {
         self.all().iter().map(|replica| status(replica)).collect()
     }
 
-    /// Refuses leadership from now on, hands over what this node leads, and ends the streams of its peers.
+    /// Stops campaigning, transfers leadership of every shard that this node leads, and ends peer streams.
     pub async fn hand_over(&self) {
         let replicas = self.all();
         futures::future::join_all(replicas.iter().map(|replica| replica.hand_over(&self.links, HAND_OVER_WITHIN)))
@@ -445,7 +425,7 @@ impl Replicas {
     }
 }
 
-/// openraft's configuration; every deviation from its defaults is argued in architecture.md §4.
+/// docs/design/replication.md explains each deviation from openraft's defaults.
 fn config(timings: Timings, snapshot_every: u64) -> Result<Arc<openraft::Config>, Error> {
     let config = openraft::Config {
         cluster_name: "kindred".into(),
@@ -453,9 +433,9 @@ fn config(timings: Timings, snapshot_every: u64) -> Result<Arc<openraft::Config>
         election_timeout_min: timings.election_min_ms,
         election_timeout_max: timings.election_max_ms,
         enable_pre_vote: Some(true),
-        // A restarted leader has no monotonic base for shard time; let it be elected anew.
+        // A restarted leader has no monotonic base for shard time, so it must be elected again.
         enable_leader_restore: Some(false),
-        // A leader that can send but not hear must not block elections for ever.
+        // A leader that can send but not receive must not block elections indefinitely.
         quorum_loss_probe_interval: Some(2 * timings.election_max_ms),
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(snapshot_every),
         max_in_snapshot_log_to_keep: LOG_KEPT_ENTRIES.min(snapshot_every),
@@ -481,20 +461,20 @@ fn status(replica: &Replica) -> Status {
     }
 }
 
-/// Watches the space that is left, and sees to replicas that stopped or cannot be read.
+/// Monitors free space, and reopens or rebuilds replicas that stopped or are corrupt.
 async fn supervise(replicas: Arc<Replicas>) {
     loop {
         tokio::time::sleep(SUPERVISE_INTERVAL).await;
         let full = matches!(replicas.engine.free_bytes(), Ok(Some(bytes)) if bytes < FREE_BYTES_MIN);
         if replicas.full.swap(full, Ordering::Relaxed) != full {
-            tracing::warn!(full, "free space crossed the mark below which writes are refused");
+            tracing::warn!(full, "free disk space crossed the threshold below which writes are refused");
         }
         for replica in replicas.all() {
             let damaged = replica.state.health().is_damaged();
             let stopped = replica.stopped();
             if damaged || stopped.is_some() {
                 let shard = replica.shard();
-                tracing::error!(shard = shard.0, damaged, stopped, "a replica is taken out of service");
+                tracing::error!(shard = shard.0, damaged, stopped, "closing failed replica");
                 drop(replica);
                 replicas.broken.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, damaged);
                 replicas.close(shard).await;
@@ -512,8 +492,7 @@ async fn supervise(replicas: Arc<Replicas>) {
     }
 }
 
-/// Opens a replica again. A damaged one is first thrown away, if its peers are well without it, for they have what it
-/// lacks; otherwise its data stays.
+/// Reopens a replica. A corrupt one is discarded first, but only if the leader confirms a quorum without it.
 async fn mend(replicas: &Arc<Replicas>, shard: ShardId, damaged: bool) -> Result<(), Error> {
     if !damaged || replicas.maps.latest().hosted().iter().all(|(id, _)| *id != shard) {
         replicas.open(shard).await?;
@@ -525,12 +504,12 @@ async fn mend(replicas: &Arc<Replicas>, shard: ShardId, damaged: bool) -> Result
         let answers = links.iter().map(|link| link.call(frame(), ASK_WITHIN));
         if !futures::future::join_all(answers).await.iter().any(Result::is_ok) {
             return Err(Error::Damaged(
-                "no leader says that the shard is well without this replica; it is kept".into(),
+                "keeping the replica: no leader confirmed a quorum without it".into(),
             ));
         }
     }
     replicas.discard(shard).await?;
-    tracing::warn!(shard = shard.0, "a damaged replica was discarded; it is rebuilt from its peers under a new id");
+    tracing::warn!(shard = shard.0, "discarded corrupt replica; rebuilding it from its peers under a new id");
     metrics::counter!(crate::metrics::REPLICAS_REBUILT).increment(1);
     replicas.open(shard).await?;
     Ok(())

@@ -1,6 +1,7 @@
-//! Who a node is: a random id and the cluster's id, kept in the data directory, never derived from its name.
+//! A node's identity: a random node id and the cluster id. Both are stored in the data directory, not derived from the
+//! name.
 //!
-//! **Invariant:** a directory that was wiped makes a new node id; the old one is never used again.
+//! **Invariant:** a wiped data directory gets a new node id; ids are never reused.
 
 use bytes::{Bytes, BytesMut};
 use kindred_core::env::Env;
@@ -17,26 +18,24 @@ use crate::error::Error;
 use crate::frames::{FORMAT, Hello};
 use crate::lineage::{Incarnation, Lineage};
 
-/// This node.
 pub struct Identity {
-    /// Random, made once per data directory.
+    /// Random, generated once per data directory.
     pub node_id: u64,
-    /// Its configured name.
     pub name: String,
     belonging: watch::Sender<Belonging>,
     lineage: watch::Sender<Lineage>,
-    /// Why the cluster takes nothing from this node; none while it does.
+    /// Why the cluster rejects this node, if it does.
     refusal: watch::Sender<Option<String>>,
-    /// Whoever changes it holds this until it is written.
+    /// Held until a change is durable.
     changing: Mutex<()>,
 }
 
-/// Which cluster the directory belongs to.
+/// The cluster that the data directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Belonging {
-    /// None while the node is empty.
+    /// `None` while the node is empty.
     pub cluster: Option<ClusterId>,
-    /// This node is founding that cluster and has not finished.
+    /// This node has started bootstrapping the cluster and not finished.
     pub founding: bool,
 }
 
@@ -63,7 +62,7 @@ impl Compact for Stored {
 }
 
 impl Identity {
-    /// Reads the directory's identity, or gives an empty directory one.
+    /// Loads the stored identity, or creates one in an empty data directory.
     pub async fn load((engine, writer): (&dyn Engine, &LogWriter), name: &str, env: &Env) -> Result<Self, Error> {
         let stored = match Stored::read(engine)? {
             Some(stored) => stored,
@@ -88,27 +87,25 @@ impl Identity {
         })
     }
 
-    /// Which cluster this node belongs to.
     pub fn belonging(&self) -> Belonging {
         *self.belonging.borrow()
     }
 
-    /// Follows [`Self::belonging`].
     pub fn watch(&self) -> watch::Receiver<Belonging> {
         self.belonging.subscribe()
     }
 
-    /// The cluster's id; none while the node is empty.
+    /// `None` while the node is empty.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.belonging().cluster
     }
 
-    /// Why the cluster takes nothing from this node, as one of it said last; none while it does.
+    /// The latest reason that a peer gave for rejecting this node, if any.
     pub fn refusal(&self) -> Option<String> {
         self.refusal.borrow().clone()
     }
 
-    /// Remembers what a peer, or the directory, says of this node; told once for as long as it is the same.
+    /// Records a rejection by a peer or the node registry. Logs it only when it changes.
     pub(crate) fn is_told(&self, refusal: Option<String>) {
         let is_news = self.refusal.send_if_modified(|known| {
             let is_news = *known != refusal;
@@ -116,16 +113,16 @@ impl Identity {
             is_news
         });
         if let Some(why) = refusal.filter(|_| is_news) {
-            tracing::error!(node = self.name, why, "the cluster takes nothing from this node");
+            tracing::error!(node = self.name, why, "the cluster rejects this node");
         }
     }
 
-    /// Writes, durably, which cluster this node belongs to. A directory never changes its cluster.
+    /// Persists the cluster identity. A data directory never changes its cluster.
     pub async fn belong(&self, writer: &LogWriter, to: Belonging) -> Result<(), Error> {
         self.belong_to(writer, to, self.lineage()).await
     }
 
-    /// The same of an empty node that joins the cluster of this one, as that is now.
+    /// Makes an empty node adopt the peer's cluster and incarnation.
     pub(crate) async fn join(&self, writer: &LogWriter, peer: &Hello) -> Result<(), Error> {
         if peer.lineage.is_over() {
             return Err(Error::Over);
@@ -142,7 +139,7 @@ impl Identity {
         }
         if now != to {
             self.stored(to, lineage).save(writer, Batch::new()).await?;
-            // First this one: whoever sees the cluster says of which incarnation it is.
+            // Publish the incarnation first: a task that sees the cluster id sends both to peers.
             self.lineage.send_replace(lineage);
             self.belonging.send_replace(to);
         }
@@ -153,17 +150,15 @@ impl Identity {
         Stored { node_id: self.node_id, name: self.name.clone(), belonging, lineage }
     }
 
-    /// Which incarnation of its cluster this directory belongs to.
     pub fn lineage(&self) -> Lineage {
         *self.lineage.borrow()
     }
 
-    /// Follows [`Self::lineage`].
     pub(crate) fn watch_lineage(&self) -> watch::Receiver<Lineage> {
         self.lineage.subscribe()
     }
 
-    /// A node of our cluster may know of a later incarnation.
+    /// Records a later incarnation reported by a node of the same cluster.
     pub(crate) fn heed(&self, hello: &Hello) {
         let latest = hello.lineage.latest.max(hello.lineage.own);
         if hello.cluster.is_some() && hello.cluster == self.cluster() {
@@ -175,7 +170,7 @@ impl Identity {
         }
     }
 
-    /// Writes down, with `batch`, that there is a later incarnation; `to` is the one that this directory belongs to from now on.
+    /// Persists the incarnations together with `batch`. With `to`, the data directory moves to that incarnation.
     pub(crate) async fn go_on(&self, writer: &LogWriter, batch: Batch, to: Option<Incarnation>) -> Result<(), Error> {
         let _changing = self.changing.lock().await;
         let lineage = to.map_or(self.lineage(), Lineage::of);
@@ -184,13 +179,12 @@ impl Identity {
         Ok(())
     }
 
-    /// How this node introduces itself.
     pub fn hello(&self) -> Hello {
         let (cluster, lineage) = (self.cluster(), self.lineage());
         Hello { format: FORMAT, cluster, node_id: self.node_id, name: self.name.clone(), lineage }
     }
 
-    /// True for a node of our format, unless both belong to clusters that differ, or to different incarnations of one.
+    /// Whether the peer has our format and, unless either node is empty, our cluster and incarnation.
     pub fn compatible(&self, hello: &Hello) -> bool {
         let is_ours = match (self.cluster(), hello.cluster) {
             (Some(ours), Some(theirs)) => ours == theirs && self.lineage().own == hello.lineage.own,
@@ -201,13 +195,12 @@ impl Identity {
 }
 
 impl Stored {
-    /// What the directory says of its node; none if it is empty.
+    /// `None` if the data directory is empty.
     pub(crate) fn read(engine: &dyn Engine) -> Result<Option<Self>, Error> {
         let Some(record) = engine.get(Column::Meta, &keys::node_identity())? else { return Ok(None) };
         Ok(Some(Self::decode(codec::open(codec::Kind::NodeIdentity, &record)?)?))
     }
 
-    /// What has to be written for it.
     pub(crate) fn write(&self) -> Write {
         Write::Put(Column::Meta, keys::node_identity(), codec::seal(codec::Kind::NodeIdentity, &self.encode()))
     }
@@ -218,7 +211,7 @@ impl Stored {
     }
 }
 
-/// A random id that is not 0, which means "none" on the wire.
+/// Never 0, which means "none" on the wire.
 pub fn random_id(env: &Env) -> u64 {
     loop {
         let id = u64::from_be_bytes(env.random());

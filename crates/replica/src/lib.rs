@@ -1,21 +1,30 @@
-//! Many Raft groups on one node: log store, state machine, router between nodes, and how a node gets its replicas.
+//! Multi-Raft for one node: runs one openraft group per shard, over a shared log writer and shared peer connections.
 //!
 //! ```text
-//!   Shards::submit ─► Replica ─admit─► Proposer ─one entry in flight─► openraft ─┬─► LogStore ─► LogWriter (one fsync)
-//!        │ forward (once)                                                        ├─► Link ─one stream per peer─► PeerService
-//!        └──────────────► leader's node                                          └─► Machine ─core::apply─► State
-//!                                                                                              │
-//!                                            Duties (leader only): ticks, deadlines, sagas, outbox ◄┘
+//!   Shards::submit ─► Replica ─admit─► Proposer ─► openraft ─┬─► LogStore ─► LogWriter (one fsync for all shards)
+//!        │ forward (once)                                    ├─► PeerConnection ─► PeerService (other nodes)
+//!        └─► leader's node                                   └─► StateMachine ─core::apply─► State
 //! ```
 //!
-//! Owns: openraft and everything that knows of it. Must not know: RocksDB, sockets, clocks; public rpcs.
+//! This crate owns everything that depends on openraft. It must not depend on RocksDB, sockets, the system clock or the
+//! public RPCs. Start reading at `host`, then `replica`.
 //!
-//! **Invariant:** a replica id is random, made once per (data directory, shard), and never used again after a loss.
-//! **Invariant:** only a leader performs effects, and only what its outbox holds.
-//! **Invariant:** a shard has one replica on each node, and only its leader changes who is a member and who votes.
+//! | To find | Read |
+//! |---|---|
+//! | where leaders are elected | `raft::election` (openraft runs the protocol) |
+//! | submissions, reads, leadership transfer | `replica` |
+//! | batching, the log, applying entries, snapshots | `raft` |
+//! | a replica's applied state and the record cache | `state` |
+//! | starting, supervising and routing to replicas | `host` |
+//! | the node-to-node protocol | `transport` |
+//! | bootstrap, the node registry, membership changes | `cluster` |
+//! | timers, the outbox, account and slot migration | `leader` |
+//! | disaster recovery after a lost quorum | `recovery`, `cluster::incarnation` |
 //!
-//! Reading order: [`host`], [`replica`], [`proposer`], [`machine`], [`log_store`], [`network`], [`peer`], [`forming`], [`registry`], [`members`];
-//! [`maps`] and [`transfers`] for shards that are split and merged; [`lineage`] and [`recovery`] for clusters that have lost their majorities.
+//! Invariants:
+//! - A replica id is random, generated once per data directory and shard, and never reused after data loss.
+//! - Only a leader delivers effects, and only those in its outbox.
+//! - A shard has one replica on each node, and only its leader changes the membership.
 
 pub mod cache;
 pub mod codec;

@@ -1,12 +1,10 @@
-//! Which incarnation of its cluster a directory belongs to. A recovery ([`crate::recovery`]) begins a new one with what one directory
-//! has, and leaves all others behind: they may still make up a majority of what was, and must never serve beside it.
+//! Fences data directories of old incarnations. A recovery ([`crate::recovery`]) starts a new incarnation from one data
+//! directory. The others may still form a quorum of the old cluster and must never serve alongside the new one.
 //!
-//! ```text
-//!   hello ─► a later incarnation of our cluster? ─► nothing serves here any more, after a restart neither
-//!                                                  └► this directory has never held anything: it goes on in the later one
-//! ```
+//! A node that learns of a later incarnation from a hello stops serving permanently, across restarts. If its data
+//! directory has never held data, it joins the later incarnation instead.
 //!
-//! **Invariant:** nodes of two incarnations tell each other who they are, and nothing else.
+//! **Invariant:** nodes of different incarnations exchange only hellos.
 
 use std::sync::Arc;
 
@@ -22,37 +20,34 @@ use crate::host::Replicas;
 use crate::log_store::read_meta;
 use crate::state::Applied;
 
-/// An incarnation of a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Incarnation {
-    /// How many recoveries there were.
+    /// Number of recoveries so far.
     pub number: u64,
-    /// Random: two recoveries of the same loss make two clusters, and neither must take the other for itself.
+    /// Random. Distinguishes two independent recoveries from the same loss.
     pub tag: u64,
 }
 
-/// Where a directory stands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
-    /// What it belongs to.
+    /// The incarnation that the data directory belongs to.
     pub own: Incarnation,
-    /// The latest one that was heard of.
+    /// The latest incarnation that this node knows of.
     pub latest: Incarnation,
 }
 
 impl Lineage {
-    /// A directory of this incarnation, which knows of no later one.
     pub(crate) fn of(own: Incarnation) -> Self {
         Self { own, latest: own }
     }
 
-    /// True if the cluster was recovered without this directory.
+    /// Whether the cluster was recovered without this data directory.
     pub fn is_over(&self) -> bool {
         self.latest.number > self.own.number
     }
 }
 
-/// number (8) ‖ tag (8), of each; nothing at all before the first recovery, as it was before there were any. Always the last field.
+/// number (8) ‖ tag (8) for `own`, then `latest`. Empty before the first recovery, so it must be the last field.
 impl Compact for Lineage {
     fn put(&self, out: &mut BytesMut) {
         if *self != Self::default() {
@@ -72,18 +67,18 @@ impl Compact for Lineage {
     }
 }
 
-/// Waits for news of a later incarnation, and sees to it that nothing of this one serves from then on.
+/// Waits for a later incarnation to appear, then stops this one from serving.
 pub(crate) async fn guard(replicas: Arc<Replicas>) {
     let mut lineage = replicas.identity().watch_lineage();
     loop {
         let Ok(Lineage { own, latest }) = lineage.wait_for(Lineage::is_over).await.map(|lineage| *lineage) else {
             return;
         };
-        // First of all: what it says from here on might contradict what others have decided since.
+        // Stop first: any further response could contradict what the new incarnation has committed.
         replicas.close_all().await;
         match leave(&replicas, latest).await {
             Ok(true) => {
-                tracing::info!(from = own.number, to = latest.number, "the cluster was recovered; going on in it")
+                tracing::info!(from = own.number, to = latest.number, "the cluster was recovered; joining the new incarnation")
             }
             Ok(false) => {
                 tracing::error!(
@@ -95,7 +90,7 @@ pub(crate) async fn guard(replicas: Arc<Replicas>) {
                 break;
             }
             Err(error) => {
-                tracing::error!(%error, "that the cluster was recovered could not be written down");
+                tracing::error!(%error, "cannot persist the new incarnation");
                 break;
             }
         }
@@ -103,7 +98,7 @@ pub(crate) async fn guard(replicas: Arc<Replicas>) {
     replicas.left_behind.send_replace(true);
 }
 
-/// Writes down that it is over. True if nothing was ever here, so that this node may go on in the later incarnation.
+/// Persists the fence. Returns true if the node never held data and has moved to `latest` instead.
 async fn leave(replicas: &Replicas, latest: Incarnation) -> Result<bool, Error> {
     let shards: Vec<_> = replicas.map().hosted().into_iter().map(|(shard, _)| shard).collect();
     let engine = replicas.engine();
@@ -112,14 +107,14 @@ async fn leave(replicas: &Replicas, latest: Incarnation) -> Result<bool, Error> 
         replicas.identity().go_on(&replicas.log_writer, Batch::new(), None).await?;
         return Ok(false);
     }
-    // Replica ids go as well: they may have been told to somebody.
+    // Delete the replica ids too: peers may have seen them.
     let ids =
         shards.iter().flat_map(|shard| MetaKey::ALL.map(|key| Write::Delete(Column::Meta, keys::meta(*shard, key))));
     replicas.identity().go_on(&replicas.log_writer, ids.collect(), Some(latest)).await?;
     Ok(true)
 }
 
-/// True if the replica of this shard has ever had an entry, or a state.
+/// Whether the shard's replica has any log entry or applied state.
 fn holds_anything(engine: &dyn Engine, shard: ShardId) -> Result<bool, Error> {
     let applied = read_meta::<Applied>(engine, shard, MetaKey::Applied)?.is_some_and(|stored| stored.applied.is_some());
     Ok(applied || engine.last(Column::Log, &keys::log(shard, 0), &keys::log_end(shard))?.is_some())

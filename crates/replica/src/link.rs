@@ -1,4 +1,4 @@
-//! The calling side of the peer protocol: one stream per peer, shared by all shards, kept up by one task.
+//! Client side of the peer protocol. Each peer gets one stream, shared by all shards and maintained by one task.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -20,44 +20,41 @@ use crate::frames::proto::peer_client::PeerClient;
 use crate::frames::{FRAMES_QUEUED_MAX, Failed, Failure, Frame, Frames, Hello, Kind, MESSAGE_BYTES_MAX, pack};
 use crate::identity::Identity;
 
-/// No error is reported sooner than this: callers that retry at once must not spin.
+/// Delay before a transport error is returned, so that callers that retry immediately do not spin.
 pub const ERROR_DELAY: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PING_INTERVAL: Duration = Duration::from_millis(250);
-/// A stream on which nothing was heard for so long is given up (lost packets of a healed partition never come).
+/// A stream that is silent for this long is closed, because it may never recover after a partition.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 const RECONNECT_MAX: Duration = Duration::from_millis(500);
-/// A peer of which nothing was heard for so long is called anew, whatever its connection looks like: it may have lost its directory.
+/// A peer that is silent for this long is probed on a new connection, because it may have lost its data directory.
 pub(crate) const QUIET_AFTER: Duration = Duration::from_millis(600);
 const _: () = assert!(2 * PING_INTERVAL.as_millis() < QUIET_AFTER.as_millis(), "pings may be two intervals apart");
-/// Such a call has reached it within this time, or is given up.
 pub(crate) const CALL_WITHIN: Duration = Duration::from_millis(500);
-/// Letters of what a peer says against this node.
+/// Length limit for a peer's rejection reason.
 const REFUSAL_CHARS_MAX: usize = 512;
 
-/// Why a call has no answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// Not connected or the queue is full: certainly not sent.
-    #[error("not sent")]
+    /// Not connected, or the queue stayed full. The request was definitely not sent.
+    #[error("not connected; request not sent")]
     NotSent,
-    /// Sent; the connection broke before the answer.
+    /// The connection broke after the request was sent.
     #[error("connection lost")]
     Lost,
-    /// Sent; no answer in time.
-    #[error("no answer in time")]
+    /// The request was sent, but no response arrived in time.
+    #[error("request timed out")]
     Timeout,
-    /// The peer answered so.
-    #[error("the peer answered {0}")]
+    #[error("the peer returned {0}")]
     Failed(Failed),
 }
 
 type Answer = Result<Frame, CallError>;
 
-/// One peer.
+/// A self-reconnecting connection to one peer.
 pub struct Link {
     name: String,
-    /// Where it may be reached; if not at the first one, at the next.
+    /// Tried in order.
     addresses: Mutex<Vec<String>>,
     identity: Arc<Identity>,
     state: Mutex<State>,
@@ -71,12 +68,12 @@ struct State {
     peer: Option<Hello>,
     trouble: Option<String>,
     heard: Option<Instant>,
-    /// When an answer came that a replica there follows this node, by shard.
+    /// Time of the latest successful append response, by shard.
     #[cfg(kindred_mutants)]
     followed: BTreeMap<u32, Instant>,
 }
 
-/// A sent request; dropping it forgets the answer.
+/// An in-flight request. Dropping it discards the response.
 pub struct Call {
     link: Arc<Link>,
     correlation: u64,
@@ -101,12 +98,11 @@ impl Link {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The peer's name.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// What the peer said of itself, while connected.
+    /// The peer's hello, while connected.
     pub fn peer(&self) -> Option<Hello> {
         self.lock().peer.clone()
     }
@@ -122,7 +118,7 @@ impl Link {
             state.pending.insert(correlation, tx);
             queue
         };
-        // From here on dropping `call` cleans up.
+        // Dropping `call` removes the pending entry.
         let call = Call { link: self.clone(), correlation, answer };
         let from = &self.identity.name;
         tracing::trace!(from, to = self.name, kind = frame.kind().as_str_name(), shard = frame.shard, "asks");
@@ -130,7 +126,7 @@ impl Link {
         Ok(call)
     }
 
-    /// Sends and waits. Fails no sooner than [`ERROR_DELAY`] unless the peer itself answered.
+    /// Sends a request and waits for the response. Connection errors are delayed by [`ERROR_DELAY`].
     pub async fn call(self: &Arc<Self>, frame: Frame, within: Duration) -> Result<Bytes, CallError> {
         let deadline = Instant::now() + within;
         let call = match tokio::time::timeout_at(deadline, self.send(frame)).await {
@@ -186,13 +182,13 @@ impl Link {
         }
     }
 
-    /// When it last answered that it follows this node in that shard.
+    /// When the peer last accepted an append for the shard.
     #[cfg(kindred_mutants)]
     pub(crate) fn followed_at(&self, shard: u32) -> Option<Instant> {
         self.lock().followed.get(&shard).copied()
     }
 
-    /// Where it is looked for; at turn 0 where it said itself that it is.
+    /// The address for a connection attempt. Attempt 0 uses the one that the peer advertised.
     pub(crate) fn address(&self, turn: usize) -> String {
         let addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
         addresses.get(turn % addresses.len().max(1)).cloned().unwrap_or_default()
@@ -214,7 +210,7 @@ impl Link {
         self.lock().heard.is_none_or(|at| at.elapsed() >= QUIET_AFTER)
     }
 
-    /// Says hello on a connection of its own, and nothing else. A peer that is empty belongs to our cluster once it has heard it.
+    /// Exchanges hellos on a separate connection. An empty peer joins our cluster on receiving ours.
     async fn hail(&self, net: Arc<dyn Net>, address: &str) -> Option<Hello> {
         let calls = calls_to_node(net, address, &self.name).ok()?;
         let (queue, outgoing) = mpsc::channel(1);
@@ -224,7 +220,7 @@ impl Link {
         Hello::decode(answer.result().ok()?).ok().filter(|hello| hello.name == self.name)
     }
 
-    /// One connection from dialling to its end; true if it was ever up.
+    /// Dials and runs one connection until it ends. Returns true if the handshake succeeded.
     async fn session(&self, net: Arc<dyn Net>, address: &str) -> bool {
         let Ok(calls) = calls_to_node(net, address, &self.name) else { return false };
         let mut client = PeerClient::new(calls)
@@ -259,7 +255,7 @@ impl Link {
                     }
                     Ok(None) | Err(_) => return true,
                 },
-                // At once, when this node has come to belong to a cluster: until the peer knows, it takes no more from us.
+                // Announce a new cluster id immediately: the peer refuses our requests until it knows.
                 _ = belonging.changed() => {
                     let _ = queue.try_send(Frame::to_node(Kind::Ping, self.identity.hello().encode()));
                 }
@@ -268,8 +264,8 @@ impl Link {
                         tracing::debug!(peer = self.name, "silent");
                         return true;
                     }
-                    // Whoever answers other things needs none; but what a ping says of us may have been lost, so that the peer
-                    // refuses everything else.
+                    // Skip the ping while responses arrive, but still send one occasionally. If the ping with our
+                    // cluster id was lost, the peer refuses everything else.
                     if heard.elapsed() < PING_INTERVAL && pinged.elapsed() < SILENCE_MAX {
                         continue;
                     }
@@ -281,17 +277,17 @@ impl Link {
         }
     }
 
-    /// Tells why there is no connection, once for as long as it is the same.
+    /// Logs a connection error when it differs from the previous one. Always returns false.
     fn trouble(&self, status: &tonic::Status) -> bool {
         let cause = std::error::Error::source(status).map_or_else(|| status.message().to_owned(), deepest);
         let before = self.lock().trouble.replace(cause.clone());
         if before.as_ref() != Some(&cause) {
-            tracing::warn!(peer = self.name, cause, "no connection");
+            tracing::warn!(peer = self.name, cause, "cannot connect to peer");
         }
         false
     }
 
-    /// The peer's hello, if it is of our cluster, or one of us is empty.
+    /// Returns the peer's hello if it is compatible with this node.
     fn greeted(&self, first: &Frames) -> Option<Hello> {
         let frame = first.frames.first()?;
         if frame.failure() == Failure::ShutOut {
@@ -299,11 +295,11 @@ impl Link {
             return None;
         }
         if frame.kind() != Kind::Hello || frame.failure() != Failure::None {
-            // The cluster may have been recovered without us.
+            // The cluster may have been recovered without this node.
             if let Ok(hello) = Hello::decode(frame.payload.clone()) {
                 self.identity.heed(&hello);
             }
-            tracing::warn!(peer = self.name, failure = frame.failure().as_str_name(), "refused by peer");
+            tracing::warn!(peer = self.name, failure = frame.failure().as_str_name(), "peer refused the handshake");
             return None;
         }
         let hello = Hello::decode(frame.payload.clone()).ok()?;
@@ -313,7 +309,7 @@ impl Link {
                 peer = self.name,
                 says = hello.name,
                 format = hello.format,
-                "peer of another cluster, name or format"
+                "peer has a different cluster, name or protocol version"
             );
             return None;
         }
@@ -321,7 +317,7 @@ impl Link {
     }
 }
 
-/// What a peer says of why the cluster takes nothing from this node.
+/// Decodes the reason in a SHUT_OUT response.
 pub(crate) fn refusal(detail: &[u8]) -> String {
     String::from_utf8_lossy(detail).chars().take(REFUSAL_CHARS_MAX).collect()
 }
@@ -333,10 +329,10 @@ fn deepest(mut error: &(dyn std::error::Error + 'static)) -> String {
     error.to_string()
 }
 
-/// A link, and the task that keeps it.
+/// A connection and its maintenance task.
 type Kept = (Arc<Link>, JoinHandle<()>);
 
-/// All peers: those of the configuration, and whoever is registered.
+/// Connections to all configured and registered peers.
 pub struct Links {
     identity: Arc<Identity>,
     net: Arc<dyn Net>,
@@ -344,14 +340,14 @@ pub struct Links {
 }
 
 impl Links {
-    /// Starts a task per peer of `book` but ourselves.
+    /// Connects to every listed peer except this node.
     pub fn start(identity: &Arc<Identity>, net: &Arc<dyn Net>, book: &BTreeMap<String, String>) -> Self {
         let links = Self { identity: identity.clone(), net: net.clone(), links: RwLock::default() };
         book.iter().for_each(|(name, address)| links.know(name, std::slice::from_ref(address)));
         links
     }
 
-    /// Connects to this peer, or, if it is known already, looks for it at these addresses from its next connection on.
+    /// Connects to a new peer, or sets the addresses that a known peer's next connection will use.
     pub fn know(&self, name: &str, addresses: &[String]) {
         if name == self.identity.name {
             return;
@@ -372,24 +368,22 @@ impl Links {
         links.insert(name.to_owned(), (link, task));
     }
 
-    /// Has nothing more to do with this peer.
     pub fn forget(&self, name: &str) {
         let forgotten = self.links.write().unwrap_or_else(PoisonError::into_inner).remove(name);
         forgotten.into_iter().for_each(end);
     }
 
-    /// The peer of that name.
     pub fn get(&self, name: &str) -> Option<Arc<Link>> {
         self.links.read().unwrap_or_else(PoisonError::into_inner).get(name).map(|(link, _)| link.clone())
     }
 
-    /// All peers, by name.
+    /// Ordered by name.
     pub fn all(&self) -> Vec<Arc<Link>> {
         let links = self.links.read().unwrap_or_else(PoisonError::into_inner);
         links.values().map(|(link, _)| link.clone()).collect()
     }
 
-    /// Calls everybody of whom nothing was heard of late, whether there is a connection or not.
+    /// Probes every peer that has been silent for [`PROBE_AFTER`], connected or not.
     pub(crate) async fn call_the_quiet(&self) {
         let quiet = self.all().into_iter().filter(|link| link.is_quiet());
         futures::future::join_all(
@@ -398,12 +392,11 @@ impl Links {
         .await;
     }
 
-    /// Who answers there now, whether there is a connection or not.
+    /// Returns the hello of the peer at `address`, using a separate connection.
     pub(crate) async fn hail(&self, link: &Link, address: &str, within: Duration) -> Option<Hello> {
         timeout(within, link.hail(self.net.clone(), address)).await.ok()?
     }
 
-    /// Ends all connections.
     pub fn stop(&self) {
         let links = std::mem::take(&mut *self.links.write().unwrap_or_else(PoisonError::into_inner));
         links.into_values().for_each(end);

@@ -1,7 +1,7 @@
-//! One replica's log, vote and pointers. Entries are readable as soon as `append` returns, from memory, and acknowledged
-//! once the log writer has synced them.
+//! A replica's Raft log, vote and log pointers. Entries are readable from memory as soon as `append` returns, and are
+//! acknowledged once the log writer has synced them.
 //!
-//! Vote, appends and truncations go through the one writer in order, so no later write is durable before an earlier one.
+//! Votes, appends and truncations share one ordered writer, so no write becomes durable before an earlier one.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -25,14 +25,13 @@ use crate::points::{APPENDED, LinkPoints, SYNCED};
 use crate::state::Opening;
 use crate::types::{LogEntry, LogId, Types, Vote};
 
-/// Entries kept in memory beyond those that are not yet durable: what a follower a little behind is sent from.
+/// Size of the in-memory tail that serves slightly lagging followers. Entries not yet durable may exceed it.
 const TAIL_ENTRIES_MAX: usize = 4_096;
-/// Their size.
 const TAIL_BYTES_MAX: usize = 16 << 20;
-/// One read for replication returns no more than this, and one entry at least.
+/// Limit for one replication read. At least one entry is always returned.
 const READ_BYTES_MAX: usize = 2 << 20;
 
-/// A replica's log; a clone is another handle.
+/// Clones share the same log.
 #[derive(Clone)]
 pub struct LogStore(Arc<Inner>);
 
@@ -47,10 +46,10 @@ struct Inner {
 
 #[derive(Default)]
 struct State {
-    /// Latest entries, without a hole, the last one being `last`.
+    /// The newest entries, contiguous and ending at `last`.
     tail: VecDeque<LogEntry>,
     tail_bytes: usize,
-    /// Highest index that is on disk; never evict above it.
+    /// Highest index on disk. Entries above it must not be evicted.
     durable: u64,
     last: Option<LogId>,
     purged: Option<LogId>,
@@ -91,7 +90,6 @@ impl State {
 }
 
 impl LogStore {
-    /// Reads the pointers of the shard's log.
     pub fn open(opening: Opening, shard: ShardId) -> Result<Self, Error> {
         let Opening { engine, log_writer, health, points, .. } = opening;
         let writer = log_writer.chained();
@@ -131,7 +129,7 @@ impl LogStore {
         io(error)
     }
 
-    /// Entries of `[from, to)`, at most `bytes_max` of them but one at least.
+    /// Reads `[from, to)`, limited to `bytes_max` but at least one entry.
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> Result<Vec<LogEntry>, Error> {
         if from >= to {
             return Ok(Vec::new());
@@ -148,7 +146,7 @@ impl LogStore {
         if from < cached_from {
             let mut next = from;
             let stop = to.min(cached_from);
-            // In pieces, so that a long range does not build a second copy of itself.
+            // Read in pages, to avoid holding a long range in memory twice.
             while next < stop && bytes < bytes_max {
                 let pairs = self.0.engine.scan(
                     Column::Log,
@@ -163,7 +161,7 @@ impl LogStore {
                     entries.push(entry);
                 }
                 if pairs.is_empty() {
-                    // Nothing there: the range begins before the log does.
+                    // The range starts before the first stored entry.
                     next = stop;
                 }
             }
@@ -178,15 +176,15 @@ impl LogStore {
     }
 }
 
-/// A hole would make a replica skip what the others apply.
+/// A gap would make this replica skip entries that the others apply.
 fn check_consecutive(entries: &[LogEntry]) -> Result<(), Error> {
     match entries.windows(2).find(|pair| pair[0].log_id.index + 1 != pair[1].log_id.index) {
-        Some(pair) => Err(Error::Damaged(format!("no log entry follows index {}", pair[0].log_id.index))),
+        Some(pair) => Err(Error::Damaged(format!("gap in the log after index {}", pair[0].log_id.index))),
         None => Ok(()),
     }
 }
 
-/// Keeps the first entries up to `bytes_max`, one at least.
+/// Keeps the leading entries that fit in `bytes_max`, and at least one.
 fn truncate_to(entries: &mut Vec<LogEntry>, bytes_max: usize) {
     let mut bytes = 0;
     let fits = entries.iter().take_while(|entry| {
@@ -205,13 +203,13 @@ pub(crate) fn decode_entry(record: &Bytes) -> Result<LogEntry, Error> {
     Ok(LogEntry::decode(codec::open(codec::Kind::Entry, record)?)?)
 }
 
-/// Reads a sealed record of the shard's meta range.
+/// Reads a checksummed metadata record of the shard.
 pub fn read_meta<T: Compact>(engine: &dyn Engine, shard: ShardId, key: MetaKey) -> Result<Option<T>, Error> {
     let Some(record) = engine.get(Column::Meta, &keys::meta(shard, key))? else { return Ok(None) };
     Ok(Some(T::decode(codec::open(key.kind(), &record)?)?))
 }
 
-/// Writes a sealed record of the shard's meta range.
+/// Builds the write for a checksummed metadata record of the shard.
 pub fn put_meta(shard: ShardId, key: MetaKey, value: &impl Compact) -> Write {
     Write::Put(Column::Meta, keys::meta(shard, key), codec::seal(key.kind(), &value.encode()))
 }
@@ -266,7 +264,7 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Rides on the next append: an older value only means that more is applied again after a restart.
+    /// Persisted with the next append. A stale value only means that more entries are reapplied after a restart.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.lock().committed = committed;
         Ok(())
@@ -306,7 +304,7 @@ impl RaftLogStorage<Types> for LogStore {
             if result.is_ok() {
                 log.0.points.stand(SYNCED, &links, last);
                 let mut state = log.lock();
-                // A truncation may have come in between; what it removed must not count as durable.
+                // Entries truncated in the meantime must not count as durable.
                 let end = state.last.map_or(0, |id| id.index);
                 state.durable = state.durable.max(last.min(end));
                 state.evict();
@@ -333,8 +331,8 @@ impl RaftLogStorage<Types> for LogStore {
         self.write(vec![Write::DeleteRange(Column::Log, keys::log(shard, from), keys::log_end(shard))]).await
     }
 
-    /// Not waited for: the state that covers these entries is earlier in the same write-ahead log, so it is durable
-    /// whenever this is.
+    /// Does not wait for the write. The state that covers these entries precedes it in the same write-ahead log, so the
+    /// purge cannot become durable first.
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.0.health.check().map_err(io)?;
         {
@@ -354,7 +352,7 @@ impl RaftLogStorage<Types> for LogStore {
         ];
         let done = move |result: Result<(), kindred_store::engine::Error>| {
             if let Err(error) = result {
-                tracing::error!(shard = shard.0, %error, "the log could not be purged");
+                tracing::error!(shard = shard.0, %error, "cannot purge the log");
             }
         };
         self.0.writer.submit(batch, Box::new(done));

@@ -1,4 +1,4 @@
-//! openraft's state machine: decodes entries, has the core apply them, commits what changed.
+//! The Raft state machine: decodes entries, applies them with `kindred_core` and commits the changes.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,12 +19,11 @@ use crate::types::{LogEntry, LogId, Replies, SnapshotMeta, StoredMembership, Typ
 
 type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotData>;
 
-/// Applies committed entries; a clone is another handle on the same state.
+/// Clones share the same state.
 #[derive(Clone)]
 pub struct Machine(Arc<State>);
 
 impl Machine {
-    /// Over this state.
     pub fn new(state: Arc<State>) -> Self {
         Self(state)
     }
@@ -58,7 +57,7 @@ impl Machine {
         Ok(replies)
     }
 
-    /// A broken invariant stops this replica and leaves the process and its other replicas alone.
+    /// Catches panics, so that an invariant violation stops only this replica.
     fn decide(&self, data: &bytes::Bytes, log_index: u64) -> Result<Applied, Error> {
         let entry = decode_entry(data)?;
         #[cfg(kindred_mutants)]
@@ -68,8 +67,8 @@ impl Machine {
         match applied {
             Ok(applied) => applied.map_err(Error::from),
             Err(_) => {
-                tracing::error!(shard = self.0.shard.0, log_index, "an invariant was broken; this replica stops");
-                Err(Error::Raft(format!("an invariant was broken at log index {log_index}")))
+                tracing::error!(shard = self.0.shard.0, log_index, "invariant violated; stopping this replica");
+                Err(Error::Raft(format!("invariant violated at log index {log_index}")))
             }
         }
     }
@@ -129,7 +128,7 @@ impl RaftStateMachine<Types> for Machine {
         Ok(())
     }
 
-    /// The state as it is now: it costs no more than an older one, and covers at least as much.
+    /// Snapshots the current state, which is as cheap as an older snapshot and at least as recent.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         let snapshot = self.frozen().map_err(|error| self.failed(error))?;
         Ok(snapshot.meta.last_log_id.is_some().then_some(snapshot))

@@ -1,17 +1,16 @@
-//! The shard map of a node: the latest that any of its replicas has applied, or any shard has told. It lies on disk in the states of
-//! those replicas, so a node routes by it with or without the directory.
+//! The node's shard map: the newest one applied by a local replica or returned by any shard. Replicas store it in their
+//! state, so routing works without the directory shard.
 
 use std::sync::Arc;
 
 use kindred_core::map::ShardMap;
 use tokio::sync::watch;
 
-/// A handle; clones share the map.
+/// Clones share the same map.
 #[derive(Clone)]
 pub struct Maps(watch::Sender<Arc<ShardMap>>);
 
 impl Maps {
-    /// Begins with the configuration's.
     pub fn new(first: ShardMap) -> Self {
         Self(watch::Sender::new(Arc::new(first)))
     }
@@ -20,7 +19,7 @@ impl Maps {
         self.0.borrow().clone()
     }
 
-    /// A map that has been decided; kept if it is news.
+    /// Adopts a committed map if it is newer.
     pub(crate) fn hear(&self, map: &ShardMap) {
         self.0.send_if_modified(|latest| {
             let is_news = map.epoch > latest.epoch;

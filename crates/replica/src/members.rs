@@ -1,13 +1,13 @@
-//! Who is a member of a shard, and who votes in it: the work of its leader. What is next is decided in
-//! [`kindred_core::membership`]; here it is seen, and done, one step after the other.
+//! Drives Raft membership changes on the leader. [`kindred_core::membership`] plans the next step; this module collects
+//! its inputs and executes one step at a time.
 //!
 //! ```text
-//!   JOIN ─► Places: who asks ─┐
-//!   metrics ─► Watch: who is heard of, who lacks what ─► Picture::next ─► one change of the membership, or of the leader
-//!   registry ─────────────────┘
+//!   JOIN ─► JoinQueue ─────────────────────────────┐
+//!   Raft metrics ─► Monitor: reachability and lag ─┼─► planner ─► one membership change or leadership transfer
+//!   node registry ─────────────────────────────────┘
 //! ```
 //!
-//! **Invariant:** nobody else changes a membership, and no change begins before the last one is committed.
+//! **Invariant:** only this module changes a membership, and only after the previous change has committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -32,31 +32,29 @@ use crate::network::leader_age_ms;
 use crate::replica::{ALIVE_WITHIN, Refusal, Replica};
 use crate::types::{LogId, Member};
 
-/// How often the leader looks when nobody asks for anything.
+/// Poll interval when no join is pending.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Between two steps, and between two looks while somebody waits for its place.
+/// Delay between steps, and poll interval while a join is pending.
 const PAUSE: Duration = Duration::from_millis(5);
-/// A change of membership takes two entries.
+/// Covers the two entries of a joint-consensus change.
 const CHANGE_WITHIN: Duration = Duration::from_secs(10);
-/// Whoever asks for its place waits so long, and then asks again: to be filled takes as long as the shard is large.
+/// How long one JOIN waits. Catch-up grows with shard size, so the caller retries.
 const PLACE_WITHIN: Duration = Duration::from_secs(20);
-/// Whoever has not asked again after so long asks no more.
+/// A join request that is not renewed for this long is dropped.
 const ASKS_AGAIN_WITHIN: Duration = Duration::from_secs(30);
-/// A learner that is silent for so long is passed over when votes are given: it has none to lose.
+/// A learner that is unreachable for this long is not considered for promotion.
 const LEARNER_LOST_AFTER: Duration = Duration::from_secs(30);
-/// Between two looks no more than this counts as silence of others: longer, and it was this process that stood still.
+/// Most downtime counted per poll. A longer gap means that this process was paused.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// Another node says how a shard stands within this time.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
-/// Another node leads within this time, or it does not come to it.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
-/// How often a leader asks the other voters whether they have the region's keys. A node has other ones only after a restart.
+/// How often the leader asks voters whether they have the region keys. That changes only when a node restarts.
 const ASK_FOR_KEYS_EVERY: Duration = Duration::from_secs(5);
 
-/// What a leader is asked for, and what it tells.
+/// Pending join requests and the latest shard status, kept by the leader.
 #[derive(Default)]
 pub(crate) struct Places {
-    /// By node.
+    /// By node name.
     asking: Mutex<BTreeMap<String, Asking>>,
     asked: Notify,
     standing: Mutex<Option<Standing>>,
@@ -73,8 +71,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Places {
-    /// True while the replica waits: false once another one of its node has asked, or two processes of one name would take the
-    /// place from each other in turn.
+    /// Returns false once another replica on the same node has asked to join. Otherwise two processes with one name
+    /// would keep displacing each other.
     fn asks_still(&self, replica: u64, member: &Member) -> bool {
         let other = lock(&self.asking).get(&member.name).map(|who| who.replica);
         if other.is_none() {
@@ -94,7 +92,7 @@ impl Places {
         }
     }
 
-    /// Who still waits, by node.
+    /// Drops expired and completed requests, and returns the replica ids of the rest by node name.
     fn asking(&self, leader: &Replica) -> BTreeMap<String, u64> {
         let mut asking = lock(&self.asking);
         asking.retain(|node, who| who.at.elapsed() < ASKS_AGAIN_WITHIN && !has_place(leader, who.replica, node));
@@ -105,14 +103,14 @@ impl Places {
         !lock(&self.asking).is_empty()
     }
 
-    /// To be called by whoever does not lead: they ask somebody else now.
+    /// Called on non-leaders, since requests go to the new leader.
     fn clear(&self) {
         lock(&self.asking).clear();
         *lock(&self.standing) = None;
     }
 }
 
-/// True if the replica is all that its node has, in a membership that is committed.
+/// Whether the committed membership lists `id` as the only replica on node `name`.
 pub(crate) fn has_place(replica: &Replica, id: u64, name: &str) -> bool {
     let metrics = replica.raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -121,7 +119,7 @@ pub(crate) fn has_place(replica: &Replica, id: u64, name: &str) -> bool {
     own.next().is_some_and(|(first, _)| *first == id) && own.next().is_none()
 }
 
-/// Runs for every replica, and acts while it leads.
+/// Runs for every replica and acts only on the leader.
 pub(crate) async fn keep(replica: Arc<Replica>, replicas: Arc<Replicas>) {
     let mut watch = Watch::default();
     let mut metrics = replica.raft.metrics();
@@ -132,25 +130,25 @@ pub(crate) async fn keep(replica: Arc<Replica>, replicas: Arc<Replicas>) {
             biased;
             () = sleep(if acted { PAUSE } else { LOOK_EVERY }) => {}
             () = replica.places.asked.notified() => {}
-            // Whoever is being filled may be full.
+            // A joining replica may have caught up.
             changed = metrics.changed(), if is_asked => sleep(if changed.is_ok() { PAUSE } else { LOOK_EVERY }).await,
         }
     }
 }
 
-/// What one leader has seen of the others in its term.
+/// A leader's observations of the other members during one term.
 #[derive(Default)]
 struct Watch {
     term: u64,
     looked_at: Option<Instant>,
-    /// For how long nothing was heard of a replica.
+    /// How long each replica has been unreachable.
     silence: BTreeMap<u64, Duration>,
-    /// Voters that have said that they lack the region's keys.
+    /// Voters that reported missing region keys.
     keyless: BTreeSet<u64>,
     asked_for_keys_at: Option<Instant>,
 }
 
-/// A membership, and how its members are.
+/// The current membership and the status of each member.
 struct Seen {
     at: Option<LogId>,
     is_committed: bool,
@@ -159,21 +157,21 @@ struct Seen {
 }
 
 impl Watch {
-    /// Does what is next, if this replica leads. True if something was done.
+    /// Executes the next step if this replica is the leader. Returns true if the membership changed.
     async fn look(&mut self, replica: &Replica, replicas: &Replicas) -> bool {
         if !replica.leads() {
             self.looked_at = None;
             replica.places.clear();
             return false;
         }
-        // Who was deposed and does not know it yet sees others silent.
+        // A deposed leader that has not noticed yet would see every other member as unreachable.
         let has_quorum = leader_age_ms(&replica.raft).is_some_and(|ms| u128::from(ms) < ALIVE_WITHIN.as_millis());
         let mut seen = self.see(replica, replicas.replace_after);
         if !has_quorum || !seen.is_committed {
             return false;
         }
         if seen.is_joint {
-            // A change that its leader did not finish leads to the last of its sets.
+            // Finish a joint configuration that a previous leader left behind.
             return change(replica, (ChangeMembers::AddVoterIds([].into()), true), seen.at).await;
         }
         let is_directory = replicas.map().directory.first() == Some(&replica.shard());
@@ -181,7 +179,7 @@ impl Watch {
             crate::registry::learn(replicas);
         }
         let (registry, asking) = (replicas.registry(), replica.places.asking(replica));
-        // Not that there are no nodes: this one has not heard of them yet, nor of who leaves and what is placed where.
+        // Version 0 means that the registry, with its decommissions and placement, has not reached this node yet.
         if registry.version == 0 && !is_directory {
             return false;
         }
@@ -207,7 +205,7 @@ impl Watch {
         }
     }
 
-    /// Notes who could not lead. Only the nodes themselves know which keys they have.
+    /// Asks the voters whether they have the region keys, which only they know, and updates `lacks_keys`.
     async fn ask_for_keys(&mut self, replica: &Replica, links: &Links, members: &mut [membership::Member]) {
         let is_due = self.asked_for_keys_at.is_none_or(|at| at.elapsed() >= ASK_FOR_KEYS_EVERY);
         if is_due && replica.home().is_some() {
@@ -225,7 +223,7 @@ impl Watch {
                     Err(CallError::Failed(Failed { failure: Failure::NoKeys, .. })) => {
                         self.keyless.insert(id);
                     }
-                    // It says nothing about its keys.
+                    // Other errors reveal nothing about keys.
                     Err(_) => {}
                 }
             }
@@ -250,7 +248,8 @@ impl Watch {
         let stored = &metrics.membership_config;
         let voters: Vec<u64> = stored.membership().voter_ids().collect();
         let last = metrics.last_log_index.unwrap_or(0);
-        // Whoever has nothing lacks the entries that there were, and not those that a recovery has left out.
+        // Measure an empty replica's lag from the start of the incarnation, not across the indexes that recovery
+        // skipped.
         let first = incarnation::place(0, incarnation::of(last));
         let mut members = Vec::new();
         for (id, member) in stored.membership().nodes() {
@@ -291,33 +290,33 @@ async fn act(replica: &Replica, replicas: &Replicas, step: Step, at: Option<LogI
         Step::Remove(gone) => (ChangeMembers::RemoveNodes(gone), true),
         Step::HandOver(to) => {
             replica.give_leadership(&replicas.links, &to).await;
-            // It leads until another one is elected, and has nothing more to do.
+            // This replica stays leader until the successor is elected.
             return false;
         }
     };
     change(replica, changes, at).await
 }
 
-/// Changes the membership that was seen, and no later one.
+/// Changes the membership only if it is still the one at log id `at`.
 async fn change(replica: &Replica, (changes, keeps): (ChangeMembers<u64, Member>, bool), at: Option<LogId>) -> bool {
     let step = format!("{changes}");
     let seen = [Precondition::LastMembershipLogId { last_membership_log_id: at }];
     let changed = timeout(CHANGE_WITHIN, replica.raft.change_membership_if(changes, keeps, seen)).await;
     let why = match changed {
         Ok(Ok(_)) => {
-            tracing::info!(shard = replica.shard().0, step, "the membership has changed");
+            tracing::info!(shard = replica.shard().0, step, "membership changed");
             metrics::counter!(crate::metrics::MEMBERSHIP_CHANGES).increment(1);
             return true;
         }
         Ok(Err(error)) => error.to_string(),
-        Err(_) => "it takes too long".to_owned(),
+        Err(_) => "timed out".to_owned(),
     };
-    tracing::info!(shard = replica.shard().0, step, why, "the membership could not be changed yet");
+    tracing::info!(shard = replica.shard().0, step, why, "membership change failed; will retry");
     false
 }
 
 impl Replicas {
-    /// JOIN, at the leader: the asking replica takes the place of its node, and of whatever the node had before.
+    /// Handles JOIN on the leader: adds the replica, replacing any previous replica on its node.
     pub(crate) async fn serve_join(&self, shard: ShardId, caller: &str, payload: Bytes) -> Result<Bytes, Failed> {
         let mut input = payload;
         let (id, member) = (u64::take(&mut input)?, Member::take(&mut input)?);
@@ -326,12 +325,12 @@ impl Replicas {
         if member.name != caller || !registry.may_have_replicas(caller) {
             return Err(Failure::Refused.into());
         }
-        // Two processes of one name would take its place from each other in turn. Whose it is the directory decides; that may not be known
-        // here yet.
+        // Two processes with one name would keep displacing each other. The registry decides which one owns the name,
+        // but the local copy may be stale.
         if registry.is_anothers(caller, member.node_id) {
             return Err(Failure::Unavailable.into());
         }
-        // Whether it has the name, or is leaving, is not known here yet. The directory itself has to be filled first.
+        // Wait until the node is registered. The directory shard is exempt, because it carries the registry.
         if !registry.nodes.contains_key(caller) && self.map().directory.first() != Some(&shard) {
             return Err(Failure::Unavailable.into());
         }
@@ -339,7 +338,7 @@ impl Replicas {
         if !replica.leads() {
             return Err(Refusal::NotLeader(replica.leader()).into());
         }
-        // A member that nobody here can reach would never be filled.
+        // A member that the leader cannot reach would never catch up.
         if caller != self.identity().name && self.links.get(caller).is_none() {
             return Err(Failure::Unavailable.into());
         }
@@ -360,18 +359,18 @@ impl Replicas {
         if timeout(PLACE_WITHIN, taken).await.unwrap_or(false) {
             return Ok(Bytes::new());
         }
-        tracing::info!(shard = shard.0, node = caller, replica = id, "a replica has no place yet");
+        tracing::info!(shard = shard.0, node = caller, replica = id, "replica has not joined yet");
         Err(Failure::Unavailable.into())
     }
 
-    /// STANDING, at the leader.
+    /// Handles STANDING on the leader.
     pub(crate) fn serve_standing(&self, shard: ShardId) -> Result<Bytes, Failed> {
         let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;
         let standing = lock(&replica.places.standing).clone().filter(|_| replica.leads());
         standing.map(|standing| standing.encode()).ok_or_else(|| Failure::Unavailable.into())
     }
 
-    /// HAND_OVER, at the leader: to the voter on the named node.
+    /// Handles HAND_OVER on the leader: transfers leadership to the voter on the named node.
     pub(crate) async fn serve_hand_over(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, Failed> {
         let to = String::decode(payload)?;
         let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;
@@ -390,7 +389,7 @@ impl Replicas {
         if is_led { Ok(Bytes::new()) } else { Err(Failure::Unavailable.into()) }
     }
 
-    /// How a shard stands, here or at the node that leads it.
+    /// Gets the shard's status from its leader, local or remote.
     pub(crate) async fn ask_standing(&self, shard: ShardId) -> Option<Standing> {
         let answer = match self.serve_standing(shard) {
             Ok(answer) => answer,
@@ -399,7 +398,7 @@ impl Replicas {
         Standing::decode(answer).ok()
     }
 
-    /// Has whoever leads the shard hand over.
+    /// Asks the shard's leader to transfer leadership to node `to`.
     pub(crate) async fn ask_hand_over(&self, shard: ShardId, to: &str) -> bool {
         let payload = to.to_owned().encode();
         if self.replica(shard).is_some_and(|replica| replica.leads()) {
@@ -414,7 +413,7 @@ impl Replicas {
     }
 }
 
-/// replica (8), node, region (2), votes, heard, lost (1 each), behind (8), lacks keys (1).
+/// replica (8), node, region (2), voter, reachable, dead (1 each), lag (8), lacks keys (1).
 impl Compact for membership::Member {
     fn put(&self, out: &mut BytesMut) {
         self.replica.put(out);
@@ -473,7 +472,7 @@ mod tests {
         assert!(places.asks_still(1, &member));
         places.ask(2, &member);
         assert!(!places.asks_still(1, &member) && places.asks_still(2, &member));
-        // A leader that was none for a moment has forgotten who asks.
+        // A leader that briefly lost leadership has dropped its queue.
         places.clear();
         assert!(places.asks_still(2, &member) && places.is_asked());
     }

@@ -1,7 +1,7 @@
-//! What a leader does for accounts whose homes move (docs/decisions/0052): it sees off those that leave here, and finds out what became
-//! of those that were brought here and for which their old home does not come again.
+//! Drives account migrations on the leader (docs/design/sharding.md). It pushes outgoing accounts to their new home
+//! region, and resolves staged incoming accounts whose source region has stopped responding.
 //!
-//! **Invariant:** every step is in the log of whom it concerns, and may be done again; so nothing here needs to outlive this process.
+//! **Invariant:** every step is idempotent and logged by the shard it affects, so the driver needs no durable state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,9 +21,9 @@ use tokio::time::{MissedTickBehavior, timeout};
 use crate::duties::{PERFORM_WITHIN, by_cluster, outbox, propose, submission};
 use crate::replica::Replica;
 
-/// Moves of one shard that are worked on at once.
+/// Concurrent migrations per shard.
 const MOVES_MAX: usize = 16;
-/// Between two tries at one that does not get on, and between two looks at what is due.
+/// Poll interval, and delay before retrying a stalled migration.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs for one replica, whenever it leads, until aborted.
@@ -37,7 +37,7 @@ pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
         tokio::select! {
             biased;
             () = news.changed() => {}
-            // Its place is free for the next one.
+            // Frees capacity for the next migration.
             Some(ended) = moves.join_next() => {
                 if let Ok(id) = ended {
                     driven.remove(&id);
@@ -70,7 +70,7 @@ pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     }
 }
 
-/// An account that has to be seen to: number in the outbox, account, home_epoch.
+/// Outbox id, account and home epoch.
 type Due = (u64, AccountId, u64);
 
 fn due(view: &dyn View, now_ms: u64, first: &mut u64) -> Result<Vec<Due>, ReadError> {
@@ -82,15 +82,15 @@ fn due(view: &dyn View, now_ms: u64, first: &mut u64) -> Result<Vec<Due>, ReadEr
     Ok(moves.collect())
 }
 
-/// Those behind the one that had its turn last come first: accounts whose next home is down must not keep others waiting, which take no
-/// changes meanwhile.
+/// Rotates the list to start after the last migration tried. Migrating accounts reject writes, so those with an
+/// unreachable destination must not starve the others.
 fn by_turns(mut all: Vec<Due>, latest: u64) -> Vec<Due> {
     let had_theirs = all.partition_point(|(id, ..)| *id <= latest);
     all.rotate_left(had_theirs);
     all
 }
 
-/// Where a test may hold a move, and kill the process: before each step, behind the one before.
+/// The failpoint that is reached just before `next`.
 fn point(next: &MoveStep) -> &'static str {
     match next {
         MoveStep::Bring(_) => "move.begun",
@@ -101,7 +101,7 @@ fn point(next: &MoveStep) -> &'static str {
     }
 }
 
-/// Sees to one account by one attempt.
+/// Drives one migration attempt of one account.
 struct Mover<'a> {
     replica: &'a Replica,
     shards: &'a dyn Shards,
@@ -110,7 +110,7 @@ struct Mover<'a> {
 }
 
 impl Mover<'_> {
-    /// Does one thing after the other, for as long as everybody answers. True once there is nothing more to do.
+    /// Runs steps until one fails. Returns true when none remain.
     async fn goes_on(&self) -> bool {
         let Some(here) = self.replica.home() else { return true };
         loop {
@@ -133,15 +133,15 @@ impl Mover<'_> {
         }
     }
 
-    /// True while something of the account lies here and its slot is on its way: whoever has that next goes on.
+    /// Whether the account has data here and its slot is migrating. The slot's next owner continues the migration.
     fn waits_for_slot(&self, view: &dyn View) -> Result<bool, ReadError> {
         let has = |key: fn(AccountId) -> Key| Ok::<_, ReadError>(view.get(&key(self.account.clone()))?.is_some());
         Ok(!Shard::of(view)?.changes(|| Some(self.account.slot())) && (has(Key::Account)? || has(Key::Luggage)?))
     }
 
-    /// False if it has to be done again.
+    /// Returns false if the step must be retried.
     async fn does(&self, here: RegionIndex, place: Place, step: MoveStep) -> bool {
-        // Behind the fence nobody answers for the account until the directory does.
+        // After the fence, no region serves the account until the directory shard commits, so check that it is up.
         if matches!(step, MoveStep::Fence { .. }) && !self.hears_the_directory().await {
             return false;
         }
@@ -156,7 +156,7 @@ impl Mover<'_> {
         match self.submits(shard, step).await {
             Some(Ok(Outcome::Claimed(entry))) => self.has_left(here, &entry),
             Some(Ok(_)) => true,
-            // It was brought so long ago that nothing is left of it there.
+            // The destination has discarded the staged copy, so stage it again.
             Some(Err(_)) if is_entering => {
                 let luggage = self.replica.state.read(|view, _| Luggage::pack(view, self.account));
                 if let Some(luggage) = self.replica.noted(luggage).flatten() {
@@ -165,7 +165,7 @@ impl Mover<'_> {
                 false
             }
             Some(Err(refused)) => {
-                tracing::error!(shard = shard.0, ?refused, "an account is not taken where it is to live");
+                tracing::error!(shard = shard.0, ?refused, "destination refused an account migration step");
                 false
             }
             None => false,
@@ -186,21 +186,21 @@ impl Mover<'_> {
         timeout(PERFORM_WITHIN, asked).await.is_ok_and(|told| told.is_ok())
     }
 
-    /// Whether the directory says that the account lives elsewhere, by this attempt or, since, by a later one.
+    /// Whether the directory entry shows that the account has left, through this attempt or a later one.
     fn has_left(&self, here: RegionIndex, entry: &DirectoryEntry) -> bool {
         let has_left = match entry.state {
             DirectoryState::Home { home_epoch } => home_epoch >= self.home_epoch && entry.home != here,
-            // Not here: what is on its way is not deleted.
+            // Deleted after it left: a migrating account cannot be deleted here.
             DirectoryState::Deleted => true,
             DirectoryState::Claimed => false,
         };
         if !has_left {
-            tracing::error!(shard = self.replica.shard().0, state = ?entry.state, "the directory does not let an account go");
+            tracing::error!(shard = self.replica.shard().0, state = ?entry.state, "directory shard did not commit the account migration");
         }
         has_left
     }
 
-    /// Has the account take changes again, if it was kept waiting for too long. Behind the fence that is not ours to say.
+    /// Aborts a migration that has timed out, so that the account accepts writes again. Not allowed after the fence.
     async fn may_give_up(&self) {
         let leaving = self.replica.state.read(|view, live| {
             let mut leaving = None;
@@ -212,13 +212,14 @@ impl Mover<'_> {
         #[cfg(kindred_mutants)]
         let is_over = is_over || (leaving.is_fenced && kindred_core::mutants::is("two-owners-after-a-partition"));
         if is_over {
-            tracing::warn!(shard = self.replica.shard().0, "an account stays, for its next home does not answer");
+            tracing::warn!(shard = self.replica.shard().0, "aborting account migration: destination region did not respond before the deadline");
             let (account, home_epoch) = (self.account.clone(), self.home_epoch);
             propose(self.replica, Command::Move(MoveStep::GiveUp { account, home_epoch })).await;
         }
     }
 
-    /// Luggage that stands here: whether the account comes, the directory knows, be its old home there or not.
+    /// Activates or discards a staged account according to the directory shard, which works even if the source region
+    /// is down. Returns true once resolved.
     async fn looks_after(&self, here: RegionIndex) -> bool {
         let found = self.replica.state.read(|view, live| {
             let found = view.get(&Key::Luggage(self.account.clone()))?;
@@ -232,8 +233,8 @@ impl Mover<'_> {
         let Ok(Some(entry)) = homes::entry(self.shards, self.account).await else { return false };
         let is_old = now_ms >= luggage.time_ms + LUGGAGE_KEPT_MS;
         let mut step = decided(self.account, self.home_epoch, here, &entry);
-        // The old home may have fenced the account and be down since. Once it is back the directory says that it lives here, and then it
-        // must be here: else there would be none, and somebody could register the id anew.
+        // The source may have fenced the account and then gone down. It will commit the migration when it returns, so
+        // the staged copy must survive. Otherwise the account would vanish and its id could be registered again.
         if step.is_none() && is_old && self.stays(luggage.from).await {
             step = Some(MoveStep::Forget { account: self.account.clone(), home_epoch: self.home_epoch });
         }
@@ -241,7 +242,7 @@ impl Mover<'_> {
         propose(self.replica, Command::Move(step)).await
     }
 
-    /// Whether the old home says that it will not bring the account any more.
+    /// Whether the source region confirms that it aborted this attempt.
     async fn stays(&self, from: RegionIndex) -> bool {
         let Some(shard) = self.shards.map().account(from, self.account) else { return false };
         let asked = self.shards.query(shard, Query::Account(self.account.clone()), Consistency::Linearizable);

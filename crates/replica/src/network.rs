@@ -1,4 +1,4 @@
-//! openraft's network over the peer links.
+//! Implements openraft's network traits over the peer connections.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -26,26 +26,24 @@ use crate::types::{Member, Raft, Types, Vote};
 
 type Rpc = RPCError<Types>;
 
-/// Appends under way to one follower at once.
+/// Per follower.
 const APPENDS_IN_FLIGHT_MAX: usize = 32;
-/// An append may take this long at least: an idle stream must not time out (architecture.md §4, the stuck follower).
+/// Lower bound for append timeouts, so that an idle stream does not time out (docs/design/replication.md).
 const APPEND_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
-/// Makes the clients of one shard's replica.
+/// Creates the RPC clients of one replica.
 pub struct Network {
-    /// The peers.
     pub links: Arc<Links>,
-    /// The shard.
     pub shard: u32,
-    /// The replica itself, once it runs: followers are told how old their leader's knowledge is.
+    /// Set once the replica runs. Used to send the leader's age with each append.
     pub raft: Arc<OnceLock<Raft>>,
 }
 
-/// Stands for "a quorum has never answered this leader".
+/// Leader age that means "never acknowledged by a quorum".
 const NEVER_MS: u32 = u32::MAX;
 
-/// Time since a quorum last acknowledged this leader, in ms; none if it does not lead, or never was acknowledged. The only voter is
-/// a quorum by itself; openraft counts what others acknowledge, and there are none.
+/// Time since a quorum last acknowledged this leader. `None` on a non-leader or before the first acknowledgement.
+/// Always 0 for a sole voter, because openraft counts only acknowledgements from others.
 pub fn leader_age_ms(raft: &Raft) -> Option<u64> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
@@ -56,7 +54,7 @@ pub fn leader_age_ms(raft: &Raft) -> Option<u64> {
     metrics.last_quorum_acked.map(|at| u64::try_from((*at).elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
-/// An append as it travels: the leader's age (4), then the request.
+/// Encodes the leader's age (4), then the request.
 fn with_age(raft: &OnceLock<Raft>, request: &AppendEntriesRequest<Types>) -> Bytes {
     let age_ms = raft.get().and_then(leader_age_ms).map_or(NEVER_MS, |ms| u32::try_from(ms).unwrap_or(NEVER_MS));
     let mut out = BytesMut::new();
@@ -65,8 +63,8 @@ fn with_age(raft: &OnceLock<Raft>, request: &AppendEntriesRequest<Types>) -> Byt
     out.freeze()
 }
 
-/// Reads what [`with_age`] wrote. No age if the leader does not know, or if what it has committed is of an earlier term:
-/// then it may not know yet what was acknowledged before it.
+/// Decodes an append and the leader's age. The age is `None` if unknown, or if the leader has not committed an entry in
+/// its own term and so may not know all acknowledged writes.
 pub fn take_append(mut payload: Bytes) -> Result<(AppendEntriesRequest<Types>, Option<u64>), Malformed> {
     let age_ms = u32::take(&mut payload)?;
     let request = AppendEntriesRequest::decode(payload)?;
@@ -75,10 +73,10 @@ pub fn take_append(mut payload: Bytes) -> Result<(AppendEntriesRequest<Types>, O
     Ok((request, age_ms))
 }
 
-/// One replica of the shard, as seen from another.
+/// RPC client for one remote replica.
 pub struct Target {
     links: Arc<Links>,
-    /// Its node. Whether there is a link to it is asked each time: a new one may be a member before this node has heard of it.
+    /// The connection is looked up per call, because a node can become a member before this node learns its address.
     node: String,
     shard: u32,
     replica: u64,
@@ -99,7 +97,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// In openraft's words: nothing is known of an unreachable target, so it backs off.
+/// Makes openraft back off.
 pub fn unreachable(error: &CallError) -> Unreachable<Types> {
     Unreachable::new(error)
 }
@@ -127,7 +125,7 @@ impl Target {
         };
         let result = link.call(Frame::request(self.shard, self.replica, kind, payload), within).await;
         if matches!(result, Err(CallError::Failed(_))) {
-            // The peer is up but will not have it; whoever asks again at once must not spin.
+            // The peer is up but refused. Delay, so that immediate retries do not spin.
             sleep(ERROR_DELAY).await;
         }
         result
@@ -149,11 +147,11 @@ impl Target {
     }
 }
 
-/// A pipelined append stream: requests go out as the input yields them, answers come back in the same order.
+/// A pipelined append stream. Responses are returned in request order.
 struct Pipeline<'a, S> {
     target: &'a Target,
     input: S,
-    /// The input has ended, or an error has ended the stream.
+    /// Set when the input ends or an error occurs.
     closed: bool,
     in_flight: VecDeque<(Call, Instant)>,
     within: Duration,
@@ -191,7 +189,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<'_, S> {
         }
     }
 
-    /// Anything but progress ends the stream, an error after a pause: openraft comes again at once.
+    /// Anything but success ends the stream. Errors are delayed, because openraft retries immediately.
     async fn answered(&mut self, answer: Result<Bytes, CallError>) -> Result<Appended, Rpc> {
         let result = match answer {
             Ok(bytes) => take_appended(bytes).map_err(malformed),

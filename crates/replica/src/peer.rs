@@ -1,7 +1,7 @@
-//! The answering side of the peer protocol: sorts the frames of one stream, and answers each.
+//! Server side of the peer protocol: dispatches the frames of a stream and responds to each.
 //!
-//! Appends to one replica stay in order; everything else is answered as it is done. The answer stream is returned at
-//! once, before any frame has come (architecture.md §4, the stuck follower).
+//! Appends to one replica are processed in order; all other requests run concurrently. The response stream is returned
+//! before the first frame arrives, or a follower could get stuck (docs/design/replication.md).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
@@ -25,18 +25,16 @@ use crate::network::take_append;
 use crate::replica::Replica;
 use crate::types::{LogId, Types, log_id};
 
-/// Requests of one peer that are worked on at once.
+/// Concurrent requests per peer.
 const UNDER_WAY_MAX: usize = 4_096;
-/// Appends of one replica that wait.
+/// Per replica.
 const APPENDS_QUEUED_MAX: usize = 64;
 
 type Append = AppendEntriesRequest<Types>;
 
-/// Serves the peer protocol.
 pub struct PeerService(Arc<Replicas>);
 
 impl PeerService {
-    /// For this node.
     pub fn new(replicas: Arc<Replicas>) -> Self {
         Self(replicas)
     }
@@ -48,7 +46,7 @@ impl peer_server::Peer for PeerService {
 
     async fn exchange(&self, request: Request<Streaming<Frames>>) -> Result<Response<Self::ExchangeStream>, Status> {
         let caller = request.extensions().get::<Caller>().filter(|caller| caller.role == Role::Node).cloned();
-        let caller = caller.ok_or_else(|| Status::permission_denied("only nodes call this"))?;
+        let caller = caller.ok_or_else(|| Status::permission_denied("only nodes may call the peer service"))?;
         let (answers, queue) = mpsc::channel(FRAMES_QUEUED_MAX);
         let exchange = Exchange {
             replicas: self.0.clone(),
@@ -62,10 +60,10 @@ impl peer_server::Peer for PeerService {
     }
 }
 
-/// One stream of a peer.
+/// The server's state for one peer stream.
 struct Exchange {
     replicas: Arc<Replicas>,
-    /// Who the connection is from.
+    /// The authenticated identity of the connection.
     certified: Caller,
     answers: mpsc::Sender<Frame>,
     appends: BTreeMap<(u32, u64), mpsc::Sender<Arrived>>,
@@ -99,7 +97,7 @@ impl Exchange {
                     if self.replicas.registry().barred(&hello.name, hello.node_id).is_some() {
                         return;
                     }
-                    // It has come to belong to a cluster since it connected.
+                    // The peer may have joined a cluster since it connected.
                     greeted = Some(hello);
                 }
                 if self.may(&caller, &frame) {
@@ -111,16 +109,17 @@ impl Exchange {
         }
     }
 
-    /// The first frame says who calls; a node of another cluster, or of another name than its certificate's, is told no more, and one
-    /// that has left the cluster, or whose name is another's by now, is told just that. Whoever else has a node's certificate may come.
+    /// Handles the first frame, which must be a hello. Refuses a node from another cluster or whose name differs from
+    /// its certificate. A node that was removed or superseded gets SHUT_OUT with the reason. Any other node certificate
+    /// is accepted.
     async fn greet(&self, frame: &Frame) -> Option<Hello> {
         let identity = self.replicas.identity();
         let hello = Hello::decode(frame.payload.clone()).ok();
         let hello = hello.filter(|hello| frame.kind() == Kind::Hello && self.certified.may_be(&hello.name));
         hello.iter().for_each(|hello| identity.heed(hello));
-        // Whoever is of our cluster, and of an earlier incarnation, is to hear of ours.
+        // A refused node of the same cluster gets our hello, so that it learns our incarnation.
         let is_kin = hello.as_ref().is_some_and(|hello| hello.cluster.is_some() && hello.cluster == identity.cluster());
-        // Who was told that another process has its name is not whom the caller looks for.
+        // If the cluster rejects this node, its name may belong to another process, which is the one the caller wants.
         let is_meant = identity.refusal().is_none();
         let welcome = hello.filter(|hello| is_meant && identity.compatible(hello));
         let barred = welcome.as_ref().and_then(|hello| self.replicas.registry().barred(&hello.name, hello.node_id));
@@ -128,11 +127,11 @@ impl Exchange {
             let _ = self.answers.send(frame.answer(Err(Failed::shut_out(&barred)))).await;
             return None;
         }
-        // Before anything is founded here: whoever lost its data is still called by the others.
+        // Join the caller's cluster, so that a wiped node does not bootstrap a second one.
         if let Some(hello) = &welcome
             && let Err(error) = self.replicas.adopt(hello).await
         {
-            tracing::warn!(%error, peer = hello.name, "the cluster that calls cannot be joined");
+            tracing::warn!(%error, peer = hello.name, "cannot join the caller's cluster");
         }
         let ours = identity.hello().encode();
         let answer = match welcome {
@@ -143,7 +142,7 @@ impl Exchange {
         welcome
     }
 
-    /// A node that is of no cluster yet may ask how we are, and have us take part in one; nothing else.
+    /// A node without a cluster may send only HELLO, PING and FORM.
     fn may(&self, caller: &Hello, frame: &Frame) -> bool {
         match frame.kind() {
             Kind::Hello | Kind::Ping | Kind::Form => self.replicas.identity().compatible(caller),
@@ -176,7 +175,7 @@ impl Exchange {
         }
     }
 
-    /// Hands an append to its replica's pipeline, in order of arrival.
+    /// Passes an append to its replica's pipeline in arrival order.
     async fn append(&mut self, frame: Frame) {
         let Ok((request, leader_age_ms)) = take_append(frame.payload.clone()) else {
             return self.refuse(&frame, Failure::Refused).await;
@@ -190,11 +189,11 @@ impl Exchange {
             let queue = self.appends.entry(key).or_insert_with(|| pipeline(replica.clone(), self.answers.clone()));
             match queue.try_send(item) {
                 Ok(()) => return,
-                // One stalled replica must not hold up the others' heartbeats and votes.
+                // A stalled replica must not block the heartbeats and votes of the others.
                 Err(mpsc::error::TrySendError::Full(item)) => {
                     return self.refuse(&item.frame, Failure::Overloaded).await;
                 }
-                // That pipeline ended with an error; the next one takes over.
+                // The pipeline ended with an error; start a new one.
                 Err(mpsc::error::TrySendError::Closed(returned)) => item = returned,
             }
             self.appends.remove(&key);
@@ -202,17 +201,16 @@ impl Exchange {
     }
 }
 
-/// An append that waits for its turn.
 struct Arrived {
     frame: Frame,
     heard: Heard,
     request: Append,
 }
 
-/// What an append tells of the age of what it brings, at the moment of its arrival.
+/// Freshness information captured when an append arrives.
 #[derive(Clone, Copy)]
 struct Heard {
-    /// When the leader knew that it knew everything; none if it could not tell.
+    /// Local time at which a quorum last acknowledged the leader, if known.
     at_ms: Option<u64>,
     commit_index: u64,
 }
@@ -224,7 +222,7 @@ impl Heard {
         Self { at_ms, commit_index: request.leader_commit.map_or(0, |id| id.index) }
     }
 
-    /// Whoever refuses a leader has not heard from one.
+    /// Only accepted appends count as contact with a leader.
     fn note(self, replica: &Replica, appended: &Appended) {
         if appended.is_err() {
             return;
@@ -236,7 +234,7 @@ impl Heard {
     }
 }
 
-/// Appends into one replica, pipelined, until openraft ends it or nobody sends any more.
+/// Streams appends into one replica until openraft ends the stream or the queue closes.
 fn pipeline(replica: Arc<Replica>, answers: mpsc::Sender<Frame>) -> mpsc::Sender<Arrived> {
     let (queue, mut requests) = mpsc::channel::<Arrived>(APPENDS_QUEUED_MAX);
     tokio::spawn(async move {
@@ -249,8 +247,8 @@ fn pipeline(replica: Arc<Replica>, answers: mpsc::Sender<Frame>) -> mpsc::Sender
                 Some(request)
             })
         });
-        // openraft keeps its input open after an error until it has a next result to send, so the end is told to it;
-        // otherwise the append that comes next would be swallowed.
+        // After an error, openraft keeps reading its input until it has another result. End the input explicitly, or
+        // the next append would be swallowed.
         let (ended, end) = oneshot::channel::<()>();
         let mut results = Box::pin(replica.raft.stream_append(input.take_until(end)));
         while let Some(result) = results.next().await {
@@ -273,7 +271,7 @@ fn pipeline(replica: Arc<Replica>, answers: mpsc::Sender<Frame>) -> mpsc::Sender
     queue
 }
 
-/// One append's answer in the words of a stream, from the log ids before and at the end of what was sent.
+/// Converts a unary append response to a stream result. `before` and `last` are the log ids bounding the request.
 fn appended(response: AppendEntriesResponse<Types>, (before, last): (Option<LogId>, Option<LogId>)) -> Appended {
     match response {
         AppendEntriesResponse::Success => Ok(last),
@@ -287,7 +285,7 @@ fn replica_for(replicas: &Replicas, frame: &Frame) -> Option<Arc<Replica>> {
     replicas.replica(ShardId(frame.shard)).filter(|replica| frame.replica == replica.id)
 }
 
-/// Answers a request that needs no order.
+/// Handles a request that needs no ordering.
 async fn answer(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -> Result<Bytes, Failed> {
     let payload = frame.payload.clone();
     match frame.kind() {

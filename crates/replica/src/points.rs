@@ -1,13 +1,13 @@
-//! Where a Link stands on its way through a replica, for tests that hold it there and kill the process.
+//! Failpoints along the path of a Link command through a replica. Tests pause at one and kill the process.
 //!
 //! ```text
 //!   PROPOSED ─► append: APPENDED ─► log writer: SYNCED ─► committed ─► apply: APPLIED ─► answer: ANSWERED
 //!   └ leader                    └ every replica                             └ every    └ leader
 //! ```
 //!
-//! Holding one of them stops more than the link: the proposer, the replica's consensus, the node's log writer, the
-//! applier. That is the point of it; whoever holds one means to kill the process. A link that is decided in the entry
-//! that approves it (its ticket was opened at home) has no command of its own and passes none of them.
+//! Pausing blocks more than the link: the proposer, the Raft core, the node's log writer or the state machine. A link
+//! that is decided in its approval's entry (the ticket was opened in the home region) has no Link command and hits no
+//! failpoint.
 
 use std::sync::Arc;
 
@@ -19,35 +19,33 @@ use openraft::EntryPayload;
 
 use crate::types::LogEntry;
 
-/// The leader is about to propose it; it is in no log.
+/// The leader is about to propose the command.
 pub const PROPOSED: &str = "link.proposed";
-/// It is in this replica's log, in memory only; the disk has not heard of it.
+/// In this replica's log, in memory only.
 pub const APPENDED: &str = "link.appended";
-/// It is synced here; nobody was told so yet.
+/// Synced to disk but not yet acknowledged.
 pub const SYNCED: &str = "link.synced";
-/// It is applied here; nobody was answered yet.
+/// Applied, but no reply sent yet.
 pub const APPLIED: &str = "link.applied";
-/// The leader has passed its answer on.
+/// The leader has sent the reply.
 pub const ANSWERED: &str = "link.answered";
 
-/// The points of this node's replicas.
 #[derive(Clone)]
 pub struct LinkPoints(Arc<dyn Points>);
 
 impl Default for LinkPoints {
-    /// Nothing is ever held.
+    /// Never pauses.
     fn default() -> Self {
         Self(Arc::new(NoPoints))
     }
 }
 
 impl LinkPoints {
-    /// Held by whoever holds `points`.
     pub fn new(points: Arc<dyn Points>) -> Self {
         Self(points)
     }
 
-    /// The accounts that these commands link somebody to; none while nothing is held on this node.
+    /// The accounts of the Link commands in `commands`. Empty unless a failpoint is armed.
     pub fn linked(&self, commands: &[Envelope]) -> Vec<AccountId> {
         if !self.0.is_armed() {
             return Vec::new();
@@ -59,7 +57,7 @@ impl LinkPoints {
         accounts.collect()
     }
 
-    /// [`Self::linked`] of an entry of the log. What does not decode links nobody here; applying it will say so.
+    /// Like [`Self::linked_accounts`], for a log entry. Decoding errors are ignored; applying the entry reports them.
     pub fn linked_in(&self, entry: &LogEntry) -> Vec<AccountId> {
         match &entry.payload {
             EntryPayload::Normal(data) if self.0.is_armed() => {
@@ -69,14 +67,14 @@ impl LinkPoints {
         }
     }
 
-    /// Waits while a test holds `point` for one of these accounts.
+    /// Waits while `point` is armed for any of the accounts.
     pub async fn reach(&self, point: &'static str, accounts: &[AccountId], log_index: u64) {
         for account in accounts {
             self.0.reach(point, account, log_index).await;
         }
     }
 
-    /// [`Self::reach`] where nobody can wait but by standing still: on the thread of the log writer.
+    /// Blocking form of [`Self::reach`], for the log writer's thread.
     pub fn stand(&self, point: &'static str, accounts: &[AccountId], log_index: u64) {
         if !accounts.is_empty() {
             futures::executor::block_on(self.reach(point, accounts, log_index));

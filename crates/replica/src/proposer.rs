@@ -1,5 +1,5 @@
-//! The write path of a leader: whatever has queued goes into one entry, encoded once; one entry in flight per shard, so
-//! batches fill by themselves.
+//! The leader's write path. Queued commands are batched into one entry and encoded once. Each shard has one entry in
+//! flight, so batches grow with load.
 
 use std::sync::Arc;
 
@@ -18,29 +18,25 @@ use crate::replica::{NO_LEADER_RETRY_MS, Refusal, write_refusal};
 use crate::state::State;
 use crate::types::{Data, Raft};
 
-/// A verified command that waits for its turn.
+/// A verified command in the proposal queue.
 pub struct Proposal {
-    /// The command.
     pub envelope: Envelope,
-    /// Dropped unproposed after this.
+    /// The command is refused if it is still queued at this time.
     pub deadline: Instant,
-    /// Who waits.
     pub reply: oneshot::Sender<Result<Committed, Refusal>>,
 }
 
-/// Proposes for one replica.
 pub struct Proposer {
     raft: Raft,
     state: Arc<State>,
     env: Env,
-    /// Term and monotonic time of the latest entry that this replica proposed.
+    /// Term and monotonic time of this replica's latest proposal.
     previous: Option<(u64, u64)>,
     #[cfg(kindred_mutants)]
     previous_wall_ms: Option<u64>,
 }
 
 impl Proposer {
-    /// For this replica.
     pub fn new(raft: Raft, state: Arc<State>, env: Env) -> Self {
         Self {
             raft,
@@ -110,7 +106,7 @@ impl Proposer {
                 self.state.points().reach(ANSWERED, &links, response.log_id.index).await;
             }
             Err(error) => {
-                tracing::debug!(shard = self.state.shard.0, %error, "an entry was not decided here");
+                tracing::debug!(shard = self.state.shard.0, %error, "proposal failed");
                 let refusal = write_refusal(&error);
                 waiting.into_iter().for_each(|reply| {
                     let _ = reply.send(Err(refusal.clone()));
@@ -119,8 +115,8 @@ impl Proposer {
         }
     }
 
-    /// The entry with the leader's time and entropy; `None` if this replica does not lead. Time counts from the previous
-    /// entry of the same leadership, so that time without a leader counts for nothing (I18).
+    /// Builds an entry with the leader's time and entropy; `None` on a non-leader. Elapsed time is measured from the
+    /// previous entry of the same term, so time without a leader does not count (I18).
     fn stamp(&mut self, commands: Vec<Envelope>) -> Option<Entry> {
         let term = self.raft.as_leader().ok()?.term();
         let now_ms = self.env.clock.monotonic_ms();
@@ -146,7 +142,7 @@ impl Proposer {
     }
 }
 
-/// What has queued, up to the bounds of one entry; the proposal that no longer fits is next.
+/// Collects queued proposals up to the limits of one entry. Also returns the first one that did not fit.
 fn fill(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Option<Proposal>) {
     let mut bytes = weight(&first.envelope);
     let mut batch = vec![first];
@@ -161,7 +157,7 @@ fn fill(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>
     (batch, None)
 }
 
-/// An upper estimate of the encoded size.
+/// An upper bound on the encoded size.
 fn weight(envelope: &Envelope) -> usize {
     const PLAIN: usize = 4 * 1024;
     match &envelope.command {

@@ -1,9 +1,14 @@
-//! One clock for all replicas of a node: when it strikes, those that lead send their heartbeats, all shards at once, so that
-//! those for one peer travel together.
+//! Leader election timing. One ticker per node sends the heartbeats of all shards that it leads, so that they are
+//! batched per peer, and enables the election timer of any follower that has lost contact with its leader.
 //!
-//! openraft has a clock in every replica. It strikes five times for each heartbeat, to see whether one is due, or an election;
-//! this was most of what an idle node did. It runs only where it is needed: in a replica that has heard of no leader for
-//! so long that it may soon have to stand for election.
+//! openraft runs the election itself, with pre-vote. The other parts are:
+//! - timeouts and options: `raft_config` in [`crate::host`];
+//! - which replicas may campaign: [`Replica::update_candidacy`];
+//! - vote requests: sent by [`crate::network`], handled by [`crate::peer`];
+//! - leadership transfer: [`Replica::step_down`] at shutdown, [`crate::members`] for placement.
+//!
+//! openraft's per-replica timer fires five times per heartbeat and would dominate an idle node's CPU use. It is
+//! therefore enabled only when an election may soon be due.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -16,22 +21,21 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::host::{Replicas, Timings};
 use crate::replica::Replica;
 
-/// What the clock knows of one replica.
+/// Decides when one replica needs openraft's election timer.
 #[derive(Debug, Default)]
 pub struct Pulse {
-    /// It has followed a leader since the last beat.
+    /// Whether an append was accepted since the last tick.
     heard: AtomicBool,
-    /// Beats for which its own clock stands still if nobody is heard of.
+    /// Ticks left before the timer is enabled, unless a leader makes contact.
     rest: AtomicU32,
 }
 
 impl Pulse {
-    /// A leader was heard of, and followed.
     pub fn hears(&self) {
         self.heard.store(true, Ordering::Relaxed);
     }
 
-    /// One beat. True while it is too early for an election; `rest` is how many beats that is from the latest word of a leader.
+    /// Advances one tick. Returns true while the timer may stay off, which lasts `quiet_ticks` after leader contact.
     fn rests(&self, rest: u32) -> bool {
         let left = if self.heard.swap(false, Ordering::Relaxed) { rest } else { self.rest.load(Ordering::Relaxed) };
         self.rest.store(left.saturating_sub(1), Ordering::Relaxed);
@@ -50,20 +54,20 @@ pub async fn run(replicas: Arc<Replicas>, timings: Timings) {
     }
 }
 
-/// No follower stands for election before the shortest timeout is over. The word of a leader may come a whole beat before the one that
-/// notes it.
+/// The number of ticks that safely fit in the minimum election timeout. Leader contact can precede the tick that
+/// notices it by a full interval.
 fn rest(timings: Timings) -> u32 {
     let beats = timings.election_min_ms / timings.heartbeat_ms.max(1);
     u32::try_from(beats.saturating_sub(1)).unwrap_or(u32::MAX)
 }
 
-/// Where there is any doubt, openraft's own clock runs, and sees to heartbeats and elections alike.
+/// Sends a heartbeat on a leader. Enables openraft's timer on any other replica without recent leader contact.
 fn strike(replica: &Replica, rest: u32) {
     let leads = replica.leads();
     let rests = replica.pulse.rests(rest);
     replica.raft.runtime_config().tick(!leads && !rests);
     if leads {
-        // Its queue is full or closed only if the replica is stuck or gone; it must not hold up the heartbeats of the others.
+        // Do not wait: a stuck or stopped replica must not delay the heartbeats of the others.
         let _ = unconstrained(replica.raft.trigger().heartbeat()).now_or_never();
     }
 }
@@ -76,9 +80,9 @@ mod tests {
     fn a_replica_is_awake_before_the_shortest_election_timeout_is_over() {
         let rest = rest(Timings { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500 });
         let pulse = Pulse::default();
-        assert!(!pulse.rests(rest), "whoever has heard of nobody since it started may have to stand at once");
+        assert!(!pulse.rests(rest), "a replica without leader contact may need to campaign immediately");
         pulse.hears();
-        // The word came up to 75 ms before the first of these beats; the third is 225 ms after it at most.
+        // Contact was up to 75 ms before the first tick, so the third tick is at most 225 ms after it.
         assert_eq!([(); 3].map(|()| pulse.rests(rest)), [true, true, false]);
         pulse.hears();
         assert!(pulse.rests(rest));

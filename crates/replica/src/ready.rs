@@ -1,23 +1,20 @@
-//! Whether this node can serve, and why not.
+//! Readiness and startup checks.
 
 use kindred_wire::shards::Shards as _;
 
 use crate::host::Replicas;
 
-/// Shards of a node, by how they are.
+/// Shard counts for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Census {
-    /// Replicas that run here.
     pub hosted: usize,
-    /// Of those, the ones that lead their shard.
     pub led: usize,
-    /// Shards of the map that keep this node from being ready.
     pub unready: usize,
 }
 
 impl Replicas {
-    /// What keeps this node from serving, one line each; empty if it serves. A shard is well here while this node's
-    /// replica of it is a settled member and in touch with a leader that has a quorum.
+    /// Empty if the node is ready. A shard is ready when the local replica is a committed member and has recent contact
+    /// with a leader that has a quorum.
     pub fn unready(&self) -> Vec<String> {
         let mut why = self.unstarted();
         why.extend(self.identity().refusal());
@@ -26,14 +23,14 @@ impl Replicas {
             let is_leaving = !self.registry().may_have_replicas(name);
             why.extend(self.map().shards().into_iter().filter_map(|(shard, _)| {
                 let trouble = match self.replica(shard) {
-                    None => "no replica runs here",
+                    None => "no replica is running on this node",
                     Some(replica) if replica.leader().is_none() => "no leader is known",
-                    Some(replica) if !replica.is_in_touch() => "not in touch with a leader that has a quorum",
-                    Some(_) if is_leaving => "this node leaves the cluster",
+                    Some(replica) if !replica.is_in_touch() => "no recent contact with a leader that has a quorum",
+                    Some(_) if is_leaving => "this node is being decommissioned",
                     Some(replica) if !crate::members::has_place(&replica, replica.id, name) => {
-                        "this node is no settled member yet"
+                        "this node is not a committed member yet"
                     }
-                    Some(replica) if !replica.has_keys() => "this node lacks the keys of its region",
+                    Some(replica) if !replica.has_keys() => "this node lacks the region's keys",
                     Some(_) => return None,
                 };
                 Some(format!("shard {shard}: {trouble}"))
@@ -42,7 +39,7 @@ impl Replicas {
         why
     }
 
-    /// What keeps this node from having started, one line each: it belongs to no cluster, or a replica is missing.
+    /// Empty once the node belongs to a cluster and runs a replica of every shard.
     pub fn unstarted(&self) -> Vec<String> {
         if self.cluster().is_none() {
             return vec![format!("this node belongs to no cluster yet: {}", self.lacks_cluster())];
@@ -51,15 +48,13 @@ impl Replicas {
             return vec!["the cluster was recovered without this data directory".to_owned()];
         }
         let missing = self.map().shards().into_iter().filter(|(shard, _)| self.replica(*shard).is_none());
-        missing.map(|(shard, _)| format!("shard {shard}: no replica runs here")).collect()
+        missing.map(|(shard, _)| format!("shard {shard}: no replica is running on this node")).collect()
     }
 
-    /// True while this node serves.
     pub fn ready(&self) -> bool {
         self.unready().is_empty()
     }
 
-    /// For metrics.
     pub fn census(&self) -> Census {
         let all = self.all();
         Census {

@@ -1,4 +1,4 @@
-//! One replica: its Raft, its state, and what a leader does with submissions and reads.
+//! One replica of one shard: submissions, reads, candidacy and leadership transfer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,27 +35,25 @@ use crate::state::State;
 use crate::types::{Member, Raft, Types};
 use crate::verifier::Verifier;
 
-/// A proposed command that is not decided after this long has an unknown outcome for its caller.
+/// A proposal that has not committed this long after its deadline is reported as having an unknown outcome.
 const DECIDE_WITHIN: Duration = Duration::from_secs(5);
-/// A read index that a quorum has not confirmed after this long is given up.
 const READ_WITHIN: Duration = Duration::from_secs(2);
-/// A voter that acknowledged a heartbeat within this time may be given leadership.
+/// A voter counts as alive if it acknowledged a heartbeat within this time.
 pub(crate) const ALIVE_WITHIN: Duration = Duration::from_secs(1);
-/// A replica whose state may be older than this is out of touch; several elections fit in.
+/// Staleness at which a replica has lost contact with its leader. Spans several election timeouts.
 const IN_TOUCH_MS: u64 = 5_000;
-/// A voter is asked for so long whether it would lead.
+/// Timeout for asking a voter whether it would accept leadership.
 const ASK_WITHIN: Duration = Duration::from_millis(500);
-/// A voter this many entries behind, at most, may be given leadership.
+/// Maximum lag, in entries, of a leadership transfer target.
 const BEHIND_MAX: u64 = 16;
-/// Hint for callers while a shard has no leader.
+/// Retry hint while a shard has no leader.
 pub const NO_LEADER_RETRY_MS: u64 = 150;
 
-/// Why a replica did not answer.
+/// Why a replica did not handle a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
-    /// It does not lead; nothing happened. Names who leads, if known.
+    /// The request had no effect. Carries the leader's node name, if known.
     NotLeader(Option<String>),
-    /// Anything else.
     Shard(ShardError),
 }
 
@@ -65,25 +63,18 @@ impl From<ShardError> for Refusal {
     }
 }
 
-/// One replica of one shard.
 pub struct Replica {
-    /// Its random id; never reused.
+    /// Random and never reused.
     pub id: u64,
-    /// Its consensus.
     pub raft: Raft,
-    /// Its state.
     pub state: Arc<State>,
-    /// What it knows of how old its state is.
     pub freshness: Freshness,
-    /// When it last heard of a leader, for the clock that all replicas of a node share.
     pub pulse: Pulse,
-    /// Where snapshots from other replicas arrive.
     pub receiver: Receiver,
-    /// What it is asked for while it leads.
     pub(crate) places: Places,
     home: Option<RegionIndex>,
     stepping_down: AtomicBool,
-    /// For reads of many sessions: one confirmation wakes all that wait.
+    /// Throttles bulk session reads, since one ReadIndex round wakes all waiters at once.
     bulk: Turnstile,
     cluster: ClusterId,
     keyring: Arc<Keyring>,
@@ -97,7 +88,7 @@ pub struct Replica {
     links: Arc<Links>,
 }
 
-/// A voter, as the leader sees it.
+/// A voter as a potential leadership transfer target.
 struct Candidate {
     id: u64,
     member: Member,
@@ -105,30 +96,23 @@ struct Candidate {
     is_fit: bool,
 }
 
-/// What a replica is made of.
+/// Dependencies of a [`Replica`].
 pub struct Parts {
-    /// Its id.
     pub id: u64,
-    /// The shard's home; none for the directory.
+    /// `None` for the directory shard.
     pub home: Option<RegionIndex>,
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// The keys of the regions that this node may have.
     pub(crate) keyring: Arc<Keyring>,
-    /// Time and chance.
     pub env: Env,
-    /// Its log.
     pub log: LogStore,
-    /// Its state.
     pub state: Arc<State>,
-    /// Raised while the node's disk has too little space for writes.
+    /// Set while free disk space is too low for writes.
     pub full: Arc<AtomicBool>,
-    /// The node's verifier of signatures.
     pub verifier: Verifier,
 }
 
 impl Replica {
-    /// Starts it over its stored log and state.
+    /// Starts Raft on the stored log and state.
     pub async fn start(
         parts: Parts,
         config: Arc<openraft::Config>,
@@ -167,17 +151,16 @@ impl Replica {
         })
     }
 
-    /// The shard.
     pub fn shard(&self) -> ShardId {
         self.state.shard
     }
 
-    /// Its home; none for the directory.
+    /// The shard's home region; `None` for the directory shard.
     pub fn home(&self) -> Option<RegionIndex> {
         self.home
     }
 
-    /// Name of the node that leads the shard, as far as this replica knows.
+    /// Name of the leader's node, as far as this replica knows.
     pub fn leader(&self) -> Option<String> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -188,20 +171,19 @@ impl Replica {
         metrics.membership_config.membership().get_node(&leader).map(|member| member.name.clone())
     }
 
-    /// True while this replica believes that it leads.
+    /// Whether this replica believes that it is the leader.
     pub fn leads(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.running_state.is_ok() && metrics.current_leader == Some(self.id) && metrics.state.is_leader()
     }
 
-    /// The latest term that it knows of.
     pub fn term(&self) -> u64 {
         let metrics = self.raft.metrics();
         metrics.borrow_watched().current_term
     }
 
-    /// Why it stopped; none while it runs.
+    /// The error that stopped Raft, if any.
     pub fn stopped(&self) -> Option<String> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -212,12 +194,12 @@ impl Replica {
         Refusal::NotLeader(self.leader())
     }
 
-    /// Verifies, proposes, and waits for the decision.
+    /// Verifies a command, proposes it and waits for the result.
     pub async fn submit(&self, submission: &Submission) -> Result<Committed, Refusal> {
         if !self.leads() {
             return Err(self.not_leader());
         }
-        // Without the region's keys nobody here can tell whether a nonce is good; another replica can.
+        // Nonces cannot be checked without the region keys. Another replica can take over.
         if submission.proof.is_some() && self.ticket_keys().present().is_none() {
             return Err(ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS }.into());
         }
@@ -225,14 +207,14 @@ impl Replica {
         let deadline = Instant::now() + within;
         let envelope = match self.admit(submission).await? {
             Ok(envelope) => envelope,
-            // A kept answer stands, and "wrong shard" decides nothing.
+            // A stored reply is final, and `WrongShard` is only a redirect.
             Err(kept) if kept.log_index > 0 || matches!(kept.reply, Err(Rejection::WrongShard)) => return Ok(kept),
-            // It decides nothing, and whoever sends the same again with a good nonce is answered from the present state.
+            // Not final either: a retry with a fresh nonce is checked against the current state.
             Err(stale) if matches!(stale.reply, Err(Rejection::NonceStale { .. })) && !may_be_held(submission) => {
                 return Ok(stale);
             }
             Err(_) => {
-                // What was refused was refused on what is applied here; make sure that this is the present.
+                // The rejection was based on locally applied state. Confirm that it is current, then check again.
                 self.confirm().await?;
                 if self.misses_key(&submission.envelope.command) {
                     self.learn_keys().await?;
@@ -243,7 +225,7 @@ impl Replica {
                 }
             }
         };
-        // The cluster's own bookkeeping goes on: ticks are what frees space.
+        // Internal commands bypass this check, because ticks are what frees space.
         if self.full.load(Ordering::Relaxed) {
             return Err(ShardError::DiskFull.into());
         }
@@ -256,14 +238,14 @@ impl Replica {
         self.keyring.tickets(self.home)
     }
 
-    /// True if what somebody has read off a screen follows from a key that is not here.
+    /// Whether the scanned QR reference or code derives from a ticket key that this node lacks.
     fn misses_key(&self, command: &Command) -> bool {
         let (Command::Scan { ticket, .. } | Command::ScanCode { ticket, .. }) = command else { return false };
         let (keys, found) = (self.ticket_keys(), self.state.read(|view, _| view.get(&Key::Ticket(*ticket))));
         matches!(found, Ok(Some(Record::Ticket(ticket))) if keys.lost(&ticket))
     }
 
-    /// Before anybody is told that a key is gone: it may only be newer than what is known here.
+    /// Call before reporting a key as gone: it may only be newer than the local copy.
     async fn learn_keys(&self) -> Result<(), Refusal> {
         let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
         if self.keyring.learn().await { Ok(()) } else { Err(unavailable.into()) }
@@ -273,7 +255,7 @@ impl Replica {
         Gate { cluster: &self.cluster, shard: self.shard(), keys, now_ms }
     }
 
-    /// Nothing is locked while signatures are verified; what an entry has changed meanwhile `apply` sees.
+    /// Holds no lock while verifying signatures. `apply` rechecks anything that changed in the meantime.
     async fn admit(&self, submission: &Submission) -> Result<Result<Envelope, Committed>, Refusal> {
         let keys = self.ticket_keys();
         let examined = self.state.read(|view, live| {
@@ -289,12 +271,12 @@ impl Replica {
         })
     }
 
-    /// What was read; nothing, and a note of why, if it could not be.
+    /// On a read error, logs it, records any corruption and returns `None`.
     pub fn noted<T>(&self, read: Result<T, ReadError>) -> Option<T> {
         match read {
             Ok(read) => Some(read),
             Err(error) => {
-                tracing::error!(shard = self.shard().0, %error, "a record cannot be read");
+                tracing::error!(shard = self.shard().0, %error, "cannot read record");
                 self.state.health().note(&error.into());
                 None
             }
@@ -305,7 +287,7 @@ impl Replica {
         self.noted(read).ok_or_else(|| ShardError::Unavailable { retry_after_ms: 1_000 }.into())
     }
 
-    /// Proposes a verified command and waits for its decision.
+    /// Proposes a verified command and waits for the result.
     pub async fn propose(&self, envelope: Envelope, deadline: Instant) -> Result<Committed, Refusal> {
         let (reply, decided) = oneshot::channel();
         let proposal = Proposal { envelope, deadline, reply };
@@ -316,12 +298,12 @@ impl Replica {
         let wait = deadline.saturating_duration_since(Instant::now()) + DECIDE_WITHIN;
         match timeout(wait, decided).await {
             Ok(Ok(result)) => result,
-            // The proposer is gone with it, or has not answered: it may be in the log.
+            // The proposer stopped or timed out, and the command may be in the log.
             Ok(Err(_)) | Err(_) => Err(ShardError::OutcomeUnknown.into()),
         }
     }
 
-    /// Confirms by a read index that this replica leads and has applied all that was decided before.
+    /// ReadIndex: confirms that this replica is the leader and has applied everything committed before the call.
     pub async fn confirm(&self) -> Result<(), Refusal> {
         #[cfg(kindred_mutants)]
         if self.is_confirmed_by_mistake() {
@@ -359,13 +341,13 @@ impl Replica {
         trusts && self.leads()
     }
 
-    /// A lease by which a leader may read that nobody else can lead by now; but it may have asked somebody to.
+    /// Mutant: a read lease that ignores leadership transfers.
     #[cfg(kindred_mutants)]
     fn has_lease_by_mistake(&self) -> bool {
         leader_age_ms(&self.raft).is_some_and(|age_ms| age_ms < self.raft.config().election_timeout_max)
     }
 
-    /// A lease as long as followers wait for their leader; but they wait from when they were asked, not from when their answers came.
+    /// Mutant: a read lease measured from when responses arrived instead of when requests were sent.
     #[cfg(kindred_mutants)]
     fn has_lease_from_replies(&self) -> bool {
         let lease = Duration::from_millis(self.raft.config().election_timeout_max);
@@ -375,7 +357,7 @@ impl Replica {
         candidates.iter().filter(follows).count() * 2 > candidates.len()
     }
 
-    /// A read that sees everything decided before it was asked. Leader only.
+    /// Leader only.
     pub async fn query_linearizable(&self, query: &Query) -> Result<Observed, Refusal> {
         if !self.leads() {
             return Err(self.not_leader());
@@ -392,7 +374,7 @@ impl Replica {
         Ok(observed)
     }
 
-    /// A read of what this replica has, with its age.
+    /// Reads local state and reports its staleness.
     pub fn query_local(&self, query: &Query) -> Result<Observed, Refusal> {
         let Some(age_ms) = self.age_ms() else {
             return Err(ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS }.into());
@@ -417,12 +399,12 @@ impl Replica {
         })
     }
 
-    /// How old the state may be; none if this replica has never heard from a leader since it started.
+    /// Upper bound on the state's staleness. `None` if there has been no leader contact since startup.
     fn age_ms(&self) -> Option<u64> {
         let metrics = self.raft.metrics();
         let leads_and_applied = {
             let metrics = metrics.borrow_watched();
-            // Before a new leader has committed an entry of its own term it does not know what was acknowledged before it.
+            // A new leader does not know all acknowledged writes until it commits an entry in its own term.
             let committed = metrics.local_committed.filter(|id| id.leader_id.term == metrics.current_term);
             metrics.current_leader == Some(self.id)
                 && committed.is_some_and(|committed| self.state.applied_index() >= committed.index)
@@ -433,52 +415,52 @@ impl Replica {
         }
     }
 
-    /// True if a leader with a quorum was heard of lately.
+    /// Whether a leader with a quorum made contact within [`LEADER_CONTACT_MAX_MS`].
     pub fn is_in_touch(&self) -> bool {
         self.age_ms().is_some_and(|age_ms| age_ms < IN_TOUCH_MS)
     }
 
-    /// True once this node gives leadership away and takes none.
+    /// Set at shutdown: the replica gives up leadership and does not accept it.
     pub fn is_stepping_down(&self) -> bool {
         self.stepping_down.load(Ordering::Relaxed)
     }
 
-    /// True if this node has the keys of the shard's region, without which a leader can take no proof.
+    /// Whether this node can decrypt the region keys, which a leader needs to verify proofs.
     pub fn may_lead(&self) -> bool {
         self.keyring.may_lead(self.home)
     }
 
-    /// True unless this replica would have to judge proofs, now or at the next election, and cannot yet.
+    /// False if this replica is or may become the leader and has not loaded the ticket keys yet.
     pub fn has_keys(&self) -> bool {
         let is_concerned = self.home.is_some() && (self.leads() || self.may_lead());
         !is_concerned || self.ticket_keys().present().is_some()
     }
 
-    /// True if a leader was heard of since about the last tick.
+    /// Whether a leader made contact within the last two ticks.
     pub fn hears_a_leader(&self) -> bool {
         self.age_ms().is_some_and(|age_ms| age_ms < 2 * TICK_INTERVAL_MS)
     }
 
-    /// Whoever may not lead stands for no election, unless the shard is `orphaned`: then it may have what the others lack to be
-    /// elected. It fills them, and gives leadership away ([`crate::members`]).
+    /// Enables or disables campaigning. A replica without the region keys campaigns only if the shard `is_leaderless`,
+    /// since it may be the only one with an up-to-date log. It then catches the others up and transfers leadership
+    /// ([`crate::members`]).
     pub fn stand(&self, is_orphaned: bool) {
         let stands = !self.is_stepping_down() && (is_orphaned || self.may_lead());
         self.raft.runtime_config().elect(stands);
     }
 
-    /// Gives leadership to the first of these voters that is alive, not behind, and willing. False if there is none.
+    /// Transfers leadership to the first of these voters that is alive, caught up and willing. False if there is none.
     pub(crate) async fn give_leadership(&self, links: &Links, to: &[u64]) -> bool {
         let candidates = self.candidates();
         for candidate in to.iter().filter_map(|id| candidates.iter().find(|c| c.id == *id && c.is_fit)) {
             if self.leads() && self.would_lead(links, candidate).await {
-                tracing::info!(shard = self.shard().0, to = candidate.member.name, "giving leadership away");
+                tracing::info!(shard = self.shard().0, to = candidate.member.name, "transferring leadership");
                 return self.raft.trigger().transfer_leader(candidate.id).await.is_ok();
             }
         }
         false
     }
 
-    /// All voters, as the leader sees them.
     fn candidates(&self) -> Vec<Candidate> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -494,30 +476,30 @@ impl Replica {
         membership.voter_ids().filter_map(candidate).collect()
     }
 
-    /// openraft cannot take a transfer back: a leader whose successor refuses leads nothing until it is deposed. So the
-    /// successor is asked first.
+    /// Asks the target first, because openraft cannot cancel a transfer. If the target refused it, the shard would be
+    /// unavailable until the next election.
     async fn would_lead(&self, links: &Links, candidate: &Candidate) -> bool {
         self.ask_to_lead(links, &candidate.member.name, candidate.id).await.is_ok()
     }
 
-    /// Asks the replica of that id, on that node, whether it would lead. An answer that it gives itself is [`CallError::Failed`].
+    /// Asks a replica whether it would accept leadership. A refusal is [`CallError::Peer`].
     pub(crate) async fn ask_to_lead(&self, links: &Links, node: &str, id: u64) -> Result<(), CallError> {
         let link = links.get(node).ok_or(CallError::NotSent)?;
         let frame = Frame::request(self.shard().0, id, Kind::WouldLead, bytes::Bytes::new());
         link.call(frame, ASK_WITHIN).await.map(drop)
     }
 
-    /// True if a majority of the voters, this leader among them, is alive and not behind without that replica.
+    /// Whether a majority of voters, including this leader, is alive and caught up without replica `id`.
     pub fn is_well_without(&self, id: u64) -> bool {
         let candidates = self.candidates();
-        // One that does not vote is missed by nobody.
+        // Learners do not count toward the quorum.
         let voters = candidates.len();
         let fit = candidates.iter().filter(|c| c.id != id && (c.is_fit || c.id == self.id)).count();
         self.leads() && id != self.id && fit > voters / 2
     }
 
-    /// Hands leadership to a voter that is alive and willing, one at home if there is one; true once another replica
-    /// leads, or if this one did not.
+    /// Stops campaigning and transfers leadership to an eligible voter, preferring the home region. Returns true once
+    /// another replica leads, or if this one was not the leader.
     pub async fn hand_over(&self, links: &Links, within: Duration) -> bool {
         self.stepping_down.store(true, Ordering::Relaxed);
         self.raft.runtime_config().elect(false);
@@ -537,7 +519,7 @@ impl Replica {
         false
     }
 
-    /// Waits until another replica leads; false if that takes too long.
+    /// Returns false on timeout.
     pub(crate) async fn is_led_by_another(&self, within: Duration) -> bool {
         let mut metrics = self.raft.metrics();
         let led = async {
@@ -551,17 +533,17 @@ impl Replica {
         timeout(within, led).await.unwrap_or(false)
     }
 
-    /// Stops it; its log and state stay.
+    /// Stops Raft and keeps the log and state.
     pub async fn stop(&self) {
         self.proposer.abort();
         let _ = self.raft.shutdown().await;
     }
 }
 
-/// What became of a proposed entry, for each of its commands.
+/// Maps a failed write to the error returned for each of the entry's commands.
 pub fn write_refusal(error: &RaftError<Types, ClientWriteError<Types>>) -> Refusal {
     match error {
-        // openraft's word that the entry was not appended.
+        // openraft guarantees that the entry was not appended.
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
             Refusal::NotLeader(forward.leader_node.as_ref().map(|member| member.name.clone()))
         }
@@ -569,8 +551,8 @@ pub fn write_refusal(error: &RaftError<Types, ClientWriteError<Types>>) -> Refus
     }
 }
 
-/// Whether another region holds this while its home cannot decide (docs/decisions/0055). Its sender has a nonce of that region then, and a
-/// leader that has lost its majority must not send it back and forth for one of its own.
+/// Whether another region may turn this command into a suspension (docs/design/sharding.md). The client then has that
+/// region's nonce, and a leader without a quorum must not keep demanding one of its own.
 fn may_be_held(submission: &Submission) -> bool {
     submission.proof.is_some() && matches!(submission.envelope.command, Command::Unlink { .. })
 }

@@ -1,7 +1,7 @@
-//! The async runtime that openraft runs on: tokio, with random numbers that a simulation can seed.
+//! The async runtime for openraft: tokio, with a random number generator that simulations can seed.
 //!
-//! The generator is thread-local and not task-local: openraft draws from tasks that it spawns itself, and a simulation
-//! runs a whole cluster on one thread.
+//! The generator is thread-local, not task-local, because openraft uses it in tasks that it spawns itself. A simulation
+//! runs the whole cluster on one thread.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -17,18 +17,17 @@ thread_local! {
     static RNG: RefCell<SmallRng> = RefCell::new(jitter());
 }
 
-/// For what simulations seed: only election timeouts and snapshot numbers are drawn here, never ids or secrets.
-#[expect(clippy::disallowed_methods, reason = "openraft asks its runtime for chance, not Env; see `seed`")]
+/// Used only for election timeouts and snapshot ids, never for identities or secrets.
+#[expect(clippy::disallowed_methods, reason = "openraft gets randomness from its runtime, not from Env; see `seed`")]
 fn jitter() -> SmallRng {
     rand::make_rng()
 }
 
-/// Makes every random choice of this thread's replicas follow from `seed`.
+/// Makes all replicas on this thread deterministic.
 pub fn seed(seed: u64) {
     RNG.with_borrow_mut(|rng| *rng = SmallRng::seed_from_u64(seed));
 }
 
-/// Draws from the thread's generator.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ThreadRng;
 

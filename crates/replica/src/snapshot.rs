@@ -1,8 +1,11 @@
-//! Snapshots between nodes: the shard's range in chunks, each checksummed and acknowledged, so that a broken connection
-//! costs one chunk. The receiver stages them beside its live state and switches over in one write.
+//! Snapshot transfer. The shard's key range is sent in checksummed, acknowledged chunks, so a broken connection costs
+//! only one chunk. The receiver stages them beside its live state and switches over in one write.
 //!
-//! chunk = vote ‖ meta (4 + n) ‖ snapshot (8) ‖ sequence (4) ‖ last (1) ‖ pairs (4) × (key (4 + n) ‖ value (4 + n)),
-//! sealed; answer = 0 ‖ next sequence (4), or 1 ‖ vote.
+//! ```text
+//! chunk    = vote ‖ meta (4 + n) ‖ snapshot (8) ‖ sequence (4) ‖ last (1) ‖ pairs (4) × pair
+//! pair     = key (4 + n) ‖ value (4 + n)
+//! response = 0 ‖ next sequence (4), or 1 ‖ vote
+//! ```
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -27,18 +30,16 @@ use crate::network::unreachable;
 use crate::state::State;
 use crate::types::{Raft, SnapshotMeta, Types, Vote};
 
-/// Pairs in one chunk.
 const CHUNK_PAIRS_MAX: usize = 1_024;
-/// A chunk is sent once it holds this much; one record is far smaller.
+/// A chunk is sent once it reaches this size. A single record is much smaller.
 const CHUNK_BYTES: usize = 1 << 20;
-/// One chunk may take this long.
 const CHUNK_WITHIN: Duration = Duration::from_secs(10);
-/// A chunk is sent again so often before openraft is told.
+/// Attempts per chunk before the error is reported to openraft.
 const CHUNK_TRIES_MAX: u32 = 5;
 
 type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotData>;
 
-/// A shard's state: frozen on the sender, staged on the receiver.
+/// A shard's state: an engine snapshot on the sender, a staged generation on the receiver.
 pub struct SnapshotData(Data);
 
 enum Data {
@@ -47,12 +48,11 @@ enum Data {
 }
 
 impl SnapshotData {
-    /// What is frozen in `read`.
     pub fn frozen(read: Box<dyn Read>, (shard, generation): (ShardId, u32), health: Arc<Health>) -> Self {
         Self(Data::Frozen { read, shard, generation, health })
     }
 
-    /// The generation in which it was received; none if it was made here.
+    /// The generation that it was received into; `None` for a local snapshot.
     pub fn staged(&self) -> Option<u32> {
         match self.0 {
             Data::Staged { generation } => Some(generation),
@@ -60,7 +60,7 @@ impl SnapshotData {
         }
     }
 
-    /// Copies a frozen snapshot into a fresh generation of `state`.
+    /// Copies a local snapshot into a new generation of `state`.
     pub fn copy_into(&self, state: &State) -> Result<u32, Error> {
         let generation = state.stage();
         let mut cursor = Cursor::default();
@@ -70,7 +70,7 @@ impl SnapshotData {
         Ok(generation)
     }
 
-    /// The next pairs, keys without their prefix; `None` after the last.
+    /// The next key-value pairs, without the key prefix; `None` after the last.
     fn chunk(&self, cursor: &mut Cursor) -> Result<Option<Vec<(Bytes, Bytes)>>, Error> {
         let Data::Frozen { read, shard, generation, health } = &self.0 else { return Ok(None) };
         if cursor.done {
@@ -92,10 +92,10 @@ impl SnapshotData {
             cursor.done = false;
         }
         if let Some((last, _)) = found.last() {
-            // The smallest key above the last one.
+            // The smallest key greater than the last one.
             cursor.from = [last.as_slice(), &[0]].concat();
         }
-        // Nobody may have read these since they were written: rot must not get to a replica that is sound.
+        // Verify checksums, so that undetected corruption does not spread to a healthy replica.
         if let Some(Err(rotten)) = found.iter().map(|(_, value)| codec::whole(value)).find(Result::is_err) {
             let error = Error::from(rotten);
             health.note(&error);
@@ -162,11 +162,10 @@ impl Compact for Chunk {
     }
 }
 
-/// The receiver's answer.
 pub(crate) enum Answer {
-    /// Send this one next.
+    /// The sequence number to send next.
     Next(u32),
-    /// It is over: installed, or a higher vote stands in the way.
+    /// The transfer is over: the snapshot was installed, or the receiver has a higher vote.
     Vote(Vote),
 }
 
@@ -187,7 +186,7 @@ impl Compact for Answer {
         match u8::take(input)? {
             0 => Ok(Self::Next(u32::take(input)?)),
             1 => Ok(Self::Vote(Vote::take(input)?)),
-            _ => Err(Malformed("snapshot answer")),
+            _ => Err(Malformed("snapshot response")),
         }
     }
 }
@@ -199,7 +198,7 @@ fn streaming(error: &CallError) -> StreamingError<Types> {
     }
 }
 
-/// Sends the whole snapshot to a replica (shard, replica id); answers with the receiver's vote.
+/// Sends a snapshot to `to` (shard, replica id) and returns the receiver's vote.
 pub async fn send_snapshot(
     link: Arc<Link>,
     to: (u32, u64),
@@ -218,9 +217,9 @@ pub async fn send_snapshot(
             Answer::Vote(vote) => return Ok(vote),
             Answer::Next(next) if next == sequence + 1 && !chunk.last => sequence = next,
             Answer::Next(_) => {
-                // The receiver has lost what it had; openraft starts over with a fresh snapshot.
+                // The receiver lost its staged chunks. openraft restarts with a new snapshot.
                 sleep(ERROR_DELAY).await;
-                return Err(StreamingError::Network(NetworkError::new(&Malformed("the receiver starts over"))));
+                return Err(StreamingError::Network(NetworkError::new(&Malformed("snapshot sequence: the receiver restarted"))));
             }
         }
     }
@@ -250,7 +249,7 @@ async fn send_chunk(
     }
 }
 
-/// The receiving side of one replica: at most one snapshot at a time, the latest sender wins.
+/// Receives one snapshot at a time. A new transfer replaces the current one.
 #[derive(Default)]
 pub struct Receiver(Mutex<Option<Staging>>);
 
@@ -261,7 +260,7 @@ struct Staging {
 }
 
 impl Receiver {
-    /// Takes one chunk; installs the snapshot with the last one.
+    /// Stages one chunk, and installs the snapshot after the last.
     pub async fn receive(&self, payload: Bytes, state: &State, raft: &Raft) -> Result<Bytes, Failed> {
         let sealed = codec::open(codec::Kind::Chunk, &payload).map_err(|_| Failed::from(Failure::Refused))?;
         let chunk = Chunk::decode(sealed)?;
@@ -280,13 +279,13 @@ impl Receiver {
         match raft.install_full_snapshot(chunk.vote, snapshot).await {
             Ok(response) => Ok(Answer::Vote(response.vote).encode()),
             Err(error) => {
-                tracing::error!(shard = state.shard.0, %error, "a snapshot could not be installed");
+                tracing::error!(shard = state.shard.0, %error, "cannot install snapshot");
                 Err(Failure::Unavailable.into())
             }
         }
     }
 
-    /// Writes the chunk's pairs if it is the next one; otherwise changes nothing.
+    /// Writes the chunk if it is the next in sequence. Returns its generation, or `None` if it is out of order.
     fn stage(&self, chunk: &Chunk, state: &State) -> Result<Option<u32>, Failed> {
         let mut staging = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if chunk.sequence == 0 && staging.as_ref().is_none_or(|s| s.snapshot != chunk.snapshot) {
@@ -294,11 +293,11 @@ impl Receiver {
             if let Some(replaced) = staging.replace(fresh)
                 && let Err(error) = state.unstage(replaced.generation)
             {
-                tracing::warn!(shard = state.shard.0, %error, "an abandoned snapshot could not be deleted");
+                tracing::warn!(shard = state.shard.0, %error, "cannot delete abandoned snapshot");
             }
         }
         let Some(current) = staging.as_mut().filter(|s| s.snapshot == chunk.snapshot) else { return Ok(None) };
-        // A repeat of the chunk before, whose answer was lost, is answered again.
+        // Acknowledge a retry of the previous chunk, whose response was lost.
         if chunk.sequence + 1 == current.next && !chunk.last {
             return Ok(Some(current.generation));
         }
@@ -307,7 +306,7 @@ impl Receiver {
         }
         let written = state.stage_pairs(current.generation, chunk.pairs.clone());
         written.map_err(|error| {
-            tracing::error!(shard = state.shard.0, %error, "a snapshot chunk could not be written");
+            tracing::error!(shard = state.shard.0, %error, "cannot write snapshot chunk");
             Failed::from(Failure::Unavailable)
         })?;
         current.next += 1;

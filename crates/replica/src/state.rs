@@ -1,4 +1,4 @@
-//! One replica's state as everybody but the applier sees it: reads at one point of the log, and news of changes.
+//! A replica's applied state: consistent reads, commits, snapshot staging and change notifications.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -27,14 +27,13 @@ use crate::points::LinkPoints;
 use crate::survey::Tap;
 use crate::types::{LogId, StoredMembership};
 
-/// The generation of a state that never was a snapshot.
+/// The generation in use until a snapshot is installed.
 pub const FIRST_GENERATION: u32 = 1;
 
 /// The state of one shard on this node.
 pub struct State {
-    /// The shard.
     pub shard: ShardId,
-    /// Its home region.
+    /// The shard's home region.
     pub region: RegionIndex,
     engine: Arc<dyn Engine>,
     env: Env,
@@ -43,56 +42,48 @@ pub struct State {
     effects: watch::Sender<u64>,
     applied: watch::Sender<u64>,
     entries_applied: AtomicU64,
-    /// It holds suspended sessions.
+    /// Whether the shard holds any suspensions.
     suspends: AtomicBool,
     health: Arc<Health>,
     log_writer: LogWriter,
     records: Arc<Records>,
     points: LinkPoints,
     maps: Maps,
-    /// Sees every write, while slots move.
+    /// Reports writes to a running slot scan.
     pub(crate) tap: Tap,
-    /// Next generation to stage a snapshot in; never one that was used before by this process.
+    /// The next generation for staging a snapshot. Never reused within a process.
     next_generation: Mutex<u32>,
     #[cfg(kindred_mutants)]
     before_latest: Mutex<Option<Box<dyn Read>>>,
 }
 
-/// What a state is opened with.
+/// Dependencies of a replica's state and log store.
 pub struct Opening {
-    /// Where it is kept.
     pub engine: Arc<dyn Engine>,
-    /// For what must be durable.
+    /// For writes that must be durable.
     pub log_writer: LogWriter,
-    /// Time and chance.
     pub env: Env,
-    /// Flags that the replica's parts share.
     pub health: Arc<Health>,
-    /// The node's cache of records.
     pub records: Arc<Records>,
-    /// Where tests hold links.
     pub points: LinkPoints,
-    /// Hears of every map that is applied.
+    /// Updated with every applied shard map.
     pub maps: Maps,
 }
 
-/// Where the state stands.
+/// The position of the applied state.
 pub struct Live {
-    /// The generation of keys in use; an installed snapshot brings a new one.
+    /// Key prefix of the live state. Installing a snapshot switches to a new generation.
     pub generation: u32,
-    /// Last applied.
     pub applied: Option<LogId>,
-    /// Membership as applied.
     pub membership: StoredMembership,
     /// Shard time.
     pub time_ms: u64,
-    /// This node's monotonic clock when that shard time was applied.
+    /// Local monotonic time at which `time_ms` was applied.
     seen_at_ms: u64,
-    /// Where its records are cached.
     space: Space,
 }
 
-/// The durable part of [`Live`].
+/// The persisted part of [`Live`].
 pub(crate) struct Applied {
     pub(crate) generation: u32,
     pub(crate) applied: Option<LogId>,
@@ -114,22 +105,21 @@ impl Compact for Applied {
     }
 }
 
-/// Generation and last applied entry in a value of [`MetaKey::Applied`], for whoever looks at a disk from outside; none if
-/// it does not read.
+/// Decodes the generation and last applied log id from a [`MetaKey::Applied`] value, for offline inspection.
 pub fn stood_at(record: &Bytes) -> Option<(u32, Option<LogId>)> {
     let mut stored = kindred_store::codec::open(MetaKey::Applied.kind(), record).ok()?;
-    // The membership, which follows, is long, and nobody asks for it here.
+    // Skip the membership that follows; it is large and not needed.
     Some((u32::take(&mut stored).ok()?, take_option(&mut stored).ok()?))
 }
 
-/// Ids of the replicas that vote after the last applied entry, in the same value; while they change, two sets, the next one last.
+/// Decodes the voter ids from a [`MetaKey::Applied`] value. A joint configuration has two sets, the new one last.
 pub fn voters_at(record: &Bytes) -> Option<Vec<BTreeSet<u64>>> {
     let stored = kindred_store::codec::open(MetaKey::Applied.kind(), record).ok()?;
     Some(Applied::decode(stored).ok()?.membership.membership().get_joint_config().clone())
 }
 
 impl State {
-    /// Opens the shard's state, and clears what an interrupted snapshot left behind.
+    /// Opens the shard's state and deletes leftovers of interrupted snapshots.
     pub fn open(opening: Opening, shard: ShardId, region: RegionIndex) -> Result<Self, Error> {
         let Opening { engine, log_writer, env, health, records, points, maps } = opening;
         let stored = read_meta::<Applied>(engine.as_ref(), shard, MetaKey::Applied)?;
@@ -164,7 +154,6 @@ impl State {
         })
     }
 
-    /// Where tests hold links.
     pub fn points(&self) -> &LinkPoints {
         &self.points
     }
@@ -173,45 +162,44 @@ impl State {
         self.live.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Reads at one point of the log: nothing is applied meanwhile. Keep it short.
+    /// Runs `read` on a consistent view. This blocks applying entries, so keep it short.
     pub fn read<T>(&self, look: impl FnOnce(&CachedView<'_>, &Live) -> T) -> T {
         let live = self.live();
         let stored = StateView::new(self.engine.as_ref(), self.shard, live.generation);
         look(&CachedView::new(stored, &self.records, live.space), &live)
     }
 
-    /// Shard time as it would be if an entry were proposed now.
+    /// The shard time that an entry proposed now would get.
     pub fn now_ms(&self) -> u64 {
         self.estimate(&self.live())
     }
 
-    /// [`Self::now_ms`] for who already reads. A replica that hears nothing does not run ahead.
+    /// [`Self::now_ms`] for callers inside [`Self::read`]. Capped, so that an isolated replica does not run ahead.
     pub fn estimate(&self, live: &Live) -> u64 {
         let since_ms = self.env.clock.monotonic_ms().saturating_sub(live.seen_at_ms);
         live.time_ms + since_ms.min(SHARD_TIME_STEP_MS_MAX)
     }
 
-    /// Index of the last applied entry; 0 before the first.
+    /// 0 before the first entry.
     pub fn applied_index(&self) -> u64 {
         self.live().applied.map_or(0, |id| id.index)
     }
 
-    /// Follows [`Self::applied_index`].
     pub fn watch_applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// Changes when the outbox gained items.
+    /// Signals new outbox items.
     pub fn watch_effects(&self) -> watch::Receiver<u64> {
         self.effects.subscribe()
     }
 
-    /// Entries applied since this process started.
+    /// Counted since the process started.
     pub fn entries_applied(&self) -> u64 {
         self.entries_applied.load(Ordering::Relaxed)
     }
 
-    /// True if it holds suspended sessions of accounts that live elsewhere.
+    /// Whether the shard holds suspensions for accounts of other regions.
     pub fn suspends(&self) -> bool {
         self.suspends.load(Ordering::Relaxed)
     }
@@ -221,18 +209,17 @@ impl State {
         self.watchers.watch(aggregate)
     }
 
-    /// From here on nothing is written; what is being written just now is waited for.
+    /// Waits for any write in progress and blocks all further writes.
     pub fn retire(&self) {
         let _writing = self.live.write().unwrap_or_else(PoisonError::into_inner);
         self.health.retire();
     }
 
-    /// How the replica is.
     pub fn health(&self) -> &Arc<Health> {
         &self.health
     }
 
-    /// Commits what one entry changed, together with the applied index, in one batch.
+    /// Atomically commits an entry's changes and the applied index.
     pub fn commit(&self, change: Committing) -> Result<(), Error> {
         let mut live = self.live.write().unwrap_or_else(PoisonError::into_inner);
         self.health.check()?;
@@ -244,11 +231,11 @@ impl State {
         let batch = self.written_by_mistake(batch)?;
         self.tap.writes(&batch);
         self.engine.commit(batch, Durability::Buffered)?;
-        // The first in the order of keys, and in every entry that has commands.
+        // The shard record sorts first and changes in every entry that has commands.
         if let Some((Key::Shard, Some(Record::Shard(shard)))) = change.changes.first() {
             self.suspends.store(shard.suspending > 0, Ordering::Relaxed);
         }
-        // The last in that order. Whoever is told "wrong shard" by this state finds the right one in the node's map.
+        // The map sorts last. Publish it now, so that a caller that gets `WrongShard` can find the new owner.
         if let Some((Key::Map, Some(Record::Map(map)))) = change.changes.last() {
             self.maps.hear(map);
         }
@@ -269,7 +256,7 @@ impl State {
         Ok(())
     }
 
-    /// The state as it is, whatever is applied later.
+    /// Takes a point-in-time snapshot.
     pub fn freeze(&self) -> Result<Frozen, Error> {
         let live = self.live();
         let (applied, membership, generation) = (live.applied, live.membership.clone(), live.generation);
@@ -280,7 +267,7 @@ impl State {
         Ok(Frozen { read: self.engine.snapshot()?, applied, membership, generation })
     }
 
-    /// A fresh generation to stage a snapshot in.
+    /// Allocates a generation for staging a snapshot.
     pub fn stage(&self) -> u32 {
         let mut next = self.next_generation.lock().unwrap_or_else(PoisonError::into_inner);
         let generation = *next;
@@ -288,7 +275,7 @@ impl State {
         generation
     }
 
-    /// Adds pairs (key without its prefix, value) to a staged generation.
+    /// Adds key-value pairs, without the key prefix, to a staged generation.
     pub fn stage_pairs(&self, generation: u32, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Error> {
         self.health.check()?;
         let (prefix, _) = keys::state_range(self.shard, generation);
@@ -299,13 +286,13 @@ impl State {
         Ok(self.engine.commit(batch, Durability::Buffered)?)
     }
 
-    /// Deletes what was staged under a generation that will not be installed.
+    /// Deletes an abandoned staged generation.
     pub fn unstage(&self, generation: u32) -> Result<(), Error> {
         let (first, last) = keys::state_range(self.shard, generation);
         Ok(self.engine.commit(vec![Write::DeleteRange(Column::State, first, last)], Durability::Buffered)?)
     }
 
-    /// Makes a staged generation the live one, durably, and deletes all others.
+    /// Durably makes a staged generation live and deletes all others.
     pub async fn install(
         &self,
         generation: u32,
@@ -316,7 +303,7 @@ impl State {
         let Shard { time_ms, suspending, .. } =
             begin(StateView::new(self.engine.as_ref(), self.shard, generation), &self.maps)?;
         let record = Applied { generation, applied, membership: membership.clone() };
-        // Through the log writer, which ends the node if a sync fails. Until the switch below, readers see the old state.
+        // Use the log writer, which terminates the node if a sync fails. Readers see the old state until the switch.
         self.log_writer.write(vec![put_meta(self.shard, MetaKey::Applied, &record)]).await?;
         {
             let mut live = self.live.write().unwrap_or_else(PoisonError::into_inner);
@@ -335,10 +322,10 @@ impl State {
     }
 }
 
-/// Where somebody could have gone wrong.
+/// Deliberate bugs for mutation testing.
 #[cfg(kindred_mutants)]
 impl State {
-    /// The entry as each replica would stamp it for itself.
+    /// Restamps the entry with local time or entropy.
     pub fn stamped_by_mistake(&self, entry: kindred_core::command::Entry) -> kindred_core::command::Entry {
         use kindred_core::command::Entry;
         if kindred_core::mutants::is("apply-local-clock") {
@@ -351,7 +338,7 @@ impl State {
         entry
     }
 
-    /// What is left to be written of the batch of one entry.
+    /// Returns the part of the batch that remains to be written.
     fn written_by_mistake(&self, mut batch: Batch) -> Result<Batch, Error> {
         if kindred_core::mutants::is("snapshot-label-late") {
             let before = self.engine.snapshot()?;
@@ -365,7 +352,7 @@ impl State {
         Ok(batch)
     }
 
-    /// Takes in what another replica has answered.
+    /// Caches a response from another replica.
     pub fn remember_by_mistake(&self, answer: &kindred_core::command::Answer) {
         if let (true, kindred_core::command::Answer::Account(Some(account))) =
             (kindred_core::mutants::is("forwarded-read-cached"), answer)
@@ -376,7 +363,7 @@ impl State {
     }
 }
 
-/// Deletes every generation but this one.
+/// Deletes every other generation.
 pub(crate) fn others(shard: ShardId, generation: u32) -> Batch {
     let (first, _) = keys::state_range(shard, 0);
     let (from, to) = keys::state_range(shard, generation);
@@ -384,35 +371,29 @@ pub(crate) fn others(shard: ShardId, generation: u32) -> Batch {
     vec![Write::DeleteRange(Column::State, first, from), Write::DeleteRange(Column::State, to, last)]
 }
 
-/// A state that nothing changes any more.
+/// A point-in-time snapshot of the state.
 pub struct Frozen {
-    /// Reads it.
     pub read: Box<dyn Read>,
-    /// Last applied.
     pub applied: Option<LogId>,
-    /// Membership as applied.
     pub membership: StoredMembership,
-    /// The generation of its keys.
     pub generation: u32,
 }
 
-/// What one entry changed.
+/// The result of applying one entry.
 pub struct Committing {
-    /// The entry.
     pub log_id: LogId,
-    /// Records.
     pub changes: Vec<kindred_core::state::Change>,
-    /// A new membership.
+    /// Set if the entry changed it.
     pub membership: Option<StoredMembership>,
-    /// Shard time, if the entry moved it.
+    /// Shard time, if the entry advanced it.
     pub time_ms: Option<u64>,
-    /// Whose watchers look again.
+    /// Aggregates whose watchers must be notified.
     pub touched: Vec<Aggregate>,
     /// Whether the outbox gained items.
     pub effects: bool,
 }
 
-/// The record of a state that is about to be used; its map is told to the node.
+/// Loads the shard record and publishes the stored shard map to the node.
 fn begin(view: StateView<'_>, maps: &Maps) -> Result<Shard, Error> {
     ShardMap::of(&view)?.iter().for_each(|map| maps.hear(map));
     Ok(Shard::of(&view)?)
@@ -420,7 +401,7 @@ fn begin(view: StateView<'_>, maps: &Maps) -> Result<Shard, Error> {
 
 type Senders = Arc<Mutex<BTreeMap<Aggregate, watch::Sender<u64>>>>;
 
-/// Who waits for a change of which aggregate. As many entries as there are open watches.
+/// Change notifications by aggregate. Holds entries only while a watch is open.
 #[derive(Default)]
 struct Watchers(Senders);
 
@@ -444,7 +425,7 @@ impl Watchers {
     }
 }
 
-/// Waits for changes of one aggregate.
+/// A subscription to changes of one aggregate.
 pub struct Watching {
     changes: watch::Receiver<u64>,
     senders: Senders,
@@ -452,7 +433,7 @@ pub struct Watching {
 }
 
 impl Watching {
-    /// Completes at the next change since this was made.
+    /// Completes on the next change since subscribing.
     pub async fn changed(&mut self) {
         if self.changes.changed().await.is_err() {
             std::future::pending::<()>().await;

@@ -1,7 +1,8 @@
-//! Which records some slots have. Keys do not lie in the order of their slots, so the whole shard is read for it, while it serves;
-//! what is written meanwhile is noted as it is written. Slots are then frozen only for as long as their own records take.
+//! Finds the keys of given slots while the shard keeps serving. Keys are not ordered by slot, so the scan reads the
+//! whole shard and also captures concurrent writes. Slots then need to be frozen only while their own records are
+//! copied.
 //!
-//! **Invariant:** every record of a slot that is covered has been handed out, or will be; and once more each time that it is written.
+//! **Invariant:** every key of a covered slot is returned once, and again after each later write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -14,16 +15,16 @@ use kindred_store::keys;
 
 use crate::state::State;
 
-/// Keys in memory, some 50 MiB; slots beyond wait for the next survey. One slot is covered whatever it has.
+/// About 50 MiB. Slots that do not fit wait for the next scan, but one slot is always covered.
 const KEYS_MAX: usize = 400_000;
-/// Keys that are read while nothing is applied.
+/// Keys read per acquisition of the state lock.
 const KEYS_READ: usize = 512;
 
-/// Where a state tells a survey what it writes.
+/// Reports a state's writes to the running scan, if any.
 #[derive(Default)]
 pub(crate) struct Tap(Mutex<Weak<Mutex<Found>>>);
 
-/// The keys of some slots, for as long as this is kept.
+/// The keys of some slots, kept up to date until dropped.
 pub(crate) struct Survey(Arc<Mutex<Found>>);
 
 #[derive(Default)]
@@ -38,7 +39,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Tap {
-    /// To be called before anybody can read what the batch writes.
+    /// Must be called before the batch becomes visible.
     pub(crate) fn writes(&self, batch: &[Write]) {
         let Some(found) = lock(&self.0).upgrade() else { return };
         let written = batch.iter().filter_map(|write| match write {
@@ -48,7 +49,7 @@ impl Tap {
         lock(&found).note(written, KEYS_MAX);
     }
 
-    /// A snapshot has taken the place of the state, and nobody knows what it has changed.
+    /// Invalidates the scan after a snapshot install, whose changes are unknown.
     pub(crate) fn void(&self) {
         if let Some(found) = lock(&self.0).upgrade() {
             *lock(&found) = Found::default();
@@ -73,7 +74,7 @@ impl Found {
 }
 
 impl Survey {
-    /// Reads the state for these slots, or for as many of the lowest as fit. One survey of a state at a time.
+    /// Scans for `slots`, or as many of the lowest as fit in memory. Only one scan per state may run at a time.
     pub(crate) async fn of(state: &State, slots: Slots) -> Result<Self, ReadError> {
         let found = Arc::new(Mutex::new(Found { covered: slots, ..Found::default() }));
         *lock(&state.tap.0) = Arc::downgrade(&found);
@@ -89,7 +90,7 @@ impl Survey {
         }
     }
 
-    /// The lowest of `slots` that are covered, until they have `keys_max` keys or are `slots_max`.
+    /// The lowest covered slots among `slots`, stopping at `keys_max` keys or `slots_max` slots.
     pub(crate) fn lowest(&self, slots: &Slots, keys_max: usize, slots_max: usize) -> Slots {
         let (found, mut count) = (lock(&self.0), 0);
         let fits = |slot: &Slot| {
@@ -100,8 +101,8 @@ impl Survey {
         slots.iter().take(slots_max).take_while(fits).collect()
     }
 
-    /// The keys of these slots that have not been handed out since they were written; `None` unless all are covered. Of an account
-    /// its index and its own record come last: who finds those finds the rest.
+    /// Returns the keys of `slots` not returned since their last write, or `None` unless all are covered. Key indexes
+    /// and account records come last, so that a reader that finds them also finds the rest.
     pub(crate) fn take(&self, slots: &Slots) -> Option<Vec<Key>> {
         let mut found = lock(&self.0);
         if !slots.without(&found.covered).is_empty() {

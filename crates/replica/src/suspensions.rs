@@ -1,5 +1,5 @@
-//! Unlinks that this shard holds for accounts whose home did not answer ([`kindred_core::suspension`]): its leader sends each of them
-//! home until it is decided there, and then lifts the suspension.
+//! Resolves suspensions ([`kindred_core::suspension`]). The leader retries each pending unlink at the account's home
+//! region until it is decided there, then lifts the suspension.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,28 +18,25 @@ use tokio::time::{MissedTickBehavior, timeout};
 use crate::duties::{PERFORM_WITHIN, propose, submission};
 use crate::replica::Replica;
 
-/// Between two rounds. A home that gives no answer is asked once in each, not once for every session.
+/// An unreachable shard is tried once per round, not once per session.
 const ROUND_EVERY: Duration = Duration::from_secs(1);
-/// Accounts looked at together.
 const ACCOUNTS_SEEN_MAX: usize = 64;
-/// Unlinks on their way at once.
 const SENT_AT_ONCE: usize = 16;
 
-/// What waits for home, and whom it is to end.
+/// A signed unlink and the session that it targets.
 type Held = (AccountId, SessionId, SignedUnlink);
 
-/// What home says of an unlink.
+/// The home region's decision on an unlink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Word {
-    /// The session has ended.
     Ended,
-    /// It was refused, so the session goes on.
+    /// The session stays live.
     Refused,
-    /// Nothing that counts.
+    /// Retry later.
     Nothing,
 }
 
-/// Runs for one replica, whenever it leads, until aborted.
+/// Runs until aborted. Idle unless the replica is the leader.
 pub(crate) async fn send_home(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     let mut round = tokio::time::interval(ROUND_EVERY);
     round.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -66,7 +63,7 @@ pub(crate) async fn send_home(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     }
 }
 
-/// Lifts the suspension if home has decided. Every step may be repeated: the request id is the device's own.
+/// Lifts the suspension if the home region has decided. Safe to repeat, because it uses the device's request id.
 async fn settle(replica: &Replica, shards: &dyn Shards, held: &Held, deaf: &Mutex<BTreeSet<ShardId>>) {
     let (account, session, unlink) = held;
     let is_deaf = |home: &ShardId| deaf.lock().unwrap_or_else(PoisonError::into_inner).contains(home);
@@ -84,12 +81,12 @@ async fn settle(replica: &Replica, shards: &dyn Shards, held: &Held, deaf: &Mute
         Some(Word::Refused) => false,
         Some(Word::Nothing) | None => return,
     };
-    tracing::info!(shard = replica.shard().0, %session, has_ended, "home has decided on a suspended session");
+    tracing::info!(shard = replica.shard().0, %session, has_ended, "home region decided a suspended session");
     let (account, session, request) = (account.clone(), *session, unlink.request);
     propose(replica, Command::Lift { account, session, request, has_ended }).await;
 }
 
-/// Has home decide, wherever the account lives by now, be it here; `None` if that gives no answer.
+/// Submits the unlink to the account's current home region, which may be this one. `None` if it does not respond.
 async fn ask(shards: &dyn Shards, entry: &DirectoryEntry, (account, session, unlink): &Held) -> Option<Word> {
     let command = Command::Unlink { account: account.clone(), session: *session };
     let envelope = Envelope { request: unlink.request, policy_version: 0, proven: Proven::Cluster, command };
@@ -99,11 +96,11 @@ async fn ask(shards: &dyn Shards, entry: &DirectoryEntry, (account, session, unl
     let committed = submit.await.ok()?;
     let refusal = match committed.reply {
         Ok(Outcome::Ended(_) | Outcome::EndedBefore(_)) => return Some(Word::Ended),
-        // On its way to another home, it takes no changes. That is no refusal.
+        // The account is migrating and rejects writes, which is not a refusal of the unlink.
         Ok(_) | Err(Rejection::AccountElsewhere(_)) => return Some(Word::Nothing),
         Err(refusal) => refusal,
     };
-    // It may have ended all the same, with its account or with all others, and not everybody has heard of it.
+    // The session may have ended anyway, through account deletion or UnlinkOthers.
     let query = Query::Session(account.clone(), *session);
     let asked = shards.query(search.shard()?, query, Consistency::Linearizable).await.ok()?;
     Some(match asked.answer {
@@ -113,14 +110,14 @@ async fn ask(shards: &dyn Shards, entry: &DirectoryEntry, (account, session, unl
     })
 }
 
-/// Whether the session may go on for that.
+/// Whether the rejection is final, so that the session may stay live.
 fn decides(refusal: &Rejection, unlink: &SignedUnlink) -> bool {
     match refusal {
-        // The directory is behind.
+        // The directory entry is stale.
         Rejection::AccountNotFound => false,
-        // Something else was asked for under the phone's request id. That is forgotten after a day, and then home looks at this.
+        // The primary used this request id for another command. That record expires after a day; retry until then.
         Rejection::RequestIdReused => false,
-        // A recovery has voided the proof, and nobody who may let the session go on: its owner has to say it again.
+        // An epoch change caused by a recovery is not a decision by the owner, who must repeat the unlink.
         Rejection::EpochChanged { auth_epoch } => of(*auth_epoch) <= of(unlink.auth_epoch),
         _ => true,
     }
@@ -142,7 +139,7 @@ mod tests {
     const ENDED: Stub =
         Stub { session: SessionId([2; 16]), seq: 2, reason: EndReason::LogoutOthers, log_index: 9, status_index: 0 };
 
-    /// A home that refuses whatever is asked of it, and knows this of the session.
+    /// A home shard that rejects every command and reports a fixed session status.
     struct Home {
         refusal: Rejection,
         status: SessionStatus,
@@ -205,7 +202,7 @@ mod tests {
         ] {
             let live = Some(7);
             for (status, set_version, expected) in [
-                // For a home that decides it is the same whether the session is live or was never there.
+                // A live session and one that never existed are treated alike.
                 (SessionStatus::Unknown, live, expected),
                 (SessionStatus::Unknown, None, Word::Nothing),
                 (SessionStatus::Stub(ENDED), live, Word::Ended),

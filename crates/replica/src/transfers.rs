@@ -1,7 +1,7 @@
-//! What leaders do for splits and merges ([`kindred_core::transfer`]): the directory's has the new shard founded, the giver's brings
-//! the slots over, and that of a shard without slots has it removed in the end.
+//! Drives shard splits and merges ([`kindred_core::transfer`]). The directory shard's leader bootstraps the new shard,
+//! the source shard's leader copies the slots, and the leader of an emptied shard requests its removal.
 //!
-//! **Invariant:** every step is in the log of whom it concerns, and may be done again; so nothing here needs to outlive this process.
+//! **Invariant:** every step is idempotent and logged by the shard it affects, so the driver needs no durable state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,18 +22,17 @@ use crate::members::LOOK_EVERY;
 use crate::replica::Replica;
 use crate::survey::Survey;
 
-/// Between two tries, and between two looks at whether this replica leads while there is something to do.
+/// Retry delay, and leadership poll interval during a migration.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Between two looks of a shard without slots at whether its time is over.
+/// How often an emptied shard checks whether it can be removed.
 const EMPTY_LOOKS_EVERY: Duration = Duration::from_secs(60);
-/// A new shard of which no leader is heard for so long is given up for another.
+/// A new shard that has no leader for this long is abandoned and replaced.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(20);
-/// Slots are frozen together until they have so many records: their changes wait until all of those are copied.
+/// Limit on records frozen together. Writes to them wait until all are copied.
 const FROZEN_RECORDS_MAX: usize = 4 * PARCEL_RECORDS_MAX;
-/// And no more slots than this, however empty.
 const FROZEN_SLOTS_MAX: usize = 128;
 
-/// Runs for one replica, and acts while it leads, until aborted.
+/// Runs until aborted. Idle unless the replica is the leader.
 pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
     let mut maps = replicas.maps.watch();
     let mut leader = Leader { replica, replicas, unheard_since: None };
@@ -49,12 +48,12 @@ pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
 struct Leader {
     replica: Arc<Replica>,
     replicas: Arc<Replicas>,
-    /// The shard that is being founded, and since when no leader of it was heard.
+    /// The shard being bootstrapped, and since when it has had no leader.
     unheard_since: Option<(ShardId, Instant)>,
 }
 
 impl Leader {
-    /// Does what the map asks of this shard. When to look again; `None`: once there is another map.
+    /// Does this shard's part of the migration. Returns when to poll again; `None` waits for a new map.
     async fn look(&mut self, map: &ShardMap) -> Option<Duration> {
         let shard = self.replica.shard();
         let is_directory = map.directory.first() == Some(&shard);
@@ -78,7 +77,8 @@ impl Leader {
         (is_behind || map.transfer.is_some()).then_some(PAUSE)
     }
 
-    /// The directory's leader: a new shard begins as one replica here, and gets slots once it has as many votes as the giver.
+    /// On the directory leader: starts the new shard as one local replica. Slots move once it has as many reachable
+    /// voters as the source has voters.
     async fn found(&mut self, map: &ShardMap, split: Transfer) -> Option<()> {
         let new = self.replicas.replica(split.to)?;
         let unheard = self.unheard_since.filter(|(shard, _)| *shard == split.to && !new.is_in_touch());
@@ -86,7 +86,7 @@ impl Leader {
         let next = if split.stage == Stage::Wanted {
             map.at(Stage::Founding(new.id))
         } else if since.elapsed() >= FOUNDED_WITHIN {
-            tracing::warn!(shard = split.to.0, "a new shard has no leader; another one is founded in its place");
+            tracing::warn!(shard = split.to.0, "new shard has no leader; bootstrapping a replacement");
             map.wanting(split.from, split.slots)
         } else {
             let (old, new) = (self.replicas.standing(split.from).await?, self.replicas.standing(split.to).await?);
@@ -96,13 +96,13 @@ impl Leader {
         self.ask(self.replica.shard(), TransferStep::Decide(Box::new(next))).await
     }
 
-    /// The giver's leader: some slots after the other, for as long as it leads and its survey reaches.
+    /// On the source leader: moves slots in batches while it stays leader and the scan covers them.
     async fn give(&self, transfer: Transfer) -> Option<()> {
         let mut survey = None;
         loop {
             let (map, shard) = self.read(|view| Ok((ShardMap::of(view)?, Shard::of(view)?)))?;
             let map = map.filter(|map| map.moving() == Some(transfer))?;
-            // What was fenced is the taker's by this. And nothing is frozen for a taker that does not answer.
+            // Hands over the slots fenced so far, and ensures that nothing is frozen for an unreachable destination.
             self.insist(transfer.to, TransferStep::Learn { shard: transfer.to, map: Box::new(map.clone()) }).await?;
             let (epoch, to_go, frozen) = (map.epoch, map.to_go(), shard.holding?.frozen);
             if to_go.is_empty() {
@@ -116,7 +116,7 @@ impl Leader {
             let slots =
                 if frozen.is_empty() { survey.lowest(&to_go, FROZEN_RECORDS_MAX, FROZEN_SLOTS_MAX) } else { frozen };
             self.ask(transfer.from, TransferStep::Freeze { epoch, slots }).await?;
-            // What an earlier leader had proposed may have come first.
+            // A previous leader's proposal may have committed first.
             let frozen =
                 self.read(Shard::of)?.holding.map(|holding| holding.frozen).filter(|frozen| !frozen.is_empty())?;
             self.bring(survey, &frozen, epoch, transfer.to).await?;
@@ -124,7 +124,7 @@ impl Leader {
         }
     }
 
-    /// Until nothing new is found: time goes on in frozen slots, and makes stubs of tombstones.
+    /// Repeats until no keys remain, because timers still turn tombstones into stubs in frozen slots.
     async fn bring(&self, survey: &Survey, frozen: &Slots, epoch: u64, to: ShardId) -> Option<()> {
         loop {
             let mut keys = survey.take(frozen)?.into_iter();
@@ -138,7 +138,8 @@ impl Leader {
         }
     }
 
-    /// Removes what has gone; but not before every node has it in the taker, for any of them may be all that a recovery finds.
+    /// Deletes the migrated records, but only once every node has the destination's copy. A recovery may have only one
+    /// node's data directory.
     async fn finish(&self, epoch: u64, transfer: Transfer) -> Option<()> {
         let taken_at = self.applied_in(transfer.to).await?;
         while self.is_everywhere(transfer.to, taken_at).await != Some(true) {
@@ -157,7 +158,7 @@ impl Leader {
             }
             left = left.without(&slots);
         }
-        tracing::info!(from = transfer.from.0, to = transfer.to.0, slots = transfer.slots.count(), "slots have moved");
+        tracing::info!(from = transfer.from.0, to = transfer.to.0, slots = transfer.slots.count(), "slot migration finished");
         self.ask(transfer.from, TransferStep::Finish { epoch }).await
     }
 
@@ -165,16 +166,16 @@ impl Leader {
         Some(self.replicas.query(shard, Query::Map, Consistency::Linearizable).await.ok()?.applied_index)
     }
 
-    /// Whether every member of a shard that is not lost has this entry.
+    /// Whether every member of the shard that is not dead has the entry at `log_index`.
     async fn is_everywhere(&self, shard: ShardId, log_index: u64) -> Option<bool> {
         let latest = self.applied_in(shard).await?;
-        // What each of them lacks is then counted from that entry, or from a later one.
+        // Wait for a new status, so that lag is measured from `latest` or a later entry.
         sleep(LOOK_EVERY + PAUSE).await;
         let members = self.replicas.standing(shard).await?.members;
         Some(members.iter().all(|member| member.is_lost || latest.saturating_sub(member.behind) >= log_index))
     }
 
-    /// The leader of a shard without slots: it goes once nobody needs to hear what has ended in it, and it owes nothing.
+    /// Removes an emptied shard once its revocations have expired and its outbox is empty.
     async fn retire(&self, without: ShardMap) -> Option<()> {
         let (shard, owed) = self.read(|view| Ok((Shard::of(view)?, view.outbox(0, 1)?)))?;
         let empty = shard.holding.filter(|holding| holding.owned.is_empty())?;
@@ -191,12 +192,12 @@ impl Leader {
         self.ask(shard, TransferStep::Learn { shard, map: Box::new(map.clone()) }).await
     }
 
-    /// Has a shard do a step. `None` unless it is done.
+    /// Submits a step once. `None` unless it succeeded.
     async fn ask(&self, shard: ShardId, step: TransferStep) -> Option<()> {
         self.is_done(shard, step).await?.then_some(())
     }
 
-    /// The same until the shard answers, for as long as this replica leads.
+    /// Retries a step until the shard responds or this replica loses leadership.
     async fn insist(&self, shard: ShardId, step: TransferStep) -> Option<()> {
         loop {
             match self.is_done(shard, step.clone()).await {
@@ -206,7 +207,7 @@ impl Leader {
         }
     }
 
-    /// `None` if there is no answer. A step of this shard is never forwarded: once it is done it is applied here.
+    /// `None` if there is no response. Steps for this shard are never forwarded, so success means applied locally.
     async fn is_done(&self, shard: ShardId, step: TransferStep) -> Option<bool> {
         let envelope = self.replica.leads().then(|| by_cluster(Command::Transfer(step)))?;
         let committed = match shard == self.replica.shard() {
@@ -216,14 +217,14 @@ impl Leader {
         Some(committed.reply.is_ok())
     }
 
-    /// `None` if this replica leads no more.
+    /// Sleeps. `None` if this replica is no longer the leader.
     async fn pause(&self) -> Option<()> {
         sleep(PAUSE).await;
         self.replica.leads().then_some(())
     }
 }
 
-/// The records under the next keys, as many as a parcel takes.
+/// Reads the records for the next keys, up to the limits of one batch.
 fn pack(view: &dyn View, epoch: u64, keys: &mut impl Iterator<Item = Key>) -> Result<Parcel, ReadError> {
     let Shard { time_ms, idle_ms, .. } = Shard::of(view)?;
     let (mut records, mut bytes) = (Vec::new(), 0);

@@ -1,11 +1,11 @@
-//! openraft's types, made concrete once.
+//! openraft's type configuration and aliases.
 
 use std::fmt;
 
 use bytes::Bytes;
 use kindred_core::command::Reply;
 
-/// An encoded [`kindred_core::command::Entry`]: made once by the proposer, reused for log, wire and apply.
+/// An encoded [`kindred_core::command::Entry`]. The proposer encodes it once for the log, replication and apply.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Data(pub Bytes);
 
@@ -21,28 +21,26 @@ impl fmt::Display for Data {
     }
 }
 
-/// What applying one entry answered; empty for entries without commands.
+/// The result of applying one entry. Empty for entries without commands.
 #[derive(Clone, Debug, Default)]
 pub struct Replies {
-    /// One per command, in order, with the log index that decided it.
+    /// One per command, in order, with the log index at which it was decided.
     pub replies: Vec<(Reply, u64)>,
     /// Shard time after the entry.
     pub time_ms: u64,
 }
 
-/// The node that a replica is on.
+/// The node that hosts a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Member {
-    /// Random id of the node, made once per data directory.
+    /// Random, generated once per data directory.
     pub node_id: u64,
-    /// Index of the region that it is in.
     pub region: u16,
-    /// Its configured name, which the address book resolves.
+    /// Resolved to an address by the peer pool.
     pub name: String,
 }
 
 openraft::declare_raft_types!(
-    /// The one type configuration.
     pub Types:
         D = Data,
         R = Replies,
@@ -53,22 +51,14 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::runtime::Runtime,
 );
 
-/// Position in a log: term and index.
 pub type LogId = openraft::type_config::alias::LogIdOf<Types>;
-/// A vote for, or the leadership of, a replica.
 pub type Vote = openraft::type_config::alias::VoteOf<Types>;
-/// A log entry.
 pub type LogEntry = openraft::type_config::alias::EntryOf<Types>;
-/// Voters and learners.
 pub type Membership = openraft::Membership<u64, Member>;
-/// Membership with the log id that made it.
 pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
-/// Describes a snapshot.
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
-/// One replica's consensus.
 pub type Raft = openraft::Raft<Types, crate::machine::Machine>;
 
-/// A log id from its parts.
 pub fn log_id(term: u64, index: u64) -> LogId {
     use openraft::vote::RaftLeaderIdExt as _;
     LogId::new(openraft::impls::leader_id_std::LeaderId::<u64, u64>::new_committed(term, 0), index)

@@ -1,4 +1,4 @@
-//! One node, mostly of a cluster that never forms, in this process, on real sockets: enough to see what its listeners take.
+//! An in-process node on real sockets for listener tests. By default its cluster never forms.
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
 use std::io;
@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-/// Whatever has to come about comes about within this time, or never.
+/// Timeout for anything that a test waits for.
 pub const SOON: Duration = Duration::from_secs(30);
 
 struct Time(Instant);
@@ -42,18 +42,18 @@ impl Entropy for Chance {
     }
 }
 
-/// What becomes of a connection before it is used.
+/// Simulated result of the TLS handshake.
 #[derive(Clone)]
 pub enum Handshake {
-    /// Nothing.
+    /// Plaintext.
     None,
-    /// It proves to be this one.
+    /// Authenticates as this caller.
     Proves(Caller),
-    /// It never ends.
+    /// Never completes.
     Stalls,
 }
 
-/// TCP that counts, and does what a test wants of handshakes.
+/// TCP with simulated handshakes and an accept counter.
 pub struct TestNet {
     pub handshake: Handshake,
     pub accepted: Arc<AtomicU64>,
@@ -98,27 +98,25 @@ impl Listener for TestListener {
     }
 }
 
-/// The node.
 pub struct Alone {
     pub node: Node,
     pub gateway: String,
     pub peer: String,
-    /// Calls of accept on either listener.
+    /// Number of `accept` calls on both listeners.
     pub accepted: Arc<AtomicU64>,
 }
 
 impl Alone {
-    /// Plaintext, with these limits.
+    /// Starts in plaintext mode.
     pub async fn start(limits: Limits) -> Self {
         Self::start_with(limits, Handshake::None, Some(Plaintext { gateway: Role::Gateway })).await
     }
 
     pub async fn start_with(limits: Limits, handshake: Handshake, plaintext: Option<Plaintext>) -> Self {
-        // Nobody listens at b's, so no cluster ever comes to be.
+        // Nothing listens at b's address, so the cluster never forms.
         Self::start_beside(&[("b", "127.0.0.1:1")], limits, handshake, plaintext).await
     }
 
-    /// In a cluster with these others.
     pub async fn start_beside(
         others: &[(&str, &str)],
         limits: Limits,
@@ -158,7 +156,7 @@ impl Alone {
         Self { node, gateway, peer, accepted }
     }
 
-    /// A client with a connection of its own.
+    /// A client with its own connection.
     pub fn client(&self) -> Channel {
         channel(Arc::new(Tcp), &self.gateway).unwrap()
     }
@@ -168,17 +166,17 @@ fn free_port() -> u16 {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
-/// Whether the node answers on this connection. It may say that it does not serve, for it never will.
+/// Checks that the node responds on this connection. NOT_SERVING counts as a response.
 pub async fn answers(channel: &Channel) -> Result<(), tonic::Status> {
     let check = async { HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await };
-    tokio::time::timeout(SOON, check).await.expect("neither an answer nor an end").map(drop)
+    tokio::time::timeout(SOON, check).await.expect("the health check timed out").map(drop)
 }
 
-/// Looks until it is so.
+/// Polls until the condition holds.
 pub async fn eventually(what: &str, mut look: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + SOON;
     while !look().await {
-        assert!(Instant::now() < deadline, "waited for {what}");
+        assert!(Instant::now() < deadline, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

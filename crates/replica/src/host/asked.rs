@@ -1,4 +1,4 @@
-//! How shards are asked: here where this node leads them, else once at the leader that it knows.
+//! Implements [`Shards`]: handles a request locally if this node is the leader, otherwise forwards it once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,19 +23,17 @@ use crate::host::Replicas;
 use crate::link::CallError;
 use crate::replica::{NO_LEADER_RETRY_MS, Refusal};
 
-/// A forwarded submission may take this long, queueing and deciding included.
+/// Includes queueing and commit at the leader.
 const FORWARD_SUBMIT_WITHIN: Duration = Duration::from_secs(12);
-/// A forwarded read may take this long.
 const FORWARD_QUERY_WITHIN: Duration = Duration::from_secs(3);
 
-/// A slot that is on its way to another shard is waited for as long as this.
+/// How long a request waits for a slot that is migrating.
 const MOVES_WITHIN: Duration = Duration::from_secs(2);
-/// Between two looks at it.
 const MOVING_PAUSE: Duration = Duration::from_millis(20);
 
-/// A question for gateways may wait this long at a peer; its caller asks again.
+/// How long an acknowledgement query may wait at a peer. The caller retries after that.
 const HEARD_WITHIN_MS: u64 = 2_000;
-/// The way there and back.
+/// Allowance for the network round trip.
 const HEARD_WAY: Duration = Duration::from_millis(500);
 
 impl Replicas {
@@ -52,7 +50,7 @@ impl Replicas {
         Ok(encode_observed(&codec::Observed { answer, age_ms, shard_time_ms, applied_index }))
     }
 
-    /// MAY_LEAVE, at the leader: whether the shard can do without that replica.
+    /// Handles MAY_LEAVE on the leader: succeeds if the shard has a quorum without that replica.
     pub(crate) async fn serve_may_leave(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, Failed> {
         let id = u64::decode(payload)?;
         let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;
@@ -99,13 +97,13 @@ impl Replicas {
         let mut until = None;
         loop {
             let near = (level == Consistency::Local).then(|| self.replica(shard)?.query_local(&query).ok()).flatten();
-            // A replica that knows nothing of its new slots is late; its leader is not.
+            // A local replica that does not know its new slots yet is lagging, so ask the leader.
             let is_late = |seen: &Observed| matches!(seen.answer, Answer::WrongShard) && until.is_some();
             let observed = match near.filter(|seen| !is_late(seen)) {
                 Some(observed) => observed,
                 None => {
                     let observed = self.query_here_or_there(shard, &query).await?;
-                    // Who hears that nothing else has ended there must have heard of the shards to which it has given slots.
+                    // A reader of the revocation feed must also learn which shards took slots from this one.
                     if matches!(query, Query::Revoked(_)) {
                         Box::pin(self.hear_map_of(shard)).await?;
                     }
@@ -118,7 +116,7 @@ impl Replicas {
         }
     }
 
-    /// Whom to ask after a shard has said that it is the wrong one. It knows a later map than this node, or the slot is on its way.
+    /// Finds the shard to try after `WrongShard`. Either this node's map is stale or the slot is migrating.
     async fn owner_instead(
         &self,
         wrong: ShardId,
@@ -161,7 +159,7 @@ impl Replicas {
             Err(Refusal::NotLeader(leader)) => leader,
         };
         let payload = self.forward(shard, leader, Kind::Submit, encode_submission(submission)).await?;
-        // It was decided; what cannot be read is asked again under the same request id.
+        // The command was committed. If the response is malformed, the client retries with the same request id.
         decode_committed(&payload).map_err(|_| ShardError::OutcomeUnknown)
     }
 
@@ -184,7 +182,7 @@ impl Replicas {
             return Ok(seen);
         }
         let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
-        // A read that got lost may simply be asked again.
+        // A lost read is safe to retry.
         let payload = forwarded.map_err(|error| match error {
             ShardError::OutcomeUnknown => unavailable,
             error => error,
@@ -198,7 +196,7 @@ impl Replicas {
         Ok(Observed { shard, answer, age_ms, shard_time_ms, applied_index })
     }
 
-    /// One forward to the leader that we know of; no second one.
+    /// Forwards to the known leader once, without following redirects.
     async fn forward(
         &self,
         shard: ShardId,

@@ -1,4 +1,4 @@
-//! The replicas of a node follow the map: one is made for a shard that is new, and deleted with a shard that is no more.
+//! Creates and deletes local replicas to match the shard map.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
@@ -30,7 +30,7 @@ impl Replicas {
             }
             while joins.try_join_next().is_some() {}
             let followed = async {
-                // Nothing is deleted for a configuration that is wrong, nor for a map that is older than the shard.
+                // Never delete based on the initial map, which may be misconfigured, or on a map older than the shard.
                 let is_gone = |shard: &&ShardId| map.epoch > FIRST_EPOCH && **shard < map.next_shard;
                 for shard in self.stored().await?.difference(&wanted).filter(is_gone) {
                     self.remove(*shard).await?;
@@ -43,7 +43,7 @@ impl Replicas {
             match followed.await {
                 Ok(()) => _ = maps.changed().await,
                 Err(error) => {
-                    tracing::error!(%error, "the replicas of this node are not those of the map");
+                    tracing::error!(%error, "cannot sync local replicas with the shard map");
                     tokio::time::sleep(SUPERVISE_INTERVAL).await;
                 }
             }
@@ -51,7 +51,7 @@ impl Replicas {
         }
     }
 
-    /// The shards of which anything lies here.
+    /// The shards that have data on this node.
     async fn stored(&self) -> Result<BTreeSet<ShardId>, Error> {
         let _opening = self.opening.lock().await;
         let pairs = self.engine.scan(Column::Meta, &[], &keys::meta_range(keys::NODE).0, usize::MAX)?;
@@ -62,12 +62,12 @@ impl Replicas {
         let _opening = self.opening.lock().await;
         self.discard(shard).await?;
         self.broken.lock().unwrap_or_else(PoisonError::into_inner).remove(&shard);
-        tracing::info!(shard = shard.0, "the replica of a shard that is no more was deleted");
+        tracing::info!(shard = shard.0, "deleted the replica of a removed shard");
         Ok(())
     }
 
-    /// If the replica here is the founder, and has not begun yet, it becomes the shard's only voter. Its log begins in the cluster's
-    /// incarnation, as the others do.
+    /// If the local replica was chosen to bootstrap the shard and has not done so, makes it the only voter. Its log
+    /// starts in the cluster's current incarnation, like those of the other shards.
     async fn found(self: &Arc<Self>, shard: ShardId, founder: u64) -> Result<(), Error> {
         {
             let _opening = self.opening.lock().await;
@@ -86,7 +86,8 @@ impl Replicas {
     }
 }
 
-/// Makes a replica the only voter of a shard whose log begins behind `last`, with the state of that generation.
+/// Writes that make a replica the only voter of a shard, with the given state generation and a log starting after
+/// `last`.
 pub(crate) fn alone(
     shard: ShardId,
     (replica, member): (u64, Member),
