@@ -1,4 +1,4 @@
-# A majority stays.
+# Evict at most one pod at a time, so that every shard keeps a quorum.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,5 @@
-# Three nodes of one region. An overlay gives it a namespace, an image, a storage class and the two secrets (../README.md).
+# A three-node, single-region cluster. An overlay must supply the namespace, image, storage class and the secrets
+# kindred-keys and kindred-tls. See docs/how-to/deploy.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 labels:

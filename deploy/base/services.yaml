@@ -1,4 +1,4 @@
-# What gateways and operators call. Any node answers any call.
+# Endpoint for gateways and operators. Any node can serve any call.
 apiVersion: v1
 kind: Service
 metadata:
@@ -13,7 +13,7 @@ spec:
       targetPort: web
       appProtocol: http
 ---
-# Gives every node a name of its own. Nodes must find one another before they are ready.
+# Headless service that gives each node a DNS name. Nodes must reach each other before they can become ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -5,7 +5,7 @@ metadata:
 spec:
   serviceName: kindred-nodes
   replicas: 3
-  # A new cluster forms once every node answers; one after the other would wait for ever.
+  # Bootstrap needs every node to be reachable, so starting pods one at a time would deadlock.
   podManagementPolicy: Parallel
   template:
     metadata:
@@ -14,7 +14,7 @@ spec:
         prometheus.io/port: "7402"
     spec:
       automountServiceAccountToken: false
-      # SIGTERM hands leadership over; what is under way may end.
+      # On SIGTERM a node transfers leadership and lets in-flight calls finish.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -47,10 +47,10 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
-            # Where the others reach this pod, so that one more of them needs no line in kindred.toml.
+            # The address that this node advertises to peers, so that scaling up needs no change to kindred.toml.
             - name: KINDRED_NODE__ADDRESS
               value: $(KINDRED_NODE__NAME).kindred-nodes:7401
-            # Kubernetes 1.35 and later put it there; without it a node has no zone.
+            # Kubernetes 1.35 and later set this pod label. Without it the node has no zone.
             - name: KINDRED_NODE__ZONE
               valueFrom:
                 fieldRef:
@@ -79,7 +79,7 @@ spec:
               path: /readyz
               port: operations
             periodSeconds: 5
-          # Never asks for a quorum: a node that cannot reach the others must not be killed for it.
+          # Liveness does not depend on a quorum: a partitioned node must not be restarted.
           livenessProbe:
             httpGet:
               path: /livez
@@ -108,7 +108,7 @@ spec:
             - name: keys
               mountPath: /etc/kindred/keys
               readOnly: true
-            # A directory and no subPath: new certificates arrive without a restart.
+            # Mounted without subPath, so that renewed certificates appear without a restart.
             - name: tls
               mountPath: /etc/kindred/tls
               readOnly: true

@@ -1,4 +1,5 @@
-# `kindred recover` on the volume of the pod SURVIVOR, which must not run. ../../docs/recovery.md says when, and what to fill in.
+# Runs `kindred recover` on the volume of the pod SURVIVOR, which must be stopped.
+# docs/how-to/disaster-recovery.md explains when to use this and how to fill in the placeholders.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -16,7 +17,7 @@ spec:
   containers:
     - name: kindred
       image: IMAGE
-      # Without the last two it only says what there is.
+      # Dry run: only reports the surviving state. Add the two commented-out arguments to recover.
       args: ["recover", "--config", "/etc/kindred/kindred.toml"]  # , "--accept-loss", "CLUSTER"
       env:
         - name: KINDRED_NODE__NAME
