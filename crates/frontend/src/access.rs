@@ -1,7 +1,7 @@
-//! Who may call what: one table of methods and roles, and the layer that asks it before anything else happens.
+//! Role-based authorization: a table of RPC methods and allowed roles, and the layer that enforces it before any
+//! handler runs.
 //!
-//! **Invariant:** what the table does not allow does not reach a service. A method that is not in it is answered like one
-//! that does not exist, so forgetting a row takes a method away and never opens it.
+//! **Invariant:** access is denied by default. A method that is missing from the table returns UNIMPLEMENTED.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -20,20 +20,18 @@ use tower::{Layer, Service};
 use crate::metrics;
 use crate::seldom::Seldom;
 
-/// Nodes only.
 const NODES: &[Role] = &[Role::Node];
-/// What devices ask for, through gateways; an operator may do so by hand.
+/// Methods that devices call through gateways. Operators may call them too.
 const DEVICES: &[Role] = &[Role::Gateway, Role::Operator];
-/// What no device may ask for.
 const OPERATORS: &[Role] = &[Role::Operator];
-/// Whoever has a certificate.
+/// Any authenticated caller.
 const ALL: &[Role] = &Role::ALL;
 
 /// A method and the roles that may call it.
 #[derive(Clone, Copy, Debug)]
 pub struct Row(pub &'static str, pub &'static [Role]);
 
-/// Every method of every service, public and internal, in order of its name.
+/// Every public and internal method. Must be sorted by name, for binary search.
 pub const METHODS: &[Row] = &[
     Row("grpc.health.v1.Health/Check", ALL),
     Row("grpc.health.v1.Health/List", ALL),
@@ -88,18 +86,17 @@ pub const METHODS: &[Row] = &[
     Row("kindred.testing.v1.Points/Status", DEVICES),
 ];
 
-/// The row of a method, `package.Service/Method`.
+/// Looks up the rule for `package.Service/Method`.
 pub fn row(method: &str) -> Option<&'static Row> {
     METHODS.binary_search_by(|row| row.0.cmp(method)).ok().and_then(|at| METHODS.get(at))
 }
 
-/// Puts the table in front of all of `routes`. Every request must carry a [`Caller`] in its extensions.
+/// Wraps `routes` in the authorization layer. Every request must carry a [`Caller`] in its extensions.
 pub fn guarded(routes: Routes, env: Env) -> Routes {
     let told = Arc::new(Seldom::new(env.clone()));
     Routes::from(routes.into_axum_router().layer(Guard { env, told }))
 }
 
-/// The layer.
 #[derive(Clone)]
 pub struct Guard {
     env: Env,
@@ -114,7 +111,7 @@ impl<S> Layer<S> for Guard {
     }
 }
 
-/// What [`Guard`] makes of a service.
+/// Authorizes each request and records its latency.
 #[derive(Clone)]
 pub struct Guarded<S> {
     inner: S,
@@ -167,7 +164,7 @@ impl Guard {
         };
         match (row(method), role) {
             (_, None) => Err(refused(forbidden())),
-            // Tools probe for methods and rely on this very code.
+            // Tools that probe for methods expect UNIMPLEMENTED.
             (None, Some(_)) => {
                 let status = Status::unimplemented("no such method");
                 Err(refused(explained(&status, Code::Unimplemented, Reason::InvalidRequest)))
@@ -180,7 +177,7 @@ impl Guard {
                         method = row.0,
                         role = role.name(),
                         name,
-                        "a caller asked for what its role may not do"
+                        "denied a call that the caller's role does not allow"
                     );
                 }
                 Err(refused(forbidden()))

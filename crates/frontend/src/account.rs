@@ -1,4 +1,4 @@
-//! kindred.account.v1.Account.
+//! The `kindred.account.v1.Account` service.
 
 use kindred_core::arguments::{METHOD_REGISTER, register};
 use kindred_core::canonical::{Canonical, DeviceProof};
@@ -20,7 +20,7 @@ use crate::suspensions::without_request;
 impl pb::account_server::Account for Front {
     async fn get_cluster(&self, _: Request<pb::GetClusterRequest>) -> Result<Response<pb::GetClusterReply>, Status> {
         let map = self.shards().map();
-        // Whatever a device signed for another cluster's id would be refused for good.
+        // Never return a placeholder: proofs signed for the wrong cluster id are rejected permanently.
         let cluster = self.shards().cluster().ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
         Ok(Response::new(pb::GetClusterReply {
             cluster: convert::raw(cluster.as_bytes()),
@@ -79,8 +79,8 @@ impl pb::account_server::Account for Front {
 }
 
 impl Front {
-    /// Claim at the directory, then Register at the home. A retry with the same request id and key makes the same claim,
-    /// so it goes on where an earlier attempt broke off.
+    /// Claims the id at the directory shard, then registers the account in its home region. A retry with the same
+    /// request id and key derives the same claim, so it resumes an interrupted attempt.
     async fn register_account(&self, request: pb::RegisterRequest) -> Answered<pb::RegisterReply> {
         let (proof, key) = convert::proof_in(request.proof)?;
         let account = convert::account_id(&request.account, "account")?;
@@ -89,9 +89,9 @@ impl Front {
         if proof.account.as_ref() != Some(&account) || proof.session.is_some() || key != device_key {
             return Err(Failure::new(Reason::ProofInvalid));
         }
-        // A node that has no cluster yet cannot tell what the proof is for.
+        // The proof covers the cluster id, so a node that has not joined a cluster cannot verify it.
         self.shards().cluster().ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
-        // The directory takes the cluster's word for a claim; so look before giving it.
+        // The directory shard does not verify claims, so verify the proof first.
         if !self.verifies(&device_key, METHOD_REGISTER, &proof, &register(&account, &device_key, &device)) {
             return Err(Failure::new(Reason::ProofInvalid));
         }
@@ -107,7 +107,7 @@ impl Front {
 
         let command = Command::Register { account: account.clone(), claim, home, device_key, device };
         let submission = Asked { proof, key }.submission(command);
-        // The claim stands by now, so "nothing happened" would not be true of anything that fails from here on.
+        // The claim is committed, so later failures must not report that the request had no effect.
         let unknown = |_| Failure::new(Reason::OutcomeUnknown);
         let committed = self.submit(self.account_shard(home, &account)?, submission).await.map_err(unknown)?;
         let (session, set_version) = match &committed.reply {
@@ -128,8 +128,8 @@ impl Front {
         Ok((reply, committed.nonce))
     }
 
-    /// Claims with a fresh nonce only, so that no recorded request claims anything. A retry whose nonce has grown old goes to
-    /// where its claim stands, and is answered there: with what was decided, or with another nonce.
+    /// Claims the id only if the nonce is fresh, so that a replayed request claims nothing. A retry with a stale nonce
+    /// continues to the home region of its existing claim, which returns the stored reply or a new nonce.
     async fn claimed(
         &self,
         account: &AccountId,
@@ -149,9 +149,9 @@ impl Front {
         }
     }
 
-    /// A claim that somebody else has made, and its home, if no account came of it: a phone that gave up half-way must not
-    /// keep the id for ever. Whoever is first at the home then has the account, for Register is decided there; the claim
-    /// itself never changes. Also where this very key has registered under it before, and only its answer was lost.
+    /// Returns an existing claim and its home region if it produced no account, so that an abandoned registration does
+    /// not reserve the id permanently. The claim never changes; the first `Register` to commit in the home region wins.
+    /// Also succeeds if `device_key` already registered under the claim and only the reply was lost.
     async fn unused(&self, account: &AccountId, device_key: &DeviceKey) -> Result<(ClaimId, RegionIndex), Failure> {
         let entry = self.directory(account).await?;
         let taken = || Failure::new(Reason::AccountExists);
@@ -165,7 +165,7 @@ impl Front {
         }
     }
 
-    /// The home under which the claim stands: of an earlier attempt, perhaps.
+    /// Claims the account id and returns the claim's home region, which an earlier attempt may have chosen.
     pub(crate) async fn claim(
         &self,
         account: &AccountId,
@@ -210,7 +210,7 @@ impl Front {
     }
 }
 
-/// The same for every attempt of one registration, and for no other.
+/// Derives a claim id that is the same for every attempt of one registration and unique to it.
 fn claim_of(request: &RequestId, key: &DeviceKey) -> ClaimId {
     let digest = Canonical::new("kindred/claim/v1").bytes(request.as_bytes()).bytes(key.as_bytes()).digest();
     let mut claim = [0; ClaimId::LEN];

@@ -1,4 +1,4 @@
-//! kindred.admin.v1.Admin: whole accounts out and in. Only operators get here ([`crate::access`]).
+//! The `kindred.admin.v1.Admin` service, including account export and import. Only operators are authorized to call it.
 
 use std::pin::Pin;
 
@@ -19,9 +19,9 @@ use tonic::{Request, Response, Status};
 use crate::by::operator;
 use crate::front::{Front, by_cluster, invalid, unexpected};
 
-/// Accounts in one request.
+/// Maximum number of accounts in one import request.
 const IMPORT_ITEMS_MAX: usize = 256;
-/// Accounts of one request that are worked on at the same time: they meet in few entries, whatever came first.
+/// Accounts of one request that are imported concurrently, so that their commands are batched into few log entries.
 const IMPORT_AT_ONCE: usize = 128;
 
 type Exported = Pin<Box<dyn Stream<Item = Result<pb::ExportAccountsReply, Status>> + Send>>;
@@ -43,7 +43,7 @@ impl pb::admin_server::Admin for Front {
         let all = map.shards().into_iter();
         let left = all.filter_map(|(id, home)| home.map(|home| (id, home))).filter(|(id, _)| id.0 >= shard);
         let left: Vec<_> = left.collect();
-        // Another shard than the cursor's is read from its beginning.
+        // If the cursor's shard no longer exists, read the next shard from its start.
         let after = after.filter(|_| left.first().is_some_and(|(id, _)| id.0 == shard));
         let export = Export { front: self.clone(), epoch, left, at: 0, after, over: false };
         Ok(Response::new(Box::pin(futures::stream::unfold(export, Export::step))))
@@ -150,18 +150,18 @@ impl pb::admin_server::Admin for Front {
 
 fn slots_move() -> Failure {
     invalid("after")
-        .with("why", "a shard is split or merged, and accounts could be missed; export anew once that is over")
+        .with("why", "a shard split or merge could make the export miss accounts; start a new export when it has finished")
 }
 
-/// An export under way. Holds one page at a time.
+/// An export in progress. Holds one page at a time.
 struct Export {
     front: Front,
-    /// Of the map under which it began.
+    /// The shard map epoch when the export began.
     epoch: u64,
     left: Vec<(ShardId, RegionIndex)>,
-    /// Index of the shard in `left`.
+    /// Index of the current shard in `shards`.
     at: usize,
-    /// The last account of that shard.
+    /// The last account exported from that shard.
     after: Option<AccountId>,
     over: bool,
 }
@@ -217,20 +217,20 @@ impl Front {
         pb::ImportResult { result: Some(result) }
     }
 
-    /// Claim at the directory, then Install at the home: the same order as a registration.
+    /// Claims the id at the directory shard, then installs the account in its home region, as registration does.
     async fn import_one(&self, item: pb::ImportItem, operator: &str) -> Result<pb::Installed, Failure> {
         let request = convert::request_id(&item.request_id, "request_id")?;
         let told = item.account.ok_or_else(|| invalid("account"))?;
         let home_region = if item.home_region.is_empty() { &told.home_region } else { &item.home_region };
         let home = self.shards().map().region(home_region).ok_or_else(|| invalid("home_region"))?;
         let bundle = bundle_in(told, home)?;
-        // A claim that is never used would keep the id for ever, so look before making it.
+        // Validate first: an unused claim would reserve the id permanently.
         bundle.check().map_err(invalid)?;
         let (account, claim) = (bundle.account.id.clone(), bundle.claim(&request, home));
         let home = self.claim(&account, claim, home, request).await?;
         let command = Command::Install { bundle: Box::new(bundle), claim, home };
         let committed = self.submit(self.account_shard(home, &account)?, by_operator(request, operator, command));
-        // The claim stands by now, so "nothing happened" would not be true of anything that fails from here on.
+        // The claim is committed, so later failures must not report that the request had no effect.
         let unknown = |_| Failure::new(Reason::OutcomeUnknown);
         match committed.await.map_err(unknown)?.reply {
             Ok(Outcome::Installed { set_version, auth_epoch, again }) => {

@@ -1,6 +1,6 @@
-//! The pairing saga: Approve at the ticket's shard, Link at the account's. What became of the ticket is decided once, by
-//! the account's shard; its outbox settles the ticket, and the ticket's leader drives on what a dead frontend left. So
-//! nothing here needs to survive this process.
+//! The pairing saga: `Approve` on the ticket's shard, then `Link` on the account's shard. The account's shard decides
+//! the outcome once, and its outbox settles the ticket. If this frontend dies, the leader of the ticket's shard
+//! completes the saga, so no state here needs to be durable.
 
 use std::time::Duration;
 
@@ -18,14 +18,14 @@ use kindred_wire::status::Failure;
 use crate::front::{Answered, Asked, Front, invalid, unexpected};
 use crate::metrics;
 
-/// The ticket is approved, nobody has linked yet.
+/// Failpoint: the ticket is approved, but the link is not committed.
 pub(crate) const POINT_APPROVED: &str = "ticket.approved";
-/// The link is committed, the ticket not yet settled.
+/// Failpoint: the link is committed, but the ticket is not settled.
 pub(crate) const POINT_LINKED: &str = "link.committed";
-/// The ticket is settled, the companion not yet told.
+/// Failpoint: the ticket is settled, but the companion is not notified.
 pub(crate) const POINT_SETTLED: &str = "ticket.settled";
 
-/// How long Link is tried. Somebody finishes it anyway; this only bounds the caller's wait.
+/// How long `Link` is retried. This bounds only the caller's wait; the cluster completes the link regardless.
 const LINK_WITHIN: Duration = Duration::from_secs(10);
 
 impl Front {
@@ -55,7 +55,7 @@ impl Front {
                 self.reach(POINT_LINKED, &account, log_index).await;
                 receipt
             }
-            // A repeat, or the cluster itself was faster.
+            // This is a retry, or the leader completed the saga first.
             TicketState::Linked { receipt, .. } => {
                 self.reach(POINT_SETTLED, &account, committed.log_index).await;
                 receipt.clone()
@@ -75,8 +75,8 @@ impl Front {
         Ok((pb::ApproveTicketReply { receipt: Some(convert::receipt(&receipt)) }, committed.nonce))
     }
 
-    /// Links an approved ticket. Idempotent by the ticket, so it is tried until it answers or the time is over; then the
-    /// caller is told that the outcome is unknown, because the cluster goes on without us.
+    /// Links an approved ticket. `Link` is idempotent per ticket, so it is retried until the timeout. After that the
+    /// outcome is unknown, because the cluster continues the saga.
     async fn link(&self, ticket: &Ticket, caller: &SessionId) -> Result<(Receipt, u64), Failure> {
         let TicketState::Approved { scan, .. } = &ticket.state else { return Err(unexpected()) };
         let envelope = link_of(ticket).ok_or_else(unexpected)?;
@@ -104,7 +104,7 @@ impl Front {
     }
 }
 
-/// The account's decision, as told to `caller`.
+/// Converts the account shard's decision into a result for `caller`.
 pub(crate) fn decided(outcome: &TicketOutcome, caller: Option<&SessionId>) -> Result<Receipt, Failure> {
     match outcome {
         TicketOutcome::Linked(receipt) => Ok(receipt.clone()),
@@ -114,7 +114,7 @@ pub(crate) fn decided(outcome: &TicketOutcome, caller: Option<&SessionId>) -> Re
     }
 }
 
-/// LINKED for the wire. The envelope is only for who has proved the device key.
+/// Builds the LINKED message. Pass `envelope` only for a caller that has proved possession of the device key.
 pub(crate) fn linked(account: &AccountId, receipt: &Receipt, envelope: Option<&[u8]>) -> pb::Linked {
     pb::Linked {
         account: convert::raw(account.as_bytes()),

@@ -1,10 +1,8 @@
-//! Approvals in messages of many, for gateways that serve many phones.
+//! `ApproveStream`: batched approvals for gateways that serve many primaries.
 //!
-//! ```text
-//!   message ─► each one's saga, all at the same time ─► answers, as they are done
-//! ```
+//! The sagas of a batch run concurrently, and answers are sent in completion order.
 //!
-//! **Invariant:** each approval is answered as ApproveTicket would answer it. None waits for another or fails with it.
+//! **Invariant:** each approval gets the result that `ApproveTicket` would return, independently of the others.
 
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
@@ -20,17 +18,16 @@ use tonic::{Status, Streaming};
 use crate::front::{Answered, Front, invalid};
 use crate::metrics;
 
-/// Approvals of one stream that are worked on at once. Beyond that, the next message is not read.
+/// Maximum approvals in flight per stream. At the limit, the stream stops reading requests.
 const UNDER_WAY_MAX: usize = 1_024;
-/// The same in bytes, but for one message: a caller that reads no answers makes this node keep no more.
+/// The same limit in bytes, which one message may exceed. Bounds the memory held for a caller that reads no answers.
 const UNDER_WAY_BYTES: usize = 1 << 20;
-/// An approval without its envelope, about.
+/// Approximate size of an approval without its envelope.
 const APPROVAL_BYTES: usize = 1_024;
 
-/// Answers to the approvals of one stream.
 pub(crate) type Replies = BoxStream<'static, Result<pb::ApproveStreamReply, Status>>;
 
-/// Answers what is done, with whatever else is done by then.
+/// Runs the approvals in `messages`. Each reply holds all the answers that are ready.
 pub(crate) fn replies(front: Front, messages: Streaming<pb::ApproveStreamRequest>) -> Replies {
     let course = Course {
         front,
@@ -48,7 +45,7 @@ pub(crate) fn replies(front: Front, messages: Streaming<pb::ApproveStreamRequest
     answers.ready_chunks(APPROVALS_MAX).flat_map(|done| stream::iter(packed(done))).boxed()
 }
 
-/// Answers in one message; behind it why the stream ends, if it does.
+/// Packs answers into one reply, followed by the stream's terminal error if there is one.
 fn packed(
     done: Vec<Result<pb::ApprovalAnswer, Status>>,
 ) -> impl Iterator<Item = Result<pb::ApproveStreamReply, Status>> {
@@ -63,21 +60,20 @@ fn packed(
     reply.into_iter().chain(refused)
 }
 
-/// An answer, and the size of what it answers.
+/// An answer and the size of its request.
 type Done = (pb::ApprovalAnswer, usize);
 
-/// One stream.
 struct Course {
     front: Front,
     messages: Fuse<Streaming<pb::ApproveStreamRequest>>,
-    /// Why no further message is read.
+    /// The error that stopped reading. Returned after all approvals in flight have been answered.
     refused: Option<Status>,
     under_way_bytes: usize,
     answers: FuturesUnordered<BoxFuture<'static, Done>>,
 }
 
 impl Course {
-    /// The next answer; at last, why the stream was given up.
+    /// Returns the next answer, and finally the terminal error if there is one.
     async fn next(&mut self) -> Option<Result<pb::ApprovalAnswer, Status>> {
         loop {
             let has_room = self.answers.len() < UNDER_WAY_MAX && self.under_way_bytes < UNDER_WAY_BYTES;
@@ -99,7 +95,7 @@ impl Course {
         if message.approvals.is_empty() || message.approvals.len() > APPROVALS_MAX {
             return Err(invalid("approvals"));
         }
-        // Each is worked on no longer than a call would be.
+        // Each approval gets the same deadline as a unary call.
         let until = Instant::now() + self.front.call_within();
         for approval in message.approvals {
             let bytes = APPROVAL_BYTES + approval.request.as_ref().map_or(0, |request| request.envelope.len());
@@ -107,7 +103,7 @@ impl Course {
             let (front, number) = (self.front.clone(), approval.number);
             self.answers.push(Box::pin(async move {
                 let answered = front.approve(approval.request.map(|request| *request).unwrap_or_default());
-                // The cluster goes on with it.
+                // The cluster continues the saga after a timeout.
                 let late = |_| Err(Failure::new(Reason::OutcomeUnknown));
                 (told(number, timeout_at(until, answered).await.unwrap_or_else(late)), bytes)
             }));
@@ -116,7 +112,7 @@ impl Course {
     }
 }
 
-/// The answer. Its refusals are counted here, for no layer sees them.
+/// Encodes an answer. Counts refusals here, because the middleware cannot see those inside a stream message.
 fn told(number: u64, answered: Answered<pb::ApproveTicketReply>) -> pb::ApprovalAnswer {
     if let Err(failure) = &answered {
         ::metrics::counter!(metrics::REFUSALS, "reason" => failure.reason.name()).increment(1);

@@ -1,4 +1,4 @@
-//! Who stands behind a mutation of an account: the device whose proof it carries; without one, the operator that calls.
+//! Determines who requests an account mutation: the device whose proof it carries, or else the calling operator.
 
 use http::Extensions;
 use kindred_core::canonical::DeviceProof;
@@ -12,8 +12,8 @@ use kindred_wire::status::Failure;
 
 use crate::front::{Asked, POLICY_VERSION, by_cluster};
 
-/// Who asks. A device's word is its proof, which the leader verifies; an operator's is its certificate, which was verified
-/// when it connected.
+/// The requester of a mutation. The shard leader verifies a device's proof. An operator's certificate was verified in
+/// the TLS handshake.
 pub(crate) enum By {
     Device {
         asked: Asked,
@@ -24,7 +24,7 @@ pub(crate) enum By {
         account: AccountId,
         request: RequestId,
     },
-    /// Somebody with a good token of this session.
+    /// The bearer of a valid token for this session.
     Holder {
         session: SessionId,
         account: AccountId,
@@ -33,7 +33,7 @@ pub(crate) enum By {
 }
 
 impl By {
-    /// `account` and `request_id` are the request's own fields; they count only where no proof says the same.
+    /// Identifies the requester. The request fields `account` and `request_id` are used only if there is no proof.
     pub(crate) fn of(
         extensions: &Extensions,
         proof: Option<pb::DeviceProof>,
@@ -67,7 +67,7 @@ impl By {
         }
     }
 
-    /// The device's session; none for an operator.
+    /// The requester's session. `None` for an operator.
     pub(crate) fn session(&self) -> Option<SessionId> {
         match self {
             Self::Device { asked, .. } => asked.proof.session,
@@ -86,7 +86,7 @@ impl By {
     }
 }
 
-/// The name of the operator that calls; anybody else is refused.
+/// Returns the calling operator's name. Fails for any other role.
 pub(crate) fn operator(extensions: &Extensions) -> Result<String, Failure> {
     match extensions.get::<Caller>() {
         Some(Caller { role: Role::Operator, name }) => Ok(name.to_string()),
@@ -94,7 +94,7 @@ pub(crate) fn operator(extensions: &Extensions) -> Result<String, Failure> {
     }
 }
 
-/// The proof by a new key that a request brings in, which must be the key that it names.
+/// Decodes the proof of possession for a new key, and checks that it names `device_key`.
 pub(crate) fn possession(proof: Option<pb::DeviceProof>, device_key: &DeviceKey) -> Result<DeviceProof, Failure> {
     let (proof, key) = convert::proof_in(proof).map_err(|_| Failure::from(convert::Invalid("possession")))?;
     if key != *device_key {

@@ -1,5 +1,5 @@
-//! No call is worked on for longer than its caller waits, nor longer than the configuration allows. A stream counts only
-//! until it begins.
+//! Limits each call to the smaller of its `grpc-timeout` and the configured maximum. For a streaming response the limit
+//! applies only until the stream starts.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -14,10 +14,9 @@ use tonic::service::Routes;
 use tower::{Layer, Service};
 
 const GRPC_TIMEOUT: &str = "grpc-timeout";
-/// Digits of `grpc-timeout`, by the protocol.
+/// Maximum number of digits in `grpc-timeout`, per the gRPC specification.
 const DIGITS_MAX: usize = 8;
 
-/// Puts the layer around all of `routes`.
 pub(crate) fn bounded(routes: Routes, within: Duration) -> Routes {
     Routes::from(routes.into_axum_router().layer(Deadline(within)))
 }
@@ -59,14 +58,14 @@ where
         Box::pin(async move {
             match tokio::time::timeout(within, answer).await {
                 Ok(answered) => answered,
-                // It may have been proposed: the same request id tells.
+                // The command may have been proposed. A retry with the same request id returns the outcome.
                 Err(_) => Ok(Status::from(Failure::new(Reason::OutcomeUnknown)).into_http()),
             }
         })
     }
 }
 
-/// What the caller says that it waits, if it says so properly.
+/// Parses the `grpc-timeout` header. Returns `None` if it is missing or malformed.
 fn asked(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(GRPC_TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
@@ -101,7 +100,7 @@ mod tests {
             let answer = Deadline(Duration::from_secs(30)).layer(endless).call(request).await.unwrap();
             let status = Status::from_header_map(answer.headers()).unwrap();
             assert_eq!(Reason::of(&status), Some(Reason::OutcomeUnknown));
-            // Virtual time: it moves by exactly what is waited for.
+            // Time is paused, so the elapsed time is exact.
             assert_eq!(started.elapsed().as_millis(), within_ms, "{header:?}");
         }
     }

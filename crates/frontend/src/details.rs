@@ -1,5 +1,5 @@
-//! No status leaves without details. Our own carry them; what tonic itself answers (an unknown method, a body that does
-//! not decode, a message that is too large) gets them here, because a tower layer sees answers and an interceptor does not.
+//! Ensures that every error status has details. Kindred's own statuses already do. This layer adds them to those that
+//! tonic generates (unknown method, undecodable or oversized message), which an interceptor would not see.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -18,12 +18,10 @@ use crate::metrics;
 const GRPC_STATUS: &str = "grpc-status";
 const GRPC_DETAILS: &str = "grpc-status-details-bin";
 
-/// Puts the layer around all of `routes`.
 pub fn mandatory(routes: Routes) -> Routes {
     Routes::from(routes.into_axum_router().layer(Mandatory))
 }
 
-/// The layer.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Mandatory;
 
@@ -35,7 +33,6 @@ impl<S> Layer<S> for Mandatory {
     }
 }
 
-/// What [`Mandatory`] makes of a service.
 #[derive(Clone, Debug)]
 pub struct Explaining<S>(S);
 
@@ -63,7 +60,7 @@ where
     }
 }
 
-/// A body whose trailers carry details.
+/// A response body that adds error details to its trailers.
 #[derive(Debug)]
 pub struct Explained<B>(B);
 
@@ -100,19 +97,19 @@ fn explain(headers: &mut HeaderMap) {
     if !headers.contains_key(GRPC_DETAILS) {
         let (code, reason) = classify(status.code());
         status = explained(&status, code, reason);
-        // It cannot fail: the message was a header already, and details are base64.
+        // Cannot fail: the message came from a header, and the details are base64.
         let _ = status.add_header(headers);
     }
     let reason = Reason::of(&status).map_or("none", Reason::name);
     ::metrics::counter!(metrics::REFUSALS, "reason" => reason).increment(1);
 }
 
-/// What a status without details must have meant, and the code that it goes out under.
+/// Maps a status without details to the code and reason to send.
 fn classify(code: Code) -> (Code, Reason) {
     match code {
-        // Probing for a method is not an error of form; tools rely on this very code.
+        // Tools that probe for methods expect UNIMPLEMENTED.
         Code::Unimplemented => (code, Reason::InvalidRequest),
-        // tonic says INTERNAL of a body that does not decode and OUT_OF_RANGE of one that is too large.
+        // tonic returns INTERNAL for an undecodable body and OUT_OF_RANGE for an oversized one.
         Code::Internal | Code::OutOfRange | Code::InvalidArgument => (Code::InvalidArgument, Reason::InvalidRequest),
         Code::NotFound | Code::AlreadyExists | Code::FailedPrecondition | Code::Aborted => {
             (code, Reason::InvalidRequest)

@@ -1,4 +1,4 @@
-//! What all services share: reaching the shard of a ticket or an account, with a bound on every wait.
+//! State shared by all services, and helpers that reach a ticket's or account's shard. Every wait has a timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,22 +27,21 @@ use crate::revocations::position;
 use crate::signing::Signing;
 use crate::suspensions::Silences;
 
-/// A submission that no leader has proposed after this long is dropped.
+/// A submission is dropped if no leader has proposed it within this time.
 pub(crate) const PROPOSE_WITHIN_MS: u64 = 5_000;
-/// After this long a submission's outcome counts as unknown.
+/// After this time a submission's outcome is unknown.
 const SUBMIT_WITHIN: Duration = Duration::from_secs(10);
-/// After this long a read counts as unanswered.
 const QUERY_WITHIN: Duration = Duration::from_secs(5);
-/// An account that is on its way to another home is waited for as long as this.
+/// How long a request waits for a migrating account.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Hint for callers that come upon such an account.
+/// Retry delay suggested for a migrating account.
 const MOVING_RETRY_MS: u64 = 100;
-/// Linking policy in force; there is one until policies come.
+/// The linking policy version. There is only one policy.
 pub(crate) const POLICY_VERSION: u64 = 0;
 
 const _: () = assert!(PROPOSE_WITHIN_MS <= PROPOSE_WITHIN_MS_MAX);
 
-/// The services' common state; a clone is another handle.
+/// State shared by all services. Clones are cheap handles.
 #[derive(Clone)]
 pub(crate) struct Front(Arc<Inner>);
 
@@ -55,29 +54,27 @@ struct Inner {
     signing: Arc<Signing>,
     silences: Silences,
     call_within: Duration,
-    /// Callers of Await.
+    /// Limits concurrent `Await` calls.
     waiting: Semaphore,
     bulk: Turnstile,
 }
 
-/// A device's request for a command: its proof and the key that it claims to be by.
+/// A device's proof, and the key that it claims to be signed by.
 pub(crate) struct Asked {
     pub(crate) proof: DeviceProof,
     pub(crate) key: DeviceKey,
 }
 
 impl Asked {
-    /// The account in the proof.
     pub(crate) fn account(&self) -> Result<AccountId, Failure> {
         self.proof.account.clone().ok_or_else(|| invalid("proof.account"))
     }
 
-    /// The caller's session in the proof.
     pub(crate) fn session(&self) -> Result<SessionId, Failure> {
         self.proof.session.ok_or_else(|| invalid("proof.session"))
     }
 
-    /// The command with this proof. Who is behind it is a claim until the leader has verified it.
+    /// Attaches this proof to `command`. The principal is unverified until the leader checks the proof.
     pub(crate) fn submission(&self, command: Command) -> Submission {
         let proven = match self.proof.session {
             Some(session) => Proven::Session { session, key: self.key, auth_epoch: self.proof.auth_epoch },
@@ -89,15 +86,15 @@ impl Asked {
     }
 }
 
-/// A command of the cluster's own.
+/// Builds a submission without a device proof, for a principal that this node vouches for.
 pub(crate) fn by_cluster(envelope: Envelope) -> Submission {
     Submission { envelope, proof: None, possession: None, reference: None, propose_within_ms: PROPOSE_WITHIN_MS }
 }
 
-/// A reply, with the nonce for the caller's next proof.
+/// A reply and the nonce for the caller's next proof.
 pub(crate) type Answered<T> = Result<(T, Vec<u8>), Failure>;
 
-/// The reply as it leaves.
+/// Builds the response, with the nonce in its metadata.
 pub(crate) fn reply<T>(answer: Answered<T>) -> Result<Response<T>, Status> {
     let (message, next) = answer?;
     Ok(nonce::reply(message, &next))
@@ -107,9 +104,9 @@ pub(crate) fn invalid(field: &'static str) -> Failure {
     Failure::from(convert::Invalid(field))
 }
 
-/// A reply of a kind that the command or query does not have: another version of the cluster, say.
+/// Logs and reports a shard reply of the wrong type, as a node of another version might send.
 pub(crate) fn unexpected() -> Failure {
-    tracing::error!("a shard gave an answer of another kind than the question");
+    tracing::error!("shard reply has an unexpected type for the request");
     Failure::new(Reason::OutcomeUnknown)
 }
 
@@ -139,12 +136,11 @@ impl Front {
         &self.0.silences
     }
 
-    /// A place for each caller of Await.
     pub(crate) fn waiting(&self) -> &Semaphore {
         &self.0.waiting
     }
 
-    /// What the work of streams passes.
+    /// The throttle for batch work on streams.
     pub(crate) fn bulk(&self) -> &Turnstile {
         &self.0.bulk
     }
@@ -157,7 +153,7 @@ impl Front {
         &self.0.env
     }
 
-    /// Longest work on what somebody asks for.
+    /// The maximum duration of one call.
     pub(crate) fn call_within(&self) -> Duration {
         self.0.call_within
     }
@@ -166,13 +162,13 @@ impl Front {
         self.0.points.reach(point, account, log_index).await;
     }
 
-    /// Name of a region; empty for one that the map does not have.
+    /// Returns a region's name, or an empty string if it is not in the shard map.
     pub(crate) fn region_name(&self, region: RegionIndex) -> String {
         let map = self.shards().map();
         map.regions.get(usize::from(region.0)).map(|r| r.name.clone()).unwrap_or_default()
     }
 
-    /// True if `proof` is by `key`, for `method` and these arguments.
+    /// Returns true if `key` signed `proof` for `method` and `arguments`.
     pub(crate) fn verifies(&self, key: &DeviceKey, method: &str, proof: &DeviceProof, arguments: &Digest) -> bool {
         let Some(cluster) = self.shards().cluster() else { return false };
         verify(key, &proof_bytes(&cluster, method, proof, arguments), &proof.signature)
@@ -184,7 +180,7 @@ impl Front {
         Ok(Committed { shard: committed.shard.or(Some(shard)), ..committed })
     }
 
-    /// Asks a shard by its name. One from which an account has gone since it was found there says nothing of it.
+    /// Queries a specific shard. If the account has migrated away, the shard is reported as unavailable.
     pub(crate) async fn query(&self, shard: ShardId, query: Query, level: Consistency) -> Result<Observed, ShardError> {
         match self.query_once(shard, query, level).await {
             Ok(Observed { answer: Answer::Elsewhere(_), .. }) => {
@@ -200,7 +196,7 @@ impl Front {
         tokio::time::timeout(QUERY_WITHIN, query).await.unwrap_or(Err(late))
     }
 
-    /// Submits a command of the cluster's own at the home of an account, wherever that is by now.
+    /// Submits a cluster command to an account's home region, starting at `home` and following redirects.
     pub(crate) async fn submit_home(
         &self,
         account: &AccountId,
@@ -224,7 +220,7 @@ impl Front {
         self.shards().map().account(home, account).ok_or_else(|| Failure::new(Reason::AccountNotFound))
     }
 
-    /// Submits a command that answers with the ticket.
+    /// Submits a command whose reply is the ticket.
     pub(crate) async fn submit_ticket(
         &self,
         ticket: &TicketId,
@@ -235,7 +231,7 @@ impl Front {
         Ok((ticket_in(&committed, caller.as_ref())?.clone(), committed))
     }
 
-    /// Submits a command of an account at its home; where the hint is old, that is found out.
+    /// Submits a command to an account's home region. A stale `hint` is corrected by following redirects.
     pub(crate) async fn submit_account(
         &self,
         account: &AccountId,
@@ -257,7 +253,7 @@ impl Front {
         }
     }
 
-    /// Reads an account's records at its home; where the hint is old, that is found out.
+    /// Queries an account's home region. A stale `hint` is corrected by following redirects.
     pub(crate) async fn query_account(
         &self,
         account: &AccountId,
@@ -283,7 +279,7 @@ impl Front {
         }
     }
 
-    /// Looks for an account where it probably lives, else where the directory says.
+    /// Starts a search at the hinted or cached home region, or else at the one in the directory shard.
     async fn search<'a>(&'a self, account: &'a AccountId, hint: &str) -> Result<Search<'a>, Failure> {
         if let Some(home) = self.hinted(account, hint) {
             return Ok(Search::new(self.shards(), account, home, PATIENCE));
@@ -292,7 +288,7 @@ impl Front {
         Ok(Search::new(self.shards(), account, entry.home, PATIENCE).as_told(&entry))
     }
 
-    /// The account, linearizably.
+    /// Reads the account linearizably.
     pub(crate) async fn account(
         &self,
         account: &AccountId,
@@ -310,7 +306,7 @@ impl Front {
         }
     }
 
-    /// The same for a session that asks something of it: one that the account has taken along is told so.
+    /// Like [`Self::account`], but returns SIGNED_OUT to a `caller` whose account was deleted.
     pub(crate) async fn account_for(
         &self,
         caller: Option<&SessionId>,
@@ -323,9 +319,9 @@ impl Front {
         }
     }
 
-    /// What a refused session is told if nothing is left of it but a stub: its account was deleted, or it ended long ago. Then
-    /// nobody has its key any more, and its proof cannot be verified. None is needed either: a stub says how this session
-    /// ended and nothing of anybody, and every gateway may ask for that.
+    /// Replaces `failure` with SIGNED_OUT if only a stub remains of the caller's session, because the account was
+    /// deleted or the session ended long ago. A stub has no key to verify the proof with. None is needed: a stub
+    /// reveals only how the session ended, which any gateway may query.
     pub(crate) async fn or_signed_out(
         &self,
         refused: Failure,
@@ -338,22 +334,23 @@ impl Front {
         let stub = match self.query_account(account, "", query, Consistency::Linearizable).await {
             Ok((_, Observed { answer: Answer::Session { status, .. }, .. })) => match status {
                 SessionStatus::Stub(stub) => stub,
-                // About to become one.
+                // The tombstone is about to be reduced to a stub.
                 SessionStatus::Ended(tombstone) if is_gone => Stub::from(&*tombstone),
                 _ => return refused,
             },
-            // Nobody can say just now; it is asked again.
+            // The status cannot be read now, so have the caller retry.
             Err(unread) if unread.retry_after_ms.is_some() => return unread,
             _ => return refused,
         };
         Failure::signed_out(convert::stub(&stub))
     }
 
-    /// The next nonce, if this one is good at `shard`; else NONCE_STALE. For proofs that no leader gets to see.
+    /// Checks `nonce` at `shard` and returns the next one, or fails with NONCE_STALE. For proofs that no leader
+    /// verifies.
     pub(crate) async fn fresh(&self, shard: ShardId, nonce: &[u8]) -> Result<Vec<u8>, Failure> {
         let query = Query::Nonce(shard, nonce.to_vec());
         match self.query(shard, query, Consistency::Linearizable).await?.answer {
-            // A replica without the region's keys cannot tell; another one can.
+            // This replica lacks the region keys. A retry may reach one that has them.
             Answer::Nonce { next, .. } if next.is_empty() => Err(Failure::new(Reason::ShardUnavailable)),
             Answer::Nonce { is_fresh: true, next } => Ok(next),
             Answer::Nonce { is_fresh: false, next } => Err(nonce::stale(&next)),
@@ -361,7 +358,8 @@ impl Front {
         }
     }
 
-    /// Why a session that is not among the live ones may not act: it has ended, if it can prove that it was that session.
+    /// Builds the failure for a session that is not live: SIGNED_OUT if it has ended and the proof matches its key (or
+    /// only a stub remains), otherwise PROOF_INVALID.
     pub(crate) async fn not_live(&self, home: RegionIndex, asked: &Asked, method: &str, arguments: &Digest) -> Failure {
         let status = async {
             let (account, session) = (asked.account()?, asked.session()?);
@@ -381,7 +379,7 @@ impl Front {
         }
     }
 
-    /// The directory's entry. It may be old: the home that it names knows where the account has gone.
+    /// Reads the account's directory entry. It may be stale, but the region that it names can redirect.
     pub(crate) async fn directory(&self, account: &AccountId) -> Result<DirectoryEntry, Failure> {
         let entry = homes::entry(self.shards(), account).await?;
         let entry = entry.ok_or_else(|| Failure::new(Reason::AccountNotFound))?;
@@ -389,25 +387,25 @@ impl Front {
         Ok(entry)
     }
 
-    /// The shard that probably has the account; none if nobody says and it was not seen lately.
+    /// The account's probable shard. `None` if there is no hint or cached home region.
     pub(crate) fn likely_shard(&self, account: &AccountId, hint: &str) -> Option<ShardId> {
         let home = self.hinted(account, hint)?;
         self.shards().map().account(home, account)
     }
 
-    /// Where the account probably lives: as the caller says, else as seen lately.
+    /// The home region from the caller's hint or, without a hint, from the cache.
     fn hinted(&self, account: &AccountId, hint: &str) -> Option<RegionIndex> {
         let map = self.shards().map();
         if hint.is_empty() { self.0.homes.get(account) } else { map.region(hint) }
     }
 }
 
-/// Where in the feed of revocations a decision stands.
+/// The position of a committed command in the revocation feed.
 pub(crate) fn position_of(committed: &Committed) -> Option<ShardPosition> {
     Some(ShardPosition { shard: committed.shard?.0, position: Some(position(committed.log_index)) })
 }
 
-/// The ticket that a command was answered with.
+/// Extracts the ticket from a command's reply.
 pub(crate) fn ticket_in<'a>(committed: &'a Committed, caller: Option<&SessionId>) -> Result<&'a Ticket, Failure> {
     match &committed.reply {
         Ok(Outcome::Ticket(ticket)) => Ok(ticket),
@@ -416,7 +414,7 @@ pub(crate) fn ticket_in<'a>(committed: &'a Committed, caller: Option<&SessionId>
     }
 }
 
-/// The session that asks.
+/// The session that made the submission, if any.
 fn caller(submission: &Submission) -> Option<SessionId> {
     match &submission.envelope.proven {
         Proven::Session { session, .. } | Proven::Token(session) => Some(*session),

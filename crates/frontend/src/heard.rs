@@ -1,6 +1,6 @@
-//! kindred.edge.v1.Revocations/Await: which gateways have applied a position, at whatever nodes they watch.
+//! `Revocations/Await`: counts the gateways, across all nodes, that have applied a feed position.
 //!
-//! **Invariant:** a gateway counts once, and a node that does not answer has nobody who counts.
+//! **Invariant:** each gateway counts once, and a node that never answers contributes no acknowledgements.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,25 +16,25 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::front::{Front, invalid};
 use crate::revocations::{followed, place_in};
 
-/// Longest wait that a caller may ask for.
+/// Maximum wait that a caller may request.
 const WAIT_MS_MAX: u64 = 10_000;
-/// However short the caller's wait, nodes have so long for their first answer.
+/// Extra time that nodes get for their first answer, however short the caller's wait.
 const FIRST_WITHIN: Duration = Duration::from_millis(500);
-/// A node that has not answered is asked again after this.
+/// Delay before querying a node again after it failed to answer.
 const SILENT_PAUSE_MS: u64 = 200;
-/// A question waits so long for more gateways; the next one also sees who has gone.
+/// Long-poll time of one query. The next query also detects gateways that have disconnected.
 const ASK_WITHIN_MS: u64 = 1_000;
-/// Callers that wait at one node at once; each has a question at every other node.
+/// Maximum concurrent `Await` calls per node. Each holds a query open at every other node.
 pub(crate) const WAITING_MAX: usize = 256;
 
-/// What is known of one node.
+/// The latest report from one node.
 #[derive(Default)]
 struct Node {
-    /// None for this one.
+    /// `None` for the local node.
     name: Option<String>,
     heard: Heard,
     has_answered: bool,
-    /// It did not answer the last time.
+    /// The last query got no answer.
     is_silent: bool,
 }
 
@@ -120,7 +120,7 @@ mod tests {
         let reply = counted(&moved, 2);
         assert_eq!((reply.applied, reply.watching, reply.reached), (1, 2, false));
         let stale = [node(&[(1, false)], false), node(&[(1, true)], false)];
-        assert!(counted(&stale, 0).reached, "the stream that it has left says nothing more");
+        assert!(counted(&stale, 0).reached, "the gateway's stale stream is ignored");
         let silent = [node(&[(1, true)], false), node(&[], true)];
         let (all, one) = (counted(&silent, 0), counted(&silent, 1));
         assert_eq!((all.reached, all.silent_nodes, one.reached), (false, 1, true));

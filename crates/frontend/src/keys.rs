@@ -1,4 +1,4 @@
-//! kindred.edge.v1.Keys, the same for who speaks only HTTP, and what operators do with the regions' keys.
+//! The `kindred.edge.v1.Keys` service, its HTTP equivalents, and the operator RPCs for region keys.
 
 use std::sync::Arc;
 
@@ -18,12 +18,11 @@ use crate::admin::by_operator;
 use crate::front::{Front, invalid};
 use crate::signing::{Ring, Signing};
 
-/// Longest name of a key.
+/// Maximum length of a key name.
 const NAME_BYTES_MAX: usize = 128;
 
-/// Where the JWK Set is.
 pub const JWKS_PATH: &str = "/.well-known/jwks.json";
-/// Where the metadata are (RFC 8414 §3).
+/// The authorization server metadata (RFC 8414 §3).
 pub const METADATA_PATH: &str = "/.well-known/oauth-authorization-server";
 
 #[tonic::async_trait]
@@ -60,7 +59,7 @@ impl Front {
         key_name(key.purpose, &self.region_name(key.region), &key.id)
     }
 
-    /// All keys of all regions, as they are after this was called.
+    /// Lists the keys of all regions, including every change committed before this call.
     pub(crate) async fn region_keys(&self) -> Result<Vec<admin::RegionKey>, Failure> {
         let ring = self.signing().ring_now().await?;
         let now_ms = self.signing().shard_time_ms();
@@ -92,7 +91,7 @@ impl Front {
         if let Some(signs) = self.named(&ring, &request.name)?.filter(|key| key.stage == KeyStage::Active) {
             let is_ahead = |key: &RegionKey| matches!(key.stage, KeyStage::Published { .. });
             if !ring.keys.of(signs.purpose, signs.region).any(is_ahead) {
-                // Whoever leads there makes one within a second or two, unless there are too many already.
+                // The region's leader publishes the next key within a second or two, unless the key limit is reached.
                 return Err(Failure::new(Reason::ShardUnavailable));
             }
             self.turn_keys(operator, KeyStep::Rotate { from: signs.id, at_once: request.at_once }).await?;
@@ -112,7 +111,7 @@ impl Front {
         self.region_keys().await
     }
 
-    /// Each step names the key that it is about, so a repeat does nothing more and needs no request id.
+    /// Each step names its key, so it is idempotent without a request id.
     async fn turn_keys(&self, operator: &str, step: KeyStep) -> Result<(), Failure> {
         let map = self.shards().map();
         let shard = *map.directory.first().ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
@@ -121,7 +120,6 @@ impl Front {
         committed.reply.map(drop).map_err(|rejection| Failure::from(&rejection))
     }
 
-    /// The key of this name; none if there is none.
     fn named<'a>(&self, ring: &'a Ring, name: &str) -> Result<Option<&'a RegionKey>, Failure> {
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
             return Err(invalid("name"));
@@ -130,7 +128,7 @@ impl Front {
     }
 }
 
-/// What a key is for just now, and for how long, ms.
+/// Returns a key's state and the milliseconds until that state changes.
 fn standing(key: &RegionKey, now_ms: u64) -> (pb::KeyState, u64) {
     let (state, until_ms) = match key.stage {
         KeyStage::Published { signs_from_ms, .. } => (pb::KeyState::Published, signs_from_ms),
@@ -140,20 +138,18 @@ fn standing(key: &RegionKey, now_ms: u64) -> (pb::KeyState, u64) {
     (state, until_ms.saturating_sub(now_ms))
 }
 
-/// Keys are published an hour ahead at the least, so five minutes are nothing to them; they bound how long a retired one is
-/// still taken. Whoever cannot reach a node goes on with what it has.
+/// Keys are published at least an hour before use, so five minutes of caching is safe. It also bounds how long a
+/// retired key is still accepted. A gateway that cannot reach a node keeps its cached copy.
 const KEYS_CACHED: &str = "public, max-age=300, stale-if-error=86400";
 
-/// A document for whoever checks tokens.
+/// A public HTTP document for token verifiers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Document {
-    /// The text.
     pub body: String,
-    /// What it is.
     pub media_type: &'static str,
-    /// For how long caches may give it out again, as Cache-Control (RFC 9111) says it.
+    /// The `Cache-Control` value (RFC 9111).
     pub caching: &'static str,
-    /// Changes with the text.
+    /// The entity tag, a hash of the body.
     pub tag: String,
 }
 
@@ -165,7 +161,8 @@ impl Document {
 }
 
 impl Signing {
-    /// The document at this path. None if there is none; an error, one line of English, if there is no telling just now.
+    /// Returns the document at `path`, or `None` if there is none. The error is a one-line message and means
+    /// temporarily unavailable.
     pub async fn document(self: &Arc<Self>, path: &str) -> Result<Option<Document>, String> {
         let why = |failure: Failure| failure.reason.advice().to_owned();
         if let Some((shard, list)) = status_list::at_path(path) {
@@ -180,7 +177,7 @@ impl Signing {
     }
 }
 
-/// There is no endpoint that gives tokens over HTTP: devices prove their keys over gRPC.
+/// Lists no token endpoint: devices obtain tokens over gRPC, by proving their keys.
 fn metadata(issuer: &str) -> String {
     let metadata = serde_json::json!({
         "issuer": issuer,

@@ -1,4 +1,4 @@
-//! The gRPC services that gateways and devices call. Stateless but for a cache of homes: any node answers any call.
+//! The public gRPC services. They keep only caches and other soft state, so any node can serve any call.
 //!
 //! ```text
 //!   request ─decode─► command or query ─route─► Shards ─► answer ─encode─► reply
@@ -6,12 +6,15 @@
 //!   ApproveTicket:  ticket's shard: Approve ──► account's shard: Link ──► receipt     (its outbox settles the ticket)
 //! ```
 //!
-//! Owns: routing by account and ticket, the pairing saga, watches, mandatory status details, who may call what. Must not
-//! know: Raft, disks, how a shard is reached. **Invariant:** nothing here decides about a session; it asks the shards and repeats what they
-//! said. **Invariant:** a shard that gives no answer never becomes a statement about a session.
+//! This crate owns routing by account and ticket, the pairing saga, watches, error details and authorization. It must
+//! not know about Raft, storage or how a shard is reached.
 //!
-//! Reading order: [`front`], [`by`], [`approve`], [`approve_many`], [`watch_ticket`], [`session`], [`validate`], [`signing`],
-//! [`renew`], [`revocations`], [`heard`], [`suspensions`], [`recall`], [`details`], [`access`].
+//! Invariants:
+//! - The frontend decides nothing about a session. It relays the shards' decisions.
+//! - A shard that fails to answer never results in a claim about a session's state.
+//!
+//! Start with `context`, which all services share, then `pairing::approve` and `session::validate`. Each gRPC package
+//! has a folder: `account`, `pairing`, `session`, `edge` and `admin`. `middleware` wraps them all.
 
 pub mod access;
 mod account;
@@ -63,15 +66,15 @@ use tonic::service::Routes;
 
 use crate::signing::{NoVault, Signing};
 
-/// Largest import request; only operators send them.
+/// Maximum size of an import request, which only operators can send.
 pub const IMPORT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Bounds of the public services.
+/// Limits of the public services.
 #[derive(Debug, Clone, Copy)]
 pub struct Bounds {
-    /// Largest request, bytes; at least [`REQUEST_BYTES_MAX`], or full envelopes do not fit.
+    /// Maximum request size. Must be at least [`REQUEST_BYTES_MAX`], or a maximum-size envelope will not fit.
     pub request_bytes_max: usize,
-    /// Longest work on one call; that of a stream ends where it begins.
+    /// Maximum duration of a call. For a streaming response it applies only until the stream starts.
     pub call_within: std::time::Duration,
 }
 
@@ -81,14 +84,14 @@ impl Default for Bounds {
     }
 }
 
-/// Mounts the public services and reflection, all with mandatory details. Health is the node's to add, for only the node
-/// knows how it is; so are [`access::guarded`] around all of it and the bounds on connections and streams.
+/// Mounts the public services and reflection, with default limits and no signing keys. The node adds the health
+/// service, the authorization layer and the limits on connections and streams.
 pub fn services(shards: Arc<dyn Shards>, points: Arc<dyn Points>, env: Env) -> Routes {
     let signing = Signing::new(shards.clone(), env.clone(), Arc::new(NoVault), None, false);
     services_within(shards, points, env, signing, Bounds::default())
 }
 
-/// [`services`] within these bounds, with keys to sign tokens.
+/// Like [`services`], but with explicit limits and signing keys.
 pub fn services_within(
     shards: Arc<dyn Shards>,
     points: Arc<dyn Points>,
@@ -109,15 +112,14 @@ pub fn services_within(
     details::mandatory(deadline::bounded(routes, bounds.call_within))
 }
 
-/// What the services look like, for whoever asks. The same for every node of a process, and slower to make than all else that
-/// a node starts with.
+/// The gRPC reflection service. Built once per process, because it is the slowest part of starting a node.
 static REFLECTION: LazyLock<Routes> = LazyLock::new(|| {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(kindred_wire::pb::FILE_DESCRIPTOR_SET);
     match reflection.build_v1() {
         Ok(service) => Routes::default().add_service(service.max_decoding_message_size(REQUEST_BYTES_MAX)),
         Err(error) => {
-            tracing::error!(%error, "reflection is off: the descriptors cannot be read");
+            tracing::error!(%error, "gRPC reflection is disabled: cannot read the file descriptors");
             Routes::default()
         }
     }

@@ -1,4 +1,4 @@
-//! The life of an account beside its links: limit, lock, pin, another key, another phone, the end.
+//! Account management: companion limit, lock, pin, key rotation, primary replacement and deletion.
 
 use http::Extensions;
 use kindred_core::command::{Command, Committed, Outcome};
@@ -28,7 +28,7 @@ impl Front {
         Ok((account::SetLimitReply { log_index: committed.log_index }, committed.nonce))
     }
 
-    /// Locks or unlocks; auth_epoch and set_version after it, and the log index.
+    /// Locks or unlocks an account. Returns the resulting `auth_epoch`, `set_version` and log index.
     pub(crate) async fn lock_account(
         &self,
         extensions: &Extensions,
@@ -46,7 +46,8 @@ impl Front {
         }
     }
 
-    /// Names what it ends, as read here: if that changes in between, nothing ends.
+    /// Replaces the primary. The command lists the sessions to end as read here (I2), and ends none if they have
+    /// changed.
     pub(crate) async fn replace(
         &self,
         extensions: &Extensions,
@@ -86,8 +87,8 @@ impl Front {
         }
     }
 
-    /// Names what it ends: the sessions of the set_version read here. An account that is gone has none; what became of an
-    /// earlier attempt, its shard still knows.
+    /// Deletes an account. The command names the `set_version` read here (I2). It is submitted even if the account is
+    /// gone, because the shard may have the stored reply of an earlier attempt.
     pub(crate) async fn delete_account(
         &self,
         extensions: &Extensions,
@@ -143,8 +144,7 @@ impl Front {
     }
 }
 
-/// The record that was asked to be changed, and the version of its set. What an older version has kept as an answer does not
-/// tell that.
+/// Extracts the changed session and its set version. Replies stored by older releases lack the version and yield 0.
 fn changed((outcome, committed): (Outcome, Committed)) -> Result<(session::SessionRecord, u64, Committed), Failure> {
     match outcome {
         Outcome::Changed { session, set_version } => Ok((convert::session(&session), set_version, committed)),

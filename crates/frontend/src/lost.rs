@@ -1,7 +1,8 @@
-//! Tickets whose region is lost. Their companions are told NEW_TICKET, and do not wait for it to come back.
+//! Handles tickets whose region is unreachable. The companion gets NEW_TICKET instead of waiting for the region.
 //!
-//! That decides nothing: a ticket that was approved may have linked, or may still. The companion keeps its device key, and a key is
-//! linked once; the next ticket is then refused with DEVICE_KEY_ALREADY_LINKED, which names the session.
+//! NEW_TICKET does not decide the old ticket: if it was approved, it may have linked or may still. The companion keeps
+//! its device key, and a key links only once, so the next ticket is then refused with DEVICE_KEY_ALREADY_LINKED, which
+//! names the session.
 
 use futures::FutureExt as _;
 use kindred_core::command::{Answer, Query, TicketAnswer};
@@ -13,14 +14,14 @@ use kindred_wire::status::{Failure, LOST_REGION};
 
 use crate::front::Front;
 
-/// A shard without a leader for so long is lost; an election between distant regions takes up to 5 s.
+/// A shard without a leader for this long counts as unreachable. A cross-region election takes up to 5 s.
 const LOST_AFTER_MS: u64 = 8_000;
-/// A shard whose leader was heard within this time would take a new ticket.
+/// A shard with leader contact within this time could accept a new ticket.
 const WELL_WITHIN_MS: u64 = 2_000;
 
 impl Front {
-    /// As [`Front::read_ticket`]; NEW_TICKET if its shard is lost while this region's is well, so that it is not this node that is cut
-    /// off.
+    /// Like `read_ticket`, but fails with NEW_TICKET if the ticket's shard is unreachable. The local region's shard
+    /// must be healthy, which shows that this node is not the one cut off.
     pub(crate) async fn read_unless_lost(&self, id: &TicketId) -> Result<(TicketAnswer, u64), Failure> {
         let age_ms = |shard: Option<ShardId>| Some(self.as_it_is_here(shard?, Query::Map)?.age_ms);
         let (map, here) = (self.shards().map(), self.shards().region());
@@ -33,7 +34,8 @@ impl Front {
         self.read_ticket(id).await
     }
 
-    /// The ticket as its shard would have settled it, if the replica here has its approval and the account's home has linked it.
+    /// Returns the ticket as LINKED if the local replica shows it linked, or shows it approved and the account's home
+    /// region has committed the link.
     pub(crate) async fn linked_after_all(&self, id: &TicketId) -> Option<(TicketAnswer, u64)> {
         let seen = self.as_it_is_here(self.ticket_shard(id).ok()?, Query::Ticket(*id))?;
         let Answer::Ticket(Some(mut answer)) = seen.answer else { return None };
@@ -47,7 +49,7 @@ impl Front {
         matches!(answer.ticket.state, TicketState::Linked { .. }).then_some((*answer, seen.applied_index))
     }
 
-    /// What the replica here says, if it need ask nobody.
+    /// Queries the local replica. Returns `None` unless the answer is immediately available.
     fn as_it_is_here(&self, shard: ShardId, query: Query) -> Option<Observed> {
         self.shards().query(shard, query, Consistency::Local).now_or_never()?.ok()
     }

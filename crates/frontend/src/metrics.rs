@@ -1,49 +1,49 @@
-//! Names and help texts of this crate's metrics.
+//! Names and descriptions of this crate's metrics.
 
 use metrics::{Unit, describe_counter, describe_histogram};
 
-/// From the arrival of ApproveTicket to its receipt, in seconds.
+/// Latency of `ApproveTicket`, from arrival to receipt.
 pub const LINK_SECONDS: &str = "kindred_frontend_link_seconds";
-/// From the arrival of a call to the beginning of its answer, in seconds, by method.
+/// Time from the arrival of a call to the start of its response.
 pub const CALL_SECONDS: &str = "kindred_frontend_call_seconds";
-/// Statuses other than OK, by reason.
+/// Non-OK responses, by reason.
 pub const REFUSALS: &str = "kindred_frontend_refusals_total";
-/// Unlinks that were held because the account's home gave no answer.
+/// Unlinks turned into suspensions because the account's home region was unreachable.
 pub const HELD: &str = "kindred_frontend_unlinks_held_total";
 
 /// Every metric of this crate: name, type, labels, help.
 pub const ALL: &[(&str, &str, &str, &str)] = &[
-    (LINK_SECONDS, "histogram", "", "From the arrival of ApproveTicket to its receipt"),
+    (LINK_SECONDS, "histogram", "", "Latency of ApproveTicket, from arrival to receipt"),
     (
         CALL_SECONDS,
         "histogram",
         "method: as in the method table, role: node, gateway, operator",
-        "From the arrival of an allowed call to the beginning of its answer",
+        "Time from the arrival of an authorized call to the start of its response",
     ),
-    (REFUSALS, "counter", "reason: as in kindred.error.v1, or none", "Statuses other than OK, by reason"),
+    (REFUSALS, "counter", "reason: as in kindred.error.v1, or none", "Non-OK responses, by reason"),
     (
         HELD,
         "counter",
         "",
-        "Unlinks that were held because the account's home gave no answer; their sessions are suspended",
+        "Unlinks turned into suspensions because the account's home region was unreachable",
     ),
 ];
 
-/// Registers the help texts.
+/// Registers the descriptions with the metrics recorder.
 pub fn describe() {
     for (name, kind, labels, help) in ALL {
         match *kind {
             "counter" => describe_counter!(*name, Unit::Count, *help),
             _ => describe_histogram!(*name, Unit::Seconds, *help),
         }
-        // Whoever alarms on a rise needs the zero before it.
+        // Export an initial zero, so that alerts detect the first increase.
         if *kind == "counter" && labels.is_empty() {
             ::metrics::counter!(*name).increment(0);
         }
     }
 }
 
-/// Milliseconds as histograms take them.
+/// Converts milliseconds to seconds for a histogram.
 pub(crate) fn seconds(ms: u64) -> f64 {
     f64::from(u32::try_from(ms).unwrap_or(u32::MAX)) / 1_000.0
 }

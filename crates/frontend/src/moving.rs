@@ -1,5 +1,5 @@
-//! Accounts that go to live in another region, for operators. What is asked for is written down at the account's home, whose leader
-//! brings it about.
+//! `MoveAccount` and account migration status. The request is committed in the account's home region, whose leader then
+//! runs the migration.
 
 use kindred_core::command::{Command, Outcome};
 use kindred_core::model::Account;
@@ -24,7 +24,7 @@ impl Front {
         }
     }
 
-    /// Where it is about to go, and where it came from.
+    /// Reports the migration in progress and the last completed one.
     pub(crate) fn moves(&self, found: &Account, observed: &Observed) -> account::Moves {
         let under_way = found.moves.leaving.as_ref().map(|leaving| account::MoveUnderWay {
             to_region: self.region_name(leaving.to),

@@ -1,5 +1,5 @@
-//! The nodes of the cluster and the places of shards, for operators ([`kindred_core::registry`]). What is asked for is written down in
-//! the directory; the leaders of the shards bring it about.
+//! Operator RPCs for nodes and shard placement (see [`kindred_core::registry`]). The desired state is committed to the
+//! directory shard, and each shard's leader converges on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use kindred_wire::status::Failure;
 use crate::admin::by_operator;
 use crate::front::{Front, POLICY_VERSION, by_cluster, invalid, unexpected};
 
-/// Leaders that are asked at the same time.
+/// Shard leaders that are queried concurrently.
 const ASKED_AT_ONCE: usize = 64;
 
 impl Front {
@@ -81,7 +81,7 @@ impl Front {
         self.register(operator, RegistryStep::Policy { region, policy: Policy { survives, voters } }).await
     }
 
-    /// Leaders see to it by themselves that none leads who should not, so nobody else is asked to.
+    /// Transfers leadership, but only to an eligible node: any other leader would give it away again.
     pub(crate) async fn transfer(&self, request: pb::TransferLeaderRequest) -> Result<(), Failure> {
         let (shard, node) = (self.shard_named(request.shard)?, named(request.node, "node")?);
         let unavailable = || Failure::new(Reason::ShardUnavailable);
@@ -97,7 +97,7 @@ impl Front {
 
     pub(crate) async fn begin_transfer(&self, operator: &str, request: pb::MoveSlotsRequest) -> Result<(), Failure> {
         let (map, from, into) = (self.decided_map().await?, ShardId(request.shard), ShardId(request.into));
-        let changed = || invalid("map_epoch").with("why", "the shards have changed since; look at them again");
+        let changed = || invalid("map_epoch").with("why", "the shard map has changed; read the topology again");
         if request.map_epoch != map.epoch {
             let is_it = |transfer: Transfer| {
                 let is_split = transfer.slots != transfer.slots.with(&map.slots(from));
@@ -109,23 +109,23 @@ impl Front {
         }
         let next = if into.0 == 0 { map.split(from) } else { map.merge(from, into) };
         let next = next.map_err(|why| invalid("shard").with("why", why.to_string()))?;
-        tracing::info!(operator, shard = from.0, into = into.0, "slots are to move");
+        tracing::info!(operator, shard = from.0, into = into.0, "starting slot migration");
         let command = Command::Transfer(TransferStep::Decide(Box::new(next)));
         let envelope =
             Envelope { request: RequestId([0; 16]), policy_version: POLICY_VERSION, proven: Proven::Cluster, command };
         match self.submit(self.directory_shard()?, by_cluster(envelope)).await?.reply {
             Ok(_) => Ok(()),
             Err(Rejection::WrongShard) => Err(changed()),
-            Err(rejection) => Err(Failure::from(&rejection).with("why", "no slots move within 49 h of a recovery")),
+            Err(rejection) => Err(Failure::from(&rejection).with("why", "slots cannot migrate within 49 h of a recovery")),
         }
     }
 
-    /// The map as the directory has it.
+    /// The directory shard's map, which is authoritative.
     async fn decided_map(&self) -> Result<Arc<ShardMap>, Failure> {
         Ok(self.map_at(self.directory_shard()?).await?.map_or_else(|| self.shards().map(), Arc::from))
     }
 
-    /// The latest map in a shard's log.
+    /// The latest shard map in a shard's log.
     pub(crate) async fn map_at(&self, shard: ShardId) -> Result<Option<Box<ShardMap>>, Failure> {
         match self.query(shard, Query::Map, Consistency::Linearizable).await?.answer {
             Answer::Map(map) => Ok(map),
@@ -142,7 +142,7 @@ impl Front {
         all.into_iter().map(|(id, _)| id).find(|id| id.0 == shard).ok_or_else(|| invalid("shard"))
     }
 
-    /// Each step says how it is to be, so a repeat does nothing more and needs no request id.
+    /// Each step states the desired result, so it is idempotent without a request id.
     async fn register(&self, operator: &str, step: RegistryStep) -> Result<(), Failure> {
         let submission = by_operator(RequestId([0; 16]), operator, Command::Registry(step));
         let committed = self.submit(self.directory_shard()?, submission).await?;
@@ -225,22 +225,22 @@ impl Front {
     }
 }
 
-/// Why the shard's leader would not hand over to this node, or would get leadership back at once; one line of English.
+/// Explains in one line why `node` cannot become or stay the shard's leader.
 fn why_not(standing: &Standing, node: &str) -> String {
     match standing.members.iter().find(|member| member.node == node && member.votes) {
-        None => "it does not vote in this shard".to_owned(),
-        Some(member) if member.lacks_keys => "it lacks the keys of the shard's region".to_owned(),
-        Some(member) if !member.is_heard => "nothing is heard of it".to_owned(),
-        Some(member) if member.behind > LEADER_BEHIND_MAX => format!("it lacks {} log entries", member.behind),
-        Some(_) if standing.may_lead.is_empty() => "nobody may lead this shard now".to_owned(),
-        Some(_) => format!("it would give leadership to one of these at once: {}", standing.may_lead.join(" ")),
+        None => "the node is not a voter in this shard".to_owned(),
+        Some(member) if member.lacks_keys => "the node lacks the keys of the shard's region".to_owned(),
+        Some(member) if !member.is_heard => "the node is unreachable".to_owned(),
+        Some(member) if member.behind > LEADER_BEHIND_MAX => format!("the node lags by {} log entries", member.behind),
+        Some(_) if standing.may_lead.is_empty() => "no node is currently eligible to lead this shard".to_owned(),
+        Some(_) => format!("the node would immediately transfer leadership to one of: {}", standing.may_lead.join(" ")),
     }
 }
 
-/// A shard, its home, and what its leader says.
+/// A shard, its region, and the status from its leader.
 type Stands = (ShardId, Option<RegionIndex>, Option<Standing>);
 
-/// A name that a node could have.
+/// Checks the length of a node name.
 fn named(name: String, field: &'static str) -> Result<String, Failure> {
     if (1..=NODE_NAME_BYTES_MAX).contains(&name.len()) { Ok(name) } else { Err(invalid(field)) }
 }

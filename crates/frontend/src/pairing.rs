@@ -1,4 +1,4 @@
-//! kindred.pairing.v1.Pairing, but for the saga and the watch.
+//! The `kindred.pairing.v1.Pairing` service. The approval saga and the ticket watch have their own modules.
 
 use kindred_core::arguments::METHOD_SCAN;
 use kindred_core::command::{Answer, Command, Decision, Envelope, Outcome, Proven, Query, TicketAnswer};
@@ -81,15 +81,15 @@ impl Front {
         if proof.account.is_some() || proof.session.is_some() || key != device_key {
             return Err(Failure::new(Reason::ProofInvalid));
         }
-        // The slot follows from the key, so that a retry through any frontend of the region finds the same ticket.
+        // The slot is derived from the device key, so a retry through any frontend in the region finds the same ticket.
         let slot = Slot::of(device_key.as_bytes());
         let id = TicketId::compose(self.shards().region(), slot, &device_key, &proof.request);
         let method = convert::method_in(request.method, &request.account)?;
-        // Which key it follows from, the leader says.
+        // The leader fills in the region's ticket key.
         let command = Command::Open { ticket: id, device_key, method, requester, key: None };
         let (_, committed) = self.submit_ticket(&id, Asked { proof, key }.submission(command)).await?;
 
-        // It is open by now; a retry finds it.
+        // The ticket is committed, so a failed read is an unknown outcome. A retry finds the ticket.
         let read = self.read_ticket(&id).await;
         let (answer, _) = read.map_err(|_| Failure::new(Reason::OutcomeUnknown))?;
         if answer.is_keyless {
@@ -108,12 +108,13 @@ impl Front {
         Ok((reply, committed.nonce))
     }
 
-    /// The ticket with what follows from its key, unless that is gone, and the log index of the state read.
+    /// Reads a ticket and the applied log index. The answer includes the secrets derived from the ticket key, if that
+    /// key still exists.
     pub(crate) async fn read_ticket(&self, id: &TicketId) -> Result<(TicketAnswer, u64), Failure> {
         let shard = self.ticket_shard(id)?;
         let observed = self.query(shard, Query::Ticket(*id), Consistency::Linearizable).await?;
         match observed.answer {
-            // A replica without the region's keys cannot tell refs or secrets; another one can.
+            // A replica without the region keys cannot derive references or secrets. A retry may reach one that can.
             Answer::Ticket(Some(answer)) if answer.reference.is_empty() && !answer.is_keyless => {
                 Err(Failure::new(Reason::ShardUnavailable))
             }
@@ -131,7 +132,7 @@ impl Front {
         if let Shown::Reference(id, _) = &shown {
             self.ticket_shard(id)?;
         }
-        // Whoever has no session of the account is not told whether there is such an account.
+        // Do not reveal whether the account exists to a caller that has no session in it.
         let found = self.account_for(Some(&approver), &account, &request.home_region).await;
         let (home, found, _) = found.map_err(|failure| match failure.reason {
             Reason::AccountNotFound => Failure::new(Reason::ProofInvalid),
@@ -143,7 +144,7 @@ impl Front {
         if asked.proof.auth_epoch != found.auth_epoch {
             return Err(Failure::from(&Rejection::EpochChanged { auth_epoch: found.auth_epoch }));
         }
-        // Its link would be refused; so the owner is told before anything is shown.
+        // The link would be refused, so fail before the owner is asked to approve.
         if found.locked_at_ms.is_some() {
             return Err(Failure::new(Reason::AccountLocked));
         }
@@ -205,7 +206,7 @@ impl Front {
         Ok((pb::CancelTicketReply { outcome: Some(outcome) }, committed.nonce))
     }
 
-    /// An approved ticket is decided where its link would be: whichever comes first there stands.
+    /// Cancels an approved ticket on the account's shard, where it races with the link. The first to commit wins.
     async fn cancel_approved(&self, id: &TicketId, scan: &Scan, request: RequestId) -> Result<CancelOutcome, Failure> {
         let command =
             Command::DecideTicket { account: scan.account.clone(), ticket: *id, decision: Decision::Cancelled };

@@ -1,4 +1,5 @@
-//! Who is still there: sessions that were heard of are told to their shards, many at once; operators sweep the others.
+//! Last-seen tracking: reports active sessions to their shards in batches, and serves the operator's sweep of idle
+//! ones.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,23 +19,22 @@ use kindred_wire::status::Failure;
 use crate::admin::by_operator;
 use crate::front::{Front, by_cluster, invalid, unexpected};
 
-/// What is heard of within this time is told together.
+/// Activity is collected for this long and reported as one batch.
 const GATHERS_FOR: Duration = Duration::from_secs(10);
-/// A session is told of again after this time. Shards take note once a day, but must hear of somebody far more often.
+/// Minimum interval between reports of one session. Shards record activity once a day, but need reports far more often.
 const TELLS_EVERY_MS: u64 = 3_600_000;
-/// Sessions that wait to be told of; others come another time.
+/// Maximum sessions waiting to be reported. Further ones are dropped and reported in a later interval.
 const WAITING_MAX: usize = 16_384;
-/// Places in which it is remembered who was told of, 8 bytes each. Where two sessions share one, both are told of more often.
+/// Size of the deduplication table, at 8 bytes per bucket. Sessions that share a bucket are reported more often.
 const PLACES: usize = 1 << 18;
 
 const _: () = assert!(2 * TELLS_EVERY_MS < SILENCE_MS);
 
-/// Sessions by the shards that they live in.
 type ByShard = BTreeMap<ShardId, Vec<(AccountId, SessionId)>>;
 
-/// Sessions that were heard of.
+/// Deduplicates and queues reports of session activity.
 pub(crate) struct Seen {
-    /// Who was told of last, by a part of the id, and in which hour. No lock: every validation comes here.
+    /// Per bucket, part of the last reported session id and the hour. Lock-free, because every validation checks it.
     told: Vec<AtomicU64>,
     waiting: Mutex<Waiting>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct Seen {
 struct Waiting {
     sessions: ByShard,
     count: usize,
-    /// Somebody is about to tell.
+    /// A flush task is running.
     is_told: bool,
 }
 
@@ -54,18 +54,18 @@ impl Default for Seen {
 }
 
 impl Seen {
-    /// True if it was not told of within the hour; from now on it was.
+    /// Marks the session as reported in this hour. Returns true if it was not already.
     fn is_news(&self, session: &SessionId, now_ms: u64) -> bool {
         let bytes = session.as_bytes().first_chunk().copied().unwrap_or_default();
         let (id, hour) = (u64::from_be_bytes(bytes), now_ms / TELLS_EVERY_MS + 1);
         let (mark, place) = (id << 16 | hour & 0xFFFF, (id >> 46) as usize % PLACES);
-        // Hardly anybody is, and a look costs less than a change.
+        // Load first: nearly all sessions are already marked, and a load is cheaper than a swap.
         let is_told =
             |told: &AtomicU64| told.load(Ordering::Relaxed) == mark || told.swap(mark, Ordering::Relaxed) == mark;
         self.told.get(place).is_some_and(|told| !is_told(told))
     }
 
-    /// It has to be told of, again if that went wrong. True if nobody is about to.
+    /// Queues sessions for reporting. Returns true if the caller must start the flush task.
     fn wait(&self, shard: ShardId, seen: impl IntoIterator<Item = (AccountId, SessionId)>) -> bool {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let Waiting { sessions, count, is_told } = &mut *waiting;
@@ -78,7 +78,7 @@ impl Seen {
         !std::mem::replace(is_told, true)
     }
 
-    /// Whom to tell of now; nobody is told of any more once there is none.
+    /// Takes the queued sessions. If there are none, the flush task must exit.
     fn take(&self) -> ByShard {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let is_told = waiting.count > 0;
@@ -87,7 +87,7 @@ impl Seen {
 }
 
 impl Front {
-    /// Sessions showed that they are there.
+    /// Records that these sessions are active.
     pub(crate) fn saw<'a>(&self, shard: ShardId, sessions: impl IntoIterator<Item = (&'a AccountId, &'a SessionId)>) {
         let now_ms = self.env().clock.monotonic_ms();
         let news = sessions.into_iter().filter(|(_, session)| self.seen().is_news(session, now_ms));
@@ -97,7 +97,8 @@ impl Front {
         }
     }
 
-    /// The same where its record is at hand: one that was warned of may end any moment, so that cannot wait.
+    /// Records that one session is active. Reports it immediately if it has an idle warning, since it could expire at
+    /// any moment.
     pub(crate) fn saw_record(&self, shard: ShardId, account: &AccountId, record: &Session) {
         if record.presence.warnings == 0 {
             return self.saw(shard, [(account, &record.id)]);
@@ -112,7 +113,7 @@ impl Front {
         });
     }
 
-    /// Tells of all who wait, until nobody does.
+    /// Reports queued sessions until the queue is empty.
     async fn tell(self) {
         loop {
             tokio::time::sleep(GATHERS_FOR).await;
@@ -130,7 +131,7 @@ impl Front {
         }
     }
 
-    /// Gives them back if the shard did not take note.
+    /// Submits a `Touch`. On failure, returns the sessions to be queued again.
     async fn touch(
         &self,
         shard: ShardId,
@@ -141,13 +142,13 @@ impl Front {
         match self.submit(shard, by_cluster(envelope)).await {
             Ok(_) => Ok(()),
             Err(error) => {
-                tracing::debug!(shard = shard.0, %error, "who was seen could not be noted yet");
+                tracing::debug!(shard = shard.0, %error, "failed to record session activity; will retry");
                 Err(seen)
             }
         }
     }
 
-    /// Each shard is asked once; one that does not answer costs only its own sessions.
+    /// Sweeps idle sessions with one command per shard. A shard's failure affects only its own sessions.
     pub(crate) async fn sweep(
         &self,
         operator: &str,
@@ -189,7 +190,7 @@ impl Front {
         operator: &str,
         sessions: Vec<(AccountId, SessionId)>,
     ) -> Result<Vec<Swept>, Failure> {
-        // It shows in the tombstones; nothing is kept under it.
+        // The request id appears in tombstones. No reply is stored under it.
         let request = RequestId(self.env().random());
         let command = Command::Sweep { sessions };
         match self.submit(shard, by_operator(request, operator, command)).await?.reply {
@@ -230,11 +231,11 @@ mod tests {
     #[test]
     fn whoever_waits_is_told_by_one_and_there_is_a_bound() {
         let (seen, shard) = (Seen::default(), ShardId(100));
-        assert!(seen.wait(shard, [one(1)]) && !seen.wait(shard, [one(2)]), "the first one tells of both");
+        assert!(seen.wait(shard, [one(1)]) && !seen.wait(shard, [one(2)]), "one flush task serves both");
         assert_eq!(seen.take()[&shard].len(), 2);
-        assert!(!seen.wait(shard, [one(3)]), "it looks once more");
+        assert!(!seen.wait(shard, [one(3)]), "the flush task checks once more");
         assert_eq!((seen.take().len(), seen.take().len()), (1, 0));
-        assert!(seen.wait(shard, (0..=WAITING_MAX).map(|_| one(4))), "nobody tells any more");
+        assert!(seen.wait(shard, (0..=WAITING_MAX).map(|_| one(4))), "the flush task has exited");
         assert_eq!(seen.take()[&shard].len(), WAITING_MAX);
     }
 }

@@ -1,7 +1,9 @@
-//! What a recovery has forgotten, and gateways and devices still know (docs/recovery.md).
+//! Repairs state lost in a disaster recovery from what gateways and devices still hold. See
+//! `docs/how-to/disaster-recovery.md`.
 //!
-//! **Invariant:** gateways hear of a session that only one of them knew only after nobody live can be meant: it is noted first, so that
-//! nobody lets it in any more, then looked for in all accounts that it may be of, and told last.
+//! **Invariant:** a reported revocation is published to other gateways only when no live session matches it. It is
+//! first recorded, which blocks readmission, then applied to every account that could hold the session, and published
+//! last.
 
 use kindred_core::command::{Answer, Command, Committed, Envelope, Outcome, Proven, Query};
 use kindred_core::id::{AccountId, Digest, RegionIndex, RequestId, ShardId};
@@ -19,11 +21,12 @@ use kindred_wire::status::Failure;
 use crate::front::{Asked, Front, POLICY_VERSION, by_cluster, invalid, unexpected};
 use crate::revocations::followed;
 
-/// Looks at accounts in one call; each sees `HOLDERS_SEEN_MAX` of them.
+/// Account pages scanned per call, each of up to `HOLDERS_SEEN_MAX` accounts.
 const LOOKS_MAX: usize = 8;
 
 impl Front {
-    /// Sees to it that these sessions stay ended, for some of the accounts at a time.
+    /// Reapplies the revocations that a gateway reports. Scans a bounded range of accounts and returns a cursor for the
+    /// rest.
     pub(crate) async fn keep_ended(
         &self,
         gateway: &str,
@@ -42,16 +45,17 @@ impl Front {
         };
         let ended = request.revocations.iter().map(stub).collect::<Result<Vec<_>, _>>()?;
         let sessions: Vec<_> = ended.iter().map(|stub| stub.session).collect();
-        // That an account had come here to live may be lost as well, and then it is where it was.
+        // The recovery may also have lost an account's migration to this shard, so include the shards it could have
+        // come from.
         let shards = self.shards().map().alike(shard);
         if after.is_none() {
             let mut log_index = 0;
             for shard in &shards {
                 log_index = self.recall_each(*shard, &ended, |some| Recall::Note(some.to_vec())).await?;
             }
-            // Whoever was let in again before that is found from here on.
+            // The scan below finds any session that was readmitted before this point.
             if of(log_index) == 0 {
-                // Nothing was said, or nothing was ever lost here.
+                // The request is empty, or this shard has never lost writes.
                 return Ok(pb::RemindReply::default());
             }
         }
@@ -65,7 +69,7 @@ impl Front {
                 };
                 let end = |some: &[_]| Recall::End { gateway: gateway.to_owned(), sessions: some.to_vec() };
                 self.recall_each(*shard, &held, end).await?;
-                // Not further than all have come: who is looked at twice is found once.
+                // Advance only as far as the slowest shard. Scanning an account twice is harmless.
                 seen = match (seen, last) {
                     (Some(seen), Some(last)) => Some(seen.min(last)),
                     (seen, last) => seen.or(last),
@@ -80,7 +84,7 @@ impl Front {
         Ok(pb::RemindReply { next: after.map(|id| convert::raw(id.as_bytes())).unwrap_or_default() })
     }
 
-    /// As many commands as it takes; the log index of the last one, 0 if there was none.
+    /// Submits `all` in chunks. Returns the log index of the last command, or 0 if there was none.
     async fn recall_each<T>(&self, shard: ShardId, all: &[T], recall: impl Fn(&[T]) -> Recall) -> Result<u64, Failure> {
         let mut log_index = 0;
         for some in all.chunks(REMINDERS_MAX) {
@@ -97,8 +101,8 @@ impl Front {
         Ok(self.submit(shard, by_cluster(envelope)).await?)
     }
 
-    /// Lets a session in again that a recovery may have forgotten, or the latest key of one: for a token that tells of it, and a proof by
-    /// the key in that token. `set_version` is the account's. False if that is none; then it is refused like anybody.
+    /// Restores a session, or its latest key, that a recovery may have lost. Requires a token for the session and a
+    /// proof by the key in that token. `set_version` is the account's. Returns false if the session does not qualify.
     pub(crate) async fn readmit(
         &self,
         home: RegionIndex,
@@ -108,12 +112,13 @@ impl Front {
     ) -> Result<bool, Failure> {
         let (account, session) = (asked.account()?, asked.session()?);
         let Ok(claims) = self.claims(token).await? else { return Ok(false) };
-        // Nothing was lost since it was signed, so whoever renews with an old token or key for ever writes no log with it.
+        // No recovery happened since the token was issued. Stop here, so that retries with an old token or key write no
+        // log entries.
         if of(claims.set_version) >= of(set_version) {
             return Ok(false);
         }
         let is_its = (&claims.account, claims.session, claims.holder) == (&account, session, thumbprint(&asked.key));
-        // Had the session ended after that, gateways might have forgotten it by now.
+        // With an older token, the session could have ended and gateways could already have dropped the revocation.
         let is_young = self.env().clock.wall_ms() / 1_000 < claims.issued_s.saturating_add(REVOCATION_TTL_MS / 1_000);
         if !is_its || !is_young || !self.verifies(&asked.key, method, &asked.proof, arguments) {
             return Ok(false);
@@ -143,7 +148,7 @@ fn stub(told: &pb::Revocation) -> Result<Stub, Failure> {
     Ok(Stub {
         session: convert::session_id(&told.session, "revocations.session")?,
         seq: told.seq,
-        // A gateway may be older than a reason.
+        // The gateway may not know a newer reason.
         reason: end_reason_in(told.reason()).unwrap_or(EndReason::AdminRevoked),
         log_index: told.log_index,
         status_index: 0,

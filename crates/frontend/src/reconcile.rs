@@ -1,4 +1,4 @@
-//! Session/Reconcile: a view is compared with the set, at the account's home. Nothing is ever written.
+//! `Session/Reconcile`: compares a client's view with the session set in the account's home region. It never writes.
 
 use kindred_core::arguments::{self, METHOD_RECONCILE};
 use kindred_core::command::{Answer, Compared, Query};
@@ -44,7 +44,8 @@ impl Front {
         Ok(compared(&answer))
     }
 
-    /// A device proves that it is a live session of the account; a list is the primary's to sign, and whole.
+    /// Verifies that the proof is from a live session of the account. Only the primary may sign a session list, and the
+    /// list must include every live session.
     async fn proved(
         &self,
         home: RegionIndex,
@@ -83,7 +84,7 @@ impl Front {
         }
     }
 
-    /// Makes the set what the list says.
+    /// Mutant: ends the sessions that the list omits.
     #[cfg(kindred_mutants)]
     async fn drop_by_mistake(
         &self,

@@ -1,4 +1,4 @@
-//! Tokens on their way out: with LINKED, and for a proof by the device key.
+//! Issues tokens: the first one with LINKED, later ones through `RenewToken` with a device proof.
 //!
 //! **Invariant:** a token is signed only for a session that a linearizable read has just shown to be live.
 
@@ -42,10 +42,10 @@ impl Front {
         if !self.verifies(&session.device_key, METHOD_RENEW, &asked.proof, &arguments) {
             return Err(Failure::new(Reason::ProofInvalid));
         }
-        // A recorded proof must not give its reader tokens for ever.
+        // Check the nonce, so that a replayed proof cannot obtain tokens indefinitely.
         let shard = read.shard;
         let next = self.fresh(shard, &asked.proof.nonce).await?;
-        // Whoever is locked out is there all the same.
+        // A session of a locked account still counts as active.
         self.saw_record(shard, &id, session);
         if account.locked_at_ms.is_some() {
             return Err(Failure::new(Reason::AccountLocked));
@@ -60,14 +60,16 @@ impl Front {
         Ok((reply, next))
     }
 
-    /// The token that goes with LINKED; none if the session has ended since, or nobody could sign. RenewToken tells which.
+    /// The token to send with LINKED. `None` if the session has ended, the account is locked or signing failed;
+    /// `RenewToken` reports which.
     pub(crate) async fn first_token(&self, id: &AccountId, session: &SessionId) -> Option<pb::Token> {
         let (home, account, read) = self.account(id, "").await.ok()?;
         let session = account.sessions.iter().find(|s| s.id == *session).filter(|_| account.locked_at_ms.is_none())?;
         self.token((home, read.shard), &account, session, Audience::Edge).await.ok()
     }
 
-    /// `shard` is where the session was read: its place in the status lists is one of that shard's.
+    /// Issues a token. `shard` must be the shard that the session was read from, because its status list index belongs
+    /// to that shard.
     async fn token(
         &self,
         (home, shard): (RegionIndex, ShardId),
@@ -103,7 +105,7 @@ impl Front {
         Ok(pb::Token { jwt, renew_after_ms: renew_ms, expires_after_ms: audience.ttl_ms() })
     }
 
-    /// How far a device's clock is ahead of this node's; none if it does not say.
+    /// How far the device's clock is ahead of this node's. `None` if the device sent no time.
     fn ahead_ms(&self, device_ms: u64) -> Option<i64> {
         let here_ms = self.env().clock.wall_ms();
         let ahead_ms = i64::try_from(i128::from(device_ms) - i128::from(here_ms));
@@ -111,7 +113,7 @@ impl Front {
     }
 }
 
-/// What somebody would keep to notice a token that is used twice: one number for the account. 0 where nobody does.
+/// Mutant: detects token reuse with one generation counter per account. Returns 0 unless the mutant is enabled.
 #[cfg(kindred_mutants)]
 pub(crate) fn generation_by_mistake(account: &AccountId, is_renewal: bool) -> u64 {
     static GENERATIONS: std::sync::Mutex<std::collections::BTreeMap<AccountId, u64>> =

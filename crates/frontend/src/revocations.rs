@@ -1,15 +1,12 @@
-//! kindred.edge.v1.Revocations/Watch: every session that ends, for gateways that check tokens by themselves.
+//! `Revocations/Watch`: the feed of ended sessions, for gateways that verify tokens themselves.
 //!
-//! ```text
-//!   shard's state ─look, behind a place─► messages ─► the reader, when it is ready
-//!        ▲                                   │
-//!        └── once something has ended, or a second is over
-//! ```
+//! A stream polls each shard for entries after its cursor whenever a session ends, and at least once a second.
 //!
-//! A stream keeps a place in each shard and what the last look has brought, and reads nothing until that is taken: a slow
-//! reader gets more at once and costs no more.
+//! The stream buffers the result of only one poll and reads no further until the client has taken it. A slow client
+//! gets larger batches and costs no extra memory.
 //!
-//! **Invariant:** a place moves only with what lies up to there. What the shard's chain shows to be missing begins a snapshot.
+//! **Invariant:** a cursor advances only together with the revocations up to it. A gap in the shard's chain of
+//! revocations starts a snapshot.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -39,25 +36,25 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::front::{Front, invalid};
 
-/// Silence about a shard is broken this often.
+/// Heartbeat interval per shard.
 const ALIVE_EVERY_MS: u64 = 1_000;
-/// Whoever has no room for another gateway sends it elsewhere, or back after so long.
+/// Retry delay suggested when the node is at its subscriber limit.
 const FULL_RETRY_MS: u64 = 1_000;
-/// An append is on its way for so long at most; a replica's age does not count that.
+/// Maximum transit time of a Raft append, which a replica's age does not include.
 const APPEND_WAY_MS: u64 = 2_000;
-/// A look at the keys of tokens may hold up a shard's news for so long, where that shard had none.
+/// How long a refresh of the token keys may delay a poll that found no revocations.
 const KEYS_WITHIN: Duration = Duration::from_millis(200);
-/// A revocation in a message, at most.
+/// Maximum encoded size of one revocation.
 const REVOCATION_BYTES: usize = 56;
-/// Largest message, by what any client takes unless told otherwise.
+/// The default receive limit of gRPC clients.
 const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-// Messages hold whole entries: what a look finds before its last one, and the largest one.
+// A message holds whole log entries: at most one poll's limit plus the largest entry.
 const _: () = assert!(
     (REVOCATIONS_SEEN_MAX + ENTRY_COMMANDS_MAX * (COMPANION_LIMIT_MAX as usize + 1)) * REVOCATION_BYTES
         < MESSAGE_BYTES_MAX
 );
-// A replica that hears nothing estimates shard time ahead of what is applied by one step, so that much is kept too long.
+// A replica without a leader estimates shard time up to one step ahead, so revocations are kept that much longer.
 const _: () = assert!(SHARD_TIME_STEP_MS_MAX < REVOCATION_TTL_MS);
 
 type News = BoxStream<'static, Result<pb::WatchReply, Status>>;
@@ -84,51 +81,51 @@ impl pb::revocations_server::Revocations for Front {
     }
 }
 
-/// One stream.
+/// The state of one feed stream.
 struct Watch {
     front: Front,
     messages: Fuse<Streaming<pb::WatchRequest>>,
     seat: Seat,
-    /// For a caller that follows all shards: which those are, and by which epoch of the map.
+    /// For a subscription to all shards: the shard map epoch and the shards at that epoch.
     all: Option<(u64, BTreeSet<ShardId>)>,
-    /// Told with the first message: what the caller is counted as, and the shards.
+    /// The gateway id and shard list, sent with the first message.
     first: Option<(Bytes, Vec<u32>)>,
     looks: FuturesUnordered<BoxFuture<'static, Look>>,
-    /// What one look has brought, two messages at most.
+    /// Unsent messages from the last poll; at most two.
     told: VecDeque<pb::WatchReply>,
-    /// Messages so far.
+    /// Messages sent so far.
     number: u64,
-    /// This node's monotonic clock before that look.
+    /// Monotonic time at the start of the last poll.
     looked_ms: u64,
 }
 
-/// Where the stream is in one shard.
+/// The stream's progress in one shard.
 struct Course {
     shard: ShardId,
-    /// Everything up to this log index was told.
+    /// Everything up to this log index has been sent.
     at: u64,
-    /// This node's monotonic clock when that was known.
+    /// Monotonic time when the cursor last advanced.
     since_ms: u64,
-    /// This node's monotonic clock when nothing was newer than what was told; none before anything was.
+    /// Monotonic time when the stream was last known to be up to date. `None` before the first successful poll.
     fresh_ms: Option<u64>,
-    /// What lies before is missing, so all that matters is told.
+    /// Earlier entries are missing, so a snapshot is being sent.
     is_snapshot: bool,
-    /// This log seems never to have had `at`, so the next look is linearizable.
+    /// The cursor seems to be past the end of this log, so the next poll is linearizable.
     is_doubted: bool,
     alive_due_ms: u64,
 }
 
-/// What a look at a shard has brought.
+/// The result of polling one shard.
 struct Look {
     course: Course,
-    /// Completes when there is reason for the next one.
+    /// Completes when the shard should be polled again.
     news: BoxFuture<'static, ()>,
     seen: Result<Observed, ShardError>,
-    /// This node's monotonic clock before it looked.
+    /// Monotonic time at the start of the poll.
     looked_ms: u64,
 }
 
-/// The part of an answer that counts here.
+/// The revocations from one read.
 struct Seen {
     last: u64,
     entries: Vec<(u64, Revoked)>,
@@ -141,7 +138,7 @@ impl Watch {
     fn new(front: Front, follow: &pb::Follow, messages: Streaming<pb::WatchRequest>) -> Result<Self, Failure> {
         let epoch = front.shards().map().epoch;
         let shards = followed(&front, &follow.shards)?;
-        // Who follows all may know of a shard that is no more, or of which this node has not heard yet.
+        // A subscriber to all shards may name a shard that no longer exists or that this node does not know yet.
         let is_of_all = follow.shards.is_empty();
         let places = || follow.after.iter().filter(|named| !is_of_all || shards.contains(&ShardId(named.shard)));
         if places().count() > shards.len() {
@@ -194,7 +191,7 @@ impl Watch {
                 self.number += 1;
                 reply.number = self.number;
                 if let Some(Event::Alive(alive)) = &mut reply.event {
-                    // The reader may have taken its time.
+                    // Add the time that the message waited for the client.
                     alive.age_ms += self.front.env().clock.monotonic_ms().saturating_sub(self.looked_ms);
                 }
                 return Ok(reply);
@@ -211,8 +208,8 @@ impl Watch {
         }
     }
 
-    /// Ends the stream once a shard has come or gone; the caller resumes, and is told of them. Asked behind each look: the giver knows
-    /// of a new shard before anything can end there, so nobody is told that nothing is missing while something is.
+    /// Ends the stream when a shard is added or removed, so that the client resubscribes. Checked after each poll: a
+    /// source shard learns of a new shard before any session can end there, so no heartbeat hides a missing revocation.
     fn follows_all(&mut self) -> Result<(), Failure> {
         let latest = self.front.shards().map().epoch;
         let Some((epoch, shards)) = self.all.as_mut().filter(|(epoch, _)| *epoch != latest) else { return Ok(()) };
@@ -228,7 +225,7 @@ impl Watch {
         if applied.positions.iter().all(took) { Ok(()) } else { Err(invalid("positions")) }
     }
 
-    /// Says what the look has brought, and sees to the next one.
+    /// Queues the messages for a poll result and schedules the next poll.
     fn tell(&mut self, Look { mut course, news, seen, looked_ms }: Look) {
         let (mut news, now_ms) = (Some(news), self.front.env().clock.monotonic_ms());
         self.looked_ms = looked_ms;
@@ -240,19 +237,20 @@ impl Watch {
             let is_later = seen.age_ms + APPEND_WAY_MS < looked_ms.saturating_sub(course.since_ms);
             #[cfg(kindred_mutants)]
             let is_sure = is_sure || (is_later && kindred_core::mutants::is("feed-set-back-by-clock"));
-            // A recovery has cut off what was behind some place before that one, and nobody knows which.
+            // A recovery has truncated the log at an unknown point since the cursor's incarnation.
             let is_cut = !course.is_snapshot && of(course.at) < of(seen.applied_index);
             if is_cut || (course.at > seen.applied_index && is_sure) {
-                // Or all that was committed when the caller named its place is applied here, and it is not there: this log
-                // never had it.
+                // Or a linearizable read ended before the cursor, so this log never contained it. Start over with a
+                // snapshot.
                 (course.at, course.is_snapshot, news) = (0, true, None);
             } else if course.at > seen.applied_index && is_later {
-                // Ages rest on clocks and on how long an append is on its way; nobody is set back for less than a majority's word.
+                // Ages depend on clocks and transit times, so confirm with a quorum before resetting the cursor.
                 (course.is_doubted, news) = (true, None);
             } else if !course.take(&seen, now_ms, &mut self.told) {
                 news = None;
                 if self.told.is_empty() {
-                    // All that ended there has ended elsewhere, and is told there. The caller's place moves on all the same.
+                    // These entries held only sessions that another shard publishes. Send a heartbeat so that the
+                    // client's position still advances.
                     let fresh_ms = course.fresh_ms.unwrap_or_default();
                     self.told.push_back(course.alive(looked_ms.saturating_sub(fresh_ms), &self.front));
                 }
@@ -262,7 +260,7 @@ impl Watch {
             }
             course.fresh_ms = course.fresh_ms.max(Some(looked_ms.saturating_sub(seen.age_ms)));
         } else if let Some(fresh_ms) = course.fresh_ms.filter(|_| !course.is_snapshot) {
-            // The shard gives no answer, and what is known of it grows old.
+            // The shard did not answer. Send a heartbeat with the growing age.
             self.told.push_back(course.alive(looked_ms.saturating_sub(fresh_ms), &self.front));
         }
         self.looks.push(look(self.front.clone(), course, news).boxed());
@@ -270,7 +268,7 @@ impl Watch {
 }
 
 impl Course {
-    /// Says what was seen and moves on. False if there is more to see.
+    /// Queues the revocations in `page` and advances the cursor. Returns false if there is more to read.
     fn take(&mut self, seen: &Seen, now_ms: u64, told: &mut VecDeque<pb::WatchReply>) -> bool {
         let previous = seen.entries.first().map_or(seen.last, |(_, first)| first.previous);
         self.is_snapshot |= previous > self.at;
@@ -365,12 +363,13 @@ fn last_first_by_mistake(mut revocations: Vec<pb::Revocation>) -> Vec<pb::Revoca
     revocations
 }
 
-/// Waits for a reason, then reads what lies behind the course's place: at the nearest replica, unless that place is doubted.
+/// Waits for `changed`, then reads the entries after the cursor. Uses the nearest replica unless the cursor needs
+/// confirmation.
 async fn look(front: Front, course: Course, news: Option<BoxFuture<'static, ()>>) -> Look {
     if let Some(news) = news {
         news.await;
     }
-    // Listen before looking, or what happens in between is told late.
+    // Subscribe before reading, or a change in between would be delivered late.
     let news = front.shards().changed(course.shard, Aggregate::Revoked, ALIVE_EVERY_MS);
     let looked_ms = front.env().clock.monotonic_ms();
     let consistency = if course.is_doubted { Consistency::Linearizable } else { Consistency::Local };
@@ -378,13 +377,14 @@ async fn look(front: Front, course: Course, news: Option<BoxFuture<'static, ()>>
     if let Ok(Observed { answer: Answer::Revoked { entries, .. }, .. }) = &seen
         && entries.is_empty()
     {
-        // Nobody waits for this; and without it a node whose tokens nobody checks would never hear of new keys.
+        // There are no revocations to delay, so refresh the keys. A node that verifies no tokens would otherwise never
+        // see new ones.
         let _ = tokio::time::timeout(KEYS_WITHIN, front.signing().ring()).await;
     }
     Look { course, news, seen, looked_ms }
 }
 
-/// The shards that are named; all in which sessions end if none is.
+/// Validates the requested shards. An empty list means all shards that hold sessions.
 pub(crate) fn followed(front: &Front, named: &[u32]) -> Result<BTreeSet<ShardId>, Failure> {
     let map = front.shards().map();
     let all: BTreeSet<_> = map.shards().into_iter().filter(|(_, region)| region.is_some()).map(|(id, _)| id).collect();

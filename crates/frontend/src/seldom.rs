@@ -1,25 +1,23 @@
-//! For lines in the log that strangers can cause: one in a while says it, and a counter has the rest.
+//! Rate limiter for log lines that untrusted peers can trigger. Callers count every occurrence in a metric.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kindred_core::env::Env;
 
-/// Between two lines.
 const PAUSE_MS: u64 = 1_000;
 
-/// Lets one line in a second pass.
+/// Allows one log line per second.
 pub struct Seldom {
     env: Env,
     next_ms: AtomicU64,
 }
 
 impl Seldom {
-    /// The first line passes.
     pub fn new(env: Env) -> Self {
         Self { env, next_ms: AtomicU64::new(0) }
     }
 
-    /// True if a line may be written now.
+    /// Returns true if a line may be logged now.
     pub fn may(&self) -> bool {
         let now_ms = self.env.clock.monotonic_ms();
         let next_ms = self.next_ms.load(Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! kindred.session.v1.Session.
+//! The `kindred.session.v1.Session` service.
 
 use http::Extensions;
 use kindred_core::canonical::Canonical;
@@ -20,9 +20,8 @@ use crate::front::{Answered, Front, invalid, position_of, reply, unexpected};
 use crate::suspensions::{Unlinked, without_request};
 use crate::{validate, watch_account};
 
-/// What the person can do about a session that is suspended.
-const SUSPENDED: &str = "wait, and keep the credentials: the owner has unlinked this device while the account's home did not answer; \
-                         home decides as soon as it is back";
+/// Advice for the user of a suspended session.
+const SUSPENDED: &str = "keep the credentials and wait: the owner unlinked this device while the account's home region was unreachable";
 
 #[tonic::async_trait]
 impl pb::session_server::Session for Front {
@@ -121,7 +120,7 @@ impl Front {
         })
     }
 
-    /// Whoever shows a good token of a session has its device; nothing else is asked of a gateway.
+    /// A valid token is the only evidence required that the gateway is connected to the session's device.
     async fn acquire(&self, request: pb::AcquireConnectionRequest) -> Result<pb::AcquireConnectionReply, Failure> {
         let pb::AcquireConnectionRequest { token, gateway, continues, request_id } = request;
         let request = convert::request_id(&request_id, "request_id")?;
@@ -132,7 +131,7 @@ impl Front {
         let account = by.account().clone();
         let command = Command::Connect { account: account.clone(), session, gateway, continues };
         let mut submission = by.submission(command);
-        // Apart from the ids of whatever else is asked of the account: one by token anybody can compute who has the token.
+        // Use a separate request id namespace: anyone with the token can compute the id of a logout by token.
         let id = Canonical::new("kindred/connect/v1").bytes(session.as_bytes()).bytes(request.as_bytes()).digest();
         submission.envelope.request.0.copy_from_slice(&id.0[..RequestId::LEN]);
         match self.submit_account(&account, "", submission).await?.0 {
@@ -146,7 +145,7 @@ impl Front {
     }
 
     async fn unlink_one(&self, extensions: &Extensions, request: pb::UnlinkRequest) -> Answered<pb::UnlinkReply> {
-        // A device signs only whom it ends; what an operator knows of a key is not its to say.
+        // A device's signature does not cover `compromised`, so only operators may set it.
         if request.proof.is_some() && request.compromised {
             return Err(invalid("compromised"));
         }
@@ -178,7 +177,7 @@ impl Front {
             _ => return Err(unexpected()),
         };
         let set_version = tombstone.set_version;
-        // Not the tombstone's own index: an account that was imported brings those of another log.
+        // Not the tombstone's log index: for an imported account, that refers to another log.
         let log_index = committed.log_index;
         let position = position_of(&committed);
         let tombstone = Some(tombstone);
@@ -187,7 +186,7 @@ impl Front {
         Ok((reply, committed.nonce))
     }
 
-    /// Names what it ends: the sessions of the set_version read here. If the set changes in between, nothing ends.
+    /// The command names the `set_version` read here (I2), and ends nothing if the set has changed.
     async fn unlink_all_others(
         &self,
         extensions: &Extensions,
@@ -261,7 +260,7 @@ impl Front {
         };
         let advice = match &answer {
             Why::Ended(tombstone) => convert::what_now(tombstone.reason()),
-            Why::Active(_) => "nothing: this session is live; if an app says otherwise, renew its token",
+            Why::Active(_) => "this session is live; if an app reports otherwise, renew its token",
             Why::Suspended(_) => SUSPENDED,
         };
         Ok(pb::WhySignedOutReply { answer: Some(answer), advice: advice.to_owned(), set_version })

@@ -1,4 +1,4 @@
-//! What is on the companion's screen, a QR code or a code to type, and how it leads back to the ticket.
+//! Builds the QR payload or pairing code that a companion displays, and resolves a scanned or typed one to its ticket.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -16,16 +16,15 @@ use kindred_wire::status::Failure;
 
 use crate::front::{Asked, Front, invalid, unexpected};
 
-/// What a phone has read off the screen.
+/// What the approver scanned or typed.
 pub(crate) enum Shown {
-    /// The ref of a QR code; the ticket's id is its first part.
+    /// The reference from a QR code. It starts with the ticket id.
     Reference(TicketId, Vec<u8>),
-    /// A code that was typed.
     Code(Code),
 }
 
 impl Shown {
-    /// Exactly one of the two must be there.
+    /// Requires exactly one of `reference` and `code`.
     pub(crate) fn read(reference: &[u8], code: &str) -> Result<Self, Failure> {
         match (reference.is_empty(), code.is_empty()) {
             (true, false) => Ok(Self::Code(convert::code_in(code)?)),
@@ -38,7 +37,7 @@ impl Shown {
         }
     }
 
-    /// The arguments that the proof of ScanTicket covers.
+    /// The hash of the arguments that a `ScanTicket` proof signs.
     pub(crate) fn arguments(&self) -> Digest {
         match self {
             Self::Reference(_, reference) => scan(reference),
@@ -48,7 +47,7 @@ impl Shown {
 }
 
 impl Front {
-    /// The ticket that was read off the screen, and the submission that scans it as `scan` says.
+    /// Resolves `input` to a ticket and builds the submission that scans it.
     pub(crate) async fn scanning(
         &self,
         asked: &Asked,
@@ -59,7 +58,7 @@ impl Front {
             Shown::Reference(id, reference) => (*id, Command::Scan { ticket: *id, scan }, reference.clone()),
             Shown::Code(code) => {
                 let ticket = self.attached(asked, &scan, shown).await?;
-                // Whether it is right the ticket's leader finds out.
+                // The leader of the ticket's shard checks the code and fills in `tried` and `right`.
                 let command = Command::ScanCode { ticket, scan, tried: Digest([0; 32]), right: false };
                 (ticket, command, code.letters().to_vec())
             }
@@ -67,8 +66,8 @@ impl Front {
         Ok((id, Submission { reference: Some(reference), ..asked.submission(command) }))
     }
 
-    /// The latest CODE ticket of this account; if it takes no codes any more, its leader says why. Told to the account's own sessions only, so the proof is looked at
-    /// first; the ticket's leader looks at it again.
+    /// Finds the account's latest CODE ticket. If that ticket no longer accepts codes, its leader reports why. Only the
+    /// account's sessions may learn of it, so the proof is verified here as well as by the leader.
     async fn attached(&self, asked: &Asked, scan: &Scan, shown: &Shown) -> Result<TicketId, Failure> {
         if !self.verifies(&scan.approver_key, METHOD_SCAN, &asked.proof, &shown.arguments()) {
             return Err(Failure::new(Reason::ProofInvalid));
@@ -82,7 +81,7 @@ impl Front {
         }
     }
 
-    /// What the companion is to show now.
+    /// What the companion should display now.
     pub(crate) fn offered(&self, answer: &TicketAnswer) -> pb::Offered {
         let reference_ttl_ms = answer.reference_ttl_ms;
         match answer.ticket.method {
@@ -99,7 +98,7 @@ impl Front {
         }
     }
 
-    /// `kindred://link/1?r=<ref>&k=<device key>&g=<region>`; docs/encoding.md.
+    /// `kindred://link/1?r=<ref>&k=<device key>&g=<region>`. See `docs/reference/encoding.md`.
     fn qr_payload(&self, answer: &TicketAnswer) -> String {
         let reference = URL_SAFE_NO_PAD.encode(&answer.reference);
         let key = URL_SAFE_NO_PAD.encode(answer.ticket.device_key.as_bytes());

@@ -1,8 +1,8 @@
-//! The keys of tokens as this node knows them: read from the directory, opened if they sign and this node may have them. For the
-//! others whoever leads at home signs.
+//! This node's cache of the region keys in the directory shard. The node signs tokens with the active keys that it can
+//! decrypt, and otherwise asks a leader in the account's home region to sign.
 //!
-//! **Invariant:** what signs was a region's active key half an hour ago or later, so that no token outlives the key's
-//! publication (`core::limits`).
+//! **Invariant:** a signing key was its region's active key within the last 30 minutes, so no token outlives the key's
+//! publication (see `kindred_core::limits`).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,36 +22,34 @@ use kindred_wire::token;
 
 use crate::status_lists::OfShards;
 
-/// What the nearest replica has is looked at again after this long.
+/// How often the cache is refreshed from the nearest replica.
 const LOOK_EVERY_MS: u64 = 1_000;
-/// After this long a read counts as unanswered.
 const QUERY_WITHIN: Duration = Duration::from_secs(5);
 
-/// The keys at one point of the directory's log.
+/// The region keys at one point in the directory shard's log.
 pub(crate) struct Ring {
-    /// Those that a token may be signed with.
+    /// The public keys that verify tokens.
     pub(crate) set: KeySet,
-    /// All keys of the regions, as the directory keeps them.
+    /// All region keys, as stored.
     pub(crate) keys: RegionKeys,
-    /// Those that sign and open here.
+    /// The active token keys that this node can decrypt.
     signers: BTreeMap<RegionIndex, Signer>,
 }
 
 #[derive(Clone)]
 struct Held {
     ring: Arc<Ring>,
-    /// This node's monotonic clock when it was read.
+    /// Monotonic time of the read.
     read_at_ms: u64,
-    /// How old it may have been then.
+    /// The replica's staleness at that time.
     age_ms: u64,
-    /// Shard time then.
+    /// Shard time of the read.
     shard_time_ms: u64,
 }
 
-/// What a linearizable read has brought.
 type Brought = Result<Arc<Ring>, Failure>;
 
-/// Knows the keys, and signs.
+/// Caches the region keys and signs tokens.
 pub struct Signing {
     shards: Arc<dyn Shards>,
     env: Env,
@@ -59,15 +57,15 @@ pub struct Signing {
     issuer: Option<String>,
     names_lists: bool,
     held: Mutex<Option<Held>>,
-    /// When the latest linearizable read began, and what it brought; held while one is under way, so that all who wait share the
-    /// next one, a failure too.
+    /// The start time and result of the latest linearizable read. Locked during a read, so that all waiters share the
+    /// result of the next one, even a failure.
     confirmed: tokio::sync::Mutex<Option<(u64, Brought)>>,
-    /// When the nearest replica was last asked, whatever came of it.
+    /// Monotonic time of the last refresh attempt.
     looked_at_ms: AtomicU64,
     lists: OfShards,
 }
 
-/// For nodes that have no keys: whatever they give out is signed elsewhere.
+/// A vault for nodes without keys. Other nodes sign their tokens.
 pub struct NoVault;
 
 impl Vault for NoVault {
@@ -89,8 +87,8 @@ fn unavailable() -> Failure {
 }
 
 impl Signing {
-    /// `issuer` is what tokens have as `iss`; without one it follows from the cluster's id. `names_lists` if they are to name their
-    /// status lists, which must then be found under it.
+    /// `issuer` is the `iss` claim and defaults to a URL derived from the cluster id. If `has_status_lists` is set,
+    /// tokens reference status lists, which must be served under the issuer's URL.
     pub fn new(
         shards: Arc<dyn Shards>,
         env: Env,
@@ -112,17 +110,17 @@ impl Signing {
         })
     }
 
-    /// The keys, as old as they may be: good for checking what is signed by one that is among them.
+    /// The cached keys, which may be stale. Enough to verify a signature by any key among them.
     pub(crate) async fn ring(&self) -> Result<Arc<Ring>, Failure> {
         self.held().await.map(|held| held.ring)
     }
 
-    /// Version of the keys as this node saw them last; 0 if it has not yet.
+    /// The version of the cached keys, or 0 if there are none yet.
     pub(crate) fn known_version(&self) -> u64 {
         self.last().map_or(0, |held| held.ring.set.version)
     }
 
-    /// The keys as they are after this was called.
+    /// Reads the keys linearizably.
     pub(crate) async fn ring_now(&self) -> Result<Arc<Ring>, Failure> {
         let called_ms = self.now_ms();
         let mut confirmed = self.confirmed.lock().await;
@@ -135,12 +133,12 @@ impl Signing {
         brought
     }
 
-    /// The name of the key that signs for this region, and the keys that it is among.
+    /// Returns the key ring and the id of the region's active token key.
     pub(crate) async fn signer(&self, region: RegionIndex) -> Result<(Arc<Ring>, RegionKeyId), Failure> {
         let held = self.held().await?;
         let is_old = held.age_ms + self.now_ms().saturating_sub(held.read_at_ms) > SIGNER_AGE_MS_MAX;
         let active = |ring: &Ring| ring.keys.active(Purpose::Token, region).map(|key| key.id);
-        // A region's first key may be there since a moment ago.
+        // The region's first key may have just been created.
         let ring = match is_old || active(&held.ring).is_none() {
             true => self.ring_now().await?,
             false => held.ring,
@@ -149,8 +147,8 @@ impl Signing {
         Ok((ring, key))
     }
 
-    /// A JWT with the signature that it lacks, by the key that signs for this region: made here if this node has it, else by
-    /// whoever leads `shard`, one of the region's.
+    /// Signs a JWT with the region's active key: locally if this node has it, otherwise at the leader of `shard`, which
+    /// must be in that region.
     pub(crate) async fn signed(
         &self,
         ring: &Ring,
@@ -170,7 +168,7 @@ impl Signing {
         }
     }
 
-    /// Shard time of the directory, as far as this node knows.
+    /// Estimates the directory shard's current shard time.
     pub(crate) fn shard_time_ms(&self) -> u64 {
         self.last().map_or(0, |held| held.shard_time_ms + self.now_ms().saturating_sub(held.read_at_ms))
     }
@@ -187,7 +185,7 @@ impl Signing {
         &*self.shards
     }
 
-    /// Whether tokens name their status lists. Whoever cannot fetch the list that a token names refuses the token.
+    /// Whether tokens reference status lists. A verifier that cannot fetch a referenced list rejects the token.
     pub(crate) fn names_lists(&self) -> bool {
         self.names_lists
     }
@@ -207,7 +205,7 @@ impl Signing {
             if self.now_ms().saturating_sub(looked_at_ms) < LOOK_EVERY_MS {
                 return Ok(held.clone());
             }
-            // One caller waits for the look; the others go on with what is there.
+            // One caller refreshes while the others keep using the cache.
             self.looked_at_ms.store(self.now_ms(), Ordering::Relaxed);
         }
         self.read(Consistency::Local).await.or_else(|failure| before.ok_or(failure))

@@ -1,11 +1,9 @@
-//! The status lists of this node: what every shard here has ended, as bits, signed when somebody asks.
+//! Serves `GET /statuslists/SHARD/LIST`.
 //!
-//! ```text
-//!   GET /statuslists/SHARD/LIST ─► what has ended since the last look (Query::Revoked) ─► bits ─► signed, for a second
-//! ```
+//! On a request, the node applies the shard's new revocations to a bitmap, signs it and caches the result for a second.
 //!
-//! **Invariant:** a bit is set only by a revocation that names the session, and stays for as long as a token of the session may be good:
-//! a node that starts anew sets it again from revocations, which are kept for longer.
+//! **Invariant:** only a revocation of the session sets its bit, and the bit stays set while any of its tokens may be
+//! valid. After a restart the bitmap is rebuilt from revocations, which outlive tokens.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
@@ -22,40 +20,41 @@ use kindred_wire::status_list::{Ended, LIST_SESSIONS, MEDIA_TYPE};
 use crate::keys::Document;
 use crate::signing::Signing;
 
-/// A signed list is given out again for so long.
+/// How long a signed list is reused.
 const SIGNED_FOR_MS: u64 = 1_000;
-/// A node that has not heard of a shard's leader for longer gives out no lists of it: gateways go on with what they have.
+/// A replica staler than this serves no lists. Gateways keep using the copy they have.
 const AGE_MS_MAX: u64 = 5_000;
-/// No cache may give out an older list when a node refuses to give one: another node has a fresh one.
+/// No `stale-if-error`: if this node fails, another has a fresh list.
 const CACHED: &str = "public, max-age=10";
 
-/// The lists of one shard.
+/// The status lists of one shard.
 #[derive(Default)]
 pub(crate) struct Lists {
-    /// Everything up to this log index is in them.
+    /// Revocations up to this log index are applied.
     at: u64,
-    /// Those in which anybody has ended, or that were asked for lately.
+    /// The lists that have ended sessions or were requested recently.
     lists: BTreeMap<u64, List>,
 }
 
 #[derive(Default)]
 struct List {
     ended: Ended,
-    /// Shard time of the latest end.
+    /// Shard time of the latest revocation.
     ended_ms: u64,
-    /// With this node's monotonic clock then.
+    /// The cached document and the monotonic time when it was signed.
     signed: Option<(u64, Document)>,
 }
 
 impl Signing {
-    /// None if there is no such shard, or none in which sessions live.
+    /// Returns `None` if the shard or list does not exist, or the shard holds no sessions.
     pub(crate) async fn status_list(&self, shard: u32, list: u64) -> Result<Option<Document>, Failure> {
         let (map, id) = (self.shards().map(), ShardId(shard));
         let Some(region) = map.shards().into_iter().find(|(known, _)| *known == id).and_then(|(_, region)| region)
         else {
             return Ok(None);
         };
-        // Before the lock: without the directory this takes seconds, and whoever waits for the lock would wait for all of them.
+        // Before taking the lock: this takes seconds if the directory shard is down, and waiters would add up those
+        // delays.
         let (ring, key) = self.signer(region).await?;
         let of_shard = self.lists().lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default().clone();
         let mut lists = of_shard.lock().await;
@@ -75,8 +74,8 @@ impl Signing {
         Ok(Some(document))
     }
 
-    /// Takes over what has ended since the last look; for how long something may be missing. None if nobody can have a place in this
-    /// list yet.
+    /// Applies new revocations and returns the replica's staleness. Returns `None` if no session can be in this list
+    /// yet.
     async fn look_at_ended(&self, (shard, list): (ShardId, u64), lists: &mut Lists) -> Result<Option<u64>, Failure> {
         loop {
             let seen = self.query(shard, Query::Revoked(lists.at), Consistency::Local).await?;
@@ -86,7 +85,7 @@ impl Signing {
             if age_ms > AGE_MS_MAX {
                 return Err(Failure::new(Reason::ShardUnavailable));
             }
-            // What is no longer kept matters no more.
+            // Expired revocations can be skipped.
             let at = entries.last().map_or(last, |(log_index, _)| *log_index);
             for (_, revoked) in entries {
                 let ended = revoked.sessions.iter().map(|stub| stub.status_index).chain(revoked.places);
@@ -99,12 +98,13 @@ impl Signing {
             lists.at = lists.at.max(at);
             if lists.at >= last {
                 lists.lists.retain(|_, list| shard_time_ms < list.ended_ms + REVOCATION_TTL_MS);
-                // The next one may have begun at the leader, and a token name it. As far as is known here nobody in it has ended.
+                // The leader may already have started the next list and issued tokens for it, so serve that one too,
+                // empty.
                 return Ok((list <= places / LIST_SESSIONS + 1).then_some(age_ms));
             }
         }
     }
 }
 
-/// One lock for each shard, so that none waits for another.
+/// One lock per shard, so that shards do not block each other.
 pub(crate) type OfShards = std::sync::Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<Lists>>>>;

@@ -1,11 +1,10 @@
-//! Accounts whose home does not answer: what their phones have signed to end a session is held in another region, and the session is
-//! denied on the strength of it ([`kindred_core::suspension`]).
+//! Suspends a session when its primary unlinks it while the home region is unreachable (I23,
+//! [`kindred_core::suspension`]).
 //!
-//! ```text
-//!   Unlink ─► home ─ no answer for a while ─► this region's shard: Suspend ─► SUSPENDED, wherever a replica has heard of it
-//! ```
+//! Another region stores the signed unlink. Every node whose replica has it then reports the session as SUSPENDED.
 //!
-//! **Invariant:** a suspension is told as what it is, to its own session only. It is no sign-out, and SIGNED_OUT goes before it.
+//! **Invariant:** a suspension affects only the session that it names and is never reported as a sign-out. SIGNED_OUT
+//! takes precedence over it.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -31,29 +30,29 @@ use crate::front::{Asked, Front, position_of};
 use crate::metrics;
 use crate::validate::undetermined;
 
-/// Home has so long before anybody looks whether it is cut off. It may still answer then.
+/// How long to wait for the home region before checking whether it is unreachable. It may still answer afterwards.
 const HEARD_WITHIN: Duration = Duration::from_millis(700);
-/// A home of which nobody here has heard for so long is cut off; several elections fit in.
+/// A home region without contact for this long counts as unreachable. This allows for several elections.
 const SILENT_MS: u64 = 5_000;
-/// A silence that nobody has met with for so long is forgotten.
+/// A shard's failure record is reset after this long without another failure.
 const FORGOTTEN_MS: u64 = 60_000;
-/// What the nearest replica knows is there at once.
+/// Timeout for a read from the nearest replica.
 const READ_WITHIN: Duration = Duration::from_millis(300);
-/// The region that is to hold an unlink may take so long.
+/// Timeout for committing a suspension.
 const HELD_WITHIN: Duration = Duration::from_secs(3);
-/// Whoever has unlinked a session may ask for it again after this.
+/// Suggested delay before the caller retries an unlink that became a suspension.
 const RETRY_AFTER_MS: u64 = 5_000;
 
-/// What became of an Unlink.
+/// The result of an `Unlink`.
 #[allow(clippy::large_enum_variant)] // short-lived
 pub(crate) enum Unlinked {
-    /// Home has decided.
+    /// The home region decided.
     Decided(Outcome, Committed),
-    /// Home gives no answer, and the session is suspended. With the nonce for the next proof.
+    /// The home region is unreachable and the session is suspended. Includes the nonce for the next proof.
     Held(pb::UnlinkReply, Vec<u8>),
 }
 
-/// An account as a replica knows it, and how old that is.
+/// An account as read from a local replica, and its staleness.
 struct Known {
     home: RegionIndex,
     shard: ShardId,
@@ -62,13 +61,13 @@ struct Known {
     shard_time_ms: u64,
 }
 
-/// Shards that gave no answer: since when on this node's monotonic clock, and when that was noticed last. A replica may well hear from a
-/// leader that does not hear this node, so its age does not tell.
+/// For each shard that is not answering, the monotonic times of its first and latest failure. Replica age is not
+/// enough: in an asymmetric partition a replica still receives from a leader that this node cannot reach.
 #[derive(Default)]
 pub(crate) struct Silences(Mutex<BTreeMap<ShardId, (u64, u64)>>);
 
 impl Silences {
-    /// Another one at this moment: for how long there was no answer.
+    /// Records a failure and returns how long the shard has been failing.
     fn meet(&self, shard: ShardId, now_ms: u64) -> u64 {
         let mut silences = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (since_ms, met_ms) = silences.entry(shard).or_insert((now_ms, now_ms));
@@ -85,7 +84,8 @@ impl Silences {
 }
 
 impl Front {
-    /// Has the account's home end a session. Where that gives no answer, what the account's primary has signed is held elsewhere.
+    /// Ends a session in the account's home region. If that is unreachable and the primary signed the unlink, suspends
+    /// the session instead.
     pub(crate) async fn unlink_or_hold(&self, by: &By, hint: &str, command: Command) -> Result<Unlinked, Failure> {
         let submission = by.submission(command.clone());
         let mut home = pin!(self.submit_account(by.account(), hint, submission));
@@ -100,7 +100,7 @@ impl Front {
             Ok(answer) => answer,
             Err(_) => home.await,
         };
-        // Where it was found, if it was; its home may not be that which the caller knows.
+        // Prefer the cached home region, since the caller's hint may be stale.
         let home = || self.likely_shard(by.account(), "").or_else(|| self.likely_shard(by.account(), hint));
         if !is_silence(&answer)
             && let Some(shard) = home()
@@ -110,8 +110,8 @@ impl Front {
         answer.map(|(outcome, committed)| Unlinked::Decided(outcome, committed))
     }
 
-    /// `None` where nothing speaks for it: home was heard of lately, or somebody else asks than the account's primary, as it was known
-    /// last.
+    /// Tries to suspend the session. Returns `None` if the home region was recently reachable, the requester is not the
+    /// last known primary, or the suspension fails.
     async fn hold(
         &self,
         asked: &Asked,
@@ -144,14 +144,14 @@ impl Front {
                 };
                 Some(Ok(Unlinked::Held(reply, committed.nonce)))
             }
-            // The device signs it again, for this region; by then home may be back.
+            // The device signs again with this region's nonce. The home region may be back by then.
             Err(stale @ Rejection::NonceStale { .. }) => Some(Err(Failure::rejected(stale, None))),
             _ => None,
         }
     }
 
-    /// The account as the replicas here know it. The directory may be where home is: out of reach. A home that the account has left may
-    /// not have heard of that here, so the one in its latest home_epoch counts.
+    /// Reads the account from local replicas, since the directory shard may be unreachable too. A replica of a former
+    /// home region may still have a record, so the highest `home_epoch` wins.
     async fn known_here(&self, account: &AccountId) -> Option<Known> {
         let map = self.shards().map();
         let mut latest: Option<Known> = None;
@@ -168,7 +168,7 @@ impl Front {
         latest
     }
 
-    /// The region that holds what a home does not take: this one, or the one behind it where it is home itself.
+    /// The region that stores the suspension: this one, or the next one if this is the home region.
     fn holder(&self, home: RegionIndex) -> Option<RegionIndex> {
         let (here, regions) = (self.shards().region(), self.shards().map().regions.len());
         let next = (usize::from(home.0) + 1).checked_rem(regions).and_then(|next| u16::try_from(next).ok())?;
@@ -176,8 +176,8 @@ impl Front {
         (holder != home).then_some(holder)
     }
 
-    /// What home says of a session, but SUSPENDED for one that is and of which home does not say that it has ended. It need not say
-    /// anything then.
+    /// Returns the home region's verdict. A suspended session is SUSPENDED unless the home region promptly reports that
+    /// it has ended.
     pub(crate) async fn verdict_or_suspended(
         &self,
         (account, session): (&AccountId, &SessionId),
@@ -189,7 +189,7 @@ impl Front {
         reply.map(|reply| suspended(&suspension, reply))
     }
 
-    /// The same where home has spoken already.
+    /// Applies any suspension to a verdict that the home region has already given.
     pub(crate) async fn unless_suspended(
         &self,
         (account, session): (&AccountId, &SessionId),
@@ -201,7 +201,7 @@ impl Front {
         }
     }
 
-    /// What was read at home, or the suspension of that session where home gives no answer.
+    /// Returns the result of `read`, or the session's suspension if it has one and the home region does not answer.
     pub(crate) async fn unless_silent<T>(
         &self,
         (account, session): (&AccountId, Option<&SessionId>),
@@ -218,7 +218,7 @@ impl Front {
         }
     }
 
-    /// That of this session, as far as the replicas here know.
+    /// The session's suspension, according to the local replicas.
     pub(crate) async fn suspension(&self, account: &AccountId, session: &SessionId) -> Option<pb::Suspension> {
         let is_it = |suspension: &pb::Suspension| suspension.session == session.as_bytes();
         #[cfg(kindred_mutants)]
@@ -227,15 +227,15 @@ impl Front {
         self.suspensions(account).await.into_iter().find(is_it)
     }
 
-    /// Those on which home has yet to decide.
+    /// The suspensions that the home region has not decided yet.
     pub(crate) async fn undecided(&self, account: &AccountId) -> Vec<pb::Suspension> {
         let mut all = self.suspensions(account).await;
         all.retain(|suspension| !suspension.request_id.is_empty());
         all
     }
 
-    /// All of an account, whichever region holds them. One of which nobody here has heard for as long as gateways would go by it holds
-    /// nobody any more: it may be lost, and then it lifts nothing.
+    /// The account's suspensions from all regions. Ignores a replica that is staler than a gateway would accept: its
+    /// region may be gone, and then the suspension would never be lifted.
     pub(crate) async fn suspensions(&self, account: &AccountId) -> Vec<pb::Suspension> {
         let (holding, map) = (self.shards().suspending(), self.shards().map());
         let mut all = Vec::new();
@@ -256,8 +256,8 @@ impl Front {
     }
 }
 
-/// As others than the owner are told of it. Whoever knows the request id could use it up at home, with something that is refused there,
-/// before the unlink arrives.
+/// Removes the request id, for callers other than the owner. Anyone who knew it could spend it on a rejected command in
+/// the home region before the unlink arrives.
 pub(crate) fn without_request(suspension: pb::Suspension) -> pb::Suspension {
     pb::Suspension { request_id: Bytes::new(), ..suspension }
 }
@@ -271,7 +271,7 @@ fn told(held: &Suspension, now_ms: u64, region: &str) -> pb::Suspension {
     }
 }
 
-/// VALID and doubts give way to the suspension; all else stands.
+/// Replaces VALID and UNDETERMINED with SUSPENDED. Other verdicts are unchanged.
 fn suspended(suspension: &pb::Suspension, reply: pb::ValidateReply) -> pb::ValidateReply {
     let session = match reply.verdict {
         Some(Verdict::Valid(valid)) => valid.session,
@@ -286,7 +286,7 @@ fn suspended(suspension: &pb::Suspension, reply: pb::ValidateReply) -> pb::Valid
     pb::ValidateReply { verdict: Some(verdict), ..reply }
 }
 
-/// Nobody has answered, or nobody knows.
+/// Returns true if the shard was unavailable or the outcome is unknown.
 fn is_silence<T>(answer: &Result<T, Failure>) -> bool {
     answer.as_ref().is_err_and(|failure| matches!(failure.reason, Reason::ShardUnavailable | Reason::OutcomeUnknown))
 }
@@ -313,7 +313,7 @@ mod tests {
     fn a_silence_lasts_until_there_is_an_answer_or_nobody_has_met_with_it_for_long() {
         let (silences, shard) = (Silences::default(), ShardId(100));
         assert_eq!([0, 3_000, 50_000].map(|now_ms| silences.meet(shard, now_ms)), [0, 3_000, 50_000]);
-        assert_eq!(silences.meet(ShardId(200), 50_000), 0, "each by itself");
+        assert_eq!(silences.meet(ShardId(200), 50_000), 0, "shards are tracked separately");
         assert_eq!(silences.meet(shard, 50_001 + FORGOTTEN_MS), 0);
         silences.end(shard);
         assert_eq!(silences.meet(shard, 51_000 + FORGOTTEN_MS), 0);

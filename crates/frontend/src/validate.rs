@@ -1,7 +1,7 @@
-//! Verdicts on sessions: one at a time, and many on a stream.
+//! Session validation: `Validate` and the batched `ValidateStream`.
 //!
-//! **Invariant:** SIGNED_OUT comes only from a committed tombstone or its stub. No answer, an unknown session, a replica
-//! that is behind: all are UNDETERMINED.
+//! **Invariant:** SIGNED_OUT comes only from a committed tombstone or its stub (I9). An unreachable shard, an unknown
+//! session and a lagging replica all give UNDETERMINED.
 
 use std::collections::BTreeMap;
 
@@ -21,15 +21,15 @@ use tonic::{Status, Streaming};
 
 use crate::front::{Front, invalid};
 
-/// Messages of one stream that are worked on at once. The next one is not read before the first of them is answered.
+/// Batches in flight per stream. At the limit, the next one is not read until the oldest is answered.
 const BATCHES_AT_ONCE: usize = 8;
-/// Questions of one message that are asked one by one at once, since nobody knew where their accounts live.
+/// Concurrency for the items of a batch that must be validated individually: tokens, and accounts with an unknown home
+/// region.
 const SINGLES_AT_ONCE: usize = 16;
 
-/// Answers to the messages of one stream.
 pub(crate) type Replies = BoxStream<'static, Result<pb::ValidateStreamReply, Status>>;
 
-/// Answers message by message, in order; the first one that is no question ends the stream.
+/// Answers each batch in order. An invalid batch ends the stream.
 pub(crate) fn replies(front: Front, messages: Streaming<pb::ValidateStreamRequest>) -> Replies {
     let answered = messages.map_ok(move |message| {
         let front = front.clone();
@@ -38,18 +38,18 @@ pub(crate) fn replies(front: Front, messages: Streaming<pb::ValidateStreamReques
     answered.try_buffered(BATCHES_AT_ONCE).boxed()
 }
 
-/// A question whose ids can be.
+/// A batch item with well-formed ids.
 struct Asked {
     account: AccountId,
     session: SessionId,
     min_set_version: u64,
     min_position: Option<pb::ShardPosition>,
-    /// Its place in the message.
+    /// Index in the batch.
     at: usize,
 }
 
 impl Front {
-    /// A malformed request is refused; everything else is a verdict.
+    /// Fails only for a malformed request. Every other outcome is a verdict.
     pub(crate) async fn verdict(&self, request: pb::ValidateRequest) -> Result<pb::ValidateReply, Failure> {
         match request.token.is_empty() {
             true => self.verdict_of_ids(request).await,
@@ -79,7 +79,8 @@ impl Front {
         if let Some(later) = later {
             answer = self.query_account(account, &later, query.clone(), level).await;
         }
-        // A place in a shard that has got or given the account's slot says nothing about how far a replica of this one is.
+        // After a slot migration, a position in the other shard says nothing about this replica's progress, so read
+        // linearizably.
         if let (Consistency::Local, Ok((home, seen)), Some(min)) = (level, &answer, request.min_position)
             && min.shard != seen.shard.0
             && self.shards().map().home(ShardId(min.shard)).is_none_or(|of| of == *home)
@@ -105,13 +106,13 @@ impl Front {
         let read = Read::from(&observed);
         let min_set_version = min_version(shard, read, request.min_position, request.min_set_version);
         let (brief, record) = split(status);
-        // Whoever is locked out is there all the same.
+        // A session of a locked account still counts as active.
         record.into_iter().for_each(|record| self.saw_record(shard, account, record));
         Ok(told((shard, read), brief, record, *set_version, min_set_version))
     }
 
-    /// The region that a place in a log speaks of, if the account may live there and was found in another one. It may have moved since,
-    /// and a replica of its old home need not have heard of that; one of the new home has.
+    /// Returns the region that `min` refers to, if the account could be there but was found in another. After a
+    /// migration, a replica of the former home region may be unaware of it.
     fn another_home(&self, account: &AccountId, found: RegionIndex, min: Option<pb::ShardPosition>) -> Option<String> {
         let (min, map) = (min?, self.shards().map());
         let is_there = |home: &RegionIndex| map.account(*home, account).is_some_and(|shard| shard.0 == min.shard);
@@ -163,10 +164,10 @@ impl Front {
         Ok(pb::ValidateStreamReply { batch: message.batch, replies })
     }
 
-    /// Those that are suspended; whoever is asked about alone is looked at there.
+    /// Applies suspensions to the batched replies. Items validated individually get their own check.
     async fn suspend(&self, questions: &[pb::Question], replies: &mut [pb::ValidateReply]) {
         let asked = questions.iter().enumerate().filter(|(_, question)| question.token.is_empty());
-        // All at once: a region that holds some and gives no answer is waited for once.
+        // Run concurrently, so that an unresponsive shard costs only one timeout.
         let looked = asked.filter_map(|(at, question)| asked_by_ids(at, question)).map(|asked| {
             let reply = std::mem::take(&mut replies[asked.at]);
             async move { (asked.at, self.unless_suspended((&asked.account, &asked.session), reply).await) }
@@ -194,7 +195,7 @@ impl Front {
         self.saw(shard, there.map(|(asked, _)| (&asked.account, &asked.session)));
     }
 
-    /// By way of the directory, as [`Front::verdict`].
+    /// Validates one item as a unary call would, consulting the directory shard if necessary.
     async fn alone(&self, request: pb::ValidateRequest) -> pb::ValidateReply {
         self.bulk().pass().await;
         match self.verdict(request).await {
@@ -229,7 +230,7 @@ fn by_token(question: &pb::Question) -> pb::ValidateRequest {
     }
 }
 
-/// What was read: how old it was, at which shard time, and up to which log index.
+/// How fresh a read was.
 #[derive(Clone, Copy)]
 struct Read {
     age_ms: u64,
@@ -244,8 +245,8 @@ impl From<&Observed> for Read {
     }
 }
 
-/// The set_version that an answer must not be behind. If what was read lies before `min`, a place in the log of the same shard,
-/// it is one that no set has: only an end that was read stands then.
+/// The minimum `set_version` that the answer must have. If the read is behind `min` in the same shard, returns
+/// `u64::MAX`, so that only a sign-out is conclusive.
 fn min_version(shard: ShardId, read: Read, min: Option<pb::ShardPosition>, min_set_version: u64) -> u64 {
     let min = min.filter(|min| min.shard == shard.0).and_then(|min| min.position);
     let is_behind = min.is_some_and(|position| position.log_index > read.applied_index);
@@ -267,7 +268,7 @@ fn asked_by_ids(at: usize, question: &pb::Question) -> Option<Asked> {
     Some(Asked { account, session, min_set_version, min_position, at })
 }
 
-/// Puts a shard's answers in their places; returns the questions about accounts that do not live there.
+/// Writes a shard's answers into `replies`. Returns the items whose accounts are not on that shard.
 fn put(
     replies: &mut [pb::ValidateReply],
     shard: ShardId,
@@ -300,7 +301,7 @@ fn put(
     elsewhere
 }
 
-/// A status and the record in it.
+/// Splits a status into its summary and its session record.
 fn split(status: &SessionStatus) -> (Brief, Option<&Session>) {
     match status {
         SessionStatus::Active(session) => (Brief::Active { connection: session.connection_number() }, Some(session)),
@@ -311,7 +312,7 @@ fn split(status: &SessionStatus) -> (Brief, Option<&Session>) {
     }
 }
 
-/// What a shard's answer says of a session.
+/// Builds the reply for a session's status.
 fn told(
     (shard, read): (ShardId, Read),
     brief: Brief,

@@ -1,7 +1,7 @@
-//! Verdicts on whoever shows a token: the token is checked, then its session is asked about like any other.
+//! Validation by token: verifies the token, then validates its session by id.
 //!
-//! **Invariant:** what is wrong with a token never becomes a sign-out. SIGNED_OUT comes from the session that a token names,
-//! and only a token that one of our keys has signed names one.
+//! **Invariant:** a token error never becomes a sign-out. SIGNED_OUT comes only from the session named by a token with
+//! a valid signature.
 
 use kindred_core::canonical::Canonical;
 use kindred_core::id::{DeviceKey, RequestId, SessionId};
@@ -51,13 +51,14 @@ impl Front {
         Ok(pb::ValidateReply { verdict, subject: Some(subject.into()), ..reply })
     }
 
-    /// Whoever shows a good token may end its session, and nothing else. The same token makes the same request.
+    /// Authenticates the bearer of a valid token for its own session. The request id is derived from the token, so a
+    /// retry is idempotent.
     pub(crate) async fn by_token(&self, token: &str) -> Result<(By, SessionId), Failure> {
         let invalid = || Failure::new(Reason::ProofInvalid);
         let claims = self.claims(token).await?.map_err(|_| invalid())?;
         let (_, account, _) = self.account_for(Some(&claims.session), &claims.account, &claims.region).await?;
         let held = account.sessions.iter().find(|session| session.id == claims.session);
-        // Of a session that has ended the tombstone is told: by the command, which finds it.
+        // An ended session passes this check, so that the command can return its tombstone.
         let is_rotated = held.is_some_and(|session| thumbprint(&session.device_key) != claims.holder);
         if is_rotated || claims.is_expired(self.env().clock.wall_ms() / 1_000) {
             return Err(invalid());
@@ -68,8 +69,8 @@ impl Front {
         Ok((By::Holder { session: claims.session, account: claims.account, request }, claims.session))
     }
 
-    /// What the token says, or what is wrong with it. That its key is unknown is said only once the directory has been asked:
-    /// this node may have heard of a new key later than the device.
+    /// Verifies a token. Before it reports an unknown key, it rereads the keys linearizably, because this node's cache
+    /// may predate the token.
     pub(crate) async fn claims(&self, token: &str) -> Result<Result<Claims, Problem>, Failure> {
         let read = verify(token, &self.signing().ring().await?.set);
         if read != Err(Problem::Key) {
@@ -78,7 +79,7 @@ impl Front {
         Ok(verify(token, &self.signing().ring_now().await?.set))
     }
 
-    /// A live session's token may still have had its time.
+    /// Returns STALE if a live session's token has expired or predates a device key rotation.
     fn renewed_in_time(&self, claims: &Claims, valid: pb::Valid) -> Verdict {
         let key = valid.session.as_ref().and_then(|session| DeviceKey::from_slice(&session.device_key));
         if key.is_none_or(|key| thumbprint(&key) != claims.holder) {
@@ -99,7 +100,7 @@ fn stale(problem: Problem) -> Verdict {
     Verdict::Stale(pb::Stale { problem: problem.proto().into() })
 }
 
-/// The verdict on a token that names nobody for certain.
+/// The verdict for a token that does not reliably identify a session.
 fn told(problem: Problem) -> pb::ValidateReply {
     #[cfg(kindred_mutants)]
     if problem == Problem::Key && kindred_core::mutants::is("token-unknown-is-signed-out") {

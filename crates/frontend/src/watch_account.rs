@@ -1,5 +1,5 @@
-//! WatchAccount: every membership change after a version, in order and without gaps; whatever else changed, as it now is;
-//! requests to be linked by code ([`crate::watch_requests`]).
+//! `WatchAccount`: streams every membership change after a version, in order and without gaps. It also sends the
+//! current state after any other change, and requests to link by code.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -21,38 +21,34 @@ use tonic::Status;
 use crate::front::{Front, unexpected};
 use crate::watch_requests::Requests;
 
-/// What the rpc returns.
 pub(crate) type Events = Pin<Box<dyn Stream<Item = Result<pb::WatchAccountReply, Status>> + Send>>;
 
-/// Silence is broken this often.
 pub(crate) const HEARTBEAT_MS: u64 = 30_000;
-/// News may be missed while a leader changes; look again after this long in any case.
+/// Fallback poll interval, since a notification can be missed during a leader change.
 const LOOK_AGAIN_MS: u64 = 5_000;
-/// Reads may fail this often in a row before the caller is told to resume elsewhere.
+/// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
 
 struct Watch {
     front: Front,
     account: AccountId,
     shard: ShardId,
-    // Last version told.
+    // The last `set_version` sent.
     version: u64,
-    // Last record_version told.
+    // The last `record_version` sent.
     records: u64,
-    // Read and not yet told; at most CHANGES_KEPT.
+    // Changes read but not yet sent; at most `CHANGES_KEPT`.
     pending: VecDeque<SetChange>,
     heartbeat_due_ms: u64,
     requests: Requests,
     over: bool,
 }
 
-/// What a look found.
 enum Seen {
     Account(Box<Account>, Vec<SetChange>),
     Deleted(Deletion),
 }
 
-/// Finds the account, then follows it.
 pub(crate) async fn watch(front: Front, request: pb::WatchAccountRequest) -> Result<Events, Failure> {
     let account = convert::account_id(&request.account, "account")?;
     let query = Query::Account(account.clone());
@@ -64,7 +60,7 @@ pub(crate) async fn watch(front: Front, request: pb::WatchAccountRequest) -> Res
         Answer::Account(None) => return Err(Failure::new(Reason::AccountNotFound)),
         _ => return Err(unexpected()),
     };
-    // A version that we never gave: another cluster's, or one that a recovery lost. To go on from there would alias.
+    // The version is from another cluster or was lost in a recovery. Resuming would confuse it with a different change.
     if request.from_set_version > current {
         return Err(Failure::new(Reason::SetVersionConflict).with("current", current));
     }
@@ -106,7 +102,7 @@ impl Watch {
                 self.version = change.version;
                 return Ok(Event::Change(convert::change(&change)));
             }
-            // Listen before looking, or what happens in between is missed.
+            // Subscribe before reading, or a change in between would be missed.
             let aggregate = Aggregate::Account(self.account.clone());
             let changed = self.front.shards().changed(self.shard, aggregate, LOOK_AGAIN_MS);
             let before = self.shard;
@@ -116,7 +112,7 @@ impl Watch {
                     return Ok(Event::Deleted(pb::AccountDeleted { set_version, log_index }));
                 }
             };
-            // It lives elsewhere since; what changes there has to be listened for there.
+            // The account has migrated. Subscribe to its new shard.
             if self.shard != before {
                 continue;
             }
@@ -153,7 +149,7 @@ impl Watch {
         }
     }
 
-    /// Reads, patiently: a shard without a leader says nothing about the account. Follows the account to another home.
+    /// Reads the account's changes, retrying transient failures and following migrations.
     async fn look(&mut self) -> Result<Seen, Failure> {
         let mut failures = 0;
         loop {

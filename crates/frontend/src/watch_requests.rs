@@ -1,5 +1,5 @@
-//! The part of WatchAccount that tells of requests to be linked by code: a notice, which changes no session. It is told as
-//! the nearest replica knows it, and a replica that cannot say is not asked twice; the account's changes go first.
+//! The `WatchAccount` events for requests to link by code. They change no session and are best effort: they come from
+//! the nearest replica, a failed read is not retried, and membership changes are sent first.
 
 use kindred_core::code::Standing;
 use kindred_core::command::{Answer, CodeAnswer, Query};
@@ -11,7 +11,7 @@ use kindred_wire::shards::Consistency;
 
 use crate::front::Front;
 
-/// What one watch has told of an account's requests.
+/// Tracks which link request a watch has announced.
 pub(crate) struct Requests {
     front: Front,
     account: AccountId,
@@ -24,14 +24,13 @@ impl Requests {
         Self { front, account, shard, told: None }
     }
 
-    /// They are told of by this shard from now on.
     pub(crate) fn at(&mut self, shard: ShardId) {
         self.shard = shard;
     }
 
-    /// What the watcher does not know yet. A newer request is told after the older one is said to be over.
+    /// Returns the next event, if any. The end of one request is sent before the start of the next.
     pub(crate) async fn news(&mut self) -> Option<Event> {
-        // Whoever watches was woken by this very replica, so it has what there is to tell.
+        // A local read suffices, because this replica woke the watcher.
         let query = Query::Code(self.account.clone());
         let code = match self.front.query(self.shard, query, Consistency::Local).await {
             Ok(observed) => match observed.answer {

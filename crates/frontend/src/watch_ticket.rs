@@ -1,5 +1,5 @@
-//! WatchTicket: the ticket's present state and every later one, as events. The stream pulls: nothing runs or is buffered
-//! while nobody reads, and a caller that goes away takes everything with it.
+//! `WatchTicket`: streams the ticket's current state and each later one. The stream is pull-based: nothing runs or is
+//! buffered while the client is not reading, and a disconnect frees everything.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -21,19 +21,18 @@ use tonic::Status;
 use crate::approve::{POINT_SETTLED, linked};
 use crate::front::{Answered, Front, invalid};
 
-/// What the rpc returns.
 pub(crate) type Events = Pin<Box<dyn Stream<Item = Result<pb::WatchTicketReply, Status>> + Send>>;
 
-/// News may be missed while a leader changes; look again after this long in any case.
+/// Fallback poll interval, since a notification can be missed during a leader change.
 const LOOK_AGAIN_MS: u64 = 1_000;
-/// Reads may fail this often in a row before the caller is told to resume elsewhere.
+/// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
-/// Looks at one ticket by one call: a ticket outlives its deadline only while its shard has no leader.
+/// Maximum polls per call. A ticket outlives its deadline only while its shard has no leader.
 const LOOKS_MAX: u32 = 3_600;
-/// The first token may take this long; without it LINKED is told all the same.
+/// Timeout for issuing the first token. After it, LINKED is sent without one.
 const TOKEN_WITHIN: Duration = Duration::from_secs(1);
 
-/// What was shown last; an event is due when this changes.
+/// The last state sent. An event is due when it changes.
 #[derive(PartialEq)]
 enum Shown {
     Nothing,
@@ -53,13 +52,13 @@ struct Watch {
     looks: u32,
 }
 
-/// Checks who looks, then follows the ticket.
+/// Authenticates the watcher and starts the stream.
 pub(crate) async fn watch(front: Front, request: pb::WatchTicketRequest) -> Answered<Events> {
     let ticket = convert::ticket_id(&request.ticket, "ticket")?;
     let (answer, applied_index) = front.read_unless_lost(&ticket).await?;
     let (by_device, next) = match request.access.ok_or_else(|| invalid("access"))? {
         Access::WatchSecret(secret) => {
-            // A secret from a key that is gone proves nothing; the device can still sign.
+            // Without the ticket key the watch secret cannot be checked. The device can still use a proof.
             if answer.is_keyless || !bool::from(answer.watch_secret.as_bytes().ct_eq(&secret)) {
                 return Err(Failure::new(Reason::ProofInvalid));
             }
@@ -72,7 +71,7 @@ pub(crate) async fn watch(front: Front, request: pb::WatchTicketRequest) -> Answ
             if named || !front.verifies(key, METHOD_WATCH, &proof, &watch_arguments(&ticket)) {
                 return Err(Failure::new(Reason::ProofInvalid));
             }
-            // What it opens is the device's alone: a recorded proof must not open it again.
+            // A proof unlocks the envelope and token, so check the nonce to prevent a replay.
             (true, front.fresh(front.ticket_shard(&ticket)?, &proof.nonce).await?)
         }
     };
@@ -86,13 +85,13 @@ pub(crate) async fn watch(front: Front, request: pb::WatchTicketRequest) -> Answ
 }
 
 impl Watch {
-    /// The next event; `None` after the terminal one.
+    /// Returns the next event, or `None` after the terminal one.
     async fn next(&mut self) -> Option<Result<pb::WatchTicketReply, Status>> {
         if self.shown == Shown::Terminal {
             return None;
         }
         loop {
-            // Listen before looking, or what happens in between is missed.
+            // Subscribe before reading, or a change in between would be missed.
             let aggregate = Aggregate::Ticket(self.ticket);
             let changed =
                 self.front.shards().changed(self.front.ticket_shard(&self.ticket).ok()?, aggregate, LOOK_AGAIN_MS);
@@ -110,7 +109,7 @@ impl Watch {
                     ticket_version: answer.ticket.version,
                 }));
             }
-            // A ref leaves the screen without anything being written.
+            // The displayed reference rotates without a write, so wake on a timer.
             let rotates = Duration::from_millis(match answer.ticket.state {
                 TicketState::Open => answer.reference_ttl_ms.max(50),
                 _ => LOOK_AGAIN_MS,
@@ -122,7 +121,7 @@ impl Watch {
         }
     }
 
-    /// Reads the ticket, patiently: a shard without a leader says nothing about it.
+    /// Reads the ticket, retrying transient failures.
     async fn look(&mut self) -> Result<(TicketAnswer, u64), Failure> {
         if let Some(seen) = self.seen.take() {
             return Ok(seen);
@@ -147,10 +146,10 @@ impl Watch {
         }
     }
 
-    /// The event that tells of this state, unless it was told already.
+    /// Returns the event for this state, unless it was already sent.
     async fn step(&mut self, answer: &TicketAnswer, applied_index: u64) -> Option<Event> {
         let (shown, event) = match &answer.ticket.state {
-            // Nobody can read it off the screen any more.
+            // The ticket key is gone, so the ticket can no longer be scanned.
             TicketState::Open if answer.is_keyless => refused(Failure::new(Reason::NewTicket)),
             TicketState::Open => {
                 (Shown::Reference(answer.reference.clone()), Event::Offered(self.front.offered(answer)))
@@ -161,7 +160,7 @@ impl Watch {
                 self.front.reach(POINT_SETTLED, account, applied_index).await;
                 let envelope = self.by_device.then_some(envelope.as_slice());
                 let token = match self.by_device {
-                    // It can be had by RenewToken as well; whoever is linked must hear of it.
+                    // Best effort: LINKED must be delivered, and the device can get a token from `RenewToken`.
                     true => {
                         let token = self.front.first_token(account, &receipt.session);
                         tokio::time::timeout(TOKEN_WITHIN, token).await.ok().flatten()
@@ -170,7 +169,8 @@ impl Watch {
                 };
                 (Shown::Terminal, Event::Linked(pb::Linked { token, ..linked(account, receipt, envelope) }))
             }
-            // Its key was linked through a ticket of which it never heard the end, and this is how it finds that session.
+            // The device key was linked through an earlier ticket whose result the device missed. Name the account, so
+            // that it can find that session.
             TicketState::Refused { account, reason: reason @ Rejection::DeviceKeyAlreadyLinked { .. } }
                 if self.by_device =>
             {

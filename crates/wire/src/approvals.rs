@@ -1,4 +1,4 @@
-//! Answers of ApproveStream: each holds what ApproveTicket has in its reply, its status and its metadata.
+//! Encodes the reply, status and metadata of an `ApproveTicket` call as one `ApproveStream` answer.
 
 use bytes::Bytes;
 use tonic::{Response, Status};
@@ -8,7 +8,7 @@ use crate::pb::pairing::v1 as pb;
 use crate::pb::pairing::v1::approval_answer::Result as Told;
 use crate::status::{Failure, from_details};
 
-/// What became of the approval of that number: a reply with the nonce for the next proof, or a refusal.
+/// Encodes the result of approval `number`: a reply with the nonce for the next proof, or a failure.
 pub fn answer(number: u64, answered: Result<(pb::ApproveTicketReply, Vec<u8>), Failure>) -> pb::ApprovalAnswer {
     let (told, nonce) = match answered {
         Ok((reply, nonce)) => (Told::Reply(reply), Bytes::from(nonce)),
@@ -17,12 +17,12 @@ pub fn answer(number: u64, answered: Result<(pb::ApproveTicketReply, Vec<u8>), F
     pb::ApprovalAnswer { number, result: Some(told), nonce }
 }
 
-/// The answer as ApproveTicket would have given it.
+/// Decodes an answer into the result that `ApproveTicket` would have returned.
 pub fn answered(answer: pb::ApprovalAnswer) -> Result<Response<pb::ApproveTicketReply>, Status> {
     match answer.result {
         Some(Told::Reply(reply)) => Ok(nonce::reply(reply, &answer.nonce)),
         Some(Told::Status(details)) => Err(from_details(details)),
-        None => Err(Status::unknown("an answer that says nothing")),
+        None => Err(Status::unknown("approval answer has neither a reply nor a status")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Whole accounts ⇄ protobuf, for export and import. Nothing that a stored account has may get lost on the way.
+//! Lossless conversion between complete accounts and protobuf, for export and import.
 
 use bytes::Bytes;
 use kindred_core::bundle::Bundle;
@@ -13,7 +13,6 @@ use crate::convert::{
 };
 use crate::pb::{admin::v1 as admin, session::v1 as session};
 
-/// An account for the wire.
 pub fn bundle(bundle: &Bundle, home_region: String) -> admin::AccountBundle {
     let account = &bundle.account;
     let linked = bundle.linked.iter().map(|(ticket, receipt)| admin::LinkedTicket {
@@ -51,8 +50,8 @@ pub fn bundle(bundle: &Bundle, home_region: String) -> admin::AccountBundle {
     }
 }
 
-/// The same from the wire, with `home` for its home. Fields are checked each by itself; whether they fit together is
-/// [`Bundle::check`]'s to say.
+/// Decodes a bundle with `home` as its home region. Validates each field separately; [`Bundle::check`] validates their
+/// consistency.
 pub fn bundle_in(bundle: admin::AccountBundle, home: RegionIndex) -> Decoded<Bundle> {
     let linked = bundle.linked.into_iter().map(|linked| -> Decoded<(TicketId, _)> {
         Ok((ticket_id(&linked.ticket, "linked.ticket")?, receipt_in(linked.receipt)?))
@@ -88,7 +87,6 @@ pub fn bundle_in(bundle: admin::AccountBundle, home: RegionIndex) -> Decoded<Bun
     })
 }
 
-/// A session, whole.
 pub fn session_in(record: session::SessionRecord) -> Decoded<Session> {
     Ok(Session {
         id: session_id(&record.session, "session.session")?,
@@ -120,7 +118,6 @@ pub fn session_in(record: session::SessionRecord) -> Decoded<Session> {
     })
 }
 
-/// What is left of a tombstone.
 pub fn stub_in(stub: session::Tombstone) -> Decoded<Stub> {
     let reason = end_reason_in(stub.reason())?;
     let session = stub.session.unwrap_or_default();
@@ -133,7 +130,6 @@ pub fn stub_in(stub: session::Tombstone) -> Decoded<Stub> {
     })
 }
 
-/// A tombstone, whole.
 pub fn tombstone_in(tombstone: session::Tombstone) -> Decoded<Tombstone> {
     use session::tombstone::Actor as By;
     let reason = end_reason_in(tombstone.reason())?;
@@ -155,7 +151,6 @@ pub fn tombstone_in(tombstone: session::Tombstone) -> Decoded<Tombstone> {
     })
 }
 
-/// Why a session has ended.
 pub fn end_reason_in(reason: session::EndReason) -> Decoded<EndReason> {
     Ok(match reason {
         session::EndReason::UserUnlinkedFromPrimary => EndReason::UserUnlinkedFromPrimary,
@@ -172,13 +167,13 @@ pub fn end_reason_in(reason: session::EndReason) -> Decoded<EndReason> {
     })
 }
 
-/// A place in the order of accounts; none is the beginning.
+/// Decodes an export cursor into a shard id and the last account exported. `None` starts from the beginning.
 pub fn cursor_in(cursor: Option<admin::Cursor>) -> Decoded<(u32, Option<AccountId>)> {
     let cursor = cursor.unwrap_or_default();
     Ok((cursor.shard, optional(&cursor.account, |id| account_id(id, "after.account"))?))
 }
 
-/// The request id of one account's import: the same whenever that file is imported.
+/// Derives the request id for importing one account, so that importing the same file twice is idempotent.
 pub fn import_request(export_id: &[u8], account: &[u8]) -> RequestId {
     let digest =
         kindred_core::canonical::Canonical::new("kindred/import-request/v1").bytes(export_id).bytes(account).digest();
@@ -191,7 +186,7 @@ fn optional<T>(bytes: &Bytes, decode: impl FnOnce(&[u8]) -> Decoded<T>) -> Decod
     if bytes.is_empty() { Ok(None) } else { decode(bytes).map(Some) }
 }
 
-/// Ids of sessions in hexadecimal, by comma.
+/// Formats session ids as comma-separated hex.
 pub fn named<'a>(sessions: impl IntoIterator<Item = &'a SessionId>) -> String {
     sessions.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }

@@ -1,15 +1,15 @@
-//! Who is behind a connection: the role and the name that its certificate proves.
+//! The authenticated peer of a connection: the role and name in its certificate.
 
 use std::sync::Arc;
 
-/// What a caller may do is a matter of its role; the table of methods and roles is the frontend's.
+/// A caller's role. The frontend's authorization table maps each RPC method to the roles that may call it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// A server process of the cluster.
+    /// A server process in the cluster.
     Node,
-    /// The operator's edge process that calls for devices.
+    /// An edge process that makes calls on behalf of devices.
     Gateway,
-    /// A person or program that runs the service.
+    /// A person or program that administers the service.
     Operator,
 }
 
@@ -17,7 +17,7 @@ impl Role {
     /// Every role.
     pub const ALL: [Self; 3] = [Self::Node, Self::Gateway, Self::Operator];
 
-    /// As it stands in identities and configuration.
+    /// The role's name in SPIFFE ids and configuration.
     pub fn name(self) -> &'static str {
         match self {
             Self::Node => "node",
@@ -26,29 +26,29 @@ impl Role {
         }
     }
 
-    /// The role of that name.
+    /// Parses a name returned by [`Self::name`].
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|role| role.name() == name)
     }
 }
 
-/// The authenticated caller of a request; travels in the request's extensions. A request without one is refused.
+/// The authenticated caller, stored in a request's extensions. A request without one is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// Its role.
+    /// Determines which methods the caller may use.
     pub role: Role,
-    /// Its name within the role, for audit; at most 64 bytes. Empty where nobody proves who they are, because the
-    /// configuration asked for plaintext and grants the role to whoever connects.
+    /// The caller's name within its role, for auditing; at most 64 bytes. Empty on a plaintext listener, which grants
+    /// its configured role to every connection.
     pub name: Arc<str>,
 }
 
 impl Caller {
-    /// Whoever connects to a plaintext listener that grants this role.
+    /// A caller on a plaintext listener that grants `role`.
     pub fn unproven(role: Role) -> Self {
         Self { role, name: Arc::from("") }
     }
 
-    /// False if it has proved to be somebody else.
+    /// Returns true if the caller is anonymous or authenticated as `name`.
     pub fn may_be(&self, name: &str) -> bool {
         self.name.is_empty() || *self.name == *name
     }

@@ -1,7 +1,7 @@
-//! What carries the calls to one address: HTTP/2 over the bytes of a [`Net`], or the Net itself.
+//! The RPC transport to one address: HTTP/2 over a [`Net`] byte stream, or direct calls through the [`Net`].
 //!
-//! A network that carries whole calls has no connections, no handshakes and no HTTP/2. Simulations have one, for speed and
-//! for faults that strike whole messages; what is called and what answers is the same.
+//! A direct network delivers whole requests, with no connections, handshakes or HTTP/2. Simulations use one for speed
+//! and to inject message-level faults. Clients and services are the same on both transports.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -19,27 +19,27 @@ use tower::util::BoxCloneSyncService;
 
 use crate::net::{Net, channel, channel_to_node};
 
-/// Largest request that every node takes: a full envelope and what goes with it.
+/// The request size that every node accepts: a maximum-size envelope plus the other fields.
 pub const REQUEST_BYTES_MAX: usize = 128 * 1024;
 
 const _: () = assert!(kindred_core::limits::ENVELOPE_BYTES_MAX < REQUEST_BYTES_MAX);
 
-/// Why a call came to no answer. Where it is a [`tonic::Status`], that is what the caller sees.
+/// A transport error. If it is a [`tonic::Status`], the caller receives that status.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
-/// Calls to one address of a network that carries whole calls.
+/// The client side of a direct network, for one address.
 pub type CallService = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
-/// What a listener serves: every call has an answer.
+/// The server side of a direct network. Every request gets a response.
 pub type ServedCalls = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
 type Http2Call = <Channel as Service<Request<Body>>>::Future;
 type DirectCall = Pin<Box<dyn Future<Output = Result<Response<Body>, BoxError>> + Send>>;
 
-/// Calls to one address; a clone shares what carries them. tonic's clients take it like a channel.
+/// A channel to one address, for use with tonic clients. Clones share the transport.
 #[derive(Clone)]
 pub enum Calls {
-    /// HTTP/2 over bytes.
+    /// HTTP/2 over a byte stream.
     Http2(Channel),
-    /// Whole calls.
+    /// Direct calls, without a connection.
     Direct(CallService),
 }
 
@@ -65,7 +65,7 @@ impl Service<Request<Body>> for Calls {
     }
 }
 
-/// Calls to `address` through `net`. Over bytes: see [`channel`].
+/// Opens a channel to `address`: direct if `net` supports it, otherwise through [`channel`].
 pub fn calls(net: Arc<dyn Net>, address: &str) -> Result<Calls, tonic::transport::Error> {
     match net.calls(address) {
         Some(calls) => Ok(Calls::Direct(calls)),
@@ -73,7 +73,7 @@ pub fn calls(net: Arc<dyn Net>, address: &str) -> Result<Calls, tonic::transport
     }
 }
 
-/// The same to the node of that name. Over bytes: see [`channel_to_node`].
+/// Like [`calls`], but over a byte stream the peer must be the node `name`. See [`channel_to_node`].
 pub fn calls_to_node(net: Arc<dyn Net>, address: &str, name: &str) -> Result<Calls, tonic::transport::Error> {
     match net.calls(address) {
         Some(calls) => Ok(Calls::Direct(calls)),
@@ -91,7 +91,7 @@ mod tests {
     use crate::net::{Listener, Stream};
     use crate::shards::BoxFuture;
 
-    /// Carries whole calls to `here`, and nothing to anywhere else.
+    /// Serves direct calls to `here:1`. Every other address is unreachable.
     struct Whole;
 
     impl Net for Whole {
@@ -125,6 +125,6 @@ mod tests {
     #[test]
     fn a_network_that_carries_calls_is_called_and_any_other_is_dialled() {
         assert_eq!(asked("here:1").unwrap(), "/a.B/C");
-        assert!(asked("elsewhere:1").unwrap_err().is::<tonic::transport::Error>(), "a channel that cannot connect");
+        assert!(asked("elsewhere:1").unwrap_err().is::<tonic::transport::Error>(), "expected a connection error");
     }
 }

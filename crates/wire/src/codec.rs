@@ -1,13 +1,13 @@
-//! Reads and writes the messages of the public services, as tonic's own codec does, but for requests that would take far more
-//! memory than they have bytes: an empty message in a list has two bytes on the wire and hundreds once it is decoded.
+//! The protobuf codec of the public services. It behaves like tonic's, but rejects requests that would expand greatly
+//! in memory: an empty message in a repeated field takes two bytes on the wire and hundreds once decoded.
 //!
-//! **Invariant:** what a request takes while it is decoded is in proportion to its size, whatever is in it.
+//! **Invariant:** the memory used to decode a request is proportional to its encoded size.
 
 use std::marker::PhantomData;
 
 use bytes::{Buf, Bytes};
 use prost::Message;
-// prost's own functions: where they stop, it stops too, so nothing gets past that is not weighed.
+// These are prost's own parsing functions, so prost cannot decode anything that the size estimate did not cover.
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
 use tonic::codec::{DecodeBuf, Decoder};
@@ -16,33 +16,33 @@ use tonic_prost::ProstEncoder;
 use crate::convert::Invalid;
 use crate::status::Failure;
 
-/// What the lists of a request may take in memory, for each of its bytes. A stub in an import takes 15; a vector that grows has up to
-/// three times what is in it.
+/// Memory that a request's repeated fields may use per encoded byte. A stub in an import uses 15. A growing vector can
+/// take up to three times the size of its contents.
 const LISTED_BYTES_PER_BYTE: usize = 16;
-/// What is no larger takes little, whatever is in it, and is not looked at: nearly all requests. As many questions as ValidateStream
-/// takes are either in here or long enough, so that each of them gets its verdict, however malformed.
+/// Requests up to this size, which is nearly all of them, skip the check. A `ValidateStream` batch within the item
+/// limit is either this small or long enough to pass, so each item gets a verdict even if it is malformed.
 const SMALL_BYTES: usize = 8 * 1024;
 
-/// A message of the public services. Implemented for each of them by build.rs.
+/// The memory layout of a decoded message. build.rs implements it for every message of the public services.
 pub trait Held {
-    /// True for what is sent to a node.
+    /// True for request messages, the only ones that are checked.
     const IS_REQUEST: bool;
-    /// Its fields that may take memory of their own, or hold such fields.
+    /// The fields that allocate memory or contain fields that do.
     const PARTS: &'static [Part];
 }
 
-/// A field of a message.
+/// The memory layout of one field.
 #[derive(Debug)]
 pub struct Part {
-    /// Its number.
+    /// The protobuf field number.
     pub field: u32,
-    /// What each occurrence takes beside its message, in bytes; 0 for what lies within it.
+    /// Bytes allocated for each occurrence; 0 if the field is stored inline in its message.
     pub bytes: usize,
-    /// The fields of what it holds.
+    /// The fields of the nested message.
     pub parts: &'static [Part],
 }
 
-/// The codec; `T` is what is written, `U` what is read.
+/// A codec that encodes `T` and decodes `U`.
 #[derive(Debug)]
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 
@@ -71,7 +71,7 @@ where
     }
 }
 
-/// Reads messages.
+/// A decoder that applies [`read`].
 #[derive(Debug)]
 pub struct Reader<M>(PhantomData<M>);
 
@@ -84,26 +84,27 @@ impl<M: Message + Default + Held> Decoder for Reader<M> {
     }
 }
 
-/// The message, which lies in one piece. A request whose lists would take too much is INVALID_REQUEST (`size`).
+/// Decodes a message from a contiguous buffer. A request that would use too much memory fails with INVALID_REQUEST and
+/// the field `size`.
 pub fn read<M: Message + Default + Held>(mut message: impl Buf) -> Result<M, Status> {
     if M::IS_REQUEST && is_bloated(message.chunk(), M::PARTS) {
         message.advance(message.remaining());
         return Err(Failure::from(Invalid("size")).into());
     }
-    // As tonic says it; whoever serves adds the details.
+    // The same status as tonic's codec returns. The server adds the error details.
     M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
 fn is_bloated(message: &[u8], parts: &[Part]) -> bool {
     let mut taken = 0;
     if message.len() > SMALL_BYTES {
-        // An end before the end is prost's to tell. It gets no further, so it takes no more than this.
+        // prost reports malformed input. It stops at the same byte, so the partial estimate is an upper bound.
         let _ = weigh(message, parts, &mut taken);
     }
     taken > LISTED_BYTES_PER_BYTE * message.len()
 }
 
-/// Adds what the lists of a message take. `None` where it is no message any more.
+/// Adds the memory used by the message's repeated fields to `total`. Returns `None` on malformed input.
 fn weigh(mut message: &[u8], parts: &[Part], taken: &mut usize) -> Option<()> {
     while !message.is_empty() {
         let (field, wire_type) = decode_key(&mut message).ok()?;

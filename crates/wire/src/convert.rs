@@ -1,5 +1,5 @@
-//! Domain ⇄ protobuf. Encoding is total; decoding checks every bound of [`kindred_core::limits`] and names the field that
-//! is out of it.
+//! Conversions between domain types and protobuf. Encoding cannot fail. Decoding enforces [`kindred_core::limits`] and
+//! names the offending field.
 
 use bytes::Bytes;
 use kindred_core::canonical::DeviceProof;
@@ -13,12 +13,12 @@ use kindred_core::model::{
 
 use crate::pb::{pairing::v1 as pairing, session::v1 as session};
 
-/// A field is missing or out of bounds; its name.
+/// The name of a field that is missing or out of bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0} is missing or out of bounds")]
 pub struct Invalid(pub &'static str);
 
-/// Result of decoding.
+/// The result of decoding a protobuf value.
 pub type Decoded<T> = Result<T, Invalid>;
 
 macro_rules! decode_id {
@@ -50,15 +50,15 @@ pub fn account_id(bytes: &[u8], field: &'static str) -> Decoded<AccountId> {
     AccountId::new(bytes).ok_or(Invalid(field))
 }
 
-/// An id as a protobuf field.
+/// Copies bytes into a protobuf field.
 pub fn raw(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
-/// A device proof with the key that it claims to be by.
+/// Decodes a device proof and the key that it claims to be signed by.
 pub fn proof_in(proof: Option<session::DeviceProof>) -> Decoded<(DeviceProof, DeviceKey)> {
     let proof = proof.ok_or(Invalid("proof"))?;
-    // Whether it is a good one is the leader's to say, who answers a bad one with a fresh one.
+    // The leader validates the nonce, and replies to a bad one with a fresh one.
     bounded(proof.nonce.len(), limits::LABEL_BYTES_MAX, "proof.nonce")?;
     let account = optional(&proof.account, |b| account_id(b, "proof.account"))?;
     let session = optional(&proof.session, |b| session_id(b, "proof.session"))?;
@@ -74,7 +74,6 @@ pub fn proof_in(proof: Option<session::DeviceProof>) -> Decoded<(DeviceProof, De
     Ok((proof, key))
 }
 
-/// The same for the wire.
 pub fn proof(proof: &DeviceProof, key: &DeviceKey) -> session::DeviceProof {
     session::DeviceProof {
         account: proof.account.as_ref().map(|a| raw(a.as_bytes())).unwrap_or_default(),
@@ -87,7 +86,7 @@ pub fn proof(proof: &DeviceProof, key: &DeviceKey) -> session::DeviceProof {
     }
 }
 
-/// What a device says of itself; nothing said is empty.
+/// Decodes a device's self-description. A missing one decodes as empty.
 pub fn device_in(device: Option<session::Device>) -> Decoded<Device> {
     let device = device.unwrap_or_default();
     bounded(device.platform.len(), limits::LABEL_BYTES_MAX, "device.platform")?;
@@ -100,7 +99,6 @@ pub fn device_in(device: Option<session::Device>) -> Decoded<Device> {
     })
 }
 
-/// The same for the wire.
 pub fn device(device: &Device) -> session::Device {
     session::Device {
         platform: device.platform.clone(),
@@ -109,19 +107,16 @@ pub fn device(device: &Device) -> session::Device {
     }
 }
 
-/// Who asks to be linked.
 pub fn requester_in(requester: Option<pairing::Requester>) -> Decoded<Requester> {
     let requester = requester.unwrap_or_default();
     bounded(requester.location.len(), limits::LABEL_BYTES_MAX, "requester.location")?;
     Ok(Requester { device: device_in(requester.device)?, location: requester.location })
 }
 
-/// The same for the wire.
 pub fn requester(requester: &Requester) -> pairing::Requester {
     pairing::Requester { device: Some(device(&requester.device)), location: requester.location.clone() }
 }
 
-/// The approver's signed statement.
 pub fn approval_in(approval: Option<pairing::Approval>) -> Decoded<Approval> {
     let approval = approval.ok_or(Invalid("approval"))?;
     let replaces = optional(&approval.replaces, |b| session_id(b, "approval.replaces"))?;
@@ -138,7 +133,6 @@ pub fn approval_in(approval: Option<pairing::Approval>) -> Decoded<Approval> {
     })
 }
 
-/// The same for the wire.
 pub fn approval(approval: &Approval) -> pairing::Approval {
     let replaces = match &approval.kind {
         ApprovalKind::Link => Bytes::new(),
@@ -157,17 +151,17 @@ pub fn approval(approval: &Approval) -> pairing::Approval {
     }
 }
 
-/// The number that an approval carries; none is empty.
+/// Decodes an approval's match number. An empty string means none.
 pub fn number_in(number: &str) -> Decoded<Option<MatchNumber>> {
     if number.is_empty() { Ok(None) } else { MatchNumber::parse(number).map(Some).ok_or(Invalid("number")) }
 }
 
-/// A code as it was typed.
+/// Parses a pairing code as the user typed it.
 pub fn code_in(typed: &str) -> Decoded<Code> {
     Code::parse(typed).ok_or(Invalid("code"))
 }
 
-/// How a ticket gets to the phone. Only CODE names an account.
+/// Decodes the pairing method. Only CODE takes an account.
 pub fn method_in(method: i32, account: &[u8]) -> Decoded<Method> {
     match pairing::Method::try_from(method) {
         Ok(pairing::Method::Unspecified | pairing::Method::Qr) if account.is_empty() => Ok(Method::Qr),
@@ -177,7 +171,6 @@ pub fn method_in(method: i32, account: &[u8]) -> Decoded<Method> {
     }
 }
 
-/// What a link did.
 pub fn receipt_in(receipt: Option<pairing::Receipt>) -> Decoded<Receipt> {
     let receipt = receipt.ok_or(Invalid("receipt"))?;
     let ids = |ids: &[Bytes], field| ids.iter().map(|id| session_id(id, field)).collect::<Decoded<Vec<_>>>();
@@ -193,7 +186,6 @@ pub fn receipt_in(receipt: Option<pairing::Receipt>) -> Decoded<Receipt> {
     })
 }
 
-/// The same for the wire.
 pub fn receipt(receipt: &Receipt) -> pairing::Receipt {
     let ids = |ids: &[SessionId]| ids.iter().map(|id| raw(id.as_bytes())).collect();
     pairing::Receipt {
@@ -208,7 +200,6 @@ pub fn receipt(receipt: &Receipt) -> pairing::Receipt {
     }
 }
 
-/// A live session for the wire.
 pub fn session(record: &Session) -> session::SessionRecord {
     let role = match record.role {
         Role::Primary => session::Role::Primary,
@@ -237,13 +228,11 @@ pub fn session(record: &Session) -> session::SessionRecord {
     }
 }
 
-/// The way to a device.
 pub fn connection(connection: &Connection) -> session::Connection {
     let Connection { number, gateway, since_wall_ms, .. } = connection.clone();
     session::Connection { number, gateway, since_wall_ms }
 }
 
-/// Why a session ended, for the wire.
 pub fn end_reason(reason: EndReason) -> session::EndReason {
     match reason {
         EndReason::UserUnlinkedFromPrimary => session::EndReason::UserUnlinkedFromPrimary,
@@ -259,27 +248,26 @@ pub fn end_reason(reason: EndReason) -> session::EndReason {
     }
 }
 
-/// What the person whose session ended so can do now, one line of English.
+/// One line of advice for the user whose session ended for `reason`.
 pub fn what_now(reason: session::EndReason) -> &'static str {
     use session::EndReason as E;
     match reason {
-        E::UserUnlinkedFromPrimary => "the phone unlinked this device; link it again if that was a mistake",
+        E::UserUnlinkedFromPrimary => "the primary device unlinked this device; link it again if that was a mistake",
         E::UserUnlinkedFromSibling => {
-            "another linked device unlinked this one; if that was not you, look at the list of devices on the phone first"
+            "another linked device unlinked this one; if that was not you, first check the device list on the primary"
         }
-        E::SelfLogout => "this device logged out by itself; link it again",
+        E::SelfLogout => "this device logged itself out; link it again",
         E::LogoutOthers => "all other devices were logged out at once; link this one again",
-        E::ReplacedByLink => "another device was linked in this one's place; link it again if there is room",
-        E::PrimaryReplaced => "another phone took over the account; link this device with it",
+        E::ReplacedByLink => "another device was linked to replace this one; link it again if the device limit allows",
+        E::PrimaryReplaced => "the account has a new primary device; link this device again from it",
         E::AdminRevoked => "the operator ended this session; ask them why, then link again",
-        E::AccountDeleted => "the account was deleted; there is nothing to link to",
+        E::AccountDeleted => "the account was deleted; this device cannot be linked again",
         E::CompanionIdle => "this device was not used for 45 days; link it again",
-        E::CredentialCompromised => "this device's key was in other hands; install the app anew, then link again",
+        E::CredentialCompromised => "this device's key was compromised; reinstall the app, then link again",
         E::Unspecified => "link this device again",
     }
 }
 
-/// A tombstone for the wire.
 pub fn tombstone(tombstone: &Tombstone) -> session::Tombstone {
     let actor = match &tombstone.actor {
         Actor::Session(id) => session::tombstone::Actor::ActorSession(raw(id.as_bytes())),
@@ -300,7 +288,7 @@ pub fn tombstone(tombstone: &Tombstone) -> session::Tombstone {
     }
 }
 
-/// What is left of a tombstone, for the wire.
+/// Encodes a stub as a tombstone with `stub` set.
 pub fn stub(stub: &Stub) -> session::Tombstone {
     session::Tombstone {
         session: Some(session::SessionRecord {
@@ -315,7 +303,6 @@ pub fn stub(stub: &Stub) -> session::Tombstone {
     }
 }
 
-/// A membership change for the wire.
 pub fn change(change: &SetChange) -> session::SetChange {
     session::SetChange {
         version: change.version,

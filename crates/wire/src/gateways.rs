@@ -1,4 +1,4 @@
-//! Who follows the revocations, and what each has applied: what a node knows of its own callers, and may ask of others.
+//! Tracks the gateways subscribed to this node's revocation feed and the log positions they have acknowledged.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,51 +8,48 @@ use kindred_core::id::ShardId;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Gateways that one node serves at once.
+/// Maximum number of open subscriptions per node.
 pub const GATEWAYS_MAX: usize = 4_096;
 
-/// A gateway whose stream has ended counts for so long as one that has not heard: it is on its way to another node, or back,
-/// and goes on taking who has ended.
+/// How long a closed subscription still counts. The gateway is probably reconnecting, and meanwhile it keeps accepting
+/// sessions whose revocation it has not received.
 const LINGERS: Duration = Duration::from_secs(10);
-/// A node that has just started does not know who followed it before.
+/// How long after startup a node assumes that earlier subscribers may still reconnect.
 const BEGINS: Duration = Duration::from_secs(5);
-/// Between two looks for one caller: in a busy second something changes all the time.
+/// Minimum interval between checks for one waiting query, since acknowledgements can arrive continuously.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// What a gateway is counted as, on whatever stream of whatever node.
+/// Identifies a gateway across streams and nodes.
 pub type GatewayId = [u8; 16];
 
-/// A place in the log of a shard; later ones are greater.
+/// A position in a shard's log. Later positions compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// Raised by a recovery that lost what had been acknowledged.
+    /// Incremented by a recovery that lost acknowledged writes.
     pub incarnation: u64,
-    /// Log index.
     pub log_index: u64,
 }
 
-/// Who of those that follow this shard has got so far?
+/// Asks which subscribers of a shard have acknowledged a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
-    /// The shard.
     pub shard: ShardId,
-    /// How far.
     pub place: Place,
-    /// The answer may wait until more streams than this have; none if it is wanted at once.
+    /// Wait until more than this many streams have acknowledged. `None` returns immediately.
     pub more_than: Option<u32>,
-    /// It comes after this long in any case, in ms.
+    /// Maximum wait.
     pub within_ms: u64,
 }
 
-/// The gateways that follow a shard, and whether each has got so far. One of many streams is here as often.
+/// Each subscribed gateway and whether it has acknowledged the position. A gateway appears once per stream.
 pub type Heard = Vec<(GatewayId, bool)>;
 
-/// Streams that have got so far.
+/// Counts the streams that have acknowledged the position.
 pub fn reached(heard: &Heard) -> u32 {
     u32::try_from(heard.iter().filter(|(_, has_applied)| *has_applied).count()).unwrap_or(u32::MAX)
 }
 
-/// The gateways that follow at this node.
+/// The gateways subscribed at this node.
 pub struct Gateways {
     began_at: Instant,
     streams: Mutex<Streams>,
@@ -73,14 +70,14 @@ struct Streams {
 
 struct Stream {
     gateway: GatewayId,
-    /// None while it is open.
+    /// `None` while the stream is open.
     ended_at: Option<Instant>,
     applied: BTreeMap<ShardId, Place>,
-    /// It follows whatever shards there are, and has applied nothing of one that is newer than the stream.
+    /// Subscribed to all shards. For a shard created after the stream opened, it counts as not having acknowledged.
     is_of_all: bool,
 }
 
-/// One stream of a gateway, for as long as this is kept.
+/// Keeps one gateway stream registered until dropped.
 pub struct Seat {
     gateways: Arc<Gateways>,
     number: u64,
@@ -91,7 +88,8 @@ impl Gateways {
         self.streams.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A gateway begins to follow these shards, which it has named or which are all; none if there is no room for it.
+    /// Registers a stream for `shards`. `all_shards` means that the gateway asked for all shards instead of naming
+    /// them. Returns `None` if the node is at its subscription limit.
     pub fn enter(self: &Arc<Self>, gateway: GatewayId, shards: &[ShardId], is_of_all: bool) -> Option<Seat> {
         let mut streams = self.lock();
         streams.all.retain(|_, stream| stream.counts() && (stream.ended_at.is_none() || stream.gateway != gateway));
@@ -105,7 +103,7 @@ impl Gateways {
         Some(Seat { gateways: self.clone(), number })
     }
 
-    /// Answers for this node.
+    /// Answers `query` for this node's subscribers.
     pub async fn heard(&self, asked: Asked) -> Heard {
         let mut changed = self.changed.subscribe();
         let more = async {
@@ -129,7 +127,7 @@ impl Gateways {
         streams.all.values().filter(|stream| stream.counts()).filter_map(follows).collect()
     }
 
-    /// True while gateways may be on their way back that nobody here knows of.
+    /// Returns true shortly after startup, while unknown gateways may still be reconnecting.
     pub fn is_new(&self) -> bool {
         self.began_at.elapsed() < BEGINS
     }
@@ -142,7 +140,8 @@ impl Stream {
 }
 
 impl Seat {
-    /// The gateway has applied what lies up to here. False if it does not follow this shard.
+    /// Records that the gateway has applied `shard` up to `position`. Returns false if it is not subscribed to that
+    /// shard.
     pub fn applied(&self, shard: ShardId, place: Place) -> bool {
         let mut streams = self.gateways.lock();
         let applied = streams.all.get_mut(&self.number).and_then(|stream| stream.applied.get_mut(&shard));
@@ -185,19 +184,19 @@ mod tests {
             (gateways.enter([1; 16], &[SHARD], false).unwrap(), gateways.enter([2; 16], &[SHARD], false).unwrap());
         let _elsewhere = gateways.enter([3; 16], &[ShardId(200)], false).unwrap();
         assert!(first.applied(SHARD, at(7)));
-        assert!(!first.applied(ShardId(200), at(9)), "it does not follow that shard");
+        assert!(!first.applied(ShardId(200), at(9)), "not subscribed to that shard");
         assert_eq!(gateways.heard(asked(None, 60_000)).await, [([1; 16], true), ([2; 16], false)]);
         let asks = gateways.clone();
         let waiting = tokio::spawn(async move { asks.heard(asked(Some(1), 60_000)).await });
         tokio::task::yield_now().await;
         second.applied(SHARD, at(6));
         sleep(2 * PAUSE).await;
-        assert!(!waiting.is_finished(), "not far enough");
+        assert!(!waiting.is_finished(), "position not reached yet");
         second.applied(SHARD, at(8));
         assert_eq!(reached(&waiting.await.unwrap()), 2);
-        assert_eq!(reached(&gateways.heard(asked(Some(2), 0)).await), 2, "in the end it is answered anyway");
+        assert_eq!(reached(&gateways.heard(asked(Some(2), 0)).await), 2, "the query returns on timeout");
         drop(first);
-        assert_eq!(gateways.heard(asked(None, 60_000)).await.len(), 2, "it may be on its way to another node");
+        assert_eq!(gateways.heard(asked(None, 60_000)).await.len(), 2, "a closed subscription still counts during the grace period");
         sleep(LINGERS).await;
         assert_eq!(gateways.heard(asked(None, 60_000)).await, [([2; 16], true)]);
     }

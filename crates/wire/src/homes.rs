@@ -1,7 +1,8 @@
-//! Finding an account. Homes move (docs/decisions/0052), so what anybody remembers of one may be old: an old home says where the
-//! account went, and the directory knows where to ask when that home is silent.
+//! Routes a request to an account's home region. Accounts migrate, so a cached home region may be stale. A former home
+//! region redirects to the next one; if it is unreachable, the directory shard is consulted.
 //!
-//! **Invariant:** that an account is on its way, or its old home down, never becomes "no such account".
+//! **Invariant:** a migration in progress or an unreachable former home region is never reported as "account not
+//! found".
 
 use std::time::Duration;
 
@@ -13,28 +14,26 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::shards::{Consistency, Observed, ShardError, Shards};
 
-/// Notes of old homes that one search follows.
+/// Maximum number of redirects that one search follows.
 const NOTES_MAX: u8 = 4;
-/// Between two looks at an account that is on its way.
+/// Poll interval while an account is migrating.
 const LOOK_EVERY: Duration = Duration::from_millis(40);
-/// After this long the directory counts as silent.
 const DIRECTORY_WITHIN: Duration = Duration::from_secs(5);
 
-/// What became of a question about an account, or of a command, at one shard.
+/// What a shard's response to a query or command says about the account's location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Said {
-    /// The shard has the account, and this is the answer.
+    /// The shard owns the account, so the response is final.
     Here,
-    /// It knows of no such account.
+    /// The shard has no record of the account.
     Nothing,
-    /// It has had the account, or is about to have it.
+    /// The account has migrated away or is migrating.
     Elsewhere(Whereabouts),
-    /// It gave no answer.
+    /// The shard did not answer.
     Silent,
 }
 
 impl Said {
-    /// In the answer to a query.
     pub fn of_query(told: &Result<Observed, ShardError>) -> Self {
         match told.as_ref().map(|observed| &observed.answer) {
             Ok(Answer::Elsewhere(whereabouts)) => Self::Elsewhere(*whereabouts),
@@ -49,7 +48,6 @@ impl Said {
         }
     }
 
-    /// In the answer to a command.
     pub fn of_command(told: &Result<Committed, ShardError>) -> Self {
         match told.as_ref().map(|committed| &committed.reply) {
             Ok(Err(Rejection::AccountElsewhere(whereabouts))) => Self::Elsewhere(*whereabouts),
@@ -60,44 +58,45 @@ impl Said {
     }
 }
 
-/// One search for one account.
+/// The state of one search for an account's home region.
 pub struct Search<'a> {
     shards: &'a dyn Shards,
     account: &'a AccountId,
     home: RegionIndex,
-    /// The directory has not been asked yet.
+    /// The directory shard has not been consulted yet.
     is_guess: bool,
-    /// An old home or the directory has sent us there, so the account exists.
+    /// A redirect or the directory shard has shown that the account exists.
     is_led: bool,
     notes_left: u8,
     until: Instant,
 }
 
 impl<'a> Search<'a> {
-    /// Begins where somebody remembers that the account lives. One that is on its way is waited for as long as this.
+    /// Starts at the cached region `home`. Waits up to `migration_wait` for a migrating account.
     pub fn new(shards: &'a dyn Shards, account: &'a AccountId, home: RegionIndex, patience: Duration) -> Self {
         let until = Instant::now() + patience;
         Self { shards, account, home, is_guess: true, is_led: false, notes_left: NOTES_MAX, until }
     }
 
-    /// Begins where this entry of the directory says.
+    /// Starts at the home region in `entry` instead.
     #[must_use]
     pub fn as_told(self, entry: &DirectoryEntry) -> Self {
         Self { home: entry.home, is_guess: false, is_led: exists(entry), ..self }
     }
 
-    /// Where the account is to be asked for next.
+    /// The region to try next.
     pub fn home(&self) -> RegionIndex {
         self.home
     }
 
-    /// The shard there; none for a region that there is not.
+    /// The account's shard in that region. `None` if the region does not exist.
     pub fn shard(&self) -> Option<ShardId> {
         self.shards.map().account(self.home, self.account)
     }
 
-    /// Takes what was said at [`Self::home`]. True: ask once more, there or wherever that is now. False: what was said stands,
-    /// though it may be that the account [`Self::is_on_its_way`].
+    /// Processes the result from [`Self::home`]. Returns true if the caller should try again at [`Self::home`], which
+    /// may have changed. Returns false if the result is final; the account may then still be migrating (see
+    /// `is_on_its_way`).
     pub async fn goes_on(&mut self, said: Said) -> Result<bool, ShardError> {
         match said {
             Said::Here => return Ok(false),
@@ -108,8 +107,8 @@ impl<'a> Search<'a> {
             }
             _ => {}
         }
-        // Whoever was sent by an old home knows better than an entry that may be old; unless the way ends at a home that is down, which
-        // the account may have left too, or at one note too many.
+        // A redirect is fresher than the directory entry. After one, consult the directory shard only if the chain ends
+        // at an unreachable region, which the account may also have left, or exceeds the redirect limit.
         let is_lost = matches!(said, Said::Silent | Said::Elsewhere(Whereabouts::Moved(_)));
         if (is_lost || !self.is_led) && std::mem::take(&mut self.is_guess) {
             match entry(self.shards, self.account).await {
@@ -117,9 +116,9 @@ impl<'a> Search<'a> {
                     (self.home, self.is_led) = (entry.home, self.is_led || exists(&entry));
                     return Ok(true);
                 }
-                // A replica that knows nothing of who lives there is late.
+                // If the account exists here, a replica without a record of it is only lagging.
                 Ok(Some(entry)) => self.is_led |= exists(&entry),
-                // Whoever cannot be asked has not said that there is none.
+                // An unreachable directory shard does not confirm that the account is missing.
                 Err(error) if said == Said::Nothing => return Err(error),
                 _ => {}
             }
@@ -131,20 +130,20 @@ impl<'a> Search<'a> {
         Ok(true)
     }
 
-    /// Whether what was said at [`Self::home`] means that the account is between two homes.
+    /// Returns true if the result from [`Self::home`] means that the account is between two regions.
     pub fn is_on_its_way(&self, said: Said) -> bool {
-        // A replica that was led to and has heard nothing of the account is only late.
+        // A replica that has no record of an account known to exist is only lagging.
         matches!(said, Said::Elsewhere(_)) || (said == Said::Nothing && self.is_led)
     }
 }
 
-/// Whether the directory knows more than that somebody wanted to register the id.
+/// Returns true if the entry records a registered account and not just a claim on the id.
 fn exists(entry: &DirectoryEntry) -> bool {
     matches!(entry.state, DirectoryState::Home { .. })
 }
 
-/// The directory's entry of an account. That of the nearest replica will do, however old: the home that it names knows what came
-/// later. Only that there is none is asked of the leader.
+/// Reads an account's directory entry. A stale entry from the nearest replica is enough, because the region that it
+/// names can redirect. Only a missing entry is confirmed with the leader.
 pub async fn entry(shards: &dyn Shards, account: &AccountId) -> Result<Option<DirectoryEntry>, ShardError> {
     let Some(shard) = shards.map().directory(account) else { return Ok(None) };
     for level in [Consistency::Local, Consistency::Linearizable] {
@@ -159,8 +158,8 @@ pub async fn entry(shards: &dyn Shards, account: &AccountId) -> Result<Option<Di
     Ok(None)
 }
 
-/// Submits a command at the home of an account that somebody remembers at `home`, wherever that is by now. The answer may be that
-/// the account is on its way for longer than `patience`.
+/// Submits a command to the account's home region, starting at the cached `home` and following redirects. The reply is
+/// `AccountElsewhere` if a migration outlasts `migration_wait`.
 pub async fn submit(
     shards: &dyn Shards,
     (account, home): (&AccountId, RegionIndex),
@@ -171,7 +170,7 @@ pub async fn submit(
     submit_along(&mut search, |shard| shards.submit(shard, submission.clone())).await
 }
 
-/// The same along a search that somebody has begun, with their own way to submit.
+/// Like [`submit`], but with an existing search and a custom submit function.
 pub async fn submit_along<F>(search: &mut Search<'_>, submit: impl Fn(ShardId) -> F) -> Result<Committed, ShardError>
 where
     F: Future<Output = Result<Committed, ShardError>>,
@@ -183,7 +182,8 @@ where
         is_in_doubt |= told == Err(ShardError::OutcomeUnknown);
         let said = Said::of_command(&told);
         let goes_on = search.goes_on(said).await;
-        // An old home may have done it before the account left. Only who has the account, and with it all answers, can tell.
+        // A former home region may have committed the command before the account left. Only the current owner has the
+        // idempotency records to tell.
         if is_in_doubt && said != Said::Here && !matches!(goes_on, Ok(true)) {
             return Err(ShardError::OutcomeUnknown);
         }
@@ -210,7 +210,8 @@ mod tests {
 
     const SILENT: ShardError = ShardError::Unavailable { retry_after_ms: 1 };
 
-    /// Three regions, each with what it says of ann; the last thing for good. The directory says where she lives, if it says anything.
+    /// Three regions, each with a script of results for one account; the last result repeats. `directory` is the home
+    /// region that the directory shard reports.
     struct World {
         said: Mutex<BTreeMap<ShardId, Vec<Said>>>,
         directory: Result<Option<u16>, ShardError>,
@@ -226,7 +227,7 @@ mod tests {
             Self { said: Mutex::new(said), directory, silence: SILENT, asked, gateways }
         }
 
-        /// Where a command for ann, remembered in the first region, comes to; and whom it has asked on its way.
+        /// Submits a command, starting at the first region. Returns the final result and the shards visited.
         async fn found(&self) -> (Said, Vec<u32>) {
             let envelope = Envelope {
                 request: RequestId([0; 16]),
@@ -316,7 +317,7 @@ mod tests {
         let way = Said::Elsewhere(Whereabouts::Moving);
         let world = World::new(Ok(Some(0)), [&[way], &[Said::Nothing], &[Said::Nothing]]);
         assert_eq!(world.found().await.0, way);
-        // Two homes that name each other: nobody goes round for ever.
+        // Two regions that redirect to each other must not cause an endless loop.
         let world = World::new(Ok(Some(0)), [&[moved(1)], &[moved(0)], &[Said::Nothing]]);
         assert!(matches!(world.found().await.0, Said::Elsewhere(_)));
     }
@@ -325,7 +326,7 @@ mod tests {
     async fn an_old_home_that_is_down_hides_nobody_who_has_left_it() {
         let world = World::new(Ok(Some(2)), [&[Said::Silent], &[Said::Nothing], &[Said::Here]]);
         assert_eq!(world.found().await, (Said::Here, vec![100, 300]));
-        // And is the answer where she still lives there.
+        // If the account is still there, the result is that it is unavailable.
         let world = World::new(Ok(Some(0)), [&[Said::Silent], &[Said::Nothing], &[Said::Nothing]]);
         assert_eq!(world.found().await, (Said::Silent, vec![100]));
     }
@@ -355,7 +356,7 @@ mod tests {
         assert_eq!(
             doubtful(&[Said::Elsewhere(Whereabouts::Moving), Said::Here]).found().await.0,
             Said::Here,
-            "who has the account has all its answers"
+            "the current owner has the idempotency records"
         );
     }
 

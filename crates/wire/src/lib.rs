@@ -1,5 +1,5 @@
-//! What is said on the wire: generated messages and services, their conversion from and to the domain, why a call is
-//! refused, and the two seams through which a node reaches shards and sockets.
+//! Kindred's wire protocol: generated gRPC messages and services, conversions to and from domain types, error reasons,
+//! tokens, and the interfaces through which a node reaches shards and sockets.
 //!
 //! ```text
 //!   proto/ ──build.rs──► pb ◄──convert──► kindred_core
@@ -7,10 +7,11 @@
 //!   Rejection, ShardError ┴─► Failure (Reason, metadata, retry) ─► tonic::Status ─► Reason::of
 //! ```
 //!
-//! Owns: the public protobuf packages, the [`reason::Reason`] table, the encoding of status details, what a token is. Must not know: how a
-//! shard keeps its state, who serves a call.
+//! This crate owns the public protobuf packages, the [`reason::Reason`] table, the encoding of status details and the
+//! token format. It must not know how a shard stores its state or which component serves a call.
 //!
-//! Reading order: [`reason`], [`status`], [`nonce`], [`convert`], [`approvals`], [`past`], [`bundle`], [`shards`], [`homes`], [`gateways`], [`net`], [`calls`], [`codec`], [`tls`], [`signing`], [`token`], [`status_list`].
+//! Start with [`reason`] and [`status`] for errors, [`convert`] for messages, [`shards`] and `routing` for shard
+//! access, [`net`] and [`tls`] for transport, and [`token`] for tokens.
 
 pub mod approvals;
 pub mod bundle;

@@ -1,8 +1,8 @@
-//! Names and help texts of this crate's metrics.
+//! Names and descriptions of this crate's metrics.
 
 use metrics::{Unit, describe_counter};
 
-/// Looks at the files of certificate, key and trust that found them changed, by what became of it.
+/// Reloads that found changed TLS files, by outcome.
 pub const TLS_RELOADS: &str = "kindred_wire_tls_reloads_total";
 
 /// Every metric of this crate: name, type, labels, help.
@@ -10,10 +10,10 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[(
     TLS_RELOADS,
     "counter",
     "outcome: taken, refused",
-    "Changed certificate, key or trust files, by whether the new ones were taken or refused",
+    "Reloads of changed certificate, key or trust files, by whether they were accepted (taken) or rejected (refused)",
 )];
 
-/// Registers the help texts.
+/// Registers the descriptions with the metrics recorder.
 pub fn describe() {
     for (name, _, _, help) in ALL {
         describe_counter!(*name, Unit::Count, *help);

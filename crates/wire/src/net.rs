@@ -1,4 +1,4 @@
-//! The dial / listen seam: the only door to sockets.
+//! The network interface. All socket access goes through [`Net`], so that simulations can replace it.
 
 use std::io;
 use std::pin::Pin;
@@ -14,40 +14,39 @@ use crate::caller::Caller;
 use crate::calls::{CallService, ServedCalls};
 use crate::shards::BoxFuture;
 
-/// A connection on which nothing was heard for so long is asked whether it lives: a machine that loses power says nothing,
-/// and a watch would wait for it for ever.
+/// Idle time before an HTTP/2 keepalive ping. Without pings, a watch on a machine that lost power would hang.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// That long it has to answer; then what is under way on it fails, and the next call connects anew.
+/// Time allowed for the ping reply. After that, calls in flight fail and the next call reconnects.
 const KEEPALIVE_WITHIN: Duration = Duration::from_secs(5);
-/// One address of a name may take so long to answer. Where nobody is any more the kernel would wait for two minutes, and the
-/// name's other addresses with it; the first packet may get lost and is sent again after a second.
+/// Connect timeout for each resolved address. The kernel would wait two minutes on a dead address and delay the others.
+/// Two seconds allow for one SYN retransmission.
 const ADDRESS_WITHIN: Duration = Duration::from_secs(2);
-/// A connection stands after this, its handshake included, or it is given up; the next one looks its name up anew.
+/// Timeout for establishing a connection, including the handshake. The next attempt resolves the name again.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 
 /// A connected byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
-/// A boxed [`Io`] that tonic serves and dials, and who is at its other end.
+/// A boxed [`Io`] for tonic, with the peer's identity if it is known.
 pub struct Stream {
     io: Box<dyn Io>,
     caller: Option<Caller>,
 }
 
 impl Stream {
-    /// Wraps a connected stream. Nobody knows who is at its other end.
+    /// Wraps a connected stream whose peer is not authenticated.
     pub fn new(io: impl Io) -> Self {
         Self { io: Box::new(io), caller: None }
     }
 
-    /// The same, with the peer that its certificate has proved.
+    /// Attaches the identity from the peer's certificate.
     #[must_use]
     pub fn with_caller(self, caller: Caller) -> Self {
         Self { caller: Some(caller), ..self }
     }
 
-    /// The peer, where it has proved who it is.
+    /// The peer, if it is authenticated.
     pub fn caller(&self) -> Option<&Caller> {
         self.caller.as_ref()
     }
@@ -88,17 +87,18 @@ impl tonic::transport::server::Connected for Stream {
 
 /// Accepts connections.
 pub trait Listener: Send + 'static {
-    /// The next connection.
+    /// Waits for the next connection.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>>;
-    /// Where it listens, `host:port`.
+    /// The bound address, as `host:port`.
     fn local_addr(&self) -> io::Result<String>;
-    /// What has to happen on a new connection before it is used: the handshake of TLS. Runs beside those of other
-    /// connections; whoever calls it bounds its time.
+    /// Performs the TLS handshake, if any, on an accepted connection. Handshakes may run concurrently. The caller must
+    /// apply a timeout.
     fn secure(&self, stream: Stream) -> BoxFuture<'static, io::Result<Stream>> {
         Box::pin(std::future::ready(Ok(stream)))
     }
-    /// Hands over what is served here. True if its [`Net`] carries whole calls: then no connection is ever accepted, and
-    /// `service` is called until the listener is dropped. Over bytes, the default, it is false and nothing has happened.
+    /// Offers `service` for direct calls. On a direct [`Net`] this returns true, no connection is ever accepted, and
+    /// `service` is called until the listener is dropped. The default, for byte streams, does nothing and returns
+    /// false.
     fn serve_calls(&mut self, service: ServedCalls) -> bool {
         let _ = service;
         false
@@ -107,30 +107,32 @@ pub trait Listener: Send + 'static {
 
 /// Opens and accepts connections. `address` is `host:port`.
 pub trait Net: Send + Sync + 'static {
-    /// Connects. An implementation that fails at once must first yield to time, or retry loops spin.
+    /// Connects to `address`. An implementation must wait on a timer before it fails immediately, or retry loops will
+    /// spin.
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>>;
-    /// Connects to the node of that name. Where peers prove who they are, any other node is an error.
+    /// Connects to the node `name`. On a network that authenticates peers, reaching any other node is an error.
     fn dial_node(&self, address: String, name: &str) -> BoxFuture<'static, io::Result<Stream>> {
         let _ = name;
         self.dial(address)
     }
-    /// Calls to `address`, where this network carries whole calls; none where it carries bytes, as all real ones do.
+    /// Returns a direct-call service for `address`, or `None` on a byte-stream network. Only simulations have direct
+    /// calls.
     fn calls(&self, address: &str) -> Option<CallService> {
         let _ = address;
         None
     }
-    /// Binds.
+    /// Binds to `address`.
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>>;
 }
 
-/// TCP, with Nagle off.
+/// TCP with Nagle's algorithm disabled.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Tcp;
 
 impl Net for Tcp {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>> {
         Box::pin(async move {
-            let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+            let mut failed = io::Error::new(io::ErrorKind::NotFound, "host name resolved to no addresses");
             for address in tokio::net::lookup_host(address).await? {
                 match timeout(ADDRESS_WITHIN, tokio::net::TcpStream::connect(address)).await {
                     Ok(Ok(stream)) => {
@@ -138,7 +140,7 @@ impl Net for Tcp {
                         return Ok(Stream::new(stream));
                     }
                     Ok(Err(error)) => failed = error,
-                    Err(_) => failed = late(&format!("nobody answers at {address}")),
+                    Err(_) => failed = late(&format!("timed out connecting to {address}")),
                 }
             }
             Err(failed)
@@ -173,13 +175,13 @@ fn late(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, why)
 }
 
-/// A tonic channel to `address` through `net`; connects lazily and reconnects by itself, wherever its name leads by then.
+/// Creates a tonic channel to `address` over `net`. It connects lazily and resolves the name again on each reconnect.
 pub fn channel(net: Arc<dyn Net>, address: &str) -> Result<Channel, tonic::transport::Error> {
     let to = address.to_owned();
     connect(address, move || net.dial(to.clone()))
 }
 
-/// The same to the node of that name, and to no other: see [`Net::dial_node`].
+/// Like [`channel`], but the peer must be the node `name`. See [`Net::dial_node`].
 pub fn channel_to_node(net: Arc<dyn Net>, address: &str, name: &str) -> Result<Channel, tonic::transport::Error> {
     let (to, name) = (address.to_owned(), name.to_owned());
     connect(address, move || net.dial_node(to.clone(), &name))
@@ -189,26 +191,26 @@ fn connect(
     address: &str,
     dial: impl Fn() -> BoxFuture<'static, io::Result<Stream>> + Send + Sync + 'static,
 ) -> Result<Channel, tonic::transport::Error> {
-    // TLS, where there is any, is below: what tonic sees is plain.
+    // `Net` handles TLS, so tonic sees plaintext.
     let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{address}"))?
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
         .keep_alive_timeout(KEEPALIVE_WITHIN)
-        // So that the first call after a silence does not find a dead one.
+        // Detects a dead connection before the first call after an idle period.
         .keep_alive_while_idle(true);
     let connector = tower::service_fn(move |_: http::Uri| {
         let dialled = dial();
         async move {
             let dialled = timeout(CONNECT_WITHIN, dialled).await;
-            dialled.unwrap_or_else(|_| Err(late("no connection in time"))).map(hyper_util::rt::TokioIo::new)
+            dialled.unwrap_or_else(|_| Err(late("connection attempt timed out"))).map(hyper_util::rt::TokioIo::new)
         }
     });
     Ok(endpoint.connect_with_connector_lazy(connector))
 }
 
-/// Connections of `listener` as the stream that tonic serves, without handshakes: for tests over connections in memory. A
-/// node has a loop of its own. Accept errors are skipped after a pause.
+/// Adapts `listener` to the stream that tonic serves, without handshakes. For in-memory tests; a node has its own
+/// accept loop. Accept errors are ignored after a short delay.
 pub fn incoming(mut listener: Box<dyn Listener>) -> impl futures::Stream<Item = io::Result<Stream>> + Send {
     let (tx, rx) = tokio::sync::mpsc::channel(64);
     tokio::spawn(async move {

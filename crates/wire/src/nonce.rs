@@ -1,4 +1,4 @@
-//! How a server nonce travels: in the metadata of a good reply, and in the details of NONCE_STALE.
+//! Carries server nonces in the metadata of a successful reply and in the details of NONCE_STALE.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -8,17 +8,17 @@ use tonic::{Response, Status};
 use crate::reason::Reason;
 use crate::status::{Failure, metadata};
 
-/// Metadata of a reply to a call that carried a proof: the nonce for the next proof about the same account or ticket.
+/// Reply metadata key for the nonce to use in the next proof for the same account or ticket.
 pub const METADATA: &str = "kindred-nonce-bin";
-/// Key in the metadata of ErrorInfo; base64url without padding.
+/// `ErrorInfo` metadata key. The value is base64url without padding.
 const DETAIL: &str = "nonce";
 
-/// NONCE_STALE with the nonce to sign instead.
+/// Builds a NONCE_STALE failure that carries the nonce to sign instead.
 pub fn stale(fresh: &[u8]) -> Failure {
     Failure::new(Reason::NonceStale).with(DETAIL, URL_SAFE_NO_PAD.encode(fresh))
 }
 
-/// A reply that brings the next nonce, if there is one.
+/// Builds a reply that carries the nonce `next`, unless it is empty.
 pub fn reply<T>(message: T, next: &[u8]) -> Response<T> {
     let mut response = Response::new(message);
     if !next.is_empty() {
@@ -27,12 +27,12 @@ pub fn reply<T>(message: T, next: &[u8]) -> Response<T> {
     response
 }
 
-/// The nonce that a reply brought.
+/// Extracts the nonce from reply metadata.
 pub fn of_reply(metadata: &MetadataMap) -> Option<Vec<u8>> {
     Some(metadata.get_bin(METADATA)?.to_bytes().ok()?.to_vec())
 }
 
-/// The nonce that came with NONCE_STALE; none with any other status.
+/// Extracts the nonce from a NONCE_STALE status. Returns `None` for any other status.
 pub fn of_status(status: &Status) -> Option<Vec<u8>> {
     if Reason::of(status) != Some(Reason::NonceStale) {
         return None;

@@ -1,4 +1,4 @@
-//! What happened to an account beside links and sign-outs, for the wire.
+//! Converts an account's audit trail (changes other than links and sign-outs) to protobuf.
 
 use kindred_core::model::Actor;
 use kindred_core::past::{Changed, RecordChange};
@@ -7,7 +7,6 @@ use crate::convert::raw;
 use crate::pb::session::v1 as session;
 use crate::pb::session::v1::record_change::Actor as By;
 
-/// A change that is none of membership.
 pub fn record_change(change: &RecordChange) -> session::RecordChange {
     let actor = match &change.actor {
         Actor::Session(id) => By::ActorSession(raw(id.as_bytes())),

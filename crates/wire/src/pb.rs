@@ -1,4 +1,4 @@
-//! Generated from proto/; the documentation is there.
+//! Code generated from `proto/`, where the messages and services are documented.
 #![allow(missing_docs, clippy::all, rustdoc::all)]
 
 /// Package `kindred.account`.
@@ -49,5 +49,5 @@ pub mod session {
     }
 }
 
-/// All descriptors, for reflection.
+/// The encoded file descriptors, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = tonic::include_file_descriptor_set!("kindred_descriptor");

@@ -1,4 +1,4 @@
-//! Views of a session set ⇄ protobuf.
+//! Converts `Reconcile` requests and replies to and from protobuf.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::convert::{self, Decoded, Invalid, digest, raw, session_id};
 use crate::pb::session::v1 as pb;
 use crate::pb::session::v1::reconcile_request::View;
 
-/// What somebody believes.
+/// Decodes a client's view of its session set.
 pub fn believed_in(set_version: u64, view: Option<View>) -> Decoded<Believed> {
     let set = match view.ok_or(Invalid("view"))? {
         View::SetDigest(bytes) => Set::Digest(digest(&bytes, "set_digest")?),
@@ -29,7 +29,6 @@ pub fn believed_in(set_version: u64, view: Option<View>) -> Decoded<Believed> {
     Ok(Believed { set_version, set })
 }
 
-/// The same for the wire.
 pub fn believed(believed: &Believed) -> View {
     match &believed.set {
         Set::Digest(digest) => View::SetDigest(raw(digest.as_bytes())),
@@ -40,7 +39,6 @@ pub fn believed(believed: &Believed) -> View {
     }
 }
 
-/// The answer for the wire.
 pub fn compared(compared: &Compared) -> pb::ReconcileReply {
     use pb::reconcile_reply::Result as Arm;
     let account = &compared.account;
@@ -83,7 +81,7 @@ fn unexpected(unexpected: &Unexpected) -> pb::UnexpectedSession {
     pb::UnexpectedSession { session: raw(unexpected.session.as_bytes()), seq: unexpected.seq, standing: Some(standing) }
 }
 
-/// The set as it is.
+/// Encodes the account's current session set.
 pub fn snapshot(account: &Account) -> pb::Snapshot {
     pb::Snapshot {
         sessions: account.sessions.iter().map(convert::session).collect(),

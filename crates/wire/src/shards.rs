@@ -1,4 +1,4 @@
-//! How a frontend reaches a shard: one trait; the local replica and the peer link implement it, simulations too.
+//! The interface through which a frontend reaches shards, whether they are local, remote or simulated.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -11,102 +11,102 @@ use kindred_core::membership::Standing;
 
 use crate::gateways::{Asked, Gateways, Heard};
 
-/// A boxed future, so that the trait can be an object.
+/// A boxed future, for use in dyn-compatible traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Why a shard gave no answer. Never a statement about a session.
+/// Why a shard did not answer. It never implies anything about a session's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ShardError {
-    /// Not proposed; nothing happened; try again after this many ms.
+    /// The command was not proposed and had no effect.
     #[error("the shard is unavailable; retry in {retry_after_ms} ms")]
     Unavailable {
-        /// Hint.
+        /// Suggested delay before a retry.
         retry_after_ms: u64,
     },
-    /// The queue is full or the request waited too long; not proposed.
+    /// The queue is full or the request waited too long. The command was not proposed.
     #[error("the shard is overloaded; retry in {retry_after_ms} ms")]
     Overloaded {
-        /// Hint.
+        /// Suggested delay before a retry.
         retry_after_ms: u64,
     },
-    /// It may or may not have been committed; the same request id tells.
-    #[error("the outcome is unknown; ask again with the same request id")]
+    /// The command may have been committed. A retry with the same request id returns the outcome.
+    #[error("the outcome is unknown; retry with the same request id")]
     OutcomeUnknown,
-    /// Writes are refused for lack of space.
+    /// Writes are refused because the disk is full.
     #[error("the shard's disk is full")]
     DiskFull,
 }
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Consistency {
-    /// Through a read index at the leader.
+    /// Served by the leader after a ReadIndex.
     Linearizable,
-    /// Whatever the nearest replica has, with its age.
+    /// Served by the nearest replica, which reports its staleness.
     Local,
 }
 
-/// An answer and how old it may be.
+/// The answer to a query, and how fresh it is.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Observed {
-    /// Who has answered: another shard than the one that was asked, if the slot has moved.
+    /// The shard that answered. It differs from the one queried if the slot has migrated.
     pub shard: ShardId,
-    /// The answer.
     pub answer: Answer,
-    /// 0 for linearizable; for local, ms since the replica last heard from a leader that had nothing newer.
+    /// Time since the replica was last known to be up to date with a leader. 0 for linearizable reads.
     pub age_ms: u64,
-    /// Shard time of the state read.
+    /// Shard time of the state that was read.
     pub shard_time_ms: u64,
-    /// Log index up to which that state is applied.
+    /// Last log index applied to that state.
     pub applied_index: u64,
 }
 
-/// Access to every shard of the cluster from one node. What is about a slot goes on to its owner if the shard that is named has
-/// given it away, and waits a little while it moves; then [`Shards::map`] is as new as the answer.
+/// Access to every shard of the cluster from one node. A request for a slot that has migrated is forwarded to the new
+/// owner, and waits briefly if the migration is in progress. Afterwards [`Shards::map`] is at least as new as the
+/// answer.
 pub trait Shards: Send + Sync + 'static {
-    /// The cluster; none before this node belongs to one, and then no shard answers either.
+    /// The cluster id. `None` until this node has joined a cluster; until then no shard answers.
     fn cluster(&self) -> Option<ClusterId>;
-    /// The map in force.
+    /// The current shard map.
     fn map(&self) -> Arc<ShardMap>;
     /// This node's region.
     fn region(&self) -> RegionIndex;
-    /// Verifies at the leader, proposes, and waits for the decision. Forwards once at most.
+    /// Has the leader verify and propose `submission`, and waits for the result. Forwards it at most once.
     fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<Committed, ShardError>>;
-    /// Reads.
+    /// Runs a read-only query.
     fn query(
         &self,
         shard: ShardId,
         query: Query,
         consistency: Consistency,
     ) -> BoxFuture<'_, Result<Observed, ShardError>>;
-    /// Completes when the aggregate may have changed since this call was made, or after `timeout_ms`. A hint: look again
-    /// after it either way. Subscribe (call) before reading to miss nothing.
+    /// Completes when `aggregate` may have changed since this call, or after `timeout_ms`. Read again in either case.
+    /// Call this before reading, so that no change is missed.
     fn changed(&self, shard: ShardId, aggregate: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()>;
-    /// The gateways that follow the revocations at this node.
+    /// The gateways subscribed to the revocation feed at this node.
     fn gateways(&self) -> &Arc<Gateways>;
     /// Names of the other nodes.
     fn peers(&self) -> Vec<String> {
         Vec::new()
     }
-    /// What [`Gateways::heard`] says at another node; none if that gives no answer.
+    /// Runs `query` against the revocation subscribers of another node. `None` if that node does not answer.
     fn heard_at(&self, _peer: String, _asked: Asked) -> BoxFuture<'_, Option<Heard>> {
         Box::pin(std::future::ready(None))
     }
-    /// Shards that hold suspended sessions of accounts that live elsewhere, as far as the replicas here know. Costs next to nothing.
+    /// The shards that hold suspensions for accounts of other regions, according to the local replicas. Cheap to call.
     fn suspending(&self) -> Vec<ShardId> {
         Vec::new()
     }
-    /// How the members of a shard stand, as its leader sees them; none if that gives no answer.
+    /// The status of a shard's members as its leader sees them. `None` if the leader does not answer.
     fn standing(&self, _shard: ShardId) -> BoxFuture<'_, Option<Standing>> {
         Box::pin(std::future::ready(None))
     }
-    /// Has the shard's leader hand over to the voter on the node of that name. True once another one leads.
+    /// Transfers leadership to the voter on the named node. Returns true once the leader has changed.
     fn transfer_leader(&self, _shard: ShardId, _to: String) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(false))
     }
 }
 
-/// Named points of the saga at which a test may hold it (shared/protocol.md). The default does nothing.
+/// Failpoints at which a test can pause the pairing saga.
 pub trait Points: Send + Sync + 'static {
     /// Completes at once unless a test has armed `point` for `account`.
     fn reach(
@@ -116,13 +116,13 @@ pub trait Points: Send + Sync + 'static {
         log_index: u64,
     ) -> BoxFuture<'static, ()>;
 
-    /// Whether any point is armed: where it costs something to know whose point was reached, that is asked first.
+    /// Returns true if any failpoint is armed. Check it first if finding the account for `reach` is expensive.
     fn is_armed(&self) -> bool {
         false
     }
 }
 
-/// No point is ever armed.
+/// The production hook: no failpoint is ever armed.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoPoints;
 

@@ -1,5 +1,5 @@
-//! The regions' keys outside the directory: their names, the published set of those that sign tokens, and the seam behind which
-//! the secrets lie.
+//! Region keys outside the directory shard: key names, the published set of token keys, and the interface to the
+//! secrets.
 
 use std::collections::BTreeMap;
 
@@ -10,32 +10,31 @@ use kindred_core::canonical::{TicketKey, sha256};
 use kindred_core::id::{DeviceKey, Digest, RegionKeyId, Signature};
 use kindred_core::region_keys::Purpose;
 
-/// Characters of a thumbprint in the name of a key.
+/// Number of thumbprint characters in a key name.
 const THUMB_CHARACTERS: usize = 16;
 
-/// Makes, seals and opens the secret keys of the regions.
+/// Generates, encrypts and decrypts the regions' secret keys.
 pub trait Vault: Send + Sync {
-    /// True if this node may have the keys of this region, and so lead the region's shards.
+    /// Returns true if this node may hold the keys of `region`, and so may lead its shards.
     fn has(&self, region: &str) -> bool;
 
-    /// A fresh key of this region: its name, and the secret, sealed. None if this node may not have it.
+    /// Generates a key for `region` and returns its id and encrypted secret. `None` if this node may not hold it.
     fn make(&self, purpose: Purpose, region: &str) -> Option<(RegionKeyId, Vec<u8>)>;
 
-    /// The secret of a key; none if it does not open here.
+    /// Decrypts a key's secret. `None` if this node cannot.
     fn open(&self, purpose: Purpose, region: &str, id: &RegionKeyId, sealed: &[u8]) -> Option<Secret>;
 }
 
-/// What is secret of a region's key. No Debug.
+/// The secret of a region key. Deliberately not `Debug`.
 #[derive(Clone)]
 pub struct Secret([u8; 32]);
 
 impl Secret {
-    /// From its bytes.
     pub fn new(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
 
-    /// What a key with this secret is called.
+    /// The id of the key that has this secret.
     pub fn id(&self, purpose: Purpose) -> RegionKeyId {
         match purpose {
             Purpose::Token => self.signer().id(),
@@ -43,45 +42,43 @@ impl Secret {
         }
     }
 
-    /// As a key that signs tokens.
+    /// Uses the secret as a token signing key.
     pub fn signer(&self) -> Signer {
         Signer::new(&self.0)
     }
 
-    /// As a key that tickets follow from.
+    /// Uses the secret as the key from which tickets are derived.
     pub fn ticket_key(&self) -> TicketKey {
         TicketKey(self.0)
     }
 }
 
-/// A key that signs. No Debug: it is a secret.
+/// An Ed25519 signing key. Deliberately not `Debug`.
 #[derive(Clone)]
 pub struct Signer(SigningKey);
 
 impl Signer {
-    /// From its 32 secret bytes.
     pub fn new(secret: &[u8; 32]) -> Self {
         Self(SigningKey::from_bytes(secret))
     }
 
-    /// Its public half.
+    /// The public key.
     pub fn id(&self) -> RegionKeyId {
         RegionKeyId(self.0.verifying_key().to_bytes())
     }
 
-    /// Signs.
     pub fn sign(&self, message: &[u8]) -> Signature {
         Signature(self.0.sign(message).to_bytes())
     }
 }
 
-/// What JWS headers call a key: its region, a point, and the first characters of its thumbprint.
+/// The JWS `kid` of a key: `<region>.<thumbprint prefix>`.
 pub fn kid(region: &str, id: &RegionKeyId) -> String {
     let thumbprint = URL_SAFE_NO_PAD.encode(thumbprint(&DeviceKey(id.0)).0);
     format!("{region}.{}", &thumbprint[..THUMB_CHARACTERS])
 }
 
-/// What operators call a region's key: one that signs tokens by its [`kid`].
+/// The name of a region key as shown to operators. For a token key it is the [`kid`].
 pub fn key_name(purpose: Purpose, region: &str, id: &RegionKeyId) -> String {
     match purpose {
         Purpose::Token => kid(region, id),
@@ -95,12 +92,11 @@ pub fn thumbprint(key: &DeviceKey) -> Digest {
     sha256(&[format!(r#"{{"crv":"Ed25519","kty":"OKP","x":"{x}"}}"#).as_bytes()])
 }
 
-/// A key that tokens may be signed with.
+/// A public key that verifies tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicKey {
-    /// The key.
     pub id: RegionKeyId,
-    /// Name of the region whose accounts it signs for.
+    /// The region for whose accounts this key signs.
     pub region: String,
     key: VerifyingKey,
 }
@@ -111,18 +107,18 @@ impl PublicKey {
     }
 }
 
-/// The published keys, by what JWS headers call them.
+/// The published token keys, indexed by `kid`.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct KeySet {
-    /// What tokens have as `iss`.
+    /// The `iss` claim of tokens.
     pub issuer: String,
-    /// Raised by every change of the set.
+    /// Incremented whenever the set changes.
     pub version: u64,
     keys: BTreeMap<String, PublicKey>,
 }
 
 impl KeySet {
-    /// A set of keys, each with its region. What is no key is passed over: no token is signed by it.
+    /// Builds a set from `(region, key)` pairs. Skips invalid Ed25519 keys, which cannot have signed a token.
     pub fn new(issuer: String, version: u64, keys: impl IntoIterator<Item = (String, RegionKeyId)>) -> Self {
         let keys = keys.into_iter().filter_map(|(region, id)| {
             let key = VerifyingKey::from_bytes(&id.0).ok()?;
@@ -131,12 +127,11 @@ impl KeySet {
         Self { issuer, version, keys: keys.collect() }
     }
 
-    /// The key of this name.
     pub fn get(&self, kid: &str) -> Option<&PublicKey> {
         self.keys.get(kid)
     }
 
-    /// As a JWK Set (RFC 7517).
+    /// Serializes the set as a JWK Set (RFC 7517).
     pub fn jwks(&self) -> String {
         let keys = self.keys.iter().map(|(kid, key)| {
             serde_json::json!({

@@ -1,4 +1,4 @@
-//! From a refusal or failure to a gRPC status with details, and back.
+//! Converts failures to gRPC statuses with error details, and reads those details back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,58 +18,58 @@ use crate::pb::session::v1::Tombstone;
 use crate::reason::{Reason, Retry};
 use crate::shards::ShardError;
 
-/// Domain of every ErrorInfo.
+/// The `domain` of every `ErrorInfo`.
 pub const DOMAIN: &str = "kindred";
-/// Pause that is advised where nothing better is known.
+/// The default retry delay.
 pub const RETRY_AFTER_MS: u64 = 250;
-/// Metadata of a NEW_TICKET that says nothing of what becomes of the ticket: the name of its region, which does not answer.
+/// Metadata key on a NEW_TICKET whose ticket has an unknown outcome. The value names the unreachable region.
 pub const LOST_REGION: &str = "lost_region";
 
 const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 const RETRY_INFO: &str = "type.googleapis.com/google.rpc.RetryInfo";
 const TOMBSTONE: &str = "type.googleapis.com/kindred.session.v1.Tombstone";
 
-/// A refusal or failure on its way to the caller.
+/// A refusal or failure to return to the caller.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Failure {
-    /// Why.
+    /// Determines the status code, message and retry rule.
     pub reason: Reason,
-    /// What a program may want to know about it.
+    /// Machine-readable details, sent in `ErrorInfo`.
     pub metadata: BTreeMap<String, String>,
-    /// Pause before a retry; set exactly where waiting helps.
+    /// The retry delay. Set if and only if waiting can help.
     pub retry_after_ms: Option<u64>,
-    /// Only, and always, with SIGNED_OUT.
+    /// Set if and only if the reason is SIGNED_OUT.
     pub tombstone: Option<Box<Tombstone>>,
 }
 
 impl Failure {
-    /// A failure without metadata. For SIGNED_OUT use [`Self::signed_out`], which has the tombstone.
+    /// Creates a failure without metadata. For SIGNED_OUT use [`Self::signed_out`], which attaches the tombstone.
     pub fn new(reason: Reason) -> Self {
         let waits = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
         Self { reason, metadata: BTreeMap::new(), retry_after_ms: waits.then_some(RETRY_AFTER_MS), tombstone: None }
     }
 
-    /// The caller's own session has ended.
+    /// Reports that the caller's own session has ended.
     pub fn signed_out(tombstone: Tombstone) -> Self {
         Self { tombstone: Some(Box::new(tombstone)), ..Self::new(Reason::SignedOut) }
     }
 
-    /// Adds metadata.
+    /// Adds a metadata entry.
     #[must_use]
     pub fn with(mut self, key: &str, value: impl ToString) -> Self {
         self.metadata.insert(key.to_owned(), value.to_string());
         self
     }
 
-    /// Sets the pause, if waiting helps at all.
+    /// Sets the retry delay. Does nothing if the reason has no delay.
     #[must_use]
     pub fn after(mut self, retry_after_ms: u64) -> Self {
         self.retry_after_ms = self.retry_after_ms.map(|_| retry_after_ms);
         self
     }
 
-    /// A rejection as told to `caller`. Only the end of the caller's own session is SIGNED_OUT; that of another one must
-    /// never make this one discard its credentials.
+    /// Converts a rejection for `caller`. Only the end of the caller's own session becomes SIGNED_OUT: the end of
+    /// another session must never make this device discard its credentials.
     pub fn rejected(rejection: &Rejection, caller: Option<&SessionId>) -> Self {
         match rejection {
             Rejection::TicketNotFound => Self::new(Reason::TicketNotFound),
@@ -119,7 +119,7 @@ impl Failure {
         }
     }
 
-    /// The failure as data.
+    /// Converts the failure to a message that can be embedded in a reply.
     pub fn refusal(&self) -> Refusal {
         Refusal {
             reason: self.reason.proto().into(),
@@ -130,7 +130,7 @@ impl Failure {
 }
 
 impl From<&Rejection> for Failure {
-    /// As told to nobody in particular; see [`Failure::rejected`].
+    /// Converts a rejection for a caller without a session. See [`Failure::rejected`].
     fn from(rejection: &Rejection) -> Self {
         Self::rejected(rejection, None)
     }
@@ -161,20 +161,20 @@ impl From<Failure> for Status {
     }
 }
 
-/// `status` with the details of `reason` and `code`, for a status that was made where no reason is known.
+/// Rebuilds a `status` that has no details with `code` and the details for `reason`. Keeps the message.
 pub fn explained(status: &Status, code: tonic::Code, reason: Reason) -> Status {
     Status::with_details(code, status.message(), details(&Failure::new(reason), code, status.message()))
 }
 
-/// The status whose details these are: they name its code and message too. What they do not name is UNKNOWN.
+/// Rebuilds a status from its encoded details, which include the code and message. Invalid details give UNKNOWN.
 pub fn from_details(details: Bytes) -> Status {
     match pb::Status::decode(details.clone()) {
         Ok(status) if status.code != 0 => Status::with_details(status.code.into(), status.message, details),
-        _ => Status::unknown("a status that cannot be read"),
+        _ => Status::unknown("cannot decode the status details"),
     }
 }
 
-/// `google.rpc.ErrorInfo`, with its map in order: the same refusal is the same bytes, in every process.
+/// `google.rpc.ErrorInfo` with an ordered map, so that equal failures encode to equal bytes in every process.
 #[derive(Clone, PartialEq, prost::Message)]
 struct OrderedInfo {
     #[prost(string, tag = "1")]
@@ -217,25 +217,25 @@ fn info(status: &Status) -> Option<OrderedInfo> {
 }
 
 impl Reason {
-    /// The reason in the details of `status`; `None` if it came from something that is not Kindred, a broken connection,
-    /// say. SIGNED_OUT counts only with its tombstone.
+    /// Reads the reason from the details of `status`. Returns `None` if Kindred did not produce the status, as with a
+    /// broken connection, or if a SIGNED_OUT lacks its tombstone.
     pub fn of(status: &Status) -> Option<Self> {
         let reason = Self::from_name(&info(status)?.reason)?;
         (reason.keep_credentials() || tombstone(status).is_some()).then_some(reason)
     }
 }
 
-/// The metadata of ErrorInfo.
+/// Returns the `ErrorInfo` metadata.
 pub fn metadata(status: &Status) -> BTreeMap<String, String> {
     info(status).map(|info| info.metadata).unwrap_or_default()
 }
 
-/// The pause of RetryInfo.
+/// Returns the `RetryInfo` delay.
 pub fn retry_after(status: &Status) -> Option<Duration> {
     read::<pb::RetryInfo>(status, RETRY_INFO)?.retry_delay?.try_into().ok()
 }
 
-/// The tombstone that comes with SIGNED_OUT.
+/// Returns the tombstone attached to SIGNED_OUT.
 pub fn tombstone(status: &Status) -> Option<Tombstone> {
     read(status, TOMBSTONE)
 }

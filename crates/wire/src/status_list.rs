@@ -1,11 +1,11 @@
-//! Lists of sessions that have ended, for gateways that know JWT and HTTP and nothing of Kindred: the IETF's Token Status List
-//! (draft-ietf-oauth-status-list-21).
+//! Token Status Lists (draft-ietf-oauth-status-list-21), which publish ended sessions to gateways that support only JWT
+//! and HTTP.
 //!
 //! ```text
 //!   token: status.status_list { idx, uri } ─► GET uri ─► a signed list ─► bit idx: 0 live, 1 ended
 //! ```
 //!
-//! Every session has a place that its shard gave it once; [`LIST_SESSIONS`] of them make a list.
+//! A shard assigns each session a fixed status index. Each list covers [`LIST_SESSIONS`] indexes.
 
 use std::io::Write as _;
 
@@ -18,27 +18,25 @@ use serde::Serialize;
 
 use crate::token::compact;
 
-/// Sessions in one list: 128 KiB as they are, a few hundred bytes while few of them have ended.
+/// Sessions per list: 128 KiB uncompressed, and a few hundred bytes compressed while few have ended.
 pub const LIST_SESSIONS: u64 = 1 << 20;
-/// A gateway fetches a list again after so long, seconds.
+/// How long a gateway may cache a list, in seconds.
 pub const TTL_S: u32 = 30;
-/// Media type of a list.
 pub const MEDIA_TYPE: &str = "application/statuslist+jwt";
 
 const TYPE: &str = "statuslist+jwt";
 const PATH: &str = "/statuslists/";
 
-/// Where a token says that its status is.
+/// A token's reference to its entry in a status list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Place {
-    /// Place in the list.
+    /// Index within the list.
     pub idx: u64,
-    /// Where the list is.
     pub uri: String,
 }
 
 impl Place {
-    /// Of the session that has this place in this shard; none if it has none.
+    /// The reference for `status_index` in `shard`. `None` for index 0, which means unassigned.
     pub fn of(issuer: &str, shard: u32, status_index: u64) -> Option<Self> {
         let idx = status_index % LIST_SESSIONS;
         (status_index != 0).then(|| Self { idx, uri: uri(issuer, shard, status_index / LIST_SESSIONS) })
@@ -49,31 +47,31 @@ fn uri(issuer: &str, shard: u32, list: u64) -> String {
     format!("{issuer}{PATH}{shard}/{list}")
 }
 
-/// Shard and number of the list at this path; none if there can be none.
+/// Parses a URL path into a shard id and list number.
 pub fn at_path(path: &str) -> Option<(u32, u64)> {
     let (shard, list) = path.strip_prefix(PATH)?.split_once('/')?;
     let (shard, list) = (shard.parse().ok()?, list.parse().ok()?);
-    // No list has two paths.
+    // Accept only the canonical spelling, so that each list has one path.
     (uri("", shard, list) == path).then_some((shard, list))
 }
 
-/// One list.
+/// The bitmap of ended sessions in one list.
 #[derive(Clone, Default)]
 pub struct Ended(Vec<u8>);
 
 impl Ended {
-    /// The session at this place of the shard has ended; the place lies in this list.
+    /// Marks a session as ended. `status_index` must belong to this list.
     pub fn insert(&mut self, status_index: u64) {
         let at = usize::try_from(status_index % LIST_SESSIONS).unwrap_or_default();
         self.0.resize(self.0.len().max(at / 8 + 1), 0);
         self.0[at / 8] |= 1 << (at % 8);
     }
 
-    /// The list as it is fetched, true as of `issued_s`, but for the signature by the key of that name. `None` only where there is
-    /// no memory for it.
+    /// Encodes the list as an unsigned JWT for the key `kid`, issued at `issued_s`. Returns `None` only if out of
+    /// memory.
     pub fn unsigned(&self, issuer: &str, (shard, list): (u32, u64), kid: &str, issued_s: u64) -> Option<String> {
         let mut zlib = ZlibEncoder::new(Vec::new(), Compression::fast());
-        // Whatever lies behind the end of a shorter one would count as unknown.
+        // Pad to full length: readers treat indexes past the end as unknown.
         let bytes = usize::try_from(LIST_SESSIONS / 8).ok()?;
         let rest = vec![0; bytes.saturating_sub(self.0.len())];
         zlib.write_all(&self.0).ok()?;
@@ -89,12 +87,12 @@ impl Ended {
     }
 }
 
-/// No `iss`: whoever asks every token for one must not take a list, which anybody can fetch, for the token of a session.
+/// Has no `iss`, so that a verifier that requires one cannot mistake this public document for a session token.
 #[derive(Serialize)]
 struct Payload<'a> {
     sub: &'a str,
     iat: u64,
-    /// With no node to fetch the next one from, a gateway may go on with this one until then.
+    /// A gateway that cannot fetch a newer list may use this one until then.
     exp: u64,
     ttl: u32,
     status_list: List,

@@ -1,7 +1,6 @@
-//! Tokens: what is in one, how it is written, read and verified (docs/tokens.md).
+//! Session tokens: claims, encoding, parsing and verification. See `docs/reference/tokens.md`.
 //!
-//! **Invariant:** nothing here says anything about a session. What is wrong with a token is a [`Problem`], and its worst
-//! consequence is a renewal.
+//! **Invariant:** a token error never implies that a session has ended. At worst the device has to renew the token.
 
 use std::borrow::Cow;
 
@@ -15,32 +14,32 @@ use crate::pb::session::v1 as pb;
 use crate::signing::{KeySet, Signer, kid};
 use crate::status_list::Place;
 
-/// Longest token, in characters.
+/// Maximum token length.
 pub const TOKEN_BYTES_MAX: usize = 2_048;
-/// Longest issuer, in bytes.
+/// Maximum issuer length.
 pub const ISSUER_BYTES_MAX: usize = 128;
-/// Clocks of whoever signs and whoever checks may differ by so much, seconds.
+/// Allowed clock skew between signer and verifier, in seconds.
 pub const LEEWAY_S: u64 = 60;
 
 const ALGORITHM: &str = "EdDSA";
 const TYPE: &str = "at+jwt";
-/// Client of a device that has not said what kind of app it is.
+/// The `client_id` of a device that reported no usable platform.
 const CLIENT_UNKNOWN: &str = "unknown";
 
-/// Who takes a token.
+/// The kind of gateway that a token is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Audience {
-    /// Gateways that follow the revocations.
+    /// Gateways that subscribe to the revocation feed.
     Edge,
-    /// Gateways that check a JWT and nothing else.
+    /// Gateways that only verify the JWT.
     JwtOnly,
 }
 
 impl Audience {
-    /// Both.
+    /// Every audience.
     pub const ALL: [Self; 2] = [Self::Edge, Self::JwtOnly];
 
-    /// As in `aud`.
+    /// The value of the `aud` claim.
     pub fn name(self) -> &'static str {
         match self {
             Self::Edge => "kindred-edge",
@@ -48,7 +47,7 @@ impl Audience {
         }
     }
 
-    /// How long a token for it lives.
+    /// The lifetime of tokens for this audience.
     pub fn ttl_ms(self) -> u64 {
         match self {
             Self::Edge => TOKEN_TTL_MS,
@@ -61,32 +60,32 @@ impl Audience {
     }
 }
 
-/// What is wrong with a token.
+/// Why a token was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.advice())]
 pub enum Problem {
-    /// No JWT of ours.
+    /// Not a well-formed Kindred JWT.
     Unreadable,
-    /// Not signed by the key that it names.
+    /// The signature does not verify under the key that `kid` names.
     Signature,
-    /// Of another issuer.
+    /// Issued by another issuer.
     Issuer,
-    /// For another audience.
+    /// Issued for another audience.
     Audience,
-    /// Signed by a key of another region than its home.
+    /// Signed by a key of a region other than the token's home region.
     Region,
-    /// Bound to another device key than the one that was proved.
+    /// Bound to a device key other than the one the caller proved.
     Holder,
-    /// Out of time.
+    /// Past its expiry time.
     Expired,
-    /// The key that it names is not among the published ones.
+    /// `kid` names a key that is not published.
     Key,
-    /// The session has another device key since.
+    /// The session's device key was rotated after the token was issued.
     Rotated,
 }
 
 impl Problem {
-    /// All of them.
+    /// Every error.
     pub const ALL: [Self; 9] = [
         Self::Unreadable,
         Self::Signature,
@@ -99,12 +98,12 @@ impl Problem {
         Self::Rotated,
     ];
 
-    /// True for a good token that has had its time; false for what never was one for whoever checks it.
+    /// Returns true if the token is merely outdated, and false if it was never valid for this verifier.
     pub fn is_stale(self) -> bool {
         matches!(self, Self::Expired | Self::Key | Self::Rotated)
     }
 
-    /// As told to callers.
+    /// The protobuf enum value.
     pub fn proto(self) -> pb::TokenProblem {
         match self {
             Self::Unreadable => pb::TokenProblem::TokenUnreadable,
@@ -119,65 +118,65 @@ impl Problem {
         }
     }
 
-    /// What callers were told; none if it was nothing.
+    /// Converts from the protobuf enum. Returns `None` if it is unspecified.
     pub fn read(told: pb::TokenProblem) -> Option<Self> {
         Self::ALL.into_iter().find(|problem| problem.proto() == told)
     }
 
     fn advice(self) -> &'static str {
         match self {
-            Self::Unreadable => "this is no token of this cluster's kind; the device renews it",
-            Self::Signature => "the token was changed, or signed by somebody else; the device renews it",
-            Self::Issuer => "the token is of another cluster; the device renews it",
-            Self::Audience => "the token is for other gateways; the device renews it for these",
-            Self::Region => "the token's home is not the region that signed it; the device renews it",
-            Self::Holder => "the token is bound to another device; the device renews its own",
-            Self::Expired => "the token is out of time; the device renews it",
-            Self::Key => "the key that signed the token is not published any more; the device renews it",
-            Self::Rotated => "the device has another key than the token says; the device renews it",
+            Self::Unreadable => "the token is malformed or is not a Kindred token; the device must renew it",
+            Self::Signature => "the token's signature is invalid; the device must renew it",
+            Self::Issuer => "the token was issued by another cluster; the device must renew it",
+            Self::Audience => "the token is for another audience; the device must renew it for this one",
+            Self::Region => "the token was not signed by its home region; the device must renew it",
+            Self::Holder => "the token is bound to another device; the device must renew its own token",
+            Self::Expired => "the token has expired; the device must renew it",
+            Self::Key => "the token's signing key is no longer published; the device must renew it",
+            Self::Rotated => "the device key was rotated after the token was issued; the device must renew it",
         }
     }
 }
 
-/// What a token says. Times are whole seconds since the Unix epoch.
+/// The claims of a token. Times are in seconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claims {
-    /// Who takes it.
+    /// The kind of gateway that accepts the token (`aud`).
     pub audience: Audience,
-    /// Kind of app.
+    /// The device's platform (`client_id`).
     pub client: String,
-    /// Its own id.
+    /// The token id (`jti`).
     pub id: [u8; 16],
-    /// Whose it is.
+    /// The account (`sub`).
     pub account: AccountId,
-    /// Of which session.
+    /// The session (`sid`).
     pub session: SessionId,
     /// Name of the account's home region.
     pub region: String,
-    /// The account's set_version when it was signed.
+    /// The account's `set_version` when the token was signed.
     pub set_version: u64,
-    /// Key generation of the session.
+    /// The session's device key generation.
     pub key_generation: u64,
-    /// When it was signed.
+    /// The issue time (`iat`).
     pub issued_s: u64,
-    /// When it is out of time.
+    /// The expiry time (`exp`).
     pub expires_s: u64,
-    /// When the device should renew it.
+    /// When the device should renew the token (`rnw`).
     pub renew_s: u64,
     /// Thumbprint of the device key.
     pub holder: Digest,
-    /// Where a gateway that knows no revocations finds out whether the session has ended; none if nowhere, and never read.
+    /// The session's status list entry, if any, for gateways without the revocation feed. Always `None` after parsing.
     pub status: Option<Place>,
 }
 
 impl Claims {
-    /// True if it is out of time, whatever the clocks differ.
+    /// Returns true if the token has expired, allowing for [`LEEWAY_S`] of clock skew.
     pub fn is_expired(&self, now_s: u64) -> bool {
         now_s >= self.expires_s.saturating_add(LEEWAY_S)
     }
 }
 
-/// The first part of a token. There is nothing else in ours.
+/// The JWS header. Any other field is rejected.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Header<'a> {
@@ -186,10 +185,10 @@ struct Header<'a> {
     kid: &'a str,
 }
 
-/// The second part. Claims that are not here are passed over.
+/// The JWT payload. Unknown claims are ignored.
 #[derive(Serialize, Deserialize)]
 struct Payload<'a> {
-    /// First: see [`session_part`].
+    /// Must come first: see [`session_part`].
     sid: &'a str,
     #[serde(borrow)]
     iss: Cow<'a, str>,
@@ -206,31 +205,31 @@ struct Payload<'a> {
     exp: u64,
     rnw: u64,
     cnf: Confirmation<'a>,
-    /// Written only: whoever reads tokens here knows better.
+    /// Not parsed: Kindred's own verifiers have better sources of revocations.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     status: Option<Status>,
 }
 
-/// How a status is found (draft-ietf-oauth-status-list-21 §6.1).
+/// The `status` claim (draft-ietf-oauth-status-list-21 §6.1).
 #[derive(Serialize)]
 struct Status {
     status_list: Place,
 }
 
-/// To whom a token is bound (RFC 7800).
+/// The `cnf` claim, which binds the token to a device key (RFC 7800).
 #[derive(Serialize, Deserialize)]
 struct Confirmation<'a> {
     jkt: &'a str,
 }
 
-/// Writes and signs a token.
+/// Encodes and signs a token.
 pub fn sign(claims: &Claims, issuer: &str, signer: &Signer) -> String {
     let unsigned = unsigned(claims, issuer, &signer.id());
     let signature = signer.sign(unsigned.as_bytes());
     signed(unsigned, &signature)
 }
 
-/// A token that lacks the signature by this key.
+/// Encodes the signing input (header and payload) of a token to be signed by `key`.
 pub fn unsigned(claims: &Claims, issuer: &str, key: &RegionKeyId) -> String {
     let payload = Payload {
         sid: &hex(claims.session.as_bytes()),
@@ -251,36 +250,35 @@ pub fn unsigned(claims: &Claims, issuer: &str, key: &RegionKeyId) -> String {
     compact(TYPE, &kid(&claims.region, key), &payload)
 }
 
-/// A JWT in compact form, but for its signature.
+/// Encodes the header and payload of a compact JWT.
 pub(crate) fn compact(typ: &str, kid: &str, payload: &impl Serialize) -> String {
     format!("{}.{}", part(&Header { alg: ALGORITHM, typ, kid }), part(payload))
 }
 
-/// The JWT with the signature that it lacked.
+/// Appends `signature` to a signing input.
 pub fn signed(mut unsigned: String, signature: &Signature) -> String {
     unsigned.push('.');
     unsigned.push_str(&URL_SAFE_NO_PAD.encode(signature.0));
     unsigned
 }
 
-/// Reads a token and verifies that one of these keys has signed it. Whether it is out of time, for whom it is, and how its
-/// session is, is for the caller to ask.
+/// Parses a token and verifies its signature against `keys`. The caller must check expiry, audience and session state.
 pub fn verify(token: &str, keys: &KeySet) -> Result<Claims, Problem> {
     verified(token, keys).map(|verified| verified.claims)
 }
 
-/// What is known of a token that [`verify`] takes.
+/// A token that passed [`verify`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
-    /// What it says.
+    /// The token's claims.
     pub claims: Claims,
-    /// Name of the key that has signed it.
+    /// The id of the signing key.
     pub kid: String,
-    /// Where it says whose it is; none if that does not fit there.
+    /// The position of `sub` in the token. `None` if it is too large to represent.
     pub subject: Option<Subject>,
 }
 
-/// [`verify`], for whoever remembers what came of it.
+/// Like [`verify`], but also returns what a token cache needs.
 pub fn verified(token: &str, keys: &KeySet) -> Result<Verified, Problem> {
     let parts = Parts::read(token).ok_or(Problem::Unreadable)?;
     let header: Header<'_> = serde_json::from_slice(&parts.header).map_err(|_| Problem::Unreadable)?;
@@ -303,23 +301,24 @@ pub fn verified(token: &str, keys: &KeySet) -> Result<Verified, Problem> {
     Ok(Verified { claims, kid: header.kid.to_owned(), subject })
 }
 
-/// The place of `sub` in the text of a token. Whoever has verified a text and sees the same one again reads the account from there, and
-/// nothing else.
+/// The position of `sub` in an encoded token. A cache that sees a verified token again uses it to decode only the
+/// account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Subject {
-    /// The character with which the four begin that have its first byte.
+    /// Offset in the token of the base64 quad that contains the first byte.
     at: u16,
-    /// Bytes in front of it in those four.
+    /// Decoded bytes before the first byte in that quad.
     skipped: u8,
-    /// Its own bytes.
+    /// Length in decoded bytes.
     len: u8,
 }
 
 impl Subject {
-    /// What [`Self::read`] decodes at most: every byte of the longest account as `%` and two digits, and up to three around them.
+    /// The most that [`Self::read`] decodes: the longest account id fully percent-encoded, plus three bytes of
+    /// alignment.
     const BYTES_MAX: usize = 3 * ACCOUNT_ID_BYTES_MAX + 3;
 
-    /// `subject` is a part of `payload`, and that the second one of `token`.
+    /// `subject` must be a subslice of `payload`, the decoded second segment of `token`.
     fn find(token: &str, payload: &[u8], subject: &str) -> Option<Self> {
         let from = payload.element_offset(subject.as_bytes().first()?)?;
         let at = token.find('.')? + 1 + from / 3 * 4;
@@ -330,13 +329,14 @@ impl Subject {
         })
     }
 
-    /// The account in the text in which this place was found; anything or nothing in another one.
+    /// Decodes the account from the token in which this position was found. For any other token the result is
+    /// arbitrary.
     pub fn read(self, token: &str) -> Option<AccountId> {
         let (at, skipped) = (usize::from(self.at), usize::from(self.skipped));
         let end = skipped + usize::from(self.len);
         let (fours, _) = token.as_bytes().get(at..at + end.div_ceil(3) * 4)?.as_chunks::<4>();
         let mut bytes = [0; Self::BYTES_MAX];
-        // The text was read and verified before, so there is nothing to be checked any more; that takes longer than to read it.
+        // The token is already verified, so skip base64 validation, which costs more than the decoding.
         for (four, three) in fours.iter().zip(bytes.as_chunks_mut::<3>().0) {
             let sixes = four.iter().fold(0, |sixes, letter| sixes << 6 | u32::from(SIXES[usize::from(*letter)]));
             let [_, first, second, third] = sixes.to_be_bytes();
@@ -346,19 +346,19 @@ impl Subject {
         if subject.contains(&b'%') { account(std::str::from_utf8(subject).ok()?) } else { AccountId::new(subject) }
     }
 
-    /// In a number.
+    /// Packs the position into an integer.
     pub fn pack(self) -> u32 {
         u32::from(self.at) << 16 | u32::from(self.skipped) << 8 | u32::from(self.len)
     }
 
-    /// From [`Self::pack`].
+    /// Reverses [`Self::pack`].
     pub fn unpack(packed: u32) -> Self {
         let [high, low, skipped, len] = packed.to_be_bytes();
         Self { at: u16::from_be_bytes([high, low]), skipped, len }
     }
 }
 
-/// The bits that each letter of base64url stands for; of anything else, none.
+/// The 6-bit value of each base64url character; 0 for other bytes.
 const SIXES: [u8; 256] = {
     let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let (mut sixes, mut at) = ([0; 256], 0);
@@ -369,42 +369,42 @@ const SIXES: [u8; 256] = {
     sixes
 };
 
-/// What a token says, whoever has signed it: for whoever knows that it is good.
+/// Parses the claims without verifying the signature. Use it only on a token that is already trusted.
 pub fn claims(token: &str) -> Option<Claims> {
     let parts = Parts::read(token)?;
     let payload: Payload<'_> = serde_json::from_slice(&parts.payload).ok()?;
     payload.claims().ok()
 }
 
-/// Whom a token names, whoever has signed it: good for asking about them, and for nothing else.
+/// Returns the account and session without verifying the signature. Use them only for a lookup, never to authenticate.
 pub fn named(token: &str) -> Option<(AccountId, SessionId)> {
     claims(token).map(|claims| (claims.account, claims.session))
 }
 
-/// The characters that hold the session, and nothing else that changes: all tokens of a session have the same ones. Of what is no
-/// token, any.
+/// Returns the 48 characters that encode the session id, which are the same in every token of a session. For input that
+/// is not a token the result is arbitrary.
 pub fn session_part(token: &str) -> &[u8; 48] {
-    // Four of them have three bytes, and the claims begin with `{"sid":"`, 32 digits and `",`.
+    // Four characters encode three bytes, and the payload starts with `{"sid":"`, 32 hex digits and `",`.
     const BEFORE: usize = 8;
     let claims = token.find('.').map_or(0, |dot| dot + 1);
     token.as_bytes().get(claims + BEFORE..).and_then(<[u8]>::first_chunk).unwrap_or(&[0; 48])
 }
 
-/// [`session_part`] of every token of this session that [`sign`] has made.
+/// Returns the [`session_part`] of every token that [`sign`] creates for `session`.
 pub fn part_of(session: &SessionId) -> [u8; 48] {
     let mut part = [0; 48];
-    // 36 bytes, so it fits exactly.
+    // 36 bytes encode to exactly 48 characters.
     let _ = URL_SAFE_NO_PAD.encode_slice(format!(":\"{}\",", hex(session.as_bytes())), &mut part);
     part
 }
 
-/// The key that a token names, whoever has signed it.
+/// Returns the header's `kid` without verifying the signature.
 pub fn key_named(token: &str) -> Option<String> {
     let header = Parts::read(token)?.header;
     serde_json::from_slice::<Header<'_>>(&header).ok().map(|header| header.kid.to_owned())
 }
 
-/// A token in its three parts.
+/// A token split into its decoded segments.
 struct Parts<'a> {
     signed: &'a str,
     header: Vec<u8>,
@@ -455,24 +455,24 @@ impl Payload<'_> {
     }
 }
 
-/// A part of a token. Its fields are texts and numbers, which JSON always has a form for.
+/// Encodes one JWT segment.
 fn part(fields: &impl Serialize) -> String {
-    let Ok(json) = serde_json::to_vec(fields) else { unreachable!("texts and numbers are JSON") };
+    let Ok(json) = serde_json::to_vec(fields) else { unreachable!("strings and numbers always serialize to JSON") };
     URL_SAFE_NO_PAD.encode(json)
 }
 
-/// RFC 6749, appendix A.1: printable ASCII.
+/// A `client_id` must be printable ASCII (RFC 6749, appendix A.1).
 fn client_id(platform: &str) -> &str {
     let is_good = !platform.is_empty() && platform.bytes().all(|c| (0x20..=0x7E).contains(&c));
     if is_good { platform } else { CLIENT_UNKNOWN }
 }
 
-/// True for what `segment-nz-nc` of RFC 3986 has as it is.
+/// Returns true for bytes that RFC 3986 allows unescaped in `segment-nz-nc`.
 fn is_plain(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=@".contains(&byte)
 }
 
-/// An account's id as `sub`: never with a colon, which would make it a URI (RFC 7519 §2).
+/// Percent-encodes an account id as `sub`. Colons are escaped, since they would make it a URI (RFC 7519 §2).
 pub fn subject(account: &AccountId) -> String {
     use std::fmt::Write as _;
     account.as_bytes().iter().fold(String::new(), |mut out, byte| {
@@ -485,7 +485,7 @@ pub fn subject(account: &AccountId) -> String {
     })
 }
 
-/// Reads what [`subject`] writes, and no other spelling of it.
+/// Reverses [`subject`]. Rejects non-canonical encodings.
 pub fn account(subject: &str) -> Option<AccountId> {
     let (mut bytes, mut rest) = (Vec::new(), subject.as_bytes());
     while let [first, tail @ ..] = rest {

@@ -1,5 +1,5 @@
-//! Keeps bulk work from crowding out Raft. A runtime does all that is ready before it looks at what came later, so a few hundred
-//! messages of 512 questions that are ready together hold up a heartbeat for longer than followers wait for it (decision 0059).
+//! Keeps bulk work from starving Raft. The runtime polls every ready task before it handles newer events, so a few
+//! hundred ready batches of 512 validations would delay a heartbeat past the election timeout.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, yield_now};
 
-/// Callers that pass in one turn, for each thread of the runtime. With one, all threads but one are idle.
+/// Callers admitted per scheduler round, per worker thread. A value of 1 leaves all but one thread idle.
 const ABREAST: usize = 4;
 
-/// Lets callers pass a few at a time, in the order in which they came; in between, the runtime sees to sockets, timers and other tasks.
+/// Admits callers a few at a time in FIFO order. In between, the runtime serves sockets, timers and other tasks.
 #[derive(Debug)]
 pub struct Turnstile(Arc<Semaphore>);
 
@@ -22,9 +22,10 @@ impl Default for Turnstile {
 }
 
 impl Turnstile {
-    /// Nothing is held afterwards: who then waits for a region that is lost holds up nobody.
+    /// Waits for a turn. No permit is held afterwards, so a caller that then waits on an unreachable region blocks no
+    /// others.
     pub async fn pass(&self) {
-        // A task stands in the queue for the caller, who is not polled while its client does not read.
+        // Queue in a separate task, because the caller is not polled while its client is not reading.
         let (queue, mut turn) = (self.0.clone(), JoinSet::new());
         turn.spawn(async move {
             let _turn = queue.acquire().await;

@@ -1,4 +1,4 @@
-//! Validations in messages of many questions.
+//! Batched validation through `ValidateStream`.
 
 use crate::support::Cluster;
 use kindred_client::{Member, Operator};
@@ -69,7 +69,7 @@ async fn many_questions_are_answered_as_each_would_be_alone_and_in_their_order()
         elsewhere,
         ended,
     ];
-    // The wrong hint, no hint, and the right one for some of them: homes are found either way.
+    // The home region is found with no hint, a partly correct hint or an invalid one.
     for home_region in ["", "west", "no such region"] {
         let asked = ValidateStreamRequest { home_region: home_region.into(), ..message(questions.clone()) };
         let answer = client.validate_many(asked).await.unwrap();
@@ -77,13 +77,13 @@ async fn many_questions_are_answered_as_each_would_be_alone_and_in_their_order()
         for (question, reply) in questions.iter().zip(&answer.replies) {
             let mut expected = client.validate(by_ids(question)).await.unwrap();
             if let Some(Verdict::Valid(valid)) = &mut expected.verdict {
-                assert!(valid.session.take().is_some(), "alone, it comes with its record");
+                assert!(valid.session.take().is_some(), "the unary reply includes the session record");
             }
             assert_eq!((&reply.verdict, reply.set_version), (&expected.verdict, expected.set_version));
         }
         assert!(matches!(answer.replies[0].verdict, Some(Verdict::Valid(_))));
         assert!(matches!(&answer.replies[1].verdict, Some(Verdict::SignedOut(out)) if out.tombstone.is_some()));
-        assert_eq!(doubt(&answer.replies[7]), PbReason::ShardUnavailable, "nobody there has come so far");
+        assert_eq!(doubt(&answer.replies[7]), PbReason::ShardUnavailable, "the shard has not reached that position");
         assert!(matches!(answer.replies[6].verdict, Some(Verdict::Valid(_))));
     }
 }

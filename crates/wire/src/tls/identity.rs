@@ -1,4 +1,4 @@
-//! Who a certificate says it is: `spiffe://kindred/<trust domain>/<role>/<name>`, as its only SPIFFE URI.
+//! The identity in a certificate: its single SPIFFE URI, `spiffe://kindred/<trust domain>/<role>/<name>`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,36 +8,37 @@ use rustls::pki_types::CertificateDer;
 use crate::caller::{Caller, Role};
 
 const PREFIX: &str = "spiffe://kindred/";
-/// Longest trust domain and name.
+/// Maximum length of a trust domain or name.
 pub const PART_BYTES_MAX: usize = 64;
 
 /// A role and a name within one trust domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// What sets the certificates of one cluster apart from those of another under the same authority.
+    /// Separates clusters that share a certificate authority.
     pub trust_domain: Arc<str>,
-    /// The role.
+    /// Determines which methods the peer may call.
     pub role: Role,
-    /// The name within the role; a node's is its node name.
+    /// The name within the role. For a node, this is the node name.
     pub name: Arc<str>,
 }
 
-/// Why a certificate tells no identity.
+/// Why no identity could be read from a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoIdentity {
-    /// It cannot be read.
-    #[error("the certificate cannot be read: {0}")]
+    /// The certificate is malformed.
+    #[error("cannot parse the certificate: {0}")]
     Unreadable(String),
-    /// There must be one, so that nobody has to choose.
+    /// The certificate does not have exactly one SPIFFE URI.
     #[error("the certificate has {0} SPIFFE URIs instead of one")]
     Count(usize),
-    /// It is of another form.
+    /// The URI does not have the expected form.
     #[error("`{0}` is not spiffe://kindred/<trust domain>/<node|gateway|operator>/<name>")]
     Form(String),
 }
 
 impl Identity {
-    /// Of these parts; none if one of them is empty, longer than [`PART_BYTES_MAX`], or not of `A-Z a-z 0-9 . _ -`.
+    /// Returns `None` if `trust_domain` or `name` is empty, is longer than [`PART_BYTES_MAX`], or has characters
+    /// outside `A-Z a-z 0-9 . _ -`.
     pub fn new(trust_domain: &str, role: Role, name: &str) -> Option<Self> {
         let is_good = |part: &str| {
             (1..=PART_BYTES_MAX).contains(&part.len())
@@ -50,7 +51,7 @@ impl Identity {
         })
     }
 
-    /// Reads a URI.
+    /// Parses a SPIFFE URI.
     pub fn parse(uri: &str) -> Result<Self, NoIdentity> {
         let parts: Vec<_> = uri.strip_prefix(PREFIX).unwrap_or_default().split('/').collect();
         let identity = match parts[..] {
@@ -60,7 +61,7 @@ impl Identity {
         identity.ok_or_else(|| NoIdentity::Form(uri.chars().take(256).collect()))
     }
 
-    /// Reads it from a certificate, whose signature is somebody else's business.
+    /// Reads the identity from a certificate without verifying the certificate.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, NoIdentity> {
         let unreadable = |error: webpki::Error| NoIdentity::Unreadable(error.to_string());
         let certificate = webpki::EndEntityCert::try_from(certificate).map_err(unreadable)?;
@@ -71,7 +72,7 @@ impl Identity {
         }
     }
 
-    /// As requests carry it.
+    /// Converts to the [`Caller`] that requests carry.
     pub fn caller(&self) -> Caller {
         Caller { role: self.role, name: self.name.clone() }
     }

@@ -1,4 +1,4 @@
-//! Certificate, key and trust bundle as they lie in files, and what rustls makes of them.
+//! Loads the certificate, key and trust bundle from files and builds rustls configurations from them.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -16,72 +16,72 @@ use super::identity::{Identity, NoIdentity};
 use super::verify::{Callers, Nodes};
 use crate::caller::Role;
 
-/// Largest of the three files.
+/// Maximum size of each file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Three PEM files.
+/// Paths of the three PEM files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
-    /// The certificate, first, and the intermediates that lead to the trust bundle.
+    /// The leaf certificate, followed by any intermediates.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// The leaf certificate's private key.
     pub key: PathBuf,
-    /// Certificates of the authorities that are believed, of ourselves and of others.
+    /// The trusted CA certificates. They must cover both this process and its peers.
     pub trust: PathBuf,
 }
 
 /// Why the files cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// One of them cannot be read.
+    /// A file is unreadable or has invalid contents.
     #[error("{}: {why}", path.display())]
     File {
-        /// Which.
+        /// The offending file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         why: String,
     },
-    /// The certificate does not say who it is.
+    /// The certificate has no valid identity.
     #[error("{}: {why}", path.display())]
     Identity {
-        /// The certificate's file.
+        /// The certificate file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         why: NoIdentity,
     },
-    /// They do not belong together.
+    /// The certificate and key do not match.
     #[error("{} and {}: {why}", certificate.display(), key.display())]
     Pair {
-        /// The certificate's file.
+        /// The certificate file.
         certificate: PathBuf,
-        /// The key's file.
+        /// The key file.
         key: PathBuf,
-        /// Why.
+        /// The cause.
         why: rustls::Error,
     },
-    /// What we would not believe of others they would not believe of us.
+    /// The certificate does not verify against the trust bundle, so peers would reject it too.
     #[error("{} is not valid under {}: {why}", certificate.display(), trust.display())]
     Untrusted {
-        /// The certificate's file.
+        /// The certificate file.
         certificate: PathBuf,
         /// The trust bundle.
         trust: PathBuf,
-        /// Why.
+        /// The cause.
         why: rustls::Error,
     },
-    /// A certificate that is renewed stays the certificate of the same.
-    #[error("{} is now of {now}, and was of {before}", certificate.display())]
+    /// A reloaded certificate has a different identity.
+    #[error("{} changed identity from {before} to {now}; a reload must keep the identity", certificate.display())]
     Renamed {
-        /// The certificate's file.
+        /// The certificate file.
         certificate: PathBuf,
-        /// Whose it was.
+        /// The identity in use.
         before: Identity,
-        /// Whose it is.
+        /// The identity in the new certificate.
         now: Identity,
     },
 }
 
-/// The bytes of the three files. No Debug: one of them is a key.
+/// The raw file contents. Not `Debug`, because they include the private key.
 #[derive(PartialEq, Eq)]
 pub(super) struct Bytes {
     certificate: Vec<u8>,
@@ -89,7 +89,7 @@ pub(super) struct Bytes {
     trust: Vec<u8>,
 }
 
-/// What connections are made with.
+/// The identity and rustls configurations used for new connections.
 pub(super) struct Material {
     pub(super) identity: Identity,
     pub(super) server: Arc<ServerConfig>,
@@ -104,30 +104,29 @@ impl fmt::Debug for Material {
 }
 
 impl Files {
-    /// Reads all three.
     pub(super) fn read(&self) -> Result<Bytes, Error> {
         let read = |path: &PathBuf| {
             let length = std::fs::metadata(path).map_err(|error| file(path, error))?.len();
             if length > FILE_BYTES_MAX {
-                return Err(file(path, format!("{length} bytes, at most {FILE_BYTES_MAX}")));
+                return Err(file(path, format!("file is {length} bytes; the limit is {FILE_BYTES_MAX}")));
             }
             std::fs::read(path).map_err(|error| file(path, error))
         };
         Ok(Bytes { certificate: read(&self.certificate)?, key: read(&self.key)?, trust: read(&self.trust)? })
     }
 
-    /// Makes configurations of what was read, if all of it fits together.
+    /// Checks that the files are consistent and builds the configurations.
     pub(super) fn build(&self, bytes: Bytes) -> Result<Material, Error> {
         let chain = certificates(&bytes.certificate, &self.certificate)?;
-        let Some(leaf) = chain.first() else { return Err(file(&self.certificate, "holds no certificate (PEM)")) };
+        let Some(leaf) = chain.first() else { return Err(file(&self.certificate, "contains no PEM certificate")) };
         let identity = Identity::of(leaf).map_err(|why| Error::Identity { path: self.certificate.clone(), why })?;
         let mut roots = RootCertStore::empty();
         for certificate in certificates(&bytes.trust, &self.trust)? {
             roots.add(certificate).map_err(|error| file(&self.trust, error))?;
         }
-        // The reason could quote the file.
+        // Discard the parse error, which could quote the key.
         let key =
-            PrivateKeyDer::from_pem_slice(&bytes.key).map_err(|_| file(&self.key, "holds no private key (PEM)"))?;
+            PrivateKeyDer::from_pem_slice(&bytes.key).map_err(|_| file(&self.key, "contains no PEM private key"))?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let parts = Parts { chain, key, roots: Arc::new(roots), identity, provider };
         let callers = self.callers(&parts)?;
@@ -136,7 +135,7 @@ impl Files {
         Ok(Material { identity: parts.identity, server: Arc::new(server), client: Arc::new(client), bytes })
     }
 
-    /// Who may call us; fails if we ourselves might not.
+    /// Builds the client certificate verifier. Fails if it would reject this process's own certificate.
     fn callers(&self, parts: &Parts) -> Result<Arc<Callers>, Error> {
         let untrusted =
             |why| Error::Untrusted { certificate: self.certificate.clone(), trust: self.trust.clone(), why };
@@ -148,12 +147,12 @@ impl Files {
         Ok(Arc::new(Callers { inner, trust_domain: parts.identity.trust_domain.clone() }))
     }
 
-    /// The identity that a node must have to serve under `name`.
+    /// Fails unless `identity` is that of the node `name`.
     pub fn for_node(&self, identity: &Identity, name: &str) -> Result<(), Error> {
         if identity.role == Role::Node && *identity.name == *name {
             return Ok(());
         }
-        Err(file(&self.certificate, format!("is of {identity}; this node needs …/node/{name}")))
+        Err(file(&self.certificate, format!("certificate is for {identity}; this node needs …/node/{name}")))
     }
 }
 
@@ -164,10 +163,10 @@ fn file(path: &Path, why: impl ToString) -> Error {
 fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let all = all.map_err(|error| file(path, format!("not PEM: {error}")))?;
-    if all.is_empty() { Err(file(path, "holds no certificate (PEM)")) } else { Ok(all) }
+    if all.is_empty() { Err(file(path, "contains no PEM certificate")) } else { Ok(all) }
 }
 
-/// What the files hold. No Debug: one of them is a key.
+/// The parsed file contents. Not `Debug`, because they include the private key.
 struct Parts {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
@@ -183,7 +182,7 @@ impl Parts {
             .with_client_cert_verifier(callers)
             .with_single_cert(self.chain.clone(), self.key.clone_key())?;
         server.alpn_protocols = vec![b"h2".to_vec()];
-        // A resumed session would be believed on a certificate that a newer trust bundle may no longer believe.
+        // Disable resumption: a resumed session would skip verification against a newer trust bundle.
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         Ok(server)

@@ -1,12 +1,11 @@
-//! Mutual TLS 1.3 over any [`Net`]: who is at the other end of a connection is known before a byte of it is read.
+//! Mutual TLS 1.3 over any [`Net`]. The peer is authenticated before any application data is read.
 //!
-//! ```text
-//!   certificate, key, trust bundle ──read, checked──► Material ──► new connections, on both sides
-//!            ▲ changed? every few seconds, or on a nudge               old ones live on until they are too old
-//! ```
+//! The certificate, key and trust bundle are reloaded every few seconds or on request. A reload affects only new
+//! connections; existing ones continue until their maximum age.
 //!
-//! **Invariant:** there is no session resumption, so every connection is judged by the trust bundle that is in force when
-//! it is made. **Invariant:** files that do not fit together never replace those that do.
+//! Invariants:
+//! - Session resumption is off, so every connection is verified against the trust bundle in use when it opens.
+//! - Invalid or mismatched files never replace a working configuration.
 
 mod identity;
 mod material;
@@ -27,20 +26,20 @@ pub use self::material::{Error, Files};
 use crate::net::{Listener, Net, Stream};
 use crate::shards::BoxFuture;
 
-/// A peer that we dial has to end its handshake within this time; who dials us is bounded by the listener.
+/// Handshake timeout for outgoing connections. The accept loop limits incoming handshakes.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 
-/// What became of a look at the files.
+/// The result of a successful reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reloaded {
-    /// They are the same.
+    /// The files have not changed.
     Unchanged,
-    /// New connections are made with what they hold now.
+    /// New connections use the new files.
     Taken,
 }
 
-/// A [`Net`] whose every connection is mutually authenticated. Dialling expects a node; accepting takes whoever has a
-/// certificate of the same trust domain, and tells who it is.
+/// A [`Net`] with mutual TLS. It dials only nodes. It accepts any certificate of the same trust domain and attaches the
+/// peer's identity to the stream.
 pub struct Tls {
     inner: Arc<dyn Net>,
     files: Files,
@@ -48,23 +47,23 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Over `inner`, with what the files hold now.
+    /// Loads `files` and wraps `inner`.
     pub fn new(inner: Arc<dyn Net>, files: Files) -> Result<Self, Error> {
         let material = files.build(files.read()?)?;
         Ok(Self { inner, files, material: Arc::new(ArcSwap::from_pointee(material)) })
     }
 
-    /// Who we are.
+    /// This process's identity.
     pub fn identity(&self) -> Identity {
         self.material.load().identity.clone()
     }
 
-    /// Fails unless our certificate is that of the node `name`.
+    /// Fails unless this process's certificate is for the node `name`.
     pub fn for_node(&self, name: &str) -> Result<(), Error> {
         self.files.for_node(&self.identity(), name)
     }
 
-    /// Looks at the files again. Connections that there are do not notice.
+    /// Reads the files again. Existing connections are not affected.
     pub fn reload(&self) -> Result<Reloaded, Error> {
         let bytes = self.files.read()?;
         let before = self.material.load();
@@ -80,7 +79,8 @@ impl Tls {
         Ok(Reloaded::Taken)
     }
 
-    /// Reloads for ever: this often, and whenever it is nudged. Refused files are told once for each reason.
+    /// Reloads the files every `interval` and whenever `trigger` is notified. Never returns. A repeated error is logged
+    /// once.
     pub async fn follow(self: Arc<Self>, every: Duration, nudge: Arc<Notify>) {
         let mut told = None;
         loop {
@@ -94,14 +94,14 @@ impl Tls {
                 Ok(Reloaded::Taken) => {
                     told = None;
                     metrics::counter!(crate::metrics::TLS_RELOADS, "outcome" => "taken").increment(1);
-                    tracing::info!(identity = %self.identity(), "certificate, key and trust were read anew");
+                    tracing::info!(identity = %self.identity(), "reloaded TLS certificate, key and trust bundle");
                 }
-                // What is half replaced fits together at the next look.
+                // The files may be in the middle of being replaced. The next reload then succeeds.
                 Err(error) => {
                     let why = error.to_string();
                     if told.as_ref() != Some(&why) {
                         metrics::counter!(crate::metrics::TLS_RELOADS, "outcome" => "refused").increment(1);
-                        tracing::error!(%error, "new TLS files are refused; the old ones go on");
+                        tracing::error!(%error, "rejected new TLS files; the previous ones stay in use");
                         told = Some(why);
                     }
                 }
@@ -120,7 +120,7 @@ impl Tls {
             let stream = shaken.map_err(|error| told(&address, &error))?;
             let identity = peer(stream.get_ref().1.peer_certificates())?;
             if name.is_some_and(|name| name != *identity.name) {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{address} is {identity}")));
+                return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected node at {address}: its certificate is for {identity}")));
             }
             Ok(Stream::new(stream).with_caller(identity.caller()))
         })
@@ -166,14 +166,14 @@ impl Listener for TlsListener {
     }
 }
 
-/// What rustls has verified; without it there would be no connection.
+/// Reads the peer's identity from the chain that rustls verified during the handshake.
 fn peer(certificates: Option<&[rustls::pki_types::CertificateDer<'_>]>) -> io::Result<Identity> {
     let none = || io::Error::new(io::ErrorKind::InvalidData, "the peer has no certificate");
     let leaf = certificates.and_then(<[_]>::first).ok_or_else(none)?;
     Identity::of(leaf).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// The host that is dialled, as SNI. It decides nothing.
+/// The host to send as SNI. It plays no part in verification.
 fn server_name(address: &str) -> ServerName<'static> {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
@@ -182,5 +182,5 @@ fn server_name(address: &str) -> ServerName<'static> {
 }
 
 fn told(address: &str, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("TLS with {address}: {error}"))
+    io::Error::new(error.kind(), format!("TLS handshake with {address} failed: {error}"))
 }

@@ -1,5 +1,5 @@
-//! What a peer's certificate must be beside valid: of our trust domain and, where we dial, a node's. Checked within the
-//! handshake, so that the other side is told by an alert.
+//! Certificate checks beyond chain validation: the peer must be in this trust domain, and a server must be a node. They
+//! run during the handshake, so a rejected peer receives a TLS alert.
 
 use std::sync::Arc;
 
@@ -17,14 +17,14 @@ use rustls::{
 use super::identity::{Identity, NoIdentity};
 use crate::caller::Role;
 
-/// Why a valid certificate is not good enough.
+/// Why an otherwise valid certificate was rejected.
 #[derive(Debug, thiserror::Error)]
 enum Stranger {
     #[error(transparent)]
     NoIdentity(#[from] NoIdentity),
-    #[error("{0} is of another trust domain than {1}")]
+    #[error("{0} is not in trust domain {1}")]
     Domain(Identity, Arc<str>),
-    #[error("{0} is no node")]
+    #[error("{0} is not a node")]
     NoNode(Identity),
 }
 
@@ -46,7 +46,7 @@ fn no_tls12() -> Error {
     Error::PeerIncompatible(PeerIncompatible::Tls12NotOffered)
 }
 
-/// The serving side: whoever calls has a certificate of our trust domain. What its role may do is the method table's.
+/// Requires a client certificate from this trust domain. The frontend's authorization table checks the role.
 #[derive(Debug)]
 pub(super) struct Callers {
     pub(super) inner: Arc<dyn ClientCertVerifier>,
@@ -92,8 +92,7 @@ impl ClientCertVerifier for Callers {
     }
 }
 
-/// The dialling side: whoever answers is a node of our trust domain. Host names do not count: a node is known by its
-/// identity, wherever it is reached.
+/// Requires the server to be a node of this trust domain. Host names are ignored: only the SPIFFE id identifies a node.
 #[derive(Debug)]
 pub(super) struct Nodes {
     pub(super) roots: Arc<RootCertStore>,
