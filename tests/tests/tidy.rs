@@ -9,80 +9,60 @@ use std::process::Command;
 const SOURCE_LINES_MAX: usize = 600;
 const TEST_LINES_MAX: usize = 1500;
 
-/// Arrows between crates (ARCHITECTURE.md, "Layout"): each may use those named and no others.
-const ARROWS: &[(&str, &[&str])] = &[
-    ("kindred-core", &[]),
-    ("kindred-wire", &["kindred-core"]),
-    ("kindred-store", &["kindred-core"]),
-    ("kindred-rocks", &["kindred-store"]),
-    ("kindred-replica", &["kindred-core", "kindred-wire", "kindred-store"]),
-    ("kindred-frontend", &["kindred-core", "kindred-wire"]),
-    ("kindred-node", &["kindred-core", "kindred-wire", "kindred-store", "kindred-replica", "kindred-frontend"]),
-    ("kindred-client", &["kindred-core", "kindred-wire"]),
-    ("kindred-check", &["kindred-core", "kindred-wire"]),
-    ("kindred-witness", &["kindred-core", "kindred-wire", "kindred-check", "kindred-client"]),
-    (
-        "kindred",
-        &[
-            "kindred-core",
-            "kindred-wire",
-            "kindred-store",
-            "kindred-rocks",
-            "kindred-replica",
-            "kindred-frontend",
-            "kindred-node",
-            "kindred-check",
-            "kindred-client",
-            "kindred-witness",
-        ],
-    ),
-    // They run the binary; they do not link what it is made of.
-    ("kindred-tests", &["kindred-client", "kindred-check", "kindred-wire", "kindred-core"]),
-    (
-        "kindred-simulations",
-        &[
-            "kindred-core",
-            "kindred-wire",
-            "kindred-store",
-            "kindred-replica",
-            "kindred-frontend",
-            "kindred-node",
-            "kindred-check",
-            "kindred-client",
-            "kindred-witness",
-            "kindred-machine",
-        ],
-    ),
-    // It replaces a function of the C library; nothing that is shipped may link it.
-    ("kindred-machine", &[]),
+/// The workspace crates that each crate may depend on, all without the `kindred-` prefix.
+const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
+    ("core", ""),
+    ("wire", "core"),
+    ("store", "core"),
+    ("rocks", "store"),
+    ("replica", "core wire store"),
+    ("frontend", "core wire"),
+    ("node", "core wire store replica frontend"),
+    ("client", "core wire"),
+    ("cli", "core wire node client"),
+    // `bench` and `chaos` only with the `tools` feature.
+    ("kindred", "core wire store rocks replica node client cli bench chaos"),
+    ("bench", "core wire store replica client cli"),
+    ("chaos", "core wire node client cli check recorder"),
+    ("check", "core wire"),
+    ("recorder", "core wire check client"),
+    ("tests", "core wire client cli check"),
+    ("simulations", "core wire store replica frontend node check client recorder machine"),
+    // Replaces a libc function, so no shipped crate may link it.
+    ("machine", ""),
 ];
 
-/// Nothing stands on these, not even a test.
-const TOPS: [&str; 3] = ["kindred", "kindred-tests", "kindred-simulations"];
+/// Crates that nothing may depend on, not even as a dev-dependency.
+const TOP_LEVEL_CRATES: [&str; 3] = ["kindred", "tests", "simulations"];
 
 #[test]
 fn crates_use_only_what_the_architecture_allows() {
-    let arrows: BTreeMap<_, _> = ARROWS.iter().copied().collect();
+    let table: BTreeMap<_, _> = ALLOWED_DEPENDENCIES.iter().copied().collect();
     let mut problems = Vec::new();
     for package in packages() {
-        let name = package["name"].as_str().unwrap();
-        let Some(allowed) = arrows.get(name) else {
-            problems.push(format!("{name}: not in the table of arrows (tests/tests/tidy.rs, ARCHITECTURE.md)"));
+        let name = package["name"].as_str().unwrap().trim_start_matches("kindred-");
+        let Some(allowed) = table.get(name) else {
+            problems.push(format!("{name}: missing from ALLOWED_DEPENDENCIES in tests/tests/tidy.rs"));
             continue;
         };
-        for dependency in package["dependencies"].as_array().unwrap() {
-            let on = dependency["name"].as_str().unwrap();
-            if !arrows.contains_key(on) {
-                continue;
-            }
-            // What only a crate's tests use may cross the arrows (frontend's tests run on the replica).
-            let is_for_tests = dependency["kind"] == "dev" && name != "kindred-tests";
-            if TOPS.contains(&on) || (!is_for_tests && !allowed.contains(&on)) {
-                problems.push(format!("{name} -> {on}: no such arrow"));
+        for dependency in package["dependencies"].as_array().unwrap().iter().filter(|on| on["path"].is_string()) {
+            let on = dependency["name"].as_str().unwrap().trim_start_matches("kindred-");
+            // Dev-dependencies may cross layers: the frontend's tests run on the replica.
+            let is_for_tests = dependency["kind"] == "dev" && name != "tests";
+            if TOP_LEVEL_CRATES.contains(&on) || !(is_for_tests || allowed.split(' ').any(|allowed| allowed == on)) {
+                problems.push(format!("{name} may not depend on {on}"));
             }
         }
     }
     verdict(problems);
+}
+
+#[test]
+fn the_server_build_has_no_benchmark_or_test_dependencies() {
+    let tree = cargo("tree --offline --package kindred --no-default-features --edges normal,features --prefix none");
+    assert!(tree.contains("tokio feature"), "unexpected output of cargo tree: {tree}");
+    let banned = ["redis", "tokio-postgres", "kindred-check", "test-util"];
+    verdict(banned.iter().filter(|name| tree.contains(**name)).map(|name| format!("kindred uses {name}")).collect());
 }
 
 #[test]
@@ -143,12 +123,11 @@ fn core_is_pure() {
 
 #[test]
 fn sockets_come_through_the_seam() {
-    let behind = ["core", "store", "rocks", "replica", "frontend", "node", "client", "check", "witness"];
+    let behind = ["core", "store", "rocks", "replica", "frontend", "node", "client", "check", "recorder"];
     let banned = ["TcpListener::bind", "TcpStream::connect", "UdpSocket::bind", "UnixListener::bind"];
-    let files: Vec<_> = sources()
-        .into_iter()
-        .filter(|(path, _)| behind.iter().any(|name| path.starts_with(format!("crates/{name}/src"))))
-        .collect();
+    let is_in =
+        |path: &Path, name| ["crates", "testing"].iter().any(|top| path.starts_with(format!("{top}/{name}/src")));
+    let files: Vec<_> = sources().into_iter().filter(|(path, _)| behind.iter().any(|name| is_in(path, name))).collect();
     verdict(lines_with(&files, &banned, without_comment));
 }
 
@@ -190,14 +169,17 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ lies in the workspace").to_owned()
 }
 
-fn packages() -> Vec<serde_json::Value> {
-    let output = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
-        .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
+/// Runs Cargo in the workspace root and returns its standard output.
+fn cargo(arguments: &str) -> String {
+    let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let output = Command::new(program).args(arguments.split(' ')).current_dir(root()).output().expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let mut metadata: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn packages() -> Vec<serde_json::Value> {
+    let metadata = cargo("metadata --no-deps --offline --format-version 1");
+    let mut metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
     match metadata["packages"].take() {
         serde_json::Value::Array(packages) if !packages.is_empty() => packages,
         other => panic!("cargo metadata names no packages: {other}"),
@@ -206,7 +188,8 @@ fn packages() -> Vec<serde_json::Value> {
 
 /// Every Rust file of the workspace, with its path from the root, in order.
 fn sources() -> Vec<(PathBuf, String)> {
-    let all: Vec<_> = ["crates", "tests", "simulations"].iter().flat_map(|dir| files(dir, "rs")).collect();
+    let all: Vec<_> =
+        ["crates", "tools", "testing", "tests", "simulations"].iter().flat_map(|dir| files(dir, "rs")).collect();
     assert!(all.len() > 20, "the sources were not found");
     all
 }

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Ground, Options};
-use crate::output::{Output, json, table};
-use crate::stop::told_to_stop;
+use kindred_cli::cluster::{Cluster, Ground, Options};
+use kindred_cli::output::{Output, json, table};
+use kindred_cli::process::interrupted;
 
 /// Flags of `dev`.
 #[derive(Debug, clap::Args)]
@@ -31,6 +31,7 @@ pub struct Args {
 pub async fn run(args: Args) -> anyhow::Result<()> {
     let is_kept = args.data.is_some();
     let options = Options {
+        binary: std::env::current_exe()?,
         data: args.data,
         points: false,
         log: args.log,
@@ -40,7 +41,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         worker_threads: 1,
         ground: Ground::Here,
     };
-    let mut cluster = Cluster::start(options, &crate::env::real()).await?;
+    let mut cluster = Cluster::start(options, &kindred_client::env::real()).await?;
     match args.output {
         Output::Json => {
             let nodes: Vec<_> = cluster
@@ -85,7 +86,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             );
         }
     }
-    told_to_stop().await;
+    interrupted().await;
     if is_kept {
         cluster.stop(Duration::from_secs(15)).await;
     }

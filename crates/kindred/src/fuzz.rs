@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
+use kindred_cli::config::{Config, Overrides};
+use kindred_cli::keys::{KeyFile, account_id, session_id};
+use kindred_cli::region_keys::KekFile;
 use kindred_wire::pb::admin::v1 as pb;
 
-use crate::config::{Config, Overrides};
 use crate::ctl::file::{FORMAT, Reader, Writer};
 use crate::ctl::import::Progress;
-use crate::keys::{KeyFile, account_id, session_id};
 use crate::phone::view;
-use crate::region_keys::KekFile;
 
 #[path = "../../../tests/support/fuzz.rs"]
 pub(crate) mod mangled;
@@ -66,7 +66,7 @@ fn configurations() {
 fn files_of_key_encryption_keys() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("keys");
-    KekFile::fresh(&["eu".to_owned(), "us".to_owned()], &crate::env::real()).write(&path).unwrap();
+    KekFile::fresh(&["eu".to_owned(), "us".to_owned()], &kindred_client::env::real()).write(&path).unwrap();
     let whole = std::fs::read(&path).unwrap();
     files(2, &whole, 500, |path| KekFile::parse(&std::fs::read_to_string(path)?).map(drop));
 }

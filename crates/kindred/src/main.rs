@@ -1,40 +1,26 @@
-//! `kindred`: one binary for nodes, devices, the demo and the benchmark.
+//! The `kindred` binary: the server, the gateway sidecar, and commands for operators and devices.
+//!
+//! `demo`, `chaos`, `bench` and `sim` are separate programs; see [`tools`].
 
-mod bench;
-mod big;
-mod certificates;
-mod chaos;
-mod cluster;
 mod companion;
-mod config;
-mod connect;
 mod ctl;
-mod demo;
 mod dev;
 mod edge;
 #[cfg(test)]
 mod fuzz;
-mod keys;
-mod output;
 mod phone;
-mod points;
-mod qr;
-mod records;
 mod recover;
-mod region_keys;
-mod screen;
 mod serve;
-mod sim;
-mod stop;
+mod session;
 mod telemetry;
 mod token;
-mod wait;
-mod why;
+mod tools;
 
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
-use kindred_client::env;
+use kindred_cli::process::runtime;
+use kindred_cli::{certificates, output, region_keys};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -56,10 +42,12 @@ enum Command {
     Serve(serve::Args),
     /// Run a three-region cluster on this machine.
     Dev(dev::Args),
-    /// Show the law at work: pair devices while nodes are killed.
-    Demo(demo::Args),
-    /// Kill nodes of a local cluster again and again, under load, and judge what clients saw.
-    Chaos(chaos::Args),
+    /// Link devices on a local cluster while nodes are killed, and verify that no other session ends.
+    #[command(disable_help_flag = true)]
+    Demo(tools::Args),
+    /// Kill the nodes of a local cluster repeatedly under load, then check the client history.
+    #[command(disable_help_flag = true)]
+    Chaos(tools::Args),
     /// Act as the phone that owns an account.
     Phone(phone::Args),
     /// Act as a device that wants to be linked.
@@ -70,39 +58,46 @@ enum Command {
     Edge(edge::Args),
     /// Do what operators do: look at accounts and act upon them, export and import, turn the keys of regions.
     Ctl(ctl::Args),
-    /// Measure links, validations, pairings and watches on a local cluster; `compare` puts other systems beside it.
-    Bench(Box<bench::Args>),
-    /// Play whole clusters in virtual time, by the seed: runs the program `sim` that lies beside this one.
+    /// Benchmark links, validations, pairings and watches on a local cluster; `compare` adds other systems.
     #[command(disable_help_flag = true)]
-    Sim(sim::Args),
+    Bench(tools::Args),
+    /// Run deterministic simulations of whole clusters in virtual time.
+    #[command(disable_help_flag = true)]
+    Sim(tools::Args),
     /// Make a stopped node the whole cluster, when majorities are gone for good. Without --accept-loss it only looks.
     Recover(recover::Args),
     /// Make and change the key-encryption keys of a cluster's regions.
     Keys(region_keys::Args),
     /// Make a certificate authority and certificates for development.
     Certificates(certificates::Args),
+    /// Print the optimization level of this build, for benchmark reports.
+    #[command(hide = true)]
+    OptLevel,
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
-    output::finish(run(cli.command))
+    output::finish(tools::forward_help().and_then(|()| run(Cli::parse().command)))
 }
 
 fn run(command: Command) -> anyhow::Result<()> {
     match command {
         Command::Serve(args) => serve::run(args),
-        Command::Dev(args) => serve::runtime(1)?.block_on(dev::run(args)),
-        Command::Demo(args) => serve::runtime(1)?.block_on(demo::run(args)),
-        Command::Chaos(args) => serve::runtime(1)?.block_on(chaos::run(args)),
-        Command::Phone(args) => serve::runtime(1)?.block_on(phone::run(args)),
-        Command::Companion(args) => serve::runtime(1)?.block_on(companion::run(args)),
-        Command::Token(args) => serve::runtime(1)?.block_on(token::run(args)),
-        Command::Edge(args) => serve::runtime(0)?.block_on(edge::run(args)),
-        Command::Ctl(args) => serve::runtime(1)?.block_on(ctl::run(args)),
-        Command::Bench(args) => serve::runtime(1)?.block_on(bench::run(*args)),
-        Command::Sim(args) => sim::run(&args),
+        Command::Dev(args) => runtime(1)?.block_on(dev::run(args)),
+        Command::Demo(args) => tools::exec("demo", &args.arguments),
+        Command::Chaos(args) => tools::exec("chaos", &args.arguments),
+        Command::Phone(args) => runtime(1)?.block_on(phone::run(args)),
+        Command::Companion(args) => runtime(1)?.block_on(companion::run(args)),
+        Command::Token(args) => runtime(1)?.block_on(token::run(args)),
+        Command::Edge(args) => runtime(0)?.block_on(edge::run(args)),
+        Command::Ctl(args) => runtime(1)?.block_on(ctl::run(args)),
+        Command::Bench(args) => tools::exec("bench", &args.arguments),
+        Command::Sim(args) => tools::exec("sim", &args.arguments),
         Command::Recover(args) => recover::run(&args),
         Command::Keys(args) => region_keys::run(args),
         Command::Certificates(args) => certificates::run(&args),
+        Command::OptLevel => {
+            println!("{}", env!("BUILT_WITH_OPT_LEVEL"));
+            Ok(())
+        }
     }
 }

@@ -5,15 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use kindred_cli::config::{Config, Overrides};
+use kindred_cli::output::{self, Exit, Output, exit, table, wall};
 use kindred_core::map::ShardMap;
 use kindred_replica::Error;
 use kindred_replica::recovery::{self, Found, Plan, Recovered, Source};
 use kindred_rocks::RocksEngine;
 use kindred_store::engine::Engine;
 use serde_json::{Value, json};
-
-use crate::config::{Config, Overrides};
-use crate::output::{self, Exit, Output, exit, table, wall};
 
 /// Flags of `recover`.
 #[derive(Debug, clap::Args)]
@@ -66,7 +65,8 @@ pub fn recover(what: &What, output: Output) -> anyhow::Result<()> {
         return Err(Exit::error(exit::USAGE, format!("--accept-loss {accepted}: this is the cluster {cluster}")));
     }
     let progress = crate::ctl::spinner("records");
-    let done = recovery::recover(&disks, &map, &crate::env::real(), &mut |at| progress.set_position(at.records));
+    let done =
+        recovery::recover(&disks, &map, &kindred_client::env::real(), &mut |at| progress.set_position(at.records));
     progress.finish_and_clear();
     report.done(&done.map_err(told)?, output)
 }

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use kindred_cli::config::{Config, Mode, OFF, Overrides, Tokens};
+use kindred_cli::output::{Exit, Output, exit};
+use kindred_cli::process::{runtime, stop_signal, watch_parent};
+use kindred_cli::region_keys::KekFile;
 use kindred_core::map::ShardMap;
 use kindred_node::{NamedPoints, Node, Options};
 use kindred_wire::net::{Net, Tcp};
 use kindred_wire::tls::Tls;
-
-use crate::config::{Config, Mode, OFF, Overrides, Tokens};
-use crate::output::{Exit, Output, exit};
-use crate::region_keys::KekFile;
 
 /// Looks for others that still hold the store, and the pause between two: three seconds in all.
 const CLOSE_LOOKS_MAX: u32 = 300;
@@ -57,7 +57,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         prepare(&args.config, overrides).map_err(|error| Exit::error(exit::USAGE, format!("{error:#}")))?;
     if args.check {
         match args.output {
-            Output::Json => crate::output::json(&serde_json::json!({ "config": args.config, "good": true }))?,
+            Output::Json => kindred_cli::output::json(&serde_json::json!({ "config": args.config, "good": true }))?,
             Output::Table => println!("{}: the configuration is good", args.config.display()),
         }
         return Ok(());
@@ -135,20 +135,8 @@ fn close(engine: Arc<kindred_rocks::RocksEngine>) {
     tracing::info!("stopped");
 }
 
-/// A Tokio runtime with this many workers; 0 = one per core.
-pub fn runtime(workers: usize) -> anyhow::Result<tokio::runtime::Runtime> {
-    let mut builder = match workers {
-        1 => tokio::runtime::Builder::new_current_thread(),
-        _ => tokio::runtime::Builder::new_multi_thread(),
-    };
-    if workers > 1 {
-        builder.worker_threads(workers);
-    }
-    Ok(builder.enable_all().build()?)
-}
-
 async fn serve(config: Config, keks: &KekFile, wires: Wires) -> anyhow::Result<Arc<kindred_rocks::RocksEngine>> {
-    let env = crate::env::real();
+    let env = kindred_client::env::real();
     let operations = operations(&config.listen.operations)?;
     wires.follow(Duration::from_millis(config.tls.as_ref().map_or(5_000, |tls| tls.reload_interval_ms)))?;
     std::fs::create_dir_all(&config.node.data_dir)?;
@@ -226,25 +214,4 @@ fn operations(listen: &str) -> anyhow::Result<Option<kindred_node::operations::O
     });
     let render = crate::telemetry::render(handle);
     Ok(Some(kindred_node::operations::Options { net: Arc::new(Tcp), listen: listen.to_owned(), render }))
-}
-
-/// Waits for SIGTERM or SIGINT.
-pub async fn stop_signal() -> anyhow::Result<()> {
-    use tokio::signal::unix::{SignalKind, signal};
-    let mut term = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    tokio::select! {
-        biased;
-        _ = term.recv() => {}
-        _ = interrupt.recv() => {}
-    }
-    Ok(())
-}
-
-/// Ends the process when standard input closes, which it does when the parent dies, however it dies.
-pub fn watch_parent() {
-    std::thread::spawn(|| {
-        let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-        std::process::exit(i32::from(exit::FAILED));
-    });
 }

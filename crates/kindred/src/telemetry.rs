@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use anyhow::Context as _;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
-use tracing_subscriber::EnvFilter;
 
 /// Upper bounds of histograms in seconds: half a millisecond to half a minute.
 const SECONDS: [f64; 15] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
@@ -12,17 +10,11 @@ const SECONDS: [f64; 15] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1
 const COMMANDS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
 
 /// Starts logging as configured.
-pub fn init(config: &crate::config::Telemetry) -> anyhow::Result<()> {
-    let logs = tracing_subscriber::fmt().with_env_filter(filter(&config.log)?);
+pub fn init(config: &kindred_cli::config::Telemetry) -> anyhow::Result<()> {
+    let logs = tracing_subscriber::fmt().with_env_filter(config.filter()?);
     let logs = logs.with_writer(std::io::stderr).with_ansi(false);
     let started = if config.log_format == "json" { logs.json().try_init() } else { logs.try_init() };
     started.map_err(|error| anyhow::anyhow!("logging: {error}"))
-}
-
-/// Reads `telemetry.log`.
-pub fn filter(text: &str) -> anyhow::Result<EnvFilter> {
-    EnvFilter::try_new(text)
-        .with_context(|| format!("telemetry.log `{text}` is no filter; write, say, `info,kindred_replica=debug`"))
 }
 
 /// Starts counting. Simulations do not, and there the facade costs nothing.

@@ -4,13 +4,12 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kindred_cli::connect::{self, Nodes, failed};
+use kindred_cli::keys::KeyFile;
+use kindred_cli::output::{self, Exit, Output, exit};
 use kindred_client::Member;
 use kindred_wire::token::Audience;
 use serde_json::json;
-
-use crate::connect::{self, Nodes, failed};
-use crate::keys::KeyFile;
-use crate::output::{self, Exit, Output, exit};
 
 /// Flags of `token`.
 #[derive(Debug, clap::Args)]
@@ -38,7 +37,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     // A renewal asks for no epoch, and any node finds the home.
     let member = Member { device, account, session, auth_epoch: 0, home_region: String::new() };
     let audience = if args.jwt_only { Audience::JwtOnly } else { Audience::Edge };
-    let env = crate::env::real();
+    let env = kindred_client::env::real();
     let request = kindred_client::request_id(&env);
     let renewed = client.renew_token(&member, audience, || env.clock.wall_ms(), request).await;
     let reply = renewed.map_err(|error| failed("renew the token", &error))?;

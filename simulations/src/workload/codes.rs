@@ -4,7 +4,7 @@ use kindred_client::{Approve, Device, Member, Qr, request_id};
 use kindred_core::code::{ALPHABET, CODE_LEN, Code, MatchNumber};
 use kindred_core::id::{DeviceKey, TicketId};
 use kindred_core::model::{Receipt, Requester};
-use kindred_witness::{Asked, Shown};
+use kindred_recorder::{Asked, Shown};
 
 use super::household::{Household, about};
 use super::linking::{Signed, Way};

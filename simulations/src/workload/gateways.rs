@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kindred_client::gateway::{Gateway, Options, Verdict};
 use kindred_core::id::{AccountId, SessionId};
-use kindred_witness::{Edge, Token};
+use kindred_recorder::{Edge, Token};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use kindred_client::{Device, Error, Member, request_id};
 use kindred_core::id::{AccountId, RequestId, SessionId, TicketId};
 use kindred_core::model::Device as About;
+use kindred_recorder::{Asked, Shown, Token};
 use kindred_wire::reason::Reason;
-use kindred_witness::{Asked, Shown, Token};
 use tokio::time::Instant;
 
 use super::people::{Actor, People, Route, Told};

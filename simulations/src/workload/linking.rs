@@ -5,7 +5,7 @@ use std::time::Duration;
 use kindred_client::{Approve, Device, Member, Qr, request_id};
 use kindred_core::id::{DeviceKey, SessionId, TicketId};
 use kindred_core::model::{Receipt, Requester};
-use kindred_witness::{Asked, Shown};
+use kindred_recorder::{Asked, Shown};
 use tokio::sync::oneshot;
 
 use super::household::{Household, about};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use kindred_client::{Client, Device, Error, Patience};
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ClusterId, SessionId};
-use kindred_witness::{Ask, refusal};
+use kindred_recorder::{Ask, refusal};
 use tokio::time::Instant;
 
 use super::Doors;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use kindred_client::revocations::News;
 use kindred_core::id::SessionId;
-use kindred_witness::Follower;
+use kindred_recorder::Follower;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout_at};

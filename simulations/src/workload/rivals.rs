@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kindred_client::request_id;
-use kindred_witness::Shown;
+use kindred_recorder::Shown;
 
 use super::household::Household;
 use super::linking::Way;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use kindred_check::{Body, Level, Note, Operation};
 use kindred_client::request_id;
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
+use kindred_recorder::Ask;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
-use kindred_witness::Ask;
 use tokio::time::Instant;
 
 use super::household::{Abandoned, Household, about};
@@ -123,7 +123,7 @@ pub async fn wait_for_tickets(people: &People) {
                     return;
                 }
                 // Locked, denied or forgotten: over, in another way than by its time.
-                Err(error) if kindred_witness::refusal(&error).is_some() => return,
+                Err(error) if kindred_recorder::refusal(&error).is_some() => return,
                 Ok(_) => return,
                 Err(_) if Instant::now() >= deadline => break,
                 Err(_) => tokio::time::sleep(PAUSE).await,

@@ -14,10 +14,10 @@ use kindred_client::{Error, Member, request_id};
 use kindred_core::id::{AccountId, RequestId, SessionId};
 use kindred_core::model::Receipt;
 use kindred_core::reconcile::Believed;
+use kindred_recorder::{Asked, Shown};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
 use kindred_wire::reason::Reason;
-use kindred_witness::{Asked, Shown};
 
 use super::codes::wrong;
 use super::design::Design;

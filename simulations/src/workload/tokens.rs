@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use kindred_client::{Member, request_id};
 use kindred_core::id::SessionId;
+use kindred_recorder::{Ask, Token};
 use kindred_wire::pb::admin::v1::KeyPurpose;
 use kindred_wire::pb::edge::v1::KeyState;
-use kindred_witness::{Ask, Token};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

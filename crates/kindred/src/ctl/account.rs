@@ -2,19 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
+use kindred_cli::connect::{self, failed, is_final};
+use kindred_cli::keys::{account_id, session_id};
+use kindred_cli::output::{self, Exit, Output, exit, fields};
+use kindred_cli::records::{print_tombstone, session_json, suspended, suspension_json, tombstone_json};
 use kindred_client::{Client, Error, Operator};
 use kindred_core::id::{AccountId, RequestId, unhex};
 use kindred_wire::pb::account::v1::GetAccountReply;
 use serde_json::json;
 
 use super::{moving, timeline};
-use crate::connect::{self, failed, is_final};
-use crate::keys::{account_id, session_id};
-use crate::output::{self, Exit, Output, exit, fields};
 use crate::phone::life::{Companions, deleted, newcomer, replaced};
-use crate::records::{print_tombstone, session_json, suspended, suspension_json, tombstone_json};
-use crate::wait::Wait;
-use crate::why::{self, Named};
+use crate::session::wait::Wait;
+use crate::session::why::{self, Named};
 
 /// Flags of `ctl account`.
 #[derive(Debug, clap::Args)]
@@ -96,7 +96,7 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
     let account = usage(account_id(&args.account))?;
     let request = match &args.request {
         Some(text) => usage(request_id(text))?,
-        None => kindred_client::request_id(&crate::env::real()),
+        None => kindred_client::request_id(&kindred_client::env::real()),
     };
     let ops = Ops { operator: Operator { client, account: &account, request }, output };
     match args.act {

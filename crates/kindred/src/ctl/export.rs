@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kindred_cli::connect::failed;
+use kindred_cli::output::{self, Exit, Output, exit, fields};
 use kindred_client::Client;
 use kindred_core::id::hex;
 use kindred_wire::pb::admin::v1 as pb;
@@ -10,8 +12,6 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::file::{Error, Extent, FORMAT, Reader, Writer};
-use crate::connect::failed;
-use crate::output::{self, Exit, Output, exit, fields};
 
 /// Where nobody looks at a bar, a line is told so often.
 pub(super) const TOLD_EVERY: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
         }
         Writer::resume(&args.out).map_err(unusable)?
     } else {
-        let export_id: [u8; 16] = crate::env::real().random();
+        let export_id: [u8; 16] = kindred_client::env::real().random();
         let header = pb::ExportHeader {
             format: FORMAT,
             export_id: export_id.to_vec().into(),

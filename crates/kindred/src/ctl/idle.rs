@@ -1,5 +1,8 @@
 //! `kindred ctl idle`: sessions of which nobody has heard for long. Looks at all accounts, and does nothing unless it is told to.
 
+use kindred_cli::connect::failed;
+use kindred_cli::output::{self, Exit, Output, exit, table, wall};
+use kindred_cli::records::{describe, session_json};
 use kindred_client::Client;
 use kindred_core::id::{RegionIndex, hex};
 use kindred_core::limits::SWEEP_MAX;
@@ -12,9 +15,6 @@ use kindred_wire::pb::session::v1::{Role, SessionRecord};
 use serde_json::{Value, json};
 
 use super::export::shown;
-use crate::connect::failed;
-use crate::output::{self, Exit, Output, exit, table, wall};
-use crate::records::{describe, session_json};
 
 /// Sessions that are dealt with in one go; there is always another day.
 const FOUND_MAX: usize = 100_000;

@@ -7,26 +7,21 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::StreamExt as _;
 use indicatif::ProgressBar;
+use kindred_cli::connect::failed;
+use kindred_cli::import::install;
+use kindred_cli::output::{self, Exit, Output, exit, fields};
 use kindred_client::Client;
 use kindred_core::id::hex;
-use kindred_wire::bundle::import_request;
-use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::import_result::Result as Told;
 use kindred_wire::pb::error::v1::Reason as PbReason;
-use kindred_wire::reason::{Reason, Retry};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
 
 use super::export::{TOLD_EVERY, shown, unusable};
 use super::file::{Error, Next, Reader};
-use crate::connect::failed;
-use crate::output::{self, Exit, Output, exit, fields};
 
-/// An account that gets no answer is sent again so often, over about half a minute.
-const ATTEMPTS: u32 = 40;
-const PAUSE: Duration = Duration::from_millis(750);
 /// Refusals that are told one by one on a terminal.
 const TOLD_MAX: u64 = 20;
 
@@ -117,56 +112,6 @@ async fn send(
         }
     }
     Ok(())
-}
-
-type Answered = Vec<(bytes::Bytes, Told)>;
-
-/// One page, until every account of it has an answer. `home` is the name of their home region; empty for those of the bundles.
-pub(crate) async fn install(
-    client: &Client,
-    home: &str,
-    export_id: &[u8],
-    page: anyhow::Result<Vec<pb::AccountBundle>>,
-) -> anyhow::Result<Answered> {
-    let mut left: Vec<_> = page?
-        .into_iter()
-        .map(|account| pb::ImportItem {
-            request_id: raw(import_request(export_id, &account.account).as_bytes()),
-            home_region: home.to_owned(),
-            account: Some(account),
-        })
-        .collect();
-    let mut answered = Vec::with_capacity(left.len());
-    for attempt in 1.. {
-        let reply = client.import_accounts(left.clone()).await.map_err(|error| failed("import", &error))?;
-        anyhow::ensure!(reply.results.len() == left.len(), "import: {} answers to {}", reply.results.len(), left.len());
-        let mut again = Vec::new();
-        for (item, result) in left.into_iter().zip(reply.results) {
-            let told = result.result.context("import: an answer says nothing; is this node of another version?")?;
-            if waits(&told) {
-                again.push(item);
-            } else {
-                answered.push((item.account.unwrap_or_default().account, told));
-            }
-        }
-        left = again;
-        if left.is_empty() {
-            break;
-        }
-        if attempt >= ATTEMPTS {
-            let message = format!("import: {} accounts of a page got no answer; run it again", left.len());
-            return Err(Exit::error(exit::UNAVAILABLE, message));
-        }
-        tokio::time::sleep(PAUSE).await;
-    }
-    Ok(answered)
-}
-
-/// True where the same request will be answered later.
-fn waits(told: &Told) -> bool {
-    let Told::Refused(refusal) = told else { return false };
-    Reason::from_name(refusal.reason().as_str_name())
-        .is_some_and(|reason| matches!(reason.retry(), Retry::After | Retry::SameRequestId))
 }
 
 impl Progress {

@@ -1,12 +1,11 @@
 //! `kindred ctl keys`: what the regions sign with.
 
+use kindred_cli::connect::failed;
+use kindred_cli::output::{self, Exit, Output, exit, table};
 use kindred_client::{Client, Error};
 use kindred_wire::pb::admin::v1::{KeyPurpose, RegionKey};
 use kindred_wire::pb::edge::v1::KeyState;
 use serde_json::json;
-
-use crate::connect::failed;
-use crate::output::{self, Exit, Output, exit, table};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Act {

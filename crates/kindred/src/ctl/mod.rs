@@ -12,10 +12,9 @@ mod shards;
 mod timeline;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use kindred_cli::connect::Nodes;
+use kindred_cli::output::Output;
 use kindred_wire::caller::Role;
-
-use crate::connect::Nodes;
-use crate::output::Output;
 
 /// Flags of `ctl`.
 #[derive(Debug, clap::Args)]

@@ -2,15 +2,14 @@
 
 use std::time::Duration;
 
+use kindred_cli::connect::failed;
+use kindred_cli::output::{self, Exit, Output, exit, wall};
+use kindred_cli::records::printable;
 use kindred_client::{Client, Operator};
 use kindred_core::id::AccountId;
 use kindred_wire::pb::account::v1::{GetAccountReply, MoveDone, MoveUnderWay};
 use kindred_wire::reason::Reason;
 use serde_json::{Value, json};
-
-use crate::connect::failed;
-use crate::output::{self, Exit, Output, exit, wall};
-use crate::records::printable;
 
 /// Between two looks at how far it has come. Most moves are done within one.
 const LOOK_EVERY: Duration = Duration::from_millis(300);

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use kindred_cli::connect::failed;
+use kindred_cli::output::{self, Exit, Output, exit, table};
 use kindred_client::Client;
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeStanding, NodeState, ShardStanding};
 use serde_json::{Value, json};
-
-use crate::connect::failed;
-use crate::output::{self, Exit, Output, exit, table};
 
 /// Between two looks at what becomes of a change.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use kindred_cli::connect::failed;
+use kindred_cli::output::{self, Exit, Output, exit, table};
 use kindred_client::Client;
 use kindred_wire::pb::admin::v1::{GetTopologyReply, RegionStanding, ShardStanding, SlotTransfer, Survival};
 use serde_json::{Value, json};
 
 use super::nodes::{Patience, is_told, topology};
-use crate::connect::failed;
-use crate::output::{self, Exit, Output, exit, table};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Act {

@@ -1,5 +1,8 @@
 //! `kindred ctl account ID timeline`: every change of an account that is kept, its cause, and whether the chain of digests holds.
 
+use kindred_cli::connect::failed;
+use kindred_cli::output::{self, Exit, Output, exit, table, wall};
+use kindred_cli::records::{actor, describe, printable, session_json, tombstone_json};
 use kindred_client::{Broken, Client, chain};
 use kindred_core::digest;
 use kindred_core::id::{AccountId, Digest, hex};
@@ -12,9 +15,6 @@ use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use serde_json::{Value, json};
 
 use super::moving;
-use crate::connect::failed;
-use crate::output::{self, Exit, Output, exit, table, wall};
-use crate::records::{actor, describe, printable, session_json, tombstone_json};
 
 /// What is kept of an account's past.
 struct Timeline {

@@ -18,6 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use kindred_cli::connect::Nodes;
+use kindred_cli::output::{Exit, exit};
+use kindred_cli::process;
 use kindred_client::gateway::{Gateway, Options};
 use kindred_core::env::Env;
 use kindred_node::plain;
@@ -25,9 +28,7 @@ use kindred_wire::net::{Listener, Net as _, Tcp};
 use tokio::task::JoinSet;
 use tonic::service::Routes;
 
-use crate::connect::Nodes;
-use crate::output::{Exit, exit};
-use crate::{serve, telemetry};
+use crate::telemetry;
 
 /// Connections to the port for gRPC; each carries many checks at a time.
 const GRPC_CONNECTIONS_MAX: usize = 1_024;
@@ -70,10 +71,10 @@ pub struct Args {
 
 /// Answers until SIGTERM or SIGINT.
 pub async fn run(args: Args) -> anyhow::Result<()> {
-    telemetry::init(&crate::config::Telemetry { log: args.log, ..Default::default() })
+    telemetry::init(&kindred_cli::config::Telemetry { log: args.log, ..Default::default() })
         .map_err(|error| Exit::error(exit::USAGE, format!("--log: {error:#}")))?;
     if args.lifeline {
-        serve::watch_parent();
+        process::watch_parent();
     }
     let options = Options {
         name: None,
@@ -81,7 +82,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         failstatic: Duration::from_secs(args.failstatic),
         tokens_max: usize::try_from(args.tokens)?,
     };
-    let (nodes, env) = (args.nodes.client()?, crate::env::real());
+    let (nodes, env) = (args.nodes.client()?, kindred_client::env::real());
     let gateway = Gateway::start(&nodes, &env, options).context("--file")?;
     let mut serving = JoinSet::new();
     let checks = listen_nearby(&args.listen).await?;
@@ -104,7 +105,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         tracing::info!(status = ?known.status(), "ready");
         std::future::pending().await
     });
-    serve::stop_signal().await?;
+    process::stop_signal().await?;
     gateway.save().await.context("--file")
 }
 

@@ -1,12 +1,12 @@
 //! Pairing by a code that the owner types, and by a number that the owner compares.
 
+use kindred_cli::output::{Exit, Output, exit};
 use kindred_client::Approve;
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::id::{DeviceKey, SessionId, TicketId};
 use kindred_wire::pb::pairing::v1::ScanTicketReply;
 
 use super::{Phone, ask, settle, show, ticket_in, usage};
-use crate::output::{Exit, Output, exit};
 
 /// What the flags say of a pairing by code.
 pub(super) struct Typed {

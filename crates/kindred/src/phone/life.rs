@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use clap::ValueEnum;
+use kindred_cli::connect::{self, failed};
+use kindred_cli::keys::KeyFile;
+use kindred_cli::output::{self, Exit, Output, exit};
+use kindred_cli::records::{self, print_tombstone, session_json, tombstone_json};
 use kindred_client::Device;
 use kindred_core::id::{DeviceKey, SessionId};
 use serde_json::json;
 
 use super::{Phone, ask, settle, usage};
-use crate::connect::{self, failed};
-use crate::keys::KeyFile;
-use crate::output::{self, Exit, Output, exit};
-use crate::records::{self, print_tombstone, session_json, tombstone_json};
 
 /// Whether the companions stay when the primary changes. There is no default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

@@ -10,6 +10,9 @@ mod watch;
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
+use kindred_cli::connect::{self, Nodes, failed, is_final};
+use kindred_cli::keys::{KeyFile, account_id, session_id};
+use kindred_cli::output::{Exit, Output, exit};
 use kindred_client::{Approve, Client, Member, Qr};
 use kindred_core::id::{DeviceKey, SessionId, TicketId, unhex};
 use kindred_wire::convert::raw;
@@ -19,11 +22,8 @@ use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::Reason;
 
 use self::code::Typed;
-use crate::connect::{self, Nodes, failed, is_final};
-use crate::keys::{KeyFile, account_id, session_id};
-use crate::output::{Exit, Output, exit};
-use crate::wait::Wait;
-use crate::why::{self, Named};
+use crate::session::wait::Wait;
+use crate::session::why::{self, Named};
 
 /// Flags of `phone`.
 #[derive(Debug, clap::Args)]

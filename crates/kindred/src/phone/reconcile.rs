@@ -1,5 +1,8 @@
 //! `kindred phone reconcile`: what the phone knows, compared with the cluster.
 
+use kindred_cli::connect::failed;
+use kindred_cli::output::{self, Exit, Output, exit, table};
+use kindred_cli::records::{describe, session_json, tombstone_json, why};
 use kindred_client::{View, request_id};
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
@@ -8,9 +11,6 @@ use kindred_wire::pb::session::v1::unexpected_session::Standing;
 use serde_json::{Value, json};
 
 use super::Phone;
-use crate::connect::failed;
-use crate::output::{self, Exit, Output, exit, table};
-use crate::records::{describe, session_json, tombstone_json, why};
 
 impl Phone {
     pub(super) async fn reconcile(&self, list: bool, adopt: bool) -> anyhow::Result<()> {
@@ -18,7 +18,7 @@ impl Phone {
         let from = view.version();
         let reply = if list {
             // Nothing happens by it, so there is no request to be remembered.
-            let request = request_id(&crate::env::real());
+            let request = request_id(&kindred_client::env::real());
             let reply = self.client.reconcile_signed(&self.member, &view.by_list(), request).await;
             reply.map_err(|error| failed("reconcile", &error))?
         } else {

@@ -2,6 +2,10 @@
 
 use std::path::Path;
 
+use kindred_cli::output::{self, Exit, Output, exit, fields, table, wall};
+use kindred_cli::records::{
+    self, describe, device_json, print_tombstone, printable, role, session_json, suspension_json, tombstone_json,
+};
 use kindred_client::Member;
 use kindred_core::code::MatchNumber;
 use kindred_core::id::{DeviceKey, SessionId, TicketId, hex};
@@ -10,11 +14,6 @@ use kindred_wire::pb::account::v1::RegisterReply;
 use kindred_wire::pb::pairing::v1::ScanTicketReply;
 use kindred_wire::pb::session::v1 as pb;
 use serde_json::json;
-
-use crate::output::{self, Exit, Output, exit, fields, table, wall};
-use crate::records::{
-    self, describe, device_json, print_tombstone, printable, role, session_json, suspension_json, tombstone_json,
-};
 
 pub(super) fn registered(member: &Member, reply: &RegisterReply, keys: &Path, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {

@@ -4,6 +4,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
+use kindred_cli::connect::failed;
+use kindred_cli::keys::session_id;
+use kindred_cli::output::{Exit, exit};
 use kindred_client::{Broken, View};
 use kindred_core::id::{Digest, unhex};
 use kindred_wire::pb::session::v1 as pb;
@@ -11,9 +14,6 @@ use kindred_wire::pb::session::v1::reconcile_reply::Result as Reconciled;
 use serde::{Deserialize, Serialize};
 
 use super::Phone;
-use crate::connect::failed;
-use crate::keys::session_id;
-use crate::output::{Exit, exit};
 
 /// A list and the answer before it belong to one version, or are asked for again so often.
 const LOOKS_MAX: u32 = 5;

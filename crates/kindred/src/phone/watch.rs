@@ -1,14 +1,14 @@
 //! `kindred phone watch`: what happens to the account, as it happens.
 
+use kindred_cli::connect::failed;
+use kindred_cli::output::{self, Output};
+use kindred_cli::records::{describe, device_json, printable, session_json, tombstone_json, why};
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use serde_json::{Value, json};
 
 use super::Phone;
-use crate::connect::failed;
-use crate::output::{self, Output};
-use crate::records::{describe, device_json, printable, session_json, tombstone_json, why};
 
 impl Phone {
     /// Tells every change and every request, until Ctrl-C or the end of the account. What does not follow from what this

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use kindred_client::request_id;
+use kindred_recorder::Ask;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1::NamedSession;
 use kindred_wire::pb::admin::v1::swept_session::What;
 use kindred_wire::pb::session::v1::UnlinkReply;
-use kindred_witness::Ask;
 
 use super::{DOUBTS, Story, came};
 use crate::workload::household::{Household, about};

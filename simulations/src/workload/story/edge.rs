@@ -5,8 +5,8 @@ use std::time::Duration;
 use kindred_client::gateway::Verdict;
 use kindred_client::request_id;
 use kindred_core::id::SessionId;
+use kindred_recorder::Token;
 use kindred_wire::token::Audience;
-use kindred_witness::Token;
 
 use super::{DOUBTS, Story, came};
 use crate::workload::household::Household;

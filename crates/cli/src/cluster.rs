@@ -1,0 +1,428 @@
+//! A local cluster of real processes: three `kindred serve` children on free loopback ports. For `dev`, `demo` and
+//! `bench`. Children die with it.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use kindred_core::env::Env;
+use kindred_wire::caller::Role;
+use kindred_wire::net::{Net, channel};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+
+use crate::region_keys::KekFile;
+use crate::{certificates, config};
+
+/// Region names of a local cluster, in order of index; one node each.
+pub const REGIONS: [&str; 3] = ["amsterdam", "boston", "chennai"];
+
+/// Ports of a node that has a network of its own: for gateways, between nodes, operations, public keys.
+const PORTS: [u16; 4] = [7400, 7401, 7402, 7403];
+
+/// Where the nodes run.
+#[derive(Debug, Clone)]
+pub enum Ground {
+    /// On free ports of the loopback.
+    Here,
+    /// Far from one another, in order of region, with the timings for that.
+    Apart(Vec<Site>),
+}
+
+/// The network of one node.
+#[derive(Debug, Clone)]
+pub struct Site {
+    /// Its namespace, as `ip netns` names it.
+    pub namespace: String,
+    /// The node's address for clients.
+    pub near: String,
+    /// The node's address for other nodes.
+    pub far: String,
+}
+
+impl Ground {
+    /// Addresses of each node, in order of region.
+    fn listens(&self) -> anyhow::Result<Vec<config::Listen>> {
+        let count = REGIONS.len();
+        let (hosts, ports) = match self {
+            Self::Here => (vec![("127.0.0.1", "127.0.0.1"); count], free_ports(PORTS.len() * count)?),
+            Self::Apart(sites) => {
+                (sites.iter().map(|site| (&*site.near, &*site.far)).collect(), PORTS.repeat(sites.len()))
+            }
+        };
+        let mut ports = ports.into_iter();
+        let mut on = |host: &str| format!("{host}:{}", ports.next().unwrap_or_default());
+        let listen =
+            |(near, far)| config::Listen { gateway: on(near), node: on(far), operations: on(near), web: on(near) };
+        Ok(hosts.into_iter().map(listen).collect())
+    }
+
+    fn namespace(&self, node: usize) -> Option<String> {
+        match self {
+            Self::Here => None,
+            Self::Apart(sites) => sites.get(node).map(|site| site.namespace.clone()),
+        }
+    }
+}
+
+/// How to start it.
+pub struct Options {
+    /// Path of the `kindred` binary.
+    pub binary: PathBuf,
+    /// Where to keep data; a temporary directory if none.
+    pub data: Option<PathBuf>,
+    /// Whether the saga can be held.
+    pub points: bool,
+    /// Log filter of the nodes; their output goes to `node.log` in their directory.
+    pub log: String,
+    /// Shards per region.
+    pub shards_per_region: u32,
+    /// Entries between snapshots, if other than usual.
+    pub snapshot_every_entries: Option<u64>,
+    /// No TLS: whoever reaches a port may use it.
+    pub is_plaintext: bool,
+    /// Worker threads of each node, which share the machine.
+    pub worker_threads: usize,
+    /// Where the nodes run.
+    pub ground: Ground,
+}
+
+/// One node process.
+pub struct NodeProcess {
+    /// Its name.
+    pub name: String,
+    /// Its region.
+    pub region: String,
+    /// gRPC for gateways, `host:port`.
+    pub gateway: String,
+    /// Operations: plain HTTP, `host:port`.
+    pub operations: String,
+    /// Public keys of tokens: plain HTTP, `host:port`.
+    pub web: String,
+    /// Its directory: configuration, data, log.
+    pub dir: PathBuf,
+    binary: PathBuf,
+    namespace: Option<String>,
+    child: Option<Child>,
+}
+
+/// The running cluster.
+pub struct Cluster {
+    /// Its nodes, in order of region.
+    pub nodes: Vec<NodeProcess>,
+    /// Directory of the certificates; none if it is plaintext.
+    pub tls: Option<PathBuf>,
+    /// Sockets of a gateway of this cluster.
+    pub net: Arc<dyn Net>,
+    // Removed when dropped.
+    _temporary: Option<tempfile::TempDir>,
+}
+
+impl Cluster {
+    /// Writes the configuration of each node and starts all of them. Returns once all answer; see [`Self::ready`].
+    pub async fn start(options: Options, env: &Env) -> anyhow::Result<Self> {
+        let (root, temporary) = match &options.data {
+            Some(dir) => (dir.clone(), None),
+            None => {
+                let dir = tempfile::Builder::new().prefix("kindred-").tempdir()?;
+                (dir.path().to_owned(), Some(dir))
+            }
+        };
+        std::fs::create_dir_all(&root)?;
+        let secrets = Secrets::make(&root, options.is_plaintext, env)?;
+        let net = crate::connect::net(secrets.tls.as_deref(), Role::Gateway.name())?;
+        let listens = options.ground.listens()?;
+        let peers: BTreeMap<String, String> =
+            REGIONS.iter().zip(&listens).map(|(region, listen)| (format!("{region}-0"), listen.node.clone())).collect();
+        let mut nodes = Vec::new();
+        for (index, (region, listen)) in REGIONS.iter().zip(listens).enumerate() {
+            let name = format!("{region}-0");
+            let dir = root.join(&name);
+            std::fs::create_dir_all(&dir)?;
+            let config = config::Config {
+                node: config::Node {
+                    name: name.clone(),
+                    address: None,
+                    region: (*region).into(),
+                    zone: String::new(),
+                    data_dir: dir.join("data"),
+                    worker_threads: options.worker_threads,
+                },
+                listen,
+                cluster: config::Cluster {
+                    regions: REGIONS.map(String::from).to_vec(),
+                    peers: peers.clone(),
+                    shards_per_region: options.shards_per_region,
+                    key_encryption_key: secrets.keks.clone(),
+                },
+                tls: Some(match &secrets.tls {
+                    Some(dir) => config::Tls::mutual(certificates::files(dir, &name)),
+                    // Nobody is known by anything, and `ctl` is to work here as well.
+                    None => config::Tls::plaintext(Role::Operator),
+                }),
+                tokens: config::Tokens::default(),
+                limits: config::Limits::default(),
+                raft: raft(&options),
+                placement: config::Placement::default(),
+                telemetry: config::Telemetry { log: options.log.clone(), ..config::Telemetry::default() },
+                testing: config::Testing { points: options.points },
+            };
+            std::fs::write(dir.join("kindred.toml"), toml_text(&config))?;
+            let config::Listen { gateway, operations, web, .. } = config.listen;
+            let (region, namespace) = ((*region).into(), options.ground.namespace(index));
+            let binary = options.binary.clone();
+            nodes.push(NodeProcess { name, region, gateway, operations, web, dir, binary, namespace, child: None });
+        }
+        let mut cluster = Self { nodes, tls: secrets.tls, net, _temporary: temporary };
+        for index in 0..cluster.nodes.len() {
+            cluster.nodes[index].spawn()?;
+        }
+        cluster.ready(Duration::from_secs(60)).await?;
+        Ok(cluster)
+    }
+
+    /// Gateway addresses of all nodes.
+    pub fn gateways(&self) -> Vec<String> {
+        self.nodes.iter().map(|n| n.gateway.clone()).collect()
+    }
+
+    /// Waits until every running node says, over gRPC health, that it serves.
+    pub async fn ready(&mut self, within: Duration) -> anyhow::Result<()> {
+        let deadline = tokio::time::Instant::now() + within;
+        for node in self.nodes.iter_mut().filter(|node| node.child.is_some()) {
+            match tokio::time::timeout_at(deadline, node.serving(self.net.clone())).await {
+                Ok(serving) => serving?,
+                Err(_) => bail!(
+                    "waited {} s for node {} to serve; see {}",
+                    within.as_secs(),
+                    node.name,
+                    node.dir.join("node.log").display()
+                ),
+            }
+        }
+        Ok(())
+    }
+
+    /// SIGKILL to all of them at once, as when the power fails.
+    pub fn kill_all(&mut self) {
+        for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
+            let _ = child.kill();
+        }
+        for node in &mut self.nodes {
+            node.kill();
+        }
+    }
+
+    /// SIGTERM to all, then waits for each, at most `within` for all together; what is left is killed.
+    pub async fn stop(&mut self, within: Duration) {
+        for node in &self.nodes {
+            node.signal("TERM");
+        }
+        let nodes = &mut self.nodes;
+        let _ = tokio::time::timeout(within, async {
+            for node in nodes.iter_mut() {
+                while node.running() {
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+            }
+        })
+        .await;
+        for node in &mut self.nodes {
+            node.kill();
+        }
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for node in &mut self.nodes {
+            node.kill();
+        }
+    }
+}
+
+impl NodeProcess {
+    /// Starts the process.
+    pub fn spawn(&mut self) -> anyhow::Result<()> {
+        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.dir.join("node.log"))?;
+        let child = command(&self.binary, self.namespace.as_deref())
+            .arg("serve")
+            .arg("--config")
+            .arg(self.dir.join("kindred.toml"))
+            .arg("--lifeline")
+            .stdin(Stdio::piped())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()
+            .with_context(|| format!("start node {}", self.name))?;
+        self.child = Some(child);
+        Ok(())
+    }
+
+    /// SIGKILL, and waits for the end of the process.
+    pub fn kill(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+
+    /// Whether the process still runs.
+    pub fn running(&mut self) -> bool {
+        self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+    }
+
+    /// Process id.
+    pub fn pid(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
+    /// SIGSTOP: it keeps its connections, and does nothing.
+    pub fn freeze(&self) {
+        self.signal("STOP");
+    }
+
+    /// SIGCONT.
+    pub fn thaw(&self) {
+        self.signal("CONT");
+    }
+
+    fn signal(&self, name: &str) {
+        if let Some(pid) = self.pid() {
+            let _ = Command::new("kill").arg(format!("-{name}")).arg(pid.to_string()).status();
+        }
+    }
+
+    /// Asks for health until it serves; fails if the process has ended.
+    async fn serving(&mut self, net: Arc<dyn Net>) -> anyhow::Result<()> {
+        loop {
+            if !self.running() {
+                bail!("node {} ended while starting; see {}", self.name, self.dir.join("node.log").display());
+            }
+            let mut health = HealthClient::new(channel(net.clone(), &self.gateway)?);
+            let check = health.check(HealthCheckRequest { service: String::new() });
+            if let Ok(Ok(reply)) = tokio::time::timeout(Duration::from_secs(1), check).await
+                && reply.get_ref().status == ServingStatus::Serving as i32
+            {
+                return Ok(());
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+}
+
+/// What a local cluster keeps from others, in its directory.
+struct Secrets {
+    keks: PathBuf,
+    tls: Option<PathBuf>,
+}
+
+impl Secrets {
+    /// What is there is used again, but for the certificates, which are made anew. The data of all nodes lie beside the keys, so nodes
+    /// that are empty here may found a cluster.
+    fn make(root: &Path, is_plaintext: bool, env: &Env) -> anyhow::Result<Self> {
+        let keks = root.join("key-encryption-key");
+        let regions: Vec<_> = REGIONS.map(String::from).to_vec();
+        if keks.exists() {
+            KekFile::extend(&keks, env)?;
+        } else {
+            KekFile::fresh(&regions, env).write(&keks)?;
+        }
+        let tls = (!is_plaintext).then(|| root.join("tls"));
+        if let Some(dir) = &tls {
+            let nodes: Vec<_> = regions.iter().map(|region| format!("{region}-0")).collect();
+            certificates::make(dir, certificates::TRUST_DOMAIN, &nodes, env)?;
+        }
+        Ok(Self { keks, tls })
+    }
+}
+
+fn raft(options: &Options) -> config::Raft {
+    let usual = match options.ground {
+        Ground::Here => config::Raft::default(),
+        Ground::Apart(_) => config::Raft::across_regions(),
+    };
+    config::Raft {
+        snapshot_every_entries: options.snapshot_every_entries.unwrap_or(usual.snapshot_every_entries),
+        ..usual
+    }
+}
+
+/// Builds a command for `program` without the caller's `KINDRED_*` variables, optionally in a network namespace.
+/// `ip netns exec` replaces itself with the program, so the child's process id is the program's.
+pub fn command(program: &Path, namespace: Option<&str>) -> Command {
+    let mut command = match namespace {
+        None => Command::new(program),
+        Some(namespace) => {
+            let mut command = Command::new("ip");
+            command.args(["netns", "exec", namespace]).arg(program);
+            command
+        }
+    };
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("KINDRED_")) {
+        command.env_remove(name);
+    }
+    command
+}
+
+/// Free loopback ports: bound together, then let go, so that no two are the same.
+pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
+    let held: Vec<_> = (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
+    held.iter().map(|l| Ok(l.local_addr()?.port())).collect()
+}
+
+fn toml_text(config: &config::Config) -> String {
+    let quote = |text: &dyn std::fmt::Display| format!("{:?}", text.to_string());
+    let mut text = format!(
+        "[node]\nname = {}\nregion = {}\ndata_dir = {}\nworker_threads = {}\n\n[listen]\ngateway = {}\nnode = {}\n\
+         operations = {}\nweb = {}\n\n",
+        quote(&config.node.name),
+        quote(&config.node.region),
+        quote(&config.node.data_dir.display()),
+        config.node.worker_threads,
+        quote(&config.listen.gateway),
+        quote(&config.listen.node),
+        quote(&config.listen.operations),
+        quote(&config.listen.web),
+    );
+    let regions: Vec<_> = config.cluster.regions.iter().map(|r| quote(r)).collect();
+    text += &format!(
+        "[cluster]\nregions = [{}]\nshards_per_region = {}\nkey_encryption_key = {}\n\n\
+         [cluster.peers]\n",
+        regions.join(", "),
+        config.cluster.shards_per_region,
+        quote(&config.cluster.key_encryption_key.display()),
+    );
+    for (name, address) in &config.cluster.peers {
+        text += &format!("{} = {}\n", quote(name), quote(address));
+    }
+    if let Some(tls) = &config.tls {
+        text += "\n[tls]\n";
+        match tls.files() {
+            Ok(files) => {
+                text += &format!(
+                    "mode = \"mutual\"\ncertificate = {}\nkey = {}\ntrust = {}\n",
+                    quote(&files.certificate.display()),
+                    quote(&files.key.display()),
+                    quote(&files.trust.display()),
+                );
+            }
+            Err(_) => text += "mode = \"plaintext\"\n",
+        }
+    }
+    text += &format!(
+        "\n[raft]\nheartbeat_ms = {}\nelection_min_ms = {}\nelection_max_ms = {}\nsnapshot_every_entries = {}\n\n\
+         [telemetry]\nlog = {}\n\n[testing]\npoints = {}\n",
+        config.raft.heartbeat_ms,
+        config.raft.election_min_ms,
+        config.raft.election_max_ms,
+        config.raft.snapshot_every_entries,
+        quote(&config.telemetry.log),
+        config.testing.points
+    );
+    text
+}

@@ -1,0 +1,383 @@
+//! Configuration of `kindred serve`: a TOML file, then environment variables (`KINDRED_NODE__NAME`), then flags. Unknown
+//! keys are errors, so that a misspelt limit is never silently the default.
+
+mod check;
+mod limits;
+mod tls;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::region_keys::KekFile;
+
+pub use self::check::check_name;
+pub use self::limits::Limits;
+pub use self::tls::{Mode, Tls};
+
+/// In place of an address: no such port.
+pub const OFF: &str = "off";
+
+/// Everything one node needs to know.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Config {
+    /// This node.
+    pub node: Node,
+    /// Where it listens.
+    pub listen: Listen,
+    /// The cluster that it belongs to.
+    pub cluster: Cluster,
+    /// Who may connect. Must be there, and is checked rather than defaulted so that the message can say what to write.
+    #[serde(default)]
+    pub tls: Option<Tls>,
+    /// Tokens that it signs.
+    #[serde(default)]
+    pub tokens: Tokens,
+    /// What listeners take.
+    #[serde(default)]
+    pub limits: Limits,
+    /// Raft timings.
+    #[serde(default)]
+    pub raft: Raft,
+    /// Who votes.
+    #[serde(default)]
+    pub placement: Placement,
+    /// Logs.
+    #[serde(default)]
+    pub telemetry: Telemetry,
+    /// For tests only.
+    #[serde(default)]
+    pub testing: Testing,
+}
+
+/// This node.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Node {
+    /// Its name.
+    pub name: String,
+    /// Where other nodes reach it, `host:port`; without it, as `cluster.peers` says.
+    #[serde(default)]
+    pub address: Option<String>,
+    /// Its region, as in `cluster.regions`.
+    pub region: String,
+    /// Its zone within the region; empty for none.
+    #[serde(default)]
+    pub zone: String,
+    /// Where it keeps its data.
+    pub data_dir: PathBuf,
+    /// Worker threads; 0 = one per core.
+    #[serde(default, deserialize_with = "whole")]
+    pub worker_threads: usize,
+}
+
+/// Addresses, `host:port`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Listen {
+    /// gRPC for gateways.
+    #[serde(default = "default_gateway")]
+    pub gateway: String,
+    /// Between nodes.
+    #[serde(default = "default_node")]
+    pub node: String,
+    /// Operations: plain HTTP; `off` for none.
+    #[serde(default = "default_operations")]
+    pub operations: String,
+    /// Public keys of tokens: plain HTTP; `off` for none.
+    #[serde(default = "default_web")]
+    pub web: String,
+}
+
+fn default_web() -> String {
+    OFF.into()
+}
+
+fn default_operations() -> String {
+    "127.0.0.1:7402".into()
+}
+
+fn default_gateway() -> String {
+    "127.0.0.1:7400".into()
+}
+
+fn default_node() -> String {
+    "127.0.0.1:7401".into()
+}
+
+/// The cluster.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Cluster {
+    /// Region names; their order gives the region indexes and never changes.
+    pub regions: Vec<String>,
+    /// Name = node-to-node address. A new cluster has just these nodes; one that is not among them joins theirs, and needs one that runs.
+    pub peers: BTreeMap<String, String>,
+    /// Shards in each region.
+    #[serde(default = "default_shards", deserialize_with = "whole")]
+    pub shards_per_region: u32,
+    /// The key-encryption keys of the regions whose shards this node may lead, in a file that only its owner may read; `kindred keys
+    /// new` makes one (docs/region-keys.md).
+    pub key_encryption_key: PathBuf,
+}
+
+fn default_shards() -> u32 {
+    1
+}
+
+/// Tokens.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Tokens {
+    /// What they name as their issuer, an https URL without a path; without one it follows from the cluster's id.
+    pub issuer: Option<String>,
+    /// Whether they name their status lists, which then must be found under the issuer.
+    pub status_lists: bool,
+}
+
+/// Raft timings, ms.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Raft {
+    /// Between heartbeats.
+    #[serde(deserialize_with = "whole")]
+    pub heartbeat_ms: u64,
+    /// Shortest election timeout; also bounds the leader lease.
+    #[serde(deserialize_with = "whole")]
+    pub election_min_ms: u64,
+    /// Longest election timeout.
+    #[serde(deserialize_with = "whole")]
+    pub election_max_ms: u64,
+    /// Entries between snapshots.
+    #[serde(deserialize_with = "whole")]
+    pub snapshot_every_entries: u64,
+}
+
+impl Default for Raft {
+    fn default() -> Self {
+        Self { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500, snapshot_every_entries: 20_000 }
+    }
+}
+
+impl Raft {
+    /// For nodes in distant regions, as the example in docs/configuration.md has it.
+    pub fn across_regions() -> Self {
+        Self { heartbeat_ms: 300, election_min_ms: 1_500, election_max_ms: 2_500, ..Self::default() }
+    }
+}
+
+/// Who votes.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Placement {
+    /// A node of which nothing is heard for so long loses its votes to others, ms.
+    #[serde(deserialize_with = "whole")]
+    pub replace_after_ms: u64,
+}
+
+impl Default for Placement {
+    fn default() -> Self {
+        Self { replace_after_ms: 600_000 }
+    }
+}
+
+/// Logs.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Telemetry {
+    /// Filter, as in `info,kindred_replica=debug`.
+    pub log: String,
+    /// `text` or `json`.
+    pub log_format: String,
+}
+
+impl Default for Telemetry {
+    fn default() -> Self {
+        Self { log: "info,openraft=error".into(), log_format: "text".into() }
+    }
+}
+
+/// For tests only.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Testing {
+    /// Serve kindred.testing.v1.Points on the gateway port, so that a test can hold the saga.
+    pub points: bool,
+}
+
+impl Telemetry {
+    /// Parses `telemetry.log`.
+    pub fn filter(&self) -> anyhow::Result<tracing_subscriber::EnvFilter> {
+        let text = &self.log;
+        tracing_subscriber::EnvFilter::try_new(text)
+            .with_context(|| format!("telemetry.log `{text}` is no filter; write, say, `info,kindred_replica=debug`"))
+    }
+}
+
+/// Flags that override the file and the environment.
+#[derive(Debug, Default)]
+pub struct Overrides {
+    /// `node.name`.
+    pub name: Option<String>,
+    /// `node.data_dir`.
+    pub data_dir: Option<PathBuf>,
+    /// `listen.gateway`.
+    pub gateway: Option<String>,
+    /// `listen.node`.
+    pub node: Option<String>,
+}
+
+impl Config {
+    /// Reads and checks the configuration.
+    pub fn load(file: &Path, overrides: Overrides) -> anyhow::Result<Self> {
+        let mut builder = config::Config::builder()
+            .add_source(config::File::from(file).format(config::FileFormat::Toml))
+            .add_source(environment(std::env::vars()));
+        for (key, value) in [
+            ("node.name", overrides.name),
+            ("node.data_dir", overrides.data_dir.map(|p| p.display().to_string())),
+            ("listen.gateway", overrides.gateway),
+            ("listen.node", overrides.node),
+        ] {
+            builder = builder.set_override_option(key, value)?;
+        }
+        let config: Self = builder
+            .build()
+            .and_then(config::Config::try_deserialize)
+            .map_err(explained)
+            .with_context(|| format!("configuration {}", file.display()))?;
+        config.check()?;
+        Ok(config)
+    }
+
+    /// Where other nodes reach this one. Checked to be there.
+    pub fn address(&self) -> Option<&String> {
+        self.node.address.as_ref().or_else(|| self.cluster.peers.get(&self.node.name))
+    }
+
+    /// The key-encryption keys that this node has. One for a region that there is not would be of a misspelt one.
+    pub fn keks(&self) -> anyhow::Result<KekFile> {
+        let path = &self.cluster.key_encryption_key;
+        let file = KekFile::read(path).context("cluster.key_encryption_key")?;
+        if let Some(region) = file.regions().iter().find(|region| !self.cluster.regions.iter().any(|r| r == *region)) {
+            let path = path.display();
+            anyhow::bail!(
+                "cluster.key_encryption_key: {path} has a key of `{region}`, which is not in cluster.regions"
+            );
+        }
+        Ok(file)
+    }
+}
+
+/// Says what became of a key that there was in versions before the first release.
+fn explained(error: config::ConfigError) -> anyhow::Error {
+    let told = error.to_string();
+    match told.contains("`ticket_keys`") {
+        true => {
+            anyhow::anyhow!("{told}: take it out, the cluster makes its ticket keys by itself (docs/region-keys.md)")
+        }
+        false => error.into(),
+    }
+}
+
+/// `KINDRED_SECTION__KEY` and nothing else: KINDRED_ADDRESS and KINDRED_CONFIG are flags of commands, and no keys.
+fn environment(variables: impl Iterator<Item = (String, String)>) -> config::Environment {
+    let keys = variables.filter(|(name, _)| name.starts_with("KINDRED_") && name.contains("__"));
+    config::Environment::with_prefix("KINDRED").prefix_separator("_").separator("__").source(Some(keys.collect()))
+}
+
+/// A whole number, or the text of one (the environment has only texts). The configuration library would round fractions
+/// and take `true` for 1.
+fn whole<'de, D: Deserializer<'de>, T: TryFrom<i128>>(deserializer: D) -> Result<T, D::Error> {
+    struct Whole;
+    impl serde::de::Visitor<'_> for Whole {
+        type Value = i128;
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("a whole number")
+        }
+        fn visit_i64<E: serde::de::Error>(self, value: i64) -> Result<i128, E> {
+            Ok(value.into())
+        }
+        fn visit_u64<E: serde::de::Error>(self, value: u64) -> Result<i128, E> {
+            Ok(value.into())
+        }
+        fn visit_i128<E: serde::de::Error>(self, value: i128) -> Result<i128, E> {
+            Ok(value)
+        }
+        fn visit_str<E: serde::de::Error>(self, value: &str) -> Result<i128, E> {
+            value.parse().map_err(|_| E::invalid_value(serde::de::Unexpected::Str(value), &self))
+        }
+    }
+    let value = deserializer.deserialize_any(Whole)?;
+    T::try_from(value).map_err(|_| serde::de::Error::custom(format!("{value} is out of bounds")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FILE: &str = r#"
+        [node]
+        name = "a"
+        region = "eu"
+        data_dir = "/tmp/a"
+        [listen]
+        [cluster]
+        regions = ["eu"]
+        key_encryption_key = "/tmp/kek"
+        [tls]
+        mode = "plaintext"
+        [cluster.peers]
+        a = "127.0.0.1:1"
+    "#;
+
+    fn load(text: &str) -> anyhow::Result<Config> {
+        let dir = tempfile::tempdir()?;
+        let path = dir.path().join("kindred.toml");
+        std::fs::write(&path, text)?;
+        Config::load(&path, Overrides::default())
+    }
+
+    #[test]
+    fn a_plain_file_is_enough() {
+        let config = load(FILE).unwrap();
+        assert_eq!(config.listen.gateway, "127.0.0.1:7400");
+        assert_eq!(config.raft.heartbeat_ms, 75);
+    }
+
+    #[test]
+    fn the_environment_sets_keys_of_sections_and_nothing_else() {
+        let variables =
+            [("KINDRED_RAFT__HEARTBEAT_MS", "50"), ("KINDRED_ADDRESS", "x:1"), ("KINDRED_CONFIG", "y"), ("HOME", "z")];
+        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let built = config::Config::builder()
+            .add_source(config::File::from_str(FILE, config::FileFormat::Toml))
+            .add_source(environment(variables.into_iter()))
+            .build();
+        let config: Config = built.unwrap().try_deserialize().unwrap();
+        assert_eq!(config.raft.heartbeat_ms, 50);
+    }
+
+    #[test]
+    fn an_unknown_key_is_an_error_that_names_it() {
+        let error = load(&FILE.replace("[listen]", "[listen]\ngatewayy = \"x\"")).unwrap_err();
+        assert!(format!("{error:#}").contains("gatewayy"), "{error:#}");
+    }
+
+    #[test]
+    fn a_file_of_ticket_keys_is_a_thing_of_the_past_and_the_message_says_so() {
+        let error = load(&FILE.replace("[tls]", "ticket_keys = \"/tmp/keys\"\n[tls]")).unwrap_err();
+        assert!(format!("{error:#}").contains("makes its ticket keys by itself"), "{error:#}");
+    }
+
+    #[test]
+    fn a_node_that_is_not_among_the_peers_says_where_it_is() {
+        assert!(load(&FILE.replace("name = \"a\"", "name = \"b\"")).is_err());
+        let config = load(&FILE.replace("name = \"a\"", "name = \"b\"\naddress = \"127.0.0.1:2\"")).unwrap();
+        assert_eq!(config.address().unwrap(), "127.0.0.1:2");
+        assert_eq!(load(FILE).unwrap().address().unwrap(), "127.0.0.1:1");
+    }
+}

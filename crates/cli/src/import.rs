@@ -1,0 +1,68 @@
+//! Imports one page of account bundles, with retries. Used by `kindred ctl import` and the benchmark.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use kindred_client::Client;
+use kindred_wire::bundle::import_request;
+use kindred_wire::convert::raw;
+use kindred_wire::pb::admin::v1 as pb;
+use kindred_wire::pb::admin::v1::import_result::Result as Outcome;
+use kindred_wire::reason::{Reason, Retry};
+
+use crate::connect::failed;
+use crate::output::{Exit, exit};
+
+/// Attempts per account; about 30 seconds in total.
+const ATTEMPTS: u32 = 40;
+const RETRY_DELAY: Duration = Duration::from_millis(750);
+
+/// Sends a page until every account in it has a final outcome, and returns the outcomes by account id.
+///
+/// `home` names the home region for all accounts. If it is empty, each account keeps the region in its bundle.
+pub async fn install(
+    client: &Client,
+    home: &str,
+    export_id: &[u8],
+    page: anyhow::Result<Vec<pb::AccountBundle>>,
+) -> anyhow::Result<Vec<(bytes::Bytes, Outcome)>> {
+    let mut left: Vec<_> = page?
+        .into_iter()
+        .map(|account| pb::ImportItem {
+            request_id: raw(import_request(export_id, &account.account).as_bytes()),
+            home_region: home.to_owned(),
+            account: Some(account),
+        })
+        .collect();
+    let mut answered = Vec::with_capacity(left.len());
+    for attempt in 1.. {
+        let reply = client.import_accounts(left.clone()).await.map_err(|error| failed("import", &error))?;
+        anyhow::ensure!(reply.results.len() == left.len(), "import: {} answers to {}", reply.results.len(), left.len());
+        let mut again = Vec::new();
+        for (item, result) in left.into_iter().zip(reply.results) {
+            let outcome = result.result.context("import: an answer says nothing; is this node of another version?")?;
+            if is_retryable(&outcome) {
+                again.push(item);
+            } else {
+                answered.push((item.account.unwrap_or_default().account, outcome));
+            }
+        }
+        left = again;
+        if left.is_empty() {
+            break;
+        }
+        if attempt >= ATTEMPTS {
+            let message = format!("import: {} accounts of a page got no answer; run it again", left.len());
+            return Err(Exit::error(exit::UNAVAILABLE, message));
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    Ok(answered)
+}
+
+/// Whether repeating the same request can succeed.
+fn is_retryable(outcome: &Outcome) -> bool {
+    let Outcome::Refused(refusal) = outcome else { return false };
+    Reason::from_name(refusal.reason().as_str_name())
+        .is_some_and(|reason| matches!(reason.retry(), Retry::After | Retry::SameRequestId))
+}

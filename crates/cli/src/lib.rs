@@ -1,0 +1,16 @@
+//! Code shared by the `kindred` binary and the tools: output, connections, configuration, key files and a local
+//! cluster launcher.
+//!
+//! This crate must not depend on RocksDB or on the history checkers.
+
+pub mod certificates;
+pub mod cluster;
+pub mod config;
+pub mod connect;
+pub mod import;
+pub mod keys;
+pub mod output;
+pub mod points;
+pub mod process;
+pub mod records;
+pub mod region_keys;

@@ -1,0 +1,387 @@
+//! The key-encryption keys of the regions, in the file of each node that may have them. Layout in docs/region-keys.md.
+//!
+//! They are made once for a cluster, just before it is founded, and outlive its nodes' data. So the file says until when a cluster may
+//! be founded with it.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use kindred_core::env::Env;
+use kindred_core::id::{hex, unhex};
+use kindred_node::vault::Keks;
+use serde_json::json;
+
+use crate::config::check_name;
+use crate::output::{self, Output};
+
+/// First line of every such file; the number is the version of its layout.
+const HEAD: &str = "kindred-key-encryption-keys 1";
+/// What the line begins with, whatever the version.
+const HEAD_OF_ALL: &str = "kindred-key-encryption-keys ";
+const FILE_BYTES_MAX: u64 = 64 << 10;
+/// One that seals, and those that what was sealed lately still needs.
+const KEYS_MAX: usize = 4;
+/// So long after its keys were made a cluster may be founded. docs/nodes.md and `kindred_replica` call it a day.
+const FOUNDS_FOR: Duration = Duration::from_secs(24 * 3_600);
+/// What the line of that begins with, before the seconds since the Unix epoch.
+const FOUNDS_UNTIL: [&str; 2] = ["founds", "until"];
+
+fn a_day_from_now(env: &Env) -> u64 {
+    env.clock.wall_ms() / 1_000 + FOUNDS_FOR.as_secs()
+}
+
+/// What is in a file. No Debug: it has secrets.
+#[derive(Clone, Default)]
+pub struct KekFile {
+    /// In the order of the file: the first one of a region seals, all of them open.
+    keys: Vec<(String, [u8; 32])>,
+    /// Until then a cluster may be founded, in seconds since the Unix epoch; 0 if the file does not say so.
+    founds_until: u64,
+}
+
+impl KekFile {
+    /// A fresh key for each of these regions of a cluster that is to be founded.
+    pub fn fresh(regions: &[String], env: &Env) -> Self {
+        Self {
+            keys: regions.iter().map(|region| (region.clone(), env.random())).collect(),
+            founds_until: a_day_from_now(env),
+        }
+    }
+
+    /// Has the keys in this file found a cluster for another day, and leaves them what they are.
+    pub fn extend(path: &Path, env: &Env) -> anyhow::Result<Self> {
+        use std::os::unix::fs::{MetadataExt as _, chown};
+        let file = Self { founds_until: a_day_from_now(env), ..Self::read(path)? };
+        let before = std::fs::metadata(path)?;
+        let mut beside = path.as_os_str().to_owned();
+        beside.push(".new");
+        let beside = PathBuf::from(beside);
+        file.write(&beside)?;
+        // The node may run as somebody else than who does this.
+        let replaced = chown(&beside, Some(before.uid()), Some(before.gid()))
+            .and_then(|()| std::fs::set_permissions(&beside, before.permissions()))
+            .and_then(|()| std::fs::rename(&beside, path));
+        if replaced.is_err() {
+            let _ = std::fs::remove_file(&beside);
+        }
+        replaced.with_context(|| format!("replace {}", path.display()))?;
+        Ok(file)
+    }
+
+    /// For how long from now on a cluster may be founded with it. A clock that is behind cannot make it more than a day.
+    pub fn founds_for(&self, env: &Env) -> Duration {
+        let left_s = self.founds_until.saturating_sub(env.clock.wall_ms() / 1_000);
+        Duration::from_secs(left_s).min(FOUNDS_FOR)
+    }
+
+    /// Reads a file that nobody but its owner may read.
+    pub fn read(path: &Path) -> anyhow::Result<Self> {
+        use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+        let shown = path.display();
+        let metadata = std::fs::metadata(path)
+            .with_context(|| format!("{shown}; `kindred keys new` makes one, once for a cluster"))?;
+        let mode = metadata.permissions().mode() & 0o777;
+        // Kubernetes gives a secret to a process that is not root as a file of root's that its group may read.
+        let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
+        if mode & forbidden != 0 {
+            bail!("{shown} may be read by others (mode {mode:04o}); do: chmod 600 {shown}");
+        }
+        if metadata.len() > FILE_BYTES_MAX {
+            bail!("{shown} is no file of keys: it has more than {FILE_BYTES_MAX} bytes");
+        }
+        let text = std::fs::read_to_string(path).with_context(|| shown.to_string())?;
+        Self::parse(&text).with_context(|| shown.to_string())
+    }
+
+    /// Reads the text of such a file.
+    pub fn parse(text: &str) -> anyhow::Result<Self> {
+        let mut lines = text.lines();
+        match lines.next() {
+            Some(HEAD) => {}
+            Some(other) if other.starts_with(HEAD_OF_ALL) => {
+                bail!("it has the layout `{other}`, and this program reads `{HEAD}`")
+            }
+            // The line itself may be a secret.
+            _ => bail!(
+                "its first line is not `{HEAD}`; a file with one key for all regions becomes one of these by that line and, \
+                 for each region, a line of its name and the key"
+            ),
+        }
+        let mut file = Self::default();
+        for line in lines.filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
+            if let [first, second, until] = line.split_whitespace().collect::<Vec<_>>()[..]
+                && [first, second] == FOUNDS_UNTIL
+            {
+                file.founds_until = until.parse().context("a line is not `founds until SECONDS`")?;
+                continue;
+            }
+            let mut words = line.split_whitespace();
+            let key = |word: &str| unhex(word).and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
+            let (Some(region), Some(Some(key)), None) = (words.next(), words.next().map(key), words.next()) else {
+                bail!("a line is not `region key`, the key in 64 hex digits");
+            };
+            check_name("a region", region)?;
+            if file.of(region).any(|known| *known == key) {
+                bail!("region `{region}` has the same key twice");
+            }
+            if file.of(region).count() == KEYS_MAX {
+                bail!("region `{region}` has more than {KEYS_MAX} keys");
+            }
+            file.keys.push((region.to_owned(), key));
+        }
+        Ok(file)
+    }
+
+    fn text(&self) -> String {
+        let mut text = format!("{HEAD}\n# For nodes that may lead shards of these regions, and for nobody else.\n");
+        if self.founds_until > 0 {
+            text.push_str(&format!("{} {}\n", FOUNDS_UNTIL.join(" "), self.founds_until));
+        }
+        self.keys.iter().for_each(|(region, key)| text.push_str(&format!("{region} {}\n", hex(key))));
+        text
+    }
+
+    /// Writes them to a file that only its owner may read, and that is not there yet.
+    pub fn write(&self, path: &Path) -> anyhow::Result<()> {
+        crate::keys::write_secret(path, &self.text()).with_context(|| path.display().to_string())
+    }
+
+    /// Names of the regions, each once.
+    pub fn regions(&self) -> Vec<&str> {
+        let mut regions: Vec<_> = self.keys.iter().map(|(region, _)| region.as_str()).collect();
+        regions.sort_unstable();
+        regions.dedup();
+        regions
+    }
+
+    /// For a node.
+    pub fn keks(&self) -> Keks {
+        Keks::new(self.keys.iter().map(|(region, key)| (region.as_str(), key)))
+    }
+
+    fn of(&self, region: &str) -> impl Iterator<Item = &[u8; 32]> {
+        self.keys.iter().filter(move |(of, _)| of == region).map(|(_, key)| key)
+    }
+
+    /// With a fresh key for this region, which seals from now on; those that it has still open.
+    fn change(&mut self, region: &str, env: &Env) -> anyhow::Result<()> {
+        if self.of(region).count() == KEYS_MAX {
+            bail!("region `{region}` has {KEYS_MAX} keys; remove old ones first: `kindred keys remove --old`");
+        }
+        let first = self.keys.iter().position(|(of, _)| of == region);
+        let first = first.with_context(|| format!("there is no key of region `{region}`"))?;
+        self.keys.insert(first, (region.to_owned(), env.random()));
+        Ok(())
+    }
+
+    /// Without the keys of this region, or without those that only open.
+    fn remove(&mut self, region: &str, is_old_only: bool) -> anyhow::Result<()> {
+        let kept = self.of(region).next().filter(|_| is_old_only).copied();
+        let before = self.keys.len();
+        self.keys.retain(|(of, key)| of != region || Some(*key) == kept);
+        if self.keys.len() == before {
+            bail!("there is no {}key of region `{region}`", if is_old_only { "old " } else { "" });
+        }
+        Ok(())
+    }
+}
+
+/// `kindred keys`.
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Make fresh keys for the regions of a new cluster.
+    New {
+        /// Region names.
+        #[arg(long, value_delimiter = ',', required = true)]
+        regions: Vec<String>,
+        /// File to write; must not exist.
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
+    /// Have keys that are more than a day old found a cluster, if none has come to be with them. The file says so from then on, for a day.
+    Extend {
+        /// File of keys on the node that founds the cluster, the one with the lowest name.
+        #[arg(long, value_name = "FILE")]
+        file: PathBuf,
+    },
+    /// Give regions a fresh key; what is sealed under the one before still opens.
+    Change {
+        /// Region names.
+        #[arg(long, value_delimiter = ',', required = true)]
+        regions: Vec<String>,
+        /// File of keys as it is.
+        #[arg(long, value_name = "FILE")]
+        from: PathBuf,
+        /// File to write; must not exist.
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
+    /// Take the keys of regions out, for nodes that are not to lead there.
+    Remove {
+        /// Region names.
+        #[arg(long, value_delimiter = ',', required = true)]
+        regions: Vec<String>,
+        /// Only those that `change` has put out of use.
+        #[arg(long)]
+        old: bool,
+        /// File of keys as it is.
+        #[arg(long, value_name = "FILE")]
+        from: PathBuf,
+        /// File to write; must not exist.
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+    },
+}
+
+/// Flags of `keys`.
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+    /// How to print.
+    #[arg(long, value_enum, default_value_t, global = true)]
+    output: Output,
+}
+
+/// Runs `kindred keys`.
+pub fn run(Args { command, output }: Args) -> anyhow::Result<()> {
+    let env = kindred_client::env::real();
+    let (file, out) = match command {
+        Command::New { regions, out } => {
+            for (at, region) in regions.iter().enumerate() {
+                check_name("--regions", region)?;
+                if regions[..at].contains(region) {
+                    bail!("--regions names `{region}` twice");
+                }
+            }
+            (KekFile::fresh(&regions, &env), out)
+        }
+        Command::Extend { file } => return told(&KekFile::extend(&file, &env)?, &file, output),
+        Command::Change { regions, from, out } => {
+            let mut file = KekFile::read(&from)?;
+            regions.iter().try_for_each(|region| file.change(region, &env))?;
+            (file, out)
+        }
+        Command::Remove { regions, old, from, out } => {
+            let mut file = KekFile::read(&from)?;
+            regions.iter().try_for_each(|region| file.remove(region, old))?;
+            (file, out)
+        }
+    };
+    file.write(&out)?;
+    told(&file, &out, output)
+}
+
+fn told(file: &KekFile, out: &Path, output: Output) -> anyhow::Result<()> {
+    if output == Output::Json {
+        return output::json(&json!({ "out": out, "regions": file.regions() }));
+    }
+    println!("{}: keys of {}", out.display(), file.regions().join(", "));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn file(keys: &[(&str, u8)]) -> KekFile {
+        let keys = keys.iter().map(|(region, byte)| ((*region).to_owned(), [*byte; 32])).collect();
+        KekFile { keys, founds_until: 0 }
+    }
+
+    fn refused(text: &str) -> String {
+        format!("{:#}", KekFile::parse(text).err().unwrap())
+    }
+
+    #[test]
+    fn what_is_written_is_read() {
+        let written = file(&[("eu", 1), ("us", 2), ("eu", 3)]);
+        assert_eq!(KekFile::parse(&written.text()).unwrap().keys, written.keys);
+        assert_eq!(written.regions(), ["eu", "us"]);
+        let bare = format!("{HEAD}\n");
+        assert!(KekFile::parse(&bare).unwrap().keys.is_empty(), "a node that leads nothing");
+    }
+
+    #[test]
+    fn a_file_that_is_not_as_it_must_be_is_refused_and_tells_no_secret() {
+        let key = "5ec2e7".repeat(11);
+        let line = |line: &str| format!("{HEAD}\n{line}\n");
+        let good = format!("eu {}", &key[..64]);
+        for (text, told) in [
+            (key[..64].to_owned(), "one key for all regions"),
+            (String::new(), HEAD),
+            ("kindred-key-encryption-keys 2\n".to_owned(), "kindred-key-encryption-keys 2"),
+            (line("eu"), "region key"),
+            (line(&format!("eu {}", &key[..62])), "64 hex digits"),
+            (line(&format!("eu = {}", &key[..64])), "64 hex digits"),
+            (line(&format!("e/u {}", &key[..64])), "`e/u`"),
+            (line(&format!("{good}\n{good}")), "the same key twice"),
+        ] {
+            let error = refused(&text);
+            assert!(error.contains(told) && !error.contains("5ec2e7"), "{error}");
+        }
+        let many: Vec<_> = (0..5).map(|byte| ("eu", byte)).collect();
+        assert!(refused(&file(&many).text()).contains("more than 4"));
+    }
+
+    #[test]
+    fn a_changed_key_comes_first_and_the_old_one_stays_until_it_is_removed() {
+        let env = kindred_client::env::real();
+        let mut changed = file(&[("us", 2), ("eu", 1)]);
+        changed.change("eu", &env).unwrap();
+        let [fresh, old]: [[u8; 32]; 2] = changed.of("eu").copied().collect::<Vec<_>>().try_into().unwrap();
+        assert!(old == [1; 32] && fresh != old && changed.of("us").eq([&[2; 32]]));
+        changed.remove("eu", true).unwrap();
+        assert!(changed.of("eu").eq([&fresh]) && changed.remove("eu", true).is_err());
+        changed.remove("eu", false).unwrap();
+        assert_eq!(changed.regions(), ["us"]);
+        assert!(changed.change("eu", &env).is_err() && changed.remove("eu", false).is_err());
+    }
+
+    #[test]
+    fn with_fresh_keys_a_cluster_may_be_founded_for_a_day_and_changing_them_makes_it_no_longer() {
+        let env = kindred_client::env::real();
+        let mut fresh = KekFile::fresh(&["eu".to_owned()], &env);
+        let until = fresh.founds_until;
+        fresh.change("eu", &env).unwrap();
+        fresh.remove("eu", true).unwrap();
+        let mut read = KekFile::parse(&fresh.text()).unwrap();
+        assert_eq!((read.founds_until, read.keys.len()), (until, 1));
+        let left = read.founds_for(&env);
+        assert!(left <= FOUNDS_FOR && left > FOUNDS_FOR / 2, "{left:?}");
+        // A clock that stands long before the keys were made.
+        read.founds_until = u64::MAX;
+        assert_eq!(read.founds_for(&env), FOUNDS_FOR);
+        read.founds_until = until - 2 * FOUNDS_FOR.as_secs();
+        assert_eq!((read.founds_for(&env), file(&[("eu", 1)]).founds_for(&env)), (Duration::ZERO, Duration::ZERO));
+        assert!(refused(&format!("{HEAD}\nfounds until tomorrow\n")).contains("founds until SECONDS"));
+    }
+
+    #[test]
+    fn keys_that_were_made_long_before_the_first_start_found_a_cluster_once_they_are_extended() {
+        let (env, dir) = (kindred_client::env::real(), tempfile::tempdir().unwrap());
+        let path = dir.path().join("keys");
+        let old = KekFile { founds_until: 1, ..file(&[("eu", 1), ("us", 2)]) };
+        old.write(&path).unwrap();
+        assert_eq!(KekFile::read(&path).unwrap().founds_for(&env), Duration::ZERO);
+        for _ in 0..2 {
+            KekFile::extend(&path, &env).unwrap();
+            let now = KekFile::read(&path).unwrap();
+            assert!(now.keys == old.keys && now.founds_for(&env) > FOUNDS_FOR / 2);
+        }
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "a copy is left");
+    }
+
+    #[test]
+    fn a_file_that_others_may_read_is_refused() {
+        use std::os::unix::fs::PermissionsExt as _;
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("keys");
+        file(&[("eu", 1)]).write(&path).unwrap();
+        assert!(KekFile::read(&path).is_ok() && file(&[("eu", 1)]).write(&path).is_err());
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o604)).unwrap();
+        let told = format!("{:#}", KekFile::read(&path).err().unwrap());
+        assert!(told.contains("chmod 600"), "{told}");
+    }
+}

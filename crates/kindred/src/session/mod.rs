@@ -1,0 +1,4 @@
+//! Session commands shared by `phone` and `ctl account`.
+
+pub mod wait;
+pub mod why;

@@ -1,0 +1,78 @@
+//! "Why was I signed out?", asked from a phone or by an operator.
+
+use kindred_cli::connect::failed;
+use kindred_cli::keys::session_id;
+use kindred_cli::output::{self, Exit, Output, exit, wall};
+use kindred_cli::records::{print_tombstone, printable, session_json, suspended, suspension_json, tombstone_json};
+use kindred_client::Client;
+use kindred_core::id::{AccountId, DeviceKey, hex, unhex};
+use kindred_wire::convert::raw;
+use kindred_wire::pb::session::v1 as pb;
+use kindred_wire::pb::session::v1::why_signed_out_reply::Answer;
+use kindred_wire::pb::session::v1::why_signed_out_request::Which;
+use serde_json::json;
+
+/// Which session is asked about.
+#[derive(Debug, clap::Args)]
+pub struct Named {
+    /// The session, as `list` and `timeline` print it.
+    #[arg(conflicts_with_all = ["token", "device_key"])]
+    session: Option<String>,
+    /// Any token of it instead, however old.
+    #[arg(long, value_name = "TOKEN", conflicts_with = "device_key")]
+    token: Option<String>,
+    /// Its device key instead, 64 hex digits; the latest session of that key counts.
+    #[arg(long, value_name = "KEY")]
+    device_key: Option<String>,
+}
+
+impl Named {
+    /// None if nothing is named.
+    pub fn which(&self) -> anyhow::Result<Option<Which>> {
+        let usage = |error: anyhow::Error| Exit::error(exit::USAGE, format!("{error:#}"));
+        Ok(Some(match self {
+            Self { token: Some(token), .. } => Which::Token(token.clone()),
+            Self { device_key: Some(key), .. } => {
+                let key = unhex(key).and_then(|bytes| DeviceKey::from_slice(&bytes));
+                let key = key.ok_or_else(|| Exit::error(exit::USAGE, "a device key is 64 hex digits"))?;
+                Which::DeviceKey(raw(key.as_bytes()))
+            }
+            Self { session: Some(session), .. } => Which::Session(raw(session_id(session).map_err(usage)?.as_bytes())),
+            Self { .. } => return Ok(None),
+        }))
+    }
+}
+
+/// Asks, and prints the answer.
+pub async fn ask(
+    client: &Client,
+    account: &AccountId,
+    home_region: &str,
+    which: Which,
+    output: Output,
+) -> anyhow::Result<()> {
+    // A token may be of another account.
+    let home_region = if matches!(which, Which::Token(_)) { "" } else { home_region };
+    let reply = client.why(account, which, home_region).await.map_err(|error| failed("why", &error))?;
+    let answer = reply.answer.as_ref();
+    let answer =
+        answer.ok_or_else(|| anyhow::anyhow!("why: the answer says nothing; is this node of another version?"))?;
+    if output == Output::Json {
+        return output::json(&match answer {
+            Answer::Ended(tombstone) => json!({ "ended": tombstone_json(tombstone), "advice": reply.advice }),
+            Answer::Active(session) => json!({ "active": session_json(session), "advice": reply.advice }),
+            Answer::Suspended(held) => json!({ "suspended": suspension_json(held), "advice": reply.advice }),
+        });
+    }
+    match answer {
+        Answer::Ended(tombstone) => print_tombstone(tombstone),
+        Answer::Active(session) => live(session),
+        Answer::Suspended(held) => println!("{}", suspended(held)),
+    }
+    println!("{}", printable(&reply.advice));
+    Ok(())
+}
+
+fn live(session: &pb::SessionRecord) {
+    println!("{} has not ended; it was linked at {}", hex(&session.session), wall(session.linked_wall_ms));
+}

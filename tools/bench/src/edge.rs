@@ -1,0 +1,244 @@
+//! `kindred bench edge`: what checks cost a gateway that makes them by itself. One node that is none tells it of keys and ended
+//! sessions; the checks are those that any gateway makes.
+
+use std::hint::black_box;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures::{Stream, StreamExt as _, stream};
+use kindred_cli::output::{self, Output, table};
+use kindred_client::Client;
+use kindred_client::gateway::{Gateway, Options, Verdict};
+use kindred_core::canonical::sha256;
+use kindred_core::id::{AccountId, DeviceKey, SessionId};
+use kindred_core::limits::{REVOCATION_TTL_MS, TOKEN_TTL_MS};
+use kindred_wire::convert::raw;
+use kindred_wire::net::{Net as _, Tcp, incoming};
+use kindred_wire::pb::edge::v1 as pb;
+use kindred_wire::pb::edge::v1::keys_server::{Keys, KeysServer};
+use kindred_wire::pb::edge::v1::revocations_server::{Revocations, RevocationsServer};
+use kindred_wire::pb::edge::v1::watch_reply::Event;
+use kindred_wire::pb::session::v1::{EndReason, Position};
+use kindred_wire::signing::{Signer, kid, thumbprint};
+use kindred_wire::token::{Audience, Claims, sign};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::lab::tell;
+
+const REGION: &str = "home";
+const ISSUER: &str = "https://kindred.invalid";
+const SHARD: u32 = 100;
+/// Revocations in one part of the snapshot.
+const PART: u32 = 2_000;
+/// Tokens in the small memory.
+const FEW: usize = 30_000;
+/// Texts that are near at the same time: half of the 32 KiB that a core has at hand.
+const READ: usize = 26;
+
+/// Flags of `bench edge`.
+#[derive(Debug, clap::Args)]
+pub(super) struct Args {
+    /// Tokens of as many sessions; their texts take some 600 bytes each.
+    #[arg(long, default_value_t = 300_000, value_parser = clap::value_parser!(u32).range(30_000..=10_000_000))]
+    tokens: u32,
+    /// Other sessions that have ended.
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    revoked: u32,
+    /// Checks of each kind of remembered tokens.
+    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u32).range(1_000..))]
+    checks: u32,
+    /// How to print.
+    #[arg(long, value_enum, default_value_t)]
+    output: Output,
+}
+
+/// One thread checks, as one core of a gateway would.
+pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
+    let env = kindred_client::env::real();
+    let signer = Signer::new(&env.random());
+    let listener = Arc::new(Tcp).listen("127.0.0.1:0".to_owned()).await?;
+    let address = listener.local_addr()?;
+    let node = Node { keys: keys(&signer), revoked: args.revoked };
+    let services = tonic::transport::Server::builder()
+        .add_service(KeysServer::new(node.clone()))
+        .add_service(RevocationsServer::new(node));
+    let serving = tokio::spawn(services.serve_with_incoming(incoming(listener)));
+
+    let client = Client::connect(Arc::new(Tcp), &[address])?;
+    let before = resident_bytes()?;
+    let options = Options { tokens_max: args.tokens as usize * 2, ..Options::default() };
+    let gateway = Gateway::start(&client, &env, options)?;
+    gateway.ready().await;
+    ensure!(gateway.status().revoked == args.revoked as usize, "{:?}", gateway.status());
+    let per_revocation = (resident_bytes()?.saturating_sub(before)) / u64::from(args.revoked);
+    serving.abort();
+
+    tell(&format!("signing {} tokens", args.tokens));
+    let now_s = env.clock.wall_ms() / 1_000;
+    let tokens = on_all_cores(args.tokens, |number| token(number, now_s, &signer));
+    let (few, others) = tokens.split_at(FEW);
+    let before = resident_bytes()?;
+    let new = check(&gateway, few, few.len())?;
+    let among_few = check(&gateway, few, args.checks as usize)?;
+    tell("showing it the others");
+    on_all_cores(args.tokens - FEW as u32, |number| _ = black_box(gateway.check(&others[number as usize])));
+    let per_token = (resident_bytes()?.saturating_sub(before)) / tokens.len() as u64;
+    let among_all = check(&gateway, &tokens, args.checks as usize)?;
+    // Of those that come while its memory grows it may forget one in a thousand; they cost a signature check each time.
+    ensure!(gateway.status().tokens * 100 >= tokens.len() * 99, "{:?}", gateway.status());
+
+    let figures = [("remembered, among 30000", among_few), ("remembered, among all", among_all), ("new", new)];
+    if args.output == Output::Json {
+        let figures = figures.map(|(what, per_s)| json!({ "tokens": what, "checks_per_s": per_s.round() }));
+        return output::json(&json!({
+            "tokens": args.tokens, "revoked": args.revoked, "one_core": figures,
+            "bytes_per_token": per_token, "bytes_per_revocation": per_revocation,
+        }));
+    }
+    let mut shown = table(&["token", "checks/s on one core", "ns each"]);
+    for (what, per_s) in figures {
+        shown.add_row([what.to_owned(), format!("{per_s:.0}"), format!("{:.0}", 1e9 / per_s)]);
+    }
+    println!("{shown}\nmemory: {per_token} bytes for a token, {per_revocation} for an ended session");
+    Ok(())
+}
+
+/// Checks so many, all over the list; how many per second. A gateway has just read what it checks, so texts are brought near before
+/// the clock runs.
+fn check(gateway: &Gateway, tokens: &[String], count: usize) -> anyhow::Result<f64> {
+    // Far from one to the next, so that no cache helps where a gateway's would not.
+    const STEP: usize = 7_368_787;
+    let (mut at, mut valid, mut checking) = (0, 0, Duration::ZERO);
+    let mut texts = vec![String::new(); READ];
+    let rounds = count.div_ceil(READ);
+    for _ in 0..rounds {
+        for text in &mut texts {
+            text.clear();
+            text.push_str(&tokens[at]);
+            at = (at + STEP) % tokens.len();
+        }
+        let began = Instant::now();
+        valid += texts.iter().filter(|text| matches!(black_box(gateway.check(text)), Verdict::Valid(_))).count();
+        checking += began.elapsed();
+    }
+    let checked = rounds * READ;
+    ensure!(valid == checked, "{valid} of {checked} are valid");
+    Ok(checked as f64 / checking.as_secs_f64())
+}
+
+/// What `make` makes of each number below `count`, on all cores.
+fn on_all_cores<T: Send>(count: u32, make: impl Fn(u32) -> T + Sync) -> Vec<T> {
+    let cores = std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
+    let part = count.div_ceil(cores).max(1);
+    std::thread::scope(|scope| {
+        let parts: Vec<_> = (0..count.div_ceil(part)).collect();
+        let make = &make;
+        let made = parts
+            .into_iter()
+            .map(|at| scope.spawn(move || (at * part..count.min((at + 1) * part)).map(make).collect::<Vec<_>>()));
+        let made: Vec<_> = made.collect();
+        made.into_iter().flat_map(|part| part.join().unwrap_or_default()).collect()
+    })
+}
+
+fn token(number: u32, now_s: u64, signer: &Signer) -> String {
+    let bytes = sha256(&[b"token", &number.to_be_bytes()]).0;
+    let id: [u8; 16] = std::array::from_fn(|at| bytes[at]);
+    let claims = Claims {
+        audience: Audience::Edge,
+        client: "web".to_owned(),
+        id,
+        account: AccountId::new(format!("account-{number}").as_bytes()).unwrap_or_else(|| unreachable!("it is short")),
+        session: SessionId(id),
+        region: REGION.to_owned(),
+        set_version: 2,
+        key_generation: 0,
+        issued_s: now_s,
+        expires_s: now_s + TOKEN_TTL_MS / 1_000,
+        renew_s: now_s + 600,
+        holder: thumbprint(&DeviceKey(bytes)),
+        status: None,
+    };
+    sign(&claims, ISSUER, signer)
+}
+
+fn keys(signer: &Signer) -> pb::GetKeysReply {
+    let id = signer.id();
+    let key = pb::SigningKey {
+        kid: kid(REGION, &id),
+        region: REGION.to_owned(),
+        public_key: raw(id.as_bytes()),
+        state: pb::KeyState::Active.into(),
+        changes_after_ms: 0,
+    };
+    pb::GetKeysReply { version: 1, keys: vec![key], issuer: ISSUER.to_owned() }
+}
+
+/// Tells one gateway what it has to know.
+#[derive(Clone)]
+struct Node {
+    keys: pb::GetKeysReply,
+    revoked: u32,
+}
+
+#[tonic::async_trait]
+impl Keys for Node {
+    async fn get_keys(&self, _: Request<pb::GetKeysRequest>) -> Result<Response<pb::GetKeysReply>, Status> {
+        Ok(Response::new(self.keys.clone()))
+    }
+}
+
+#[tonic::async_trait]
+impl Revocations for Node {
+    type WatchStream = Pin<Box<dyn Stream<Item = Result<pb::WatchReply, Status>> + Send>>;
+
+    async fn watch(&self, _: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
+        let revoked = self.revoked;
+        let parts = (0..revoked.div_ceil(PART)).map(move |part| {
+            let numbers = part * PART..revoked.min((part + 1) * PART);
+            let last = numbers.end == revoked;
+            let revocations = numbers.map(revocation).collect();
+            reply(last, Event::Snapshot(pb::SnapshotPart { revocations, last, suspensions: Vec::new() }))
+        });
+        let alive = stream::unfold((), async |()| {
+            sleep(Duration::from_secs(1)).await;
+            Some((reply(true, Event::Alive(pb::Alive { age_ms: 0, key_set_version: 1 })), ()))
+        });
+        Ok(Response::new(stream::iter(parts).chain(alive).map(Ok).boxed()))
+    }
+
+    async fn r#await(&self, _: Request<pb::AwaitRequest>) -> Result<Response<pb::AwaitReply>, Status> {
+        Err(Status::unimplemented("nobody waits here"))
+    }
+
+    async fn remind(&self, _: Request<pb::RemindRequest>) -> Result<Response<pb::RemindReply>, Status> {
+        Err(Status::unimplemented("nothing is forgotten here"))
+    }
+}
+
+fn reply(is_placed: bool, event: Event) -> pb::WatchReply {
+    let position = is_placed.then(|| Position { log_index: 1, ..Position::default() });
+    pb::WatchReply { shard: SHARD, position, event: Some(event), ..Default::default() }
+}
+
+fn revocation(number: u32) -> pb::Revocation {
+    pb::Revocation {
+        session: raw(&sha256(&[b"revoked", &number.to_be_bytes()]).0[..SessionId::LEN]),
+        seq: 2,
+        reason: EndReason::SelfLogout.into(),
+        log_index: 1,
+        keep_ms: REVOCATION_TTL_MS,
+    }
+}
+
+/// Memory of this process.
+fn resident_bytes() -> anyhow::Result<u64> {
+    let status = std::fs::read_to_string("/proc/self/status")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
+    let kib: u64 = line.trim().trim_end_matches(" kB").parse()?;
+    Ok(kib * 1024)
+}
