@@ -1,5 +1,4 @@
-//! docs/encoding.md tells a stranger how to sign. Its test vectors are what this code makes; if one changes, every device
-//! out there breaks.
+//! Checks the documented signing test vectors against the code. A change to any vector breaks every deployed device.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::fmt::Write as _;
@@ -110,7 +109,7 @@ fn vectors() -> String {
     text + &later_vectors()
 }
 
-/// What came with nonces and the life of an account; none of those before may change.
+/// Vectors for nonces and account management.
 fn later_vectors() -> String {
     let mut text = String::new();
     let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();
@@ -149,7 +148,7 @@ fn proof_by(
     proof
 }
 
-/// Pairing by code: the same people and the same ticket.
+/// Vectors for pairing by code, with the same devices and ticket.
 fn code_vectors() -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: &str| writeln!(text, "{name:<32} {value}").unwrap();
@@ -165,7 +164,7 @@ fn code_vectors() -> String {
     text
 }
 
-/// A set that three changes make: the phone registers, the companion is linked, the companion is unlinked by the phone.
+/// Vectors for the digest chain: register, link, replacing link and unlink.
 fn chain_vectors() -> String {
     let mut text = String::new();
     let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();
@@ -197,7 +196,7 @@ fn chain_vectors() -> String {
     text
 }
 
-/// A whole token of the phone's session.
+/// Vectors for a complete token of the primary's session.
 fn token_vectors() -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: &str| writeln!(text, "{name:<32} {value}").unwrap();

@@ -1,4 +1,4 @@
-//! Mangled messages to everything that reads the public protocol, statuses and certificates.
+//! Fuzzes the decoders of public messages, statuses, tokens and certificates.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use bytes::Bytes;
@@ -32,7 +32,7 @@ use allocation::{bounded, within};
 
 const ROUNDS: usize = 3_000;
 
-/// Mangled bytes of messages are no message, or a field that is named, or a value that is told and read as itself.
+/// Each fuzzed input must fail to parse, name an invalid field, or decode to a value that round-trips.
 fn holds<M: Message + Default, T: PartialEq + std::fmt::Debug>(
     seed: u64,
     messages: &[M],
@@ -41,7 +41,7 @@ fn holds<M: Message + Default, T: PartialEq + std::fmt::Debug>(
 ) {
     let samples = messages.iter().map(Message::encode_to_vec).collect();
     let whole = messages.iter().filter(|message| read(M::decode(message.encode_to_vec().as_slice()).unwrap()).is_ok());
-    assert_eq!(whole.count(), messages.len(), "a sample is none");
+    assert_eq!(whole.count(), messages.len(), "a sample does not decode");
     fuzz::run(seed, samples, ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
         let value = bounded(bytes, || M::decode(shared).ok().map(&read));
@@ -102,7 +102,7 @@ fn whole_accounts_and_cursors() {
     let tell = |b: &Bundle| bundle(b, "west".into());
     let read = |b: admin::AccountBundle| {
         let read = bundle_in(b, RegionIndex(2))?;
-        // Whether it fits together: an answer, whatever it holds.
+        // The consistency checks must not panic on any input.
         let _ = read.check();
         let _ = read.weight();
         Ok(read)
@@ -116,7 +116,7 @@ fn whole_accounts_and_cursors() {
     holds(8, &[cursor(&(100, Some(samples::account_id())))], |c| cursor_in(Some(c)), cursor);
 }
 
-/// A field of bytes, or with a message in it.
+/// Encodes a length-delimited field.
 fn field(number: u8, held: &[u8]) -> Vec<u8> {
     let mut bytes = vec![number << 3 | 2];
     prost::encode_length_delimiter(held.len(), &mut bytes).unwrap();
@@ -125,7 +125,7 @@ fn field(number: u8, held: &[u8]) -> Vec<u8> {
 
 #[test]
 fn requests_of_nothing_but_empty_lists_take_memory_in_proportion() {
-    // What the lists may take, three times while a vector grows; and what comes in is shared.
+    // The codec's expansion limit, tripled for vector growth. The input bytes are shared, not copied.
     let taken = 3 * 16;
     for (outer, inner) in (1..16_u8).flat_map(|outer| (1..16).map(move |inner| (outer, inner))) {
         let list = [inner << 3 | 2, 0].repeat(8_000);
@@ -140,7 +140,7 @@ fn requests_of_nothing_but_empty_lists_take_memory_in_proportion() {
             let _ = within(taken, bytes, || read::<admin::ImportAccountsRequest>(shared.clone()));
         }
     }
-    // Approvals that hold nothing but an empty request, which would be there in its full size; and then something that is none.
+    // Approvals with an empty request, which decodes to its full size; also with trailing garbage.
     let approvals = field(1, &field(2, &[])).repeat(4_000);
     for bytes in [approvals.clone(), [approvals, vec![0xFF]].concat()] {
         let shared = Bytes::from(bytes.clone());
@@ -151,7 +151,7 @@ fn requests_of_nothing_but_empty_lists_take_memory_in_proportion() {
 
 #[test]
 fn an_import_of_as_many_stubs_as_fit_is_read() {
-    // The smallest that there are, in accounts that have as many as they may.
+    // The smallest possible stubs, and the maximum number per account.
     let stub = |number: u64| session::Tombstone {
         session: Some(session::SessionRecord {
             session: vec![7; 16].into(),
@@ -196,7 +196,7 @@ fn details_of_statuses() {
             let _ = (metadata(&status), retry_after(&status));
             Reason::of(&status)
         });
-        // Whatever the bytes: signed out is nobody without a tombstone.
+        // No input may produce SIGNED_OUT without a tombstone.
         assert!(reason != Some(Reason::SignedOut) || tombstone(&status).is_some());
     });
 }
@@ -275,7 +275,7 @@ fn certificates_and_their_files() {
     assert!(Tls::new(net, place.files()).is_ok());
 }
 
-/// The bytes within the armour.
+/// Decodes a PEM certificate to DER.
 fn pem_body(pem: &str) -> Vec<u8> {
     use rustls::pki_types::pem::PemObject as _;
     rustls::pki_types::CertificateDer::from_pem_slice(pem.as_bytes()).unwrap().to_vec()

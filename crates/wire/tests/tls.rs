@@ -1,4 +1,4 @@
-//! Who gets through, on real sockets; and what happens when the files change.
+//! Mutual TLS and certificate reloading, over real sockets.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod support;
@@ -21,7 +21,7 @@ fn tls(certified: &Certified, trust: &str) -> Result<(Arc<Tls>, Place), Error> {
     Ok((Arc::new(Tls::new(Arc::new(Tcp), place.files())?), place))
 }
 
-/// What both ends made of one connection: who the server says calls, who the client says answers.
+/// The peer identity as seen by the server and by the client.
 type Met = (Result<Caller, String>, Result<Caller, String>);
 
 async fn accept(listener: &mut dyn Listener) -> Result<Stream, String> {
@@ -29,7 +29,7 @@ async fn accept(listener: &mut dyn Listener) -> Result<Stream, String> {
     listener.secure(stream).await.map_err(|error| error.to_string())
 }
 
-/// Connects, and proves that bytes go through by sending some.
+/// Connects and echoes a few bytes.
 async fn meet(server: &dyn Net, client: &dyn Net, name: Option<&str>) -> Met {
     let mut listener = server.listen("127.0.0.1:0".into()).await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -41,7 +41,7 @@ async fn meet(server: &dyn Net, client: &dyn Net, name: Option<&str>) -> Met {
         let mut stream = dialled.map_err(|error| error.to_string())?;
         stream.write_all(b"hello").await.map_err(|error| error.to_string())?;
         stream.flush().await.map_err(|error| error.to_string())?;
-        // The server's answer: in TLS 1.3 a client hears of a refusal only when it reads.
+        // In TLS 1.3 the client learns of a rejection only when it reads.
         let mut answer = [0; 5];
         stream.read_exact(&mut answer).await.map_err(|error| error.to_string())?;
         Ok(stream.caller().unwrap().clone())
@@ -82,7 +82,7 @@ async fn nobody_gets_through_who_is_not_of_the_cluster() {
     let server_auth_only = |params: &mut rcgen::CertificateParams| {
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
     };
-    // Each of them is content with itself, and believes our server.
+    // These clients have valid configurations and trust the server.
     for (who, certified, trust) in [
         ("another authority", other.certify(&[GATEWAY]), &both),
         ("another trust domain", ca.certify(&["spiffe://kindred/u/gateway/edge"]), &ca.pem),
@@ -91,15 +91,15 @@ async fn nobody_gets_through_who_is_not_of_the_cluster() {
         let (served, dialled) = meet(server.as_ref(), client.as_ref(), None).await;
         assert!(served.is_err() && dialled.is_err(), "{who}: {served:?} {dialled:?}");
     }
-    // These are refused before they are even used.
+    // These fail when the files are loaded.
     for (who, certified) in [
         ("no identity", ca.certify(&[])),
         ("two identities", ca.certify(&[NODE_A, GATEWAY])),
         ("an unknown role", ca.certify(&["spiffe://kindred/t/root/a"])),
         ("expired", ca.certify_with(&[GATEWAY], |p| p.not_after = rcgen::date_time_ymd(2020, 1, 1))),
-        ("not yet", ca.certify_with(&[GATEWAY], |p| p.not_before = rcgen::date_time_ymd(2999, 1, 1))),
-        ("no client", ca.certify_with(&[GATEWAY], server_auth_only)),
-        ("no authority of ours", other.certify(&[GATEWAY])),
+        ("not yet valid", ca.certify_with(&[GATEWAY], |p| p.not_before = rcgen::date_time_ymd(2999, 1, 1))),
+        ("no client auth usage", ca.certify_with(&[GATEWAY], server_auth_only)),
+        ("untrusted authority", other.certify(&[GATEWAY])),
     ] {
         assert!(tls(&certified, &ca.pem).is_err(), "{who}");
     }
@@ -113,7 +113,7 @@ async fn who_dials_takes_nodes_only_and_where_it_means_one_only_that_one() {
     let (imposter, _kept) = tls(&ca.certify(&[GATEWAY]), &ca.pem).unwrap();
     assert!(meet(node.as_ref(), client.as_ref(), Some("a")).await.1.is_ok());
     let told = meet(node.as_ref(), client.as_ref(), Some("c")).await.1.unwrap_err();
-    assert!(told.contains("is spiffe://kindred/t/node/a"), "{told}");
+    assert!(told.contains("is for spiffe://kindred/t/node/a"), "{told}");
     let (served, dialled) = meet(imposter.as_ref(), client.as_ref(), None).await;
     assert!(served.is_err() && dialled.is_err(), "{served:?} {dialled:?}");
 }
@@ -128,7 +128,7 @@ async fn whoever_has_no_certificate_or_no_tls_is_refused() {
     let mut plain = Tcp.dial(address.clone()).await.unwrap();
     plain.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
     assert!(accept(listener.as_mut()).await.is_err());
-    // TLS, but nameless.
+    // TLS without a client certificate.
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = rustls::RootCertStore::empty();
     for certificate in rustls::pki_types::pem::PemObject::pem_file_iter(place.path().join("trust")).unwrap() {
@@ -161,7 +161,7 @@ async fn a_new_authority_takes_over_while_old_connections_live_on() {
     let (mut near, mut far) = (near.unwrap(), far.unwrap());
     assert_eq!(server.reload().unwrap(), Reloaded::Unchanged);
 
-    // First everybody believes both authorities, then they show the new one's certificates, then only that one is believed.
+    // Trust both authorities, switch to the new certificates, then trust only the new authority.
     let latecomer = tls(&old.certify(&[OPERATOR]), &both).unwrap();
     let (newer_server, newer_client) = (new.certify(&[NODE_A]), new.certify(&[GATEWAY]));
     for (files, party, certified) in [(&server_files, &server, &newer_server), (&client_files, &client, &newer_client)]
@@ -181,13 +181,13 @@ async fn a_new_authority_takes_over_while_old_connections_live_on() {
 
     let (again, accepted) = tokio::join!(client.dial(address.clone()), accept(listener.as_mut()));
     assert!(again.is_ok() && accepted.is_ok(), "{:?}", again.err());
-    // The old authority is nobody now, although the latecomer itself would take us.
+    // A client of the old authority is now rejected, although it trusts the server.
     let (refused, _) = tokio::join!(accept(listener.as_mut()), async {
         let mut stream = latecomer.0.dial(address).await?;
         stream.read_u8().await
     });
     assert!(refused.is_err());
-    // What was open goes on.
+    // The existing connection still works.
     near.write_all(b"still").await.unwrap();
     near.flush().await.unwrap();
     let mut heard = [0; 5];
@@ -206,7 +206,7 @@ async fn files_that_do_not_fit_are_refused_and_the_old_ones_go_on() {
     for (what, certified, trust) in [
         ("half replaced", &half, ca.pem.as_str()),
         ("another node", &ca.certify(&[NODE_B]), &ca.pem),
-        ("not believed by its own bundle", &other.certify(&[NODE_A]), &ca.pem),
+        ("not trusted by its own bundle", &other.certify(&[NODE_A]), &ca.pem),
         ("no PEM", &Certified { pem: "x".into(), key: "y".into() }, &ca.pem),
         ("no trust", &first, ""),
     ] {

@@ -1,4 +1,4 @@
-//! Who may call what: the table is complete, and nothing passes that it does not allow.
+//! The authorization table is complete and enforced.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use kindred_wire::status::metadata;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
-/// Services of others that are served as well.
+/// Third-party services that a node also serves.
 const FOREIGN: [&str; 2] = ["grpc.health.v1.", "grpc.reflection.v1."];
 
 /// Every method that is declared in proto/, as `package.Service/Method`.
@@ -72,7 +72,7 @@ fn what_goes_on_between_nodes_is_for_nodes_alone() {
     }
 }
 
-/// What an empty message is answered; OK if the answer is not a refusal at once.
+/// The status for an empty request. OK unless the call is refused immediately.
 async fn status(path: &str, caller: Option<Caller>) -> Status {
     let cluster = Cluster::start().await;
     let shards = Arc::new(MemoryShards::at(Groups::new(), RegionIndex(0)));
@@ -92,7 +92,8 @@ async fn every_method_times_every_role_is_as_the_table_says() {
     for listed in METHODS {
         for role in Role::ALL {
             let status = status(&format!("/{}", listed.0), Some(Caller::unproven(role))).await;
-            // A service refuses who is no operator and brings no device's proof; only the table names the role.
+            // A service also returns CALLER_NOT_ALLOWED for a missing proof. Only the table's refusal includes the
+            // role.
             let is_forbidden =
                 Reason::of(&status) == Some(Reason::CallerNotAllowed) && metadata(&status).contains_key("role");
             assert_eq!(is_forbidden, !listed.1.contains(&role), "{} by {role:?}: {status:?}", listed.0);

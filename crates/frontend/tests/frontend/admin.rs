@@ -1,4 +1,4 @@
-//! Accounts out of one cluster and into another, through the services.
+//! Export from one cluster and import into another.
 
 use crate::support::{Cluster, Strike};
 use kindred_client::{Client, View};
@@ -47,7 +47,7 @@ fn refused(told: &Told) -> String {
 #[tokio::test]
 async fn accounts_move_between_clusters_with_everything_that_was_promised() {
     let (from, to) = (Cluster::start().await, Cluster::start().await);
-    // Chance is the same in both, and devices must not be.
+    // Both clusters have the same entropy. Skip ahead, so that their device keys differ.
     (0..100).for_each(|_| _ = to.device());
     let mut members = Vec::new();
     for (n, home) in ["north", "east", "west", "east"].into_iter().enumerate() {
@@ -82,7 +82,7 @@ async fn accounts_move_between_clusters_with_everything_that_was_promised() {
                 other => panic!("{other:?}"),
             }
         }
-        // Whoever followed the account there goes on here, digest and all.
+        // A view built on the source cluster continues on the destination, with the same digest chain.
         let mut view = View::empty(&phone.account);
         let held = from.client(&["east"]).reconcile(&phone.account, &view.by_digest(), "").await.unwrap();
         view.reconciled(&held).unwrap();
@@ -124,7 +124,7 @@ async fn an_import_that_lost_its_answers_is_sent_again_and_nothing_comes_twice()
     let client = to.client(&["north"]);
     let told = [import(&client, &moved).await, import(&client, &moved).await, import(&client, &moved).await];
     let told: Vec<_> = told.iter().map(|told| refused(&told[0])).collect();
-    // The claim stands after the first, so even that is no "nothing happened".
+    // The first attempt commits the claim, so even its outcome is unknown.
     assert_eq!(told, ["OUTCOME_UNKNOWN", "OUTCOME_UNKNOWN", "installed"]);
     let Told::Installed(installed) = import(&client, &moved).await.remove(0) else { panic!() };
     assert!(installed.again);
@@ -162,7 +162,7 @@ async fn what_is_wrong_with_an_account_is_named_and_claims_nothing() {
 #[tokio::test]
 async fn an_export_goes_on_from_any_of_its_cursors_and_misses_nothing() {
     let cluster = Cluster::start().await;
-    // More than a page in a shard.
+    // More than one page per shard.
     for n in 0..200 {
         cluster.register(&format!("account-{n:03}"), "north").await;
     }
@@ -176,7 +176,7 @@ async fn an_export_goes_on_from_any_of_its_cursors_and_misses_nothing() {
         let rest = accounts(exported(&client, page.cursor.clone()).await);
         assert_eq!(rest.iter().map(|a| a.account.clone()).collect::<Vec<_>>(), whole[told..]);
     }
-    // A node that dies under way costs nothing: the stream goes on at another.
+    // If a node dies mid-export, the stream resumes on another.
     let two = cluster.client(&["east", "west"]);
     let mut export = two.export_accounts(None);
     let mut seen = accounts(vec![export.next().await.unwrap().unwrap()]);
@@ -194,7 +194,7 @@ async fn a_cursor_of_a_shard_that_holds_no_accounts_hides_none() {
         cluster.register(&format!("account-{n}"), "north").await;
     }
     let client = cluster.client(&["north"]);
-    // The directory's shard, one between two, and none at all: what lies behind is told from its beginning.
+    // For a cursor in a shard without accounts, or a nonexistent one, the next shard is read from its start.
     for shard in [0, 1, 99] {
         let cursor = pb::Cursor { map_epoch: 0, shard, account: raw(b"zzz") };
         assert_eq!(accounts(exported(&client, Some(cursor)).await).len(), 8, "{shard}");

@@ -1,4 +1,4 @@
-//! Approvals of many phones in one message, and the client that packs them.
+//! `ApproveStream` and the client's batching of approvals.
 
 use crate::support::{Cluster, Strike};
 use futures::channel::mpsc;
@@ -14,14 +14,14 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 use tonic::{Response, Status};
 
-/// A phone, and a ticket that it has scanned.
+/// Registers a primary and has it scan a ticket.
 async fn ready(cluster: &Cluster, name: &str, home: &str, opened_in: &str) -> (Member, Approve) {
     let mut phone = cluster.register(name, home).await;
     let (_, what) = cluster.scanned(opened_in, &mut phone).await;
     (phone, what)
 }
 
-/// A stream to the north.
+/// An approval stream to the north region.
 struct Line {
     say: mpsc::UnboundedSender<pb::ApproveStreamRequest>,
     hear: tonic::Streaming<pb::ApproveStreamReply>,
@@ -44,7 +44,7 @@ impl Line {
         self.say.unbounded_send(pb::ApproveStreamRequest { approvals }).unwrap();
     }
 
-    /// So many answers, by place in the message.
+    /// Receives at least `count` answers, each with its index in the batch.
     async fn hear(&mut self, count: usize) -> Vec<(usize, Result<Response<pb::ApproveTicketReply>, Status>)> {
         let mut answers = Vec::new();
         while answers.len() < count {
@@ -72,7 +72,7 @@ async fn each_approval_of_a_message_is_answered_as_it_would_be_alone() {
         client.approval(&cleo, &denied, cluster.request()),
         client.approval(&dan, &forged, cluster.request()),
         pb::ApproveTicketRequest::default(),
-        // Somebody else's ticket, and the same request twice.
+        // Another account's ticket, then a duplicate request.
         client.approval(&dan, &at_home, cluster.request()),
         good,
     ];
@@ -84,7 +84,7 @@ async fn each_approval_of_a_message_is_answered_as_it_would_be_alone() {
     let receipt = |at: usize| answers[at].1.as_ref().unwrap().get_ref().receipt.clone();
     assert_eq!(receipt(0), receipt(6));
     for (at, told) in &answers {
-        // Sent again alone, it is told the same.
+        // The unary call returns the same result.
         let alone = PairingClient::new(cluster.channel("east")).approve_ticket(requests[*at].clone()).await;
         match (told, alone) {
             (Ok(told), Ok(alone)) => {
@@ -148,7 +148,7 @@ async fn many_callers_share_a_stream_and_each_gets_its_own_receipt() {
         let home = crate::support::REGIONS[number % 3];
         phones.push(ready(&cluster, &format!("phone-{number}"), home, "north").await);
     }
-    // An envelope that leaves no room for others in its message.
+    // An envelope that fills a whole message.
     phones[7].1.envelope = vec![7; kindred_core::limits::ENVELOPE_BYTES_MAX];
     let receipts: Vec<Receipt> = join_all(phones.iter().map(|(phone, what)| {
         let (client, request) = (&client, cluster.request());
@@ -161,7 +161,7 @@ async fn many_callers_share_a_stream_and_each_gets_its_own_receipt() {
         assert!(listed.sessions.iter().any(|s| s.session.as_ref() == receipt.session.as_bytes()));
         assert_eq!((listed.sessions.len(), listed.set_version), (2, receipt.version_after));
     }
-    // Nobody waits any more, so the next one is alone again.
+    // No approval is in flight, so the next one uses the unary call.
     let (phone, what) = ready(&cluster, "last", "west", "north").await;
     client.approve(&phone, &what, cluster.request()).await.unwrap();
     assert_eq!((cluster.calls("ApproveTicket"), cluster.calls("ApproveStream")), (2, 1));
@@ -181,13 +181,13 @@ async fn whoever_gives_up_takes_nobody_along_and_its_repeat_goes_on_another_stre
     let hasty = client
         .clone()
         .with_patience(Patience { attempt: std::time::Duration::from_millis(100), ..Patience::default() });
-    // The first one is alone; the others meet.
+    // The first approval is unary, and the others share a stream.
     let one = async |at: usize| {
         let (phone, what) = &others[at];
         client.approve(phone, what, cluster.request()).await.unwrap()
     };
     let (_, receipt, _) = tokio::join!(one(0), hasty.approve(&ann, &slow, cluster.request()), one(1));
-    assert!(cluster.calls("ApproveStream") + cluster.calls("ApproveTicket") > 3, "it was not tried again");
+    assert!(cluster.calls("ApproveStream") + cluster.calls("ApproveTicket") > 3, "the approval was not retried");
     let listed = client.sessions(&ann.account, "").await.unwrap();
     assert_eq!((listed.sessions.len(), listed.set_version), (2, receipt.unwrap().version_after));
 }

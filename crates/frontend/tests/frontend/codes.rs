@@ -1,4 +1,4 @@
-//! Pairing by a typed code, as its callers see it.
+//! Pairing by typed code.
 
 use std::sync::Arc;
 
@@ -46,7 +46,7 @@ impl Companion {
         MatchNumber::of(&self.device.key(), &self.ticket)
     }
 
-    /// Eight letters that are not the code's.
+    /// A well-formed but wrong code.
     fn wrong(&self, n: usize) -> Code {
         let mut letters = *self.code().letters();
         let others: Vec<u8> = kindred_core::code::ALPHABET.iter().copied().filter(|l| *l != letters[7]).collect();
@@ -127,7 +127,7 @@ async fn five_wrong_codes_lock_the_ticket_and_both_sides_are_told() {
     let client = cluster.client(&["north"]);
     let mut watch = client.watch_ticket(&companion.ticket, Access::WatchSecret(companion.opened.watch_secret.clone()));
     watch.next().await.unwrap();
-    // A try whose answer was lost is sent again, through another node, and is one try.
+    // Retries of one attempt through other nodes count as one attempt.
     let (lost, wrong) = (cluster.request(), companion.wrong(0));
     for region in crate::support::REGIONS {
         let again = cluster.client(&[region]).scan_code(&mut phone, &wrong, lost).await;
@@ -140,9 +140,9 @@ async fn five_wrong_codes_lock_the_ticket_and_both_sides_are_told() {
     for left in [3, 2, 1, 0] {
         assert_eq!(refused(tries(&cluster, &mut phone, &companion.wrong(1)).await), mismatch(left));
     }
-    // Whoever types it once more is told why it is of no use.
+    // Even the right code is now refused.
     assert_eq!(refused(tries(&cluster, &mut phone, &companion.code()).await).0, Reason::TicketLocked);
-    let Some(Event::Refused(refusal)) = watch.next().await.unwrap().unwrap().event else { panic!("not told") };
+    let Some(Event::Refused(refusal)) = watch.next().await.unwrap().unwrap().event else { panic!("the companion was not notified") };
     assert_eq!(refusal.reason().as_str_name(), "TICKET_LOCKED");
     let cancelled = client.cancel(&companion.device, &companion.ticket, cluster.request()).await.unwrap();
     assert!(matches!(cancelled.outcome, Some(Cancelled::Refused(r)) if r.reason().as_str_name() == "TICKET_LOCKED"));
@@ -169,9 +169,9 @@ async fn a_code_is_typed_only_by_a_live_session_of_its_account_and_nobody_else_l
     let mut phone = cluster.register("ann", "east").await;
     let mut bob = cluster.register("bob", "east").await;
     let companion = open(&cluster, "north", &phone.account).await;
-    // Bob has no code waiting, and that is all he hears.
+    // Bob learns only that his account has no pending code.
     assert_eq!(refused(tries(&cluster, &mut bob, &companion.code()).await).0, Reason::TicketNotFound);
-    // A stranger hears the same of an account with a code, without one, and of one that nobody has.
+    // A caller without a session gets the same answer whether the account has a code, has none or does not exist.
     let mut answers = Vec::new();
     for (account, session) in
         [(&phone.account, phone.session), (&bob.account, bob.session), (&AccountId::new(b"x").unwrap(), bob.session)]
@@ -184,7 +184,7 @@ async fn a_code_is_typed_only_by_a_live_session_of_its_account_and_nobody_else_l
         assert!([Reason::ProofInvalid, Reason::TicketNotFound].contains(&refused(by_ref).0));
     }
     assert!(answers.iter().all(|answer| *answer == (Reason::ProofInvalid, None)), "{answers:?}");
-    assert_eq!(refused(tries(&cluster, &mut phone, &companion.wrong(0)).await), mismatch(4), "strangers cost no tries");
+    assert_eq!(refused(tries(&cluster, &mut phone, &companion.wrong(0)).await), mismatch(4), "unauthenticated attempts are not counted");
 }
 
 #[tokio::test]
@@ -199,7 +199,7 @@ async fn an_account_that_nobody_has_gets_the_same_answer_and_a_code() {
         (code, sizes, opened.qr_payload.clone(), opened.reference_ttl_ms / 1_000, opened.ticket_ttl_ms / 1_000)
     };
     assert_eq!(shape(&known.opened), shape(&unknown.opened));
-    // What their companions see, to the end.
+    // Both companions see the same final event.
     cluster.advance(180_000);
     let mut ends = Vec::new();
     for companion in [&known, &unknown] {
@@ -267,20 +267,20 @@ async fn the_accounts_watch_announces_a_request_and_tells_when_it_is_over() {
     );
     assert!(asked.age_ms < 1_000 && (179_000..=180_000).contains(&asked.ttl_ms), "{} {}", asked.age_ms, asked.ttl_ms);
 
-    // A newer one takes its place.
+    // A newer request replaces it.
     let second = open(&cluster, "north", &phone.account).await;
-    let AccountEvent::LinkRequestOver(over) = next(&mut watch).await else { panic!("not over") };
+    let AccountEvent::LinkRequestOver(over) = next(&mut watch).await else { panic!("expected LinkRequestOver") };
     assert_eq!(over.ticket.as_ref(), first.ticket.as_bytes());
     assert!(
         matches!(next(&mut watch).await, AccountEvent::LinkRequested(r) if r.ticket == raw(second.ticket.as_bytes()))
     );
-    // A watch that begins now hears of it as well.
+    // A watch that starts now also gets the request.
     let mut late = client.watch_account(&phone.account, 1, "");
     assert!(
         matches!(next(&mut late).await, AccountEvent::LinkRequested(r) if r.ticket == raw(second.ticket.as_bytes()))
     );
 
-    assert_eq!(refused(tries(&cluster, &mut phone, &first.code()).await), mismatch(4), "the older one is not found");
+    assert_eq!(refused(tries(&cluster, &mut phone, &first.code()).await), mismatch(4), "the older code no longer matches");
     tries(&cluster, &mut phone, &second.code()).await.unwrap();
     let number = second.number();
     client.approve_with_number(&phone, &second.approve(), number, cluster.request()).await.unwrap();

@@ -1,4 +1,4 @@
-//! No status leaves without details, whoever made it.
+//! Every error status has details, including those that tonic generates.
 
 use std::sync::Arc;
 
@@ -23,13 +23,13 @@ async fn what_tonic_answers_has_details_too() {
     for (path, body, code) in [
         ("/kindred.session.v1.Session/NoSuchMethod", "", Code::Unimplemented),
         ("/no.such.Service/Method", "", Code::Unimplemented),
-        // Not protobuf; cut off; a megabyte announced; a compression that nobody offered; nothing at all.
+        // Invalid protobuf; truncated; declares a megabyte; unsupported compression; empty body.
         (validate, "\0\0\0\0\x03\x0f\x0f\x0f", Code::InvalidArgument),
         (validate, "\0\0\0\0\x7fabc", Code::InvalidArgument),
         (validate, "\0\0\x10\0\0", Code::InvalidArgument),
         (validate, "\x01\0\0\0\x03abc", Code::InvalidArgument),
         (validate, "", Code::InvalidArgument),
-        // Well-formed, and refused by us.
+        // Well-formed, but refused by the service.
         (validate, "\0\0\0\0\0", Code::InvalidArgument),
     ] {
         let status = status_of(path, body).await;

@@ -1,4 +1,4 @@
-//! The life of an account and the server's nonces, through the services and the real client.
+//! Account management and server nonces, through the real client.
 
 use crate::support::{Cluster, OPS};
 use kindred_client::{Client, Error, Member, Operator};
@@ -47,7 +47,7 @@ fn limit(member: &Member, limit: u32, request: RequestId) -> SetLimitRequest {
     SetLimitRequest { proof, limit, ..SetLimitRequest::default() }
 }
 
-/// A member with the same key that holds no nonce.
+/// The same device without a cached nonce.
 fn forgetful(member: &Member, seed: [u8; 32]) -> Member {
     let device = kindred_client::Device::new(&seed, crate::support::CLUSTER);
     assert_eq!(device.key(), member.device.key());
@@ -73,10 +73,10 @@ async fn a_proof_without_a_nonce_is_answered_with_one_and_sent_again_under_the_s
     let fresh = nonce::of_status(&status).unwrap();
     assert_eq!(fresh.len(), 24);
 
-    // By hand, as a stranger would: the nonce goes into what is signed.
+    // The client signs again with the nonce, under the same request id.
     let client = cluster.client(&["east"]);
     client.set_limit(&bare, 7, request).await.unwrap();
-    // The client has done it by itself, and holds the next one: no second round trip now.
+    // The client has cached the next nonce, so this call needs no extra round trip.
     let reply = raw_client.set_limit(limit(&bare, 8, cluster.request())).await.unwrap();
     let next = nonce::of_reply(reply.metadata()).unwrap();
     assert_eq!(next.len(), 24);
@@ -93,10 +93,10 @@ async fn a_recorded_request_repeats_its_answer_and_then_is_refused_for_good() {
     let first = raw_client.set_limit(recorded.clone()).await.unwrap().into_inner();
     client.set_limit(&phone, 3, cluster.request()).await.unwrap();
     cluster.advance(NONCE_TTL_MS + 1);
-    assert_eq!(raw_client.set_limit(recorded.clone()).await.unwrap().into_inner(), first, "the answer of then");
+    assert_eq!(raw_client.set_limit(recorded.clone()).await.unwrap().into_inner(), first, "a replay gets the stored reply");
     cluster.advance(RESULT_TTL_MS);
     assert_eq!(reason(raw_client.set_limit(recorded).await), Reason::NonceStale);
-    assert_eq!(client.account(&phone.account, "").await.unwrap().companion_limit, 3, "and it never ran again");
+    assert_eq!(client.account(&phone.account, "").await.unwrap().companion_limit, 3, "the replay had no effect");
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn a_recorded_registration_claims_nothing() {
     let client = cluster.client(&["north"]).with_patience(once);
     let about = About::default();
     let failed = client.register(&device, &account, &about, "", request).await.map(|r| r.1);
-    assert_eq!(refused(failed), Reason::ShardUnavailable, "nothing happened: the id is still free");
+    assert_eq!(refused(failed), Reason::ShardUnavailable, "the id is still unclaimed");
     cluster.groups.fail_queries(shard, None);
     let other = client.register(&cluster.device(), &account, &about, "", cluster.request()).await;
     assert!(other.is_ok());
@@ -173,11 +173,11 @@ async fn a_locked_account_is_suspended_and_everybody_is_told_and_nobody_is_signe
         assert!((9_000..10_000).contains(&suspended.since_ms), "{suspended:?}");
         assert_eq!(suspended.session.unwrap().session, raw(member.session.as_bytes()));
     }
-    let Event::Records(records) = watch.next().await.unwrap() else { panic!("siblings are not told") };
+    let Event::Records(records) = watch.next().await.unwrap() else { panic!("siblings were not notified") };
     assert!(records.locked);
     assert_eq!((records.set_version, records.auth_epoch), (before.set_version, locked.auth_epoch));
     assert_eq!(locked.set_version, before.set_version);
-    assert_eq!(records.sessions, before.sessions, "nothing has ended and no record has changed");
+    assert_eq!(records.sessions, before.sessions, "a lock changes no session");
     let account = client.account(&phone.account, "").await.unwrap();
     assert!(account.locked && account.locked_for_ms >= 9_000);
 
@@ -225,7 +225,7 @@ async fn an_operators_word_is_asked_for_where_no_device_gives_its_own() {
         let status = operator.unlink(spoil).await.unwrap_err();
         assert_eq!((Reason::of(&status), metadata(&status)["field"].as_str()), (Some(Reason::InvalidRequest), field));
     }
-    // With a proof it is the device's act, whoever carries it.
+    // A request with a proof is the device's action, even if an operator sends it.
     let hash = arguments::unlink(&phone.account, &laptop.session);
     let carried = UnlinkRequest {
         proof: Some(phone.sign(arguments::METHOD_UNLINK, cluster.request(), &hash)),
@@ -237,7 +237,7 @@ async fn an_operators_word_is_asked_for_where_no_device_gives_its_own() {
     let ended = operator.unlink(carried).await.unwrap().into_inner().tombstone.unwrap();
     assert_eq!(ended.reason(), EndReason::UserUnlinkedFromPrimary);
 
-    // Repeated, it is the same answer; a second act finds it done.
+    // A retry gets the same reply. A new request finds the session already ended.
     let (tablet, _) = cluster.linked("east", &mut phone).await;
     let act = Operator { client: &ops.client, account: &phone.account, request: cluster.request() };
     let first = act.unlink(&tablet.session, false).await.unwrap();
@@ -261,14 +261,14 @@ async fn a_new_phone_takes_over_and_the_companions_stay_or_go_as_the_owner_said(
     assert_eq!(reply.tombstones[0].reason(), EndReason::PrimaryReplaced);
     assert!(matches!(verdict(&client, &laptop).await, Verdict::Valid(_)));
     assert!(matches!(verdict(&client, &successor).await, Verdict::Valid(_)));
-    // A lost answer is told again.
+    // A retry gets the stored reply.
     let again = client.replace_primary(&phone, &new, &about, true, request).await.unwrap().1;
     assert_eq!(again, reply);
-    // The old phone learns it from whatever it does next.
+    // The old primary finds out on its next call.
     let error = client.unlink(&phone, &laptop.session, cluster.request()).await.unwrap_err();
     assert_eq!(tombstone(error.status().unwrap()).unwrap().reason(), EndReason::PrimaryReplaced);
 
-    // A phone that was lost: an operator does it, and this time nobody stays.
+    // The phone was lost: an operator replaces it and keeps no companions.
     let ops = Ops { client: cluster.client(&[OPS]) };
     let act = ops.on(&cluster, &phone);
     let (third, reply) = act.replace_primary(&cluster.device(), &about, false).await.unwrap();
@@ -311,10 +311,10 @@ async fn whether_companions_stay_must_be_said_and_the_new_key_must_prove_itself(
     let other = new.sign_possession(method, cluster.request(), &phone.account, &hash);
     let other = ReplacePrimaryRequest { possession: Some(other), ..good.clone() };
     assert_eq!(refusal(other).await.0, Reason::ProofInvalid);
-    // What was signed was "keep": it cannot be turned into "end".
+    // The signature covers `keep_companions`.
     let turned = ReplacePrimaryRequest { keep_companions: Some(false), ..good.clone() };
     assert_eq!(refusal(turned).await.0, Reason::ProofInvalid);
-    // All is well but the new phone's nonce, of which it has none yet.
+    // The request is valid, except that the new device has no nonce yet.
     assert_eq!(refusal(good).await.0, Reason::NonceStale);
     assert_eq!(cluster.client(&["north"]).sessions(&phone.account, "").await.unwrap().sessions.len(), 1);
 }
@@ -342,8 +342,8 @@ async fn pins_and_new_keys_show_on_every_siblings_watch() {
     let told = records(&mut watch).await;
     assert_eq!(told.sessions[1], reply.session.clone().unwrap());
     assert_eq!((told.sessions[1].key_generation, told.set_version, reply.set_version), (2, version, version));
-    assert_eq!(client.rotate_key(&laptop, &new, request).await.unwrap().1, reply, "a lost answer is told again");
-    // Whoever was away is told when it comes back; whoever knows is not.
+    assert_eq!(client.rotate_key(&laptop, &new, request).await.unwrap().1, reply, "a retry gets the stored reply");
+    // A watcher that connects later gets the current records.
     let mut late = client.watch_account(&phone.account, version, "");
     assert_eq!(records(&mut late).await.record_version, told.record_version);
 
@@ -372,7 +372,7 @@ async fn a_deleted_account_is_signed_out_for_ever_and_its_id_is_not_free() {
     let request = cluster.request();
     let deleted = client.delete_account(&phone, request).await.unwrap();
     assert_eq!((deleted.stubs.len(), deleted.set_version), (2, version + 1));
-    assert_eq!(client.delete_account(&phone, request).await.unwrap(), deleted, "a lost answer is told again");
+    assert_eq!(client.delete_account(&phone, request).await.unwrap(), deleted, "a retry gets the stored reply");
     let event = watch.next().await.unwrap();
     assert!(matches!(event, Event::Deleted(d) if d.set_version == version + 1 && d.log_index == deleted.log_index));
     let resumed = client.watch_account(&phone.account, version, "").next().await.unwrap();
@@ -390,14 +390,14 @@ async fn a_deleted_account_is_signed_out_for_ever_and_its_id_is_not_free() {
         assert_eq!(stub.reason(), expected);
         let session = stub.session.clone().unwrap();
         assert_eq!(session.session, raw(member.session.as_bytes()));
-        assert!(session.device_key.is_empty() && session.device.is_none(), "nothing of anybody is left");
+        assert!(session.device_key.is_empty() && session.device.is_none(), "a stub holds no device data");
         for hint in ["", "west", "north"] {
             let which = Which::Session(raw(member.session.as_bytes()));
             assert_eq!(client.why(&phone.account, which, hint).await.unwrap().answer, Some(Why::Ended(stub.clone())));
         }
     }
     let never = Member { session: SessionId([9; 16]), ..phone.clone() };
-    assert!(matches!(verdict(&client, &never).await, Verdict::Undetermined(_)), "unknown is never signed out");
+    assert!(matches!(verdict(&client, &never).await, Verdict::Undetermined(_)), "an unknown session is never SIGNED_OUT");
     assert_eq!(refused(client.account(&phone.account, "").await), Reason::AccountNotFound);
     let about = About::default();
     for home in ["west", "north"] {
@@ -407,7 +407,7 @@ async fn a_deleted_account_is_signed_out_for_ever_and_its_id_is_not_free() {
     }
 }
 
-/// That the answer is SIGNED_OUT, with the stub of this very session.
+/// Asserts that `answer` is SIGNED_OUT with the stub of `session`.
 fn is_out<T: std::fmt::Debug>(asked: &str, answer: Result<T, Error>, session: &SessionId, why: EndReason) {
     let error = answer.unwrap_err();
     assert_eq!(error.reason(), Some(Reason::SignedOut), "{asked}");
@@ -446,7 +446,7 @@ async fn whatever_a_device_of_a_deleted_account_asks_for_it_learns_that_it_is_si
     let approved = client.approve(&phone, &scanned, cluster.request()).await;
     is_out("ApproveTicket", approved, &phone.session, EndReason::AccountDeleted);
 
-    // By its key as by its id; and whoever never was there is told nothing of the kind.
+    // Lookup by key matches lookup by id. A session that never existed is not reported as signed out.
     for member in [&phone, &laptop] {
         let [by_id, by_key] =
             [Which::Session(raw(member.session.as_bytes())), Which::DeviceKey(raw(member.device.key().as_bytes()))];
@@ -468,7 +468,7 @@ async fn a_session_that_ended_long_ago_is_still_told_so() {
     let (laptop, _) = cluster.linked("north", &mut phone).await;
     let (client, session) = (cluster.client(&["north", "east"]), laptop.session);
     client.unlink(&phone, &session, cluster.request()).await.unwrap();
-    // While there is a tombstone, only whoever has the key gets it.
+    // While the tombstone exists, only the holder of the device key gets it.
     let thief = Member { device: cluster.device(), ..laptop.clone() };
     let unproved = client.renew_token(&thief, Audience::Edge, || 0, cluster.request()).await;
     assert_eq!(refused(unproved), Reason::ProofInvalid);

@@ -1,4 +1,4 @@
-//! The region of a ticket is lost: its companion is told, and a link that was committed is found.
+//! When a ticket's region is unreachable, its companion gets NEW_TICKET, or LINKED if the link was committed.
 
 use kindred_client::Device;
 use kindred_core::id::{ShardId, TicketId};
@@ -7,7 +7,7 @@ use kindred_wire::reason::Reason;
 
 use crate::support::Cluster;
 
-/// A device whose link was committed in the west, and the shard in the north that has its ticket and has not heard of that.
+/// Commits a link in the west region without settling its ticket in the north. Also returns the ticket's shard.
 async fn linked_unawares(cluster: &Cluster) -> (Device, TicketId, ShardId) {
     let mut phone = cluster.register("ann", "west").await;
     let (device, approve) = cluster.scanned("north", &mut phone).await;

@@ -1,4 +1,5 @@
-//! The public services over shards in memory. One program, so that what the tests share is compiled once.
+//! Integration tests of the public services against in-memory shards. They form one binary, so shared code compiles
+//! once.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod access;

@@ -1,4 +1,4 @@
-//! An account moves to another region while people use it, through the services and the real client.
+//! Account migration to another region while the account is in use.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use kindred_wire::reason::Reason;
 use kindred_wire::signing::KeySet;
 use kindred_wire::token::{Audience, verify};
 
-/// Ann in the west with a phone and two companions, of which one has ended.
+/// An account in the west region with a primary, a live companion and an ended one.
 struct Story {
     cluster: Cluster,
     client: Client,
@@ -27,7 +27,7 @@ struct Story {
     ended: SessionId,
 }
 
-/// What Validate says, in short.
+/// A simplified `Validate` verdict.
 #[derive(Debug, PartialEq)]
 enum Said {
     Valid,
@@ -112,7 +112,7 @@ async fn whoever_remembers_the_old_home_finds_everybody_at_the_new_one() {
         assert!(matches!(why.answer, Some(Why::Ended(_))), "{why:?}");
     }
 
-    // The old token is good until it runs out, and its successor is the new home's.
+    // The old token stays valid until it expires. The new home region signs the next one.
     let told = story.client.signing_keys(0).await.unwrap();
     let public = told.keys.iter().map(|key| (key.region.clone(), RegionKeyId::from_slice(&key.public_key).unwrap()));
     let keys = KeySet::new(told.issuer.clone(), told.version, public);
@@ -121,7 +121,7 @@ async fn whoever_remembers_the_old_home_finds_everybody_at_the_new_one() {
     let region = |token: &str| verify(token, &keys).unwrap().region;
     assert_eq!((region(&old_token), region(&story.token().await)), ("west".into(), "east".into()));
 
-    // Members whose home_region says "west" go on.
+    // Devices with the old home region hint keep working.
     assert_eq!(story.phone.home_region, "west");
     let (tablet, _) = story.cluster.linked("west", &mut story.phone).await;
     story.client.unlink(&story.phone, &tablet.session, story.cluster.request()).await.unwrap();
@@ -141,8 +141,9 @@ async fn an_account_on_its_way_is_never_said_to_be_signed_out_or_not_there() {
         refused.reason()
     };
     assert_eq!(change().await, Some(Reason::AccountMoving));
-    assert_eq!(story.said(story.laptop.session, "").await, Said::Valid, "reads go on");
-    // Fenced, then committed: for that moment nobody answers. Each time it begins with the first step that is not known to be over.
+    assert_eq!(story.said(story.laptop.session, "").await, Said::Valid, "reads still succeed");
+    // Once the account is fenced and the move committed, neither region answers. Each run restarts from the first step
+    // not known to be complete.
     story.cluster.groups.move_by(2);
     for steps in [1, 2] {
         assert_eq!(change().await, Some(Reason::AccountMoving));
@@ -153,7 +154,7 @@ async fn an_account_on_its_way_is_never_said_to_be_signed_out_or_not_there() {
         assert_eq!(refused.reason(), Some(Reason::AccountMoving));
         story.cluster.groups.move_by(steps);
     }
-    // Entered, and not yet left.
+    // Activated at the destination, but not yet released at the source.
     assert_eq!(story.said(story.laptop.session, "").await, Said::Valid);
     story.cluster.groups.move_by(usize::MAX);
     assert_eq!(story.said(story.laptop.session, "west").await, Said::Valid);
@@ -195,7 +196,7 @@ async fn a_ticket_that_is_approved_while_the_account_moves_links_one_device_once
     assert_eq!(listed.sessions.len(), 3);
     assert_eq!(story.said(receipt.session, "west").await, Said::Valid);
 
-    // One that was approved before, and whose answer was lost, is told the same at the new home.
+    // An approval retried after a migration gets the same receipt from the new home region.
     let (_, what) = story.cluster.scanned("west", &mut story.phone).await;
     let request = story.cluster.request();
     let first = story.client.approve(&story.phone, &what, request).await.unwrap();
@@ -220,10 +221,10 @@ async fn a_move_can_be_taken_back_until_it_is_fenced() {
 async fn watches_and_gateways_hear_what_happens_after_the_move() {
     let story = Story::new().await;
     let known = story.account().await.set_version;
-    // There is one change to tell at once: the frontends' clock stands still here, so no heartbeat would ever come.
+    // Start one version back to get an immediate event: the frontend clock is frozen, so no heartbeat would arrive.
     let mut watch = story.client.watch_account(&story.phone.account, known - 1, "west");
     let mut feed = Feed::follow(&story.client, BTreeMap::new());
-    // Both have begun where she lives now.
+    // Make sure that both streams have started before the migration.
     assert!(matches!(watch.next().await.unwrap(), Event::Change(change) if change.version == known));
     feed.next().await;
     story.to("east").await.unwrap();
@@ -235,7 +236,7 @@ async fn watches_and_gateways_hear_what_happens_after_the_move() {
             }
         }
     };
-    let change = tokio::time::timeout(Duration::from_secs(60), heard).await.expect("the watch has stayed behind");
+    let change = tokio::time::timeout(Duration::from_secs(60), heard).await.expect("the watch did not follow the migration");
     assert_eq!((change.version, change.ended.len()), (known + 1, 1));
     let told = async {
         loop {
@@ -245,7 +246,7 @@ async fn watches_and_gateways_hear_what_happens_after_the_move() {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), told).await.expect("gateways are not told");
+    tokio::time::timeout(Duration::from_secs(60), told).await.expect("the feed did not report the revocation");
 }
 
 #[tokio::test(start_paused = true)]
@@ -265,7 +266,7 @@ async fn a_replica_that_has_not_heard_of_the_move_does_not_hide_what_came_later(
     };
     let client = &story.client;
     let answer = async |min_position| said(client.validate(asked(min_position)).await.unwrap().verdict);
-    assert_eq!(answer(None).await, Said::Valid, "as old as that replica");
+    assert_eq!(answer(None).await, Said::Valid, "without a position, the stale replica answers");
     assert!(unlinked.position.is_some());
     assert_eq!(answer(unlinked.position).await, Said::SignedOut(EndReason::UserUnlinkedFromPrimary));
 }

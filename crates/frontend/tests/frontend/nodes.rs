@@ -1,4 +1,4 @@
-//! The nodes of a cluster and the places of its shards, as operators see and change them.
+//! Operator RPCs for nodes and shard placement.
 
 use crate::support::{Cluster, NODES, OPS};
 use kindred_client::Error;
@@ -34,7 +34,7 @@ async fn a_node_goes_only_if_the_others_can_have_its_votes() {
         assert_eq!(reason(operator.set_node_state("a", state).await), Reason::TooFewNodes);
     }
     assert_eq!(reason(operator.set_region_policy("north", Survival::Region, 5).await), Reason::TooFewNodes);
-    assert_eq!(reason(operator.move_shard(100, &["b".into()]).await), Reason::InvalidRequest, "it is drained");
+    assert_eq!(reason(operator.move_shard(100, &["b".into()]).await), Reason::InvalidRequest, "node b is draining");
     operator.move_shard(100, &["d".into()]).await.unwrap();
     operator.set_region_policy("west", Survival::Zone, 3).await.unwrap();
     let told = operator.topology().await.unwrap();
@@ -47,7 +47,7 @@ async fn leadership_is_given_only_to_whom_it_would_be_left() {
     let operator = Cluster::start().await.client(&[OPS]);
     operator.transfer_leader(100, "a").await.unwrap();
     operator.transfer_leader(100, "b").await.unwrap();
-    for (node, why) in [("c", "it lacks the keys of the shard's region"), ("d", "it does not vote in this shard")] {
+    for (node, why) in [("c", "the node lacks the keys of the shard's region"), ("d", "the node is not a voter in this shard")] {
         let refused = operator.transfer_leader(100, node).await.unwrap_err();
         let told = metadata(refused.status().unwrap());
         assert_eq!((refused.reason(), told["why"].as_str()), (Some(Reason::InvalidRequest), why));

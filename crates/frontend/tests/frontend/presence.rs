@@ -1,4 +1,4 @@
-//! Whoever is asked about, or renews, is there; only the others are warned, and in the end swept.
+//! Validation and renewal count as activity. Idle sessions are warned and eventually swept.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ async fn of_three_that_were_warned_only_the_one_that_stays_silent_ends() {
     }
     let named = |of: &Member| NamedSession { account: raw(of.account.as_bytes()), session: raw(of.session.as_bytes()) };
     let warnings_after = async |idle_ms| {
-        // On a paused clock this ends once everybody else has nothing more to do.
+        // With time paused, this returns once all other tasks are idle.
         tokio::time::sleep(Duration::from_secs(60)).await;
         cluster.groups.idle_for(cluster.groups.account_shard("west", &phone.account), idle_ms);
         operator.sweep_sessions(companions.iter().map(named).collect()).await.unwrap();

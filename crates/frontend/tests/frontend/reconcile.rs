@@ -1,5 +1,4 @@
-//! Reconcile through the real client: gateways ask for anybody, devices prove themselves, primaries sign, and nothing that
-//! anybody says changes the set.
+//! `Reconcile` through the real client, as a gateway, a companion and a primary. It never changes the session set.
 
 use crate::support::Cluster;
 use kindred_client::{Error, Member, View};
@@ -19,7 +18,7 @@ fn reason<T: std::fmt::Debug>(answer: Result<T, Error>) -> Reason {
     answer.unwrap_err().reason().unwrap()
 }
 
-/// What a client holds that has followed the account from its beginning.
+/// The view of a client that has applied every change to the account.
 async fn followed(cluster: &Cluster, phone: &Member) -> View {
     let client = cluster.client(&["west"]);
     let mut view = View::empty(&phone.account);
@@ -51,7 +50,7 @@ async fn a_gateway_brings_its_view_forward_by_digest_or_by_list_from_any_version
     }
     let listed = client.sessions(&phone.account, "").await.unwrap();
     now.clone().list(&listed).unwrap();
-    assert_eq!(cluster.groups.picture(), state, "nothing was written for it");
+    assert_eq!(cluster.groups.picture(), state, "Reconcile writes nothing");
 }
 
 #[tokio::test]
@@ -73,8 +72,8 @@ async fn a_view_from_another_history_is_told_what_differs_and_the_set_stays() {
     assert_eq!(missing, [phone.session, two.session]);
     let standing = |at: usize| diverged.unexpected[at].standing.clone().unwrap();
     assert!(matches!(standing(0), Standing::Ended(t) if t.reason() == pb::EndReason::UserUnlinkedFromPrimary));
-    assert!(matches!(standing(1), Standing::Unknown(_)), "never known is no sign-out");
-    // The view is mended only if its holder decides so.
+    assert!(matches!(standing(1), Standing::Unknown(_)), "an unknown session is not signed out");
+    // A diverged view is replaced only when its owner adopts the snapshot.
     let mut view = View::held(&phone.account, now.version(), Digest([7; 32]), [(strange, 3)].into());
     view.reconciled(&reply).unwrap();
     assert_eq!(view.digest(), &Digest([7; 32]));
@@ -100,18 +99,18 @@ async fn a_signed_list_that_lacks_a_live_session_is_refused_and_names_it() {
     let (now, state) = (followed(&cluster, &phone).await, cluster.groups.picture());
     let client = cluster.client(&["north"]);
 
-    // The stale list of a phone that has not heard of its new companions.
+    // A stale list from a primary that has not seen its new companions.
     let stale = client.reconcile_signed(&phone, &before.by_list(), cluster.request()).await.unwrap_err();
     assert_eq!(stale.reason(), Some(Reason::WouldDropSiblings));
     let told = metadata(stale.status().unwrap());
     assert_eq!(told["sessions"], format!("{},{}", one.session, two.session));
     assert_eq!(told["set_version"], now.version().to_string());
     assert_eq!(stale.status().unwrap().code(), tonic::Code::FailedPrecondition);
-    // As nobody's statement it is only behind.
+    // Unsigned, the same list is merely behind.
     let reply = client.reconcile(&phone.account, &before.by_list(), "").await.unwrap();
     assert!(matches!(result(reply), Told::Behind(_)));
 
-    // Whole lists are compared, with what is too much in them too.
+    // Complete lists are compared, even if they have extra sessions.
     let reply = client.reconcile_signed(&phone, &now.by_list(), cluster.request()).await.unwrap();
     assert!(matches!(result(reply), Told::InSync(_)));
     let Set::Sessions(mut more) = now.by_list().set else { panic!() };
@@ -132,17 +131,17 @@ async fn who_proves_themselves_must_be_who_they_say() {
     let client = cluster.client(&["north"]);
     let signed =
         async |member: &Member, believed: &Believed| client.reconcile_signed(member, believed, cluster.request()).await;
-    // Any live device asks for itself; a list is the primary's to sign.
+    // Any live device may send a digest. Only the primary may sign a list.
     assert!(signed(&companion, &view.by_digest()).await.is_ok());
     assert_eq!(reason(signed(&companion, &view.by_list()).await), Reason::CallerNotAllowed);
-    // Another key, another account, another session.
+    // A wrong key, a wrong account and a wrong epoch.
     let forged = Member { device: cluster.device(), ..phone.clone() };
     assert_eq!(reason(signed(&forged, &view.by_digest()).await), Reason::ProofInvalid);
     let foreign = Member { account: phone.account.clone(), ..stranger.clone() };
     assert_eq!(reason(signed(&foreign, &view.by_digest()).await), Reason::ProofInvalid);
     let early = Member { auth_epoch: 0, ..phone.clone() };
     assert_eq!(reason(signed(&early, &view.by_digest()).await), Reason::EpochChanged);
-    // An ended session learns of its own end, and only it.
+    // An ended session gets its tombstone, but only with the right key.
     client.unlink(&phone, &companion.session, cluster.request()).await.unwrap();
     let ended = signed(&companion, &view.by_digest()).await.unwrap_err();
     assert_eq!(ended.reason(), Some(Reason::SignedOut));

@@ -1,4 +1,4 @@
-//! What a recovery has forgotten, and devices and gateways still know (I24).
+//! Repair of state lost in a disaster recovery, from what devices and gateways still hold (I24).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +33,7 @@ impl Story {
         self.cluster.linked("west", &mut self.phone).await.0
     }
 
-    /// A phone that does not know of a recovery signs again for the epoch that it is told.
+    /// Unlinks `companion`. After a recovery, retries with the new `auth_epoch`.
     async fn unlinks(&mut self, companion: &Member) {
         let unlink = self.client.unlink(&self.phone, &companion.session, self.cluster.request()).await;
         if let Err(error) = unlink {
@@ -43,7 +43,7 @@ impl Story {
         }
     }
 
-    /// By its key alone, or with the token that it had.
+    /// Renews with the device key and, unless it is empty, the `last` token.
     async fn renewed(&self, by: &Member, last: &str) -> Result<RenewTokenReply, Reason> {
         let renewed = self.client.renew_token_by(by, Audience::Edge, last, || 0, self.cluster.request()).await;
         renewed.map_err(|error| error.reason().unwrap())
@@ -59,7 +59,7 @@ impl Story {
         self.client.validate(request).await.unwrap().verdict.unwrap()
     }
 
-    /// The tombstone, as soon as there is one.
+    /// Waits for the session's tombstone.
     async fn ended(&self, of: &Member) -> Tombstone {
         for _ in 0..10_000 {
             if let Verdict::SignedOut(out) = self.verdict(of).await {
@@ -80,17 +80,17 @@ async fn a_session_that_was_forgotten_is_back_for_its_token_and_its_key() {
     let token = story.token(&laptop).await;
     story.cluster.groups.recover(then);
 
-    assert_eq!(story.renewed(&laptop, "").await.unwrap_err(), Reason::ProofInvalid, "nobody knows it");
+    assert_eq!(story.renewed(&laptop, "").await.unwrap_err(), Reason::ProofInvalid, "the session is unknown");
     let thief = Member { device: story.cluster.device(), ..laptop.clone() };
-    assert_eq!(story.renewed(&thief, &token).await.unwrap_err(), Reason::ProofInvalid, "a token alone is nothing");
+    assert_eq!(story.renewed(&thief, &token).await.unwrap_err(), Reason::ProofInvalid, "the token alone is not enough");
     let other = story.token(&tablet).await;
-    assert_eq!(story.renewed(&laptop, &other).await.unwrap_err(), Reason::ProofInvalid, "nor is somebody else's");
+    assert_eq!(story.renewed(&laptop, &other).await.unwrap_err(), Reason::ProofInvalid, "another session's token is not enough");
 
     let back = story.renewed(&laptop, &token).await.unwrap().session.unwrap();
     assert_eq!(
         (back.session, of(back.seq)),
         (raw(laptop.session.as_bytes()), 1),
-        "the same session, under a new number"
+        "same session id, new sequence number"
     );
     for member in [&story.phone, &tablet, &laptop] {
         assert!(matches!(story.verdict(member).await, Verdict::Valid(_)));
@@ -98,7 +98,7 @@ async fn a_session_that_was_forgotten_is_back_for_its_token_and_its_key() {
     let again = story.renewed(&laptop, &token).await.unwrap().session.unwrap();
     assert_eq!(again.seq, back.seq);
     story.unlinks(&laptop).await;
-    assert_eq!(story.renewed(&laptop, &token).await.unwrap_err(), Reason::SignedOut, "its token brings it back once");
+    assert_eq!(story.renewed(&laptop, &token).await.unwrap_err(), Reason::SignedOut, "an ended session is not readmitted");
 }
 
 #[tokio::test(start_paused = true)]
@@ -109,7 +109,7 @@ async fn where_nothing_was_lost_an_old_token_changes_nothing() {
     story.unlinks(&tablet).await;
     let before = story.cluster.groups.picture();
     assert_eq!(story.renewed(&tablet, &token).await.unwrap_err(), Reason::SignedOut);
-    assert!(story.cluster.groups.picture() == before, "an entry was written for it");
+    assert!(story.cluster.groups.picture() == before, "the renewal wrote a log entry");
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,15 +127,15 @@ async fn who_had_ended_as_a_gateway_knows_ends_again_by_name_and_is_not_let_in()
     story.cluster.groups.recover(then);
 
     let tombstone = story.ended(&tablet).await;
-    assert_eq!(tombstone.reason(), EndReason::UserUnlinkedFromPrimary, "as it was then");
+    assert_eq!(tombstone.reason(), EndReason::UserUnlinkedFromPrimary, "the original reason is kept");
     assert_eq!(tombstone.actor, Some(Actor::ActorOperator("recovery".into())));
     assert_eq!(story.renewed(&laptop, &tokens[0]).await.unwrap_err(), Reason::SignedOut);
-    assert!(matches!(story.verdict(&watch).await, Verdict::Valid(_)), "nobody had named it");
-    // Hyper sends the machine's date here, and by that the token is old.
+    assert!(matches!(story.verdict(&watch).await, Verdict::Valid(_)), "an unreported session stays live");
+    // Hyper sends the real date here, by which the token has expired.
     let judged = gateway.check(&tokens[1]);
     assert!(matches!(judged, Judged::Valid(_) | Judged::Stale(Problem::Expired)), "{judged:?}");
 
-    // A gateway that knew nothing of it hears of both.
+    // A new gateway receives both revocations.
     let mut feed = Feed::follow(&story.client, BTreeMap::new());
     let mut named = Vec::new();
     while !(named.contains(&tablet.session) && named.contains(&laptop.session)) {

@@ -1,4 +1,4 @@
-//! The feed of ended sessions, through the service and the client that follows it.
+//! The revocation feed, through the real client.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use kindred_core::id::{SessionId, ShardId};
 use kindred_core::limits::REVOCATION_TTL_MS;
 use kindred_wire::shards::ShardError;
 
-/// What the feed says of this shard, so many sessions at least, until it has nothing more: those in snapshots, and the others.
+/// Reads `shard`'s events up to a heartbeat after at least `count` sessions. Returns those from snapshots and the rest.
 async fn told(feed: &mut Feed, shard: u32, count: usize) -> (Vec<Ended>, Vec<Ended>) {
     let (mut snapshots, mut ended) = (Vec::new(), Vec::new());
     loop {
@@ -67,7 +67,7 @@ async fn whoever_resumes_hears_what_was_missed_once_and_in_order() {
     assert_eq!(
         (ids(&snapshot), ended),
         (vec![before], vec![]),
-        "who comes without a position begins with all that matters"
+        "a subscriber without a position starts with a snapshot"
     );
     assert_eq!(snapshot[0].reason, EndReason::UserUnlinkedFromPrimary);
     assert!(snapshot[0].keep_ms <= REVOCATION_TTL_MS && snapshot[0].keep_ms > REVOCATION_TTL_MS - 60_000);
@@ -99,7 +99,7 @@ async fn whoever_was_away_for_longer_than_ends_are_kept_begins_with_a_snapshot()
     let (snapshot, ended) = told(&mut story.follow(after), story.shard, 1).await;
     assert_eq!((ids(&snapshot), ended), (vec![kept], vec![]));
 
-    // From then on there is nothing missing, though what lies before is gone.
+    // A subscriber that is up to date needs no snapshot, even after older revocations expire.
     let mut feed = story.follow(BTreeMap::new());
     told(&mut feed, story.shard, 1).await;
     story.cluster.advance(REVOCATION_TTL_MS);
@@ -119,7 +119,7 @@ async fn a_position_that_the_log_never_had_begins_with_a_snapshot() {
         let snapshot = loop {
             match feed.next().await {
                 News::Snapshot { shard, sessions, .. } if shard == story.shard => break sessions,
-                // The caller may have heard of it from a node that is ahead, until this one knows what is later.
+                // The position could be from a replica that is ahead, so let time pass until this node checks it.
                 _ => story.cluster.advance(3_000),
             }
         };
@@ -138,13 +138,13 @@ async fn of_a_shard_that_falls_silent_the_age_of_what_is_known_grows() {
     let aged = async {
         while !matches!(feed.next().await, News::Alive { shard, age_ms: 3_000.., .. } if shard == story.shard) {}
     };
-    tokio::time::timeout(Duration::from_secs(30), aged).await.expect("it says nothing, or that it is fresh");
+    tokio::time::timeout(Duration::from_secs(30), aged).await.expect("no heartbeat reported the growing age");
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_a_gateway_has_applied_is_counted_and_nothing_else() {
     let mut story = Story::new().await;
-    // Nodes that have just started do not know who followed them before, and so speak for nobody.
+    // Wait out the startup grace period, during which a node reports no subscribers.
     tokio::time::sleep(Duration::from_secs(6)).await;
     let mut feed = story.follow(BTreeMap::new());
     let (companion, _) = story.cluster.linked("west", &mut story.phone).await;
@@ -152,12 +152,12 @@ async fn what_a_gateway_has_applied_is_counted_and_nothing_else() {
     let position = reply.position.unwrap();
     told(&mut feed, story.shard, 1).await;
     let ask = |gateways, wait_ms| {
-        // The one that is followed: it knows of no other.
+        // Ask the node that the feed is connected to, since the test nodes have no peers.
         let client = story.cluster.client(&["north"]);
         async move { client.await_applied(position, gateways, wait_ms).await.unwrap() }
     };
     let heard = ask(1, 0).await;
-    assert_eq!((heard.applied, heard.watching, heard.reached), (0, 1, false), "it was told, and has not applied it");
+    assert_eq!((heard.applied, heard.watching, heard.reached), (0, 1, false), "delivered, but not acknowledged");
     let waits = tokio::spawn(ask(1, 10_000));
     feed.applied();
     let more = tokio::spawn(async move {

@@ -1,4 +1,4 @@
-//! The services over `apply` in memory, called by the real client.
+//! Registration, pairing and sign-out through the real client, against in-memory shards.
 
 use crate::support::{Cluster, OPS, Strike};
 use kindred_client::{Client, Error, Patience};
@@ -85,11 +85,11 @@ async fn a_watch_tells_every_step_and_only_the_device_key_opens_the_envelope() {
     let Some(Event::Offered(offered)) = second.event else { panic!("{second:?}") };
     assert_ne!(offered.reference, opened.reference);
     assert_eq!(second.ticket_ttl_ms, 100_000);
-    // The one before still counts: somebody scanned on the edge.
+    // The previous reference is still accepted, for a scan made just before it rotated.
     client.scan(&mut phone, &qr.reference, cluster.request()).await.unwrap();
     assert!(matches!(signed.next().await.unwrap().unwrap().event, Some(Event::Scanned(_))));
 
-    // Held where the account has decided and the ticket does not know it.
+    // Pause the saga after the link is committed and before the ticket is settled.
     cluster.groups.set_settles(false);
     let what = kindred_client::Approve { ticket, device_key: qr.device_key, replaces: None, envelope: vec![5; 9] };
     let receipt = client.approve(&phone, &what, cluster.request()).await.unwrap();
@@ -130,7 +130,7 @@ async fn an_approval_sent_again_through_another_node_gets_the_same_receipt() {
     }
     assert!(receipts.windows(2).all(|pair| pair[0] == pair[1]));
     assert_eq!(cluster.client(&["north"]).sessions(&phone.account, "west").await.unwrap().sessions.len(), 2);
-    // The same id for something else is refused.
+    // Reusing the request id with other arguments is refused.
     let other = kindred_client::Approve { envelope: vec![1], ..what };
     let mut reused = cluster.client(&["north"]).approval(&phone, &other, cluster.request());
     reused.proof = Some(phone.sign_approve(
@@ -185,7 +185,7 @@ async fn a_client_goes_on_through_another_node_when_one_dies() {
         let (device, what) = cluster.scanned("east", &mut phone).await;
         (device, send(client.approve(&phone, &what, cluster.request())).await.unwrap())
     };
-    let AccountEvent::Change(change) = watch.next().await.unwrap() else { panic!("a gap") };
+    let AccountEvent::Change(change) = watch.next().await.unwrap() else { panic!("expected a change event") };
     assert_eq!((change.version, change.added[0].session.as_ref()), (2, receipt.session.as_bytes()));
 }
 
@@ -224,7 +224,7 @@ async fn denied_cancelled_and_expired_tickets_say_so_to_both_sides() {
     let Some(Cancelled::Refused(refusal)) =
         client.cancel(&device, &what.ticket, cluster.request()).await.unwrap().outcome
     else {
-        panic!("denied before")
+        panic!("expected the earlier denial")
     };
     assert_eq!(refusal.reason(), PbReason::TicketDenied);
 
@@ -271,11 +271,11 @@ async fn a_qr_code_outlives_the_turn_of_its_key_and_a_retired_key_takes_it_along
     let event = client.watch_ticket_as(&device, &ticket, cluster.request()).next().await.unwrap().unwrap().event;
     assert!(matches!(&event, Some(Event::Refused(why)) if why.reason() == PbReason::NewTicket), "{event:?}");
     let by_secret = client.watch_ticket(&ticket, Access::WatchSecret(opened.watch_secret.clone())).next().await;
-    assert_eq!(refused(by_secret), Reason::ProofInvalid, "whoever has the key can make that too");
+    assert_eq!(refused(by_secret), Reason::ProofInvalid, "a secret derived from a retired key proves nothing");
     assert_eq!(refused(client.open(&device, &Requester::default(), request).await), Reason::NewTicket);
     assert!(client.open(&device, &Requester::default(), cluster.request()).await.is_ok());
     let verdict = client.validate(ask(&phone, Level::Linearizable)).await.unwrap().verdict;
-    assert!(matches!(verdict, Some(Verdict::Valid(_))), "no session minds any of it");
+    assert!(matches!(verdict, Some(Verdict::Valid(_))), "sessions are unaffected");
 }
 
 #[tokio::test]
@@ -285,7 +285,7 @@ async fn an_approved_ticket_is_cancelled_or_linked_but_never_both() {
     let client = cluster.client(&["north"]).with_patience(Patience { attempts: 1, ..Patience::default() });
     let shard = cluster.groups.account_shard("west", &phone.account);
 
-    // The frontend never gets through to the account; the companion gives up meanwhile.
+    // The frontend cannot reach the account's shard, and the companion cancels in the meantime.
     let (device, what) = cluster.scanned("east", &mut phone).await;
     cluster.groups.fail_submits(shard, &[(Strike::Before, ShardError::Unavailable { retry_after_ms: 1_000 })]);
     let message = client.approval(&phone, &what, cluster.request());
@@ -301,7 +301,7 @@ async fn an_approved_ticket_is_cancelled_or_linked_but_never_both() {
     cluster.groups.set_settles(false);
     let receipt = client.approve(&phone, &what, cluster.request()).await.unwrap();
     let outcome = client.cancel(&device, &what.ticket, cluster.request()).await.unwrap().outcome;
-    let Some(Cancelled::Linked(linked)) = outcome else { panic!("linked before: {outcome:?}") };
+    let Some(Cancelled::Linked(linked)) = outcome else { panic!("expected the earlier link: {outcome:?}") };
     assert_eq!(linked.session.as_ref(), receipt.session.as_bytes());
 }
 
@@ -312,7 +312,7 @@ async fn only_a_tombstone_signs_out_and_only_its_own_session() {
     let (one, _) = cluster.linked("north", &mut phone).await;
     let (two, _) = cluster.linked("east", &mut phone).await;
     let client = cluster.client(&["north"]);
-    // Young sessions end only themselves.
+    // A quarantined companion may end only itself.
     assert_eq!(refused(client.unlink(&two, &one.session, cluster.request()).await), Reason::QuarantinedActor);
     let request = cluster.request();
     let ended = client.unlink(&phone, &one.session, request).await.unwrap();
@@ -328,7 +328,7 @@ async fn only_a_tombstone_signs_out_and_only_its_own_session() {
         let why = client.why(&phone.account, which, "").await.unwrap().answer;
         assert_eq!(why, Some(Why::Ended(tomb.clone())));
     }
-    // The ended one acts: UNAUTHENTICATED with its tombstone, at the account and at a scan alike.
+    // An ended session gets UNAUTHENTICATED with its tombstone, for account commands and scans alike.
     let error = client.unlink(&one, &two.session, cluster.request()).await.unwrap_err();
     assert_eq!(
         (error.reason(), error.status().unwrap().code()),
@@ -338,7 +338,7 @@ async fn only_a_tombstone_signs_out_and_only_its_own_session() {
     let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
     let mut gone = one.clone();
     assert_eq!(refused(client.scan(&mut gone, &opened.reference, cluster.request()).await), Reason::SignedOut);
-    // Somebody else in its name learns nothing.
+    // A caller with the wrong key learns nothing.
     gone.device = cluster.device();
     assert_eq!(refused(client.scan(&mut gone, &opened.reference, cluster.request()).await), Reason::ProofInvalid);
     assert_eq!(refused(client.unlink(&gone, &two.session, cluster.request()).await), Reason::ProofInvalid);
@@ -355,11 +355,11 @@ async fn unlink_others_voids_what_was_approved_before() {
     let reply = client.unlink_others(&mut keeper, request).await.unwrap();
     assert_eq!(reply.tombstones.len(), 1);
     assert_eq!(reply.tombstones[0].session.as_ref().unwrap().session, raw(one.session.as_bytes()));
-    // A lost answer is told again, although the set has changed since.
+    // A retry gets the stored reply, although the set has changed.
     assert_eq!(client.unlink_others(&mut phone.clone(), request).await.unwrap(), reply);
     let error = client.approve(&phone, &stale, cluster.request()).await.unwrap_err();
     assert_eq!((error.reason(), error.number("auth_epoch")), (Some(Reason::EpochChanged), Some(reply.auth_epoch)));
-    // The client takes the new epoch at the next scan by itself.
+    // The client picks up the new epoch on its next scan.
     assert_eq!(phone.auth_epoch, reply.auth_epoch - 1);
     cluster.linked("north", &mut phone).await;
     assert_eq!(phone.auth_epoch, reply.auth_epoch);
@@ -396,8 +396,7 @@ async fn a_shard_that_does_not_answer_makes_a_verdict_undetermined() {
     assert_eq!(refused(client.validate(short).await), Reason::InvalidRequest);
 }
 
-/// The account `ann`, of which a first attempt has claimed the id and died before there was an account; and the client, which
-/// tries once.
+/// Fails a registration of `ann` after the claim is committed. Returns the id and a client that does not retry.
 async fn broken_off(cluster: &Cluster, device: &kindred_client::Device, request: RequestId) -> (AccountId, Client) {
     let account = AccountId::new(b"ann").unwrap();
     let shard = cluster.groups.account_shard("north", &account);
@@ -414,7 +413,7 @@ async fn an_account_is_registered_once_and_its_registration_may_be_repeated() {
     let cluster = Cluster::start().await;
     let (device, request, about) = (cluster.device(), cluster.request(), Device::default());
     let (account, north) = broken_off(&cluster, &device, request).await;
-    // Through another region it is the same claim, and the home stays where it was claimed.
+    // A retry through another region derives the same claim and keeps its home region.
     let (member, reply) = cluster.client(&["west"]).register(&device, &account, &about, "", request).await.unwrap();
     assert_eq!((member.home_region.as_str(), reply.set_version), ("north", 1));
     let again = north.register(&device, &account, &about, "", request).await.unwrap().1;
@@ -447,13 +446,13 @@ async fn a_phone_that_gave_up_half_way_does_not_keep_the_account_id() {
     let cluster = Cluster::start().await;
     let (gone, request, about) = (cluster.device(), cluster.request(), Device::default());
     let (account, north) = broken_off(&cluster, &gone, request).await;
-    // It was installed anew, so it has another key. The home stays where it was claimed.
+    // The app was reinstalled and has a new key. The claim's home region is kept.
     let (phone, again) = (cluster.device(), cluster.request());
     let west = cluster.client(&["west"]);
     let (member, reply) = west.register(&phone, &account, &about, "west", again).await.unwrap();
     assert_eq!((member.home_region.as_str(), reply.set_version), ("north", 1));
-    assert_eq!(west.register(&phone, &account, &about, "west", again).await.unwrap().1, reply, "the same answer");
-    // The one that gave up comes back: too late, and nobody is harmed.
+    assert_eq!(west.register(&phone, &account, &about, "west", again).await.unwrap().1, reply, "a retry gets the same reply");
+    // The first device retries too late and changes nothing.
     assert_eq!(refused(north.register(&gone, &account, &about, "", request).await.map(|r| r.1)), Reason::AccountExists);
     assert_eq!(west.sessions(&account, "").await.unwrap().sessions.len(), 1);
 }
@@ -467,7 +466,7 @@ async fn an_account_watch_has_no_gaps_and_no_silence() {
     let (one, _) = cluster.linked("north", &mut phone).await;
     client.unlink(&phone, &one.session, cluster.request()).await.unwrap();
     for version in 1..=3 {
-        let AccountEvent::Change(change) = watch.next().await.unwrap() else { panic!("a gap before {version}") };
+        let AccountEvent::Change(change) = watch.next().await.unwrap() else { panic!("missing the change for version {version}") };
         assert_eq!((change.version, change.added.len() + change.ended.len()), (version, 1));
     }
     let listed = client.sessions(&phone.account, "").await.unwrap();

@@ -1,4 +1,4 @@
-//! An account's home does not answer: what its phone unlinks is denied for now, and told as what it is (I23).
+//! An unlink by the primary becomes a suspension while the home region is unreachable (I23).
 
 use crate::support::Cluster;
 use kindred_client::revocations::{Feed, News};
@@ -12,12 +12,12 @@ use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::pb::session::v1::{Level, Question, ValidateReply, ValidateRequest, ValidateStreamRequest};
 
-/// An account at home in the west with two companions, and a client of the east.
+/// An account in the west region with two companions, and a client in the east.
 struct World {
     cluster: Cluster,
     client: Client,
     home: ShardId,
-    /// The one of the east that holds what home does not take.
+    /// The east shard that stores the account's suspensions.
     elsewhere: ShardId,
     phone: Member,
     laptop: Member,
@@ -36,7 +36,7 @@ impl World {
         Self { cluster, client, home, elsewhere, phone, laptop, tablet }
     }
 
-    /// Nobody has heard from home for so long.
+    /// Starts with the home shard leaderless for `outage_ms`.
     async fn cut_off(silent_ms: u64) -> Self {
         let world = Self::new().await;
         world.cluster.groups.silence(world.home, Some(silent_ms));
@@ -60,7 +60,7 @@ impl World {
         self.client.validate_many(message).await.unwrap().replies
     }
 
-    /// Whether the phone's unlink of the laptop is held.
+    /// Has the phone unlink the laptop. Returns true if that became a suspension.
     async fn is_held(&self, request: RequestId) -> bool {
         let reply = self.client.unlink(&self.phone, &self.laptop.session, request).await;
         reply.is_ok_and(|reply| reply.suspension.is_some())
@@ -93,7 +93,7 @@ async fn what_the_phone_unlinks_while_home_is_silent_is_suspended_and_nobody_els
     let why = world.client.why(&world.phone.account, which, "").await.unwrap();
     assert!(why.advice.contains("keep the credentials"), "{why:?}");
     let Some(Why::Suspended(told)) = &why.answer else { panic!("{why:?}") };
-    assert!(told.request_id.is_empty(), "who is sent away could use it up before home hears of it");
+    assert!(told.request_id.is_empty(), "the suspended device must not learn the request id");
 }
 
 #[tokio::test(start_paused = true)]
@@ -108,12 +108,12 @@ async fn home_decides_when_it_is_back_and_its_tombstone_goes_first() {
     let ops = world.cluster.client(&[crate::support::OPS]);
     assert_eq!(ops.account(&world.phone.account, "").await.unwrap().suspensions[0].request_id, request.0[..]);
     let set = world.client.sessions(&world.phone.account, "").await.unwrap();
-    assert_eq!(set.sessions.len(), 3, "it has ended nobody");
-    assert!(is_held(&world.verdict(&world.laptop, Level::Linearizable).await), "home has not heard of it yet");
+    assert_eq!(set.sessions.len(), 3, "a suspension ends no session");
+    assert!(is_held(&world.verdict(&world.laptop, Level::Linearizable).await), "the home region has not applied the unlink yet");
 
-    // The phone asks again before the other region does.
+    // The primary retries before the other region forwards the unlink.
     assert!(!world.is_held(request).await);
-    let Verdict::SignedOut(out) = world.verdict(&world.laptop, Level::Linearizable).await else { panic!("it goes on") };
+    let Verdict::SignedOut(out) = world.verdict(&world.laptop, Level::Linearizable).await else { panic!("expected SIGNED_OUT") };
     assert_eq!(out.tombstone.unwrap().command, request.0[..]);
     assert!(matches!(world.verdict(&world.tablet, Level::Linearizable).await, Verdict::Valid(_)));
 }
@@ -122,15 +122,15 @@ async fn home_decides_when_it_is_back_and_its_tombstone_goes_first() {
 async fn only_the_primary_has_a_session_suspended_and_only_once_home_has_been_silent_for_a_while() {
     let world = World::cut_off(6_000).await;
     let (client, request) = (&world.client, world.cluster.request());
-    client.unlink(&world.laptop, &world.laptop.session, request).await.expect_err("a companion has asked");
+    client.unlink(&world.laptop, &world.laptop.session, request).await.expect_err("a companion cannot suspend");
     let ops =
         world.cluster.client(&[crate::support::OPS]).with_patience(Patience { attempts: 1, ..Patience::default() });
     let operator = Operator { client: &ops, account: &world.phone.account, request };
-    operator.unlink(&world.laptop.session, false).await.expect_err("an operator has asked");
-    client.unlink(&world.phone, &world.phone.session, request).await.expect_err("nobody unlinks the phone");
+    operator.unlink(&world.laptop.session, false).await.expect_err("an operator cannot suspend");
+    client.unlink(&world.phone, &world.phone.session, request).await.expect_err("the primary cannot be suspended");
     assert!(matches!(world.verdict(&world.laptop, Level::Local).await, Verdict::Valid(_)));
 
-    // Replicas hear from home, which does not hear from here.
+    // Asymmetric partition: replicas are fresh, but this node cannot reach the home region.
     let world = World::cut_off(0).await;
     let request = world.cluster.request();
     assert!(!world.is_held(request).await);
@@ -169,7 +169,7 @@ async fn gateways_are_told_of_a_suspension_and_of_its_end() {
     assert!(matches!(world.verdict(&world.laptop, Level::Local).await, Verdict::Valid(_)));
 }
 
-/// The next news of suspensions: the shard, and of each session whether it is suspended.
+/// The next suspension event: its shard, and whether each session is suspended.
 async fn heard(feed: &mut Feed) -> (u32, Vec<(kindred_core::id::SessionId, bool)>) {
     loop {
         if let News::Suspended { shard, sessions } = feed.next().await {

@@ -1,4 +1,4 @@
-//! Tokens: who gets one, what it is good for, and what becomes of everything that looks like one.
+//! Token issuance, renewal and validation, including forged tokens.
 
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use kindred_wire::signing::{KeySet, kid};
 use kindred_wire::token::{Audience, verify};
 use serde_json::{Value, json};
 
-/// What Validate says of a token, in short.
+/// A simplified `Validate` verdict.
 #[derive(Debug, PartialEq)]
 enum Said {
     Valid,
@@ -62,7 +62,7 @@ async fn renewed(cluster: &Cluster, member: &Member) -> String {
     client.renew_token(member, Audience::Edge, || 0, cluster.request()).await.unwrap().token.unwrap().jwt
 }
 
-/// Header and claims of a token, to be changed and signed again by a key of our choice.
+/// Modifies a token's header or claims and signs it again.
 struct Forger {
     header: Value,
     claims: Value,
@@ -70,7 +70,7 @@ struct Forger {
 }
 
 impl Forger {
-    /// With the key that signs in the west, which no forger should have.
+    /// Uses the west region's real signing key.
     fn of(cluster: &Cluster, token: &str) -> Self {
         let part = |at| serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(at).unwrap()).unwrap());
         let keys = cluster.groups.region_keys();
@@ -150,12 +150,12 @@ async fn a_renewal_is_for_the_device_key_changes_nothing_and_voids_nothing() {
         assert_eq!(judged(&client, token).await, Said::Valid);
     }
     let after = cluster.groups.picture().into_iter().map(|(_, memory)| memory.records).collect::<Vec<_>>();
-    assert_eq!(after, before, "a renewal is a read");
+    assert_eq!(after, before, "a renewal writes nothing");
     let claims = Forger::of(&cluster, &first).claims;
     assert_eq!(
         (&claims["iss"], claims.get("status")),
         (&json!("https://kindred.example"), None),
-        "no list is named unasked"
+        "status lists are off by default"
     );
 
     let stranger = Member { device: cluster.device(), ..phone.clone() };
@@ -171,7 +171,7 @@ async fn whatever_looks_like_a_token_gets_its_verdict_and_never_a_sign_out() {
     let client = cluster.client(&["north"]);
     let good = renewed(&cluster, &phone).await;
     let forger = Forger::of(&cluster, &good);
-    assert_eq!(judged(&client, &forger.claims(&json!({}))).await, Said::Valid, "the forger can do it");
+    assert_eq!(judged(&client, &forger.claims(&json!({}))).await, Said::Valid, "an unmodified token stays valid");
 
     let (head, rest) = good.split_once('.').unwrap();
     let (claims, signature) = rest.split_once('.').unwrap();
@@ -181,7 +181,7 @@ async fn whatever_looks_like_a_token_gets_its_verdict_and_never_a_sign_out() {
     let unknown_kid = kid("west", &RegionKeyId(SigningKey::from_bytes(&[9; 32]).verifying_key().to_bytes()));
     for (what, token, expected) in [
         ("tampered", format!("{head}.{other_claims}.{signature}"), Said::Malformed(P::TokenSignature)),
-        ("signed by a stranger", stranger.claims(&json!({})), Said::Malformed(P::TokenSignature)),
+        ("signed by another key", stranger.claims(&json!({})), Said::Malformed(P::TokenSignature)),
         ("algorithm none", format!("{none}.{claims}."), Said::Malformed(P::TokenUnreadable)),
         ("algorithm none, signed", forger.header(&json!({ "alg": "none" })), Said::Malformed(P::TokenUnreadable)),
         ("another algorithm", forger.header(&json!({ "alg": "HS256" })), Said::Malformed(P::TokenUnreadable)),
@@ -189,7 +189,7 @@ async fn whatever_looks_like_a_token_gets_its_verdict_and_never_a_sign_out() {
         ("critical extensions", forger.header(&json!({ "crit": ["b64"] })), Said::Malformed(P::TokenUnreadable)),
         ("an unknown key", stranger.header(&json!({ "kid": unknown_kid })), Said::Stale(P::TokenKey)),
         ("of another cluster", forger.claims(&json!({ "iss": "https://x" })), Said::Malformed(P::TokenIssuer)),
-        ("for somebody else", forger.claims(&json!({ "aud": "bank" })), Said::Malformed(P::TokenAudience)),
+        ("another audience", forger.claims(&json!({ "aud": "bank" })), Said::Malformed(P::TokenAudience)),
         ("foreign region", forger.claims(&json!({ "hr": "east" })), Said::Malformed(P::TokenRegion)),
         ("no session in it", forger.claims(&json!({ "sid": null })), Said::Malformed(P::TokenUnreadable)),
         ("expired", forger.claims(&json!({ "exp": 1_699_999_000 })), Said::Stale(P::TokenExpired)),
@@ -199,8 +199,8 @@ async fn whatever_looks_like_a_token_gets_its_verdict_and_never_a_sign_out() {
             Said::Undetermined(Reason::SessionUnknown),
         ),
         ("unknown account", forger.claims(&json!({ "sub": "nobody" })), Said::Undetermined(Reason::AccountNotFound)),
-        ("from the future", forger.claims(&json!({ "sv": 99 })), Said::Undetermined(Reason::ShardUnavailable)),
-        ("another spelling", forger.claims(&json!({ "sub": "%61nn" })), Said::Malformed(P::TokenUnreadable)),
+        ("future set version", forger.claims(&json!({ "sv": 99 })), Said::Undetermined(Reason::ShardUnavailable)),
+        ("non-canonical subject", forger.claims(&json!({ "sub": "%61nn" })), Said::Malformed(P::TokenUnreadable)),
         ("too long", format!("{good}{}", "A".repeat(2_048)), Said::Malformed(P::TokenUnreadable)),
         ("no token at all", "hello".to_owned(), Said::Malformed(P::TokenUnreadable)),
         ("replayed", good.clone(), Said::Valid),
@@ -229,17 +229,17 @@ async fn a_token_follows_its_session() {
     let (rotated, _) = client.rotate_key(&phone, &cluster.device(), cluster.request()).await.unwrap();
     assert_eq!(judged(&client, &old).await, Said::Stale(TokenProblem::TokenRotated));
     assert_eq!(judged(&client, &renewed(&cluster, &rotated).await).await, Said::Valid);
-    assert_eq!(judged(&client, &token).await, Said::Valid, "a sibling's is as good as before");
+    assert_eq!(judged(&client, &token).await, Said::Valid, "a sibling's token is unaffected");
 
     client.unlink(&rotated, &companion.session, cluster.request()).await.unwrap();
     let ended = Said::SignedOut(EndReason::UserUnlinkedFromPrimary);
     assert_eq!(judged(&client, &token).await, ended);
     cluster.advance(TOKEN_TTL_MS + 120_000);
-    assert_eq!(judged(&client, &token).await, ended, "that it is out of time as well says less");
+    assert_eq!(judged(&client, &token).await, ended, "SIGNED_OUT takes precedence over expiry");
     let refused = client.renew_token(&companion, Audience::Edge, || 0, cluster.request()).await.unwrap_err();
     assert_eq!(refused.reason(), Some(Reason::SignedOut));
     let why = client.why(&phone.account, Which::Token(token), "").await.unwrap();
-    let Some(Why::Ended(tombstone)) = why.answer else { panic!("it has ended") };
+    let Some(Why::Ended(tombstone)) = why.answer else { panic!("expected a tombstone") };
     assert_eq!((tombstone.reason(), why.advice.is_empty()), (EndReason::UserUnlinkedFromPrimary, false));
 }
 
@@ -252,12 +252,12 @@ async fn whoever_keeps_a_token_has_the_latest_one_until_the_session_has_ended() 
     let keeper = Keeper::start(&client, &cluster.env, companion.clone(), Audience::Edge);
     let first = keeper.token().await.unwrap();
     assert_eq!(judged(&client, &first.jwt).await, Said::Valid);
-    assert_eq!(keeper.token().await.unwrap(), first, "it is not due yet");
+    assert_eq!(keeper.token().await.unwrap(), first, "renewal is not due yet");
     tokio::time::sleep(Duration::from_millis(first.renew_after_ms + 2_000)).await;
     let second = keeper.clone().token().await.unwrap();
     assert_ne!(second.jwt, first.jwt);
 
-    // A gateway does not take it, whatever the reason.
+    // A gateway rejects the token.
     let third = keeper.other_than(&second.jwt).await.unwrap();
     assert_ne!(third.jwt, second.jwt);
     client.unlink(&phone, &companion.session, cluster.request()).await.unwrap();
@@ -311,12 +311,12 @@ async fn the_published_keys_are_those_that_tokens_verify_with() {
     let phone = cluster.register("ann", "west").await;
     let client = cluster.client(&["north"]);
     let told = client.signing_keys(0).await.unwrap();
-    assert_eq!(told.keys.len(), 9, "three regions, each with one that signs and two ahead");
+    assert_eq!(told.keys.len(), 9, "three regions, each with one active and two published keys");
     let public = told.keys.iter().map(|key| (key.region.clone(), RegionKeyId::from_slice(&key.public_key).unwrap()));
     let set = KeySet::new(told.issuer.clone(), told.version, public);
     let claims = verify(&renewed(&cluster, &phone).await, &set).unwrap();
     assert_eq!((claims.account, claims.session), (phone.account.clone(), phone.session));
-    assert!(client.signing_keys(told.version).await.unwrap().keys.is_empty(), "it has them");
+    assert!(client.signing_keys(told.version).await.unwrap().keys.is_empty(), "no keys are sent for the current version");
     let waiting = told.keys.iter().filter(|key| key.state() == KeyState::Published);
     assert!(
         waiting.clone().count() == 6 && waiting.clone().all(|key| key.changes_after_ms <= REGION_KEY_PASSIVE_MS * 3)

@@ -1,4 +1,4 @@
-//! Certificates for tests, good and bad.
+//! Valid and invalid certificates for tests.
 #![allow(dead_code, clippy::unwrap_used)]
 
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use kindred_wire::tls::Files;
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType};
 
-/// An authority.
+/// A test certificate authority.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pub pem: String,
@@ -22,7 +22,7 @@ impl Authority {
         Self { issuer: Issuer::new(params, pair), pem }
     }
 
-    /// A certificate with these URIs, and its key.
+    /// Issues a certificate with these URI SANs.
     pub fn certify(&self, uris: &[&str]) -> Certified {
         self.certify_with(uris, |_| {})
     }
@@ -44,7 +44,7 @@ pub struct Certified {
     pub key: String,
 }
 
-/// A directory with the files of one party.
+/// A temporary directory with one peer's TLS files.
 pub struct Place(tempfile::TempDir);
 
 impl Place {

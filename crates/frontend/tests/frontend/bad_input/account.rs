@@ -20,13 +20,13 @@ pub fn request(world: &World, name: &str, case: Case) -> Vec<u8> {
         "ReplacePrimary" => replace_primary(world, case).encode_to_vec(),
         "Delete" => delete(world, case).encode_to_vec(),
         "Lock" => lock(world, case).encode_to_vec(),
-        // The same message by another name.
+        // `UnlockRequest` has the same fields.
         "Unlock" => lock(world, case).encode_to_vec(),
-        _ => panic!("{name}: nobody makes its requests"),
+        _ => panic!("no request builder for {name}"),
     }
 }
 
-/// A hint that is wrong if the case is about that.
+/// The home region hint: wrong for the region cases, otherwise empty.
 pub fn hint(case: Case) -> String {
     match case {
         Case::WrongRegion => "east".into(),
@@ -35,7 +35,7 @@ pub fn hint(case: Case) -> String {
     }
 }
 
-/// The account asked about: ann's, unless the case is about that.
+/// The target account: ann's, unless the case changes it.
 pub fn asked_about(world: &World, case: Case) -> prost::bytes::Bytes {
     match case {
         Case::Oversized => raw(&[b'a'; 65]),
@@ -75,7 +75,7 @@ fn register(world: &World, case: Case) -> pb::RegisterRequest {
     }
 }
 
-/// Whoever acts for the phone.
+/// The device that signs: the primary, unless the case changes it.
 pub fn actor(world: &World, case: Case) -> Member {
     match case {
         Case::WrongKey => world.impostor(&world.phone),

@@ -42,7 +42,7 @@ pub fn request(world: &World, name: &str, case: Case) -> Vec<u8> {
         }
         "SetRegionPolicy" => policy(case).encode_to_vec(),
         "TransferLeader" => pb::TransferLeaderRequest { shard: 100, node: node(case) }.encode_to_vec(),
-        _ => panic!("{name}: nobody makes its requests"),
+        _ => panic!("no request builder for {name}"),
     }
 }
 
@@ -122,7 +122,7 @@ fn import(world: &World, case: Case) -> pb::ImportAccountsRequest {
     pb::ImportAccountsRequest { items: vec![item; if case == Case::Oversized { 257 } else { 1 }] }
 }
 
-/// An account of another cluster with one phone.
+/// An exported account with only a primary.
 fn moving(id: AccountId) -> Bundle {
     let phone = Session {
         id: SessionId([1; 16]),

@@ -1,4 +1,4 @@
-//! Calls by path with whatever bytes, through all layers that the public services have, and no connection.
+//! Sends raw bytes to a method through all middleware, without a connection.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::service::Routes;
 use tonic::{Request, Status};
 
-/// Bytes as they are.
+/// A pass-through codec.
 #[derive(Default)]
 struct Raw;
 
@@ -46,7 +46,7 @@ impl Decoder for Raw {
     }
 }
 
-/// Calls `method` as `caller`; the first message of the answer, or why there is none.
+/// Calls `method` as `caller` and returns the first response message.
 pub async fn call(
     routes: &Routes,
     caller: Caller,
@@ -66,5 +66,5 @@ pub async fn call(
     }
     let path = PathAndQuery::try_from(format!("/{method}")).unwrap();
     let mut answers = grpc.server_streaming(request, path, Raw).await?.into_inner();
-    answers.message().await?.ok_or_else(|| Status::unknown("an empty answer"))
+    answers.message().await?.ok_or_else(|| Status::unknown("the response has no message"))
 }

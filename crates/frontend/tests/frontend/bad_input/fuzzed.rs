@@ -1,4 +1,4 @@
-//! Good requests with flipped, cut and grown bytes, to every rpc.
+//! Fuzzes every RPC with mutations of a valid request.
 
 use kindred_wire::reason::Reason;
 

@@ -1,4 +1,4 @@
-//! What a message costs the server that is too large, or holds nothing but lists of nothing.
+//! Server memory use for oversized messages and for long lists of empty elements.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -17,12 +17,12 @@ use tower::ServiceExt as _;
 use super::table::TABLE;
 use super::world::{World, bytes_max, lists, roles};
 
-/// Nothing of the message is held but the frame that it began in, so this is for the call itself.
+/// Budget for the call itself. Only the first frame of the message is buffered.
 const BYTES_MAX: u64 = 64 * 1_024;
-/// The message, in a buffer that grew, and what its lists may take ([`kindred_wire::codec`]), in vectors that grow.
+/// Budget per message byte: the buffer plus the decoded lists ([`kindred_wire::codec`]), each tripled for growth.
 const PER_BYTE: u64 = 3 + 3 * 16;
 
-/// A body in the frames that HTTP/2 cuts it into.
+/// A body split into HTTP/2-sized frames.
 struct Framed(Bytes);
 
 impl Body for Framed {
@@ -45,7 +45,7 @@ async fn trailers(mut body: tonic::body::Body) -> Option<http::HeaderMap> {
     None
 }
 
-/// What `body` comes to, and the most that was held meanwhile, in bytes.
+/// Sends `body` and returns the status and the peak bytes allocated.
 fn sent(runtime: &Runtime, world: &World, method: &str, body: Bytes) -> (Option<Status>, u64) {
     let request = http::Request::post(format!("/{method}")).header("content-type", "application/grpc");
     let mut request = request.body(Framed(body)).unwrap();
@@ -56,7 +56,7 @@ fn sent(runtime: &Runtime, world: &World, method: &str, body: Bytes) -> (Option<
         status = runtime.block_on(async {
             let response = routes.oneshot(request).await.unwrap();
             match Status::from_header_map(response.headers()) {
-                // A stream of requests is answered before the first of them is read; then the status comes last.
+                // A streaming call sends headers before it reads a request, so its status is in the trailers.
                 None => Status::from_header_map(&trailers(response.into_body()).await?),
                 status => status,
             }
@@ -69,18 +69,18 @@ fn sent(runtime: &Runtime, world: &World, method: &str, body: Bytes) -> (Option<
 fn a_message_that_is_too_large_is_refused_by_its_announced_length() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let world = runtime.block_on(World::new());
-    // A length of 5 MiB with as many bytes, and one of 2 GiB with ten.
+    // One message of 5 MiB, and one that declares 2 GiB but has ten bytes.
     let whole = [&[0, 0, 0x50, 0, 0][..], &[b'a'; 0x50_0000]].concat();
     for body in [whole, b"\0\x7F\x7F\x7F\x7Ften bytes.".to_vec()].map(Bytes::from) {
         for row in TABLE {
             let (status, taken) = sent(&runtime, &world, row.method, body.clone());
             assert_eq!(status.as_ref().and_then(Reason::of), Some(Reason::InvalidRequest), "{}", row.method);
-            assert!(taken < BYTES_MAX, "{}: {taken} bytes were held", row.method);
+            assert!(taken < BYTES_MAX, "{}: allocated {taken} bytes", row.method);
         }
     }
 }
 
-/// A message of this many bytes, about, that is nothing but empty elements of one list.
+/// A message of about `bytes` bytes that consists of empty elements of the repeated field at `path`.
 fn of_nothing(way: &[u32], bytes: usize) -> Vec<u8> {
     let (list, outer) = way.split_last().unwrap();
     let field = |number: u32, held: Vec<u8>| {
@@ -105,9 +105,9 @@ fn a_message_of_nothing_but_an_endless_list_takes_memory_in_proportion() {
             let size = u64::try_from(message.len()).unwrap();
             let head = [&[0][..], &u32::try_from(size).unwrap().to_be_bytes()].concat();
             let (_, taken) = sent(&runtime, &world, row.method, Bytes::from([head, message].concat()));
-            assert!(taken < PER_BYTE * size, "{} {way:?}: {taken} bytes were held for {size}", row.method);
+            assert!(taken < PER_BYTE * size, "{} {way:?}: allocated {taken} bytes for a message of {size}", row.method);
             found += 1;
         }
     }
-    assert!(found > 10, "only {found} were found");
+    assert!(found > 10, "found only {found} repeated fields");
 }

@@ -1,5 +1,5 @@
-//! Bad input: every public rpc × every way in which a request can be bad, in one table (`table.rs`). Whatever is refused is
-//! refused for the right reason and changes nothing; whatever is answered all the same is in the table with why.
+//! Runs every public RPC against every kind of bad request in `table.rs`. A refusal must have the expected reason and
+//! change nothing. If a request is accepted, the table says why.
 
 mod account;
 mod admin;
@@ -20,7 +20,7 @@ use kindred_wire::status::metadata;
 use table::{CASES, Case, Expect, TABLE};
 use world::{World, told};
 
-/// What one bad call came to, in the words of the table; empty if it is as the table says.
+/// Runs one case. Returns a description of the mismatch, or `None` if the result is as expected.
 async fn problem(method: &'static str, case: Case, expect: &Expect) -> Option<String> {
     if matches!(expect, Expect::Na(_)) {
         return None;
@@ -50,7 +50,7 @@ async fn problem(method: &'static str, case: Case, expect: &Expect) -> Option<St
         if !is_right {
             let said = answer.as_ref().map(|reply| format!("{:?}", told(method, reply)));
             let said = said.map_err(|status| (status.code(), Reason::of(status), metadata(status)));
-            problems.push(format!("{method} {case:?}: {said:?}, not {expect:?}"));
+            problems.push(format!("{method} {case:?}: got {said:?}, expected {expect:?}"));
         }
     }
     if !matches!(expect, Expect::Done(_)) {
@@ -59,19 +59,19 @@ async fn problem(method: &'static str, case: Case, expect: &Expect) -> Option<St
     (!problems.is_empty()).then(|| problems.join("\n  "))
 }
 
-/// The very same bytes again, after they were done.
+/// Sends a valid request twice and checks that the replay changes nothing.
 async fn replayed(world: &World, method: &'static str, body: Vec<u8>, expect: &Expect) -> Option<String> {
     let first = world.send(method, Case::Replayed, body.clone()).await.remove(0);
     let before = world.held();
     let again = world.send(method, Case::Replayed, body).await.remove(0);
     match (&first, &again) {
         (Ok(first), Ok(again)) if *expect == Expect::Same && first != again => {
-            return Some(format!("{method}: another answer to the same request:\n  {first:?}\n  {again:?}"));
+            return Some(format!("{method}: a replay got a different reply:\n  {first:?}\n  {again:?}"));
         }
         (Ok(_), Ok(_)) => {}
-        _ => return Some(format!("{method}: a good request was refused: {first:?}, {again:?}")),
+        _ => return Some(format!("{method}: a valid request was refused: {first:?}, {again:?}")),
     }
-    world.changed_since(&before).map(|what| format!("{method}: a repeat changed {what}"))
+    world.changed_since(&before).map(|what| format!("{method}: a replay changed {what}"))
 }
 
 async fn verify(cases: &[Case]) {
@@ -109,16 +109,16 @@ async fn a_request_that_was_good_is_done_once_and_its_repeat_changes_nothing() {
 fn every_public_rpc_has_a_row_for_every_case() {
     let listed: BTreeSet<_> = TABLE.iter().map(|row| row.method.to_owned()).collect();
     assert_eq!(listed, world::public_methods(), "a new rpc needs its row in table.rs");
-    assert_eq!(listed.len(), TABLE.len(), "a row is there twice");
+    assert_eq!(listed.len(), TABLE.len(), "duplicate row");
     for row in TABLE {
         let cases: Vec<_> = row.expect.iter().map(|(case, _)| *case).collect();
         assert_eq!(cases, CASES, "{}", row.method);
         for (case, expect) in row.expect {
             let why = match expect {
                 Expect::Na(why) | Expect::Answered(why) | Expect::Done(why) => *why,
-                _ => "said by the reason",
+                _ => "needs no explanation",
             };
-            assert!(!why.is_empty(), "{} {case:?}: not without a reason", row.method);
+            assert!(!why.is_empty(), "{} {case:?}: missing explanation", row.method);
         }
     }
 }
@@ -176,7 +176,7 @@ async fn an_approval_whose_lifetime_is_over_links_nobody() {
     assert_eq!(world.changed_since(&before), None);
 }
 
-/// The tester, tested: it sees another reason, another field, an answer where there should be none, and a change.
+/// Checks the harness: it must detect a wrong reason, a wrong field, an unexpected reply and an unexpected change.
 #[tokio::test]
 async fn a_wrong_line_in_the_table_would_be_noticed() {
     let unlink = "kindred.session.v1.Session/Unlink";
@@ -184,8 +184,8 @@ async fn a_wrong_line_in_the_table_would_be_noticed() {
         (Case::WrongKey, Expect::Reason(Reason::AccountLocked)),
         (Case::WrongLength, Expect::Field("proof")),
         (Case::WrongRegion, Expect::Reason(Reason::AccountNotFound)),
-        (Case::WrongRegion, Expect::Answered("though it is done")),
-        (Case::ForeignAccount, Expect::Answered("though it is refused")),
+        (Case::WrongRegion, Expect::Answered("wrong: it changes state")),
+        (Case::ForeignAccount, Expect::Answered("wrong: it is refused")),
     ] {
         assert!(problem(unlink, case, &wrong).await.is_some(), "{case:?} {wrong:?}");
     }

@@ -12,7 +12,7 @@ use prost::Message;
 use super::table::Case;
 use super::world::{World, moved};
 
-/// Longer than any ticket lives, in ms.
+/// Longer than any ticket's lifetime.
 const OVER_MS: u64 = 200_000;
 
 pub fn request(world: &World, name: &str, case: Case) -> Vec<u8> {
@@ -24,7 +24,7 @@ pub fn request(world: &World, name: &str, case: Case) -> Vec<u8> {
         "ApproveTicket" => approve(world, case).encode_to_vec(),
         "DenyTicket" => deny(world, case).encode_to_vec(),
         "CancelTicket" => cancel(world, case).encode_to_vec(),
-        _ => panic!("{name}: nobody makes its requests"),
+        _ => panic!("no request builder for {name}"),
     };
     if case == Case::Expired && name != "OpenTicket" {
         world.cluster.advance(OVER_MS);
@@ -32,7 +32,7 @@ pub fn request(world: &World, name: &str, case: Case) -> Vec<u8> {
     body
 }
 
-/// The bytes of a ticket id or ref, in the region that the case wants.
+/// A ticket id or reference, with the region or length that the case calls for.
 fn placed(bytes: &[u8], case: Case) -> Vec<u8> {
     let mut bytes = match case {
         Case::WrongRegion => moved(bytes, 1),
@@ -45,7 +45,7 @@ fn placed(bytes: &[u8], case: Case) -> Vec<u8> {
     bytes
 }
 
-/// Whoever acts for the phone.
+/// The approver: the primary, or an impostor for `WrongKey`.
 fn phone(world: &World, case: Case) -> Member {
     match case {
         Case::WrongKey => world.impostor(&world.phone),
@@ -180,7 +180,7 @@ fn cancel(world: &World, case: Case) -> pb::CancelTicketRequest {
     pb::CancelTicketRequest { proof: Some(proof), ticket: raw(&placed(world.ticket().as_bytes(), case)) }
 }
 
-/// An approval that was good for a second, two seconds after the scan.
+/// An approval with a lifetime of one second, two seconds after the scan.
 pub fn lapsed(world: &World) -> Vec<u8> {
     let mut request = approve(world, Case::Replayed);
     let mut approval = convert::approval_in(request.approval.take()).unwrap();

@@ -32,6 +32,6 @@ pub fn request(name: &str, case: Case) -> Vec<u8> {
             let follow = pb::Follow { shards: vec![SHARD], after, gateway };
             pb::WatchRequest { message: Some(pb::watch_request::Message::Follow(follow)) }.encode_to_vec()
         }
-        _ => panic!("{name}: nobody makes its requests"),
+        _ => panic!("no request builder for {name}"),
     }
 }

@@ -27,11 +27,11 @@ pub fn request(world: &World, name: &str, case: Case) -> Vec<u8> {
         "WhySignedOut" => why(world, case).encode_to_vec(),
         "Reconcile" => reconcile(world, case).encode_to_vec(),
         "WatchAccount" => watch(world, case).encode_to_vec(),
-        _ => panic!("{name}: nobody makes its requests"),
+        _ => panic!("no request builder for {name}"),
     }
 }
 
-/// The session asked about, and the account that it is said to be of.
+/// The account and session ids to send.
 fn named(world: &World, case: Case) -> (prost::bytes::Bytes, Vec<u8>) {
     let member = match case {
         Case::Expired => &world.gone,
@@ -98,7 +98,7 @@ fn why(world: &World, case: Case) -> pb::WhySignedOutRequest {
 }
 
 fn unlink(world: &World, case: Case) -> pb::UnlinkRequest {
-    // The actor is good, and the target is bob's.
+    // The actor is valid, but the target belongs to bob.
     let (actor, target) = match case {
         Case::ForeignAccount => (world.phone.clone(), world.bob.session),
         _ => (actor(world, case), world.companion.session),
@@ -150,7 +150,7 @@ fn renew(world: &World, case: Case) -> pb::RenewTokenRequest {
         _ => {}
     }
     let audience = if case == Case::UnknownEnum { 99 } else { pb::Audience::Edge.into() };
-    // Whatever it is, it is read only where nothing else can help.
+    // The token is read only for readmission, so an invalid one must make no difference.
     let token = if case == Case::Replayed { String::new() } else { "no token".to_owned() };
     pb::RenewTokenRequest { proof: Some(proof), audience, device_wall_ms: 1, home_region: hint(case), token }
 }

@@ -1,43 +1,43 @@
-//! The table. A new rpc gets a row here, with an expectation for every case, and a function that makes its requests.
+//! The expected result of each kind of bad request, per RPC. A new RPC needs a row here and a request builder.
 
 use kindred_wire::reason::Reason;
 
-/// How a request is bad.
+/// A kind of bad request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Case {
-    /// No bytes at all.
+    /// An empty message.
     Empty,
-    /// A field over its bound, in a message that is small enough.
+    /// A field over its limit, in a message of acceptable size.
     Oversized,
-    /// A message over the bound of all messages.
+    /// A message over the size limit.
     TooLarge,
-    /// Bytes that are no protobuf.
+    /// Invalid protobuf.
     Malformed,
-    /// An id, key or digest of another length.
+    /// An id, key or digest of the wrong length.
     WrongLength,
-    /// Signed by another key than the one that must have signed.
+    /// Signed by the wrong key.
     WrongKey,
-    /// By a session that has ended, or about a ticket whose time is over.
+    /// From an ended session, or for an expired ticket.
     Expired,
-    /// The caller waits no longer, and the shards have not answered.
+    /// The caller's deadline passes before the shards answer.
     Deadline,
-    /// The very same bytes a second time, after they were done.
+    /// A valid request, sent a second time.
     Replayed,
-    /// A proof that is good for another method.
+    /// A proof signed for another method.
     Transplanted,
-    /// By or about an account that is not the caller's.
+    /// From or about another account.
     ForeignAccount,
-    /// By every role that may not call it.
+    /// Sent by each role that is not authorized.
     WrongRole,
-    /// Names a region that is not the one.
+    /// Names the wrong region.
     WrongRegion,
-    /// Names a region that there is not.
+    /// Names a region that does not exist.
     UnknownRegion,
-    /// A number that no enum has.
+    /// An undefined enum value.
     UnknownEnum,
 }
 
-/// All of them, in the order of every row.
+/// Every case, in the order that each row must use.
 pub const CASES: [Case; 15] = [
     Case::Empty,
     Case::Oversized,
@@ -56,26 +56,26 @@ pub const CASES: [Case; 15] = [
     Case::UnknownEnum,
 ];
 
-/// What must come of it. But for `Done`, no record of any shard may change; replies that are kept are new records.
+/// The expected result. Except with `Applied`, no record may change, although stored replies may be added.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Expect {
     /// A status with this reason.
     Reason(Reason),
     /// INVALID_REQUEST that names this field.
     Field(&'static str),
-    /// The answer has this reason in it as data, with this field in its metadata.
+    /// A reply that embeds this reason, with this field in its metadata.
     Told(Reason, &'static str),
-    /// The same answer as before.
+    /// The same reply as the first time.
     Same,
-    /// An answer like any other, and why.
+    /// A normal reply without a state change. The string says why.
     Answered(&'static str),
-    /// It is done like any other, and why.
+    /// The request takes effect. The string says why.
     Done(&'static str),
-    /// There is no such case, and why.
+    /// The case does not apply. The string says why.
     Na(&'static str),
 }
 
-/// A method, `package.Service/Method`, with what each case must come to.
+/// A method, as `package.Service/Method`, and the expected result of each case.
 pub struct Row {
     pub method: &'static str,
     pub expect: &'static [(Case, Expect)],
@@ -95,17 +95,17 @@ const FORBIDDEN: Expect = no(Reason::CallerNotAllowed);
 const NO_TICKET: Expect = no(Reason::TicketNotFound);
 const SIGNED_OUT: Expect = no(Reason::SignedOut);
 
-const NO_PROOF: Expect = Na("it carries no proof: gateways ask, and prove themselves by certificate");
-const BY_OPERATOR: Expect = Na("it carries no proof: operators ask, and prove themselves by certificate");
-const BY_TOKEN: Expect = Na("it carries a token and no proof; what tokens do is shown in `tokens`");
-const NAMES: Expect = Na("a key's name may have any length that is not too large");
-const NAMES_OF_NODES: Expect = Na("a node's name may have any length that is not too large");
+const NO_PROOF: Expect = Na("has no proof: gateways authenticate by certificate");
+const BY_OPERATOR: Expect = Na("has no proof: operators authenticate by certificate");
+const BY_TOKEN: Expect = Na("has a token instead of a proof; covered by the token tests");
+const NAMES: Expect = Na("key names have no fixed length");
+const NAMES_OF_NODES: Expect = Na("node names have no fixed length");
 const NO_ACCOUNT: Expect = Na("it names no account");
 const NO_REGION: Expect = Na("it names no region");
 const NO_ENUM: Expect = Na("it has no enum");
 const NOTHING_EXPIRES: Expect = Na("nothing in it expires");
-const HINT: Expect = Answered("home_region is a hint; the directory tells");
-const HINTED: Expect = Done("home_region is a hint; the directory tells, and it is done at home");
+const HINT: Expect = Answered("home_region is only a hint");
+const HINTED: Expect = Done("home_region is only a hint; the command reaches the real home region");
 
 pub const TABLE: &[Row] = &[
     Row {
@@ -135,7 +135,7 @@ pub const TABLE: &[Row] = &[
             (C::Oversized, Field("account")),
             (C::TooLarge, INVALID),
             (C::Malformed, INVALID),
-            (C::WrongLength, Na("an account's id may have any length that is not too large")),
+            (C::WrongLength, Na("account ids have no fixed length")),
             (C::WrongKey, NO_PROOF),
             (C::Expired, NOTHING_EXPIRES),
             (C::Deadline, UNKNOWN),
@@ -158,7 +158,7 @@ pub const TABLE: &[Row] = &[
             (C::WrongLength, Na("it has no fields")),
             (C::WrongKey, NO_PROOF),
             (C::Expired, NOTHING_EXPIRES),
-            (C::Deadline, Na("it asks no shard")),
+            (C::Deadline, Na("it queries no shard")),
             (C::Replayed, Same),
             (C::Transplanted, NO_PROOF),
             (C::ForeignAccount, Na("it names no account")),
@@ -203,7 +203,7 @@ pub const TABLE: &[Row] = &[
             (C::Transplanted, UNPROVEN),
             (C::ForeignAccount, no(Reason::AccountExists)),
             (C::WrongRole, FORBIDDEN),
-            (C::WrongRegion, Done("a new account may live in any region")),
+            (C::WrongRegion, Done("a new account may be in any region")),
             (C::UnknownRegion, Field("home_region")),
             (C::UnknownEnum, NO_ENUM),
         ],
@@ -271,20 +271,20 @@ pub const TABLE: &[Row] = &[
     Row {
         method: "kindred.admin.v1.Admin/ExportAccounts",
         expect: &[
-            (C::Empty, Answered("no cursor is the beginning")),
+            (C::Empty, Answered("without a cursor, the export starts from the beginning")),
             (C::Oversized, Field("after.account")),
             (C::TooLarge, INVALID),
             (C::Malformed, INVALID),
-            (C::WrongLength, Na("an account's id may have any length that is not too large")),
+            (C::WrongLength, Na("account ids have no fixed length")),
             (C::WrongKey, NO_PROOF),
             (C::Expired, NOTHING_EXPIRES),
-            (C::Deadline, Na("a caller's deadline bounds the beginning of a stream, and this one begins at once")),
+            (C::Deadline, Na("the deadline covers only the start of the stream, which is immediate")),
             (C::Replayed, Same),
             (C::Transplanted, NO_PROOF),
-            (C::ForeignAccount, Answered("the cursor need not name an account that is still there")),
+            (C::ForeignAccount, Answered("the cursor's account need not exist")),
             (C::WrongRole, FORBIDDEN),
-            (C::WrongRegion, Answered("a shard that is over is passed over")),
-            (C::UnknownRegion, Answered("behind the last shard the export is over")),
+            (C::WrongRegion, Answered("an exhausted shard is skipped")),
+            (C::UnknownRegion, Answered("a cursor past the last shard ends the export")),
             (C::UnknownEnum, NO_ENUM),
         ],
     },
@@ -319,11 +319,11 @@ pub const TABLE: &[Row] = &[
             (C::WrongKey, NO_PROOF),
             (C::Expired, NOTHING_EXPIRES),
             (C::Deadline, UNKNOWN),
-            (C::Replayed, Answered("the second time it says `again`")),
+            (C::Replayed, Answered("the second reply has `again` set")),
             (C::Transplanted, NO_PROOF),
             (C::ForeignAccount, Told(Reason::AccountExists, "")),
             (C::WrongRole, FORBIDDEN),
-            (C::WrongRegion, Done("the operator says where an account comes to live")),
+            (C::WrongRegion, Done("the operator chooses the home region")),
             (C::UnknownRegion, Told(Reason::InvalidRequest, "home_region")),
             (C::UnknownEnum, Told(Reason::InvalidRequest, "session.role")),
         ],
@@ -331,7 +331,7 @@ pub const TABLE: &[Row] = &[
     Row {
         method: "kindred.admin.v1.Admin/ListRegionKeys",
         expect: &[
-            (C::Empty, Answered("there is nothing to say")),
+            (C::Empty, Answered("its message has no fields")),
             (C::Oversized, Na("it has no fields")),
             (C::TooLarge, INVALID),
             (C::Malformed, INVALID),
@@ -363,7 +363,7 @@ pub const TABLE: &[Row] = &[
             (C::Transplanted, BY_OPERATOR),
             (C::ForeignAccount, no(Reason::AccountNotFound)),
             (C::WrongRole, FORBIDDEN),
-            (C::WrongRegion, Done("any region will do: it is where the account is to live")),
+            (C::WrongRegion, Done("any region is a valid destination")),
             (C::UnknownRegion, Field("region")),
             (C::UnknownEnum, NO_ENUM),
         ],
@@ -395,11 +395,11 @@ pub const TABLE: &[Row] = &[
             (C::Oversized, Field("shard")),
             (C::TooLarge, INVALID),
             (C::Malformed, INVALID),
-            (C::WrongLength, Na("it has nothing but numbers")),
+            (C::WrongLength, Na("it has only numeric fields")),
             (C::WrongKey, BY_OPERATOR),
             (C::Expired, Field("map_epoch")),
             (C::Deadline, UNKNOWN),
-            (C::Replayed, Answered("it is under way, once")),
+            (C::Replayed, Answered("the migration is already in progress")),
             (C::Transplanted, BY_OPERATOR),
             (C::ForeignAccount, NO_ACCOUNT),
             (C::WrongRole, FORBIDDEN),
@@ -419,7 +419,7 @@ pub const TABLE: &[Row] = &[
             (C::WrongKey, BY_OPERATOR),
             (C::Expired, NOTHING_EXPIRES),
             (C::Deadline, UNKNOWN),
-            (C::Replayed, Answered("the key is gone, and the keys are told once more")),
+            (C::Replayed, Answered("the key is already retired; the keys are listed again")),
             (C::Transplanted, BY_OPERATOR),
             (C::ForeignAccount, NO_ACCOUNT),
             (C::WrongRole, FORBIDDEN),
@@ -439,7 +439,7 @@ pub const TABLE: &[Row] = &[
             (C::WrongKey, BY_OPERATOR),
             (C::Expired, NOTHING_EXPIRES),
             (C::Deadline, UNKNOWN),
-            (C::Replayed, Answered("the key that it names signs no more, and the keys are told once more")),
+            (C::Replayed, Answered("the key is no longer active; the keys are listed again")),
             (C::Transplanted, BY_OPERATOR),
             (C::ForeignAccount, NO_ACCOUNT),
             (C::WrongRole, FORBIDDEN),
@@ -483,7 +483,7 @@ pub const TABLE: &[Row] = &[
             (C::Transplanted, BY_OPERATOR),
             (C::ForeignAccount, NO_ACCOUNT),
             (C::WrongRole, FORBIDDEN),
-            (C::WrongRegion, Na("it is about whichever region it names")),
+            (C::WrongRegion, Na("any existing region is valid")),
             (C::UnknownRegion, Field("region")),
             (C::UnknownEnum, Field("survives")),
         ],
@@ -501,7 +501,7 @@ pub const TABLE: &[Row] = &[
             (C::Deadline, UNKNOWN),
             (C::Replayed, Answered("nothing is due a second time")),
             (C::Transplanted, BY_OPERATOR),
-            (C::ForeignAccount, Answered("a session that the account does not have is passed over")),
+            (C::ForeignAccount, Answered("an unknown session is skipped")),
             (C::WrongRole, FORBIDDEN),
             (C::WrongRegion, NO_REGION),
             (C::UnknownRegion, NO_REGION),
@@ -531,11 +531,11 @@ pub const TABLE: &[Row] = &[
     Row {
         method: "kindred.edge.v1.Keys/GetKeys",
         expect: &[
-            (C::Empty, Answered("no version is none that the caller could have")),
+            (C::Empty, Answered("without a version, all keys are returned")),
             (C::Oversized, Na("a version has no bound")),
             (C::TooLarge, INVALID),
             (C::Malformed, INVALID),
-            (C::WrongLength, Na("it has no bytes")),
+            (C::WrongLength, Na("it has no bytes fields")),
             (C::WrongKey, NO_PROOF),
             (C::Expired, NOTHING_EXPIRES),
             (C::Deadline, UNKNOWN),
@@ -552,13 +552,13 @@ pub const TABLE: &[Row] = &[
         method: "kindred.edge.v1.Revocations/Await",
         expect: &[
             (C::Empty, Field("position")),
-            (C::Oversized, Answered("nobody waits longer than 10 s, whatever was asked for")),
+            (C::Oversized, Answered("the wait is capped at 10 s")),
             (C::TooLarge, INVALID),
             (C::Malformed, INVALID),
-            (C::WrongLength, Na("it has no bytes")),
+            (C::WrongLength, Na("it has no bytes fields")),
             (C::WrongKey, NO_PROOF),
             (C::Expired, NOTHING_EXPIRES),
-            (C::Deadline, Na("it asks no shard")),
+            (C::Deadline, Na("it queries no shard")),
             (C::Replayed, Same),
             (C::Transplanted, NO_PROOF),
             (C::ForeignAccount, NO_ACCOUNT),
@@ -585,7 +585,7 @@ pub const TABLE: &[Row] = &[
             (C::WrongRole, FORBIDDEN),
             (C::WrongRegion, NO_REGION),
             (C::UnknownRegion, NO_REGION),
-            (C::UnknownEnum, Answered("a gateway may be older than a reason")),
+            (C::UnknownEnum, Answered("an unknown reason falls back to a default")),
         ],
     },
     Row {
@@ -597,8 +597,8 @@ pub const TABLE: &[Row] = &[
             (C::Malformed, INVALID),
             (C::WrongLength, Field("gateway")),
             (C::WrongKey, NO_PROOF),
-            (C::Expired, Answered("a position that is no longer kept begins with a snapshot")),
-            (C::Deadline, Na("a caller's deadline bounds the beginning of a stream, and this one begins at once")),
+            (C::Expired, Answered("an expired position starts with a snapshot")),
+            (C::Deadline, Na("the deadline covers only the start of the stream, which is immediate")),
             (C::Replayed, Same),
             (C::Transplanted, NO_PROOF),
             (C::ForeignAccount, NO_ACCOUNT),
@@ -618,7 +618,7 @@ pub const TABLE: &[Row] = &[
             (C::WrongLength, Told(Reason::InvalidRequest, "approval.device_key_hash")),
             (C::WrongKey, Told(Reason::ProofInvalid, "")),
             (C::Expired, Told(Reason::TicketExpired, "")),
-            (C::Deadline, Na("a caller's deadline bounds the beginning of a stream, and this one begins at once")),
+            (C::Deadline, Na("the deadline covers only the start of the stream, which is immediate")),
             (C::Replayed, Same),
             (C::Transplanted, Told(Reason::ProofInvalid, "")),
             (C::ForeignAccount, Told(Reason::ProofInvalid, "")),
@@ -775,7 +775,7 @@ pub const TABLE: &[Row] = &[
             (C::Oversized, Field("account")),
             (C::TooLarge, INVALID),
             (C::Malformed, INVALID),
-            (C::WrongLength, Na("an account's id may have any length that is not too large")),
+            (C::WrongLength, Na("account ids have no fixed length")),
             (C::WrongKey, NO_PROOF),
             (C::Expired, NOTHING_EXPIRES),
             (C::Deadline, UNKNOWN),
@@ -839,7 +839,7 @@ pub const TABLE: &[Row] = &[
             (C::WrongKey, UNPROVEN),
             (C::Expired, SIGNED_OUT),
             (C::Deadline, UNKNOWN),
-            (C::Replayed, Answered("another token of the same session, while the nonce is fresh")),
+            (C::Replayed, Answered("returns another token while the nonce is fresh")),
             (C::Transplanted, UNPROVEN),
             (C::ForeignAccount, UNPROVEN),
             (C::WrongRole, FORBIDDEN),
@@ -935,10 +935,10 @@ pub const TABLE: &[Row] = &[
             (C::Oversized, Field("questions")),
             (C::TooLarge, INVALID),
             (C::Malformed, INVALID),
-            (C::WrongLength, Answered("one question that cannot be one has the verdict MALFORMED, and no other")),
+            (C::WrongLength, Answered("only the malformed item gets the verdict MALFORMED")),
             (C::WrongKey, NO_PROOF),
             (C::Expired, Told(Reason::SignedOut, "")),
-            (C::Deadline, Na("a caller's deadline bounds the beginning of a stream, and this one begins at once")),
+            (C::Deadline, Na("the deadline covers only the start of the stream, which is immediate")),
             (C::Replayed, Same),
             (C::Transplanted, NO_PROOF),
             (C::ForeignAccount, Told(Reason::SessionUnknown, "")),
@@ -955,7 +955,7 @@ pub const TABLE: &[Row] = &[
             (C::Oversized, Field("account")),
             (C::TooLarge, INVALID),
             (C::Malformed, INVALID),
-            (C::WrongLength, Na("an account's id may have any length that is not too large")),
+            (C::WrongLength, Na("account ids have no fixed length")),
             (C::WrongKey, NO_PROOF),
             (C::Expired, NOTHING_EXPIRES),
             (C::Deadline, UNKNOWN),
@@ -977,7 +977,7 @@ pub const TABLE: &[Row] = &[
             (C::Malformed, INVALID),
             (C::WrongLength, Field("session")),
             (C::WrongKey, Field("device_key")),
-            (C::Expired, Answered("this is the call that tells why")),
+            (C::Expired, Answered("this RPC exists to explain ended sessions")),
             (C::Deadline, UNKNOWN),
             (C::Replayed, Same),
             (C::Transplanted, NO_PROOF),

@@ -1,4 +1,4 @@
-//! A cluster in memory with people in every situation that a bad request needs.
+//! An in-memory cluster with the accounts, devices and tickets that the bad requests need.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +33,7 @@ use super::table::Case;
 use super::{account, admin as admin_calls, pairing as pairing_calls, revocations, session as session_calls};
 use crate::support::{Cluster, MemoryShards, Seen, Strike, routes};
 
-/// Everything that the shards hold but their clocks.
+/// All shard records except the clocks.
 pub type Held = BTreeMap<(ShardId, Key), Record>;
 
 pub struct World {
@@ -41,25 +41,25 @@ pub struct World {
     pub client: Client,
     pub routes: Routes,
     silent: Routes,
-    /// Ann's phone; ann lives in the west.
+    /// The primary of the account ann, whose home region is west.
     pub phone: Member,
-    /// A companion of hers.
+    /// A live companion of ann.
     pub companion: Member,
-    /// A companion that was unlinked.
+    /// An unlinked companion of ann.
     pub gone: Member,
-    /// Another account's phone; bob lives in the east.
+    /// The primary of the account bob, whose home region is east.
     pub bob: Member,
-    /// A ticket that ann's phone has scanned, and its device.
+    /// A ticket that ann's primary has scanned, and its device.
     pub scanned: (Device, Approve),
-    /// The ref that the phone has scanned.
+    /// That ticket's QR reference.
     pub reference: Vec<u8>,
     /// A device that has opened a ticket before.
     pub opener: Device,
-    /// A key that is nobody's, and holds nonces for ann's account and for cleo, who is not registered yet, in the west.
+    /// An unlinked key with nonces for ann's account and for registering cleo in the west region.
     pub newcomer: Device,
-    /// The same for cleo in the east.
+    /// An unlinked key with a nonce for registering cleo in the east region.
     pub wanderer: Device,
-    /// A key that is nobody's.
+    /// An unlinked key without nonces.
     pub stranger: Device,
 }
 
@@ -76,14 +76,14 @@ impl World {
         let scanned = cluster.scanned("north", &mut phone).await;
         let opener = cluster.device();
         client.open(&opener, &Requester::default(), cluster.request()).await.unwrap();
-        // Refused, and it leaves them a nonce to sign the calls by hand with.
+        // These calls fail, but leave the devices with nonces for hand-built requests.
         client.unlink(&gone, &phone.session, cluster.request()).await.unwrap_err();
         let (newcomer, wanderer) = (cluster.device(), cluster.device());
         client.rotate_key(&gone, &newcomer, cluster.request()).await.map(drop).unwrap_err();
         let once = cluster.client(&["north"]).with_patience(Patience { attempts: 1, ..Patience::default() });
         let (cleo, about) = (AccountId::new(b"cleo").unwrap(), About::default());
         for (device, home) in [(&newcomer, "west"), (&wanderer, "east")] {
-            // The directory does not answer, so nothing is claimed.
+            // The directory shard fails, so nothing is claimed.
             let unavailable = (Strike::Before, ShardError::Unavailable { retry_after_ms: 9 });
             cluster.groups.fail_submits(ShardId(1), &[unavailable]);
             once.register(device, &cleo, &about, home, cluster.request()).await.map(drop).unwrap_err();
@@ -112,11 +112,11 @@ impl World {
         }
     }
 
-    /// The bytes of a request to `method` that is bad as `case` says, and good in everything else.
+    /// Encodes a request to `method` that is valid except for `case`.
     pub fn request(&self, method: &str, case: Case) -> Vec<u8> {
         match case {
             Case::Empty => return Vec::new(),
-            // A field of bytes that is longer than what comes after it.
+            // A bytes field whose length exceeds the rest of the message.
             Case::Malformed => return vec![0x0A, 0xFF, 0xFF, 0xFF, 0xFF, 0x0F, 1, 2, 3],
             Case::TooLarge => return padded(self.good(method), bytes_max(method) + 1),
             _ => {}
@@ -125,21 +125,20 @@ impl World {
         match service {
             "kindred.account.v1.Account" => account::request(self, name, case),
             "kindred.admin.v1.Admin" => admin_calls::request(self, name, case),
-            // A version and nothing else.
             "kindred.edge.v1.Keys" => edge::v1::GetKeysRequest { version: 1 }.encode_to_vec(),
             "kindred.edge.v1.Revocations" => revocations::request(name, case),
             "kindred.pairing.v1.Pairing" => pairing_calls::request(self, name, case),
             "kindred.session.v1.Session" => session_calls::request(self, name, case),
-            _ => panic!("{method}: nobody makes its requests"),
+            _ => panic!("no request builder for {method}"),
         }
     }
 
-    /// A request to `method` that is good in everything.
+    /// Encodes a valid request to `method`.
     pub fn good(&self, method: &str) -> Vec<u8> {
         self.request(method, Case::Replayed)
     }
 
-    /// Sends it, by every role for which this case is one.
+    /// Sends `body` as an allowed role or, for `WrongRole`, as each role that is not allowed.
     pub async fn send(&self, method: &'static str, case: Case, body: Vec<u8>) -> Vec<Result<Bytes, Status>> {
         let allowed = roles(method);
         if case == Case::WrongRole {
@@ -157,12 +156,11 @@ impl World {
         vec![answer]
     }
 
-    /// Sends it as somebody of this role.
     pub async fn send_as(&self, role: Role, method: &str, body: Vec<u8>) -> Result<Bytes, Status> {
         call(&self.routes, Caller::unproven(role), method, body, None).await
     }
 
-    /// What the key that signs for tickets in this region is called.
+    /// The name of the region's active ticket key.
     pub fn key_name(&self, region: &str) -> String {
         let (keys, index) = (self.cluster.groups.region_keys(), self.cluster.groups.region(region));
         let key = keys.active(Purpose::Ticket, index).unwrap();
@@ -177,8 +175,8 @@ impl World {
         all.filter(|((_, key), _)| *key != Key::Shard).collect()
     }
 
-    /// What is not as it was. A refusal by a shard is itself a result that is kept for its request id, so new replies and
-    /// the timers that remove them are no change.
+    /// Describes the first difference from `before`. Ignores new stored replies and their removal timers, since a shard
+    /// also stores its rejections.
     pub fn changed_since(&self, before: &Held) -> Option<String> {
         let now = self.held();
         let lost = before.iter().find(|(key, record)| now.get(*key) != Some(*record));
@@ -194,12 +192,12 @@ impl World {
         lost.map(|(key, _)| format!("{key:?}")).or(made.map(|key| format!("{key:?}, which is new")))
     }
 
-    /// `member` with another key.
+    /// `member` with the wrong key.
     pub fn impostor(&self, member: &Member) -> Member {
         Member { device: self.stranger.clone(), ..member.clone() }
     }
 
-    /// Bob's session, said to be of ann's account.
+    /// Bob's session, claiming to belong to ann's account.
     pub fn intruder(&self) -> Member {
         Member { account: self.phone.account.clone(), ..self.bob.clone() }
     }
@@ -210,12 +208,12 @@ impl World {
     }
 }
 
-/// The ticket id, or what begins with one, moved to another region.
+/// Rewrites the region in a ticket id or reference.
 pub fn moved(bytes: &[u8], region: u16) -> Vec<u8> {
     [&region.to_be_bytes(), &bytes[2..]].concat()
 }
 
-/// The request with another signature by the new key that it brings in.
+/// Corrupts the signature of a request's proof of possession.
 pub fn dispossessed(method: &str, good: &[u8]) -> Vec<u8> {
     let forged = |proof: &mut Option<session::v1::DeviceProof>| proof.as_mut().unwrap().signature = vec![9; 64].into();
     if method.ends_with("/RotateDeviceKey") {
@@ -228,7 +226,7 @@ pub fn dispossessed(method: &str, good: &[u8]) -> Vec<u8> {
     request.encode_to_vec()
 }
 
-/// Enlarges a message by a field that nobody knows.
+/// Pads a message with an unknown field.
 pub fn padded(mut body: Vec<u8>, bytes: usize) -> Vec<u8> {
     // Field 2047, length-delimited.
     prost::encoding::encode_key(2_047, prost::encoding::WireType::LengthDelimited, &mut body);
@@ -237,17 +235,17 @@ pub fn padded(mut body: Vec<u8>, bytes: usize) -> Vec<u8> {
     body
 }
 
-/// The largest message that it takes.
+/// The method's request size limit.
 pub fn bytes_max(method: &str) -> usize {
     if method.starts_with("kindred.admin.") { IMPORT_BYTES_MAX } else { REQUEST_BYTES_MAX }
 }
 
-/// Who may call it.
+/// The roles that may call the method.
 pub fn roles(method: &str) -> &'static [Role] {
     row(method).unwrap().1
 }
 
-/// The reason that an answer carries as data, and the field in its metadata.
+/// The reason embedded in a reply, and the field in its metadata.
 pub fn told(method: &str, reply: &Bytes) -> Option<(Reason, String)> {
     let refusal = |refusal: &Refusal| (refusal.reason(), refusal.metadata.get("field").cloned().unwrap_or_default());
     match method.rsplit_once('/')?.1 {
@@ -293,7 +291,7 @@ fn descriptors() -> FileDescriptorSet {
     FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap()
 }
 
-/// Every rpc of the services that gateways and operators may call, with the type of its request.
+/// Every public RPC and its request type.
 fn rpcs() -> BTreeMap<String, String> {
     let mut rpcs = BTreeMap::new();
     for file in descriptors().file {
@@ -307,12 +305,12 @@ fn rpcs() -> BTreeMap<String, String> {
     rpcs
 }
 
-/// The names of [`rpcs`] but for those that only tests have.
+/// The names from [`rpcs`], without test-only ones.
 pub fn public_methods() -> BTreeSet<String> {
     rpcs().into_keys().filter(|name| !name.starts_with("kindred.testing.")).collect()
 }
 
-/// Every message by its full name, which begins with a dot.
+/// Every message by its fully qualified name, which starts with a dot.
 fn messages() -> BTreeMap<String, DescriptorProto> {
     let files = descriptors().file.into_iter();
     files
@@ -323,7 +321,7 @@ fn messages() -> BTreeMap<String, DescriptorProto> {
         .collect()
 }
 
-/// True if an enum is in its request, however deep.
+/// Returns true if the method's request contains an enum at any depth.
 pub fn has_enum(method: &str) -> bool {
     let messages = messages();
     let mut open = vec![rpcs()[method].clone()];
@@ -340,7 +338,7 @@ pub fn has_enum(method: &str) -> bool {
     false
 }
 
-/// The lists in its request, however deep: of each, the numbers of the fields that lead to it.
+/// The field-number path of each repeated field in the method's request, at any depth.
 pub fn lists(method: &str) -> Vec<Vec<u32>> {
     let messages = messages();
     let mut open = vec![(rpcs()[method].clone(), Vec::new())];
@@ -348,7 +346,7 @@ pub fn lists(method: &str) -> Vec<Vec<u32>> {
     while let Some((name, way)) = open.pop() {
         for field in messages.get(&name).into_iter().flat_map(|message| &message.field) {
             let way = [way.as_slice(), &[u32::try_from(field.number()).unwrap()]].concat();
-            // Numbers take no more in a list than alone.
+            // Repeated numbers need no allocation per element.
             if field.label() == Label::Repeated && matches!(field.r#type(), Type::Message | Type::Bytes | Type::String)
             {
                 lists.push(way.clone());

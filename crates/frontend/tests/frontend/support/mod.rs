@@ -1,4 +1,4 @@
-//! A cluster without Raft: every shard is `kindred_core::apply` over records in memory, served by real frontends over
+//! A test cluster without Raft. Each shard runs the core state machine on in-memory records, behind real frontends and
 //! in-memory connections.
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
@@ -39,12 +39,12 @@ use tokio::sync::{mpsc, watch};
 
 pub const CLUSTER: ClusterId = ClusterId([0xC1; 16]);
 pub const REGIONS: [&str; 3] = ["north", "east", "west"];
-/// As they are registered. The first three vote in every shard, and the first leads.
+/// The registered nodes. The first three vote in every shard, and the first leads.
 pub const NODES: [&str; 4] = ["a", "b", "c", "d"];
-/// A node in the east without any secret keys, to which an operator called root is connected.
+/// A node in the east region that has no secret keys. It treats every caller as the operator `root`.
 pub const OPS: &str = "ops";
 
-/// Time and chance of the test.
+/// A manual clock and deterministic entropy.
 pub struct World {
     now_ms: AtomicU64,
     drawn: AtomicU64,
@@ -68,7 +68,7 @@ impl Entropy for World {
     }
 }
 
-/// When an injected error strikes.
+/// Whether an injected error occurs before or after the command is committed.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Strike {
     Before,
@@ -82,20 +82,20 @@ struct Group {
     time_ms: u64,
     submit_errors: VecDeque<(Strike, ShardError)>,
     query_error: Option<ShardError>,
-    /// It has no leader; replicas answer with what is so many ms old.
+    /// If set, the shard has no leader and local reads report this age.
     silent_for_ms: Option<u64>,
-    /// What replicas have that are behind their leader.
+    /// If set, local reads see this stale state.
     behind: Option<Memory>,
 }
 
-/// All shards.
+/// The state of all shards.
 pub struct Groups {
     map: Arc<ShardMap>,
     groups: Mutex<BTreeMap<ShardId, Group>>,
     touched: watch::Sender<u64>,
-    /// Whether the account's outbox is performed at once.
+    /// Whether outbox effects are delivered immediately.
     settles: Mutex<bool>,
-    /// Steps that accounts on their way may still take.
+    /// Remaining budget of account migration steps.
     steps: Mutex<usize>,
 }
 
@@ -112,7 +112,7 @@ impl Groups {
         })
     }
 
-    /// Gives every region the keys that it wants, as the directory's leader would.
+    /// Publishes each region's keys, as the directory shard's leader would.
     pub fn make_keys(&self) {
         let vault = OpenVault::default();
         for (region, named) in (0..).map(RegionIndex).zip(&self.map.regions) {
@@ -124,7 +124,7 @@ impl Groups {
         }
     }
 
-    /// Has four nodes announce themselves, a to d, which are in the regions by turns.
+    /// Registers [`NODES`], assigned to the regions round-robin.
     fn announce_nodes(&self) {
         for (id, name) in (0..).zip(NODES) {
             let site = Site { region: RegionIndex(id % 3), zone: String::new() };
@@ -134,7 +134,6 @@ impl Groups {
         }
     }
 
-    /// As the directory has them.
     pub fn region_keys(&self) -> RegionKeys {
         match self.groups.lock().unwrap()[&self.map.directory[0]].memory.records.get(&Key::RegionKeys) {
             Some(Record::RegionKeys(keys)) => keys.clone(),
@@ -142,14 +141,14 @@ impl Groups {
         }
     }
 
-    /// What whoever leads this shard has of its region's keys.
+    /// The ticket keys that this shard's leader would hold.
     fn keys_of(&self, shard: ShardId) -> TicketKeys {
         let (keys, region) = (self.region_keys(), self.region_of(shard));
         let opened = keys.of(Purpose::Ticket, region).map(|key| TicketKey(key.sealed.as_slice().try_into().unwrap()));
         TicketKeys::new(keys.active(Purpose::Ticket, region).map(|key| key.id), opened)
     }
 
-    /// The first ref of a ticket.
+    /// A ticket's first QR reference.
     pub fn reference(&self, ticket: &TicketId) -> Vec<u8> {
         let (shard, key) = (self.ticket_shard(ticket), Key::Ticket(*ticket));
         let found = self.groups.lock().unwrap()[&shard].memory.records.get(&key).cloned();
@@ -170,7 +169,7 @@ impl Groups {
         self.map.region(name).unwrap()
     }
 
-    /// The shard's idle clock goes on, as if others had been heard of all the while.
+    /// Advances the shard's idle clock, as if other sessions had stayed active.
     pub fn idle_for(&self, shard: ShardId, ms: u64) {
         let mut groups = self.groups.lock().unwrap();
         if let Some(Record::Shard(clock)) = groups.get_mut(&shard).unwrap().memory.records.get_mut(&Key::Shard) {
@@ -182,7 +181,7 @@ impl Groups {
         self.map.ticket(ticket).unwrap()
     }
 
-    /// Every record of every shard.
+    /// Copies every record of every shard.
     pub fn picture(&self) -> Vec<(ShardId, Memory)> {
         self.groups.lock().unwrap().iter().map(|(id, group)| (*id, group.memory.clone())).collect()
     }
@@ -191,7 +190,7 @@ impl Groups {
         self.map.shards().into_iter().map(|(id, _)| id).collect()
     }
 
-    /// All shards as they were `then`, in the next incarnation: what a recovery leaves that has lost everything since.
+    /// Simulates a disaster recovery: restores `snapshot` and starts the next incarnation.
     pub fn recover(&self, then: Vec<(ShardId, Memory)>) {
         let mut groups = self.groups.lock().unwrap();
         for (shard, mut memory) in then {
@@ -225,24 +224,24 @@ impl Groups {
         self.groups.lock().unwrap().get_mut(&shard).unwrap().query_error = error;
     }
 
-    /// The shard loses its leader, of whom its replicas have not heard for so long, or has one again.
+    /// Makes the shard leaderless, with local reads of age `for_ms`. `None` restores the leader.
     pub fn silence(&self, shard: ShardId, for_ms: Option<u64>) {
         self.groups.lock().unwrap().get_mut(&shard).unwrap().silent_for_ms = for_ms;
     }
 
-    /// From here on the shard's replicas hear nothing new, but for its leader.
+    /// Freezes the state that local reads see. Linearizable reads still see new writes.
     pub fn keep_behind(&self, shard: ShardId) {
         let mut groups = self.groups.lock().unwrap();
         let group = groups.get_mut(&shard).unwrap();
         group.behind = Some(group.memory.clone());
     }
 
-    /// What the shard's leader proposes by itself.
+    /// Proposes a command as the shard's leader.
     pub fn by_leader(&self, shard: ShardId, command: Command) -> Committed {
         self.propose(shard, 0, vec![by_cluster(command)]).remove(0)
     }
 
-    /// Leaves a stub of this tombstone, as 90 days do.
+    /// Reduces a tombstone to a stub, as happens after 90 days.
     pub fn age(&self, account: &AccountId, session: &SessionId) {
         let shard = self.home(account);
         let (whole, stub) = (Key::Tombstone(account.clone(), *session), Key::Stub(account.clone(), *session));
@@ -259,7 +258,7 @@ impl Groups {
         }
     }
 
-    /// Moves shard time everywhere and expires what is due, as leaders would.
+    /// Advances shard time on all shards and expires due tickets, as leaders would.
     pub fn advance(&self, ms: u64) {
         for shard in self.all() {
             let mut left_ms = ms;
@@ -307,7 +306,7 @@ impl Groups {
         committed
     }
 
-    /// The account's shard; the directory's where there is no such account, which takes no notice.
+    /// The account's shard. For an unknown account, the directory shard, which ignores the command.
     fn home(&self, account: &AccountId) -> ShardId {
         let directory = self.map.directory(account).unwrap();
         let groups = self.groups.lock().unwrap();
@@ -317,13 +316,13 @@ impl Groups {
         }
     }
 
-    /// Accounts that move take so many steps more and wait there. Until this is called nothing keeps them.
+    /// Lets account migrations run `steps` more steps and then pause. They are unlimited by default.
     pub fn move_by(&self, steps: usize) {
         *self.steps.lock().unwrap() = steps;
         self.perform();
     }
 
-    /// Takes an account to its new home, as the leader of its old one would. True if nothing is left to do.
+    /// Runs an account migration, as the source shard's leader would. Returns true once it is complete.
     fn see_off(&self, shard: ShardId, account: &AccountId, home_epoch: u64) -> bool {
         loop {
             let left = {
@@ -346,7 +345,7 @@ impl Groups {
         }
     }
 
-    /// What leaders do with their outboxes.
+    /// Delivers all outbox effects, as leaders would.
     fn perform(&self) {
         if !*self.settles.lock().unwrap() {
             return;
@@ -396,7 +395,7 @@ fn by_cluster(command: Command) -> Envelope {
     Envelope { request: RequestId([0; 16]), policy_version: 0, proven: Proven::Cluster, command }
 }
 
-/// Keys that lie open, each made from its number. Nodes seal theirs.
+/// A vault with deterministic, unencrypted keys.
 #[derive(Default)]
 pub struct OpenVault(AtomicU64);
 
@@ -414,7 +413,7 @@ impl Vault for OpenVault {
     }
 }
 
-/// What nodes serve, with keys to sign tokens.
+/// The public services, with token signing keys.
 pub fn routes(shards: Arc<dyn Shards>, seen: Arc<Seen>, env: &Env) -> tonic::service::Routes {
     routes_with(Arc::new(OpenVault::default()), shards, seen, env)
 }
@@ -425,7 +424,7 @@ fn routes_with(vault: Arc<dyn Vault>, shards: Arc<dyn Shards>, seen: Arc<Seen>, 
     services_within(shards, seen, env.clone(), signing, Bounds::default())
 }
 
-/// The shards as one node sees them.
+/// One node's view of the shards.
 pub struct MemoryShards {
     groups: Arc<Groups>,
     region: RegionIndex,
@@ -552,7 +551,7 @@ impl Shards for MemoryShards {
     }
 }
 
-/// Records the points that were reached.
+/// Records the failpoints reached.
 #[derive(Default)]
 pub struct Seen(pub Mutex<Vec<&'static str>>);
 
@@ -565,7 +564,7 @@ impl Points for Seen {
 
 type Accepting = mpsc::UnboundedSender<Stream>;
 
-/// Connections that never leave the process.
+/// An in-process network.
 #[derive(Default)]
 struct Wires(Arc<Mutex<BTreeMap<String, Accepting>>>);
 
@@ -598,14 +597,14 @@ impl Net for Wires {
     }
 }
 
-/// Three frontends in three regions over the same shards.
+/// One frontend in each of three regions, plus [`OPS`], all sharing the same shards.
 pub struct Cluster {
     pub groups: Arc<Groups>,
     pub seen: Arc<Seen>,
     pub env: Env,
     world: Arc<World>,
     pub net: Arc<dyn Net>,
-    /// How often each method was called.
+    /// Call counts by method.
     calls: Arc<Mutex<BTreeMap<String, usize>>>,
     servers: BTreeMap<&'static str, tokio::task::JoinHandle<()>>,
 }
@@ -624,7 +623,7 @@ impl Cluster {
             let vault: Arc<dyn Vault> = if is_ops { Arc::new(NoVault) } else { Arc::new(OpenVault::default()) };
             let mut routes = routes_with(vault, shards, seen.clone(), &env);
             if is_ops {
-                // What a certificate would have shown.
+                // Stands in for the identity from a client certificate.
                 let caller = Caller { role: Role::Operator, name: "root".into() };
                 let known = tower::util::MapRequestLayer::new(move |mut request: http::Request<_>| {
                     request.extensions_mut().insert(caller.clone());
@@ -649,18 +648,18 @@ impl Cluster {
         Self { groups, seen, env, world, net, calls, servers }
     }
 
-    /// How often this method was called, whatever came of it.
+    /// The number of calls to `method`, including failed ones.
     pub fn calls(&self, method: &str) -> usize {
         self.calls.lock().unwrap().get(method).copied().unwrap_or_default()
     }
 
-    /// A client of these regions' nodes, in that order.
+    /// A client that tries these regions' nodes in order.
     pub fn client(&self, regions: &[&str]) -> Client {
         let addresses: Vec<_> = regions.iter().map(|r| (*r).to_owned()).collect();
         Client::connect(self.net.clone(), &addresses).unwrap()
     }
 
-    /// A bare connection, for requests that are made by hand.
+    /// A raw channel, for hand-built requests.
     pub fn channel(&self, region: &str) -> tonic::transport::Channel {
         kindred_wire::net::channel(self.net.clone(), region).unwrap()
     }
@@ -677,7 +676,7 @@ impl Cluster {
         Device::new(&self.env.random(), CLUSTER)
     }
 
-    /// Moves all clocks.
+    /// Advances the node clock and shard time.
     pub fn advance(&self, ms: u64) {
         self.world.now_ms.fetch_add(ms, Ordering::SeqCst);
         self.groups.advance(ms);
@@ -690,7 +689,7 @@ impl Cluster {
         client.register(&self.device(), &account, &about, home, self.request()).await.unwrap().0
     }
 
-    /// Opens in `region` and has `phone` scan what the QR code says.
+    /// Opens a ticket in `region` and scans it with `phone`.
     pub async fn scanned(&self, region: &str, phone: &mut Member) -> (Device, Approve) {
         let (client, device) = (self.client(&[region]), self.device());
         let opened = client.open(&device, &Requester::default(), self.request()).await.unwrap();
@@ -701,7 +700,7 @@ impl Cluster {
         (device, Approve { ticket: qr.ticket().unwrap(), device_key: qr.device_key, replaces: None, envelope })
     }
 
-    /// Links one companion through `region`.
+    /// Links a companion whose ticket is opened in `region`.
     pub async fn linked(&self, region: &str, phone: &mut Member) -> (Member, Receipt) {
         let (device, what) = self.scanned(region, phone).await;
         let receipt = self.client(&["west"]).approve(phone, &what, self.request()).await.unwrap();
