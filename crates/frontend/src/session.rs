@@ -21,7 +21,8 @@ use crate::suspensions::{Unlinked, without_request};
 use crate::{validate, watch_account};
 
 /// Advice for the user of a suspended session.
-const SUSPENDED: &str = "keep the credentials and wait: the owner unlinked this device while the account's home region was unreachable";
+const SUSPENDED: &str = "keep the credentials and wait: the owner unlinked this device \
+    while the account's home region was unreachable";
 
 #[tonic::async_trait]
 impl pb::session_server::Session for Front {
