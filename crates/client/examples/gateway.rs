@@ -1,8 +1,8 @@
-//! A gateway in ten lines: each token on standard input is a device that connects. Says whose session it is, or why not; and when
-//! another gateway has taken the device over.
+//! A minimal gateway. It treats each token on standard input as a connecting device, prints the verdict, and reports
+//! when another gateway takes the connection over.
 //!
-//! With `kindred dev` running, and KINDRED_ADDRESS and KINDRED_TLS as it prints them:
-//! `(kindred token --keys laptop.json; cat) | cargo run --example gateway`, and then the same in another terminal.
+//! Start `kindred dev` and set `KINDRED_ADDRESS` and `KINDRED_TLS` as it prints them. Then run this in two terminals:
+//! `(kindred token --keys laptop.json; cat) | cargo run --example gateway`
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,30 +27,30 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let token = token?;
         match gateway.check(token.trim()) {
             Verdict::Valid(session) => {
-                println!("let in: {}, session {}", session.account, session.id);
+                println!("accepted: {}, session {}", session.account, session.id);
                 tokio::spawn(connected(gateway.clone(), token));
             }
-            Verdict::SignedOut(ended) => println!("signed out, {}: link anew", ended.reason.as_str_name()),
-            other => println!("not now, and keep what you have: {other:?}"),
+            Verdict::SignedOut(ended) => println!("signed out ({}): link the device again", ended.reason.as_str_name()),
+            other => println!("not accepted, keep the credentials: {other:?}"),
         }
     }
     Ok(())
 }
 
-/// Sees to it that the device is connected here and nowhere else, for as long as it is.
+/// Registers the device's connection and waits until it must close.
 async fn connected(gateway: Gateway, token: String) {
     let mut connection = loop {
         match gateway.connect(token.trim(), 0).await {
             Ok(connection) => break connection,
-            // Nobody can say just now who has the device. It was let in all the same, and is asked about again.
+            // No node is reachable. The device stays accepted, and registration is retried.
             Err(error) if error.status().is_some_and(|status| status.code() == tonic::Code::Unavailable) => {
                 tokio::time::sleep(Duration::from_secs(5)).await;
             }
-            Err(error) => return println!("no connection: {error}"),
+            Err(error) => return println!("cannot register the connection: {error}"),
         }
     };
     match connection.lost().await {
-        Lost::Replaced { gateway, .. } => println!("{gateway} has it now; the session goes on"),
-        Lost::SignedOut(ended) => println!("signed out, {}", ended.reason.as_str_name()),
+        Lost::Replaced { gateway, .. } => println!("connection taken over by {gateway}; the session is still valid"),
+        Lost::SignedOut(ended) => println!("signed out ({})", ended.reason.as_str_name()),
     }
 }

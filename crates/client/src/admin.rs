@@ -1,4 +1,4 @@
-//! Whole accounts out of a cluster and into one; for operators.
+//! Operator calls that export, import and sweep accounts.
 
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::admin_client::AdminClient;
@@ -6,10 +6,10 @@ use tonic::{Status, Streaming};
 
 use crate::{Client, Error};
 
-/// Largest message of an export.
+/// Maximum size of one export message.
 const EXPORT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// An export that goes on through another node where one fails.
+/// An account export that resumes on another node after a failure.
 pub struct AccountExport {
     client: Client,
     after: Option<pb::Cursor>,
@@ -19,18 +19,18 @@ pub struct AccountExport {
 }
 
 impl Client {
-    /// All accounts behind a place; all there are if none is given.
+    /// Exports all accounts after the cursor, or from the start if there is none.
     pub fn export_accounts(&self, after: Option<pb::Cursor>) -> AccountExport {
         AccountExport { client: self.clone(), after, stream: None, node: 0, failures: 0 }
     }
 
-    /// Installs accounts that are not there. The same items with the same request ids may be sent again.
+    /// Imports accounts that do not exist yet. Safe to retry with the same items and request ids.
     pub async fn import_accounts(&self, items: Vec<pb::ImportItem>) -> Result<pb::ImportAccountsReply, Error> {
         let message = pb::ImportAccountsRequest { items };
         self.call(message, async |c, r| AdminClient::new(c).import_accounts(r).await).await
     }
 
-    /// Does what is due for sessions of which nobody hears, at most [`kindred_core::limits::SWEEP_MAX`] of them. May be repeated.
+    /// Applies the next idle-expiry step, if due, to up to [`kindred_core::limits::SWEEP_MAX`] sessions. Safe to retry.
     pub async fn sweep_sessions(&self, sessions: Vec<pb::NamedSession>) -> Result<pb::SweepSessionsReply, Error> {
         let message = pb::SweepSessionsRequest { sessions };
         self.call(message, async |c, r| AdminClient::new(c).sweep_sessions(r).await).await
@@ -38,7 +38,7 @@ impl Client {
 }
 
 impl AccountExport {
-    /// The next accounts; `None` once all have been told. Safe to cancel.
+    /// Returns the next batch of accounts, or `None` at the end. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<pb::ExportAccountsReply>, Error> {
         loop {
             let step = match &mut self.stream {

@@ -1,4 +1,4 @@
-//! Every call. Each takes its request id from the caller, who keeps it until the call is answered.
+//! The main account, pairing and session calls. The caller supplies the request id and reuses it until it has a reply.
 
 use kindred_core::arguments;
 use kindred_core::canonical::sha256;
@@ -18,10 +18,10 @@ use crate::device::ticket_of;
 use crate::nonces::Topic;
 use crate::{Client, Device, Error, Member, signed};
 
-/// What the owner says yes to.
+/// The link that the account's owner approves.
 #[derive(Clone, Debug)]
 pub struct Approve {
-    /// The ticket.
+    /// The scanned ticket.
     pub ticket: TicketId,
     /// The companion's key as read from the QR code.
     pub device_key: DeviceKey,
@@ -32,7 +32,7 @@ pub struct Approve {
 }
 
 impl Client {
-    /// What must be known before anything can be signed. A device asks once, then trusts only that cluster.
+    /// Fetches the cluster id, which every signature covers. A device should fetch it once and then pin it.
     pub async fn cluster(&self) -> Result<(ClusterId, account::GetClusterReply), Error> {
         let request = account::GetClusterRequest {};
         let reply = self.call(request, async |c, r| AccountClient::new(c).get_cluster(r).await).await?;
@@ -68,7 +68,7 @@ impl Client {
         Ok((member, reply))
     }
 
-    /// The account, linearizably.
+    /// Reads an account linearizably.
     pub async fn account(&self, id: &AccountId, home_region: &str) -> Result<account::GetAccountReply, Error> {
         let message = account::GetAccountRequest { account: raw(id.as_bytes()), home_region: home_region.to_owned() };
         self.call(message, async |c, r| AccountClient::new(c).get_account(r).await).await
@@ -95,7 +95,8 @@ impl Client {
         Ok(reply)
     }
 
-    /// Scans a ref. Takes the current auth_epoch into `member`; if the one it had was old, signs again, once.
+    /// Scans a ticket reference and stores the current `auth_epoch` in `member`. If the stored epoch was stale, signs
+    /// again and retries once.
     pub async fn scan(
         &self,
         member: &mut Member,
@@ -123,19 +124,19 @@ impl Client {
         Ok(reply)
     }
 
-    /// The signed call that approves a scanned ticket: built once, it may be sent any number of times.
+    /// Builds a signed approval for a scanned ticket. It can be sent any number of times.
     pub fn approval(&self, member: &Member, what: &Approve, request: RequestId) -> pairing::ApproveTicketRequest {
         approving(member, what, None, request)
     }
 
-    /// Sends a signed approval; the receipt is the same however often. It cannot be signed again here: where the nonce has
-    /// grown old, NONCE_STALE is returned.
+    /// Sends a signed approval. Every retry returns the same receipt. Fails with NONCE_STALE if the nonce has expired,
+    /// because this method cannot sign again.
     pub async fn send_approval(&self, message: pairing::ApproveTicketRequest) -> Result<Receipt, Error> {
         let reply = self.approved(message).await?.into_inner();
         Ok(convert::receipt_in(reply.receipt)?)
     }
 
-    /// With the approvals of whoever else has one just now.
+    /// Sends the approval, batched with any concurrent ones.
     async fn approved(
         &self,
         message: pairing::ApproveTicketRequest,
@@ -143,7 +144,7 @@ impl Client {
         self.insisted(|at, channel| self.together[at].approve(channel, message.clone())).await
     }
 
-    /// Approves a scanned ticket. Many approvals at the same time, of whatever accounts, share a stream.
+    /// Approves a scanned ticket. Concurrent approvals share one stream, even across accounts.
     pub async fn approve(&self, member: &Member, what: &Approve, request: RequestId) -> Result<Receipt, Error> {
         self.approve_as(member, what, None, request).await
     }
@@ -175,7 +176,7 @@ impl Client {
         self.signed(&by, message, async |c, r| PairingClient::new(c).deny_ticket(r).await).await
     }
 
-    /// Gives up a ticket of `device`.
+    /// Cancels a ticket that `device` opened.
     pub async fn cancel(
         &self,
         device: &Device,
@@ -190,12 +191,12 @@ impl Client {
         self.signed(&by, message, async |c, r| PairingClient::new(c).cancel_ticket(r).await).await
     }
 
-    /// Asks about a session.
+    /// Validates a session or token at a node.
     pub async fn validate(&self, message: session::ValidateRequest) -> Result<session::ValidateReply, Error> {
         self.call(message, async |c, r| SessionClient::new(c).validate(r).await).await
     }
 
-    /// Asks about up to 512 sessions at once. Verdicts come without the sessions' records.
+    /// Validates up to 512 sessions at once. The verdicts omit the session records.
     pub async fn validate_many(
         &self,
         message: session::ValidateStreamRequest,
@@ -208,13 +209,13 @@ impl Client {
         self.call(message, ask).await
     }
 
-    /// All live sessions.
+    /// Lists the account's live sessions.
     pub async fn sessions(&self, id: &AccountId, home_region: &str) -> Result<session::ListSessionsReply, Error> {
         let message = session::ListSessionsRequest { account: raw(id.as_bytes()), home_region: home_region.to_owned() };
         self.call(message, async |c, r| SessionClient::new(c).list_sessions(r).await).await
     }
 
-    /// Ends `target`.
+    /// Ends the session `target`.
     pub async fn unlink(
         &self,
         member: &Member,
@@ -231,13 +232,14 @@ impl Client {
         self.signed(&[member.signing()], message, async |c, r| SessionClient::new(c).unlink(r).await).await
     }
 
-    /// Ends the session that this token is of. A token that is not good is PROOF_INVALID.
+    /// Ends the token's session. Fails with PROOF_INVALID if the token is invalid.
     pub async fn unlink_by_token(&self, token: &str) -> Result<session::UnlinkReply, Error> {
         let message = session::UnlinkRequest { token: token.to_owned(), ..session::UnlinkRequest::default() };
         self.call(message, async |c, r| SessionClient::new(c).unlink(r).await).await
     }
 
-    /// Ends all sessions but `member`'s, which takes the new auth_epoch.
+    /// Ends all companions except `member`, and stores the new `auth_epoch` in it. If `member` is a companion, pinned
+    /// companions also stay.
     pub async fn unlink_others(
         &self,
         member: &mut Member,
@@ -255,14 +257,14 @@ impl Client {
         Ok(reply)
     }
 
-    /// How a session ended, or that it has not.
+    /// Returns why a session ended, or that it is still live.
     pub async fn why(
         &self,
         id: &AccountId,
         which: Which,
         home_region: &str,
     ) -> Result<session::WhySignedOutReply, Error> {
-        // A token says itself whose it is.
+        // A token contains its account.
         let account = if matches!(which, Which::Token(_)) { bytes::Bytes::new() } else { raw(id.as_bytes()) };
         let home_region = home_region.to_owned();
         let message = session::WhySignedOutRequest { account, which: Some(which), home_region };
@@ -270,7 +272,7 @@ impl Client {
     }
 }
 
-/// The signed call, with the number that the owner has compared if there is one.
+/// Builds the signed approval, including the match number if the owner compared one.
 pub(crate) fn approving(
     member: &Member,
     what: &Approve,

@@ -1,8 +1,8 @@
-//! A session set as a client holds it, checked change by change: every version one above the last, every digest following
-//! from the one before, every change fitting the sessions held. What does not is refused with the reason, and the view
-//! stays as it was.
+//! A client's verified copy of a session set. Each change must have the next version, extend the digest chain and be
+//! consistent with the current sessions. Otherwise it is rejected and the view stays unchanged.
 //!
-//! The chain is in docs/encoding.md. Whoever keeps a [`View`] across calls notices a cluster that lost or altered history.
+//! A client that keeps a [`View`] across calls detects a cluster that has lost or altered history. The digest chain is
+//! specified in `docs/reference/encoding.md`.
 
 use std::collections::BTreeMap;
 
@@ -14,69 +14,63 @@ use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::reconcile_reply::Result as Reconciled;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 
-/// Why an answer cannot follow from what is held.
+/// Why a reply is inconsistent with a [`View`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Broken {
-    /// The set is told as of a version that is older than the one held.
+    /// The reply has an older version than the view.
     #[error("set_version went back from {held} to {told}")]
     WentBack {
-        /// Held.
+        /// The view's version.
         held: u64,
-        /// Told.
+        /// The reply's version.
         told: u64,
     },
-    /// A change is not the next one.
-    #[error("change {told} was told, {expected} is next")]
+    /// The reply skips or repeats a version.
+    #[error("received set_version {told}, expected {expected}")]
     Gap {
-        /// The version that is next.
+        /// The expected version.
         expected: u64,
-        /// The version that was told.
+        /// The received version.
         told: u64,
     },
-    /// The digest told is not the one that follows, or not the one held for the same version.
-    #[error("the digest of set_version {version} is {told}, and must be {expected}")]
+    /// The digest does not extend the chain, or differs from the view's at the same version.
+    #[error("the digest of set_version {version} is {told}, expected {expected}")]
     OtherDigest {
-        /// Of which version.
+        /// The version with the wrong digest.
         version: u64,
-        /// What follows from what is held.
+        /// The digest computed from the view.
         expected: Digest,
-        /// What was told.
+        /// The received digest.
         told: Digest,
     },
-    /// A change ends a session that is not held, adds one that is, or a list of the same version has other sessions.
-    #[error("session {session} does not fit the sessions of set_version {version}")]
+    /// A change ends an unknown session or adds a known one, or a list differs from the view at the same version.
+    #[error("session {session} is inconsistent with the session set at set_version {version}")]
     OtherSessions {
-        /// Of which version.
+        /// The version of the change or list.
         version: u64,
-        /// Which session.
+        /// The inconsistent session.
         session: SessionId,
     },
-    /// A change that changes nothing.
-    #[error("change {version} is empty")]
+    /// A change adds and ends no session.
+    #[error("the change to set_version {version} is empty")]
     Empty {
-        /// Of which version.
+        /// The version of the change.
         version: u64,
     },
-    /// The answer does not decode.
+    /// The reply cannot be decoded.
     #[error(transparent)]
     Malformed(#[from] Invalid),
 }
 
-/// The digest after a change, from the change alone: what `change.digest` has to be.
-///
-/// # Errors
-/// If the change does not decode.
+/// Computes the value that `change.digest` must have. Fails if the change cannot be decoded.
 pub fn follows(before: &Digest, change: &pb::SetChange) -> Decoded<Digest> {
     let added = change.added.iter().map(added).collect::<Decoded<Vec<_>>>()?;
     let ended = change.ended.iter().map(ended).collect::<Decoded<Vec<_>>>()?;
     Ok(digest::next_of(before, change.version, added, ended))
 }
 
-/// The digest after all of these changes, which must follow `(version, digest)` without a gap.
-///
-/// # Errors
-/// [`Broken::Gap`], [`Broken::OtherDigest`], [`Broken::Empty`] or [`Broken::Malformed`], for the first change that does
-/// not follow.
+/// Verifies that `changes` extend the chain from `(version, digest)`, and returns the final version and digest. Fails
+/// at the first change that is out of sequence, empty, malformed or has the wrong digest.
 pub fn verify(version: u64, digest: &Digest, changes: &[pb::SetChange]) -> Result<(u64, Digest), Broken> {
     changes.iter().try_fold((version, *digest), |(version, digest), change| {
         if Some(change.version) != version.checked_add(1) {
@@ -94,7 +88,7 @@ pub fn verify(version: u64, digest: &Digest, changes: &[pb::SetChange]) -> Resul
     })
 }
 
-/// What a client holds of a session set.
+/// A client's copy of one account's session set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct View {
     account: AccountId,
@@ -104,12 +98,12 @@ pub struct View {
 }
 
 impl View {
-    /// The set of an account before its first change. Only a view that began here is verified from end to end.
+    /// The empty set at version 0. Only a view that starts here is verified end to end.
     pub fn empty(account: &AccountId) -> Self {
         Self { account: account.clone(), version: 0, digest: digest::empty(account), sessions: BTreeMap::new() }
     }
 
-    /// What was held before, from the caller's own store.
+    /// Restores a view that the caller has stored.
     pub fn held(account: &AccountId, version: u64, digest: Digest, sessions: BTreeMap<SessionId, u64>) -> Self {
         Self { account: account.clone(), version, digest, sessions }
     }
@@ -119,37 +113,34 @@ impl View {
         &self.account
     }
 
-    /// Version of the set held.
+    /// The view's `set_version`.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Its digest.
+    /// The chain digest at that version.
     pub fn digest(&self) -> &Digest {
         &self.digest
     }
 
-    /// Its sessions with their numbers.
+    /// The live sessions, each with its `seq`.
     pub fn sessions(&self) -> &BTreeMap<SessionId, u64> {
         &self.sessions
     }
 
-    /// As it is asked about with a digest.
+    /// The view as a `Reconcile` argument, identified by its digest.
     pub fn by_digest(&self) -> Believed {
         Believed { set_version: self.version, set: Set::Digest(self.digest) }
     }
 
-    /// As it is asked about with a list, in order of seq.
+    /// The view as a `Reconcile` argument, listing its sessions in `seq` order.
     pub fn by_list(&self) -> Believed {
         let mut sessions: Vec<_> = self.sessions.iter().map(|(id, seq)| (*id, *seq)).collect();
         sessions.sort_by_key(|(_, seq)| *seq);
         Believed { set_version: self.version, set: Set::Sessions(sessions) }
     }
 
-    /// Takes in changes; none of them if one does not follow.
-    ///
-    /// # Errors
-    /// As [`verify`], and [`Broken::OtherSessions`].
+    /// Applies all changes or none. Fails like [`verify`], or with [`ChainError::OtherSessions`].
     pub fn advance(&mut self, changes: &[pb::SetChange]) -> Result<(), Broken> {
         let (version, digest) = verify(self.version, &self.digest, changes)?;
         let mut sessions = self.sessions.clone();
@@ -170,10 +161,8 @@ impl View {
         Ok(())
     }
 
-    /// Takes in the set as a whole. An older one is refused; of the same version it must be the very same.
-    ///
-    /// # Errors
-    /// [`Broken::WentBack`], [`Broken::OtherDigest`], [`Broken::OtherSessions`] or [`Broken::Malformed`].
+    /// Replaces the view with a snapshot. Fails if the snapshot is malformed, is older than the view, or differs from
+    /// it at the same version.
     pub fn replace(&mut self, snapshot: &pb::Snapshot) -> Result<(), Broken> {
         let digest = convert::digest(&snapshot.set_digest, "set_digest")?;
         let sessions = pairs(&snapshot.sessions)?;
@@ -187,10 +176,7 @@ impl View {
         Ok(())
     }
 
-    /// Takes in an event of a watch.
-    ///
-    /// # Errors
-    /// As [`Self::advance`] and [`Self::replace`]; a heartbeat must tell what is held.
+    /// Applies a watch event with [`Self::advance`] or [`Self::replace`]. A heartbeat must match the view.
     pub fn event(&mut self, event: &Event) -> Result<(), Broken> {
         match event {
             Event::Change(change) => self.advance(std::slice::from_ref(change)),
@@ -206,7 +192,7 @@ impl View {
         }
     }
 
-    /// What changes records leaves the set as it is.
+    /// A record update must not change the membership.
     fn records(&self, records: &pb::Records) -> Result<(), Broken> {
         if records.set_version != self.version {
             return Err(Broken::Gap { expected: self.version, told: records.set_version });
@@ -217,10 +203,7 @@ impl View {
         }
     }
 
-    /// Takes in a list.
-    ///
-    /// # Errors
-    /// As [`Self::replace`].
+    /// Applies a `ListSessions` reply with [`Self::replace`].
     pub fn list(&mut self, list: &pb::ListSessionsReply) -> Result<(), Broken> {
         self.replace(&pb::Snapshot {
             sessions: list.sessions.clone(),
@@ -229,11 +212,9 @@ impl View {
         })
     }
 
-    /// Takes in what Reconcile has answered to this view: changes or a snapshot, if it is behind. DIVERGED changes nothing
-    /// here: to believe the cluster's set instead is a decision ([`Self::adopt`]).
-    ///
-    /// # Errors
-    /// As [`Self::advance`] and [`Self::replace`], and if IN_SYNC is told of another set than is held.
+    /// Applies the `Reconcile` reply for this view: changes or a snapshot if the view is behind. Fails if the result
+    /// does not match the reply's version and digest. DIVERGED leaves the view unchanged; call [`Self::adopt`] to
+    /// accept the cluster's set.
     pub fn reconciled(&mut self, reply: &pb::ReconcileReply) -> Result<(), Broken> {
         let digest = convert::digest(&reply.set_digest, "set_digest")?;
         let mut next = self.clone();
@@ -251,10 +232,8 @@ impl View {
         Ok(())
     }
 
-    /// Believes a snapshot whatever is held: for a person who has looked at what differs.
-    ///
-    /// # Errors
-    /// If it does not decode.
+    /// Replaces the view without verification, for use after a person has reviewed the differences. Fails only if the
+    /// snapshot cannot be decoded.
     pub fn adopt(&mut self, snapshot: &pb::Snapshot) -> Decoded<()> {
         let (digest, sessions) = (convert::digest(&snapshot.set_digest, "set_digest")?, pairs(&snapshot.sessions)?);
         (self.version, self.digest, self.sessions) = (snapshot.set_version, digest, sessions);
@@ -288,7 +267,7 @@ fn added(session: &pb::SessionRecord) -> Decoded<(SessionId, u64, DeviceKey)> {
     Ok((id, session.seq, convert::device_key(&session.device_key, "added.device_key")?))
 }
 
-/// The number of the reason on the wire is its number in the chain, also of one that this version has no name for.
+/// Uses the reason's wire number, so that reasons unknown to this release hash correctly.
 fn ended(tombstone: &pb::Tombstone) -> Decoded<(SessionId, u64, u64)> {
     let session = tombstone.session.as_ref().ok_or(Invalid("ended.session"))?;
     let reason = u64::try_from(tombstone.reason).map_err(|_| Invalid("ended.reason"))?;

@@ -20,7 +20,7 @@ fn tombstone(n: u8) -> pb::Tombstone {
     pb::Tombstone { session: Some(session(n)), reason, ..pb::Tombstone::default() }
 }
 
-/// Changes that add and end these sessions, each with the digest that follows.
+/// Builds a correctly chained change for each `(added, ended)` pair.
 fn history(steps: &[(&[u8], &[u8])]) -> Vec<pb::SetChange> {
     let (mut digest, mut changes) = (digest::empty(&ann()), Vec::new());
     for ((added, ended), version) in steps.iter().zip(1..) {
@@ -71,14 +71,14 @@ fn an_untouched_history_leads_to_the_set() {
 fn a_change_that_was_tampered_with_is_refused_whatever_was_changed_in_it() {
     type Tamper = fn(&mut pb::SetChange);
     let tampers: [(&str, Tamper); 9] = [
-        ("id of who came", |c| c.added[0].session = raw(&[9; 16])),
-        ("number of who came", |c| c.added[0].seq = 9),
-        ("key of who came", |c| c.added[0].device_key = raw(&[9; 32])),
-        ("nobody came", |c| c.added.clear()),
-        ("another came", |c| c.added.push(session(9))),
-        ("number of who left", |c| c.ended[0].session.as_mut().unwrap().seq = 9),
-        ("why it left", |c| c.ended[0].reason = pb::EndReason::AdminRevoked.into()),
-        ("nobody left", |c| c.ended.clear()),
+        ("added session id", |c| c.added[0].session = raw(&[9; 16])),
+        ("added session seq", |c| c.added[0].seq = 9),
+        ("added device key", |c| c.added[0].device_key = raw(&[9; 32])),
+        ("addition dropped", |c| c.added.clear()),
+        ("extra addition", |c| c.added.push(session(9))),
+        ("ended session seq", |c| c.ended[0].session.as_mut().unwrap().seq = 9),
+        ("end reason", |c| c.ended[0].reason = pb::EndReason::AdminRevoked.into()),
+        ("end dropped", |c| c.ended.clear()),
         ("digest", |c| c.digest = raw(&[9; 32])),
     ];
     for (what, tamper) in tampers {
@@ -86,7 +86,7 @@ fn a_change_that_was_tampered_with_is_refused_whatever_was_changed_in_it() {
         tamper(&mut changes[2]);
         let broken = held.advance(&changes[1..]).unwrap_err();
         assert!(matches!(broken, Broken::OtherDigest { version: 3, .. }), "{what}: {broken}");
-        assert_eq!(held, view(1), "{what}: the view stays as it was");
+        assert_eq!(held, view(1), "{what}: the view must not change");
     }
 }
 
@@ -103,7 +103,7 @@ fn a_gap_a_repeat_and_an_empty_change_are_refused() {
 
 #[test]
 fn a_lawful_chain_over_unlawful_sessions_is_refused_too() {
-    // The digests follow, but the session that ends was never there, or the one that comes is there already.
+    // The digests are correct, but a change ends an unknown session or adds a known one.
     let (absent, twice) = (history(&[(&[1], &[]), (&[], &[7])]), history(&[(&[1], &[]), (&[1], &[])]));
     for (changes, session) in [(absent, 7), (twice, 1)] {
         let broken = View::empty(&ann()).advance(&changes).unwrap_err();
@@ -145,7 +145,7 @@ fn reconcile_brings_a_view_forward_only_by_what_follows_from_it() {
         held.reconciled(&good).unwrap();
         assert_eq!(held, view(4));
     }
-    // Told to be in sync with what it is not, or given too little.
+    // A false IN_SYNC, and incomplete changes.
     for bad in [reply(Reconciled::InSync(pb::InSync {})), behind(&four()[2..3], None), behind(&[], None)] {
         let mut held = view(2);
         assert!(held.reconciled(&bad).is_err());
@@ -154,7 +154,7 @@ fn reconcile_brings_a_view_forward_only_by_what_follows_from_it() {
     let mut held = view(2);
     let diverged = pb::Diverged { snapshot: Some(snapshot(&view(4))), ..pb::Diverged::default() };
     held.reconciled(&reply(Reconciled::Diverged(diverged.clone()))).unwrap();
-    assert_eq!(held, view(2), "to believe the cluster is a decision");
+    assert_eq!(held, view(2), "DIVERGED must not change the view");
     held.adopt(&diverged.snapshot.unwrap()).unwrap();
     assert_eq!(held, view(4));
 }

@@ -1,4 +1,5 @@
-//! Pairing by a code that is typed: the companion opens for an account, the phone types, both compare a number.
+//! Pairing by typed code: the companion opens a ticket for an account, the owner types its code on the primary and
+//! compares a match number on both screens.
 
 use kindred_core::arguments;
 use kindred_core::code::{Code, MatchNumber};
@@ -14,7 +15,7 @@ use crate::nonces::Topic;
 use crate::{Approve, Client, Device, Error, Member};
 
 impl Client {
-    /// Opens a ticket of `device` that is found by its code, on a phone of `account`.
+    /// Opens a ticket for `device` that the primary of `account` looks up by a typed code.
     pub async fn open_code(
         &self,
         device: &Device,
@@ -38,9 +39,9 @@ impl Client {
         Ok(reply)
     }
 
-    /// Types a code. Takes the current auth_epoch into `member`; if the one it had was old, signs again, once. A wrong code
-    /// is CODE_MISMATCH with the tries that are left; the next try needs a new request id. A try with an old nonce is signed
-    /// again too, and does not count.
+    /// Submits a typed code and stores the current `auth_epoch` in `member`. If the stored epoch was stale, signs again
+    /// and retries once. A wrong code fails with CODE_MISMATCH and the number of attempts left; the next attempt needs
+    /// a new request id. Signing again after a stale nonce does not use up an attempt.
     pub async fn scan_code(
         &self,
         member: &mut Member,
@@ -72,7 +73,7 @@ impl Client {
         Ok(reply)
     }
 
-    /// The signed call that approves a scanned ticket whose number the owner has compared on both screens.
+    /// Builds a signed approval that includes the match number the owner compared on both screens.
     pub fn approval_with_number(
         &self,
         member: &Member,
@@ -83,7 +84,7 @@ impl Client {
         approving(member, what, Some(number), request)
     }
 
-    /// Approves a scanned ticket whose number the owner has compared on both screens.
+    /// Approves a scanned ticket with the match number the owner compared on both screens.
     pub async fn approve_with_number(
         &self,
         member: &Member,

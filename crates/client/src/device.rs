@@ -1,4 +1,4 @@
-//! Device keys: what is signed, and with what. The encodings are in docs/encoding.md.
+//! Device keys and the signatures made with them. The encodings are specified in `docs/reference/encoding.md`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,13 +14,13 @@ use kindred_wire::pb::session::v1 as pb;
 
 use crate::nonces::{Nonces, Topic};
 
-/// A fresh request id.
+/// Generates a random request id.
 pub fn request_id(env: &Env) -> RequestId {
     RequestId(env.random())
 }
 
-/// One installation: its key, the cluster that it trusts, and the nonces that it was given; clones share those. No Debug:
-/// the key is a secret.
+/// One app installation: its signing key, the cluster it trusts, and its server nonces, which clones share. It does not
+/// implement `Debug`, because the key is secret.
 #[derive(Clone)]
 pub struct Device {
     key: SigningKey,
@@ -28,7 +28,7 @@ pub struct Device {
     nonces: Nonces,
 }
 
-/// A device that signs a call, and what about: where the nonce is taken from, and the next one put.
+/// The signer of a call, and the topic under which the call's nonce is read and the next one stored.
 pub(crate) struct Signing<'a> {
     pub(crate) device: &'a Device,
     pub(crate) topic: Topic,
@@ -41,7 +41,7 @@ impl Signing<'_> {
 }
 
 impl Device {
-    /// From a seed of 32 random bytes.
+    /// Derives the key from a seed of 32 random bytes.
     pub fn new(seed: &[u8; 32], cluster: ClusterId) -> Self {
         Self { key: SigningKey::from_bytes(seed), cluster, nonces: Nonces::default() }
     }
@@ -51,22 +51,22 @@ impl Device {
         DeviceKey(self.key.verifying_key().to_bytes())
     }
 
-    /// The cluster that its signatures are for.
+    /// The cluster that the signatures are valid for.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// Signs an Open.
+    /// Signs an `OpenTicket` request.
     pub fn sign_open(&self, request: RequestId, requester: &Requester) -> pb::DeviceProof {
         self.sign_alone(&Topic::Opening, arguments::METHOD_OPEN, request, &arguments::open(&self.key(), requester))
     }
 
-    /// Signs a Watch; it opens the envelope.
+    /// Signs a `WatchTicket` request, which gives the watch access to the envelope.
     pub fn sign_watch(&self, request: RequestId, ticket: &TicketId) -> pb::DeviceProof {
         self.sign_alone(&Topic::Ticket(*ticket), arguments::METHOD_WATCH, request, &arguments::watch(ticket))
     }
 
-    /// Signs a Cancel.
+    /// Signs a `CancelTicket` request.
     pub fn sign_cancel(&self, request: RequestId, ticket: &TicketId) -> pb::DeviceProof {
         self.sign_alone(&Topic::Ticket(*ticket), arguments::METHOD_CANCEL, request, &arguments::cancel(ticket))
     }
@@ -82,8 +82,8 @@ impl Device {
         self.sign_possession(arguments::METHOD_REGISTER, request, account, &hash)
     }
 
-    /// Signs as a key that has no session in `account` yet: a registration, or the key that a call of `method` with these
-    /// arguments brings in.
+    /// Proves possession of a key that has no session in `account` yet: in a registration, or as the new key in a call
+    /// of `method` whose arguments hash to `hash`.
     pub fn sign_possession(
         &self,
         method: &str,
@@ -99,12 +99,11 @@ impl Device {
         self.sign(method, unsigned(None, None, request, 0, self.nonces.get(topic)), hash)
     }
 
-    /// The nonce for what was asked about `topic`, which led to this ticket, is good for what comes next about it.
+    /// Copies the nonce of `topic` to the ticket that its call produced, for the next call about that ticket.
     pub(crate) fn about_ticket(&self, topic: &Topic, ticket: &TicketId) {
         self.nonces.put(&Topic::Ticket(*ticket), &self.nonces.get(topic));
     }
 
-    /// It signs about this.
     pub(crate) fn signing(&self, topic: Topic) -> Signing<'_> {
         Signing { device: self, topic }
     }
@@ -129,33 +128,33 @@ fn unsigned(
     DeviceProof { account, session, request, auth_epoch, nonce, signature: Signature([0; 64]) }
 }
 
-/// A device with a session.
+/// A device together with its session.
 #[derive(Clone)]
 pub struct Member {
-    /// Its key.
+    /// The device's key and nonces.
     pub device: Device,
     /// The account.
     pub account: AccountId,
-    /// Its session.
+    /// The device's session.
     pub session: SessionId,
-    /// The account's auth_epoch as it knows it.
+    /// The account's `auth_epoch` as last seen by this device.
     pub auth_epoch: u64,
-    /// Name of the account's home region; empty if it does not know.
+    /// The name of the account's home region; empty if unknown.
     pub home_region: String,
 }
 
 impl Member {
-    /// Signs a call of `method` ([`kindred_core::arguments`]) with these arguments, about its account.
+    /// Signs a call of `method` on this device's account. `arguments` is the hash of the request's arguments.
     pub fn sign(&self, method: &str, request: RequestId, arguments: &Digest) -> pb::DeviceProof {
         self.sign_about(&Topic::Account(self.account.clone()), method, request, arguments)
     }
 
-    /// Signs a Deny.
+    /// Signs a `DenyTicket` request.
     pub fn sign_deny(&self, request: RequestId, ticket: &TicketId) -> pb::DeviceProof {
         self.sign_about(&Topic::Ticket(*ticket), arguments::METHOD_DENY, request, &arguments::deny(ticket))
     }
 
-    /// Signs a Scan by a code.
+    /// Signs a `ScanTicket` request for a typed code.
     pub fn sign_scan_code(&self, request: RequestId, code: &Code) -> pb::DeviceProof {
         let topic = Topic::Typing(self.account.clone());
         self.sign_about(&topic, arguments::METHOD_SCAN, request, &arguments::scan_code(code))
@@ -167,29 +166,28 @@ impl Member {
         self.device.sign(method, proof, arguments)
     }
 
-    /// It signs about its account.
     pub(crate) fn signing(&self) -> Signing<'_> {
         self.device.signing(Topic::Account(self.account.clone()))
     }
 
-    /// Signs a Scan.
+    /// Signs a `ScanTicket` request for a QR reference.
     pub fn sign_scan(&self, request: RequestId, reference: &[u8]) -> pb::DeviceProof {
         let topic = Topic::Ticket(ticket_of(reference));
         self.sign_about(&topic, arguments::METHOD_SCAN, request, &arguments::scan(reference))
     }
 
-    /// Signs the approval itself; everything but the signature must be set.
+    /// Signs an approval. All its other fields must be set.
     pub fn sign_approval(&self, mut approval: Approval) -> Approval {
         approval.signature = self.device.signature(&approval_bytes(&self.device.cluster, &approval));
         approval
     }
 
-    /// Signs the call that carries a signed approval.
+    /// Signs the `ApproveTicket` request that carries a signed approval.
     pub fn sign_approve(&self, request: RequestId, approval: &Approval) -> pb::DeviceProof {
         self.sign_approve_with(request, approval, None)
     }
 
-    /// Signs the call that carries a signed approval, and the number that the owner has confirmed.
+    /// Like [`Self::sign_approve`], and also covers the match number that the owner confirmed.
     pub fn sign_approve_with(
         &self,
         request: RequestId,
@@ -201,24 +199,24 @@ impl Member {
     }
 }
 
-/// The ticket that a ref is of; of zeros if it is too short to name one.
+/// The ticket id in a reference; all zeros if the reference is too short.
 pub(crate) fn ticket_of(reference: &[u8]) -> TicketId {
     reference.get(..TicketId::LEN).and_then(TicketId::from_slice).unwrap_or(TicketId([0; TicketId::LEN]))
 }
 
-/// What a QR code says.
+/// The contents of a pairing QR code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Qr {
-    /// The ref.
+    /// The ticket reference to scan.
     pub reference: Vec<u8>,
-    /// The companion's key; the one that the phone approves.
+    /// The companion's key, which the primary approves.
     pub device_key: DeviceKey,
     /// Name of the ticket's region.
     pub region: String,
 }
 
 impl Qr {
-    /// Reads `kindred://link/1?r=…&k=…&g=…`; `None` for anything else. Unknown parameters are passed over.
+    /// Parses `kindred://link/1?r=…&k=…&g=…`, ignoring unknown parameters. Returns `None` for anything else.
     pub fn parse(payload: &str) -> Option<Self> {
         let query = payload.trim().strip_prefix("kindred://link/1?")?;
         let field = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
@@ -227,7 +225,7 @@ impl Qr {
         Some(Self { reference, device_key, region: field("g").unwrap_or_default().to_owned() })
     }
 
-    /// The ticket that the ref is of.
+    /// The ticket id in the reference.
     pub fn ticket(&self) -> Option<TicketId> {
         TicketId::from_slice(self.reference.get(..TicketId::LEN)?)
     }

@@ -1,17 +1,16 @@
-//! The real clock and the real entropy, for every program that calls Kindred, nodes included. The only place outside
-//! simulations where either is taken.
+//! The system clock and entropy source. Outside simulations, nodes and clients read both only through this module.
 
 use std::sync::Arc;
 
 use kindred_core::env::{Clock, Entropy, Env};
 use rand::TryRng as _;
 
-/// Time and chance of this machine.
+/// Returns an [`Env`] backed by the operating system.
 pub fn real() -> Env {
     Env { clock: Arc::new(Machine(start())), entropy: Arc::new(Os) }
 }
 
-#[allow(clippy::disallowed_methods)] // the seam itself
+#[allow(clippy::disallowed_methods)] // the one permitted use of the system clock
 fn start() -> std::time::Instant {
     std::time::Instant::now()
 }
@@ -19,12 +18,12 @@ fn start() -> std::time::Instant {
 struct Machine(std::time::Instant);
 
 impl Clock for Machine {
-    #[allow(clippy::disallowed_methods)] // the seam itself
+    #[allow(clippy::disallowed_methods)] // the one permitted use of the system clock
     fn monotonic_ms(&self) -> u64 {
         u64::try_from(self.0.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    #[allow(clippy::disallowed_methods)] // the seam itself
+    #[allow(clippy::disallowed_methods)] // the one permitted use of the system clock
     fn wall_ms(&self) -> u64 {
         let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         since.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
@@ -36,8 +35,8 @@ struct Os;
 impl Entropy for Os {
     fn fill(&self, bytes: &mut [u8]) {
         if let Err(error) = rand::rngs::SysRng.try_fill_bytes(bytes) {
-            // Ids and keys from a broken source would be worse than no service.
-            eprintln!("kindred: the operating system gives no entropy: {error}");
+            // Predictable ids and keys would be worse than an outage.
+            eprintln!("kindred: cannot read entropy from the operating system: {error}");
             std::process::abort();
         }
     }

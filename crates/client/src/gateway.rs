@@ -1,16 +1,17 @@
-//! A gateway that checks tokens by itself: without asking anybody, in microseconds, whatever is down.
+//! Local token validation for gateways. A check takes microseconds, makes no network call and keeps working while the
+//! cluster is down.
 //!
 //! ```text
-//!   token ─► seen before? ─no─► verify ─► revoked? ─► out of time? ─► Verdict
-//!                                 ▲          ▲             ▲
-//!   GetKeys ─► keys ──────────────┘          │             │ up to when no revocation is missing
-//!   Revocations/Watch ─► sessions that ended ┴─────────────┘
+//!   token ─► cached? ─no─► verify ─► revoked? ─► expired? ─► Verdict
+//!                            ▲          ▲           ▲
+//!   GetKeys ─► keys ─────────┘          │           │ time up to which the set is complete
+//!   Revocations/Watch ─► revocation set ┴───────────┘
 //! ```
 //!
-//! The verdicts are the table of docs/tokens.md. **Invariant:** [`Verdict::SignedOut`] comes from a revocation or a tombstone that
-//! names exactly this session, and from nothing else; what is missing, old or broken makes a doubt.
+//! The verdicts are specified in `docs/reference/tokens.md`. **Invariant:** only a revocation or tombstone that names
+//! exactly this session yields [`Verdict::SignedOut`]. Missing, stale or corrupt data never does.
 //!
-//! Reading order: [`Gateway`], [`Verdict`], `knowledge`, `revoked`, `marks`, `keys`, `tokens`, `tag`, `fetch`, `stored`, `reminders`; [`Connection`].
+//! Start with [`Gateway`], [`Verdict`] and [`Connection`]. The decision logic is in `state`.
 
 mod connections;
 mod fetch;
@@ -54,44 +55,43 @@ use crate::{Client, Error, Patience};
 pub use connections::{Connection, Lost};
 pub use verdict::{Session, SignedOut, Verdict};
 
-/// Between two looks at the keys. They are published an hour ahead at the least, and heartbeats tell of a change.
+/// Key refresh interval. Keys are published at least an hour before use, and heartbeats announce changes.
 const KEYS_EVERY: Duration = Duration::from_secs(5 * 60);
-/// The same where tokens come whose key is not there: whoever invents keys causes no more than this.
+/// Minimum interval between refreshes triggered by unknown key ids, which bounds the load that forged tokens cause.
 pub(crate) const KEYS_COOL_DOWN: Duration = Duration::from_secs(30);
-/// The same where no node has answered, or none with the latest ones.
+/// Retry interval if no node replied or none had the latest keys.
 const KEYS_AGAIN: Duration = Duration::from_secs(1);
-/// How patient one look at the keys is.
 const KEYS_PATIENCE: Patience = Patience {
     attempts: 4,
     attempt: Duration::from_secs(5),
     pause: Duration::from_millis(50),
     pause_max: Duration::from_secs(1),
 };
-/// Between two writings of the file.
+/// Interval between writes of the state file.
 const SAVE_EVERY: Duration = Duration::from_secs(60);
-/// Tokens about which nodes are asked at the same time.
+/// Maximum concurrent [`Gateway::confirm`] calls.
 const CONFIRMS_MAX: usize = 256;
-/// A node has so long to confirm one, other nodes and attempts included.
+/// Deadline for [`Gateway::confirm`] and [`Gateway::connect`], including retries.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
-/// When to ask again where there is no saying.
+/// The retry hint in [`Verdict::Undetermined`].
 pub(crate) const RETRY_AFTER_MS: u64 = 1_000;
 
-/// How a gateway checks.
+/// Configuration of a [`Gateway`].
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// What it calls itself where devices are connected to it, 1 to 64 bytes and no other gateway's; a random name if there is
-    /// none.
+    /// The name recorded with this gateway's device connections: 1 to 64 bytes and unique among gateways. Defaults to a
+    /// random name.
     pub name: Option<String>,
-    /// Where what it knows of this cluster outlives the process, so that it can begin while no node answers; none for
-    /// nowhere.
+    /// The file in which keys and revocations are persisted, so that the gateway can start while no node is reachable.
+    /// Use one file per cluster. `None` disables persistence.
     pub file: Option<PathBuf>,
-    /// For how long sessions go on while no node answers; [`FAILSTATIC_MAX`] at most.
+    /// How long sessions stay valid while no node is reachable. Capped at [`FAILSTATIC_MAX`].
     pub failstatic: Duration,
-    /// Sessions whose tokens are remembered once they are verified; each takes 128 bytes at most.
+    /// Capacity of the verified-token cache, in sessions. Each takes at most 128 bytes.
     pub tokens_max: usize,
 }
 
-/// Longest [`Options::failstatic`]: nodes keep revocations for so long beyond the life of a token.
+/// Maximum [`Options::failstatic`]. Nodes retain revocations for this long beyond a token's lifetime.
 pub const FAILSTATIC_MAX: Duration = Duration::from_millis(FAILSTATIC_MS_MAX);
 
 impl Default for Options {
@@ -100,7 +100,7 @@ impl Default for Options {
     }
 }
 
-/// Checks tokens, and follows keys and revocations until its last clone is dropped.
+/// Checks tokens locally. Background tasks keep its keys and revocations current until the last clone is dropped.
 #[derive(Clone)]
 pub struct Gateway {
     knowledge: Arc<Knowledge>,
@@ -111,35 +111,36 @@ pub struct Gateway {
     _tasks: Arc<JoinSet<()>>,
 }
 
-/// How well a gateway knows what it has to know.
+/// The freshness and size of a gateway's local state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// It has keys and revocations that are not too old; else every verdict on a good token is [`Verdict::Undetermined`].
+    /// The gateway has keys and sufficiently recent revocations. If false, valid tokens get [`Verdict::Undetermined`].
     pub is_ready: bool,
-    /// For how long revocations may have been missed; none if they were never complete.
+    /// How long ago the revocation set was last known to be complete; `None` if it never was.
     pub age_ms: Option<u64>,
-    /// The same of each shard.
+    /// The same age per shard.
     pub shards: Vec<(u32, Option<u64>)>,
-    /// Version of the keys; 0 for none.
+    /// Version of the key set; 0 if there is none.
     pub key_set_version: u64,
-    /// Sessions that have ended.
+    /// Number of revoked sessions.
     pub revoked: usize,
-    /// Tokens that are remembered.
+    /// Number of cached tokens.
     pub tokens: usize,
-    /// How far the wall clock here is ahead of the nodes', to the second; it decides nothing while one answers.
+    /// How far the local wall clock is ahead of the nodes', with one-second precision. It affects no verdict while a
+    /// node is reachable.
     pub clock_ahead_ms: i64,
 }
 
 impl Gateway {
-    /// Begins with what the file has, and follows the cluster of `client` from there. An error if the file is there and cannot
-    /// be read; one that is damaged counts as none.
+    /// Loads the state file and starts following the cluster. Fails if the file exists but cannot be read. A corrupt
+    /// file is logged and ignored.
     pub fn start(client: &Client, env: &Env, options: Options) -> io::Result<Self> {
         let failstatic_ms = u64::try_from(options.failstatic.min(FAILSTATIC_MAX).as_millis()).unwrap_or(u64::MAX);
         let knowledge = Arc::new(Knowledge::new(env.clone(), failstatic_ms, options.tokens_max));
         if let Some(path) = &options.file {
             match stored::read(&knowledge, path) {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    tracing::warn!(%error, path = %path.display(), "this gateway begins without what it knew");
+                    tracing::warn!(%error, path = %path.display(), "ignoring corrupt gateway state file; starting with empty state");
                 }
                 read => read?,
             }
@@ -155,26 +156,26 @@ impl Gateway {
         Ok(Self { knowledge, client, options, confirms, connections, _tasks: Arc::new(tasks) })
     }
 
-    /// Waits until there are keys and revocations, from nodes or from the file.
+    /// Waits until the gateway has keys and revocations, from a node or from the state file.
     pub async fn ready(&self) {
-        // The other end is in `self`.
+        // Cannot fail: `self` owns the sender.
         let _ = self.knowledge.is_ready().wait_for(|is_ready| *is_ready).await;
     }
 
-    /// The verdict on a token, at once. That an account is locked nobody tells gateways, so it is [`Verdict::Suspended`] only where its
-    /// owner has unlinked the session while the account's home did not answer.
+    /// Checks a token locally. Gateways are not notified of account locks, so this returns [`Verdict::Suspended`] only
+    /// for a session that was unlinked while its home region was unreachable.
     pub fn check(&self, token: &str) -> Verdict {
         self.knowledge.check(token, None)
     }
 
-    /// The same for a device that has proved this key.
+    /// Like [`Self::check`], and also requires the token to be bound to `holder`, a key the device has proved it holds.
     pub fn check_held(&self, token: &str, holder: &DeviceKey) -> Verdict {
         self.knowledge.check(token, Some(holder))
     }
 
-    /// Asks a node about the session of a token that is good here, and keeps in mind if it has ended. Within two seconds:
-    /// where no node answers, or too many are asked just now, it is [`Verdict::Undetermined`], and [`Self::check`] still
-    /// has an answer.
+    /// Verifies the token locally, then validates its session at a node and records a sign-out. Returns within two
+    /// seconds. If no node replies or too many confirmations are in flight, the verdict is [`Verdict::Undetermined`],
+    /// and the caller can fall back to [`Self::check`].
     pub async fn confirm(&self, token: &str, level: pb::Level) -> Verdict {
         let session = match self.knowledge.session(token) {
             Ok(session) => session,
@@ -185,7 +186,7 @@ impl Gateway {
         let question = pb::ValidateRequest { token: token.to_owned(), level: level.into(), ..Default::default() };
         let Ok(Ok(reply)) = timeout(CONFIRM_WITHIN, self.client.validate(question)).await else { return doubt };
         match reply.verdict {
-            // A replica that is behind takes no end back.
+            // A lagging replica must not override a known revocation.
             Some(Told::Valid(_)) => self.knowledge.denied(&session.id).unwrap_or(Verdict::Valid(session)),
             Some(Told::SignedOut(told)) => match tombstone(told.tombstone.as_ref(), &session.id) {
                 Some(ended) => {
@@ -202,16 +203,17 @@ impl Gateway {
         }
     }
 
-    /// Tells the cluster that the device with this token is connected here. Ask it beside [`Self::check`], which decides alone
-    /// whether to let the device in: while no node answers there are no connections to speak of, and sessions go on.
+    /// Registers the token's device as connected to this gateway. Only [`Self::check`] decides whether to accept the
+    /// device: while no node is reachable, registration fails but sessions stay valid.
     ///
-    /// `continues` is [`Connection::number`] of the connection that this one goes on with, and 0 for one that somebody has asked for:
-    /// that takes over from whichever there is. Who goes on with a connection that was taken over is refused with
-    /// CONNECTION_REPLACED and must not try again by itself. Within two seconds, like [`Self::confirm`]; where that brings no answer it
-    /// is UNAVAILABLE. Then ask again a little later, with the same `continues` and for as long as the device is here: until it has
-    /// a connection nobody learns here that another gateway has taken over.
+    /// `continues` is the [`Connection::number`] that an automatic reconnect resumes. Pass 0 for a connection that the
+    /// user requested, which takes over from any existing one. Resuming a connection that was taken over fails with
+    /// CONNECTION_REPLACED, and the device must not retry automatically.
+    ///
+    /// Fails with UNAVAILABLE if no node replies within two seconds. Keep retrying with the same `continues` while the
+    /// device is connected: until registration succeeds, this gateway cannot detect a takeover.
     pub async fn connect(&self, token: &str, continues: u64) -> Result<Connection, Error> {
-        let nobody = || Error::from(Failed::unavailable("no node says just now who has the device"));
+        let nobody = || Error::from(Failed::unavailable("cannot register the connection: no node is reachable; retry later"));
         let session = match self.knowledge.session(token) {
             Ok(session) => session,
             Err(Verdict::Undetermined { .. }) => return Err(nobody()),
@@ -219,12 +221,12 @@ impl Gateway {
         };
         let acquired = self.connections.acquire(&self.client, &session, token, continues);
         let connection = timeout(CONFIRM_WITHIN, acquired).await.unwrap_or_else(|_| Err(nobody()))?;
-        // It may have ended before anybody knew that its device is here.
+        // The revocation may have arrived before the connection was registered.
         self.connections.end(self.knowledge.ended(&session.id).into_iter().collect());
         Ok(connection)
     }
 
-    /// How well it knows what it has to know.
+    /// Reports the freshness and size of the local state.
     pub fn status(&self) -> Status {
         let now_ms = self.knowledge.now_ms();
         let revoked = self.knowledge.revoked();
@@ -240,13 +242,13 @@ impl Gateway {
         }
     }
 
-    /// Writes the file now; once a minute that is done by itself.
+    /// Writes the state file now. The gateway also does this once a minute.
     pub async fn save(&self) -> io::Result<()> {
         save(&self.knowledge, &self.options).await
     }
 }
 
-/// What a tombstone says, if it is that of this session.
+/// Converts the tombstone if it belongs to session `id`.
 fn tombstone(told: Option<&pb::Tombstone>, id: &SessionId) -> Option<SignedOut> {
     let record = told?.session.as_ref().filter(|record| record.session == id.as_bytes())?;
     let (reason, log_index) = (told?.reason(), told?.log_index);
@@ -270,12 +272,12 @@ async fn keep_saved(knowledge: Arc<Knowledge>, options: Arc<Options>) {
     loop {
         sleep(SAVE_EVERY).await;
         if let Err(error) = save(&knowledge, &options).await {
-            tracing::warn!(%error, "what this gateway knows was not written to its file; the file of before stays");
+            tracing::warn!(%error, "cannot write the gateway state file; keeping the previous one");
         }
     }
 }
 
-/// Fetches the keys: every few minutes; when a later set is told of; and when tokens come whose key is not there.
+/// Refreshes the keys periodically, when a heartbeat announces a newer set, and when a token has an unknown key id.
 async fn follow_keys(knowledge: Arc<Knowledge>, client: Client) {
     loop {
         let begun = Instant::now();

@@ -1,16 +1,16 @@
-//! A client of Kindred: device keys that prove and approve, every call with retries, and watches that resume.
+//! The Rust client for Kindred: request signing, calls with retries, resumable watches and local token validation for
+//! gateways.
 //!
 //! ```text
-//!   Device / Member ─sign─► Client ─► node a ┐ UNAVAILABLE, OUTCOME_UNKNOWN: the same request id,
-//!                                  ─► node b ┘ the next node, after a pause; bounded
+//!   Device / LinkedDevice ─sign─► Client ─► node a ┐ on UNAVAILABLE or OUTCOME_UNKNOWN: back off, then
+//!                                        ─► node b ┘ retry on the next node with the same request id
 //! ```
 //!
-//! Owns: signing, retrying, resuming, and what a gateway can tell by itself. Must not know: what the answers are used for.
-//! **Invariant:** one call is one request id and one set of arguments, however many attempts it takes; it is signed anew only
-//! where the cluster asks for another nonce.
+//! The crate must not know what an application does with the replies. **Invariant:** all attempts of a call use the
+//! same request id and arguments. A request is signed again only if the cluster asks for a new nonce.
 //!
-//! Reading order: [`device`], [`Client`], `retries`, [`together`], [`watch`], [`chain`], [`tokens`], [`revocations`], [`gateway`];
-//! [`env`] is for programs.
+//! Start with [`device`] and [`Client`]. [`watch`] and [`chain`] follow a session set, and [`tokens`] renews tokens.
+//! Gateways use [`gateway`], which builds on [`revocations`]. [`mod@env`] provides the system clock and entropy.
 
 mod admin;
 #[cfg(test)]
@@ -61,34 +61,34 @@ pub use device::{Device, Member, Qr, request_id};
 pub use gateway::{Gateway, Verdict};
 pub use operator::Operator;
 
-/// A call is signed again so often, at most: once for the nonce, and once more if the first was another shard's, because
-/// the home region that it named was not the account's.
+/// How often a call is signed again: once for a fresh nonce, and once more if that nonce came from the wrong shard
+/// because the request named the wrong home region.
 const RESIGNS_MAX: u32 = 2;
 
-/// Why a call gave no answer.
+/// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// Refused, or still failing after the last attempt.
+    /// The cluster refused the call, or the last attempt failed.
     #[error("{}: {}", self.reason().map_or("no reason", Reason::name), .0.message())]
     Status(Box<Status>),
-    /// An answer that does not decode.
+    /// The reply cannot be decoded.
     #[error(transparent)]
     Malformed(#[from] Invalid),
-    /// An address that is none.
+    /// An address is invalid.
     #[error("cannot connect: {0}")]
     Address(#[from] tonic::transport::Error),
     /// A client needs at least one address.
-    #[error("no address given")]
+    #[error("no node address given; pass at least one host:port")]
     NoAddress,
 }
 
 impl Error {
-    /// Why it was refused; `None` if nobody said.
+    /// The cluster's reason for the failure; `None` if the status carries none.
     pub fn reason(&self) -> Option<Reason> {
         self.status().and_then(Reason::of)
     }
 
-    /// The status as received.
+    /// The gRPC status, if the error is one.
     pub fn status(&self) -> Option<&Status> {
         match self {
             Self::Status(status) => Some(status),
@@ -96,7 +96,7 @@ impl Error {
         }
     }
 
-    /// A number that the refusal carries, `auth_epoch` of EPOCH_CHANGED, say.
+    /// A numeric field of the error's metadata, such as `auth_epoch` for EPOCH_CHANGED.
     pub fn number(&self, key: &str) -> Option<u64> {
         self.status().and_then(|status| metadata(status).get(key)?.parse().ok())
     }
@@ -108,17 +108,17 @@ impl From<Status> for Error {
     }
 }
 
-/// How patient a client is.
+/// Attempts, timeout and backoff for each call.
 #[derive(Debug, Clone, Copy)]
 pub struct Patience {
-    /// Most attempts at one call.
+    /// Maximum attempts per call.
     pub attempts: u32,
-    /// One attempt may take this long; then the outcome counts as unknown.
+    /// Timeout per attempt. After it, the outcome is unknown.
     pub attempt: Duration,
-    /// First pause; doubled after each round over all nodes, up to [`Self::pause_max`] unless the answer says better. By chance, each pause takes up to half as
-    /// long again.
+    /// Initial backoff. It doubles after each pass over all nodes, and a retry hint from the server overrides it. The
+    /// result is capped at [`Self::pause_max`], then gets up to 50% jitter.
     pub pause: Duration,
-    /// Longest pause, before chance.
+    /// Maximum backoff, before jitter.
     pub pause_max: Duration,
 }
 
@@ -133,13 +133,15 @@ impl Default for Patience {
     }
 }
 
-/// Calls any of several nodes. A clone shares connections, and a budget: all clones together try again 1,024 times, and from then
-/// on 10 times a second and once for every tenth call that is answered. Beyond that the first failure is the answer; the same
-/// request id may be used later.
+/// A client that fails over between nodes.
+///
+/// Clones share their connections and a retry budget. The budget holds up to 1,024 retries and refills by 10 per second
+/// and by one per ten successful calls. When it is empty, a call returns its first failure; the caller can retry later
+/// with the same request id.
 #[derive(Clone)]
 pub struct Client {
     channels: Vec<Calls>,
-    /// Approvals on their way to each of them.
+    /// One per node.
     together: Arc<[Together]>,
     preferred: Arc<AtomicUsize>,
     patience: Patience,
@@ -147,7 +149,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client of the nodes at `addresses` (`host:port`), in order of preference. Connects when first used.
+    /// Creates a client for the nodes at `addresses` (`host:port`), in order of preference. Connects on first use.
     pub fn connect(net: Arc<dyn Net>, addresses: &[String]) -> Result<Self, Error> {
         if addresses.is_empty() {
             return Err(Error::NoAddress);
@@ -158,38 +160,38 @@ impl Client {
         Ok(Self { channels, together, preferred: Arc::default(), patience: Patience::default(), retries })
     }
 
-    /// The same client, which draws its pauses from here and begins with a full budget. For simulations, which must repeat.
+    /// Takes backoff jitter from `env` and starts a new retry budget. For deterministic simulations.
     #[must_use]
     pub fn with_env(mut self, env: &Env) -> Self {
         self.retries = Arc::new(Retries::new(env.clone()));
         self
     }
 
-    /// The same client with other patience.
+    /// Sets the retry policy.
     #[must_use]
     pub fn with_patience(mut self, patience: Patience) -> Self {
         self.patience = patience;
         self
     }
 
-    /// The node that is asked first just now.
+    /// The currently preferred node.
     fn channel(&self) -> (usize, Calls) {
         let at = self.preferred.load(Ordering::Relaxed) % self.channels.len();
         (at, self.channels[at].clone())
     }
 
-    /// A node by number, however many there are.
+    /// The node at `number`, modulo the number of nodes.
     fn nth(&self, number: usize) -> Calls {
         self.channels[number % self.channels.len()].clone()
     }
 
-    /// Prefers the node after `failed` from now on, unless somebody has moved on already.
+    /// Prefers the node after `failed`, unless another call has already failed over.
     fn leave(&self, failed: usize) {
         let next = (failed + 1) % self.channels.len();
         let _ = self.preferred.compare_exchange(failed, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Calls until an answer, a refusal that waiting does not help, or the last attempt.
+    /// Retries until success, a non-retryable error or the last attempt.
     async fn call<Req, Rep, F>(&self, request: Req, call: impl Fn(Calls, Req) -> F) -> Result<Rep, Error>
     where
         Req: Clone,
@@ -198,8 +200,8 @@ impl Client {
         self.answered(request, &call).await.map(tonic::Response::into_inner)
     }
 
-    /// The same for a signed request: where another nonce is asked for, it is signed again with that, under the same
-    /// request id. Every reply brings the nonce for the next one.
+    /// Like [`Self::call`] for a signed request. If the cluster asks for a new nonce, signs again under the same
+    /// request id. Stores the nonce from the reply for the next call.
     async fn signed<Req, Rep, F>(
         &self,
         by: &[Signing<'_>],
@@ -225,7 +227,7 @@ impl Client {
         self.insisted(|_, channel| call(channel, request.clone())).await
     }
 
-    /// Attempts at one node after the other; each is told its number.
+    /// The retry loop. `attempt` receives the node's index and channel.
     async fn insisted<Rep, F>(&self, attempt: impl Fn(usize, Calls) -> F) -> Result<tonic::Response<Rep>, Error>
     where
         F: Future<Output = Result<tonic::Response<Rep>, Status>>,
@@ -240,7 +242,7 @@ impl Client {
                     return Ok(reply);
                 }
                 Ok(Err(status)) => status,
-                Err(_) => Status::deadline_exceeded("no answer in time"),
+                Err(_) => Status::deadline_exceeded("the attempt timed out"),
             };
             attempts += 1;
             if !may_retry(&status) || attempts >= self.patience.attempts || !self.retries.take() {
@@ -251,7 +253,8 @@ impl Client {
         }
     }
 
-    /// Pauses grow with each round over all nodes: that some are down says nothing of the next one.
+    /// Backoff grows per pass over all nodes and not per attempt, because one node being down implies nothing about the
+    /// next.
     fn pause(&self, status: &Status, attempt: u32) -> Duration {
         let rounds = attempt.saturating_sub(1) as usize / self.channels.len();
         let doubled = self.patience.pause.saturating_mul(1 << rounds.min(10));
@@ -259,7 +262,7 @@ impl Client {
     }
 }
 
-/// Signs and calls, and once more wherever another nonce is asked for.
+/// Runs `call`, which signs the request, and repeats it if the cluster asks for a new nonce.
 async fn signed<Rep, F>(by: &[Signing<'_>], call: impl Fn() -> F) -> Result<Rep, Error>
 where
     F: Future<Output = Result<tonic::Response<Rep>, Error>>,
@@ -278,7 +281,8 @@ where
                     stale += 1;
                     by.iter().for_each(|signing| signing.keep(&nonce));
                 }
-                // Who asks for yet another nonce speaks for itself: an unlink may be on its way home while another region would hold it.
+                // Not a definite refusal: an earlier attempt of an unlink may be reaching the home region while another
+                // region asks for its own nonce in order to hold it.
                 Some(_) => return Err(Status::from(Failure::new(Reason::OutcomeUnknown)).into()),
                 None => return Err(error),
             },
@@ -286,8 +290,8 @@ where
     }
 }
 
-/// True where the same signed request may be sent again. A status without a reason came from the connection, and says
-/// nothing about what happened: the request id makes another attempt safe.
+/// Whether the same signed request may be retried. A status without a reason comes from the transport and leaves the
+/// outcome unknown; the request id makes the retry safe.
 fn may_retry(status: &Status) -> bool {
     match Reason::of(status) {
         Some(reason) => matches!(reason.retry(), Retry::After | Retry::SameRequestId),

@@ -1,4 +1,4 @@
-//! The life of an account beside its links: calls of its devices.
+//! Account management calls that a device signs.
 
 use kindred_core::arguments;
 use kindred_core::id::{RequestId, SessionId};
@@ -30,7 +30,8 @@ impl Client {
         self.signed(&[member.signing()], message, async |c, r| AccountClient::new(c).set_limit(r).await).await
     }
 
-    /// Puts `device` in the place of `member`, which must be the primary; the new member, and whom it replaced.
+    /// Replaces the primary `member` with `device`. Returns the new primary and the reply, which lists the ended
+    /// sessions.
     pub async fn replace_primary(
         &self,
         member: &Member,
@@ -67,7 +68,7 @@ impl Client {
         Ok((successor, reply))
     }
 
-    /// Deletes the account, for good. Asked for by the primary.
+    /// Deletes the account permanently. `member` must be the primary.
     pub async fn delete_account(&self, member: &Member, request: RequestId) -> Result<account::DeleteReply, Error> {
         let hash = arguments::delete(&member.account);
         let message = || account::DeleteRequest {
@@ -78,7 +79,7 @@ impl Client {
         self.signed(&[member.signing()], message, async |c, r| AccountClient::new(c).delete(r).await).await
     }
 
-    /// Pins a companion, or lets it go.
+    /// Pins or unpins a companion.
     pub async fn pin(
         &self,
         member: &Member,
@@ -97,7 +98,7 @@ impl Client {
         self.signed(&[member.signing()], message, async |c, r| SessionClient::new(c).pin(r).await).await
     }
 
-    /// Gives the session of `member` the key of `device`; whoever keeps both must store the new one first.
+    /// Replaces the key of `member`'s session with that of `device`. Persist the new key before calling this.
     pub async fn rotate_key(
         &self,
         member: &Member,

@@ -1,15 +1,15 @@
-//! The nodes of a cluster, and who votes where; for operators. Each of these may be sent again.
+//! Operator calls for cluster topology. All are safe to retry.
 
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::admin_client::AdminClient;
 
 use crate::{Client, Error};
 
-/// Thousands of shards with all their members.
+/// Enough for thousands of shards with their replicas.
 const TOPOLOGY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 impl Client {
-    /// All nodes, shards and regions.
+    /// Returns all nodes, shards and regions.
     pub async fn topology(&self) -> Result<pb::GetTopologyReply, Error> {
         let message = pb::GetTopologyRequest {};
         self.call(message, async |c, r| {
@@ -18,31 +18,32 @@ impl Client {
         .await
     }
 
-    /// Says what is to become of a node. [`Self::topology`] tells how far it has come.
+    /// Sets a node's desired state. [`Self::topology`] shows the progress.
     pub async fn set_node_state(&self, node: &str, state: pb::NodeState) -> Result<(), Error> {
         let message = pb::SetNodeStateRequest { node: node.to_owned(), state: state.into() };
         self.call(message, async |c, r| AdminClient::new(c).set_node_state(r).await).await.map(drop)
     }
 
-    /// Says which nodes are to vote in a shard; none: the cluster decides.
+    /// Sets a shard's voters. An empty list returns placement to the cluster.
     pub async fn move_shard(&self, shard: u32, voters: &[String]) -> Result<(), Error> {
         let message = pb::MoveShardRequest { shard, voters: voters.to_vec() };
         self.call(message, async |c, r| AdminClient::new(c).move_shard(r).await).await.map(drop)
     }
 
-    /// Has a shard give half of its slots to a new one, or all of them `into` another. `map_epoch` is [`Self::topology`]'s.
+    /// Splits half of a shard's slots into a new shard, or merges all of them `into` another. Take `map_epoch` from
+    /// [`Self::topology`].
     pub async fn move_slots(&self, shard: u32, into: Option<u32>, map_epoch: u64) -> Result<(), Error> {
         let message = pb::MoveSlotsRequest { shard, into: into.unwrap_or_default(), map_epoch };
         self.call(message, async |c, r| AdminClient::new(c).move_slots(r).await).await.map(drop)
     }
 
-    /// Has another node lead a shard.
+    /// Transfers a shard's leadership to `node`.
     pub async fn transfer_leader(&self, shard: u32, node: &str) -> Result<(), Error> {
         let message = pb::TransferLeaderRequest { shard, node: node.to_owned() };
         self.call(message, async |c, r| AdminClient::new(c).transfer_leader(r).await).await.map(drop)
     }
 
-    /// Says how the shards of a region are placed.
+    /// Sets the failure domain to tolerate and the number of voters for a region's shards.
     pub async fn set_region_policy(&self, region: &str, survives: pb::Survival, voters: u32) -> Result<(), Error> {
         let message = pb::SetRegionPolicyRequest { region: region.to_owned(), survives: survives.into(), voters };
         self.call(message, async |c, r| AdminClient::new(c).set_region_policy(r).await).await.map(drop)

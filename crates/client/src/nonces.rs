@@ -1,27 +1,25 @@
-//! The server nonces that a device holds: the latest one for each account and ticket that it signs about.
+//! A device's cache of server nonces: the latest one per account or ticket.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kindred_core::id::{AccountId, TicketId};
 
-/// Most that a device holds; the oldest goes first. One that is missing costs a call another round trip.
+/// The oldest nonce is evicted first. A miss costs one extra round trip.
 const NONCES_MAX: usize = 64;
 
-/// What a proof is about. Nonces are per shard, and a device does not know shards.
+/// The subject of a signed call. Nonces are issued per shard, but a device does not know the shard map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Topic {
-    /// A ticket that is yet to be opened.
+    /// A ticket that is not open yet.
     Opening,
-    /// A ticket.
     Ticket(TicketId),
-    /// An account.
     Account(AccountId),
-    /// A code that is typed for an account: the ticket behind it is known to the cluster only.
+    /// A typed code for this account. Only the cluster knows its ticket.
     Typing(AccountId),
 }
 
-/// In order of arrival.
+/// Oldest first.
 type Held = VecDeque<(Topic, Vec<u8>)>;
 
 /// Shared by all clones of a device.
@@ -29,7 +27,7 @@ type Held = VecDeque<(Topic, Vec<u8>)>;
 pub(crate) struct Nonces(Arc<Mutex<Held>>);
 
 impl Nonces {
-    /// The latest one; empty if there is none, which brings one.
+    /// Empty if there is none, which makes the cluster issue one.
     pub(crate) fn get(&self, topic: &Topic) -> Vec<u8> {
         let held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         held.iter().find(|(of, _)| of == topic).map(|(_, nonce)| nonce.clone()).unwrap_or_default()

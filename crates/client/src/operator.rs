@@ -1,4 +1,4 @@
-//! Calls of an operator: it proves itself by the certificate of its connection, and signs nothing.
+//! Operator calls on one account. They are authenticated by the client certificate and not by a device signature.
 
 use kindred_core::id::{AccountId, RequestId, SessionId};
 use kindred_core::model::Device as About;
@@ -12,13 +12,13 @@ use crate::device::Signing;
 use crate::nonces::Topic;
 use crate::{Client, Device, Error, Member};
 
-/// An operator's act upon one account. The request id is kept until the act is answered.
+/// One operator action on one account. Reuse the request id until the action has a reply.
 pub struct Operator<'a> {
-    /// Connected with the operator's certificate.
+    /// A client connected with an operator certificate.
     pub client: &'a Client,
-    /// The account.
+    /// The account to act on.
     pub account: &'a AccountId,
-    /// Idempotency key of the act.
+    /// The action's idempotency key.
     pub request: RequestId,
 }
 
@@ -27,14 +27,14 @@ impl Operator<'_> {
         (raw(self.account.as_bytes()), raw(self.request.as_bytes()))
     }
 
-    /// Locks the account; auth_epoch after it.
+    /// Locks the account. The reply has the new `auth_epoch`.
     pub async fn lock(&self) -> Result<account::LockReply, Error> {
         let (account, request_id) = self.ids();
         let message = account::LockRequest { account, request_id, home_region: String::new() };
         self.client.call(message, async |c, r| AccountClient::new(c).lock(r).await).await
     }
 
-    /// Unlocks it.
+    /// Unlocks the account.
     pub async fn unlock(&self) -> Result<account::UnlockReply, Error> {
         let (account, request_id) = self.ids();
         let message = account::UnlockRequest { account, request_id, home_region: String::new() };
@@ -48,7 +48,7 @@ impl Operator<'_> {
         self.client.call(message, async |c, r| AccountClient::new(c).set_limit(r).await).await
     }
 
-    /// Puts `device` in the primary's place, or makes it the primary if there is none; `device` proves its key.
+    /// Makes `device` the primary, replacing the current one if there is one. `device` signs a proof of possession.
     pub async fn replace_primary(
         &self,
         device: &Device,
@@ -83,21 +83,21 @@ impl Operator<'_> {
         Ok((member, reply))
     }
 
-    /// Deletes the account, for good.
+    /// Deletes the account permanently.
     pub async fn delete_account(&self) -> Result<account::DeleteReply, Error> {
         let (account, request_id) = self.ids();
         let message = account::DeleteRequest { account, request_id, ..Default::default() };
         self.client.call(message, async |c, r| AccountClient::new(c).delete(r).await).await
     }
 
-    /// Has the account live in another region. [`Client::account`] tells how far it has come.
+    /// Starts migrating the account to another home region. [`Client::account`] shows the progress.
     pub async fn move_to(&self, region: &str) -> Result<(), Error> {
         let (account, request_id) = self.ids();
         let message = admin::MoveAccountRequest { account, request_id, region: region.to_owned() };
         self.client.call(message, async |c, r| AdminClient::new(c).move_account(r).await).await.map(drop)
     }
 
-    /// Pins a companion, or lets it go.
+    /// Pins or unpins a companion.
     pub async fn pin(&self, target: &SessionId, pinned: bool) -> Result<session::PinReply, Error> {
         let (account, request_id) = self.ids();
         let session = raw(target.as_bytes());
@@ -105,7 +105,7 @@ impl Operator<'_> {
         self.client.call(message, async |c, r| SessionClient::new(c).pin(r).await).await
     }
 
-    /// Ends a session; `compromised` says that its key is in other hands.
+    /// Ends a session. `compromised` records that its key is compromised.
     pub async fn unlink(&self, target: &SessionId, compromised: bool) -> Result<session::UnlinkReply, Error> {
         let (account, request_id) = self.ids();
         let session = raw(target.as_bytes());
@@ -113,7 +113,7 @@ impl Operator<'_> {
         self.client.call(message, async |c, r| SessionClient::new(c).unlink(r).await).await
     }
 
-    /// Ends all sessions but the primary's and `keep`.
+    /// Ends all sessions except the primary's and `keep`.
     pub async fn unlink_others(&self, keep: &SessionId) -> Result<session::UnlinkOthersReply, Error> {
         let (account, request_id) = self.ids();
         let keep = raw(keep.as_bytes());

@@ -1,4 +1,4 @@
-//! Reconcile: a gateway asks how a view stands, a device proves who asks, a primary signs its list.
+//! `Reconcile` calls, which compare a client's view with the session set.
 
 use kindred_core::arguments;
 use kindred_core::id::{AccountId, RequestId};
@@ -11,7 +11,7 @@ use kindred_wire::reconcile::believed;
 use crate::{Client, Error, Member};
 
 impl Client {
-    /// How a view stands to the set; as a gateway, for any account.
+    /// Compares a view with the account's session set. A gateway may call this for any account.
     pub async fn reconcile(
         &self,
         account: &AccountId,
@@ -21,8 +21,8 @@ impl Client {
         self.send_view(account, view, home_region, None).await
     }
 
-    /// The same, signed by a device of the account. A list is the primary's to sign; one that lacks a live session is
-    /// WOULD_DROP_SIBLINGS.
+    /// Like [`Self::reconcile`], signed by a device of the account. Only the primary may sign a list, and a list that
+    /// omits a live session fails with WOULD_DROP_SIBLINGS.
     pub async fn reconcile_signed(
         &self,
         member: &Member,

@@ -1,7 +1,7 @@
-//! When a call is tried again: how long after, and how often all callers of one client together.
+//! Retry budget and backoff jitter.
 //!
-//! Whoever asks again adds to the trouble of whoever could not answer. Pauses differ by chance, so that callers who failed together do
-//! not come back together; and beyond the first attempts, a client asks little more than it is answered.
+//! Retries add load to a cluster that is already failing. A token bucket keeps them to a small share of successful
+//! calls, and jitter keeps callers that failed together from retrying together.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -9,12 +9,12 @@ use std::time::Duration;
 use kindred_core::env::Env;
 use tokio::time::Instant;
 
-/// Retries that are saved up, at most, and there at the start: as many calls as one connection has under way. When its node dies, all of
-/// them go on at the next one.
+/// Capacity and initial level of the bucket. It equals the number of calls in flight on one connection, so all of them
+/// can fail over when their node dies.
 const SAVED_MAX: f64 = 1_024.0;
-/// Retries that every second brings.
+/// Refill per second.
 const PER_SECOND: f64 = 10.0;
-/// Retries that a call brings that was answered.
+/// Refill per successful call.
 const PER_ANSWER: f64 = 0.1;
 
 /// Shared by all clones of a client.
@@ -25,7 +25,7 @@ pub(crate) struct Retries {
 
 struct Saved {
     retries: f64,
-    /// Up to when seconds have brought theirs.
+    /// Time of the last refill.
     at: Instant,
 }
 
@@ -34,12 +34,11 @@ impl Retries {
         Self { env, saved: Mutex::new(Saved { retries: SAVED_MAX, at: Instant::now() }) }
     }
 
-    /// A call was answered.
     pub(crate) fn answered(&self) {
         self.saved.lock().unwrap_or_else(PoisonError::into_inner).retries += PER_ANSWER;
     }
 
-    /// Takes one; false if there is none, and then nobody is asked again.
+    /// Takes one retry from the budget. Returns false if it is empty.
     pub(crate) fn take(&self) -> bool {
         let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
@@ -52,7 +51,7 @@ impl Retries {
         is_there
     }
 
-    /// So long, and by chance up to half as long again.
+    /// Adds up to 50% random jitter.
     pub(crate) fn spread(&self, pause: Duration) -> Duration {
         const WHOLE: u32 = 1 << 16;
         let drawn = u32::from(u16::from_be_bytes(self.env.random()));
@@ -76,7 +75,7 @@ mod tests {
     use super::*;
     use crate::{Client, env};
 
-    /// Always draws this.
+    /// Entropy that always returns this byte.
     struct Drawn(u8);
 
     impl Entropy for Drawn {
@@ -97,7 +96,7 @@ mod tests {
         assert_eq!(drawing(255).spread(Duration::MAX), Duration::MAX);
     }
 
-    /// Nodes of which none can answer, and how often they were asked.
+    /// A network whose nodes all return UNAVAILABLE. Counts the requests.
     struct Broken(Arc<AtomicU64>);
 
     impl Net for Broken {

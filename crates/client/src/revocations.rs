@@ -1,12 +1,12 @@
-//! The feed of ended sessions: all shards on one stream, through one node after the other, for ever.
+//! The revocation feed: the ended sessions of all shards on one stream, which fails over between nodes indefinitely.
 //!
 //! ```text
-//!   node a ─┐  each message goes on where the last one ended    Feed ─ next ─► the gateway's set of ended sessions
-//!   node b ─┘  ◄─ applied positions, which Await counts         Feed ◄ applied ─ "refused here from now on"
+//!   node a ─┐  each message continues from the previous one     Feed ─ next ────► the gateway's revocation set
+//!   node b ─┘  ◄─ applied positions, which Await counts         Feed ◄─ applied ─ "these are now enforced"
 //! ```
 //!
-//! **Invariant:** a position moves only with what it stands for. Where a message does not follow on the last one, the feed
-//! resumes from where it is; one that comes again says nothing.
+//! **Invariant:** a position advances only together with the events that it covers. After a gap the feed reconnects
+//! from its current position. Duplicate messages are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -31,115 +31,118 @@ use crate::{Client, Error};
 
 pub use kindred_wire::pb::session::v1::{EndReason, Position};
 
-/// A stream that says nothing for so long is given up: there is something to say each second.
+/// A stream that is idle for this long is abandoned. Nodes send a heartbeat every second.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// A node whose knowledge is older than this is left for another one, but not sooner than this after it was asked; and twice as
-/// late each time that it was no better there, for then the trouble is the shard's, and others have news too.
+/// The feed fails over if a node's data is older than this, but stays on each node at least this long. That minimum
+/// doubles whenever failing over does not help, because the shard itself is then at fault and the other shards' events
+/// are still needed.
 const AGE_MS_MAX: u64 = 5_000;
-/// So often at most.
+/// Limits that doubling.
 const DOUBLED_MAX: u32 = 6;
 
-/// What a gateway's set of ended sessions hears, shard by shard.
+/// One event of the revocation feed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum News {
-    /// These sessions have ended.
+    /// Sessions have ended.
     Ended {
-        /// The shard.
+        /// The shard that owns the sessions.
         shard: u32,
-        /// In the order of its log.
+        /// The sessions, in log order.
         sessions: Vec<Ended>,
-        /// Where the feed is with them.
+        /// The feed's position after this event.
         position: Position,
     },
-    /// Part of all ended sessions that matter. It only adds: whatever is known and not named here stays.
+    /// Part of a snapshot of the shard's retained revocations. It only adds: keep known revocations that it omits.
     Snapshot {
-        /// The shard.
+        /// The shard that owns the sessions.
         shard: u32,
-        /// In the order of its log.
+        /// The sessions, in log order.
         sessions: Vec<Ended>,
-        /// Where the feed is with all parts; with the last one only.
+        /// The feed's position after the snapshot. Set only on the last part.
         position: Option<Position>,
     },
-    /// These sessions are denied for now, or no longer. Nothing has ended by that.
+    /// Suspensions were added or lifted. No session has ended.
     Suspended {
-        /// The shard.
+        /// The shard that holds the suspensions.
         shard: u32,
-        /// In the order of its log.
+        /// The suspensions, in log order.
         sessions: Vec<Suspended>,
     },
-    /// Nothing else has ended; each second. Where it stays away, nobody knows what has ended since.
+    /// A heartbeat, sent every second: no other session has ended. While heartbeats are missing, revocations may be
+    /// too.
     Alive {
-        /// The shard.
+        /// The shard that the heartbeat covers.
         shard: u32,
-        /// Since when the node may not have heard of newer ends, in ms.
+        /// The age of this information, in ms. More recent revocations may be missing.
         age_ms: u64,
-        /// Version of the public keys of tokens; 0 if the node does not know.
+        /// Version of the token-signing key set; 0 if the node does not know it.
         key_set_version: u64,
     },
 }
 
-/// A session that has ended.
+/// The revocation of one session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ended {
-    /// Exactly this one.
+    /// The session id.
     pub session: SessionId,
-    /// Its number within its account.
+    /// The session's sequence number within its account.
     pub seq: u64,
-    /// Why; unspecified if the reason is newer than this crate.
+    /// Why it ended. Unspecified if the reason is newer than this crate.
     pub reason: EndReason,
     /// Log index at which it ended.
     pub log_index: u64,
-    /// For how long this matters, in ms from now on.
+    /// How long to retain the revocation, in ms from now.
     pub keep_ms: u64,
 }
 
-/// A session that its owner has unlinked while the account's home did not answer: denied until home decides.
+/// A session that was unlinked while its home region was unreachable. It is denied until the home region decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Suspended {
-    /// Exactly this one.
+    /// The session id.
     pub session: SessionId,
-    /// For how long it has been so, in ms.
+    /// How long the session has been suspended, in ms.
     pub since_ms: u64,
-    /// For how long this counts, in ms from now on, unless it is told again; 0: this shard suspends it no more, but another one may.
+    /// How long the suspension lasts unless renewed, in ms from now. 0 lifts this shard's suspension; another shard may
+    /// still hold one.
     pub keep_ms: u64,
 }
 
 type Positions = BTreeMap<u32, Position>;
 
-/// Follows the ended sessions of all shards.
+/// Follows the revocations of all shards.
 pub struct Feed {
     client: Client,
-    /// What [`Self::next`] has handed out.
+    /// The positions of the events that [`Self::next`] has returned.
     at: Positions,
-    /// All that there are.
     shards: BTreeSet<u32>,
-    /// What the gateway has put in force.
+    /// The positions that the gateway enforces.
     applied: watch::Sender<Positions>,
-    /// Given by the first node, so that a node that has not noticed a dead stream does not count this gateway twice.
+    /// An id assigned by the first node. It keeps a node that has not noticed a dead stream from counting this gateway
+    /// twice.
     gateway: Bytes,
     stream: Option<Streaming<pb::WatchReply>>,
-    /// The message of which only the suspensions were handed out. Its position counts with the rest.
+    /// The remainder of a message whose suspensions were already returned. The position advances with the remainder.
     rest: Option<pb::WatchReply>,
-    /// Of the last message of this stream.
+    /// Sequence number of the last message on this stream.
     number: u64,
-    /// On its way, whoever drops the future that waits for it.
+    /// The stream being opened. Stored here so that cancelling [`Self::next`] does not restart it.
     opening: Option<BoxFuture<'static, Result<Streaming<pb::WatchReply>, Status>>>,
-    /// The node that is followed; the client's other calls go where they like.
+    /// The node being followed, independent of the client's preferred node.
     node: usize,
     opened_at: Instant,
     heard_at: Instant,
-    /// When there was nothing to be read for the last time: no message that has come since is older than this.
+    /// When the stream was last seen empty. No message read since then can have arrived earlier.
     empty_at: Instant,
-    /// The shard for whose age a node was left last, and how often in a row.
+    /// The shard whose staleness caused the last failover, and the number of such failovers in a row.
     old: Option<(u32, u32)>,
     failures: u32,
-    /// Nobody is asked before.
+    /// End of the current backoff.
     resumes_at: Instant,
     trouble: Option<Status>,
 }
 
 impl Feed {
-    /// Follows all shards from these positions on (none: snapshots first), over this client's frontends, for ever.
+    /// Follows all shards from the positions in `after`. A shard without a position starts with a snapshot.
     pub fn follow(client: &Client, after: BTreeMap<u32, Position>) -> Self {
         let now = Instant::now();
         Self {
@@ -163,7 +166,7 @@ impl Feed {
         }
     }
 
-    /// The next news; waits, reconnects, resumes. Dropping the future loses nothing.
+    /// Waits for the next event, reconnecting and resuming as needed. Cancel-safe.
     pub async fn next(&mut self) -> News {
         loop {
             sleep_until(self.resumes_at).await;
@@ -183,7 +186,7 @@ impl Feed {
         }
     }
 
-    /// What came up to here is in force at this gateway.
+    /// Acknowledges that the gateway enforces all events returned so far.
     pub fn applied(&mut self) {
         self.applied.send_if_modified(|applied| {
             let is_news = *applied != self.at;
@@ -192,24 +195,24 @@ impl Feed {
         });
     }
 
-    /// Where the feed is, for [`Self::follow`] after a restart that keeps the set.
+    /// The current positions. Persist them with the revocation set and pass them to [`Self::follow`] after a restart.
     pub fn positions(&self) -> &BTreeMap<u32, Position> {
         &self.at
     }
 
-    /// The shards of which there is something to be heard; empty before the first news.
+    /// The shards that the feed covers; empty before the first event.
     pub fn shards(&self) -> &BTreeSet<u32> {
         &self.shards
     }
 
-    /// Why no node is followed just now; `None` while one is.
+    /// The last connection error; `None` while the feed is connected.
     pub fn trouble(&self) -> Option<&Status> {
         self.trouble.as_ref()
     }
 
-    /// The next message of the node that is followed, or of another one if there is none.
+    /// Reads the next message, opening a stream first if there is none.
     async fn heard(&mut self) -> Result<pb::WatchReply, Status> {
-        let silent = |_| Status::deadline_exceeded("the node says nothing");
+        let silent = |_| Status::deadline_exceeded("the revocation feed timed out waiting for the node");
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
@@ -243,10 +246,10 @@ impl Feed {
         });
         let message = timeout_at(self.heard_at + SILENCE_MAX, next).await.map_err(silent)??;
         self.heard_at = Instant::now();
-        message.ok_or_else(|| Status::unavailable("the feed ended"))
+        message.ok_or_else(|| Status::unavailable("the node closed the revocation feed"))
     }
 
-    /// Takes in a message; `None` if it brings nothing that was not handed out before.
+    /// Converts a message to an event; `None` for a duplicate.
     fn take(&mut self, reply: pb::WatchReply) -> Result<Option<News>, Status> {
         if reply.number > 0 {
             if reply.number <= self.number {
@@ -291,7 +294,7 @@ impl Feed {
             }
             Event::Alive(alive) => {
                 self.moved(shard, at.ok_or_else(|| broken("alive"))?, reply.position);
-                // It may have lain here for a while, if the gateway was slow or asleep.
+                // The heartbeat may have waited in the buffer while the gateway was slow or paused.
                 let lain_ms = u64::try_from(self.empty_at.elapsed().as_millis()).unwrap_or(u64::MAX);
                 let age_ms = alive.age_ms.saturating_add(lain_ms);
                 self.weigh(shard, age_ms);
@@ -304,7 +307,7 @@ impl Feed {
         Ok(Some(news))
     }
 
-    /// What a message says of suspensions goes first; the rest of it comes next.
+    /// Returns a message's suspensions as an event, and queues its remainder.
     fn suspended(
         &mut self,
         told: Vec<pb::SuspensionNotice>,
@@ -319,18 +322,19 @@ impl Feed {
         Ok(News::Suspended { shard, sessions })
     }
 
-    /// Leaves a node that hears nothing from the others.
+    /// Fails over if the node's data for the shard is stale.
     fn weigh(&mut self, shard: u32, age_ms: u64) {
         let (worst, times) = self.old.unwrap_or((shard, 0));
         if age_ms <= AGE_MS_MAX {
             self.old = self.old.filter(|_| worst != shard);
         } else if self.opened_at.elapsed() > Duration::from_millis(AGE_MS_MAX << times.min(DOUBLED_MAX)) {
             self.old = Some((shard, times + 1));
-            self.leave(Status::unavailable("the node hears nothing from the others"));
+            self.leave(Status::unavailable("the node's revocations are stale; it may be partitioned from the cluster"));
         }
     }
 
-    /// Nothing has ended up to `position`: whoever had applied all before has applied this too.
+    /// Advances over a range without revocations. If the gateway had applied everything before it, the range counts as
+    /// applied too.
     fn moved(&mut self, shard: u32, at: Position, position: Option<Position>) {
         let Some(position) = position.filter(|position| order(position) > order(&at)) else { return };
         self.at.insert(shard, position);
@@ -343,16 +347,17 @@ impl Feed {
         });
     }
 
-    /// Goes on elsewhere after a pause, for what this status says.
+    /// Closes the stream and schedules a connection to the next node.
     fn leave(&mut self, status: Status) {
         self.failures = self.failures.saturating_add(1);
         (self.stream, self.opening, self.rest) = (None, None, None);
         if Reason::of(&status) == Some(Reason::InvalidRequest) {
-            // Positions of another cluster, say. Without any everything is told again, and a snapshot only adds.
+            // The positions may be from another cluster. Without them the node sends snapshots, which only add.
             self.at.clear();
         }
         self.node += 1;
-        // However long it has been: whichever node is the first to be back is found within one long pause.
+        // Back off fully only once per pass over the nodes, so that the first node to recover is found within one
+        // backoff.
         let is_round_over = (self.failures as usize).is_multiple_of(self.client.channels.len());
         self.resumes_at = Instant::now() + self.client.pause(&status, if is_round_over { self.failures } else { 1 });
         self.trouble = Some(status);
@@ -360,8 +365,8 @@ impl Feed {
 }
 
 impl Client {
-    /// Waits until so many gateways that follow the feed, at whatever node, have applied a position, as Unlink and its like
-    /// give it; 0 for all of them. Answers after `wait_ms` in any case, 10 s at most.
+    /// Waits until `gateways` gateways (0 for all), on any node, have applied `position`, which `Unlink` and similar
+    /// calls return. Returns after `wait_ms` in any case, and after 10 s at most.
     pub async fn await_applied(
         &self,
         position: ShardPosition,
@@ -373,8 +378,8 @@ impl Client {
     }
 }
 
-/// First from where on; then what is applied, whenever that changes. What changes while a message is on its way is told in
-/// one.
+/// The request stream: `Follow`, then the applied positions whenever they change. Changes made while a message is in
+/// flight are coalesced.
 fn requests(follow: pb::Follow, applied: watch::Receiver<Positions>) -> impl Stream<Item = pb::WatchRequest> {
     let message = |message| pb::WatchRequest { message: Some(message) };
     stream::unfold((Some(follow), applied, Positions::new()), move |(follow, mut applied, mut told)| async move {
@@ -415,7 +420,7 @@ fn sessions(revocations: Vec<pb::Revocation>) -> Result<Vec<Ended>, Status> {
 }
 
 fn broken(what: &str) -> Status {
-    Status::data_loss(format!("{what} does not fit what was heard before"))
+    Status::data_loss(format!("revocation feed message has an invalid or out-of-sequence `{what}`"))
 }
 
 #[cfg(test)]
@@ -439,7 +444,7 @@ mod replayed_tests {
         pb::WatchReply { event: Some(Event::Alive(pb::Alive::default())), ..ended(number, 0, log_index) }
     }
 
-    /// At index 5 of shard 100, at the beginning of a stream.
+    /// A feed at index 5 of shard 100, at the start of a stream.
     fn feed() -> Feed {
         let nobody = std::sync::Arc::new(kindred_wire::net::Tcp);
         let client = Client::connect(nobody, &["127.0.0.1:1".to_owned()]).unwrap();
@@ -467,7 +472,7 @@ mod replayed_tests {
         }
         let sessions = vec![Suspended { session: SessionId([9; 16]), since_ms: 1, keep_ms: 2 }];
         assert_eq!(feed.take(message).unwrap(), Some(News::Suspended { shard: 100, sessions }));
-        assert_eq!(feed.positions()[&100].log_index, 5, "whoever stops here is told again");
+        assert_eq!(feed.positions()[&100].log_index, 5, "a gateway that stops here must receive the message again");
         assert!(matches!(feed.next().await, News::Ended { .. }));
         assert_eq!(feed.positions()[&100].log_index, 8);
     }
@@ -475,7 +480,7 @@ mod replayed_tests {
     #[tokio::test]
     async fn what_overtakes_does_not_hide_what_it_has_overtaken() {
         let mut feed = feed();
-        // Without its number it would say that nothing has ended up to 9.
+        // Without its sequence number, this heartbeat would claim that nothing ended up to index 9.
         assert!(feed.take(alive(2, 9)).is_err());
         assert_eq!(feed.positions()[&100].log_index, 5);
     }

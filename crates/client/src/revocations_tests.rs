@@ -1,4 +1,4 @@
-//! Messages of a node that makes no sense.
+//! Fuzzes the messages of the revocation feed.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ async fn a_mangled_message_moves_nothing_or_follows_on_the_last_one() {
         let mut feed = Feed::follow(&client, BTreeMap::from([(SHARD, at(5))]));
         let taken = allocation::bounded(bytes, || feed.take(reply));
         let now = &feed.positions()[&SHARD];
-        assert!(taken.is_ok() || *now == at(5), "{taken:?} moved it to {now:?}");
-        assert!(is_snapshot || order(now) >= order(&at(5)), "{taken:?} moved it back to {now:?}");
+        assert!(taken.is_ok() || *now == at(5), "{taken:?} moved the position to {now:?}");
+        assert!(is_snapshot || order(now) >= order(&at(5)), "{taken:?} moved the position back to {now:?}");
     });
 }

@@ -1,13 +1,14 @@
-//! Approvals of many callers on one stream.
+//! Batches concurrent approvals onto one `ApproveStream`.
 //!
 //! ```text
-//!   approve ─┐                                           ┌─► its caller
-//!   approve ─┼─► waiting ─► one message ─► ApproveStream ─┼─► its caller
-//!   approve ─┘   whatever is there when the last is sent  └─► its caller
+//!   approve ─┐                                          ┌─► caller
+//!   approve ─┼─► queue ─► one message ─► ApproveStream ─┼─► caller
+//!   approve ─┘                                          └─► caller
 //! ```
 //!
-//! Nobody lingers for company: who comes alone makes a call of its own. A stream lasts while somebody waits on it.
-//! **Invariant:** what becomes of one approval, its caller's patience included, is no matter of the others'.
+//! There is no batching delay: each message takes whatever is queued, and a lone approval uses a unary call. A stream
+//! stays open while any caller waits on it. **Invariant:** one approval's failure or timeout does not affect the
+//! others.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,25 +26,25 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 use tonic::{Response, Status};
 
-/// Approvals of one stream; then the next one begins, so that a node that stops is not held up by it.
+/// A new stream starts after this many approvals, so that no stream delays a node's shutdown for long.
 const STREAM_APPROVALS_MAX: usize = 4_096;
-/// What an approval has around it in a message, at most.
+/// Upper bound on the encoding overhead per approval.
 const AROUND_BYTES: usize = 32;
-/// A stream on which nobody was answered for so long is given up: no node works on anything for longer.
+/// A stream without a reply for this long is abandoned. No node works on a request for longer.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
 type Answer = Result<Response<pb::ApproveTicketReply>, Status>;
 type Asked = Box<(pb::ApproveTicketRequest, oneshot::Sender<Answer>)>;
 
-/// The way to one node.
+/// The batcher for one node.
 #[derive(Default)]
 pub(crate) struct Together {
-    /// Callers that wait for an answer, on whatever way.
+    /// Callers waiting for a reply, whether unary or on a stream.
     callers: AtomicUsize,
     stream: Mutex<Option<Arc<Shared>>>,
 }
 
-/// One stream, while somebody waits on it.
+/// The state of one stream, shared by its callers and its task.
 #[derive(Default)]
 struct Shared {
     state: Mutex<State>,
@@ -54,17 +55,17 @@ struct Shared {
 struct State {
     /// Not sent yet.
     waiting: VecDeque<(u64, pb::ApproveTicketRequest)>,
-    /// By number.
+    /// Indexed by approval number.
     callers: Vec<Option<oneshot::Sender<Answer>>>,
     unanswered: usize,
-    /// Nobody may come on it any more.
+    /// The stream accepts no new approvals.
     is_closed: bool,
-    /// Whoever waits is answered; nothing more is sent.
+    /// No caller is waiting, so the request stream ends.
     is_over: bool,
 }
 
 impl State {
-    /// The caller of that number waits no longer. Without any, the stream is over.
+    /// Removes a caller. Finishes the stream if it was the last one.
     fn leaves(&mut self, number: u64) -> Option<oneshot::Sender<Answer>> {
         let caller = self.callers.get_mut(index(number))?.take()?;
         self.unanswered -= 1;
@@ -79,7 +80,8 @@ fn index(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
-/// One that waits. If it goes before it is answered, the stream may be dead: whoever comes next begins another.
+/// Guard for a waiting caller. If it is dropped before its reply, the stream may be dead, so the next caller opens a
+/// new one.
 struct Caller<'a> {
     callers: &'a AtomicUsize,
     on: Option<Arc<Shared>>,
@@ -95,11 +97,11 @@ impl Drop for Caller<'_> {
 }
 
 impl Together {
-    /// One attempt: by itself if nobody else is there, else on the stream of all.
+    /// Makes one attempt: a unary call if there is no other caller, otherwise on the shared stream.
     pub(crate) async fn approve(&self, calls: Calls, request: pb::ApproveTicketRequest) -> Answer {
         let is_alone = self.callers.fetch_add(1, Ordering::Relaxed) == 0;
         let mut caller = Caller { callers: &self.callers, on: None };
-        // What does not fit into a message would end the stream for all.
+        // An oversized approval would fail the stream for all callers.
         if is_alone || request.encoded_len() + AROUND_BYTES > REQUEST_BYTES_MAX {
             return PairingClient::new(calls).approve_ticket(request).await;
         }
@@ -107,7 +109,7 @@ impl Together {
         caller.on = Some(shared);
         let answer = answer.await;
         caller.on = None;
-        answer.unwrap_or_else(|_| Err(Status::unavailable("the stream broke")))
+        answer.unwrap_or_else(|_| Err(Status::unavailable("the approval stream failed")))
     }
 
     fn join(&self, calls: Calls, request: pb::ApproveTicketRequest) -> (Arc<Shared>, oneshot::Receiver<Answer>) {
@@ -121,7 +123,7 @@ impl Together {
             }
         }
         let shared = Arc::<Shared>::default();
-        // Nobody has closed what nobody else knows of.
+        // Cannot fail: a new stream is not closed.
         let _ = shared.add(asked);
         tokio::spawn(shared.clone().run(calls));
         *stream = Some(shared.clone());
@@ -134,7 +136,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives back what comes too late for this stream.
+    /// Queues an approval, or returns it if the stream is closed.
     fn add(&self, asked: Asked) -> Result<(), Asked> {
         let mut state = self.lock();
         if state.is_closed {
@@ -150,10 +152,10 @@ impl Shared {
         Ok(())
     }
 
-    /// Keeps the stream until nobody waits on it.
+    /// Runs the stream, then fails any callers that are still waiting.
     async fn run(self: Arc<Self>, calls: Calls) {
         let why = match self.talk(calls).await {
-            Ok(()) => Status::unavailable("the stream ended"),
+            Ok(()) => Status::unavailable("the approval stream ended before the reply"),
             Err(status) => status,
         };
         let mut state = self.lock();
@@ -167,7 +169,7 @@ impl Shared {
     }
 
     async fn talk(self: &Arc<Self>, calls: Calls) -> Result<(), Status> {
-        let silent = |_| Status::deadline_exceeded("no answer on the stream");
+        let silent = |_| Status::deadline_exceeded("timed out waiting for a reply on the approval stream");
         let begun = PairingClient::new(calls).approve_stream(messages(self.clone())).await;
         let mut replies = begun?.into_inner();
         while let Some(reply) = timeout(SILENCE_MAX, replies.message()).await.map_err(silent)?? {
@@ -188,7 +190,7 @@ impl Shared {
         }
     }
 
-    /// What has gathered, as far as it fits into one message; nothing if there is nothing.
+    /// Takes as many queued approvals as fit in one message; `None` if there are none.
     fn gathered(&self) -> Option<pb::ApproveStreamRequest> {
         let mut state = self.lock();
         let (mut approvals, mut bytes) = (Vec::new(), 0);
@@ -198,7 +200,7 @@ impl Shared {
                 state.waiting.push_front((number, request));
                 break;
             }
-            // Whoever has gone has most likely asked elsewhere.
+            // Skip a caller that gave up; it has probably retried on another node.
             if state.callers[index(number)].as_ref().is_none_or(oneshot::Sender::is_closed) {
                 state.leaves(number);
                 continue;
@@ -209,7 +211,7 @@ impl Shared {
     }
 }
 
-/// Whatever has gathered since the last message was taken, until the stream is over.
+/// The request stream: one batch per poll, until the stream is finished.
 fn messages(shared: Arc<Shared>) -> impl Stream<Item = pb::ApproveStreamRequest> {
     futures::stream::unfold(shared, |shared| async move {
         loop {

@@ -1,4 +1,4 @@
-//! Tokens, the keys that they are signed with, and the other keys of the regions.
+//! Token renewal, token-signing keys and region key administration.
 
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -20,14 +20,14 @@ use tonic::Status;
 
 use crate::{Client, Error, Member, may_retry, request_id};
 
-/// After a renewal that came to nothing, the next one.
+/// Delay after a failed renewal.
 const AGAIN_AFTER: Duration = Duration::from_secs(20);
-/// Two renewals are at least so far apart, whatever gateways say of the tokens.
+/// Minimum delay between renewals, however often gateways reject the token.
 const APART: Duration = Duration::from_secs(1);
 
-/// The token of one device, renewed in time for as long as this or a clone of it is kept.
+/// Renews one device's token in the background until the last clone is dropped.
 ///
-/// What cannot be renewed stays: while no node answers, gateways take it beyond its time.
+/// If a renewal fails, the old token is kept: gateways accept it past its expiry while no node is reachable.
 #[derive(Clone)]
 pub struct Keeper {
     held: watch::Receiver<Held>,
@@ -38,13 +38,13 @@ pub struct Keeper {
 #[derive(Clone, Default)]
 struct Held {
     token: Option<session::Token>,
-    /// Why there is no newer one; none once there is.
+    /// Why the last renewal was refused. Cleared by a successful one.
     refused: Option<Arc<Error>>,
 }
 
 impl Keeper {
-    /// Renews at once, and then in the last third of the time that a node gives, by chance, so that devices which began together
-    /// do not all come together. Within a runtime only.
+    /// Renews immediately, then at a random point in the last third of each renewal interval, so that devices that
+    /// started together do not renew together. Must be called inside a Tokio runtime.
     pub fn start(client: &Client, env: &Env, member: Member, audience: Audience) -> Self {
         let (tell, held) = watch::channel(Held::default());
         let (wanted, mut task) = (Arc::new(Notify::new()), JoinSet::new());
@@ -52,13 +52,13 @@ impl Keeper {
         Self { held, wanted, _task: Arc::new(task) }
     }
 
-    /// The latest token. Waits if there has been none yet; an error says why there is none: SIGNED_OUT, with the tombstone, if the
-    /// session has ended.
+    /// Returns the latest token, waiting for the first one if necessary. Fails if the cluster refused to issue one:
+    /// with SIGNED_OUT and the tombstone if the session has ended.
     pub async fn token(&self) -> Result<session::Token, Arc<Error>> {
         self.other_than("").await
     }
 
-    /// The one after this, of which a gateway has said STALE or MALFORMED.
+    /// Returns a replacement for a token that a gateway rejected as STALE or MALFORMED, renewing early if necessary.
     pub async fn other_than(&self, refused: &str) -> Result<session::Token, Arc<Error>> {
         let is_it = |token: &session::Token| token.jwt == refused;
         let mut held = self.held.clone();
@@ -70,12 +70,12 @@ impl Keeper {
         match told {
             Ok(Held { token: Some(token), .. }) if token.jwt != refused => Ok(token),
             Ok(Held { refused: Some(why), .. }) => Err(why),
-            _ => Err(Arc::new(Status::cancelled("nobody renews any more").into())),
+            _ => Err(Arc::new(Status::cancelled("the token renewal task has stopped").into())),
         }
     }
 }
 
-/// Until the session has ended.
+/// Renews until the session ends.
 async fn keep(
     (client, env): (Client, Env),
     member: Member,
@@ -87,7 +87,7 @@ async fn keep(
         let wall_ms = || env.clock.wall_ms();
         let mut renewed = client.renew_token(&member, audience, wall_ms, request_id(&env)).await;
         if renewed.as_ref().is_err_and(|error| error.reason() == Some(Reason::ProofInvalid)) {
-            // A cluster that was recovered may not know who this is; the last token tells.
+            // A disaster recovery may have lost the session. The last token lets the cluster readmit it.
             let last = tell.borrow().token.as_ref().map(|token| token.jwt.clone());
             if let Some(last) = last {
                 renewed = client.renew_token_by(&member, audience, &last, wall_ms, request_id(&env)).await;
@@ -105,7 +105,7 @@ async fn keep(
                 return;
             }
             Err(error) => {
-                // Of a call that got no answer there is nothing to be told.
+                // Retryable errors are not reported to callers.
                 if error.status().is_some_and(|status| !may_retry(status)) {
                     tell.send_modify(|held| held.refused = Some(Arc::new(error)));
                 }
@@ -118,8 +118,8 @@ async fn keep(
 }
 
 impl Client {
-    /// The next token of `member`'s session, whatever became of the last one. `wall_ms` reads the device's clock, in ms since
-    /// the Unix epoch; 0 to be told nothing of it.
+    /// Issues a new token for `member`'s session, regardless of the state of the previous one. `wall_ms` reads the
+    /// device's clock in ms since the Unix epoch; return 0 to get no report of clock skew.
     pub async fn renew_token(
         &self,
         member: &Member,
@@ -130,8 +130,9 @@ impl Client {
         self.renew_token_by(member, audience, "", wall_ms, request).await
     }
 
-    /// The same where that was refused with PROOF_INVALID, with the token that the device had last, which may be out of time: a cluster
-    /// that was recovered takes the session back for it, if it has forgotten it and nobody knows that it had ended.
+    /// Like [`Self::renew_token`], for use after it failed with PROOF_INVALID. `last` is the device's previous token,
+    /// which may have expired. If a disaster recovery lost the session and no revocation of it is known, the cluster
+    /// readmits it.
     pub async fn renew_token_by(
         &self,
         member: &Member,
@@ -154,7 +155,7 @@ impl Client {
         self.signed(&[member.signing()], message, async |c, r| SessionClient::new(c).renew_token(r).await).await
     }
 
-    /// Says that the device with this token is connected to `gateway` now; [`crate::Gateway::connect`] does the rest as well.
+    /// Registers the token's device as connected to `gateway`. [`crate::Gateway::connect`] also watches for takeovers.
     pub async fn acquire_connection(
         &self,
         token: &str,
@@ -172,13 +173,13 @@ impl Client {
         Ok(reply.connection.ok_or(Invalid("connection"))?)
     }
 
-    /// The public keys of tokens; without keys if `version` is the present one.
+    /// Fetches the public token-signing keys. The reply omits the keys if `version` is current.
     pub async fn signing_keys(&self, version: u64) -> Result<edge::GetKeysReply, Error> {
         Ok(self.signing_keys_dated(version).await?.0)
     }
 
-    /// The same, with the wall clock of the node that answered, to the second, in ms since the Unix epoch; none if it told
-    /// none.
+    /// Also returns the node's wall clock from the `date` header, if present, in ms since the Unix epoch with
+    /// one-second precision.
     pub(crate) async fn signing_keys_dated(&self, version: u64) -> Result<(edge::GetKeysReply, Option<u64>), Error> {
         let message = edge::GetKeysRequest { version };
         let reply = self.answered(message, &async |c, r| KeysClient::new(c).get_keys(r).await).await?;
@@ -188,19 +189,20 @@ impl Client {
         Ok((reply.into_inner(), wall_ms))
     }
 
-    /// The secret keys of all regions by name, and what becomes of them next. For operators.
+    /// Lists the names and rotation states of all regions' keys. For operators.
     pub async fn region_keys(&self) -> Result<Vec<admin::RegionKey>, Error> {
         let message = admin::ListRegionKeysRequest {};
         Ok(self.call(message, async |c, r| AdminClient::new(c).list_region_keys(r).await).await?.keys)
     }
 
-    /// Has the next key take over from the one of this name, if that signs; all keys after it. For operators.
+    /// Rotates the named key if it is the active one, and returns all keys. `at_once` skips the wait for the next key
+    /// to be published for an hour. For operators.
     pub async fn rotate_region_key(&self, name: &str, at_once: bool) -> Result<Vec<admin::RegionKey>, Error> {
         let message = admin::RotateRegionKeyRequest { name: name.to_owned(), at_once };
         Ok(self.call(message, async |c, r| AdminClient::new(c).rotate_region_key(r).await).await?.keys)
     }
 
-    /// Takes a key away at once; all keys after it. For operators.
+    /// Retires a key immediately and returns all keys. For operators.
     pub async fn retire_region_key(&self, name: &str) -> Result<Vec<admin::RegionKey>, Error> {
         let message = admin::RetireRegionKeyRequest { name: name.to_owned() };
         Ok(self.call(message, async |c, r| AdminClient::new(c).retire_region_key(r).await).await?.keys)

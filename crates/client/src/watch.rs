@@ -1,4 +1,4 @@
-//! Watches that resume: through another node, from where they were, without a gap or a repeat.
+//! Ticket and account watches that resume on another node without gaps or duplicates.
 
 use kindred_core::id::{AccountId, RequestId, TicketId};
 use kindred_wire::convert::raw;
@@ -14,11 +14,11 @@ use tonic::{Status, Streaming};
 use crate::nonces::Topic;
 use crate::{Client, Device, Error, RESIGNS_MAX, may_retry};
 
-/// Follows one ticket to its end.
+/// Watches one ticket until it reaches a terminal state.
 pub struct TicketWatch {
     client: Client,
     request: pairing::WatchTicketRequest,
-    // Signs whenever the watch is opened, and again where another nonce is asked for.
+    // Signs each attempt to open the watch, so that the proof always has the latest nonce.
     device: Option<(Device, RequestId)>,
     stale: u32,
     stream: Option<Streaming<pairing::WatchTicketReply>>,
@@ -27,7 +27,7 @@ pub struct TicketWatch {
     failures: u32,
 }
 
-/// Follows one account.
+/// Watches one account.
 pub struct AccountWatch {
     client: Client,
     request: session::WatchAccountRequest,
@@ -38,8 +38,8 @@ pub struct AccountWatch {
 }
 
 impl Client {
-    /// Follows `ticket`. With a proof ([`crate::Device::sign_watch`]) LINKED brings the envelope; but a proof grows old, and
-    /// then the watch cannot resume: see [`Self::watch_ticket_as`].
+    /// Watches `ticket`. With a proof from [`crate::Device::sign_watch`], the LINKED event includes the envelope, but
+    /// the watch cannot resume once the proof's nonce expires. [`Self::watch_ticket_as`] avoids that.
     pub fn watch_ticket(&self, ticket: &TicketId, access: Access) -> TicketWatch {
         let request = pairing::WatchTicketRequest { ticket: raw(ticket.as_bytes()), access: Some(access) };
         TicketWatch {
@@ -54,20 +54,21 @@ impl Client {
         }
     }
 
-    /// Follows `ticket` as the device that it is for, which signs as often as it takes; LINKED brings the envelope.
+    /// Watches `ticket` as the device that opened it, signing again when needed. The LINKED event includes the
+    /// envelope.
     pub fn watch_ticket_as(&self, device: &Device, ticket: &TicketId, request: RequestId) -> TicketWatch {
         let watch = self.watch_ticket(ticket, Access::Proof(device.sign_watch(request, ticket)));
         TicketWatch { device: Some((device.clone(), request)), ..watch }
     }
 
-    /// Follows `account` after `from_set_version`.
+    /// Watches `account` for changes after `from_set_version`.
     pub fn watch_account(&self, account: &AccountId, from_set_version: u64, home_region: &str) -> AccountWatch {
         let (account, home_region) = (raw(account.as_bytes()), home_region.to_owned());
         let request = session::WatchAccountRequest { account, from_set_version, home_region, from_record_version: 0 };
         AccountWatch { client: self.clone(), request, stream: None, node: 0, failures: 0, requested: None }
     }
 
-    /// Pauses before a watch resumes elsewhere; gives up where a call would.
+    /// Fails over and backs off before a watch resumes. Fails on a non-retryable error or after the last attempt.
     pub(crate) async fn resume(&self, node: usize, failures: &mut u32, status: Status) -> Result<(), Error> {
         *failures += 1;
         if !may_retry(&status) || *failures >= self.patience.attempts {
@@ -80,7 +81,7 @@ impl Client {
 }
 
 impl TicketWatch {
-    /// The next event; `None` after the terminal one. Safe to cancel.
+    /// Returns the next event, or `None` after the terminal one. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<pairing::WatchTicketReply>, Error> {
         if matches!(self.last, Some(TicketEvent::Linked(_) | TicketEvent::Refused(_))) {
             return Ok(None);
@@ -108,7 +109,7 @@ impl TicketWatch {
             let status = match step {
                 Ok(Some(reply)) => {
                     self.failures = 0;
-                    // A resumed watch starts with the present state, which may have been told already.
+                    // A resumed watch starts with the current state, which may be a duplicate.
                     if told(self.last.as_ref(), reply.event.as_ref()) {
                         continue;
                     }
@@ -148,21 +149,22 @@ fn told(last: Option<&TicketEvent>, now: Option<&TicketEvent>) -> bool {
         (Some(TicketEvent::Offered(a)), Some(TicketEvent::Offered(b))) => {
             (&a.reference, &a.code) == (&b.reference, &b.code)
         }
-        // Contested is told behind the state that it is about.
+        // Contested follows Scanned, so a resumed watch repeats Scanned.
         (Some(TicketEvent::Contested(_)), Some(TicketEvent::Scanned(_))) => true,
         (last, now) => last == now,
     }
 }
 
 impl AccountWatch {
-    /// The same watch, told of what changed no membership only after this record_version, and not of how it stands already.
+    /// Sets the caller's last `record_version`. The watch reports record updates, which change no membership, only if
+    /// they are newer.
     #[must_use]
     pub fn after_records(mut self, record_version: u64) -> Self {
         self.request.from_record_version = record_version;
         self
     }
 
-    /// The next event; after the deletion of the account only errors come. Safe to cancel.
+    /// Returns the next event. After the account's deletion it returns only errors. Cancel-safe.
     pub async fn next(&mut self) -> Result<AccountEvent, Error> {
         loop {
             let step = match &mut self.stream {
@@ -187,7 +189,7 @@ impl AccountWatch {
                         AccountEvent::Change(change) => self.request.from_set_version = change.version,
                         AccountEvent::Records(records) => self.request.from_record_version = records.record_version,
                         AccountEvent::Heartbeat(_) | AccountEvent::Deleted(_) => {}
-                        // A resumed watch begins with the present request, which may have been told already.
+                        // A resumed watch starts with the pending link request, which may be a duplicate.
                         AccountEvent::LinkRequested(now) if self.requested.as_ref() == Some(&now.ticket) => continue,
                         AccountEvent::LinkRequested(now) => self.requested = Some(now.ticket.clone()),
                         AccountEvent::LinkRequestOver(_) => self.requested = None,

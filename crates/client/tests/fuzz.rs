@@ -1,4 +1,4 @@
-//! What a device reads off a screen, and what it is told by a cluster that it does not trust.
+//! Fuzzes a device's untrusted input: QR payloads and replies from the cluster.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use kindred_client::{Qr, View};
@@ -51,11 +51,11 @@ fn a_view_goes_on_only_by_what_follows_from_it() {
         let Ok(change) = pb::SetChange::decode(bytes) else { return };
         let mut view = start.clone();
         if bounded(bytes, || view.advance(std::slice::from_ref(&change))).is_ok() {
-            // The digest covers who is in it, so whatever else was mangled, this was not.
+            // The digest covers the membership, so an accepted mutation cannot have changed it.
             let sessions: Vec<_> = view.sessions().iter().map(|(id, seq)| (*id, *seq)).collect();
             assert_eq!((view.version(), sessions), (1, vec![(SessionId([3; 16]), 3)]));
         } else {
-            assert_eq!(view.version(), 0, "a refused change moved the view");
+            assert_eq!(view.version(), 0, "a rejected change modified the view");
         }
     });
 }

@@ -1,4 +1,4 @@
-//! A client whose node moves: the name stays, and the address behind it is another one.
+//! The client reconnects when a node's host name resolves to a new address.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::future::pending;
@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Says which machine it is.
+/// Reports its machine's number as the key set version.
 struct Node(u64);
 
 #[tonic::async_trait]
@@ -27,7 +27,7 @@ impl Keys for Node {
     }
 }
 
-/// A machine on which a node runs, as long as it has power.
+/// A machine that runs a node until its power is cut.
 #[derive(Clone)]
 struct Machine {
     door: mpsc::UnboundedSender<Stream>,
@@ -44,7 +44,7 @@ impl Machine {
     }
 }
 
-/// The one name leads here. While it leads to nobody, no packet is ever answered.
+/// A network with one host name. While the name resolves to no machine, connection attempts hang.
 #[derive(Clone, Default)]
 struct Name(Arc<Mutex<Option<Machine>>>);
 
@@ -57,7 +57,7 @@ impl Net for Name {
             tokio::spawn(async move {
                 tokio::select! {
                     _ = copy_bidirectional(&mut line, &mut socket) => {}
-                    // Neither end learns that the other one is gone.
+                    // Neither end sees the connection close.
                     _ = power.changed() => pending().await,
                 }
             });
@@ -79,7 +79,7 @@ async fn a_node_that_vanished_is_found_again_where_its_name_leads_by_then() {
     *name.0.lock().unwrap() = Some(first);
     assert_eq!(client.signing_keys(0).await.unwrap().version, 1);
 
-    // The machine loses its power, and the name leads to where it was for another minute.
+    // The machine loses power, and the name points to the dead address for another minute.
     drop(plug);
     *name.0.lock().unwrap() = None;
     let (second, _plug) = Machine::start(2);

@@ -1,12 +1,13 @@
-//! Ways to devices. A device is connected to one gateway at a time; which one that is, the session's record says.
+//! Tracks device connections. A device is connected to one gateway at a time, and its session record names that
+//! gateway.
 //!
 //! ```text
-//!   connect(token) ─► AcquireConnection ─► number 3                     another gateway: number 4
-//!   every 10 s ─► ValidateStream, all that are held ─► number 4 ─► Connection::lost
-//!   Revocations/Watch ─► its session has ended ───────────────────────┘
+//!   connect(token) ─► AcquireConnection ─► number 3               another gateway acquires number 4
+//!   every 10 s ─► ValidateStream for all connections ─► number 4 ─► Connection::closed
+//!   Revocations/Watch ─► the session has ended ───────────────────────┘
 //! ```
 //!
-//! **Invariant:** a connection that is lost says nothing of its session (I21).
+//! **Invariant:** a takeover does not affect the session (I21).
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,49 +29,49 @@ use super::verdict::{Session, SignedOut};
 use crate::revocations::{Ended, News};
 use crate::{Client, Error};
 
-/// Between two looks at who has them.
+/// Interval between polls for takeovers.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// Sessions about which nodes are asked at the same time, once their connections are lost.
+/// Maximum concurrent lookups of the gateway that took a connection over.
 const ASKED_AT_ONCE: usize = 16;
-/// Connections of which nodes are told at the same time. After an outage all devices come back at once, and the others wait.
+/// Maximum concurrent registrations. After an outage all devices reconnect at once, and the excess waits.
 const TOLD_AT_ONCE: usize = 256;
 
-/// Why a connection is to be closed.
+/// Why a device connection must close.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lost {
-    /// Another connection has taken over. The device keeps its credentials, and connects again only when somebody asks for that.
+    /// Another connection took over. The device keeps its credentials and reconnects only at the user's request.
     Replaced {
-        /// What the other gateway calls itself; the name of this one if the device has another connection here.
+        /// The gateway that has the new connection, which may be this one.
         gateway: String,
-        /// Since when, the wall clock of a node in ms since the Unix epoch.
+        /// When the takeover happened, in ms since the Unix epoch.
         since_wall_ms: u64,
     },
-    /// The session has ended: a committed tombstone names exactly it.
+    /// The session has ended: a committed tombstone names it.
     SignedOut(SignedOut),
 }
 
-/// A device is connected here, for as long as this is kept.
+/// A device's connection to this gateway. The gateway tracks it until it is dropped.
 pub struct Connection {
     session: SessionId,
     number: u64,
-    /// Tells it from others of the same number.
+    /// Distinguishes local connections that have the same number.
     ticket: u64,
     lost: watch::Receiver<Option<Lost>>,
     of: Arc<Connections>,
 }
 
 impl Connection {
-    /// What a device shows that has lost the line and comes back by itself.
+    /// The number to pass as `continues` when the device reconnects automatically.
     pub fn number(&self) -> u64 {
         self.number
     }
 
-    /// Waits until somebody else has it, or its session has ended.
+    /// Waits until the connection is taken over or its session ends.
     pub async fn lost(&mut self) -> Lost {
         let lost = self.lost.wait_for(Option::is_some).await.ok().and_then(|lost| lost.clone());
         match lost {
             Some(why) => why,
-            // Whoever could tell is gone with the gateway.
+            // The sender is gone, so no close reason can arrive.
             None => std::future::pending().await,
         }
     }
@@ -101,7 +102,7 @@ struct Held {
     lost: watch::Sender<Option<Lost>>,
 }
 
-/// One of them, for a look at it.
+/// A copy of one open connection, for polling without the lock.
 struct Looked {
     account: AccountId,
     session: SessionId,
@@ -119,7 +120,7 @@ impl Connections {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has the cluster write it down, and keeps it from then on.
+    /// Registers the connection with the cluster and starts tracking it.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         client: &Client,
@@ -127,19 +128,19 @@ impl Connections {
         token: &str,
         continues: u64,
     ) -> Result<Connection, Error> {
-        // Nobody closes it.
+        // The semaphore is never closed.
         let _turn = self.telling.acquire().await.ok();
         let (request, ticket) = (RequestId(self.env.random()), self.tickets.fetch_add(1, Ordering::Relaxed));
         let number = client.acquire_connection(token, &self.name, continues, request).await?.number;
         Ok(self.hold(session, number, ticket))
     }
 
-    /// Whoever had the device here before loses it.
+    /// Tracks a connection and closes the older one if the session already has one here.
     pub(super) fn hold(self: &Arc<Self>, session: &Session, number: u64, ticket: u64) -> Connection {
         let (account, (told, lost)) = (session.account.clone(), watch::channel(None));
         let by_another = Lost::Replaced { gateway: self.name.clone(), since_wall_ms: self.env.clock.wall_ms() };
         let mut held = self.held();
-        // Answers may come in another order than the numbers that they bring.
+        // Replies may arrive out of connection-number order.
         if held.get(&session.id).is_some_and(|other| (other.number, other.ticket) > (number, ticket)) {
             replaced(&told, by_another);
         } else if let Some(before) = held.insert(session.id, Held { account, number, ticket, lost: told }) {
@@ -149,7 +150,7 @@ impl Connections {
         Connection { session: session.id, number, ticket, lost, of: self.clone() }
     }
 
-    /// Whoever is not connected here is passed over.
+    /// Closes the connections of these sessions, if they have any.
     pub(crate) fn end(&self, ended: Vec<SignedOut>) {
         for ended in ended {
             if let Some(held) = self.held().get(&ended.session) {
@@ -167,7 +168,7 @@ impl Connections {
         self.held().iter().filter(|(_, held)| held.lost.borrow().is_none()).map(one).collect()
     }
 
-    /// Asks any replica; one that is behind knows no higher number, and is asked again later.
+    /// Polls any replica for higher connection numbers. If the replica lags, a later poll sees the takeover.
     async fn look(&self, client: &Client, some: &[Looked]) {
         let question = |one: &Looked| pb::Question {
             account: raw(one.account.as_bytes()),
@@ -188,7 +189,7 @@ impl Connections {
         stream::iter(lost).for_each_concurrent(ASKED_AT_ONCE, |one| self.lose(client, one)).await;
     }
 
-    /// Finds out who has it now, and tells whoever had it here.
+    /// Looks up the gateway that took over, and closes the local connection.
     async fn lose(&self, client: &Client, one: &Looked) {
         let question = pb::ValidateRequest {
             account: raw(one.account.as_bytes()),
@@ -205,7 +206,7 @@ impl Connections {
     }
 }
 
-/// The end of the session, if that was told and nobody has read it yet, stays what is told.
+/// Does not overwrite an earlier close reason, such as a sign-out.
 fn replaced(lost: &watch::Sender<Option<Lost>>, by: Lost) {
     lost.send_if_modified(|told| {
         let is_news = told.is_none();
@@ -216,8 +217,8 @@ fn replaced(lost: &watch::Sender<Option<Lost>>, by: Lost) {
     });
 }
 
-/// All sessions whose end these news tell. Whoever of them connects here while the news are taken over must hear of it too, so this
-/// is no question of who is connected.
+/// All sessions that the event revokes. Not filtered by current connections, because a device may connect while the
+/// event is being applied.
 pub(crate) fn ended(news: &News) -> Vec<SignedOut> {
     let (News::Ended { sessions, .. } | News::Snapshot { sessions, .. }) = news else { return Vec::new() };
     let signed_out = |ended: &Ended| SignedOut {
@@ -229,7 +230,7 @@ pub(crate) fn ended(news: &News) -> Vec<SignedOut> {
     sessions.iter().map(signed_out).collect()
 }
 
-/// Looks at all of them for as long as the gateway is there.
+/// Polls all connections for takeovers until the gateway is dropped.
 pub(crate) async fn follow(connections: Arc<Connections>, client: Client) {
     loop {
         sleep(LOOK_EVERY).await;

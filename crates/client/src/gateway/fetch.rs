@@ -1,10 +1,10 @@
-//! What will be read soon is asked for while there is other work.
+//! Memory prefetch in safe Rust.
 
 use std::hint::black_box;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Reads it for nobody. A processor does not wait for memory until it needs what comes from there, so the second look finds it near,
-/// or on its way.
+/// Loads the word and discards it. The CPU does not stall on an unused result, so the cache line loads while other work
+/// runs.
 pub(crate) fn fetch(soon: &AtomicU64) {
     black_box(soon.load(Ordering::Relaxed));
 }

@@ -1,4 +1,4 @@
-//! Mangled files and mangled keys: refused, or taken for what they are. Nobody is signed out whom they do not name.
+//! Fuzzes the state file and the key set. Each is rejected or loaded, and never revokes a session it does not name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -41,7 +41,7 @@ fn files_of_gateways() {
 
     let message = std::fs::read(&path).unwrap().split_off(Digest::LEN);
     mangled::run(1, vec![message], 500, |message| {
-        // As if it had been written so: the digest in front of it tells nothing but damage.
+        // Recompute the checksum, so that the fuzzed bytes reach the decoder.
         std::fs::write(&path, [sha256(&[message]).as_bytes(), message].concat()).unwrap();
         let knowledge = begun();
         match bounded(message, || stored::read(&knowledge, &path)) {

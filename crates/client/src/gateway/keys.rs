@@ -1,4 +1,4 @@
-//! The published keys, as a gateway last got them.
+//! The gateway's copy of the published token-signing keys.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -7,23 +7,23 @@ use kindred_core::id::RegionKeyId;
 use kindred_wire::pb::edge::v1::GetKeysReply;
 use kindred_wire::signing::{KeySet, kid};
 
-/// Keys whose tokens are remembered; of more, some would be verified each time.
+/// Slots in the table of published keys. If two keys collide, one key's tokens are verified on every check.
 const SIGNERS_MAX: usize = 1_024;
 
-/// One good set.
+/// One accepted key set.
 #[derive(Default)]
 pub(crate) struct Keys {
     pub(crate) set: KeySet,
-    /// As it came, for the file.
+    /// The original reply, for the state file.
     pub(crate) told: GetKeysReply,
-    /// By name. A key keeps its number, and no other one ever gets it.
+    /// A number per key id, for the token cache. Numbers are stable and never reused.
     numbers: BTreeMap<String, u32>,
     latest_number: u32,
 }
 
 impl Keys {
-    /// The set that follows this one. None if it is no later one, of this cluster, or has no key: then the last good one
-    /// stays.
+    /// Builds the next key set. Returns `None`, which keeps the current set, if the reply has no usable key or is not a
+    /// newer version from the same issuer. A different issuer's set is accepted at any version.
     pub(crate) fn next(&self, told: GetKeysReply) -> Option<Self> {
         let is_same_cluster = told.issuer == self.set.issuer;
         if is_same_cluster && told.version <= self.set.version {
@@ -47,13 +47,12 @@ impl Keys {
         (!numbers.is_empty()).then_some(Self { set, told, numbers, latest_number })
     }
 
-    /// The number of a key of this set.
     pub(crate) fn number(&self, kid: &str) -> Option<u32> {
         self.numbers.get(kid).copied()
     }
 }
 
-/// The numbers of the published keys, for whoever remembers what they have signed.
+/// A lock-free set of the published keys' numbers, against which cached tokens are checked.
 pub(crate) struct Signers(Vec<AtomicU32>);
 
 impl Default for Signers {
@@ -63,12 +62,12 @@ impl Default for Signers {
 }
 
 impl Signers {
-    /// False once the key is published no longer: what it has signed is good no longer.
+    /// False once the key is no longer published, which invalidates its cached tokens.
     pub(crate) fn has(&self, number: u32) -> bool {
         self.0[number as usize % SIGNERS_MAX].load(Ordering::Relaxed) == number
     }
 
-    /// Only the keys of this set are published from now on.
+    /// Replaces the contents with the keys of this set.
     pub(crate) fn replace(&self, keys: &Keys) {
         for (place, at) in self.0.iter().zip(0..) {
             let number = keys.numbers.values().copied().find(|number| *number as usize % SIGNERS_MAX == at);

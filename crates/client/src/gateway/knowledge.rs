@@ -1,4 +1,4 @@
-//! Everything that a gateway knows, and what follows from it. No network, no waiting: the table of docs/tokens.md in code.
+//! The gateway's local state and the verdict rules of `docs/reference/tokens.md`. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -20,33 +20,33 @@ use super::verdict::{Session, SignedOut, Verdict};
 use super::{KEYS_COOL_DOWN, RETRY_AFTER_MS};
 use crate::revocations::{News, Position};
 
-/// "Never", on a clock of this module.
+/// The timestamp of something that has not happened.
 const NEVER_MS: i64 = i64::MIN;
 
-/// Times are on the gateway's monotonic clock, ms, negative before it began. Its wall clock is looked at once, at the start;
-/// then those of nodes count.
+/// Times are milliseconds on the gateway's monotonic clock, negative before its start. The local wall clock is used
+/// only until a node reports its own.
 pub(crate) struct Knowledge {
     env: Env,
     failstatic_ms: i64,
     tokens: Tokens,
     keys: ArcSwap<Keys>,
     signers: Signers,
-    /// When a node has last given the keys, or said that these are the ones.
+    /// When a node last sent or confirmed the keys.
     keys_ms: AtomicI64,
-    /// Version of the keys, as the latest heartbeat told it.
+    /// The highest key set version announced by a heartbeat.
     keys_told: AtomicU64,
     revoked: RwLock<Revoked>,
-    /// In front of `revoked`.
+    /// Bloom filter in front of `revoked`.
     marks: Arc<Marks>,
-    /// Up to when no revocation of any shard is missing.
+    /// The time up to which the revocations of all shards are complete.
     complete_ms: AtomicI64,
-    /// The same of the shard that is known best: when a node was heard last.
+    /// The same for the most current shard: in effect, the last contact with a node.
     heard_ms: AtomicI64,
-    /// Wall clock of the nodes less the monotonic one here.
+    /// The nodes' wall clock minus the local monotonic clock.
     epoch_ms: AtomicI64,
-    /// The keys should be fetched before their time.
+    /// Requests an early key refresh.
     pub(crate) wanted: Notify,
-    /// Whoever writes the file holds this.
+    /// Serializes writes of the state file.
     pub(crate) saving: Mutex<()>,
     is_ready: watch::Sender<bool>,
 }
@@ -75,7 +75,7 @@ impl Knowledge {
         knowledge
     }
 
-    /// The verdict on a token; `holder` is the key that the device has proved, if it has.
+    /// `holder` is the key that the device has proved it holds, if any.
     pub(crate) fn check(&self, token: &str, holder: Option<&DeviceKey>) -> Verdict {
         match self.named(token) {
             Ok(_) if holder.is_some_and(|holder| !is_held_by(token, holder)) => Verdict::Malformed(Problem::Holder),
@@ -84,12 +84,12 @@ impl Knowledge {
         }
     }
 
-    /// Whose token it is, out of time or not.
+    /// Verifies the token and returns its session, ignoring expiry and revocation.
     pub(crate) fn session(&self, token: &str) -> Result<Session, Verdict> {
         self.named(token).map(|(session, _)| session)
     }
 
-    /// The same, with the session's place.
+    /// Like [`Self::session`], and also returns the session's hash.
     fn named(&self, token: &str) -> Result<(Session, Place), Verdict> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(Verdict::Malformed(Problem::Unreadable));
@@ -110,7 +110,7 @@ impl Knowledge {
             Err(problem) => return Err(Verdict::Malformed(problem)),
         };
         let (session, expires_s) = (verified.claims.session, verified.claims.expires_s);
-        // Whoever writes its claims in another order is verified each time: by its text its session would not be found.
+        // A token with its claims in a nonstandard order hashes to the wrong bucket, so it is not cached.
         let own = place_of(&session);
         if let (Some(signer), Some(subject)) = (keys.number(&verified.kid), verified.subject)
             && own == place
@@ -120,7 +120,7 @@ impl Knowledge {
         Ok((Session { account: verified.claims.account, id: session, expires_s }, own))
     }
 
-    /// A key that is not there is unknown for good only to whoever has just asked for all.
+    /// An unknown key is STALE only if the key set was just refreshed. Otherwise this requests a refresh.
     fn unknown_key(&self) -> Verdict {
         let age_ms = self.now_ms().saturating_sub(self.keys_ms.load(Ordering::Relaxed));
         if self.has_latest_keys() && u128::try_from(age_ms).is_ok_and(|age_ms| age_ms <= KEYS_COOL_DOWN.as_millis()) {
@@ -132,7 +132,7 @@ impl Knowledge {
 
     fn judge(&self, session: Session, place: Place) -> Verdict {
         let since_ms = self.since_ms();
-        // Before the look at who has ended: what becomes complete meanwhile has not been looked at.
+        // Load these before the revocation lookup, so that they never cover revocations that the lookup missed.
         let (heard_ms, complete_ms) = (self.heard_ms.load(Ordering::Acquire), self.complete_ms.load(Ordering::Acquire));
         if let Some(denied) = self.denied_at(place, &session.id) {
             return denied;
@@ -140,15 +140,15 @@ impl Knowledge {
         if heard_ms <= since_ms {
             return Verdict::Undetermined { retry_after_ms: RETRY_AFTER_MS };
         }
-        // Not whether it is out of time now: whether it was when its home could still have renewed it. Which shard that is nobody
-        // here knows, so the one that is known worst counts.
+        // A token is stale only if it had expired while its home shard could still renew it. The gateway does not know
+        // that shard, so it uses the least current one.
         if self.wall_s(complete_ms.max(since_ms)) >= session.expires_s.saturating_add(LEEWAY_S) {
             return Verdict::Stale(Problem::Expired);
         }
         Verdict::Valid(session)
     }
 
-    /// What speaks against this session, whatever its token is like: it has ended, or it is suspended.
+    /// The verdict for a revoked or suspended session, regardless of its token.
     pub(crate) fn denied(&self, session: &SessionId) -> Option<Verdict> {
         self.denied_at(place_of(session), session)
     }
@@ -165,7 +165,6 @@ impl Knowledge {
         revoked.get(session).map(Verdict::SignedOut).or_else(suspended)
     }
 
-    /// Whether it is known that this session has ended.
     pub(crate) fn ended(&self, session: &SessionId) -> Option<SignedOut> {
         match self.denied(session) {
             Some(Verdict::SignedOut(ended)) => Some(ended),
@@ -173,23 +172,23 @@ impl Knowledge {
         }
     }
 
-    /// True while what is known of revocations is enough for a verdict.
+    /// Whether the revocations are recent enough for a verdict.
     pub(crate) fn is_fresh(&self) -> bool {
         self.heard_ms.load(Ordering::Acquire) > self.since_ms()
     }
 
-    /// What was known before is too old for any verdict.
+    /// The start of the fail-static window. Older information is too stale for a verdict.
     pub(crate) fn since_ms(&self) -> i64 {
         self.now_ms().saturating_sub(self.failstatic_ms)
     }
 
-    /// What the nodes' wall clocks say at a moment on the clock here, in whole seconds.
+    /// Converts a local monotonic time to the nodes' wall clock, in seconds.
     fn wall_s(&self, at_ms: i64) -> u64 {
         let wall_ms = at_ms.saturating_add(self.epoch_ms.load(Ordering::Relaxed));
         u64::try_from(wall_ms.div_euclid(1_000)).unwrap_or_default()
     }
 
-    /// Takes over what a node has told of the keys.
+    /// Applies a `GetKeys` reply.
     pub(crate) fn take_keys(&self, told: GetKeysReply) {
         let present = self.keys.load();
         let is_same = told.version > 0 && (&told.issuer, told.version) == (&present.set.issuer, present.set.version);
@@ -198,12 +197,12 @@ impl Knowledge {
         }
     }
 
-    /// False if a node has told of later keys.
+    /// False if a heartbeat has announced a newer key set.
     pub(crate) fn has_latest_keys(&self) -> bool {
         self.keys.load().set.version >= self.keys_told.load(Ordering::Relaxed)
     }
 
-    /// The keys, if they are later ones than those that are here.
+    /// Installs the keys if [`Keys::next`] accepts them, and returns whether it did.
     pub(crate) fn replace_keys(&self, told: GetKeysReply) -> bool {
         let before = self.keys.load();
         let Some(next) = before.next(told) else { return false };
@@ -213,10 +212,10 @@ impl Knowledge {
         true
     }
 
-    /// Takes over what a node has told of revocations, where that ends, and of which shards there is something to be told.
+    /// Applies a feed event, with the feed's positions after it and the current list of shards.
     pub(crate) fn take_news(&self, news: News, positions: &BTreeMap<u32, Position>, shards: &BTreeSet<u32>) {
         if let News::Alive { key_set_version, .. } = &news {
-            // A node that is behind takes nothing back.
+            // A lagging node must not lower the announced version.
             self.keys_told.fetch_max(*key_set_version, Ordering::Relaxed);
             if !self.has_latest_keys() {
                 self.wanted.notify_one();
@@ -229,7 +228,7 @@ impl Knowledge {
         });
     }
 
-    /// Takes over what a node has said of one session.
+    /// Records a sign-out that a node reported for one session.
     pub(crate) fn take_ended(&self, ended: SignedOut, shard: u32, keep_ms: u64) {
         self.change(|revoked, now_ms| revoked.end(ended, shard, now_ms.saturating_add_unsigned(keep_ms)));
     }
@@ -252,13 +251,13 @@ impl Knowledge {
         self.keys.load_full()
     }
 
-    /// The wall clock of a node says this now.
+    /// Synchronizes with a node's current wall clock.
     pub(crate) fn set_clock(&self, wall_ms: u64) {
         let wall_ms = i64::try_from(wall_ms).unwrap_or(i64::MAX);
         self.epoch_ms.store(wall_ms.saturating_sub(self.now_ms()), Ordering::Relaxed);
     }
 
-    /// How far the wall clock here is ahead of that of the node that was heard last.
+    /// How far the local wall clock is ahead of the last node's.
     pub(crate) fn clock_ahead_ms(&self) -> i64 {
         let wall_ms = i64::try_from(self.env.clock.wall_ms()).unwrap_or(i64::MAX);
         wall_ms.saturating_sub(self.now_ms()).saturating_sub(self.epoch_ms.load(Ordering::Relaxed))
@@ -276,13 +275,13 @@ impl Knowledge {
         self.tokens.len()
     }
 
-    /// For how long revocations may have been missed; none if they were never complete.
+    /// Time since the revocations were last complete; `None` if they never were.
     pub(crate) fn age_ms(&self) -> Option<u64> {
         let complete_ms = self.complete_ms.load(Ordering::Relaxed);
         (complete_ms != NEVER_MS).then(|| u64::try_from(self.now_ms().saturating_sub(complete_ms)).unwrap_or_default())
     }
 
-    /// True once there are keys and revocations: from then on there are verdicts.
+    /// Becomes true once there are keys and revocations.
     pub(crate) fn is_ready(&self) -> watch::Receiver<bool> {
         self.is_ready.subscribe()
     }
@@ -293,7 +292,7 @@ impl Knowledge {
     }
 }
 
-/// Whether the session of a good token has this device key.
+/// Whether a verified token is bound to this device key.
 fn is_held_by(token: &str, holder: &DeviceKey) -> bool {
     claims(token).is_some_and(|claims| claims.holder == thumbprint(holder))
 }

@@ -1,16 +1,17 @@
-//! A few bits for each session that has ended or is suspended, so that nobody looks for the others among those.
+//! Bloom filter over revoked and suspended sessions. Most token checks miss the filter and skip the lookup in the exact
+//! set.
 //!
-//! **Invariant:** every one of them is marked, for as long as it is there. Marks say nothing more: others may have the same ones.
+//! **Invariant:** it has no false negatives.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::fetch::fetch;
 use super::tokens::Place;
 
-/// Words of marks, 2 MiB in all. A million sessions leave a check one chance in a hundred to look in vain.
+/// 2 MiB in total. With a million sessions, the false-positive rate is about 1%.
 const WORDS: usize = 1 << 18;
 
-/// By the first 18 bits of their places.
+/// The top 18 bits of a session's hash select its word.
 pub(crate) struct Marks(Vec<AtomicU64>);
 
 impl Default for Marks {
@@ -20,12 +21,12 @@ impl Default for Marks {
 }
 
 impl Marks {
-    /// [`Self::may_have`] will be asked about this one.
+    /// Prefetches the word that [`Self::may_contain`] will read.
     pub(crate) fn fetch(&self, place: Place) {
         fetch(&self.0[marked(place).0]);
     }
 
-    /// False for a session that has not ended and is not suspended.
+    /// If false, the session is neither revoked nor suspended.
     pub(crate) fn may_have(&self, place: Place) -> bool {
         let (word, bits) = marked(place);
         self.0[word].load(Ordering::Acquire) & bits == bits
@@ -36,8 +37,8 @@ impl Marks {
         self.0[word].fetch_or(bits, Ordering::Release);
     }
 
-    /// `gone` is none of them any more; `left` are all whose places begin with the same 16 bits. For one caller at a time, who adds
-    /// nobody meanwhile.
+    /// Removes `removed` by rebuilding its word from `remaining`, which must include every session with the same top 16
+    /// hash bits. Must not run concurrently with another write.
     pub(crate) fn replace(&self, gone: Place, left: impl Iterator<Item = Place>) {
         let (word, _) = marked(gone);
         let bits = left.map(marked).filter(|(of, _)| *of == word).fold(0, |all, (_, bits)| all | bits);
@@ -45,7 +46,7 @@ impl Marks {
     }
 }
 
-/// Where its marks are, and which: three of 64.
+/// The word index and a mask of up to three bits.
 fn marked(place: Place) -> (usize, u64) {
     let bits = [40, 34, 28].map(|from| 1 << (place >> from & 63));
     ((place >> 46) as usize % WORDS, bits[0] | bits[1] | bits[2])
@@ -57,7 +58,7 @@ mod tests {
 
     #[test]
     fn a_session_that_leaves_takes_no_mark_of_another() {
-        // They share a word of marks.
+        // All these hashes map to the same word.
         let (marks, all) = (Marks::default(), (0..256).map(|n| 7 << 46 | n << 30).collect::<Vec<Place>>());
         all.iter().for_each(|place| marks.add(*place));
         for gone in 0..all.len() {

@@ -1,10 +1,11 @@
-//! Ended sessions that this gateway knows, and the cluster has forgotten: it was recovered and had lost something (docs/recovery.md).
+//! Reports revocations that the cluster lost in a disaster recovery (`docs/how-to/disaster-recovery.md`).
 //!
 //! ```text
-//!   a shard begins another incarnation ─► all that it still knows, as a snapshot ─► what is only known here ─► Remind
+//!   shard has a new incarnation ─► snapshot of its revocations ─► those known only to this gateway ─► Remind
 //! ```
 //!
-//! **Invariant:** here they stay ended, whatever comes of it. A gateway that is started anew before it has said everything says it then.
+//! **Invariant:** the sessions stay revoked at this gateway whatever the outcome. A gateway that restarts during the
+//! replay runs it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -27,19 +28,18 @@ use super::stored::revocation;
 use crate::revocations::{Ended, News};
 use crate::{Client, Error, may_retry};
 
-/// After an attempt that came to nothing, the next one.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
-/// What is still to be said, and to which shards.
+/// The replays that are being prepared or sent.
 #[derive(Default)]
 pub(crate) struct Reminders {
-    /// Whom snapshots have named that are not over yet; only of shards of which something was known before.
+    /// The sessions in each unfinished snapshot. Tracked only for shards with an earlier position.
     named: BTreeMap<u32, BTreeSet<SessionId>>,
     sending: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
 impl Reminders {
-    /// Hears what the feed says, before `knowledge` does.
+    /// Must see each feed event before the gateway state applies it.
     pub(crate) fn hear(&mut self, news: &News, knowledge: &Arc<Knowledge>, client: &Client) {
         let News::Snapshot { shard, sessions, position } = news else { return };
         let Some(before) = knowledge.revoked().positions.get(shard).copied() else { return };
@@ -59,17 +59,17 @@ impl Reminders {
         }
     }
 
-    /// Goes on with it, for ever if there is nothing to be said.
+    /// Drives the replays in flight. Never returns.
     pub(crate) async fn send(&mut self) {
         while self.sending.next().await.is_some() {}
         pending().await
     }
 }
 
-/// Who had ended before this incarnation, and is not among those that are known in it.
+/// The revocations from earlier incarnations that are missing from the new snapshot.
 async fn forgotten(knowledge: &Knowledge, (shard, incarnation): (u32, u64), named: &BTreeSet<SessionId>) -> Vec<Ended> {
     let (mut forgotten, shards) = (Vec::new(), knowledge.revoked().shards().clone());
-    // The recovery may have lost that a shard was ever made; its accounts are then where they were before.
+    // A recovery may undo a shard's creation, which returns its accounts to their previous shard.
     let is_its = |at: u32| at == shard || !shards.contains_key(&at);
     for slice in 0..SLICES {
         let now_ms = knowledge.now_ms();
@@ -82,13 +82,13 @@ async fn forgotten(knowledge: &Knowledge, (shard, incarnation): (u32, u64), name
     forgotten
 }
 
-/// Until the cluster knows them again.
+/// Retries until the cluster accepts the revocations or refuses them permanently.
 async fn remind(client: &Client, shard: u32, forgotten: &[Ended]) {
     if !forgotten.is_empty() {
         tracing::info!(
             shard,
             sessions = forgotten.len(),
-            "the cluster has forgotten that these had ended, and is told so"
+            "replaying revocations that the cluster lost in a recovery"
         );
     }
     for some in forgotten.chunks(SESSIONS_ASKED_MAX) {
@@ -97,7 +97,7 @@ async fn remind(client: &Client, shard: u32, forgotten: &[Ended]) {
             match client.remind(shard, some, at.clone()).await {
                 Ok(next) => after = next,
                 Err(error) if error.status().is_some_and(|status| !may_retry(status)) => {
-                    tracing::warn!(shard, %error, "the cluster does not take back what it has forgotten");
+                    tracing::warn!(shard, %error, "the cluster refused the revocation replay");
                     return;
                 }
                 Err(_) => {
@@ -110,8 +110,8 @@ async fn remind(client: &Client, shard: u32, forgotten: &[Ended]) {
 }
 
 impl Client {
-    /// Tells a shard of sessions that had ended before the cluster was recovered, 512 at most. Where that is not over yet the answer
-    /// is what to go on with, in place of the empty `after` of the first call.
+    /// Reports up to 512 sessions that had ended before a disaster recovery to `shard`. Pass an empty `after` at first.
+    /// While the result is `Some`, call again with it as `after`.
     pub async fn remind(&self, shard: u32, ended: &[Ended], after: Bytes) -> Result<Option<Bytes>, Error> {
         let revocations = ended.iter().copied().map(revocation).collect();
         let message = pb::RemindRequest { shard, revocations, after };

@@ -1,6 +1,6 @@
-//! The sessions that have ended, exactly, and up to when each shard is known; and those that are denied for now.
+//! The exact sets of revoked and suspended sessions, and the time up to which each shard's revocations are complete.
 //!
-//! **Invariant:** nothing but its own time takes an ended session out of here: no snapshot, no position, no silence.
+//! **Invariant:** a revocation is removed only when its retention expires, never because of a snapshot or an outage.
 
 use std::collections::btree_map::Entry as Slot;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,43 +14,42 @@ use super::tokens::{Place, place_of};
 use super::verdict::SignedOut;
 use crate::revocations::{Ended, News, Position, Suspended};
 
-/// Sessions whose time is over leave together, once so long a span of it has passed.
+/// Revocations expire in buckets of this duration.
 const SPAN_MS: i64 = 10 * 60_000;
-/// Parts in which all of them are copied, so that no check waits for more than one.
+/// The set is copied in this many slices, so that a check waits for at most one.
 pub(crate) const SLICES: usize = 256;
-/// Sessions that leave with one piece of news; nobody waits for more.
+/// Maximum removals per feed event, which bounds how long the write lock is held.
 const LEAVING_MAX: usize = 1_024;
 
-/// All that is known. Times are on the gateway's monotonic clock, ms, negative before it began.
+/// Times are milliseconds on the gateway's monotonic clock, negative before its start.
 #[derive(Default)]
 pub(crate) struct Revoked {
     sessions: Sessions,
-    /// Denied and not ended, by place, and by the shard that says so: what one lifts another may still hold. Few, and none while every
-    /// region is there.
+    /// Keyed by shard as well, because one shard may lift a suspension that another still holds. Small, and empty while
+    /// all regions are reachable.
     suspended: BTreeMap<(Place, SessionId, u32), Denied>,
-    /// Of all of them.
+    /// Covers both revoked and suspended sessions.
     pub(crate) marks: Arc<Marks>,
-    /// By the span in which their time is over.
+    /// Revoked sessions by expiry bucket.
     leaving: BTreeMap<i64, Vec<SessionId>>,
-    /// Up to when nothing is missing, by shard; none before the end of the first snapshot.
+    /// Per shard, the time up to which no revocation is missing; `None` until its first snapshot is complete.
     shards: BTreeMap<u32, Option<i64>>,
-    /// From where on news are wanted.
+    /// The positions from which the feed resumes.
     pub(crate) positions: BTreeMap<u32, Position>,
-    /// The same from before a recovery, while its cluster is still reminded of what it has forgotten. The file has these, so that whoever
-    /// starts in between begins there, and reminds it.
+    /// The pre-recovery positions of shards with an unfinished revocation replay. The state file stores these instead,
+    /// so that a restarted gateway repeats the replay.
     pub(crate) owed: BTreeMap<u32, Position>,
-    /// Of every shard all that had ended was heard once.
+    /// Every shard's revocations have been complete at least once.
     is_whole: bool,
 }
 
-/// Since when, and until when that counts.
 #[derive(Clone, Copy)]
 struct Denied {
     since_ms: i64,
     until_ms: i64,
 }
 
-/// By the first 16 bits of their places: a few of a million are near each other.
+/// Partitioned by the top 16 bits of the session hash, so each map stays small with a million sessions.
 struct Sessions(Vec<BTreeMap<SessionId, Entry>>);
 
 impl Default for Sessions {
@@ -77,7 +76,7 @@ impl Sessions {
     }
 }
 
-/// All whose places begin with the same 16 bits.
+/// The key range of the suspensions that share the top 16 bits of the hash.
 fn beside(place: Place) -> RangeInclusive<(Place, SessionId, u32)> {
     let rest = Place::MAX >> 16;
     (place & !rest, SessionId([0; SessionId::LEN]), 0)..=(place | rest, SessionId([u8::MAX; SessionId::LEN]), u32::MAX)
@@ -93,7 +92,7 @@ impl Revoked {
     pub(crate) fn get(&self, session: &SessionId) -> Option<SignedOut> {
         #[cfg(kindred_mutants)]
         if kindred_core::mutants::is("filter-unconfirmed") {
-            // A small filter, which was to say only whom one has to look for.
+            // Mutant: treats a hit in a small filter as a revocation, without the exact lookup.
             let all = self.sessions.0.iter().flat_map(BTreeMap::values);
             let alike = all.map(|entry| entry.ended).find(|ended| ended.session.0[0] % 16 == session.0[0] % 16);
             return alike.map(|ended| SignedOut { session: *session, ..ended });
@@ -101,7 +100,7 @@ impl Revoked {
         self.sessions.near(place_of(session)).get(session).map(|entry| entry.ended)
     }
 
-    /// For how long it has been denied, if it is.
+    /// How long the session has been suspended, if it is.
     pub(crate) fn suspended(&self, session: &SessionId, now_ms: i64) -> Option<u64> {
         let place = place_of(session);
         let by_shard = self.suspended.range((place, *session, 0)..=(place, *session, u32::MAX));
@@ -118,14 +117,13 @@ impl Revoked {
         &self.shards
     }
 
-    /// Up to when nothing is missing: of the shard that is known worst, and of the one that is known best. None until all have been
-    /// heard.
+    /// The completeness times of the least and the most current shard. `None` until all shards have reported.
     pub(crate) fn complete_ms(&self) -> Option<(i64, i64)> {
         let known = || self.shards.values().flatten().copied();
         known().min().zip(known().max()).filter(|_| self.is_whole)
     }
 
-    /// These are all shards; none if no node has said.
+    /// Sets the list of shards. An empty list means that no node has sent one yet.
     pub(crate) fn name(&mut self, shards: &BTreeSet<u32>) {
         if shards.is_empty() {
             return;
@@ -133,7 +131,7 @@ impl Revoked {
         if self.shards.keys().eq(shards) {
             return;
         }
-        // Nothing has ended in a new shard before all the others had told of it.
+        // A new shard has no revocations from before the time up to which all other shards are complete.
         let before_ms = self.complete_ms().map(|(worst_ms, _)| worst_ms);
         self.shards.retain(|shard, _| shards.contains(shard));
         for shard in shards {
@@ -141,14 +139,14 @@ impl Revoked {
         }
     }
 
-    /// Takes over what a node has told.
+    /// Applies a feed event.
     pub(crate) fn take(&mut self, news: News, now_ms: i64) {
         #[cfg(kindred_mutants)]
         if kindred_core::mutants::is("snapshot-removes") && matches!(news, News::Snapshot { .. }) {
             self.sessions = Sessions::default();
         }
         match news {
-            // How old it is, and whether that was all, is said by what follows.
+            // Only a heartbeat advances the completeness time.
             News::Ended { shard, sessions, .. } | News::Snapshot { shard, sessions, .. } => {
                 self.add(shard, sessions, now_ms);
             }
@@ -170,7 +168,7 @@ impl Revoked {
         }
     }
 
-    /// Takes over who is denied for now, and who no longer is. What it was told before counts until then, whoever is silent.
+    /// Adds or lifts suspensions. A suspension lasts until it is lifted or expires, even if its shard is unreachable.
     pub(crate) fn suspend(&mut self, shard: u32, sessions: Vec<Suspended>, now_ms: i64) {
         for Suspended { session, since_ms, keep_ms } in sessions {
             let place = place_of(&session);
@@ -185,7 +183,7 @@ impl Revoked {
         }
     }
 
-    /// Who is denied, with the shard that says so, as it would be told from now on.
+    /// All suspensions with their shards, with times relative to `now_ms`.
     pub(crate) fn told_suspended(&self, now_ms: i64) -> impl Iterator<Item = (u32, Suspended)> {
         let past = |ms: i64| u64::try_from(ms).unwrap_or_default();
         self.suspended.iter().map(move |((_, session, shard), denied)| {
@@ -195,7 +193,7 @@ impl Revoked {
         })
     }
 
-    /// Adds one that is not there, or keeps it for the longer of both times.
+    /// Adds a revocation. If it already exists, keeps the later expiry.
     pub(crate) fn end(&mut self, ended: SignedOut, shard: u32, until_ms: i64) {
         let place = place_of(&ended.session);
         match self.sessions.near_mut(place).entry(ended.session) {
@@ -208,7 +206,7 @@ impl Revoked {
         }
     }
 
-    /// Lets go of some whose time is over.
+    /// Removes expired suspensions and a bounded number of expired revocations.
     fn part(&mut self, now_ms: i64) {
         self.suspended.retain(|_, denied| denied.until_ms > now_ms);
         for _ in 0..LEAVING_MAX {
@@ -221,14 +219,14 @@ impl Revoked {
             };
             let place = place_of(&session);
             match self.sessions.near(place).get(&session).map(|entry| entry.until_ms) {
-                // It was told again meanwhile, with more time.
+                // A repeated revocation extended its retention.
                 Some(until_ms) if until_ms > now_ms => {
                     self.leaving.entry(span(until_ms)).or_default().push(session);
                 }
                 _ => {
                     let near = self.sessions.near_mut(place);
                     near.remove(&session);
-                    // Its mark may be that of somebody who is denied.
+                    // A suspended session may share its filter bits.
                     let denied = self.suspended.range(beside(place)).map(|((place, ..), _)| *place);
                     self.marks.replace(place, near.keys().map(place_of).chain(denied));
                 }
@@ -236,7 +234,7 @@ impl Revoked {
         }
     }
 
-    /// One of [`SLICES`] parts of them, with their shards, as they would be told from now on.
+    /// One of the [`SLICES`] slices of the revocations, with their shards and with times relative to `now_ms`.
     pub(crate) fn told(&self, slice: usize, now_ms: i64) -> impl Iterator<Item = (u32, Ended)> {
         self.sessions.slice(slice).map(move |entry| {
             let SignedOut { session, seq, reason, log_index } = entry.ended;
@@ -245,13 +243,13 @@ impl Revoked {
         })
     }
 
-    /// Goes on from what another process has known of a shard.
+    /// Restores one shard from the state file.
     pub(crate) fn restore(&mut self, shard: u32, complete_ms: Option<i64>, sessions: Vec<Ended>, now_ms: i64) {
         self.add(shard, sessions, now_ms);
         self.shards.insert(shard, complete_ms);
     }
 
-    /// All is restored. What was known before `since_ms` is too old: of that shard everything has to be heard again.
+    /// Completes a restore. A shard last complete before `since_ms` is too stale and must report again.
     pub(crate) fn restored(&mut self, since_ms: i64) {
         for known in self.shards.values_mut() {
             *known = known.filter(|complete_ms| *complete_ms > since_ms);
@@ -260,7 +258,6 @@ impl Revoked {
     }
 }
 
-/// When sessions may leave whose time is over at this moment.
 fn span(until_ms: i64) -> i64 {
     until_ms.div_euclid(SPAN_MS)
 }

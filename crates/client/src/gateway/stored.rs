@@ -1,6 +1,6 @@
-//! What a gateway knows, in a file, so that it can begin where it was, nodes or no nodes.
+//! The state file, which lets a gateway restart while no node is reachable.
 //!
-//! SHA-256 of the rest, then one [`Stored`]. Whatever is not whole is not read.
+//! The file is a SHA-256 checksum followed by one [`StateFile`] message.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -19,13 +19,13 @@ use super::knowledge::Knowledge;
 use super::revoked::SLICES;
 use crate::revocations::{Ended, Suspended};
 
-/// A clock is put right by so much without anybody taking note.
+/// The wall clock may step back by this much before it is distrusted.
 const CLOCK_STEP_MS: u64 = 60_000;
 
-/// Numbers of fields are for ever.
+/// A stored format: never reuse a field number.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Stored {
-    /// When it was written, by the gateway's own wall clock: what has passed since is told by nothing else.
+    /// The gateway's wall clock at the time of writing, which is the only measure of its downtime.
     #[prost(uint64, tag = "1")]
     wall_ms: u64,
     #[prost(message, optional, tag = "2")]
@@ -43,7 +43,7 @@ struct StoredShard {
     shard: u32,
     #[prost(message, optional, tag = "2")]
     position: Option<pb::Position>,
-    /// For how long something may have been missed.
+    /// Time since the shard's revocations were last complete.
     #[prost(uint64, optional, tag = "3")]
     age_ms: Option<u64>,
     #[prost(message, repeated, tag = "4")]
@@ -52,14 +52,14 @@ struct StoredShard {
     suspensions: Vec<SuspensionNotice>,
 }
 
-/// Writes all of it, beside the file first. Blocks.
+/// Writes the state to a temporary file and renames it into place. Blocking.
 pub(crate) fn write(knowledge: &Knowledge, path: &Path) -> io::Result<()> {
     let (keys, wall_ms, clock_ahead_ms) =
         (Some(knowledge.keys().told.clone()), knowledge.wall_ms(), knowledge.clock_ahead_ms());
     let stored = Stored { wall_ms, keys, shards: shards(knowledge), clock_ahead_ms }.encode_to_vec();
     let mut beside = path.as_os_str().to_owned();
     beside.push(".new");
-    // It says who has ended, and why.
+    // Owner-only, because the file reveals which sessions ended and why.
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&beside)?;
     file.write_all(sha256(&[&stored]).as_bytes())?;
     file.write_all(&stored)?;
@@ -69,7 +69,7 @@ pub(crate) fn write(knowledge: &Knowledge, path: &Path) -> io::Result<()> {
 
 fn shards(knowledge: &Knowledge) -> Vec<StoredShard> {
     let now_ms = knowledge.now_ms();
-    // Positions first: who ends while the rest is copied is there besides.
+    // Read the positions first. A revocation that arrives during the copy is then at worst delivered twice.
     let revoked = knowledge.revoked();
     let known = revoked.shards().iter().map(|(shard, complete_ms)| {
         let age_ms = complete_ms.map(|at_ms| u64::try_from(now_ms.saturating_sub(at_ms)).unwrap_or_default());
@@ -91,20 +91,20 @@ fn shards(knowledge: &Knowledge) -> Vec<StoredShard> {
     shards.into_values().collect()
 }
 
-/// Takes over what the file has, if there is one. A damaged one is an error.
+/// Loads the file if it exists. A corrupt file fails with `InvalidData`.
 pub(crate) fn read(knowledge: &Knowledge, path: &Path) -> io::Result<()> {
     let bytes = match std::fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         read => read?,
     };
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "it is damaged");
+    let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the gateway state file is corrupt");
     let (digest, stored) = bytes.split_at_checked(Digest::LEN).ok_or_else(damaged)?;
     if sha256(&[stored]).as_bytes() != digest {
         return Err(damaged());
     }
     let Stored { wall_ms, keys, shards, clock_ahead_ms } = Stored::decode(stored).map_err(|_| damaged())?;
-    // A clock that was set makes what is known look older or younger than it is; one that has gone back says that it tells nothing.
-    // The end of a session is not forgotten by that: the time in which nobody was here does not count for it.
+    // The wall clock measures the downtime; if it went backwards, the age of the state is unknown. Downtime does not
+    // count against a revocation's retention, so a wrong clock cannot drop one.
     let wall_now_ms = knowledge.wall_ms();
     let is_told = wall_now_ms.saturating_add(CLOCK_STEP_MS) >= wall_ms;
     let since_ms = wall_now_ms.saturating_sub(wall_ms);
@@ -120,7 +120,7 @@ pub(crate) fn read(knowledge: &Knowledge, path: &Path) -> io::Result<()> {
                 .map(|age_ms| now_ms.saturating_sub_unsigned(age_ms.saturating_add(since_ms)));
             let sessions = revocations.into_iter().filter_map(ended).collect();
             revoked.restore(shard, complete_ms, sessions, now_ms);
-            // Nobody is denied for longer than was told, whether this gateway ran meanwhile or not.
+            // Downtime does count against a suspension, so that none outlasts its limit.
             let passed_ms = if is_told { since_ms } else { 0 };
             let suspended = suspensions.into_iter().filter_map(|told| suspended(&told, passed_ms)).collect();
             revoked.suspend(shard, suspended, now_ms);

@@ -1,4 +1,4 @@
-//! The table of docs/tokens.md, line by line, with clocks, keys and news in the hands of the test.
+//! Tests each rule in `docs/reference/tokens.md` with controlled clocks, keys and feed events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -29,11 +29,11 @@ use crate::revocations::{Ended, News, Position, Suspended};
 const ISSUER: &str = "https://kindred.example";
 const SHARD: u32 = 100;
 const HOUR_MS: u64 = 3_600_000;
-/// Some day.
+/// An arbitrary time.
 const NOW_S: u64 = 1_800_000_000;
 const DEVICE: DeviceKey = DeviceKey([8; 32]);
 
-/// Clocks that stand still until they are set, and chance that is none.
+/// Manual clocks and constant entropy.
 #[derive(Clone, Default)]
 struct World {
     monotonic_ms: Arc<AtomicU64>,
@@ -56,14 +56,14 @@ impl Entropy for World {
     }
 }
 
-/// A gateway, and the nodes that it hears as long as they are there.
+/// A gateway state and its clocks.
 struct Scene {
     world: World,
     knowledge: Knowledge,
 }
 
 impl Scene {
-    /// Its own wall clock is so far ahead of the nodes'. It knows nothing.
+    /// An empty state whose wall clock is `ahead_ms` ahead of the nodes'.
     fn silent(ahead_ms: u64) -> Self {
         let world = World::default();
         world.monotonic_ms.store(5_000, Ordering::Relaxed);
@@ -72,7 +72,7 @@ impl Scene {
         Self { world, knowledge }
     }
 
-    /// A gateway that has heard everything there is.
+    /// A state with current keys and revocations.
     fn new() -> Self {
         let scene = Self::silent(0);
         scene.told_keys(1, &[("eu", 1), ("us", 2)]);
@@ -95,7 +95,7 @@ impl Scene {
         self.news_of(&[SHARD], news);
     }
 
-    /// News from a node that names these shards.
+    /// Applies an event from a node that lists these shards.
     fn news_of(&self, shards: &[u32], news: News) {
         let positions = BTreeMap::from([(SHARD, Position::default())]);
         self.knowledge.take_news(news, &positions, &shards.iter().copied().collect());
@@ -113,7 +113,7 @@ impl Scene {
     #[track_caller]
     fn says(&self, token: &str, expected: &str) {
         let verdict = self.knowledge.check(token, None);
-        assert!(format!("{verdict:?}").starts_with(expected), "{verdict:?} and not {expected}");
+        assert!(format!("{verdict:?}").starts_with(expected), "got {verdict:?}, expected {expected}");
     }
 }
 
@@ -169,7 +169,7 @@ fn signed(claims: &Claims, issuer: &str, secret: u8) -> String {
     sign(claims, issuer, &Signer::new(&[secret; 32]))
 }
 
-/// The token with one part written anew, and its signature as it was.
+/// Alters one part of a token and keeps its signature.
 fn forged(token: &str, part: usize, change: impl Fn(String) -> String) -> String {
     let mut parts: Vec<_> = token.split('.').map(str::to_owned).collect();
     let text = String::from_utf8(URL_SAFE_NO_PAD.decode(&parts[part]).unwrap()).unwrap();
@@ -179,7 +179,7 @@ fn forged(token: &str, part: usize, change: impl Fn(String) -> String) -> String
     parts.join(".")
 }
 
-/// A token of somebody at home in `eu`, by the key of `us`.
+/// A token for home region `eu`, signed with the key of `us`.
 fn abroad(claims: &Claims) -> String {
     let there = signed(&Claims { region: "us".into(), ..claims.clone() }, ISSUER, 2);
     let forged = forged(&there, 1, |claims| claims.replace("\"us\"", "\"eu\""));
@@ -191,7 +191,7 @@ fn abroad(claims: &Claims) -> String {
 #[test]
 fn what_is_wrong_with_a_token_never_signs_anybody_out() {
     let scene = Scene::new();
-    // Even where the session has ended: whoever forges a token learns nothing of it.
+    // The session is revoked, but a forged token must not reveal that.
     scene.end(&[9]);
     let good = token(9);
     scene.says(&good, "SignedOut");
@@ -206,7 +206,7 @@ fn what_is_wrong_with_a_token_never_signs_anybody_out() {
         (forged(&good, 1, |claims| claims.replace("ann", "bob")), "Malformed(Signature)"),
         (signed(&claims(9), "https://other.example", 1), "Malformed(Issuer)"),
         (signed(&Claims { audience: Audience::JwtOnly, ..claims(9) }, ISSUER, 1), "Malformed(Audience)"),
-        // Well signed, by the key of another region than its home.
+        // A valid signature by another region's key.
         (abroad(&claims(9)), "Malformed(Region)"),
         (signed(&claims(9), ISSUER, 3), "Stale(Key)"),
     ] {
@@ -232,7 +232,7 @@ fn a_token_says_whose_it_is_and_is_verified_once() {
 fn with_everything_down_sessions_go_on_for_failstatic_and_nobody_is_signed_out() {
     let scene = Scene::new();
     scene.end(&[2]);
-    // At that moment the last node goes. What expires later is good: nobody could have renewed it.
+    // All nodes go down now. A token that expires later stays valid, because it could not have been renewed.
     scene.pass(24 * HOUR_MS - 10_000);
     scene.says(&token(1), "Valid");
     scene.says(&signed(&Claims { expires_s: NOW_S + 600, ..claims(1) }, ISSUER, 1), "Valid");
@@ -240,7 +240,7 @@ fn with_everything_down_sessions_go_on_for_failstatic_and_nobody_is_signed_out()
     scene.pass(10_000);
     scene.says(&token(1), "Undetermined");
     scene.says(&token(2), "SignedOut");
-    // A node is back, and devices can renew.
+    // A node is back, so devices can renew.
     scene.pass(60_000);
     scene.hears();
     scene.says(&token(1), "Stale(Expired)");
@@ -282,7 +282,7 @@ fn a_region_that_is_down_alone_costs_its_devices_nothing() {
     let scene = Scene::new();
     let alive = |shard, age_ms| scene.news_of(&[SHARD, 200], News::Alive { shard, age_ms, key_set_version: 1 });
     alive(200, 0);
-    // From now on that one is silent, and whoever lives there cannot renew.
+    // Shard 200 becomes unreachable, so its devices cannot renew.
     scene.pass(3 * HOUR_MS);
     alive(SHARD, 0);
     scene.says(&signed(&Claims { expires_s: NOW_S + 3_600, ..claims(1) }, ISSUER, 1), "Valid");
@@ -301,7 +301,7 @@ fn only_its_own_time_takes_a_session_from_those_that_have_ended() {
     };
     snapshot(&[3], None);
     snapshot(&[], Some(Position { log_index: 99, ..Position::default() }));
-    // What was told before, and is told again by a node that is behind, is no news.
+    // A lagging node repeats a revocation.
     scene.end(&[1]);
     for session in [1, 2, 3] {
         scene.says(&token(session), "SignedOut");
@@ -319,7 +319,7 @@ fn only_its_own_time_takes_a_session_from_those_that_have_ended() {
 
 #[test]
 fn whoever_is_signed_out_was_named_whatever_the_order_of_news() {
-    // A fixed course of a poor generator is as good as any.
+    // A fixed linear congruential sequence is random enough.
     let mut state = 1_u32;
     let mut draw = |below: u32| {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
@@ -352,15 +352,15 @@ fn an_unknown_key_is_asked_for_before_it_counts_as_gone() {
     let next = signed(&claims(1), ISSUER, 5);
     scene.pass(60_000);
     scene.says(&next, "Undetermined");
-    // A node has the same keys still: there is no such one.
+    // A refresh returns the same version, so the key does not exist.
     scene.told_keys(1, &[]);
     scene.says(&next, "Stale(Key)");
-    // A heartbeat tells of later ones.
+    // A heartbeat announces a newer key set.
     scene.news(News::Alive { shard: SHARD, age_ms: 0, key_set_version: 2 });
     scene.says(&next, "Undetermined");
     scene.told_keys(2, &[("eu", 1), ("eu", 5)]);
     scene.says(&next, "Valid");
-    // A node that is behind, and one that has none, change nothing.
+    // An older key set and an empty one are ignored.
     scene.told_keys(1, &[("eu", 1)]);
     scene.told_keys(3, &[]);
     scene.says(&next, "Valid");
@@ -411,12 +411,12 @@ fn a_gateway_that_starts_while_no_node_answers_knows_what_it_knew() {
     soon.says(&token(2), "SignedOut");
     assert_eq!(soon.knowledge.age_ms(), Some(HOUR_MS));
     assert_eq!(soon.knowledge.revoked().positions.len(), 1);
-    // Its clock runs wild: then it knows nothing for certain, and has forgotten nobody.
+    // After a large clock jump the state is too stale for VALID, but revocations remain.
     let late = again(100 * HOUR_MS);
     late.says(&token(1), "Undetermined");
     late.says(&token(2), "SignedOut");
 
-    // It has gone back to some day in the past, and so does not tell how long nobody was here.
+    // After a backward jump the downtime is unknown.
     before.world.wall_ms.store(0, Ordering::Relaxed);
     let reset = again(0);
     reset.says(&token(1), "Undetermined");
@@ -484,7 +484,7 @@ fn whoever_is_suspended_is_denied_until_that_is_over_and_an_end_goes_first() {
     let again = begin(&scene.world);
     stored::read(&again, &path).unwrap();
     let since_ms = HOUR_MS / 2 + 1_500;
-    assert_eq!(again.check(&token(1), None), Verdict::Suspended { since_ms }, "whoever starts again knows of it");
+    assert_eq!(again.check(&token(1), None), Verdict::Suspended { since_ms }, "a suspension survives a restart");
 
     scene.end(&[2]);
     suspend(&[(3, 0)]);
@@ -506,7 +506,7 @@ fn what_one_region_lifts_another_may_still_hold() {
     };
     suspend(SHARD, HOUR_MS);
     suspend(200, HOUR_MS);
-    // Lifted, or long over: a snapshot tells of both.
+    // A snapshot reports both lifted and expired suspensions this way.
     suspend(SHARD, 0);
     scene.says(&token(1), "Suspended");
     suspend(200, 0);
@@ -519,7 +519,7 @@ fn whoever_connects_while_its_end_is_told_hears_of_it_and_not_of_who_came_after(
     let session = scene.knowledge.session(&token(1)).unwrap();
     let connections = Arc::new(Connections::new(None, &env(&scene.world)));
     let news = News::Ended { shard: SHARD, sessions: vec![ended(1)], position: Position::default() };
-    // Between the first look at the news and the moment in which they are in force here.
+    // The device connects after the event is read and before it is applied.
     let told = connections::ended(&news);
     let mut connection = connections.hold(&session, 1, 0);
     scene.news(news);
@@ -529,7 +529,7 @@ fn whoever_connects_while_its_end_is_told_hears_of_it_and_not_of_who_came_after(
     assert!(matches!(lost, Some(Lost::SignedOut(ended)) if ended.session == session.id), "{lost:?}");
 }
 
-/// A network in which nobody answers.
+/// A network in which no connection attempt completes.
 struct Silence;
 
 impl Net for Silence {

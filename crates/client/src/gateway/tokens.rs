@@ -1,13 +1,13 @@
-//! Tokens that were verified once: the next time one costs a look at memory and no signature check. One for each session: a device
-//! that has renewed its token shows the old one no more.
+//! Cache of verified tokens: a hit costs a memory read instead of a signature check. It holds one token per session,
+//! because a device stops using its old token after a renewal.
 //!
 //! ```text
-//!   session in the text ─► place ─► line, line, line, …     it is in one of the 16 from there on, mostly in the first or second
-//!            whole text ─► tag ────► the same as in the line?
+//!   session id in the token ─► session hash ─► bucket ─► probe 16 lines; usually the first or second matches
+//!               whole token ─► keyed token hash ───────► compare with the hash in the line
 //! ```
 //!
-//! A line has 64 bytes, which is what memory brings near at once. Checks take no lock here and write nothing.
-//! **Invariant:** a line is found by the tag of the whole text that was verified, and read whole or not at all.
+//! Each entry fills one 64-byte cache line and is guarded by a seqlock, so readers take no lock and write nothing.
+//! **Invariant:** a lookup matches only on the hash of the whole verified token, and never returns a torn entry.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,78 +20,75 @@ use zerocopy::FromZeros as _;
 use super::fetch::fetch;
 use super::tag::{Tag, Tagger};
 
-/// Words of a line: a stamp that is odd while it is written, two of the tag, two of the session, …
+/// Words per line: the seqlock counter, the token hash (2), the session id (2), expiry, signer and session hash.
 const LINE: usize = 8;
 const STAMP: usize = 0;
 const TAG: usize = 1;
 const SESSION: usize = 3;
 const EXPIRES: usize = 5;
-/// By which key, and where the account is; 0 in a line that is free.
+/// The signing key's number and the account's position in the token; 0 in a free line.
 const SIGNED: usize = 6;
 const PLACE: usize = 7;
 type Line = [AtomicU64; LINE];
-/// Lines that a token may be in.
+/// Lines probed per lookup.
 const NEAR: usize = 16;
-/// It is in one of so many, nearly always.
+/// Lines prefetched per lookup. Nearly all hits are within them.
 const FETCHED: usize = 2;
-/// Lines for each token that is to be remembered: so few of them meet that one in thousands finds none.
+/// At this load factor, only one token in thousands finds no free line.
 const LINES_PER_TOKEN: usize = 2;
-/// More than any machine has memory for.
+/// Beyond any machine's memory.
 const TOKENS_MAX: usize = 1 << 32;
-/// Places that are in use from the start, or twice as many.
+/// The table starts with between this many and twice as many buckets in use.
 const PLACES_MIN: usize = 4_096;
-/// Lines that are settled with each new token: with two, all of them would be before there are more places again.
+/// Lines rehashed per insertion. Two would just finish before the table doubles again.
 const SETTLED_AT_ONCE: usize = 4;
 
-/// What is remembered of a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Known {
     pub(crate) session: SessionId,
     pub(crate) expires_s: u64,
-    /// Number of the key that has signed it, never 0.
+    /// The signing key's number; never 0.
     pub(crate) signer: u32,
     pub(crate) subject: Subject,
 }
 
-/// Where a session has its place, as a part of 2^64. As good as random, since sessions are.
+/// An unkeyed hash of a session id. It is uniform because session ids are random.
 pub(crate) type Place = u64;
 
-/// The place of the session that a text names; of what is no token, any.
+/// Hashes the session id in a token's text without parsing it. Arbitrary for other input.
 pub(crate) fn place_in(token: &str) -> Place {
     spread(session_part(token))
 }
 
-/// The same of a session by itself. A token that a node has signed names it in the same letters.
+/// The same hash from a session id. It matches that of any token a node issued for the session.
 pub(crate) fn place_of(session: &SessionId) -> Place {
     spread(&part_of(session))
 }
 
-/// Where a text would be.
+/// The two hashes that locate and identify a token.
 #[derive(Clone, Copy)]
 pub(crate) struct At {
     place: Place,
     tag: Tag,
 }
 
-/// A bounded memory.
 pub(crate) struct Tokens {
     tagger: Tagger,
-    /// All lines, one after the other. The system gives each page of them once something is written there.
+    /// All lines, contiguous. The operating system commits each page on its first write.
     words: Vec<AtomicU64>,
-    /// Words in front of the first line, so that none lies across two of memory's own.
+    /// Words of padding that align the first line to a cache line.
     skipped: usize,
     places_max: usize,
-    /// In use are `places_max`, halved so often: ever more, as tokens come.
+    /// The table uses `buckets_max >> shift` buckets. The shift decreases as the table fills.
     halved: AtomicU32,
-    /// Whoever writes a line has this.
+    /// Serializes writers.
     writing: Mutex<Writing>,
 }
 
 #[derive(Default)]
 struct Writing {
-    /// Lines in use.
     taken: usize,
-    /// So many lines from the first one on may be where they belonged before there were more places.
+    /// The number of leading lines that may still be placed for the previous table size.
     unsettled: usize,
 }
 
@@ -111,7 +108,7 @@ impl Tokens {
         }
     }
 
-    /// `place` is where the text says. What is there comes near while the text is read.
+    /// Prefetches the token's bucket while it hashes the token.
     pub(crate) fn at(&self, place: Place, token: &str) -> At {
         let near = self.near(place, self.halved.load(Ordering::Relaxed));
         near.iter().take(FETCHED).for_each(|line| fetch(&line[TAG]));
@@ -121,11 +118,12 @@ impl Tokens {
     pub(crate) fn get(&self, at: At) -> Option<Known> {
         let halved = self.halved.load(Ordering::Relaxed);
         let found = |halved| self.near(at.place, halved).iter().find_map(|line| read(line, at.tag));
-        // What is not settled is where it was when there were half as many places.
+        // An entry that is not rehashed yet is in its bucket for half the table size.
         found(halved).or_else(|| found(halved + 1))
     }
 
-    /// Remembers it instead of what is remembered of its session, in a free line, or instead of what is out of time first.
+    /// Inserts a token. It replaces the session's previous token, or else takes a free or expired line, or else evicts
+    /// the entry that expires first.
     pub(crate) fn put(&self, at: At, known: &Known, now_s: u64) {
         let mut writing = self.writing();
         let halved = self.halved.load(Ordering::Relaxed);
@@ -143,8 +141,8 @@ impl Tokens {
         }
     }
 
-    /// Moves the next line if it belongs elsewhere, the last one first: it goes further up, and finds room there only where nobody is
-    /// left who has to move as well.
+    /// Moves one line to its bucket for the current table size. Works from the last line down, because entries move up
+    /// and must land where rehashing is finished.
     fn settle(&self, writing: &mut Writing, halved: u32, now_s: u64) {
         let Some(at) = writing.unsettled.checked_sub(1) else { return };
         writing.unsettled = at;
@@ -159,14 +157,14 @@ impl Tokens {
         if is_taken(better) {
             writing.taken -= 1;
         }
-        // Its session may have a later token there already.
+        // The session may already have a newer token there.
         if session_in(better) != session {
             write(better, words);
         }
         write(line, [0; LINE - 1]);
     }
 
-    /// The line near that place that is its own, or may best be given away.
+    /// The session's own line in the probe window, or else the best one to overwrite.
     fn best(&self, place: u64, halved: u32, session: [u64; 2], now_s: u64) -> &Line {
         let near = self.near(place, halved);
         let cost = |line: &&Line| match session_in(line) == session {
@@ -180,7 +178,7 @@ impl Tokens {
         self.words[self.skipped..].as_chunks().0
     }
 
-    /// The lines that a token may be in.
+    /// The lines that may hold a token with this session hash.
     fn near(&self, place: u64, halved: u32) -> &[Line] {
         let from = self.place(place, halved);
         &self.lines()[from..from + NEAR]
@@ -211,7 +209,7 @@ fn session_in(line: &Line) -> [u64; 2] {
     [SESSION, SESSION + 1].map(|at| line[at].load(Ordering::Relaxed))
 }
 
-/// What a line has, if it is of this tag and nobody writes there.
+/// Returns the entry if the token hash matches and no write overlapped the read.
 fn read(line: &Line, tag: Tag) -> Option<Known> {
     let tag = halves(tag);
     if line[TAG].load(Ordering::Relaxed) != tag[0] {
@@ -229,7 +227,7 @@ fn read(line: &Line, tag: Tag) -> Option<Known> {
     })
 }
 
-/// For one writer at a time. Whoever reads meanwhile sees that the stamp is odd, or another one in the end.
+/// Seqlock write; the caller holds the writer lock. An overlapping reader sees an odd or changed counter.
 fn write(line: &Line, words: [u64; LINE - 1]) {
     let odd = line[STAMP].load(Ordering::Relaxed) | 1;
     line[STAMP].store(odd, Ordering::Relaxed);
@@ -244,7 +242,7 @@ fn halves(whole: u128) -> [u64; 2] {
     [whole as u64, (whole >> 64) as u64]
 }
 
-/// Sessions are random, but written in digits.
+/// Mixes the encoded session id, whose entropy is spread thinly over its characters.
 fn spread(part: &[u8; 48]) -> u64 {
     const ODD: u64 = 0x9E37_79B9_7F4A_7C15;
     let (words, _) = part.as_chunks();
@@ -260,7 +258,7 @@ mod tests {
 
     const HOUR_S: u64 = 3_600;
 
-    /// The text of a token of this session, and what is to be remembered of it.
+    /// A token for `session` and its cache entry.
     fn token(session: u64, number: u64) -> (String, Known) {
         let known = Known {
             session: SessionId(u128::from(session).to_be_bytes()),
@@ -295,7 +293,7 @@ mod tests {
         let kept = (0..MAX).filter(|session| has(&tokens, *session, 7)).count();
         assert!(kept > MAX as usize - 100 && kept <= tokens.len(), "{kept}");
         assert_eq!(tokens.halved.load(Ordering::Relaxed), 0);
-        // Two hours later others take the lines of all these, and no more.
+        // Two hours later, new tokens mostly reuse the expired lines.
         (MAX..2 * MAX).for_each(|session| put(&tokens, session, 2 * HOUR_S, 2 * HOUR_S));
         let kept = (MAX..2 * MAX).filter(|session| has(&tokens, *session, 2 * HOUR_S)).count();
         assert!(kept > MAX as usize - 100, "{kept}");
@@ -331,7 +329,7 @@ mod tests {
         let is_over = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                // There are fewer places than sessions, so they drive each other out.
+                // There are fewer lines than sessions, so entries evict each other.
                 (0..200_000).for_each(|n| put(&tokens, n % 40, n % 3, 0));
                 is_over.store(true, Ordering::Relaxed);
             });

@@ -1,4 +1,4 @@
-//! What a gateway says of a token.
+//! The result of checking a token.
 
 use std::fmt;
 
@@ -6,39 +6,39 @@ use kindred_core::id::{AccountId, SessionId};
 use kindred_wire::pb::session::v1::EndReason;
 use kindred_wire::token::Problem;
 
-/// What is to be done with whoever shows a token. Only [`Self::SignedOut`] ends anything; after any other verdict the device
-/// keeps its credentials.
+/// What a gateway should do with a device that presents a token. After any verdict other than [`Self::SignedOut`], the
+/// device keeps its credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Let it in.
+    /// Accept the device.
     Valid(Session),
-    /// The session has ended: a committed tombstone names exactly it.
+    /// The session has ended: a committed tombstone names it.
     SignedOut(SignedOut),
-    /// Denied for now: its owner has unlinked it while the account's home did not answer, or the account is locked, which only a node
-    /// knows ([`super::Gateway::confirm`]).
+    /// The session is provisionally denied. Either it was unlinked while its home region was unreachable, or the
+    /// account is locked, which only [`super::Gateway::confirm`] detects.
     Suspended {
-        /// For how long it has been so.
+        /// How long the session has been suspended.
         since_ms: u64,
     },
-    /// The token was good and has had its time; the device renews it.
+    /// The token is no longer usable. The device should renew it.
     Stale(Problem),
-    /// This is no token for this gateway; the device gets itself another one.
+    /// The token is not valid for this gateway. The device should obtain a new one.
     Malformed(Problem),
-    /// Nobody can say just now. Ask again.
+    /// No verdict is possible right now. Retry later.
     Undetermined {
-        /// After so long.
+        /// How long to wait before retrying.
         retry_after_ms: u64,
     },
 }
 
-/// Whom a token names, as it was signed. Whatever else a good token says is in [`kindred_wire::token::claims`].
+/// The session of a verified token. [`kindred_wire::token::claims`] returns the token's other claims.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Session {
     /// The account.
     pub account: AccountId,
-    /// The session.
+    /// The session id.
     pub id: SessionId,
-    /// When the token is out of time: seconds since the Unix epoch, by the clocks of nodes.
+    /// When the token expires, in seconds since the Unix epoch on the nodes' clocks.
     pub expires_s: u64,
 }
 
@@ -48,12 +48,12 @@ impl fmt::Debug for Session {
     }
 }
 
-/// What is left for ever of a session that has ended; WhySignedOut has the rest.
+/// The permanent stub of an ended session. `WhySignedOut` returns the full tombstone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SignedOut {
-    /// The session.
+    /// The session id.
     pub session: SessionId,
-    /// Its number within its account.
+    /// The session's sequence number within its account.
     pub seq: u64,
     /// Why it ended.
     pub reason: EndReason,
