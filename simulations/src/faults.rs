@@ -214,6 +214,31 @@ pub enum Injection {
     BadConfig { node: usize, for_ms: u64 },
 }
 
+/// Matches every [`Injection`] whose only target is its `node` field, and binds that field.
+macro_rules! single_node {
+    ($node:ident) => {
+        Self::ConnectionReset { node: $node }
+            | Self::HalfOpen { node: $node }
+            | Self::NamesGone { node: $node, .. }
+            | Self::BadConfig { node: $node, .. }
+            | Self::Crash { node: $node, .. }
+            | Self::CrashAtPoint { node: $node, .. }
+            | Self::TornWrite { node: $node, .. }
+            | Self::SyncError { node: $node, .. }
+            | Self::ReadError { node: $node, .. }
+            | Self::DiskFull { node: $node, .. }
+            | Self::SlowDisk { node: $node, .. }
+            | Self::BitRotLog { node: $node, .. }
+            | Self::BitRotState { node: $node, .. }
+            | Self::Wipe { node: $node, .. }
+            | Self::Pause { node: $node, .. }
+            | Self::ClockSkew { node: $node, .. }
+            | Self::ClockDrift { node: $node, .. }
+            | Self::ClockJump { node: $node, .. }
+            | Self::ReplyLost { node: $node, .. }
+    };
+}
+
 impl Injection {
     /// What kind it is.
     pub fn fault(&self) -> Fault {
@@ -290,25 +315,7 @@ impl Injection {
             Self::PartialPartition { a, b, .. } | Self::LeaderTransfer { node: a, to: b } => {
                 [a, b].into_iter().for_each(there)
             }
-            Self::ConnectionReset { node }
-            | Self::HalfOpen { node }
-            | Self::NamesGone { node, .. }
-            | Self::BadConfig { node, .. }
-            | Self::Crash { node, .. }
-            | Self::CrashAtPoint { node, .. }
-            | Self::TornWrite { node, .. }
-            | Self::SyncError { node, .. }
-            | Self::ReadError { node, .. }
-            | Self::DiskFull { node, .. }
-            | Self::SlowDisk { node, .. }
-            | Self::BitRotLog { node, .. }
-            | Self::BitRotState { node, .. }
-            | Self::Wipe { node, .. }
-            | Self::Pause { node, .. }
-            | Self::ClockSkew { node, .. }
-            | Self::ClockDrift { node, .. }
-            | Self::ClockJump { node, .. }
-            | Self::ReplyLost { node, .. } => there(node),
+            single_node!(node) => there(node),
             _ => {}
         }
     }
@@ -316,26 +323,7 @@ impl Injection {
     /// The node that it strikes, where it is one.
     pub fn node(&self) -> Option<usize> {
         match self {
-            Self::ConnectionReset { node }
-            | Self::HalfOpen { node }
-            | Self::NamesGone { node, .. }
-            | Self::BadConfig { node, .. }
-            | Self::Crash { node, .. }
-            | Self::CrashAtPoint { node, .. }
-            | Self::TornWrite { node, .. }
-            | Self::SyncError { node, .. }
-            | Self::ReadError { node, .. }
-            | Self::DiskFull { node, .. }
-            | Self::SlowDisk { node, .. }
-            | Self::BitRotLog { node, .. }
-            | Self::BitRotState { node, .. }
-            | Self::Wipe { node, .. }
-            | Self::Pause { node, .. }
-            | Self::ClockSkew { node, .. }
-            | Self::ClockDrift { node, .. }
-            | Self::ClockJump { node, .. }
-            | Self::ReplyLost { node, .. }
-            | Self::LeaderTransfer { node, .. } => Some(*node),
+            single_node!(node) | Self::LeaderTransfer { node, .. } => Some(*node),
             Self::Partition { nodes, .. }
             | Self::OneWayPartition { nodes, .. }
             | Self::PowerLoss { nodes, .. }

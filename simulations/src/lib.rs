@@ -9,21 +9,20 @@
 //!
 //! **Invariant:** the same seed gives the same bytes, in every process; one process runs one seed.
 //!
-//! Reading order: [`world`], [`cluster`], [`pairing`].
+//! Reading order: [`world`], [`workload`], [`run`].
 
 #[cfg(not(tokio_unstable))]
 compile_error!(
     "simulations need `--cfg tokio_unstable` to seed the runtime; an exported RUSTFLAGS overrides .cargo/config.toml"
 );
 
-pub mod cluster;
 pub mod faults;
 pub mod mutants;
 pub mod net;
-pub mod pairing;
 mod panics;
 pub mod run;
 pub mod scenarios;
+pub mod summary;
 pub mod tool;
 pub mod trace;
 pub mod workload;

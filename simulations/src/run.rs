@@ -9,20 +9,18 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use kindred_check::{Body, Event, Note, Operation, Outcome as Told};
 use kindred_machine::Simulated;
-use serde::{Deserialize, Serialize};
 
-use crate::pairing::Failed;
 use crate::scenarios;
 use crate::scenarios::file::Scenario;
+use crate::summary::{self, Counts, Summary, Violation};
 use crate::workload::design::Design;
 use crate::workload::drive::Play;
 use crate::workload::looking::Witness;
 use crate::workload::plan::{self, Filter, Planned, Trouble};
 use crate::workload::stage::Stage;
 use crate::workload::{self, Doors};
-use crate::world::World;
+use crate::world::{Failed, World};
 
-pub use crate::workload::stage::Violation;
 pub use crate::world::Network;
 
 /// What is to be run.
@@ -46,112 +44,28 @@ pub struct Args {
     pub until_ms: Option<u64>,
 }
 
-/// How often operations of one kind came to what.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tally {
-    /// Answered.
-    pub ok: u64,
-    /// Refused without effect.
-    pub refused: u64,
-    /// Nobody knows.
-    pub unknown: u64,
-}
-
-/// What came of a run. Nothing in it depends on real time.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct Outcome {
-    /// As in [`Args`].
-    pub scenario: String,
-    /// As in [`Args`].
-    pub seed: u64,
-    /// As in [`Args`].
-    pub network: Network,
-    /// As in [`Args`].
-    pub mutant: Option<String>,
-    /// No violation, and the run did not break.
-    pub ok: bool,
-    /// Less than half of the operations succeeded, so that little was tested.
-    pub vacuous: bool,
-    /// Why there was no run: what it was asked for does not exist.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub misuse: Option<String>,
-    /// Why the run itself broke, if it did; says nothing about Kindred's promises.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub broken: Option<String>,
-    /// What contradicts a promise.
-    pub violations: Vec<Violation>,
-    /// How long it took, simulated.
-    pub simulated_ms: u64,
-    /// Operations by name.
-    pub operations: BTreeMap<String, Tally>,
-    /// Faults by kind; those that were carried out.
-    pub faults: BTreeMap<String, u64>,
-    /// How often a process died at each named point.
-    pub points: BTreeMap<String, u64>,
-    /// Changes of a shard's leader.
-    pub leader_changes: u64,
-    /// Snapshots that replicas installed.
-    pub snapshots_installed: u64,
-    /// Starts of nodes after the first.
-    pub restarts: u64,
-    /// Log entries that replicas applied.
-    pub entries_applied: u64,
-    /// The faults of the plan that was played, in the order of their moments.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub plan: Vec<Drawn>,
-    /// Over the trace of the run and all disks at its end, hexadecimal.
-    pub digest: String,
-}
-
-/// A fault of the plan, as the summary tells it.
-#[derive(Clone, Debug, Serialize)]
-pub struct Drawn {
-    /// Its number, by which `--only-faults #N` chooses it.
-    pub index: usize,
-    /// When it strikes, in simulated ms.
-    pub at_ms: u64,
-    /// Which kind.
-    pub fault: String,
-    /// Whom and how much: the injection as JSON, or words.
-    pub detail: String,
-}
-
-impl Drawn {
-    fn new(planned: &Planned) -> Self {
-        let detail = match &planned.event {
-            plan::Event::World(injection) => serde_json::to_string(injection).unwrap_or_default(),
-            plan::Event::Clients(Trouble { account, amount, for_ms, .. }) => {
-                format!("account a{account} amount {amount} for ms {for_ms}")
-            }
-        };
-        let fault = planned.fault().word().to_owned();
-        Self { index: planned.index, at_ms: planned.at_ms, fault, detail }
-    }
-}
-
-impl Outcome {
-    /// The exit code of a process that did this run: 0 ok, 1 a violation, 2 wrong use, 3 the run itself broke.
-    pub fn exit_code(&self) -> u8 {
-        match (&self.misuse, &self.broken, self.violations.is_empty()) {
-            (Some(_), ..) => 2,
-            (None, _, false) => 1,
-            (None, Some(_), true) => 3,
-            (None, None, true) => 0,
+fn summarize(planned: &Planned) -> summary::Planned {
+    let detail = match &planned.event {
+        plan::Event::World(injection) => serde_json::to_string(injection).unwrap_or_default(),
+        plan::Event::Clients(Trouble { account, amount, for_ms, .. }) => {
+            format!("account a{account} amount {amount} for ms {for_ms}")
         }
-    }
+    };
+    let fault = planned.fault().word().to_owned();
+    summary::Planned { index: Some(planned.index as u64), at_ms: planned.at_ms, fault, detail: Some(detail) }
 }
 
 /// Plays it in this process, which must not have played another.
-pub fn run(args: &Args) -> Outcome {
+pub fn run(args: &Args) -> Summary {
     // Libraries ask the machine for the time (h2 forgets streams by it), and must not learn how fast the run is.
     let _clocks = Simulated::begin();
     let (played, panic) = crate::panics::during(|| begin(args));
     let mut outcome = match played {
-        Ok(outcome) => Outcome { broken: panic.or(outcome.broken), ..outcome },
-        Err(error) => Outcome { misuse: Some(format!("{error:#}")), ..Outcome::default() },
+        Ok(outcome) => Summary { broken: panic.or(outcome.broken), ..outcome },
+        Err(error) => Summary { misuse: Some(format!("{error:#}")), ..Summary::default() },
     };
     outcome.scenario.clone_from(&args.scenario);
-    (outcome.seed, outcome.network) = (args.seed, args.network);
+    (outcome.seed, outcome.network) = (args.seed, args.network.word().to_owned());
     outcome.mutant.clone_from(&args.mutant);
     outcome.ok = outcome.exit_code() == 0;
     if let Err(error) = write_down(args, &outcome) {
@@ -161,14 +75,14 @@ pub fn run(args: &Args) -> Outcome {
     outcome
 }
 
-fn write_down(args: &Args, outcome: &Outcome) -> anyhow::Result<()> {
+fn write_down(args: &Args, outcome: &Summary) -> anyhow::Result<()> {
     let Some(out) = args.out.as_ref().filter(|_| outcome.misuse.is_none()) else { return Ok(()) };
     let path = out.join("summary.json");
     let text = serde_json::to_string_pretty(outcome)?;
     std::fs::write(&path, text + "\n").with_context(|| format!("write {}", path.display()))
 }
 
-fn begin(args: &Args) -> anyhow::Result<Outcome> {
+fn begin(args: &Args) -> anyhow::Result<Summary> {
     choose_mutant(args)?;
     let filter =
         Filter { only: args.only_faults.clone(), without: args.without_faults.clone(), until_ms: args.until_ms };
@@ -200,7 +114,7 @@ fn choose_mutant(args: &Args) -> anyhow::Result<()> {
 }
 
 /// A scenario that is a function: it says itself whether it holds, and records nothing.
-fn by_itself(told: scenarios::Told, args: &Args, history: Option<&Path>) -> anyhow::Result<Outcome> {
+fn by_itself(told: scenarios::Told, args: &Args, history: Option<&Path>) -> anyhow::Result<Summary> {
     anyhow::ensure!(args.network == Network::Tonic, "scenario {} is for the network tonic", args.scenario);
     if let Some(path) = history {
         std::fs::write(path, "")?;
@@ -209,10 +123,10 @@ fn by_itself(told: scenarios::Told, args: &Args, history: Option<&Path>) -> anyh
         Ok(()) => Vec::new(),
         Err(failed) => vec![Violation::new("scenario", failed.to_string())],
     };
-    Ok(Outcome { violations, ..Outcome::default() })
+    Ok(Summary { violations, ..Summary::default() })
 }
 
-fn played(args: &Args, filter: &Filter, history: Option<&Path>) -> anyhow::Result<Outcome> {
+fn played(args: &Args, filter: &Filter, history: Option<&Path>) -> anyhow::Result<Summary> {
     let scenario = Scenario::find(&args.scenario)?;
     let design = Rc::new(scenario.design(args.seed, filter)?);
     let mut world = scenario.build((args.seed, args.network), filter)?;
@@ -222,11 +136,11 @@ fn played(args: &Args, filter: &Filter, history: Option<&Path>) -> anyhow::Resul
     let played = Play { world: &mut world, stage: &stage, witness: &mut witness }.play(&design);
     witness.finish(&mut world, &stage);
     stage.recorder.finish()?;
-    let plan = design.plan.iter().map(Drawn::new).collect();
+    let plan = design.plan.iter().map(summarize).collect();
     let judged = judged(&world, &stage, &design);
     // A story has said of each step what it must come to, however long nobody answered in between.
     let vacuous = judged.vacuous && design.story.is_empty();
-    Ok(Outcome { broken: played.err().map(|failed| failed.to_string()), plan, vacuous, ..judged })
+    Ok(Summary { broken: played.err().map(|failed| failed.to_string()), plan, vacuous, ..judged })
 }
 
 /// Starts the nodes, and puts everybody else onto a host of their own.
@@ -246,7 +160,7 @@ const DEVICES: &str = "devices";
 /// Their entropy is no node's.
 const CLIENTS: u64 = 100;
 
-fn judged(world: &World, stage: &Stage, design: &Design) -> Outcome {
+fn judged(world: &World, stage: &Stage, design: &Design) -> Summary {
     let events = stage.recorder.events();
     let report = kindred_check::judge(&events);
     let mut violations = stage.found();
@@ -254,7 +168,7 @@ fn judged(world: &World, stage: &Stage, design: &Design) -> Outcome {
     let operations = tally(&events);
     // What gateways say by themselves is answered whatever is down.
     let of_nodes = || operations.iter().filter(|(op, _)| !Operation::AT_GATEWAYS.contains(&op.as_str()));
-    let asked: u64 = of_nodes().map(|(_, tally)| tally.ok + tally.refused + tally.unknown).sum();
+    let asked: u64 = of_nodes().map(|(_, tally)| tally.total()).sum();
     let answered: u64 = of_nodes().map(|(_, tally)| tally.ok).sum();
     let mut counts = world.counts();
     for (fault, times) in stage.faults().all() {
@@ -265,7 +179,7 @@ fn judged(world: &World, stage: &Stage, design: &Design) -> Outcome {
     };
     let upheavals = design.upheavals.iter().map(|kind| (kind.word().to_owned(), steps(kind.word()) as u64));
     let figures = world.figures();
-    Outcome {
+    Summary {
         vacuous: answered * 2 < asked,
         violations,
         simulated_ms: u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX),
@@ -277,7 +191,7 @@ fn judged(world: &World, stage: &Stage, design: &Design) -> Outcome {
         restarts: figures.restarts,
         entries_applied: figures.entries_applied,
         digest: digest(&world.digest(), &events),
-        ..Outcome::default()
+        ..Summary::default()
     }
 }
 
@@ -288,11 +202,11 @@ fn described(found: &kindred_check::Violation, events: &[Event]) -> Violation {
     let is_session = found.subject.len() == 32 && found.subject.bytes().all(|b| b.is_ascii_hexdigit());
     let subject = Some(found.subject.clone()).filter(|subject| !subject.is_empty());
     let (account, session) = if is_session { (None, subject) } else { (subject, None) };
-    Violation { rule: found.checker.clone(), detail: found.text.clone(), account, session, at_us }
+    Violation { rule: found.checker.clone(), detail: found.text.clone(), account, session, at_us, events: Vec::new() }
 }
 
-fn tally(events: &[Event]) -> BTreeMap<String, Tally> {
-    let mut operations: BTreeMap<String, Tally> = BTreeMap::new();
+fn tally(events: &[Event]) -> BTreeMap<String, Counts> {
+    let mut operations: BTreeMap<String, Counts> = BTreeMap::new();
     for event in events {
         match &event.body {
             // Unknown until it returns.
@@ -334,15 +248,15 @@ mod tests {
         stage.recorder.ok(answered, kindred_check::Answer::default());
         let refused = stage.recorder.call("c", op());
         stage.recorder.refused(refused, "TICKET_EXPIRED", None);
-        assert_eq!(tally(&stage.recorder.events())["cancel"], Tally { ok: 1, refused: 1, unknown: 1 });
+        assert_eq!(tally(&stage.recorder.events())["cancel"], Counts { ok: 1, refused: 1, unknown: 1 });
     }
 
     #[test]
     fn a_violation_outweighs_a_run_that_broke() {
-        let broken = Outcome { broken: Some("no end".into()), ..Outcome::default() };
+        let broken = Summary { broken: Some("no end".into()), ..Summary::default() };
         assert_eq!(broken.exit_code(), 3);
-        let both = Outcome { violations: vec![Violation::new("x", "y")], ..broken };
+        let both = Summary { violations: vec![Violation::new("x", "y")], ..broken };
         assert_eq!(both.exit_code(), 1);
-        assert_eq!(Outcome::default().exit_code(), 0);
+        assert_eq!(Summary::default().exit_code(), 0);
     }
 }

@@ -1,7 +1,8 @@
-//! What happens in a run.
+//! Scenarios: scripts written in Rust, which check their own results, and the loader for scenario files.
 
 mod code;
 pub mod file;
+pub mod owner;
 mod recovery;
 
 use std::cell::Cell;
@@ -9,20 +10,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kindred_client::Client;
-use kindred_core::canonical::sha256;
 use kindred_core::id::SessionId;
-use kindred_store::engine::{Column, Read as _};
+use kindred_wire::caller::Role;
 
-pub use code::code;
-pub use recovery::{lag, recovered, rot, two_wiped, wipe};
+use self::code::code;
+use self::owner::Owner;
+use self::recovery::{lag, recovered, rot, two_wiped, wipe};
+use crate::trace::line;
+use crate::world::setup::REGION_NAMES;
+use crate::world::{Entrance, Failed, Network, Setup, What, World};
 
-use crate::cluster::{Cluster, REGIONS, host, sim};
-use crate::pairing::{Failed, Owner};
-use crate::trace::{bare, line};
-use crate::world::env;
-
-/// Simulated time in which everything must be done.
-const DURATION: Duration = Duration::from_secs(120);
+/// The scripts run on three nodes, one per region.
+const NODES: [usize; 3] = [0, 1, 2];
 /// Each region leads its shards after this time.
 const AT_HOME_AFTER: Duration = Duration::from_secs(5);
 /// The clients' entropy is no node's.
@@ -69,97 +68,107 @@ impl Stage {
     }
 }
 
-/// Three companions link, each opened in another region; then all are valid everywhere.
-pub fn link(seed: u64) -> Result<(), Failed> {
-    let (cluster, mut sim) = (Cluster::new(seed), sim(seed, DURATION));
-    cluster.hosts(&mut sim);
-    sim.client("devices", async move {
-        let mut owner = owner(seed).await?;
-        link_and_check(&mut owner, 3).await
-    });
-    sim.run()?;
-    drop(sim);
-    print_disks(&cluster);
-    Ok(())
+/// The default cluster over tonic. Clients have only the gateway role.
+fn setup(seed: u64) -> Setup {
+    Setup { client_role: Role::Gateway, ..Setup::new(seed, Network::Tonic) }
 }
 
-/// The account is at home in one region, its phone is in another, and the browsers are in the third.
-pub fn abroad(seed: u64) -> Result<(), Failed> {
-    let (cluster, mut sim) = (Cluster::new(seed), sim(seed, DURATION));
-    cluster.hosts(&mut sim);
-    sim.client("devices", async move {
-        let mut owner = owner(seed).await?;
+/// Starts the cluster, registers an account in the second region and runs `devices` to its end. `faults` is called
+/// after every simulation step.
+fn play(
+    setup: Setup,
+    devices: impl AsyncFnOnce(&mut Owner, &Entrance, &Stage) -> Result<(), Failed> + 'static,
+    mut faults: impl FnMut(&mut World, &Stage) -> Result<(), Failed>,
+) -> Result<World, Failed> {
+    let mut world = World::new(setup)?;
+    world.start_all()?;
+    let stage = Stage::default();
+    let (nodes, env, shared) = (world.entrance("devices", &NODES), world.env(CLIENT), stage.clone());
+    world.client("devices", async move {
+        let mut owner = Owner::register(&nodes.connect()?, env, "alice", REGION_NAMES[1]).await?;
+        devices(&mut owner, &nodes, &shared).await
+    });
+    while !world.step()? {
+        faults(&mut world, &stage)?;
+        for event in world.events() {
+            match event.what {
+                What::Died { node, death } => return Err(format!("node {node} failed: {death:?}").into()),
+                What::Killed { node, lost, .. } => line(format_args!("node {node} crashed and lost {lost} batches")),
+                _ => {}
+            }
+        }
+    }
+    // Two runs with the same digest agree on every message and every stored record.
+    line(format_args!("digest {}", world.digest()));
+    Ok(world)
+}
+
+/// Three companions link, each opened in another region; then all are valid everywhere.
+fn link(seed: u64) -> Result<(), Failed> {
+    play(setup(seed), async |owner, nodes, _| link_and_check(owner, nodes, 3).await, |_, _| Ok(())).map(drop)
+}
+
+/// The account's home region, its primary and its companions are in three different regions.
+fn abroad(seed: u64) -> Result<(), Failed> {
+    let devices = async |owner: &mut Owner, nodes: &Entrance, _: &Stage| {
         tokio::time::sleep(AT_HOME_AFTER).await;
-        let (browser, phone) = (Cluster::client(&[2])?, Cluster::client(&[0])?);
+        let (browser, phone) = (nodes.connect_via(&[2])?, nodes.connect_via(&[0])?);
         for _ in 0..3 {
             owner.link(&browser, &phone).await?;
         }
-        check(&owner).await
-    });
-    sim.run()?;
-    drop(sim);
-    print_disks(&cluster);
-    Ok(())
+        check(owner, nodes).await
+    };
+    play(setup(seed), devices, |_, _| Ok(())).map(drop)
 }
 
 /// Companions link while the nodes crash one after the other.
-pub fn crash(seed: u64) -> Result<(), Failed> {
-    let (cluster, mut sim) = (Cluster::new(seed), sim(seed, DURATION));
-    cluster.hosts(&mut sim);
-    let linked = Stage::default();
-    let seen = linked.clone();
-    sim.client("devices", async move {
-        let mut owner = owner(seed).await?;
+fn crash(seed: u64) -> Result<(), Failed> {
+    let devices = async |owner: &mut Owner, nodes: &Entrance, stage: &Stage| {
         for round in 1..=3 {
-            link_and_check(&mut owner, 1).await?;
-            linked.reach(round);
+            link_and_check(owner, nodes, 1).await?;
+            stage.reach(round);
         }
-        // The third crash comes after this.
+        // Leave time for the third crash.
         tokio::time::sleep(Duration::from_millis(100)).await;
-        check(&owner).await
-    });
+        check(owner, nodes).await
+    };
     let mut crashed = 0;
-    while !sim.step()? {
-        if seen.at() > crashed {
-            stop(&mut sim, &cluster, crashed as usize);
-            sim.bounce(host(crashed as usize));
+    let faults = |world: &mut World, stage: &Stage| {
+        if stage.at() as usize > crashed {
+            stop(world, crashed)?;
+            world.start(crashed)?;
             crashed += 1;
         }
-    }
-    drop(sim);
-    print_disks(&cluster);
-    Ok(())
+        Ok(())
+    };
+    play(setup(seed), devices, faults).map(drop)
 }
 
-/// Power loss of one node: the later half of what it had not synced is gone.
-fn stop(sim: &mut turmoil::Sim<'_>, cluster: &Cluster, index: usize) {
-    sim.crash(host(index));
-    let engine = cluster.engine(index);
-    let lost = engine.crash(engine.unsynced().div_ceil(2));
-    bare(format_args!("{:>9.3} {} crashed and lost {lost} batches", sim.elapsed().as_secs_f64(), host(index)));
+/// Cuts a node's power. It loses the later half of its unsynced writes.
+fn stop(world: &mut World, node: usize) -> Result<(), Failed> {
+    world.power_loss(node, 500)
 }
 
-async fn owner(seed: u64) -> Result<Owner, Failed> {
-    Owner::register(&Cluster::client(&[0, 1, 2])?, env(seed, CLIENT), "alice", REGIONS[1]).await
+/// A client of all nodes that tries `first` first.
+fn client(nodes: &Entrance, first: usize) -> Result<Client, Failed> {
+    Ok(nodes.connect_via(&NODES.map(|node| (first + node) % NODES.len()))?)
 }
 
-/// Links so many companions, then validates every session of the account through every node.
-async fn link_and_check(owner: &mut Owner, companions: usize) -> Result<(), Failed> {
+/// Links this many companions, then validates every session of the account through every node.
+async fn link_and_check(owner: &mut Owner, nodes: &Entrance, companions: usize) -> Result<(), Failed> {
     for number in 0..companions {
-        let companion = Cluster::client(&[number % 3, (number + 1) % 3, (number + 2) % 3])?;
-        let phone = Cluster::client(&[(number + 2) % 3, number % 3, (number + 1) % 3])?;
-        let receipt = owner.link(&companion, &phone).await?;
+        let receipt = owner.link(&client(nodes, number)?, &client(nodes, number + 2)?).await?;
         line(format_args!("linked {} at index {}", receipt.session, receipt.log_index));
     }
-    check(owner).await
+    check(owner, nodes).await
 }
 
-/// Every session that was ever linked is valid, whichever node is asked first.
-async fn check(owner: &Owner) -> Result<(), Failed> {
-    for index in 0..REGIONS.len() {
-        let client = Cluster::client(&[index, (index + 1) % 3, (index + 2) % 3])?;
+/// Checks that every session ever linked is valid, whichever node is asked first.
+async fn check(owner: &Owner, nodes: &Entrance) -> Result<(), Failed> {
+    for node in NODES {
+        let client = client(nodes, node)?;
         for session in &owner.sessions {
-            settled(owner, &client, *session, &host(index)).await?;
+            settled(owner, &client, *session, node).await?;
         }
     }
     line(format_args!("{} sessions valid everywhere", owner.sessions.len()));
@@ -167,27 +176,16 @@ async fn check(owner: &Owner) -> Result<(), Failed> {
 }
 
 /// Asks until the verdict is one: a doubt may last as long as an election, anything but VALID after it is a violation.
-async fn settled(owner: &Owner, client: &Client, session: SessionId, node: &str) -> Result<(), Failed> {
+async fn settled(owner: &Owner, client: &Client, session: SessionId, node: usize) -> Result<(), Failed> {
     for _ in 0..100 {
         let verdict = owner.verdict(client, session).await?;
         if verdict.starts_with("Some(Valid") {
             return Ok(());
         }
         if !verdict.starts_with("Some(Undetermined") {
-            return Err(format!("{session} is {verdict} at {node}").into());
+            return Err(format!("{session} is {verdict} at node {node}").into());
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    Err(format!("{session} stayed undetermined at {node}").into())
-}
-
-/// A digest of every disk: two runs that agree here agreed on every record.
-fn print_disks(cluster: &Cluster) {
-    for index in 0..REGIONS.len() {
-        for column in Column::ALL {
-            let pairs = cluster.engine(index).scan(column, &[], &[0xFF; 64], usize::MAX).unwrap_or_default();
-            let parts: Vec<&[u8]> = pairs.iter().flat_map(|(key, value)| [key.as_slice(), value.as_ref()]).collect();
-            bare(format_args!("{} {} {} records {}", host(index), column.name(), pairs.len(), sha256(&parts)));
-        }
-    }
+    Err(format!("{session} stayed undetermined at node {node}").into())
 }

@@ -33,13 +33,7 @@ pub fn init(filter: &str) {
 
 /// Prints one line of the run's own, with virtual time, if there is a trace at all.
 pub fn line(text: impl fmt::Display) {
-    let elapsed = crate::world::now();
-    bare(format_args!("{:>9.3} {text}", elapsed.as_secs_f64()));
-}
-
-/// [`line`] without a time of its own.
-pub fn bare(text: impl fmt::Display) {
     if IS_ON.load(Ordering::Relaxed) {
-        let _ = writeln!(std::io::stdout(), "{text}");
+        let _ = writeln!(std::io::stdout(), "{:>9.3} {text}", crate::world::now().as_secs_f64());
     }
 }

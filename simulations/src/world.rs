@@ -51,7 +51,6 @@ pub use wire::NOT_OVER_TONIC;
 
 use crate::faults::{Counts, Fault, Injection};
 use crate::net::digest::Trace;
-use crate::pairing::Failed;
 use crate::world::inject::Todo;
 use crate::world::observe::Watch;
 use crate::world::seat::Seat;
@@ -59,6 +58,9 @@ use crate::world::wire::Wires;
 
 /// Chance of the pauses of clients, of whatever host.
 const PAUSES: u64 = 200;
+
+/// An error that ends a simulated client or a run early.
+pub type Failed = Box<dyn std::error::Error>;
 
 /// A world.
 pub struct World {
@@ -252,8 +254,13 @@ impl World {
     /// The machine of a node is lost with its directory. It comes back empty.
     pub fn wipe(&mut self, node: usize) -> Result<(), Failed> {
         self.kill(node, "wipe", 1_000, true)?;
+        self.replace_disk(node, SimEngine::new())
+    }
+
+    /// Gives a stopped node another disk.
+    pub fn replace_disk(&mut self, node: usize, disk: Arc<SimEngine>) -> Result<(), Failed> {
         let seat = self.seat(node)?;
-        seat.replace_disk(SimEngine::new());
+        seat.replace_disk(disk);
         self.watch.attach(&seat);
         self.rotten.retain(|(rotten, _), _| *rotten != node);
         self.impaired.insert(node);
@@ -464,6 +471,12 @@ impl Entrance {
     /// A client that goes this way. To be called by the client, on its host: over tonic it is made of tasks there.
     pub fn connect(&self) -> Result<Client, kindred_client::Error> {
         Ok(Client::connect(self.net.clone(), &self.addresses)?.with_env(&self.env))
+    }
+
+    /// Like [`Self::connect`], but uses only the addresses with these indexes, in this order.
+    pub fn connect_via(&self, indexes: &[usize]) -> Result<Client, kindred_client::Error> {
+        Self { addresses: indexes.iter().map(|index| self.addresses[*index].clone()).collect(), ..self.clone() }
+            .connect()
     }
 }
 

@@ -1,18 +1,20 @@
 //! Nodes that fall behind, lose their directory, or find a damaged record.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::id::ShardId;
 use kindred_core::state::Key;
-use kindred_replica::recovery::look;
+use kindred_replica::recovery::{look, recover};
 use kindred_replica::state::voters_at;
 use kindred_store::engine::{Column, Read as _};
 use kindred_store::keys::{self, MetaKey};
+use kindred_store::simulated::SimEngine;
 
-use super::{DURATION, Stage, check, link_and_check, owner, print_disks, stop};
-use crate::cluster::{Cluster, REGIONS, host, sim};
-use crate::pairing::Failed;
+use super::owner::Owner;
+use super::{CLIENT, NODES, Stage, check, link_and_check, play, setup, stop};
 use crate::trace::line;
+use crate::world::{Entrance, Failed, Setup, World};
 
 /// The node that suffers; any but the one that formed the cluster and leads at first.
 const VICTIM: usize = 2;
@@ -23,251 +25,204 @@ const EARLY: Duration = Duration::from_secs(5);
 /// The home shard of the account in these scenarios (region 1).
 const HOME: ShardId = ShardId(200);
 
-/// A run in which the devices link, the world does something, and the devices link again.
-fn between(
-    seed: u64,
-    snapshot_every_entries: u64,
-    mut act: impl FnMut(&mut turmoil::Sim<'_>, &Cluster, u32) -> Result<bool, Failed>,
-) -> Result<Cluster, Failed> {
-    let mut cluster = Cluster::new(seed);
-    cluster.snapshot_every_entries = snapshot_every_entries;
-    let mut sim = sim(seed, DURATION);
-    cluster.hosts(&mut sim);
-    let stage = Stage::default();
-    let devices = stage.clone();
-    sim.client("devices", async move {
-        let mut owner = owner(seed).await?;
-        link_and_check(&mut owner, 1).await?;
-        devices.reach(1);
-        devices.wait(2).await;
-        link_and_check(&mut owner, 2).await?;
-        devices.reach(3);
-        devices.wait(4).await;
-        check(&owner).await?;
-        link_and_check(&mut owner, 1).await
-    });
-    while !sim.step()? {
-        let now = stage.at();
-        if matches!(now, 1 | 3) && act(&mut sim, &cluster, now)? {
-            stage.reach(now + 1);
-        }
-    }
-    drop(sim);
-    Ok(cluster)
-}
-
-/// True once the node has applied as much of the home shard as the node of index 0.
-fn caught_up(cluster: &Cluster) -> bool {
-    let state = |index: usize| {
-        let engine = cluster.engine(index);
-        let all = (0..u32::MAX).take(16).map(|generation| keys::state_range(HOME, generation));
-        let of = |(from, to): (Vec<u8>, Vec<u8>)| {
-            let pairs = engine.scan(Column::State, &from, &to, usize::MAX).unwrap_or_default();
-            let relative = |(key, value): (Vec<u8>, bytes::Bytes)| (key[from.len()..].to_vec(), value);
-            pairs.into_iter().map(relative).collect::<Vec<_>>()
-        };
-        all.map(of).find(|pairs| !pairs.is_empty()).unwrap_or_default()
+/// Links companions in three rounds. Between the rounds, at stages 1 and 3, the devices wait until `act` returns true.
+fn between(setup: Setup, mut act: impl FnMut(&mut World, u32) -> Result<bool, Failed>) -> Result<World, Failed> {
+    let devices = async |owner: &mut Owner, nodes: &Entrance, stage: &Stage| {
+        link_and_check(owner, nodes, 1).await?;
+        stage.reach(1);
+        stage.wait(2).await;
+        link_and_check(owner, nodes, 2).await?;
+        stage.reach(3);
+        stage.wait(4).await;
+        check(owner, nodes).await?;
+        link_and_check(owner, nodes, 1).await
     };
-    !state(0).is_empty() && state(0) == state(VICTIM)
+    play(setup, devices, |world, stage| {
+        if matches!(stage.at(), 1 | 3) && act(world, stage.at())? {
+            stage.reach(stage.at() + 1);
+        }
+        Ok(())
+    })
 }
 
-/// True once the node's replicas have their votes back, and no change is under way.
-fn votes_everywhere(cluster: &Cluster, node: usize) -> bool {
+fn disk(world: &World, node: usize) -> Result<Arc<SimEngine>, Failed> {
+    Ok(world.disk(node).ok_or("no such node")?)
+}
+
+/// Whether the victim has the same state of the home shard as node 0.
+fn caught_up(world: &World) -> bool {
+    let state = |node: usize| {
+        let disk = world.disk(node)?;
+        let of = |(from, to): (Vec<u8>, Vec<u8>)| {
+            let pairs = disk.scan(Column::State, &from, &to, usize::MAX).unwrap_or_default();
+            pairs.into_iter().map(|(key, value)| (key[from.len()..].to_vec(), value)).collect::<Vec<_>>()
+        };
+        (0..16).map(|generation| of(keys::state_range(HOME, generation))).find(|pairs| !pairs.is_empty())
+    };
+    state(0).is_some_and(|expected| state(VICTIM) == Some(expected))
+}
+
+/// Whether all of the node's replicas are voters and no membership change is in flight.
+fn votes_everywhere(world: &World, node: usize) -> bool {
     let votes = |shard: ShardId| {
-        let record = cluster.engine(node).get(Column::Meta, &keys::meta(shard, MetaKey::Applied)).ok()??;
-        let (id, sets) = (cluster.replica_id(node, shard)?, voters_at(&record)?);
+        let record = world.disk(node)?.get(Column::Meta, &keys::meta(shard, MetaKey::Applied)).ok()??;
+        let (id, sets) = (world.replica_id(node, shard)?, voters_at(&record)?);
         Some(sets.len() == 1 && sets[0].contains(&id))
     };
-    Cluster::map().shards().into_iter().all(|(shard, _)| votes(shard) == Some(true))
+    world.setup().map().shards().into_iter().all(|(shard, _)| votes(shard) == Some(true))
 }
 
-/// One node is away while the others purge the log that it would need: it gets a snapshot, in chunks, and catches up.
-pub fn lag(seed: u64) -> Result<(), Failed> {
-    let cluster = between(seed, 4, |sim, cluster, stage| {
+/// One node is down while the others purge the log entries that it needs. It catches up from a snapshot.
+pub(super) fn lag(seed: u64) -> Result<(), Failed> {
+    let mut setup = setup(seed);
+    setup.knobs.snapshot_every_entries = 4;
+    let world = between(setup, |world, stage| {
         if stage == 1 {
-            stop(sim, cluster, VICTIM);
+            stop(world, VICTIM)?;
             return Ok(true);
         }
-        if !sim.is_host_running(host(VICTIM)) {
-            sim.bounce(host(VICTIM));
-        }
-        Ok(caught_up(cluster))
+        world.start(VICTIM)?;
+        Ok(caught_up(world))
     })?;
     let (first, _) = keys::state_range(HOME, 2);
     let (_, last) = keys::state_range(HOME, u32::MAX);
-    if cluster.engine(VICTIM).scan(Column::State, &first, &last, 1)?.is_empty() {
+    if disk(&world, VICTIM)?.scan(Column::State, &first, &last, 1)?.is_empty() {
         return Err("the lagging replica caught up without a snapshot".into());
     }
-    print_disks(&cluster);
     Ok(())
 }
 
-/// One node loses its directory: it comes back under new ids, is made a voter again, and takes part.
-pub fn wipe(seed: u64) -> Result<(), Failed> {
+/// One node loses its data directory. It rejoins under new replica ids and becomes a voter again.
+pub(super) fn wipe(seed: u64) -> Result<(), Failed> {
     let mut before = None;
-    let cluster = between(seed, 1_000, |sim, cluster, stage| {
+    let world = between(setup(seed), |world, stage| {
         if stage == 1 {
-            before = cluster.replica_id(VICTIM, HOME);
-            stop(sim, cluster, VICTIM);
-            cluster.wipe(VICTIM);
-            sim.bounce(host(VICTIM));
+            before = world.replica_id(VICTIM, HOME);
+            world.wipe(VICTIM)?;
+            world.start(VICTIM)?;
             return Ok(true);
         }
-        // The other two can only go on with it from here.
-        if caught_up(cluster) && votes_everywhere(cluster, VICTIM) && sim.is_host_running(host(0)) {
-            stop(sim, cluster, 0);
-            return Ok(true);
+        let is_back = caught_up(world) && votes_everywhere(world, VICTIM);
+        if is_back {
+            // From here on, every quorum needs the rebuilt node.
+            stop(world, 0)?;
         }
-        Ok(false)
+        Ok(is_back)
     })?;
-    let after = cluster.replica_id(VICTIM, HOME);
+    let after = world.replica_id(VICTIM, HOME);
     if before.is_none() || after.is_none() || before == after {
         return Err(format!("replica ids before and after the loss: {before:?}, {after:?}").into());
     }
-    print_disks(&cluster);
     Ok(())
 }
 
-/// Records of one replica rot: that replica is rebuilt from its peers under a new id, the others never notice. Its node is
-/// restarted, because what a running one has in memory it need not read again; the shard's own record stays whole, so that
-/// the replica opens and meets the damage while it applies.
-pub fn rot(seed: u64) -> Result<(), Failed> {
+/// One replica's records are corrupted, and it is rebuilt from its peers under a new id. The node is restarted to empty
+/// its caches. The shard record stays intact, so that the replica opens and finds the corruption while applying.
+pub(super) fn rot(seed: u64) -> Result<(), Failed> {
     let mut before = None;
-    let cluster = between(seed, 1_000, |sim, cluster, stage| {
+    let played = between(setup(seed), |world, stage| {
         if stage == 1 {
-            before = cluster.replica_id(VICTIM, HOME);
-            stop(sim, cluster, VICTIM);
-            let engine = cluster.engine(VICTIM);
+            before = world.replica_id(VICTIM, HOME);
+            stop(world, VICTIM)?;
+            let disk = disk(world, VICTIM)?;
             let (from, to) = keys::state_range(HOME, 1);
-            let whole = keys::state(HOME, 1, &Key::Shard);
-            for (key, _) in engine.scan(Column::State, &from, &to, usize::MAX)? {
-                if key != whole {
-                    engine.damage(Column::State, &key, 77);
+            let intact = keys::state(HOME, 1, &Key::Shard);
+            for (key, _) in disk.scan(Column::State, &from, &to, usize::MAX)? {
+                if key != intact {
+                    disk.damage(Column::State, &key, 77);
                 }
             }
-            sim.bounce(host(VICTIM));
+            world.start(VICTIM)?;
             return Ok(true);
         }
-        Ok(cluster.replica_id(VICTIM, HOME) != before && caught_up(cluster))
-    })?;
-    print_disks(&cluster);
-    Ok(())
+        Ok(world.replica_id(VICTIM, HOME) != before && caught_up(world))
+    });
+    played.map(drop)
 }
 
-/// Two of three lose their directories at once: the survivor refuses service, and nothing is invented.
-pub fn two_wiped(seed: u64) -> Result<(), Failed> {
-    let cluster = Cluster::new(seed);
-    let mut sim = sim(seed, DURATION);
-    cluster.hosts(&mut sim);
-    let stage = Stage::default();
-    let devices = stage.clone();
-    sim.client("devices", async move {
-        let mut owner = owner(seed).await?;
-        link_and_check(&mut owner, 1).await?;
-        devices.reach(1);
-        devices.wait(2).await;
-        for index in 0..REGIONS.len() {
-            let client = Cluster::client(&[index])?;
+/// Two of three nodes lose their data directories at once. No node may then give a verdict or acknowledge a link.
+pub(super) fn two_wiped(seed: u64) -> Result<(), Failed> {
+    let devices = async |owner: &mut Owner, nodes: &Entrance, stage: &Stage| {
+        link_and_check(owner, nodes, 1).await?;
+        stage.reach(1);
+        stage.wait(2).await;
+        for node in NODES {
+            let client = nodes.connect_via(&[node])?;
             for session in &owner.sessions {
-                let verdict = owner.verdict(&client, *session).await;
-                // Any doubt is fine, and so is no answer; a sign-out, or a promise without a quorum, is not.
-                match verdict {
-                    Ok(verdict) if !verdict.starts_with("Some(Undetermined") => {
-                        return Err(format!("{session} is {verdict} at {}", host(index)).into());
-                    }
-                    _ => {}
+                // Without a quorum, only an error or UNDETERMINED is acceptable.
+                if let Ok(verdict) = owner.verdict(&client, *session).await
+                    && !verdict.starts_with("Some(Undetermined")
+                {
+                    return Err(format!("{session} is {verdict} at node {node}").into());
                 }
             }
-            let client = Cluster::client(&[index])?;
+            let client = nodes.connect_via(&[node])?;
             if owner.link(&client, &client).await.is_ok() {
-                return Err("a link was promised without a quorum".into());
+                return Err("a link was acknowledged without a quorum".into());
             }
         }
-        line("refused everywhere, nobody signed out");
+        line("every node refused, and no session was signed out");
         Ok(())
-    });
-    while !sim.step()? {
+    };
+    let faults = |world: &mut World, stage: &Stage| {
         if stage.at() == 1 {
-            for index in [0, VICTIM] {
-                stop(&mut sim, &cluster, index);
-                cluster.wipe(index);
-                sim.bounce(host(index));
+            for node in [0, VICTIM] {
+                world.wipe(node)?;
+                world.start(node)?;
             }
             stage.reach(2);
         }
-    }
-    drop(sim);
-    print_disks(&cluster);
-    Ok(())
+        Ok(())
+    };
+    play(setup(seed), devices, faults).map(drop)
 }
 
-/// Two of three are gone for good. What the survivor has becomes the cluster, the others join it with empty disks, and everybody is
-/// signed in as before. One that comes back with the disk that it had is shut out, and takes nobody along.
-pub fn recovered(seed: u64) -> Result<(), Failed> {
-    let cluster = Cluster::new(seed);
-    let mut sim = sim(seed, DURATION);
-    cluster.hosts(&mut sim);
-    let stage = Stage::default();
-    let devices = stage.clone();
-    sim.client("devices", async move {
-        let mut owner = owner(seed).await?;
-        link_and_check(&mut owner, 2).await?;
-        devices.reach(1);
-        devices.wait(2).await;
-        // Whoever was recovered has all of them, for nothing happened behind its back.
-        link_and_check(&mut owner, 1).await?;
-        devices.reach(3);
-        devices.wait(4).await;
-        check(&owner).await?;
-        owner.link(&Cluster::client(&[SURVIVOR])?, &Cluster::client(&[SURVIVOR])?).await?;
-        Ok(())
-    });
-    let (mut is_recovered, lost) = (false, cluster.engine(VICTIM));
-    while !sim.step()? {
-        match stage.at() {
-            1 if !is_recovered => {
-                for index in 0..REGIONS.len() {
-                    stop(&mut sim, &cluster, index);
+/// Two of three nodes are destroyed. The cluster is recovered from the survivor, the others rejoin with empty disks, and
+/// every session stays valid. A node that then returns with its old disk is fenced and does not affect the others.
+pub(super) fn recovered(seed: u64) -> Result<(), Failed> {
+    let devices = async |owner: &mut Owner, nodes: &Entrance, stage: &Stage| {
+        link_and_check(owner, nodes, 2).await?;
+        stage.reach(1);
+        stage.wait(2).await;
+        // The survivor was up to date, so the recovery loses no session.
+        link_and_check(owner, nodes, 1).await?;
+        stage.reach(3);
+        stage.wait(4).await;
+        check(owner, nodes).await?;
+        owner.link(&nodes.connect_via(&[SURVIVOR])?, &nodes.connect_via(&[SURVIVOR])?).await.map(drop)
+    };
+    let mut old_disk = None;
+    let world = play(setup(seed), devices, |world, stage| {
+        match (stage.at(), &old_disk) {
+            (1, None) => {
+                old_disk = world.disk(VICTIM);
+                NODES.into_iter().try_for_each(|node| stop(world, node))?;
+                [0, VICTIM].into_iter().try_for_each(|node| world.wipe(node))?;
+                // With an even seed the empty nodes start before the recovery, and so join the old incarnation first.
+                if seed.is_multiple_of(2) {
+                    world.start_all()?;
+                    world.run_for(EARLY)?;
+                    stop(world, SURVIVOR)?;
                 }
-                [0, VICTIM].iter().for_each(|index| cluster.wipe(*index));
-                // Half of the seeds have them back before anybody recovers anything, so that they join what is over.
-                let is_early = seed.is_multiple_of(2);
-                if is_early {
-                    [0, SURVIVOR, VICTIM].iter().for_each(|index| sim.bounce(host(*index)));
-                    run_for(&mut sim, EARLY)?;
-                    stop(&mut sim, &cluster, SURVIVOR);
-                }
-                let done = cluster.recover(SURVIVOR)?;
+                let (disk, env) = (disk(world, SURVIVOR)?, world.env(CLIENT + 1));
+                let done = recover(&[&*disk], &world.setup().map(), &env, &mut |_| {})?;
                 line(format_args!("recovered {} accounts in incarnation {}", done.accounts, done.incarnation));
-                let comes: &[usize] = if is_early { &[SURVIVOR] } else { &[0, SURVIVOR, VICTIM] };
-                comes.iter().for_each(|index| sim.bounce(host(*index)));
-                is_recovered = true;
+                world.start_all()?;
             }
-            1 if [0, SURVIVOR, VICTIM].iter().all(|index| votes_everywhere(&cluster, *index)) => stage.reach(2),
-            3 => {
-                stop(&mut sim, &cluster, VICTIM);
-                cluster.put(VICTIM, lost.clone());
-                sim.bounce(host(VICTIM));
-                run_for(&mut sim, EARLY)?;
+            (1, _) if NODES.iter().all(|node| votes_everywhere(world, *node)) => stage.reach(2),
+            (3, Some(old_disk)) => {
+                stop(world, VICTIM)?;
+                world.replace_disk(VICTIM, old_disk.clone())?;
+                world.start(VICTIM)?;
+                world.run_for(EARLY)?;
                 stage.reach(4);
             }
             _ => {}
         }
-    }
-    drop(sim);
-    let found = look(cluster.engine(VICTIM).as_ref(), &Cluster::map())?;
-    if !found.lineage.is_over() {
-        return Err("a directory of the past does not know that it is one".into());
-    }
-    print_disks(&cluster);
-    Ok(())
-}
-
-/// The devices do nothing meanwhile.
-fn run_for(sim: &mut turmoil::Sim<'_>, time: Duration) -> Result<(), Failed> {
-    let until = sim.elapsed() + time;
-    while sim.elapsed() < until {
-        sim.step()?;
+        Ok(())
+    })?;
+    if !look(disk(&world, VICTIM)?.as_ref(), &world.setup().map())?.lineage.is_over() {
+        return Err("the data directory of the old incarnation was not fenced".into());
     }
     Ok(())
 }

@@ -93,16 +93,14 @@ pub fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         until_ms: args.faults.until_ms,
     };
     // A panic is no verdict: it has said its piece on standard error, and the exit code tells it from a violation.
-    let Ok(outcome) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run::run(&asked))) else {
+    let Ok(summary) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run::run(&asked))) else {
         return Err(Exit::broken(format!("the run panicked; repeat it: {}", job.command())));
     };
-    let value = serde_json::to_value(&outcome)?;
-    let summary: Summary = serde_json::from_value(value.clone())?;
     if let Some(misuse) = summary.misuse {
         return Err(Exit::usage(misuse));
     }
     match output {
-        Output::Json => output::json(&value)?,
+        Output::Json => output::json(&serde_json::to_value(&summary)?)?,
         Output::Table => print(text(&summary, &job)),
     }
     if let (Some(broken), true) = (&summary.broken, summary.violations.is_empty()) {

@@ -7,8 +7,9 @@ use kindred_check::Note;
 
 use super::design::Design;
 use super::plan::Event;
-use super::stage::{Order, Phase, Stage, Violation};
-use crate::pairing::Failed;
+use super::stage::{Order, Phase, Stage};
+use crate::summary::Violation;
+use crate::world::Failed;
 use crate::world::{What, World};
 
 /// After the storm everybody has learnt what became of what was asked for; simulated time.

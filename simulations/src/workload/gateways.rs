@@ -16,7 +16,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::design::Design;
 use super::household::Household;
 use super::people::{Known, People};
-use super::stage::{Phase, Violation};
+use super::stage::Phase;
+use crate::summary::Violation;
 
 /// Their draws, apart from all others.
 const CHANCE: u64 = 900;

@@ -7,7 +7,8 @@ use kindred_check::log::{Applied, Live, LogCheck, ReplicaState};
 use kindred_check::{Tombstone, raft};
 
 use super::drive::Witness as Looks;
-use super::stage::{Stage, Violation};
+use super::stage::Stage;
+use crate::summary::Violation;
 use crate::world::World;
 use crate::world::applied::Applied as Seen;
 use crate::world::rest::Rest;

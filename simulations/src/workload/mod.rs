@@ -51,9 +51,9 @@ use kindred_core::env::Env;
 use self::design::Design;
 use self::household::Household;
 use self::people::People;
-use self::stage::{Phase, Stage, Violation};
-use crate::pairing::Failed;
-use crate::world::Entrance;
+use self::stage::{Phase, Stage};
+use crate::summary::Violation;
+use crate::world::{Entrance, Failed};
 
 /// How clients reach the nodes: one by one, and whichever answers.
 pub struct Doors {

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use super::household::{Abandoned, Household, about};
 use super::linking::Way;
 use super::people::{Actor, Known, People, Route, Told};
-use super::stage::Violation;
 use super::{gateways, revocations, watches};
+use crate::summary::Violation;
 
 /// Questions under way at once.
 const LANES: usize = 8;

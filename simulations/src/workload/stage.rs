@@ -6,12 +6,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use kindred_check::Recorder;
-use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::sync::watch;
 
 use super::plan::Trouble;
 use crate::faults::{Counts, Fault, Injection};
+use crate::summary::Violation;
 
 /// The parts of a run, in order. The world moves to those marked *w*, the clients to those marked *c*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,31 +31,6 @@ pub enum Phase {
 
 impl Phase {
     const ALL: [Self; 5] = [Self::Storm, Self::Heal, Self::Quiet, Self::Serve, Self::Done];
-}
-
-/// Something that must not be, found while a run goes on or when it is judged.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Violation {
-    /// Which rule: the name of a checker, or `liveness`, `convergence`, `binding`, `scenario`, `tickets`, `one_cluster`.
-    pub rule: String,
-    /// What was seen.
-    pub detail: String,
-    /// The account.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub account: Option<String>,
-    /// The session.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub session: Option<String>,
-    /// When, in simulated microseconds.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub at_us: Option<u64>,
-}
-
-impl Violation {
-    /// One that says only what.
-    pub fn new(rule: &str, detail: impl Into<String>) -> Self {
-        Self { rule: rule.to_owned(), detail: detail.into(), account: None, session: None, at_us: None }
-    }
 }
 
 /// Shared by the world and the clients of one run.

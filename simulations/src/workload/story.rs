@@ -24,8 +24,9 @@ use super::design::Design;
 use super::household::{Household, about};
 use super::linking::{Signed, Way};
 use super::people::{Actor, People, Route, Told};
-use super::stage::{Order, Violation};
+use super::stage::Order;
 use super::steps::{Step, Verb};
+use crate::summary::Violation;
 
 /// A companion waits so long for the end of its ticket.
 const WATCH: Duration = Duration::from_secs(30);

@@ -171,7 +171,7 @@ impl Household {
         let told = self.people.insist(&who, Route::write(at), async |ask| ask.approve(&asked).await).await;
         if told.ok().is_some() {
             let text = format!("{}: a key was linked that is not the ticket's", self.name);
-            self.people.stage.violates(super::stage::Violation::new("binding", text));
+            self.people.stage.violates(crate::summary::Violation::new("binding", text));
         }
         true
     }

@@ -15,9 +15,10 @@ use tokio::time::{Instant, sleep};
 
 use super::design::Design;
 use super::people::{Actor, People, Route, Told};
-use super::stage::{Order, Phase, Violation};
+use super::stage::{Order, Phase};
 use super::story::nodes::is_settled;
 use crate::faults::Injection;
+use crate::summary::Violation;
 
 /// Their draws, apart from all others.
 const CHANCE: u64 = 1_100;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::design::Design;
 use super::household::Household;
 use super::people::{People, Route, Told};
-use super::stage::Violation;
+use crate::summary::Violation;
 
 /// Their draws, apart from all others.
 const CHANCE: u64 = 800;

@@ -10,11 +10,10 @@ use kindred_store::engine::{Column, Read as _};
 use kindred_store::keys::{self, MetaKey};
 
 use crate::faults::{Fault, Injection, Refused};
-use crate::pairing::Failed;
-use crate::world::World;
 use crate::world::event::{Event, What};
 use crate::world::seat::{Order, Seat};
 use crate::world::wire::Weather;
+use crate::world::{Failed, World};
 
 /// Something that happens by itself.
 #[derive(Clone, Debug)]

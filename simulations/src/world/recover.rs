@@ -15,10 +15,9 @@ use kindred_store::engine::{Column, Read};
 use kindred_store::keys;
 use openraft::EntryPayload;
 
-use crate::pairing::Failed;
 use crate::world::rest::state;
 use crate::world::seat::Seat;
-use crate::world::{What, World};
+use crate::world::{Failed, What, World};
 
 /// Its entropy is nobody else's.
 const OPERATOR: u64 = 300;

@@ -10,7 +10,6 @@ use kindred_replica::Replicas;
 use kindred_store::engine::Error as StoreError;
 use kindred_store::log_writer::LogWriter;
 use kindred_store::simulated::SimEngine;
-use kindred_wire::caller::Role;
 use kindred_wire::net::Net;
 use kindred_wire::shards::{BoxFuture, Points};
 use openraft::async_runtime::WatchReceiver as _;
@@ -258,7 +257,7 @@ impl Seat {
             raft: setup.knobs(self.node).raft(),
             points: NamedPoints::Given(self.killer.clone()),
             limits: kindred_node::Limits::default(),
-            plaintext: Some(kindred_node::Plaintext { gateway: Role::Operator }),
+            plaintext: Some(kindred_node::Plaintext { gateway: setup.client_role }),
             operations: None,
             tokens: kindred_node::Tokens::default(),
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use kindred_core::map::ShardMap;
 use kindred_node::Raft;
 use kindred_node::vault::Keks;
+use kindred_wire::caller::Role;
 use rand::RngExt as _;
 use serde::{Deserialize, Serialize};
 
@@ -144,6 +145,8 @@ pub struct Setup {
     pub knobs_of: BTreeMap<usize, Knobs>,
     /// Regions whose secret keys a node may have, by index; all of them for a node that is not here.
     pub keys_of: BTreeMap<usize, Vec<usize>>,
+    /// The role that nodes grant to every client.
+    pub client_role: Role,
 }
 
 impl Setup {
@@ -163,6 +166,7 @@ impl Setup {
             knobs: Knobs::default(),
             knobs_of: BTreeMap::new(),
             keys_of: BTreeMap::new(),
+            client_role: Role::Operator,
         }
     }
 

@@ -13,7 +13,7 @@ use crate::net::digest::Trace;
 use crate::net::fabric::Fabric;
 use crate::net::lockstep::Lockstep;
 use crate::net::tonic::{LATENCY, SimNet, Streams};
-use crate::pairing::Failed;
+use crate::world::Failed;
 use crate::world::clock;
 use crate::world::seat::{Seat, Wire};
 use crate::world::setup::{GATEWAY_PORT, Network, Setup, WIRE};

@@ -64,7 +64,8 @@ pub struct Args {
 
 #[derive(Serialize)]
 struct Document<'a> {
-    summary: &'a super::summary::Summary,
+    /// The summary without its null fields.
+    summary: serde_json::Value,
     violations: &'a [super::summary::Violation],
     events: Vec<&'a Row>,
     events_left_out: usize,
@@ -85,9 +86,11 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     story.summary.broken = story.summary.broken.or(broken);
     let page = write_page(&args, &story)?;
     let (rows, left_out) = args.filter.choose(&story);
+    let mut summary = serde_json::to_value(&story.summary)?;
+    summary.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
     match output {
         Output::Json => output::json(&Document {
-            summary: &story.summary,
+            summary,
             violations: &story.violations,
             events: rows,
             events_left_out: left_out,

@@ -9,9 +9,7 @@ use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::session::v1 as pb;
 
 use crate::trace::line;
-
-/// Whatever ends a simulated client early.
-pub type Failed = Box<dyn std::error::Error>;
+use crate::world::Failed;
 
 /// One person with a phone.
 pub struct Owner {

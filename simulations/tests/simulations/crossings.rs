@@ -1,5 +1,4 @@
 //! How often a link goes from region to region.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::process::Command;
 

@@ -1,5 +1,4 @@
 //! Nodes that come back different from how they went.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::process::Command;
 

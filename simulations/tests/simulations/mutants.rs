@@ -1,5 +1,4 @@
 //! Known bugs are where the registry says, and nowhere in the ordinary build.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

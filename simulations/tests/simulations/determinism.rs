@@ -1,5 +1,4 @@
 //! A run that cannot be repeated proves nothing, so this comes first.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::process::Command;
 

@@ -1,5 +1,4 @@
 //! The simulated world by itself: every fault can be injected, strikes, and heals; two worlds of one seed are the same.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,8 +7,8 @@ use kindred_client::revocations::Feed;
 use kindred_client::{Client, request_id};
 use kindred_core::id::ShardId;
 use kindred_simulations::faults::{Fault, Injection, Refused};
-use kindred_simulations::pairing::{Failed, Owner};
-use kindred_simulations::world::{Death, Network, Setup, What, World};
+use kindred_simulations::scenarios::owner::Owner;
+use kindred_simulations::world::{Death, Failed, Network, Setup, What, World};
 use kindred_wire::pb::error::v1::Reason;
 use kindred_wire::pb::session::v1::ValidateRequest;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -388,7 +387,7 @@ fn a_world_tells_its_digest() {
 fn two_processes_with_one_seed_have_the_same_world_and_with_two_seeds_they_have_not() {
     let digest = |network: Network, seed: u64| {
         let ran = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "a_world_tells_its_digest", "--nocapture"])
+            .args(["--exact", "world::a_world_tells_its_digest", "--nocapture"])
             .env("WORLD_NETWORK", network.word())
             .env("WORLD_SEED", seed.to_string())
             .output()

@@ -1,5 +1,4 @@
 //! The command line, as people and programs use it.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::path::Path;
 use std::process::{Command, Output};

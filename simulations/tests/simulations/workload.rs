@@ -1,5 +1,4 @@
 //! People in a simulated world: the swarm, and the scenarios that are files.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

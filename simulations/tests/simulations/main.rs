@@ -1,0 +1,10 @@
+//! Integration tests of the simulator. A full run replaces the clocks of its process, so tests start it as a child process.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod crossings;
+mod determinism;
+mod mutants;
+mod recovery;
+mod tool;
+mod workload;
+mod world;
