@@ -123,9 +123,9 @@ enum NotYet {
     #[error("delaying bootstrap in case an existing cluster contacts this node")]
     Early,
     #[error(
-        "all nodes in cluster.peers are empty, and with keys that were made more than a day ago no cluster is founded, for these nodes may \
-         have lost one. If there is one, name a node of it that runs in cluster.peers. If this is to be a new one, do \
-         `kindred keys extend --file` with this node's file of keys, and start it again"
+        "all nodes in cluster.peers are empty, but the key file is more than a day old, so they may have lost an \
+         existing cluster and will not bootstrap. To rejoin, add a running member to cluster.peers. To create a new \
+         cluster, run `kindred keys extend --file` on this node's key file and restart"
     )]
     Old,
     #[error(transparent)]

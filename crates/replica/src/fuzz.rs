@@ -223,7 +223,7 @@ fn nodes_and_how_shards_stand() {
         members: vec![member(1), member(u64::MAX)],
         wanted: vec!["eu-0".into()],
         may_lead: vec!["eu-0".into(), "us-0".into()],
-        waits: "nothing is heard of us-0".into(),
+        waits: "us-0 is unreachable".into(),
     };
     holds(23, &[standing]);
 }

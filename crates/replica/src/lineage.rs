@@ -84,8 +84,8 @@ pub(crate) async fn guard(replicas: Arc<Replicas>) {
                 tracing::error!(
                     own = own.number,
                     latest = latest.number,
-                    "this cluster was recovered without this directory, which is of no use to it any more; once nothing in it is \
-                     missed, remove it, and this node joins as a new one (docs/recovery.md)"
+                    "the cluster was recovered without this data directory; once its data is no longer needed, \
+                     delete it and the node will join as a new member (docs/how-to/disaster-recovery.md)"
                 );
                 break;
             }

@@ -1,16 +1,18 @@
-//! What is done for a cluster of which majorities are gone for good: from the data directories that are left, one of them becomes
-//! the whole cluster, in a new incarnation. All nodes are stopped; nothing here is async (docs/recovery.md).
+//! Offline disaster recovery for a cluster that has permanently lost a quorum. One surviving data directory becomes the
+//! whole cluster, in a new incarnation. All nodes are stopped, so nothing here is async
+//! (docs/how-to/disaster-recovery.md).
 //!
-//! ```text
-//!   directories ─ look ─► who has most of each shard's log? is a majority of it here? ─ plan ─► for people to decide
-//!   recover: state of whoever has most ─► beside the live one ─► the rest of its log applied ─► numbers raised
-//!            ─► directory and homes compared ─► one synced batch: new replica ids, each alone, logs that begin anew
-//! ```
+//! 1. [`inspect`] reads each data directory.
+//! 2. [`plan`] picks the most up-to-date replica of each shard and reports whether a quorum of it is present.
+//! 3. [`recover`] stages those replicas beside the live state, applies the rest of their logs and advances all
+//!    counters. It then reconciles slots and home regions, and switches over in one synced batch that gives each shard
+//!    a new sole voter and a new log.
 //!
-//! Of all replicas that are given, the one whose log ends last has every entry that was committed and that any of them has, by the
-//! rule that made leaders of those who wrote it. So what is lost was acknowledged by replicas that are not here, and by no others.
+//! By Raft's election rule, the most up-to-date log among the given replicas holds every committed entry that any of
+//! them has. A write is lost only if every replica that acknowledged it is absent.
 //!
-//! **Invariant:** until that one batch is durable the survivor's directory is what it was, and the others are only read.
+//! **Invariant:** the survivor's live data is unchanged until that batch is durable. The other directories are only
+//! read.
 
 mod homes;
 mod rebuild;
@@ -41,127 +43,117 @@ pub use slots::latest_map;
 
 use self::rebuild::Rebuild;
 
-/// Log entries that are read at once.
 const ENTRIES_READ: usize = 64;
-/// So far back somebody looks for an entry that tells the time.
+/// How many trailing entries are searched for a wall-clock time.
 const TIME_WITHIN: u64 = 64;
-/// Forgotten accounts that are named.
+/// Missing accounts listed by id in the report.
 const NAMED_MAX: usize = 100;
 
-/// What a data directory has.
+/// The contents of one data directory.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// Its node.
     pub node: String,
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// Where it stands among the cluster's incarnations.
     pub lineage: Lineage,
-    /// Of each shard that it has anything of.
+    /// Only shards with a log or applied state.
     pub shards: BTreeMap<ShardId, Kept>,
 }
 
-/// What there is of a shard.
+/// A replica as found on disk.
 #[derive(Clone, Debug)]
 pub struct Kept {
-    /// The replica.
     pub replica: u64,
-    /// Term of the last entry of its log.
+    /// Term of the last log entry.
     pub term: u64,
-    /// Index of the last entry of its log.
+    /// Index of the last log entry.
     pub last: u64,
-    /// Index of the last entry that it has applied.
+    /// Index of the last applied entry.
     pub applied: u64,
-    /// What a leader's clock said in the latest entry that tells; 0 if none does. For people.
+    /// The leader's wall clock in the latest entry that has one, or 0. For display only.
     pub wall_ms: u64,
-    /// Ids of the replicas that vote, for all sets that may count.
+    /// Every voter set that may be in effect.
     voters: Vec<BTreeSet<u64>>,
     members: BTreeMap<u64, Member>,
 }
 
 impl Kept {
-    /// Names of the nodes that vote, as far as is known here.
+    /// Node names of the latest known voters.
     pub fn voters(&self) -> Vec<&str> {
         let voters: BTreeSet<_> = self.voters.last().into_iter().flatten().collect();
         voters.into_iter().filter_map(|id| self.members.get(id)).map(|member| member.name.as_str()).collect()
     }
 }
 
-/// What a recovery would do.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The cluster; whoever recovers it has to know which it is.
+    /// The operator must confirm this id.
     pub cluster: ClusterId,
-    /// The incarnation that begins.
+    /// The new incarnation.
     pub incarnation: u64,
-    /// The one that it takes the place of, if the cluster was recovered without these directories: what was done in it is lost then.
+    /// A later incarnation that this recovery replaces. Its writes will be lost.
     pub instead_of: Option<u64>,
-    /// In order of id.
+    /// Ordered by shard id.
     pub shards: Vec<Source>,
-    /// Shards that a split has made and of which nothing is here. Their slots go back to a giver that still has them.
+    /// Shards created by a split that no given directory has. Their slots return to the source shard if it still has
+    /// them.
     pub missing: Vec<ShardId>,
 }
 
-/// Where a shard comes from.
+/// The replica from which a shard is recovered.
 #[derive(Clone, Debug)]
 pub struct Source {
-    /// The shard.
     pub shard: ShardId,
-    /// Its home; none for the directory.
+    /// `None` for the directory shard.
     pub home: Option<RegionIndex>,
-    /// Position of the directory with most of its log among those that were given.
+    /// Index of the data directory with the most up-to-date log.
     pub from: usize,
-    /// A majority of its votes is among those that were given: then nothing that was acknowledged is missing.
+    /// A majority of the voters is present, so no acknowledged write is lost.
     pub is_whole: bool,
 }
 
 impl Plan {
-    /// Nothing that was acknowledged is missing anywhere.
+    /// Whether no shard loses an acknowledged write.
     pub fn is_whole(&self) -> bool {
         self.missing.is_empty() && self.shards.iter().all(|source| source.is_whole)
     }
 }
 
-/// How far a recovery has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// The shard that it is at.
     pub shard: ShardId,
-    /// Records that it has seen to so far, of all shards.
+    /// Records processed so far, over all shards.
     pub records: u64,
 }
 
-/// What a recovery has done.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// The incarnation that has begun.
+    /// The new incarnation.
     pub incarnation: u64,
-    /// Accounts that there are.
+    /// Accounts after recovery.
     pub accounts: u64,
-    /// Log entries that nobody had applied here yet.
+    /// Log entries that the recovery had to apply.
     pub entries: u64,
-    /// Accounts that the directory had forgotten, and knows again.
+    /// Accounts whose lost directory entry was restored.
     pub found_again: u64,
-    /// Accounts that were deleted, as the directory knows, and whose home had forgotten it. They are deleted again.
+    /// Accounts deleted again because their home region had lost the deletion.
     pub deleted_again: u64,
-    /// Ids that the directory knows and of which there is no account: forgotten, or never registered to the end.
+    /// Directory entries without an account: it was lost, or its registration never finished.
     pub missing: u64,
-    /// Some of them.
+    /// Up to [`MISSING_SAMPLE_MAX`] of the missing accounts.
     pub missing_some: Vec<AccountId>,
 }
 
-/// Looks at a data directory and changes nothing. `map`, here and below, is the [`latest_map`].
+/// Reads a data directory without changing it. `map`, here and below, is the [`latest_map`].
 ///
-/// # Errors
-/// [`Error::Unrecoverable`] if it is of no cluster; others if it cannot be read.
+/// Returns [`Error::Unrecoverable`] if the data directory belongs to no cluster.
 pub fn look(engine: &dyn Engine, map: &ShardMap) -> Result<Found, Error> {
     let stored = Stored::read(engine)?;
-    let Some(Stored { name: node, belonging, lineage, .. }) = stored else { return refused("it holds no node's data") };
+    let Some(Stored { name: node, belonging, lineage, .. }) = stored else { return refused("the data directory is empty") };
     let Some(cluster) = belonging.cluster else {
-        return refused(format!("{node} belongs to no cluster; start it, and it joins one"));
+        return refused(format!("{node} belongs to no cluster; start it to join one"));
     };
     if belonging.founding {
-        return refused(format!("{node} has not founded its cluster yet; start it, and it goes on"));
+        return refused(format!("{node} has not finished bootstrapping its cluster; start it to resume"));
     }
     let mut shards = BTreeMap::new();
     for (shard, _) in map.hosted() {
@@ -172,7 +164,7 @@ pub fn look(engine: &dyn Engine, map: &ShardMap) -> Result<Found, Error> {
     Ok(Found { node, cluster, lineage, shards })
 }
 
-/// What there is of a shard; none if it is nothing.
+/// `None` if the shard has no log or applied state here.
 fn kept(engine: &dyn Engine, shard: ShardId) -> Result<Option<Kept>, Error> {
     let replica = read_meta::<u64>(engine, shard, MetaKey::Replica)?;
     let applied = read_meta::<Applied>(engine, shard, MetaKey::Applied)?;
@@ -205,20 +197,20 @@ fn kept(engine: &dyn Engine, shard: ShardId) -> Result<Option<Kept>, Error> {
 }
 
 impl Kept {
-    /// These may be who votes: nobody here can say which of the latest memberships were committed.
+    /// Adds voter sets that may be in effect. It is unknown which of the latest memberships committed.
     fn count(&mut self, membership: &Membership) {
         self.voters.extend(membership.get_joint_config().iter().filter(|voters| !voters.is_empty()).cloned());
         self.members.extend(membership.nodes().map(|(id, member)| (*id, member.clone())));
     }
 
-    /// Whether these replicas are a majority, whoever votes.
+    /// Whether `replicas` is a majority of every candidate voter set.
     fn is_majority(&self, replicas: &BTreeSet<u64>) -> bool {
         !self.voters.is_empty()
             && self.voters.iter().all(|voters| voters.intersection(replicas).count() * 2 > voters.len())
     }
 }
 
-/// What the clock of a leader said lately.
+/// The wall-clock time in the latest entry that has one, or 0.
 fn wall_ms(engine: &dyn Engine, shard: ShardId, last: u64) -> Result<u64, Error> {
     let from = keys::log(shard, last.saturating_sub(TIME_WITHIN));
     let mut wall_ms = 0;
@@ -230,24 +222,24 @@ fn wall_ms(engine: &dyn Engine, shard: ShardId, last: u64) -> Result<u64, Error>
     Ok(wall_ms)
 }
 
-/// Shows the entries behind what is applied, up to the last one.
+/// Visits the entries after `applied`, up to `last`.
 fn unapplied(
     engine: &dyn Engine,
     shard: ShardId,
     (applied, last): (Option<LogId>, u64),
     mut see: impl FnMut(LogEntry) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    // Raft's first entry has the index 0.
+    // Raft's first entry has index 0.
     let mut next = applied.map_or(0, |id| id.index + 1);
     while next <= last {
         let pairs = engine.scan(Column::Log, &keys::log(shard, next), &keys::log(shard, last + 1), ENTRIES_READ)?;
         if pairs.is_empty() {
-            return Err(Error::Damaged(format!("shard {shard} has no log entry {next}")));
+            return Err(Error::Damaged(format!("shard {shard} is missing log entry {next}")));
         }
         for (_, record) in pairs {
             let entry = decode_entry(&record)?;
             if entry.log_id.index != next {
-                return Err(Error::Damaged(format!("shard {shard} has no log entry {next}")));
+                return Err(Error::Damaged(format!("shard {shard} is missing log entry {next}")));
             }
             next += 1;
             see(entry)?;
@@ -256,10 +248,9 @@ fn unapplied(
     Ok(())
 }
 
-/// What would be done with these directories; the first one is the survivor's.
+/// Plans a recovery from these data directories. The first is the survivor.
 ///
-/// # Errors
-/// [`Error::Unrecoverable`], which says what does not fit.
+/// Returns [`Error::Unrecoverable`] if they cannot be combined.
 pub fn plan(found: &[Found], map: &ShardMap) -> Result<Plan, Error> {
     let Some(survivor) = found.first() else { return refused("no data directory was given") };
     for (at, other) in found.iter().enumerate() {
@@ -268,19 +259,20 @@ pub fn plan(found: &[Found], map: &ShardMap) -> Result<Plan, Error> {
         }
         if other.lineage.own != survivor.lineage.own {
             return refused(format!(
-                "the cluster was recovered without the directory of {}; what it has cannot be put together with what there is now",
+                "the cluster was recovered without the directory of {}; its data cannot be merged with the current \
+                 incarnation",
                 other.node
             ));
         }
         if found[..at].iter().any(|before| before.node == other.node) {
-            return refused(format!("two of the directories are of {}", other.node));
+            return refused(format!("two of the data directories belong to {}", other.node));
         }
     }
     let own = survivor.lineage.own.number;
     let latest = found.iter().map(|found| found.lineage.latest.number).fold(own, u64::max);
     let incarnation = latest.saturating_add(1);
     if incarnation > INCARNATIONS_MAX {
-        return refused(format!("this cluster was recovered {INCARNATIONS_MAX} times; move its accounts to a new one"));
+        return refused(format!("this cluster has reached the limit of {INCARNATIONS_MAX} recoveries; export its accounts to a new cluster"));
     }
     let is_lost = |shard: ShardId| !map.is_first(shard) && found.iter().all(|found| !found.shards.contains_key(&shard));
     let missing = map.shards().into_iter().map(|(shard, _)| shard).filter(|shard| is_lost(*shard)).collect();
@@ -288,11 +280,11 @@ pub fn plan(found: &[Found], map: &ShardMap) -> Result<Plan, Error> {
         map.hosted().into_iter().filter(|(shard, _)| !is_lost(*shard)).map(|(shard, home)| source(found, shard, home));
     let (instead_of, shards) = ((latest > own).then_some(latest), sources.collect::<Result<_, _>>()?);
     let plan = Plan { cluster: survivor.cluster, incarnation, instead_of, shards, missing };
-    // One that was left behind for good reason must not take the place of what there is. A majority shows that there was none.
+    // A fenced node may replace a later incarnation only with a quorum, which proves that recovery was unnecessary.
     if instead_of.is_some() && !plan.is_whole() {
         return refused(format!(
-            "the cluster was recovered without the directory of {}; to take that back needs a majority of the votes of each shard: \
-             give the directories of others that were left behind",
+            "the cluster was recovered without the directory of {}; undoing that needs a majority of each shard's \
+             voters, so add the data directories of the other fenced nodes",
             survivor.node
         ));
     }
@@ -302,17 +294,16 @@ pub fn plan(found: &[Found], map: &ShardMap) -> Result<Plan, Error> {
 fn source(found: &[Found], shard: ShardId, home: Option<RegionIndex>) -> Result<Source, Error> {
     let all = || found.iter().enumerate().filter_map(|(at, found)| Some((at, found.shards.get(&shard)?)));
     let Some((from, most)) = all().max_by_key(|(at, kept)| (kept.term, kept.last, Reverse(*at))) else {
-        return refused(format!("none of the directories has anything of shard {shard}: give one that has"));
+        return refused(format!("no given data directory has shard {shard}; add one that does"));
     };
     let is_whole = most.is_majority(&all().map(|(_, kept)| kept.replica).collect());
     Ok(Source { shard, home, from, is_whole })
 }
 
-/// Makes the first of these directories the whole cluster, with what all of them have. `told` hears how far it is.
+/// Turns the first data directory into the whole cluster, using the data of all of them.
 ///
-/// # Errors
-/// As [`look`] and [`plan`]; [`Error::Damaged`] names what cannot be read. Unless it fails with a failed sync, nothing has changed, and it
-/// may be done again.
+/// Fails like [`inspect`] and [`plan`], or with [`Error::Corrupt`]. After any error except a failed sync, nothing has
+/// changed and the recovery can be repeated.
 pub fn recover(
     disks: &[&dyn Engine],
     map: &ShardMap,

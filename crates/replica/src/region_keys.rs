@@ -1,13 +1,11 @@
-//! The secret keys of the regions on this node: read from the directory, opened if this node may have them, made and turned in
-//! time.
+//! Loads, generates and rotates region keys, which the directory shard stores encrypted.
 //!
-//! ```text
-//!   who leads a region's first shard ─ makes what is wanting ─► directory's log: RegionKeys ─► its replica on every node
-//!   who leads the directory ─ turns what is due ─────────────────────────┘                            │
-//!   Replica: nonces, refs, codes ◄── Keyring: ticket keys of the regions whose shards this node may lead ◄┘
-//! ```
+//! - The leader of a region's first shard generates missing keys and publishes them to the directory shard.
+//! - The directory shard's leader advances rotations.
+//! - Every node decrypts the ticket keys of the regions that it may lead into its [`Keyring`]. Replicas derive nonces,
+//!   QR references and codes from them.
 //!
-//! **Invariant:** what is known here of a region's keys is good whatever becomes of the directory; it grows old in days.
+//! **Invariant:** loaded keys stay usable during a directory shard outage; they take days to go stale.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
@@ -28,23 +26,23 @@ use crate::duties::{PERFORM_WITHIN, by_cluster, submission};
 use crate::host::Replicas;
 use crate::replica::Replica;
 
-/// While a region lacks a key that signs, nothing is proved there; so its first one is not long in coming.
+/// Poll interval while a region has no active key and therefore cannot verify proofs.
 const LOOK_SOON: Duration = Duration::from_millis(100);
 
-/// The keys that this node can open.
+/// The region keys that this node can decrypt.
 pub(crate) struct Keyring {
     vault: Arc<dyn Vault>,
     map: Arc<ShardMap>,
     held: RwLock<Held>,
-    /// The way to the directory, once there is one.
+    /// Set after startup. Used to query the directory shard.
     replicas: OnceLock<Weak<Replicas>>,
 }
 
 #[derive(Default)]
 struct Held {
-    /// Of the directory's record.
+    /// Version of the `RegionKeys` record.
     version: u64,
-    /// Of the regions that have any.
+    /// Only regions that have an active ticket key.
     tickets: BTreeMap<RegionIndex, Arc<TicketKeys>>,
 }
 
@@ -53,13 +51,13 @@ impl Keyring {
         Arc::new(Self { vault, map, held: RwLock::default(), replicas: OnceLock::new() })
     }
 
-    /// The ticket keys of this region; none of them where this node may not have them, or has not read them yet.
+    /// Empty if this node cannot decrypt the region's keys or has not loaded them yet.
     pub(crate) fn tickets(&self, home: Option<RegionIndex>) -> Arc<TicketKeys> {
         let held = self.held.read().unwrap_or_else(PoisonError::into_inner);
         home.and_then(|region| held.tickets.get(&region).cloned()).unwrap_or_default()
     }
 
-    /// True if this node may lead shards of this region. Who cannot open the key that signs there, whyever, could prove nothing.
+    /// Whether this node may lead the region's shards, which requires decrypting its active key.
     pub(crate) fn may_lead(&self, home: Option<RegionIndex>) -> bool {
         let Some(region) = home else { return true };
         let held = self.held.read().unwrap_or_else(PoisonError::into_inner);
@@ -67,7 +65,7 @@ impl Keyring {
         opens && self.named(region).is_some_and(|named| self.vault.has(&named.name))
     }
 
-    /// Signs with a key of this region's tokens; none if it does not open here.
+    /// Signs with one of the region's token keys. `None` if this node cannot decrypt it.
     pub(crate) fn sign(
         &self,
         home: Option<RegionIndex>,
@@ -78,8 +76,7 @@ impl Keyring {
         Some(self.vault.open(Purpose::Token, region, key, sealed)?.signer().sign(message))
     }
 
-    /// Reads the directory anew, for who has met something from a key that is not here: it may be a newer one. False if nobody
-    /// answers.
+    /// Reloads the keys from the directory shard's leader, in case an unknown key is new. False if it is unreachable.
     pub(crate) async fn learn(&self) -> bool {
         let Some(replicas) = self.replicas.get().and_then(Weak::upgrade) else { return false };
         let keys = ask(&replicas).await;
@@ -95,7 +92,7 @@ impl Keyring {
         (0u16..).map(RegionIndex).zip(&self.map.regions)
     }
 
-    /// Opens what there is. An older record than the last one has nothing to say.
+    /// Decrypts and caches the ticket keys, unless the record is not newer than the cached one.
     fn take(&self, keys: &RegionKeys) {
         let mut held = self.held.write().unwrap_or_else(PoisonError::into_inner);
         if keys.version <= held.version {
@@ -104,7 +101,7 @@ impl Keyring {
         held.version = keys.version;
         for (region, RegionShards { name, .. }) in self.regions() {
             let Some(signs) = keys.active(Purpose::Ticket, region) else {
-                // All were retired. Whoever leads makes others, though it could not open those.
+                // All keys were retired. Any leader can generate new ones, even if it could not decrypt the old.
                 held.tickets.remove(&region);
                 continue;
             };
@@ -114,19 +111,19 @@ impl Keyring {
             });
             let tickets = TicketKeys::new(Some(signs.id), opened);
             if tickets.present().is_none() && self.vault.has(name) {
-                tracing::error!(region = name, "the region's key-encryption key of this node does not open its keys");
+                tracing::error!(region = name, "cannot decrypt the region's keys with this node's key-encryption key");
             }
             held.tickets.insert(region, Arc::new(tickets));
         }
     }
 
-    /// True if a region whose keys this node may have has none that signs.
+    /// Whether a region whose key-encryption key this node has lacks an active key.
     fn is_lacking(&self, keys: &RegionKeys) -> bool {
         let is_without = |region| Purpose::ALL.iter().any(|purpose| keys.active(*purpose, region).is_none());
         self.regions().any(|(region, named)| self.vault.has(&named.name) && is_without(region))
     }
 
-    /// What another key is wanting for, made here. One that never comes into the log is forgotten.
+    /// Generates the keys that the regions led by this node need. A key that is never committed is discarded.
     fn made(&self, keys: &RegionKeys, leads: impl Fn(&RegionShards) -> bool) -> Vec<KeyStep> {
         let led = self.regions().filter(|(region, named)| leads(named) && self.may_lead(Some(*region)));
         let wanting = led.flat_map(|(region, named)| Purpose::ALL.map(|purpose| (purpose, region, &named.name)));
@@ -140,7 +137,7 @@ impl Keyring {
     }
 }
 
-/// Follows the directory, and does what is due where this node leads; for as long as the node runs.
+/// Follows the directory shard, and proposes new keys and rotations where this node leads.
 pub(crate) async fn keep(replicas: Arc<Replicas>, keyring: Arc<Keyring>) {
     let _ = keyring.replicas.set(Arc::downgrade(&replicas));
     loop {
@@ -151,14 +148,14 @@ pub(crate) async fn keep(replicas: Arc<Replicas>, keyring: Arc<Keyring>) {
         };
         let steps = keyring.made(&keys, leads).into_iter().chain(turn(&replicas));
         let done = futures::future::join_all(steps.map(|step| propose(&replicas, step)));
-        // Whatever was lost is still due the next time.
+        // A failed step is retried in the next iteration.
         let _ = timeout(PERFORM_WITHIN, done).await;
         sleep(if keyring.is_lacking(&keys) { LOOK_SOON } else { Duration::from_millis(TICK_INTERVAL_MS) }).await;
     }
 }
 
-/// The keys as this node's replica of the directory has them, however old: after a loss of power they are there before anybody
-/// leads. Where there is none, or it is empty yet, as the directory's leader has them.
+/// Reads the local replica of the directory shard, however stale, so that keys are available before any election. Asks
+/// the leader if that replica is missing or empty.
 async fn read(replicas: &Replicas) -> RegionKeys {
     match directory(replicas).and_then(|replica| stored(&replica)) {
         Some((keys, _)) if keys.version > 0 => keys,
@@ -166,7 +163,7 @@ async fn read(replicas: &Replicas) -> RegionKeys {
     }
 }
 
-/// The keys as the directory's leader has them.
+/// Reads the keys from the directory shard's leader.
 async fn ask(replicas: &Replicas) -> Option<RegionKeys> {
     let shard = *replicas.map().directory.first()?;
     let asked = replicas.query(shard, Query::RegionKeys, Consistency::Linearizable);
@@ -180,7 +177,7 @@ fn directory(replicas: &Replicas) -> Option<Arc<Replica>> {
     replicas.replica(*replicas.map().directory.first()?)
 }
 
-/// With the shard time of what was read.
+/// Also returns the shard time of the read.
 fn stored(replica: &Replica) -> Option<(RegionKeys, u64)> {
     let read = replica.state.read(|view, live| Ok((view.get(&Key::RegionKeys)?, live.time_ms)));
     match replica.noted(read)? {
@@ -189,7 +186,7 @@ fn stored(replica: &Replica) -> Option<(RegionKeys, u64)> {
     }
 }
 
-/// A Turn, if this node leads the directory and anything is due.
+/// The rotation step, if this node leads the directory shard and one is due.
 fn turn(replicas: &Replicas) -> Option<KeyStep> {
     let (keys, now_ms) = directory(replicas).filter(|replica| replica.leads()).and_then(|replica| stored(&replica))?;
     (keys.after(&KeyStep::Turn, now_ms) != keys).then_some(KeyStep::Turn)

@@ -1,16 +1,16 @@
-//! The address book: what the configuration says, and the nodes that the directory has registered. Every node has a replica of the
-//! directory, so every node hears of one that comes, and connects to it.
+//! Registers this node and tracks peer addresses, from the configuration and the directory shard's node registry. Every
+//! node replicates that shard, so every node learns of a new one and connects to it.
 //!
 //! ```text
-//!   new node ─ ANNOUNCE ─► any node ─ Registry(Announce) ─► directory's log ─► every node's replica ─► its links
+//!   new node ─ ANNOUNCE ─► any node ─ Registry(Announce) ─► directory shard ─► every node's peer pool
 //!            ◄─ addresses ┘
 //! ```
 //!
-//! A node that the directory no longer fills, or not yet, asks its leader: else one that has left would not hear that it leaves,
-//! nor one that leads other shards of who else does.
+//! A node whose replica of the directory shard is stale or missing polls the leader instead. Otherwise it would not
+//! learn that it, or a member of a shard that it leads, is being decommissioned.
 //!
-//! **Invariant:** a name has one data directory at a time. While that one answers no other gets the name, and once it has lost it, it
-//! does not get it back.
+//! **Invariant:** a name belongs to one data directory at a time. No other can take the name while that one responds,
+//! and one that has lost the name never gets it back.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,18 +33,16 @@ use crate::host::Replicas;
 use crate::link::{CallError, Link, refusal};
 use crate::replica::Replica;
 
-/// How often the record is looked at, and what this node says of itself compared with it.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// An announcement is a call to whoever had the name, and an entry of the directory's log, a forward included.
+/// Covers a probe of the name's previous owner and a forwarded write to the directory shard.
 const ANNOUNCE_WITHIN: Duration = Duration::from_secs(6);
-/// So much of it whoever is told of a node gives the directory, so that it can answer even if there is none.
+/// The part of that time allowed for the write, so that the receiver can respond even without a leader.
 const REGISTER_WITHIN: Duration = Duration::from_secs(3);
-/// Another node answers within this time.
 const ASK_WITHIN: Duration = Duration::from_secs(2);
-/// What was announced needs a moment to come back in the record.
+/// Time for an announcement to appear in the local registry.
 const ANNOUNCED_FOR: Duration = Duration::from_secs(2);
 
-/// A node as it announces itself: name, id (8), address, region (2), zone.
+/// Encoded as name, id (8), address, region (2), zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Announced(pub(crate) String, pub(crate) Node);
 
@@ -64,7 +62,7 @@ impl Compact for Announced {
     }
 }
 
-/// Addresses by name.
+/// Addresses by node name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Book(pub(crate) BTreeMap<String, String>);
 
@@ -84,7 +82,7 @@ impl Compact for Book {
     }
 }
 
-/// Follows the record, and sees to it that what it says of this node is true, for as long as the node runs.
+/// Follows the registry and keeps this node's entry up to date.
 pub(crate) async fn follow(replicas: Arc<Replicas>) {
     loop {
         if replicas.cluster().is_some() {
@@ -98,7 +96,7 @@ pub(crate) async fn follow(replicas: Arc<Replicas>) {
     }
 }
 
-/// Takes over what the replica here has. False if that may be old, or is nothing.
+/// Loads the registry from the local replica. Returns false if it is missing or may be stale.
 pub(crate) fn learn(replicas: &Replicas) -> bool {
     let directory = replicas.map().directory.first().and_then(|shard| replicas.replica(*shard));
     let Some(directory) = directory else { return false };
@@ -108,7 +106,7 @@ pub(crate) fn learn(replicas: &Replicas) -> bool {
     directory.is_in_touch()
 }
 
-/// Takes over what the directory's leader has, whoever that is. False if nobody answers.
+/// Asks all peers for the registry; only the leader returns it. Returns false if none does.
 async fn ask(replicas: &Replicas) -> bool {
     let Some(shard) = replicas.map().directory.first().copied() else { return false };
     let frame = || Frame::request(shard.0, 0, Kind::Query, encode_query(&Query::Registry));
@@ -124,18 +122,18 @@ async fn ask(replicas: &Replicas) -> bool {
     is_told
 }
 
-/// What the directory says of this node counts more than what a peer has said, which may have heard less.
+/// The registry overrides a peer's rejection, which may be based on older information.
 fn look_at_itself(replicas: &Replicas) {
     let (registry, identity) = (replicas.registry(), replicas.identity());
     let barred = registry.barred(&identity.name, identity.node_id);
-    // Only others know of the process that has the name for which this one waits.
+    // While the registry lists another owner of this name, only peers know whether that process is alive.
     if barred.is_some() || !registry.is_anothers(&identity.name, identity.node_id) {
         identity.is_told(barred.map(|barred| barred.to_string()));
     }
 }
 
-/// A peer with another directory than the registered one may have lost all that it knew, and its configuration may name nobody who
-/// runs. It is told where this node is; the rest it asks for.
+/// Sends this node's address to peers whose node id differs from the registered one. Such a peer has lost its data, and
+/// its configuration may list no running node.
 async fn tell_the_new(replicas: &Replicas) {
     let registry = replicas.registry();
     let is_new = |link: &Arc<Link>| {
@@ -148,10 +146,10 @@ async fn tell_the_new(replicas: &Replicas) {
     futures::future::join_all(told).await;
 }
 
-/// Keeps what is newer than what is known here, and connects to whoever is new.
+/// Adopts a newer registry and updates the peer connections.
 fn take(replicas: &Replicas, registry: Registry) {
     let mut kept = replicas.registry_mut();
-    // A replica that is made anew begins with nothing.
+    // A rebuilt replica starts with an older version.
     if registry.version <= kept.version {
         return;
     }
@@ -165,13 +163,13 @@ fn take(replicas: &Replicas, registry: Registry) {
     *kept = Arc::new(registry);
 }
 
-/// Where a node is probably reached: as it said last, else as the configuration says.
+/// The advertised address, then the configured one.
 fn addresses(replicas: &Replicas, name: &str, told: &str) -> Vec<String> {
     let configured = replicas.book.get(name).filter(|configured| *configured != told);
     std::iter::once(told.to_owned()).chain(configured.cloned()).collect()
 }
 
-/// True if there is nothing to announce.
+/// Whether there is nothing to announce.
 fn is_true(replicas: &Replicas) -> bool {
     let (registry, name) = (replicas.registry(), &replicas.identity().name);
     registry.barred(name, replicas.identity().node_id).is_some()
@@ -180,7 +178,7 @@ fn is_true(replicas: &Replicas) -> bool {
 
 async fn announce(replicas: &Arc<Replicas>) -> bool {
     let announced = Announced(replicas.identity().name.clone(), replicas.node());
-    // A node that hears a leader of the directory needs nobody for it.
+    // Register directly if the directory shard's leader is known.
     let directory = replicas.map().directory.first().and_then(|shard| replicas.replica(*shard));
     if directory.is_some_and(|directory| directory.leader().is_some())
         && replicas.register(announced.clone()).await.is_ok()
@@ -194,7 +192,7 @@ async fn announce(replicas: &Arc<Replicas>) -> bool {
         let (answer, is_registered) = match link.call(frame, ANNOUNCE_WITHIN).await {
             Ok(answer) => (answer, true),
             Err(CallError::Failed(Failed { failure: Failure::Unavailable, detail })) => (detail, false),
-            // The others may only not see whom this one sees.
+            // Do not try other peers: they may just be unable to reach the name's owner.
             Err(CallError::Failed(Failed { failure: Failure::ShutOut, detail })) => {
                 replicas.identity().is_told(Some(refusal(&detail)));
                 return false;
@@ -214,7 +212,7 @@ async fn announce(replicas: &Arc<Replicas>) -> bool {
 }
 
 impl Replicas {
-    /// What this node says of itself.
+    /// This node's registry entry.
     pub(crate) fn node(&self) -> Node {
         let site = Site { region: self.region(), zone: self.zone.clone() };
         Node { id: self.identity().node_id, address: self.address.clone(), site }
@@ -230,8 +228,8 @@ impl Replicas {
         }
     }
 
-    /// ANNOUNCE: whoever calls is registered, under the name that it has proved. If the directory has no leader, the addresses go with
-    /// the failure: those who are to elect one may all have moved, and find each other here.
+    /// Handles ANNOUNCE: registers the caller under its authenticated name. The address book is returned even if the
+    /// directory shard has no leader, because its voters may all have moved and need to find each other.
     pub(crate) async fn serve_announce(&self, caller: &str, payload: Bytes) -> Result<Bytes, Failed> {
         let announced = Announced::decode(payload)?;
         let Node { address, site, .. } = &announced.1;
@@ -242,8 +240,8 @@ impl Replicas {
         }
         if let Some(address) = self.has_name(caller, &announced.1).await {
             return Err(Failed::shut_out(&format!(
-                "another process runs under this node's name, at {address}, with a data directory of its own: stop the one that is not \
-                 meant, and give it another name and an empty directory"
+                "another process runs under this node's name, at {address}, with its own data directory; stop the \
+                 unintended one and give it another name and an empty data directory"
             )));
         }
         if self.links.get(caller).is_some() || self.links.all().len() < NODES_MAX {
@@ -259,8 +257,8 @@ impl Replicas {
         }
     }
 
-    /// Where another process than this one is reached, if it has the name and answers here. That it has the name may not have
-    /// come here yet: then whoever answers has it.
+    /// The address of another live process that owns `name`. If the name is not in the local registry yet, any process
+    /// that responds under it counts as the owner.
     async fn has_name(&self, name: &str, asking: &Node) -> Option<String> {
         learn(self);
         let known = self.registry().nodes.get(name).map(|known| (known.node.id, known.node.address.clone()));
@@ -275,25 +273,25 @@ impl Replicas {
         has_it.then_some(address)
     }
 
-    /// Where this node finds others, and itself. Who has left is not among them.
+    /// The addresses of this node and its peers, excluding removed nodes.
     fn addresses(&self) -> Book {
         let others = self.links.all().into_iter().map(|link| (link.name().to_owned(), link.address(0)));
         Book(others.chain([(self.identity().name.clone(), self.address.clone())]).collect())
     }
 }
 
-/// What the directory's leader does for nodes that leave: once no shard has a replica there, they have left.
+/// On the directory shard's leader: marks a decommissioning node as removed once no shard has a replica on it.
 pub(crate) async fn close(replica: &Replica, replicas: &Replicas, registry: &Registry) {
     for (name, known) in registry.nodes.iter().filter(|(_, known)| known.state == NodeState::Leaving) {
         let shards = replicas.map().hosted();
         let standings = shards.iter().map(|(shard, _)| replicas.standing(*shard));
         let standings = futures::future::join_all(standings).await;
-        // A leader that has not heard yet that it leaves might take it in again.
+        // A leader with an older registry might add the node again.
         let is_out = |standing: &kindred_core::membership::Standing| {
             standing.version >= registry.version && standing.members.iter().all(|m| m.node != *name)
         };
         if standings.iter().all(|standing| standing.as_ref().is_some_and(is_out)) {
-            tracing::info!(node = name, "it has left the cluster");
+            tracing::info!(node = name, "node decommissioned");
             propose(replica, Command::Registry(RegistryStep::Close { name: name.clone(), id: known.node.id })).await;
         }
     }

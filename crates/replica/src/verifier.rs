@@ -1,15 +1,16 @@
-//! Verifies the signatures of many callers together, which costs a third of verifying them one by one. One for a node.
+//! Verifies the signatures of concurrent callers in batches, at a third of the cost of single verification. There is
+//! one verifier per node.
 
 use kindred_core::signatures::{Signed, verify_all};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-/// Signatures in one go. More would hardly be cheaper each, and this many hold up other tasks for less than a millisecond.
+/// Larger batches save little, and this size blocks other tasks for under a millisecond.
 const SIGNATURES_MAX: usize = 32;
-/// Callers that may wait; the next one verifies by itself.
+/// Beyond this, callers verify their own signatures.
 const QUEUED_MAX: usize = 1_024;
 
-/// A handle; clones share the verifier, which ends with the last of them.
+/// Clones share one task, which ends when the last is dropped.
 #[derive(Clone)]
 pub struct Verifier(mpsc::Sender<Asked>);
 
@@ -19,21 +20,20 @@ struct Asked {
 }
 
 impl Verifier {
-    /// Starts it.
     pub fn start() -> (Self, JoinHandle<()>) {
         let (sender, queue) = mpsc::channel(QUEUED_MAX);
         (Self(sender), tokio::spawn(run(queue)))
     }
 
-    /// Which of these hold.
+    /// Returns whether each signature is valid.
     pub async fn hold(&self, signatures: &[Signed]) -> Vec<bool> {
         if signatures.is_empty() {
             return Vec::new();
         }
         let (reply, verified) = oneshot::channel();
         let asked = Asked { signatures: signatures.to_vec(), reply };
-        // Where the queue is full, or the node is stopping, nobody answers, and the caller does it. It must not wait for a place: a
-        // caller that nobody polls any more would keep the place that it is given.
+        // If the queue is full or closed, verify inline. Do not wait for capacity: a caller that is no longer polled
+        // would keep the slot that it was granted.
         let _ = self.0.try_send(asked);
         verified.await.unwrap_or_else(|_| verify_all(signatures))
     }
@@ -41,7 +41,7 @@ impl Verifier {
 
 async fn run(mut queue: mpsc::Receiver<Asked>) {
     while let Some(first) = queue.recv().await {
-        // The first one wakes this task; others that came with it have yet to be looked at.
+        // Let other ready tasks enqueue their signatures.
         tokio::task::yield_now().await;
         let mut signatures = first.signatures;
         let mut waiting = vec![(signatures.len(), first.reply)];

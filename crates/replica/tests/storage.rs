@@ -1,4 +1,4 @@
-//! openraft's own storage suite over the simulated engine (RocksDB's run is in crates/kindred/tests).
+//! Runs openraft's storage test suite on the simulated engine. crates/kindred/tests runs it on RocksDB.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod support;

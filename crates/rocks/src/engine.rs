@@ -1,4 +1,3 @@
-//! The engine itself.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,17 +8,17 @@ use rocksdb::{DB, WriteBatch};
 
 use crate::{error, options, read, snapshot, wal};
 
-/// The store of one node in one directory, which it locks.
+/// A node's storage in one directory, which it locks.
 pub struct RocksEngine {
     db: Arc<DB>,
     path: PathBuf,
 }
 
 impl RocksEngine {
-    /// Opens the store in `path`, or makes it if the directory is missing or empty of it.
+    /// Opens the store in `path`, creating it if there is none.
     ///
-    /// [`Error::Corrupt`] if the write-ahead log or the MANIFEST is damaged: a node must not run on what is left.
-    /// Records in files are checked when they are read.
+    /// Returns [`Error::Corrupt`] if the write-ahead log or MANIFEST is corrupt, because a node must not run on partial
+    /// data. SST files are checked when they are read.
     pub fn open(path: &Path) -> Result<Arc<Self>, Error> {
         refuse_a_beheaded_store(path)?;
         wal::check(path)?;
@@ -28,13 +27,11 @@ impl RocksEngine {
         Ok(Arc::new(Self { db: Arc::new(db), path: path.to_owned() }))
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Writes what is in memory into files, all columns at one point. The write-ahead log before it is no longer
-    /// needed.
+    /// Atomically flushes all memtables, which makes the earlier write-ahead log obsolete.
     pub fn flush(&self) -> Result<(), Error> {
         let columns = Column::ALL.map(|column| read::handle(&self.db, column));
         let columns: Vec<_> = columns.into_iter().collect::<Result<_, _>>()?;
@@ -42,8 +39,8 @@ impl RocksEngine {
     }
 }
 
-/// CURRENT names the MANIFEST. Without it RocksDB takes a full directory for a new one and starts empty; a replica with
-/// an old id and an empty log can make two quorums, so this must not pass.
+/// Without CURRENT, RocksDB would treat an existing store as new and start empty. That must fail, because a replica
+/// with an old id and an empty log can form a second quorum.
 fn refuse_a_beheaded_store(path: &Path) -> Result<(), Error> {
     if path.join("CURRENT").exists() || !path.exists() {
         return Ok(());
@@ -53,7 +50,7 @@ fn refuse_a_beheaded_store(path: &Path) -> Result<(), Error> {
         let name = file.map_err(io)?.file_name();
         let name = name.to_string_lossy();
         if name.starts_with("MANIFEST-") || name.ends_with(".sst") || name == "IDENTITY" {
-            return Err(Error::Corrupt(format!("CURRENT is missing beside {name}")));
+            return Err(Error::Corrupt(format!("CURRENT is missing although {name} exists")));
         }
     }
     Ok(())
@@ -80,7 +77,7 @@ impl Engine for RocksEngine {
             match write {
                 Write::Put(column, key, value) => writes.put_cf(read::handle(&self.db, *column)?, key, value),
                 Write::Delete(column, key) => writes.delete_cf(read::handle(&self.db, *column)?, key),
-                // RocksDB refuses a crossed range; here it is empty.
+                // RocksDB rejects inverted ranges; the engine contract treats them as empty.
                 Write::DeleteRange(column, from, to) if from < to => {
                     writes.delete_range_cf(read::handle(&self.db, *column)?, from, to);
                 }
@@ -90,8 +87,7 @@ impl Engine for RocksEngine {
         self.db.write(writes).map_err(error::reading)?;
         match durability {
             Durability::Buffered => Ok(()),
-            // Not `WriteOptions::sync`: that holds the write queue while the disk works, and every state commit of the
-            // node would wait behind the log's fdatasync.
+            // `WriteOptions::sync` would hold the write queue during fdatasync and block every state commit.
             Durability::Synced => self.db.flush_wal(true).map_err(|failed| Error::SyncFailed(failed.to_string())),
         }
     }
@@ -100,7 +96,7 @@ impl Engine for RocksEngine {
         Ok(Box::new(snapshot::Snapshot::take(self.db.clone())?))
     }
 
-    /// What the file system has left for processes without privileges.
+    /// Space available to unprivileged processes.
     fn free_bytes(&self) -> Result<Option<u64>, Error> {
         let stat = rustix::fs::statvfs(&self.path).map_err(|error| Error::Io(error.to_string()))?;
         Ok(Some(stat.f_bavail.saturating_mul(stat.f_frsize)))

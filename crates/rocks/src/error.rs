@@ -1,14 +1,14 @@
-//! What an error of RocksDB means to a node.
+//! Maps RocksDB errors to engine errors.
 
 use kindred_store::engine::Error;
 use rocksdb::ErrorKind;
 
-/// Of `open`.
 pub(crate) fn opening(error: rocksdb::Error) -> Error {
     reading(error)
 }
 
-/// Of a read, a write, a flush or an open. (A failed sync is always [`Error::SyncFailed`]: nobody knows what is on disk.)
+/// For reads, writes, flushes and opens. A failed sync is always [`Error::SyncFailed`], since the disk state is
+/// unknown.
 pub(crate) fn reading(error: rocksdb::Error) -> Error {
     match error.kind() {
         ErrorKind::Corruption => Error::Corrupt(error.into_string()),
@@ -17,8 +17,7 @@ pub(crate) fn reading(error: rocksdb::Error) -> Error {
     }
 }
 
-/// RocksDB's C interface gives a text and no code. These are its own words for the condition (`Status::NoSpace`, quota
-/// included through strerror), and the ones of the system behind it.
+/// RocksDB's C API returns only text. These are its messages for `Status::NoSpace` and the underlying OS errors.
 fn no_space(text: &str) -> bool {
     ["No space left on device", "Space limit reached", "Disk quota exceeded"].iter().any(|words| text.contains(words))
 }

@@ -1,21 +1,22 @@
-//! The engine on RocksDB; the only crate that links C++.
+//! The RocksDB storage engine. This is the only crate that links C++.
 //!
 //! ```text
-//!   RocksEngine ── commit ──► one write-ahead log ──► memtables ──► files
+//!   RocksEngine ── commit ──► one write-ahead log ──► memtables ──► SST files
 //!        │                     (fdatasync if Synced)   log, state, meta
-//!        └─ snapshot ──► a thread that holds the engine and a RocksDB snapshot of it
+//!        └─ snapshot ──► a thread that holds the database and a RocksDB snapshot
 //! ```
 //!
-//! Owns: options, recovery, what an error of RocksDB means. Must not know: keys, records, shards, Raft.
+//! This crate owns RocksDB's options, crash recovery and error mapping. It must not know keys, records, shards or Raft.
 //!
-//! **Invariant:** everything goes through the write-ahead log, and damage there or in the MANIFEST makes `open` fail.
-//! Of a log's end only a torn record is tolerated, since no one was told that it was written.
+//! **Invariant:** every write goes through the write-ahead log, and corruption there or in the MANIFEST makes `open`
+//! fail. Only a torn final record is tolerated, because it was never acknowledged.
 //!
-//! Two limits are known. A flipped bit in the *length* of the very last record looks like a torn one. And a power loss
-//! in the middle of a sync may leave later sectors without earlier ones; that cannot be told from damage, so the node
-//! refuses to start and its replicas are rebuilt from their peers.
+//! Known limitations:
+//! - A flipped bit in the length of the last record looks like a torn write.
+//! - A power loss during a sync can persist later sectors without earlier ones. That looks like corruption, so the node
+//!   refuses to start and its replicas must be rebuilt from their peers.
 //!
-//! Reading order: [`RocksEngine`], then `options`, `wal`, `error`, `snapshot`.
+//! Start reading at [`RocksEngine`], then `options`, `wal`, `error` and `snapshot`.
 
 mod engine;
 mod error;

@@ -1,4 +1,4 @@
-//! Reads, of the engine as it is or of a snapshot.
+//! Reads from the live database or a snapshot.
 
 use bytes::Bytes;
 use kindred_store::engine::{Column, Error, Pair};
@@ -6,7 +6,7 @@ use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions, Snapshot};
 
 use crate::error;
 
-/// The column family of `column`. All three exist since `open`; an error says that this is broken.
+/// `open` creates all column families, so an error here is a bug.
 pub(crate) fn handle(db: &DB, column: Column) -> Result<&ColumnFamily, Error> {
     db.cf_handle(column.name()).ok_or_else(|| Error::Io(format!("no column family {}", column.name())))
 }
@@ -41,7 +41,7 @@ pub(crate) fn scan(
         }
         iterator.next();
     }
-    // An iterator that met damage ends like one that has reached its end; only its status tells them apart.
+    // An iterator also stops on corruption. Only its status distinguishes that from the end.
     iterator.status().map_err(error::reading)?;
     Ok(pairs)
 }

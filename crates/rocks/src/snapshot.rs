@@ -1,8 +1,8 @@
-//! Snapshots that own what they need.
+//! Owned snapshots.
 //!
-//! RocksDB's snapshot borrows its database, so an object that holds both would borrow from itself. Instead of unsafe
-//! code, a thread holds both on its stack and answers questions; it ends with the object. That costs some tens of
-//! microseconds per snapshot and per question: right for streaming a shard's state in chunks, wrong for single reads.
+//! A RocksDB snapshot borrows its database, so a struct holding both would be self-referential. To avoid unsafe code, a
+//! thread holds both on its stack and serves reads. That costs tens of microseconds per snapshot and per read, which
+//! suits streaming a shard in chunks but not point reads.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
@@ -14,9 +14,8 @@ use rocksdb::DB;
 
 use crate::read;
 
-/// A view that later commits do not change.
 pub(crate) struct Snapshot {
-    /// `None` only while it is dropped.
+    /// `None` only during drop.
     questions: Option<Sender<Question>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -28,7 +27,7 @@ enum Question {
 }
 
 impl Snapshot {
-    /// The view as of now: it stands when this returns.
+    /// The snapshot exists by the time this returns.
     pub(crate) fn take(db: Arc<DB>) -> Result<Self, Error> {
         let (questions, inbox) = channel();
         let (taken, ready) = sync_channel(1);
@@ -52,7 +51,7 @@ impl Snapshot {
 fn serve(db: &DB, inbox: &Receiver<Question>, taken: &SyncSender<()>) {
     let snapshot = db.snapshot();
     let at = Some(&snapshot);
-    // Whoever asked may have gone; then there is nobody to tell.
+    // Send errors only mean that the caller is gone.
     let _ = taken.send(());
     for question in inbox {
         match question {
@@ -80,7 +79,7 @@ impl Read for Snapshot {
 }
 
 impl Drop for Snapshot {
-    /// Waits for the thread, so that an engine whose handles and snapshots are gone is closed and its lock free.
+    /// Joins the thread, so that the database is closed and unlocked once all handles and snapshots are dropped.
     fn drop(&mut self) {
         self.questions = None;
         if let Some(thread) = self.thread.take() {
@@ -90,5 +89,5 @@ impl Drop for Snapshot {
 }
 
 fn gone() -> Error {
-    Error::Io("the snapshot's thread is gone".into())
+    Error::Io("the snapshot thread has exited".into())
 }

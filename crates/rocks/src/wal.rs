@@ -1,13 +1,12 @@
-//! A look at the write-ahead logs before RocksDB recovers from them.
+//! Checks the write-ahead logs before RocksDB recovers from them.
 //!
-//! Its recovery mode for torn tails takes two kinds of damage for the end of a log and goes on without a word: a header
-//! of zeros (it skips the rest of that block of 32 KiB, and continues behind it), and, in the last block, a length that
-//! reaches beyond the file (it drops whatever follows). Both would lose entries and votes that were synced. Here they
-//! are told from a real end: behind that there is nothing.
+//! RocksDB's torn-tail recovery mode silently accepts two kinds of corruption: a zeroed header (it skips the rest of
+//! that block) and, in the last block, a length past the end of the file (it drops what follows). Both would lose
+//! synced entries and votes. Unlike a real end of the log, both are followed by more data, which this module detects.
 //!
-//! The layout is RocksDB's (wiki, "Write Ahead Log File Format"): blocks of 32 KiB, in each of them records of masked
-//! crc32c (4, little-endian) ‖ length (2) ‖ type (1) ‖ payload, and zeros where no further header fits. Damage that
-//! RocksDB reports itself is left to it.
+//! The layout is described in the RocksDB wiki under "Write Ahead Log File Format". Each 32 KiB block holds records of
+//! masked crc32c (4, little-endian) ‖ length (2) ‖ type (1) ‖ payload, padded with zeros. Corruption that RocksDB
+//! reports itself is not checked here.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read as _};
@@ -18,7 +17,7 @@ use kindred_store::engine::Error;
 const BLOCK: usize = 32 * 1024;
 const HEADER: usize = 7;
 
-/// Looks at every log in `directory`.
+/// Checks every log file in `directory`.
 pub(crate) fn check(directory: &Path) -> Result<(), Error> {
     let files = match std::fs::read_dir(directory) {
         Ok(files) => files,
@@ -43,7 +42,7 @@ fn io(error: &std::io::Error) -> Error {
     Error::Io(error.to_string())
 }
 
-/// What of a log RocksDB would pass over in silence.
+/// Describes any corruption that RocksDB would silently skip.
 fn damage(mut log: impl std::io::Read) -> std::io::Result<Option<&'static str>> {
     let mut block = Vec::with_capacity(BLOCK);
     let mut ended = false;
@@ -51,7 +50,7 @@ fn damage(mut log: impl std::io::Read) -> std::io::Result<Option<&'static str>> 
         block.clear();
         let length = log.by_ref().take(BLOCK as u64).read_to_end(&mut block)?;
         let found = match (ended, end_of(&block, length < BLOCK)) {
-            (true, _) if block.iter().any(|byte| *byte != 0) => Some("a hole"),
+            (true, _) if block.iter().any(|byte| *byte != 0) => Some("a zero-filled gap"),
             (true, _) | (false, End::None) => None,
             (false, End::Zeros) => {
                 ended = true;
@@ -65,13 +64,12 @@ fn damage(mut log: impl std::io::Read) -> std::io::Result<Option<&'static str>> 
     }
 }
 
-/// How a block ends.
 enum End {
-    /// With its last record, whole or torn.
+    /// With a complete or torn record.
     None,
-    /// Before its end; from there on it is zeros.
+    /// With zeros where a header should be.
     Zeros,
-    /// It does not end where it seems to.
+    /// The apparent end is followed by more data.
     Damage(&'static str),
 }
 
@@ -80,12 +78,12 @@ fn end_of(block: &[u8], last: bool) -> End {
     while let Some(header) = rest.first_chunk::<HEADER>() {
         let size = size(header);
         if header[6] == 0 && size == HEADER {
-            return if rest.iter().all(|byte| *byte == 0) { End::Zeros } else { End::Damage("a hole") };
+            return if rest.iter().all(|byte| *byte == 0) { End::Zeros } else { End::Damage("a zero-filled gap") };
         }
         match rest.get(size..) {
             Some(next) => rest = next,
             None if last && (1..rest.len()).any(|at| is_record(&rest[at..])) => {
-                return End::Damage("a record of impossible length");
+                return End::Damage("a record with an invalid length");
             }
             None => break,
         }
@@ -93,13 +91,13 @@ fn end_of(block: &[u8], last: bool) -> End {
     End::None
 }
 
-/// Of a record with its header.
+/// Record size, including the header.
 fn size(header: &[u8; HEADER]) -> usize {
     HEADER + usize::from(u16::from_le_bytes([header[4], header[5]]))
 }
 
-/// True if a whole record, by its checksum, begins here. Types above 4 do not occur in our logs in numbers that matter:
-/// they belong to recycled logs and to features that are off.
+/// Whether a record with a valid checksum starts here. Types above 4 are ignored: they belong to recycled logs and
+/// disabled features.
 fn is_record(bytes: &[u8]) -> bool {
     let Some(header) = bytes.first_chunk::<HEADER>() else { return false };
     let Some(checked) = bytes.get(6..size(header)) else { return false };
@@ -116,7 +114,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// A record as RocksDB writes it.
+    /// Encodes a record as RocksDB does.
     fn record(payload: &[u8]) -> Vec<u8> {
         let checked = [&[1], payload].concat();
         let sum = crc32c::crc32c(&checked).rotate_right(15).wrapping_add(0xA282_EAD8);

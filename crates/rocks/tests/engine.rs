@@ -1,4 +1,4 @@
-//! The contract of engines, the log writer over a real disk, and what damage does.
+//! Tests the engine contract, the log writer and corruption handling on a real disk.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::cell::RefCell;
@@ -39,7 +39,7 @@ fn put(n: u32) -> Vec<Write> {
     vec![Write::Put(Column::Log, n.to_be_bytes().to_vec(), Bytes::from(vec![7; 200]))]
 }
 
-/// A directory with `count` synced entries of the log column, closed.
+/// A closed store with `count` synced log entries.
 fn stored(count: u32, flushed: bool) -> TempDir {
     let directory = TempDir::new().unwrap();
     let engine = RocksEngine::open(directory.path()).unwrap();
@@ -52,7 +52,7 @@ fn stored(count: u32, flushed: bool) -> TempDir {
     directory
 }
 
-/// The largest file that `pick` wants.
+/// The largest file that matches `pick`.
 fn file(directory: &Path, pick: impl Fn(&str) -> bool) -> PathBuf {
     let files = fs::read_dir(directory).unwrap().map(|file| file.unwrap().path());
     let wanted = files.filter(|path| pick(path.file_name().unwrap().to_str().unwrap()));
@@ -77,7 +77,7 @@ fn count(engine: &RocksEngine) -> usize {
 fn refused(directory: &Path) -> String {
     match RocksEngine::open(directory) {
         Err(Error::Corrupt(why)) => why,
-        Err(other) => panic!("not corrupt but {other}"),
+        Err(other) => panic!("expected corruption, got {other}"),
         Ok(engine) => panic!("opened with {} entries", count(&engine)),
     }
 }
@@ -91,7 +91,7 @@ fn damage_in_the_middle_of_the_write_ahead_log_stops_the_node() {
     }
 }
 
-/// Where the records of a log begin, if it is shorter than a block.
+/// Record offsets within the first block of a log.
 fn records(log: &[u8]) -> Vec<usize> {
     let mut starts = Vec::new();
     let mut at = 0;
@@ -104,7 +104,7 @@ fn records(log: &[u8]) -> Vec<usize> {
 
 #[test]
 fn a_hole_of_zeros_in_the_write_ahead_log_stops_the_node() {
-    // One block, and several: RocksDB alone would open these with 50 entries, and with a gap.
+    // Gaps in logs of one and of several blocks. RocksDB alone would open these and lose entries.
     for (count, hole) in [(100, 300), (100, 7), (1_000, 300), (1_000, 40_000)] {
         let directory = stored(count, false);
         let log = write_ahead_log(directory.path());
@@ -146,7 +146,7 @@ fn a_flip_in_the_last_record_of_the_write_ahead_log_is_seen_unless_it_is_in_the_
         flip(&write_ahead_log(directory.path()), |len| len - back);
         assert_eq!(matches!(RocksEngine::open(directory.path()), Err(Error::Corrupt(_))), seen);
     }
-    // The known limit: nobody can tell this from a batch that was being written when the power went.
+    // Known limitation: this is indistinguishable from a write torn by power loss.
     let directory = stored(100, false);
     let log = write_ahead_log(directory.path());
     let start = *records(&fs::read(&log).unwrap()).last().unwrap();
@@ -166,7 +166,7 @@ fn a_torn_tail_of_the_write_ahead_log_takes_the_torn_batch_only() {
         let engine = RocksEngine::open(directory.path()).unwrap();
         assert_eq!(count(&engine), 99);
         engine.commit(put(99), Durability::Synced).unwrap();
-        assert_eq!(count(&reopen(engine)), 100, "and the store goes on from there");
+        assert_eq!(count(&reopen(engine)), 100, "the store accepts further writes");
     }
 }
 
@@ -196,7 +196,7 @@ fn a_flipped_bit_in_a_file_is_found_when_it_is_read() {
     assert!(matches!(engine.get(Column::Log, &5u32.to_be_bytes()), Err(Error::Corrupt(_))));
     assert!(
         matches!(engine.scan(Column::Log, &[0], &[1], 1_000), Err(Error::Corrupt(_))),
-        "never just a shorter answer"
+        "corruption must not just truncate the scan"
     );
     assert!(matches!(engine.last(Column::Log, &[0], &[0, 0, 0, 9]), Err(Error::Corrupt(_))));
 }

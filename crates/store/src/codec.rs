@@ -1,16 +1,15 @@
-//! Records as bytes: sealed with version, kind and checksum on disk, plain protobuf between nodes.
+//! Encodes domain types: as checksummed records on disk, and as plain protobuf between nodes.
 //!
 //! ```text
-//!   sealed:  format version (1) ‖ kind (1) ‖ payload ‖ crc32c over all before (4, big-endian)
+//!   record = format version (1) ‖ kind (1) ‖ payload ‖ crc32c of all preceding bytes (4, big-endian)
 //! ```
 //!
-//! State records hold a `kindred.storage.v1` message as payload; log and meta records hold bytes of the replica's. An
-//! entry is not sealed by itself, since the log record around it is. Messages of `kindred.shard.v1` ride in the peer
-//! protocol, which has its own framing.
+//! The payload of a state record is a `kindred.storage.v1` message; `kindred-replica` defines those of log and meta
+//! records. An entry has no checksum of its own, because its log record has one. `kindred.shard.v1` messages travel in
+//! the peer protocol, which has its own framing.
 //!
-//! Decoding is total: any bytes give a value or [`Malformed`], and what this version does not know (an enum value, an
-//! arm of a oneof, an id of another width) is malformed and never a default. Nesting is bounded by the schema, in which
-//! no message contains itself.
+//! Decoding never panics: any input yields a value or [`Malformed`]. An unknown enum value, oneof variant or id width
+//! is an error, never a default. No message is recursive, so nesting depth is bounded.
 
 mod bundle;
 mod code;
@@ -42,81 +41,51 @@ use crate::engine;
 use crate::proto::shard::v1 as shard_pb;
 use crate::proto::storage::v1 as pb;
 
-/// The format that this version writes. A later version must read all earlier ones.
+/// The record format that this version writes. Later versions must read all earlier formats.
 pub const FORMAT: u8 = 1;
 
-/// Bytes before the payload.
 const HEAD: usize = 2;
-/// Bytes behind the payload.
 const TAIL: usize = 4;
 
-/// What a sealed record is, so that bytes found under the wrong key are noticed. Numbers are for ever.
+/// A record's type, stored so that a value under the wrong key is detected. Never change or reuse a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Kind {
-    /// A log record; the payload is the replica's.
+    /// A Raft log record.
     Entry = 1,
-    /// See [`crate::keys::MetaKey::Replica`].
     Replica = 2,
-    /// See [`crate::keys::MetaKey::Vote`].
     Vote = 3,
-    /// See [`crate::keys::MetaKey::Purged`].
     Purged = 4,
-    /// See [`crate::keys::MetaKey::Committed`].
     Committed = 5,
-    /// See [`crate::keys::MetaKey::Applied`].
     Applied = 6,
-    /// See [`crate::keys::node_identity`].
     NodeIdentity = 10,
-    /// One chunk of a snapshot on its way between nodes.
+    /// A snapshot chunk in transit.
     Chunk = 11,
-    /// [`Record::Stub`].
     Stub = 40,
-    /// [`Record::Deleted`].
     Deleted = 41,
-    /// [`Record::Shard`].
     Shard = 64,
-    /// [`Record::Directory`].
     Directory = 65,
-    /// [`Record::Account`].
     Account = 66,
-    /// [`Record::Tombstone`].
     Tombstone = 67,
-    /// [`Record::Change`].
     Change = 68,
-    /// [`Record::Outcome`].
     Outcome = 69,
-    /// [`Record::Ticket`].
     Ticket = 70,
-    /// [`Record::Reply`].
     Reply = 71,
-    /// [`Record::Timer`].
     Timer = 72,
-    /// [`Record::Outbox`].
     Outbox = 73,
-    /// [`Record::Codes`].
     Codes = 76,
-    /// [`Record::KeyIndex`].
     KeyIndex = 96,
-    /// [`Record::Removals`].
     Removals = 100,
-    /// [`Record::RegionKeys`].
     RegionKeys = 130,
-    /// [`Record::Revoked`].
     Revoked = 140,
-    /// [`Record::Registry`].
     Registry = 180,
-    /// [`Record::Luggage`].
     Luggage = 200,
-    /// [`Record::Moved`].
     Moved = 201,
-    /// [`Record::Suspensions`].
     Suspensions = 230,
-    /// [`Record::Map`].
     Map = 240,
 }
 
-/// Bytes that are not what they should be, and in what.
+/// A decoding error. Names the part that is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed: {0}")]
 pub struct Malformed(pub &'static str);
@@ -125,8 +94,8 @@ impl Malformed {
     const CHECKSUM: Self = Self("checksum of a record");
     const TOO_SHORT: Self = Self("record too short");
 
-    /// True if the bytes are not what was written. Otherwise they are whole, and it is this program that does not know
-    /// them: a newer one may have written them, so nothing must be thrown away.
+    /// Whether the bytes are corrupt. Otherwise they are intact but unknown, possibly from a newer version, and must
+    /// not be discarded.
     pub fn is_damage(&self) -> bool {
         [Self::CHECKSUM, Self::TOO_SHORT].contains(self)
     }
@@ -138,14 +107,14 @@ impl From<Malformed> for engine::Error {
     }
 }
 
-/// Seals `payload`.
+/// Wraps `payload` in a header and checksum.
 pub fn seal(kind: Kind, payload: &[u8]) -> Bytes {
     let mut out = head(kind, payload.len());
     out.extend_from_slice(payload);
     close(out)
 }
 
-/// The payload of a sealed record, without a copy.
+/// Verifies a record and returns its payload without copying.
 pub fn open(kind: Kind, sealed: &Bytes) -> Result<Bytes, Malformed> {
     whole(sealed)?;
     let (end, body) = (sealed.len() - TAIL, sealed);
@@ -158,24 +127,21 @@ pub fn open(kind: Kind, sealed: &Bytes) -> Result<Bytes, Malformed> {
     Ok(sealed.slice(HEAD..end))
 }
 
-/// Fails if a sealed record, whatever it is of, is not what was written.
+/// Verifies the checksum of a record of any kind.
 pub fn whole(sealed: &Bytes) -> Result<(), Malformed> {
     let end = sealed.len().checked_sub(TAIL).filter(|end| *end >= HEAD).ok_or(Malformed::TOO_SHORT)?;
     let (body, sum) = sealed.split_at(end);
     if crc32c::crc32c(body).to_be_bytes() == sum { Ok(()) } else { Err(Malformed::CHECKSUM) }
 }
 
-/// An entry as it goes into a log record and over the wire.
 pub fn encode_entry(entry: &Entry) -> Bytes {
     plain(&pb::Entry::from(entry))
 }
 
-/// Reads what [`encode_entry`] wrote.
 pub fn decode_entry(bytes: &Bytes) -> Result<Entry, Malformed> {
     message::<pb::Entry>(bytes, "entry")?.try_into()
 }
 
-/// A state record as it is stored.
 pub fn encode_record(record: &Record) -> Bytes {
     match record {
         Record::Shard(shard) => sealed(Kind::Shard, &pb::Shard::from(shard)),
@@ -203,7 +169,7 @@ pub fn encode_record(record: &Record) -> Bytes {
     }
 }
 
-/// Reads the record under `key`; a record of another arm there is malformed.
+/// Decodes the record stored under `key`. A record of another kind is malformed.
 pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
     Ok(match key {
         Key::Shard => Record::Shard(unseal::<pb::Shard>(Kind::Shard, bytes, "shard")?.try_into()?),
@@ -219,7 +185,7 @@ pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
         Key::Outcome(..) => Record::Outcome(unseal::<pb::TicketOutcome>(Kind::Outcome, bytes, "outcome")?.try_into()?),
         Key::Ticket(_) => Record::Ticket(unseal::<pb::Ticket>(Kind::Ticket, bytes, "ticket")?.try_into()?),
         Key::AccountReply(..) | Key::TicketReply(..) => {
-            Record::Reply(unseal::<pb::KeptReply>(Kind::Reply, bytes, "kept reply")?.try_into()?)
+            Record::Reply(unseal::<pb::KeptReply>(Kind::Reply, bytes, "idempotency record")?.try_into()?)
         }
         Key::Timer(_, Timer::Removals(_)) => {
             Record::Removals(reply::timers(unseal::<pb::Removals>(Kind::Removals, bytes, "removals")?)?)
@@ -246,7 +212,7 @@ pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
         Key::Luggage(_) => {
             Record::Luggage(Box::new(unseal::<pb::Luggage>(Kind::Luggage, bytes, "luggage")?.try_into()?))
         }
-        Key::Moved(_) => Record::Moved(unseal::<pb::Moved>(Kind::Moved, bytes, "note of a move")?.try_into()?),
+        Key::Moved(_) => Record::Moved(unseal::<pb::Moved>(Kind::Moved, bytes, "forwarding record")?.try_into()?),
         Key::Suspensions(_) => {
             let all = unseal::<pb::Suspensions>(Kind::Suspensions, bytes, "suspended sessions")?;
             Record::Suspensions(suspension::all_from(all)?)
@@ -254,65 +220,53 @@ pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
     })
 }
 
-/// A submission for the shard's leader.
 pub fn encode_submission(submission: &Submission) -> Bytes {
     plain(&shard_pb::Submission::from(submission))
 }
 
-/// Reads what [`encode_submission`] wrote.
 pub fn decode_submission(bytes: &Bytes) -> Result<Submission, Malformed> {
     message::<shard_pb::Submission>(bytes, "submission")?.try_into()
 }
 
-/// The leader's answer to a submission.
 pub fn encode_committed(committed: &Committed) -> Bytes {
     plain(&shard_pb::Committed::from(committed))
 }
 
-/// Reads what [`encode_committed`] wrote.
 pub fn decode_committed(bytes: &Bytes) -> Result<Committed, Malformed> {
     message::<shard_pb::Committed>(bytes, "committed")?.try_into()
 }
 
-/// A query for a replica of the shard.
 pub fn encode_query(query: &Query) -> Bytes {
     plain(&shard_pb::Query::from(query))
 }
 
-/// Reads what [`encode_query`] wrote.
 pub fn decode_query(bytes: &Bytes) -> Result<Query, Malformed> {
     message::<shard_pb::Query>(bytes, "query")?.try_into()
 }
 
-/// The answer to a query.
 pub fn encode_answer(answer: &Answer) -> Bytes {
     plain(&shard_pb::Answer::from(answer))
 }
 
-/// Reads what [`encode_answer`] wrote.
 pub fn decode_answer(bytes: &Bytes) -> Result<Answer, Malformed> {
     message::<shard_pb::Answer>(bytes, "answer")?.try_into()
 }
 
-/// An answer with how old it may be.
+/// A query result with its staleness.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observed {
-    /// The answer.
     pub answer: Answer,
-    /// 0 for a linearizable read; for a local one, ms since the replica last heard that nothing was newer.
+    /// Upper bound on staleness; 0 for a linearizable read.
     pub age_ms: u64,
-    /// Shard time of the state read.
+    /// Shard time of the state that was read.
     pub shard_time_ms: u64,
-    /// Log index up to which that state is applied.
     pub applied_index: u64,
 }
 
-/// The answer to a query, with its age.
 pub fn encode_observed(observed: &Observed) -> Bytes {
     plain(&shard_pb::Observed::from(observed))
 }
 
-/// Reads what [`encode_observed`] wrote.
 pub fn decode_observed(bytes: &Bytes) -> Result<Observed, Malformed> {
     message::<shard_pb::Observed>(bytes, "observed answer")?.try_into()
 }
@@ -330,7 +284,7 @@ fn close(mut out: BytesMut) -> Bytes {
     out.freeze()
 }
 
-/// Encodes straight between head and checksum.
+/// Encodes directly into the record buffer.
 fn sealed(kind: Kind, message: &impl Message) -> Bytes {
     let mut out = head(kind, message.encoded_len());
     message.encode_raw(&mut out);

@@ -1,7 +1,4 @@
-//! What every engine must do, as one suite that runs over each of them. Panics with a sentence where one does not.
-//!
-//! `make` gives an empty engine. `reopen` gives the engine that is there after a loss of power: the old one is gone,
-//! what was not durable may be gone too.
+//! The conformance suite for [`Engine`] implementations.
 
 use std::sync::Arc;
 
@@ -9,7 +6,8 @@ use bytes::Bytes;
 
 use crate::engine::{Batch, Column, Durability, Engine, Error, Pair, Read, Write};
 
-/// Runs the whole suite.
+/// Runs the suite and panics on the first violation. `make` returns an empty engine. `reopen` simulates a power loss,
+/// which may drop anything that is not durable.
 pub fn check<E: Engine>(make: impl Fn() -> Arc<E>, reopen: impl Fn(Arc<E>) -> Arc<E>) {
     an_empty_engine_holds_nothing(&*make());
     a_batch_is_applied_in_order(&*make());
@@ -95,7 +93,7 @@ fn a_batch_is_applied_in_order(engine: &dyn Engine) {
     assert_eq!(get(engine, Column::State, b"gone"), None, "deleted after its put");
     assert_eq!(get(engine, Column::State, b"back").as_deref(), Some(&b"y"[..]), "put after its delete");
     assert_eq!(get(engine, Column::State, b"r1"), None, "a range deletion covers earlier puts of its batch");
-    assert_eq!(get(engine, Column::State, b"r2").as_deref(), Some(&b"z"[..]), "and spares later ones");
+    assert_eq!(get(engine, Column::State, b"r2").as_deref(), Some(&b"z"[..]), "a range deletion spares later puts");
 }
 
 fn columns_are_apart(engine: &dyn Engine) {
@@ -118,7 +116,7 @@ fn scans_go_in_order_of_bytes(engine: &dyn Engine) {
 
 fn scans_respect_bounds_and_limits(engine: &dyn Engine) {
     fill(engine, &[b"a", b"b", b"b\0", b"c", b"\xFF"]);
-    assert_eq!(scan(engine, b"b", b"c", 100), [&b"b"[..], b"b\0"], "from is inside, to is not");
+    assert_eq!(scan(engine, b"b", b"c", 100), [&b"b"[..], b"b\0"], "from is inclusive, to is exclusive");
     assert_eq!(scan(engine, b"aa", b"bb", 100), [&b"b"[..], b"b\0"], "bounds need not exist");
     assert_eq!(scan(engine, b"a", b"z", 2), [b"a", b"b"]);
     assert!(scan(engine, b"a", b"z", 0).is_empty());
@@ -129,7 +127,7 @@ fn scans_respect_bounds_and_limits(engine: &dyn Engine) {
 
 fn last_finds_the_greatest_key_of_a_range(engine: &dyn Engine) {
     fill(engine, &[b"a", b"b", b"d", b"\xFF"]);
-    assert_eq!(last(engine, b"a", b"d"), Some(b"b".to_vec()), "to is not inside");
+    assert_eq!(last(engine, b"a", b"d"), Some(b"b".to_vec()), "to is exclusive");
     assert_eq!(last(engine, b"a", b"c"), Some(b"b".to_vec()));
     assert_eq!(last(engine, b"a", b"d\0"), Some(b"d".to_vec()));
     assert_eq!(last(engine, b"b\0", b"d"), None, "nothing below from");
@@ -145,7 +143,7 @@ fn a_range_is_deleted_without_its_end(engine: &dyn Engine) {
     assert_eq!(get(engine, Column::State, b"b\xFF"), None);
     assert_eq!(last(engine, b"a\0", b"c"), None);
     fill(engine, &[b"b"]);
-    assert_eq!(scan(engine, b"", b"z", 100), [b"a", b"b", b"c", b"d"], "later puts stand");
+    assert_eq!(scan(engine, b"", b"z", 100), [b"a", b"b", b"c", b"d"], "later puts are kept");
 }
 
 fn a_crossed_range_is_empty(engine: &dyn Engine) {
@@ -154,7 +152,7 @@ fn a_crossed_range_is_empty(engine: &dyn Engine) {
     assert_eq!(last(engine, b"c", b"a"), None);
     let crossed = [delete_range(Column::State, b"c", b"a"), delete_range(Column::State, b"b", b"b")];
     commit(engine, crossed.to_vec(), Durability::Synced);
-    assert_eq!(scan(engine, b"", b"z", 100).len(), 3, "and deletes nothing");
+    assert_eq!(scan(engine, b"", b"z", 100).len(), 3, "an inverted range deletes nothing");
 }
 
 fn an_empty_batch_and_an_empty_value_are_fine(engine: &dyn Engine) {
@@ -186,7 +184,7 @@ fn readers_and_writers_work_at_once<E: Engine>(engine: &Arc<E>) {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for n in 0..200u32 {
-                // Both keys in one batch: whoever reads a snapshot sees them equal.
+                // Both keys are in one batch, so every snapshot must see them equal.
                 let value = n.to_be_bytes();
                 let batch = vec![put(Column::State, b"x", &value), put(Column::Meta, b"x", &value)];
                 commit(&**engine, batch, Durability::Buffered);
@@ -196,7 +194,7 @@ fn readers_and_writers_work_at_once<E: Engine>(engine: &Arc<E>) {
             for _ in 0..20 {
                 let snapshot = ok("snapshot", engine.snapshot());
                 let (state, meta) = (get(&*snapshot, Column::State, b"x"), get(&*snapshot, Column::Meta, b"x"));
-                assert_eq!(state, meta, "a snapshot shows no half of a batch");
+                assert_eq!(state, meta, "a snapshot must not see a partial batch");
             }
         });
     });
@@ -210,12 +208,12 @@ fn synced_batches_survive<E: Engine>(engine: Arc<E>, reopen: &impl Fn(Arc<E>) ->
     let engine = reopen(engine);
     for n in 0..10u8 {
         for column in Column::ALL {
-            assert_eq!(get(&*engine, column, &[n]), Some(vec![n, n]), "a synced batch is lost");
+            assert_eq!(get(&*engine, column, &[n]), Some(vec![n, n]), "a synced batch was lost");
         }
     }
     commit(&*engine, vec![put(Column::Meta, b"later", b"1")], Durability::Synced);
     let engine = reopen(engine);
-    assert_eq!(get(&*engine, Column::Meta, b"later").as_deref(), Some(&b"1"[..]), "a second life loses nothing either");
+    assert_eq!(get(&*engine, Column::Meta, b"later").as_deref(), Some(&b"1"[..]), "a synced batch was lost on the second reopen");
 }
 
 fn a_sync_covers_what_was_buffered_before<E: Engine>(engine: Arc<E>, reopen: &impl Fn(Arc<E>) -> Arc<E>) {
@@ -225,7 +223,7 @@ fn a_sync_covers_what_was_buffered_before<E: Engine>(engine: Arc<E>, reopen: &im
     commit(&*engine, vec![put(Column::Meta, b"vote", b"1")], Durability::Synced);
     commit(&*engine, vec![put(Column::State, b"maybe", b"1")], Durability::Buffered);
     let engine = reopen(engine);
-    assert_eq!(scan(&*engine, &[0], &[10], 100).len(), 10, "buffered before a sync is as durable as the sync");
+    assert_eq!(scan(&*engine, &[0], &[10], 100).len(), 10, "a sync must persist earlier buffered writes");
 }
 
 fn deletions_survive<E: Engine>(engine: Arc<E>, reopen: &impl Fn(Arc<E>) -> Arc<E>) {

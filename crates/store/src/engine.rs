@@ -1,6 +1,6 @@
-//! The engine: an ordered key-value store with atomic batches. Cut low, so that everything above it is the same over
-//! RocksDB and over the simulated disk. Calls block; callers keep them off latency-sensitive tasks. What every engine
-//! must do is written down as tests in [`crate::contract`].
+//! The storage engine interface: an ordered key-value store with atomic batches. It is minimal, so that the same code
+//! runs on RocksDB and on the simulated disk. Calls block; keep them off latency-sensitive tasks. [`crate::contract`]
+//! specifies the required behaviour as tests.
 
 use bytes::Bytes;
 
@@ -16,9 +16,8 @@ pub enum Column {
 }
 
 impl Column {
-    /// All columns.
     pub const ALL: [Self; 3] = [Self::Log, Self::State, Self::Meta];
-    /// Its name on disk.
+    /// The name on disk.
     pub fn name(self) -> &'static str {
         match self {
             Self::Log => "log",
@@ -28,53 +27,46 @@ impl Column {
     }
 }
 
-/// One write of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
-    /// Sets a key.
     Put(Column, Vec<u8>, Bytes),
-    /// Removes a key.
     Delete(Column, Vec<u8>),
     /// Removes `[from, to)`; nothing if `from >= to`.
     DeleteRange(Column, Vec<u8>, Vec<u8>),
 }
 
-/// Writes that become visible together, applied in order.
+/// Writes that are applied atomically and in order.
 pub type Batch = Vec<Write>;
 
 /// When a commit returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// After the write-ahead log is on disk (fdatasync), with everything committed before it.
+    /// After the write-ahead log, including all earlier commits, is on disk (fdatasync).
     Synced,
-    /// When it is visible; a power loss may take it, in order, from the end.
+    /// Once the batch is visible. A power loss may drop a suffix of the buffered batches.
     Buffered,
 }
 
-/// Why the engine failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// The disk is full; nothing of the batch is visible.
+    /// No part of the batch was applied.
     #[error("disk full")]
     Full,
-    /// A sync failed: nothing may be acknowledged any more, the node must exit and must not retry.
+    /// The node must exit without retrying or acknowledging any further write.
     #[error("sync failed, the node must stop: {0}")]
     SyncFailed(String),
-    /// Stored bytes are damaged.
-    #[error("damaged data: {0}")]
+    #[error("corrupt data: {0}")]
     Corrupt(String),
-    /// Any other input or output error.
     #[error("storage: {0}")]
     Io(String),
 }
 
-/// A pair from a scan.
+/// A key and its value.
 pub type Pair = (Vec<u8>, Bytes);
 
-/// Reads at one point of the engine's history: a snapshot's, or for the engine itself the point of each call. Keys are
-/// in order of their unsigned bytes; a range with `from >= to` is empty.
+/// Read access to a snapshot or, on the engine itself, to the latest state. Keys are ordered as unsigned bytes. A range
+/// with `from >= to` is empty.
 pub trait Read: Send + Sync {
-    /// The value under `key`.
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, Error>;
     /// Pairs with `from <= key < to` in order, at most `limit`.
     fn scan(&self, column: Column, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, Error>;
@@ -82,14 +74,14 @@ pub trait Read: Send + Sync {
     fn last(&self, column: Column, from: &[u8], to: &[u8]) -> Result<Option<Pair>, Error>;
 }
 
-/// The store of one node.
+/// A node's storage.
 pub trait Engine: Read + 'static {
-    /// Applies the batch atomically: once this returned, every read sees all of it. After [`Error::SyncFailed`] it may
-    /// or may not be there after a restart; after [`Error::Full`] it is not visible.
+    /// Applies the batch atomically; all later reads see it. After [`Error::SyncFailed`] it may or may not survive a
+    /// restart. After [`Error::Full`] it is not visible.
     fn commit(&self, batch: Batch, durability: Durability) -> Result<(), Error>;
-    /// A view that later commits do not change. Short-lived, since it pins files, and not for single reads, since it
-    /// may cost a thread.
+    /// A point-in-time view. Keep it short-lived, since it pins files, and do not use it for point reads, since it may
+    /// cost a thread.
     fn snapshot(&self) -> Result<Box<dyn Read>, Error>;
-    /// Bytes left for data; `None` if the engine does not know, or nothing limits it.
+    /// `None` if unknown or unlimited.
     fn free_bytes(&self) -> Result<Option<u64>, Error>;
 }

@@ -1,48 +1,48 @@
-//! The key-space of a node. Every key begins with its shard id (u32, big-endian), so a shard is one range per column.
+//! The key layout. Every key starts with its shard id (u32), so a shard is one range in each column.
 //!
 //! # Column `log`: shard ‖ index (u64)
 //!
-//! One per Raft entry that is not purged; written by the log writer, removed by purge (from the front) and truncation
-//! (from the back). Value: [`Kind::Entry`] record, payload owned by the replica.
+//! One [`Kind::Entry`] record per Raft entry, written by the log writer. Purging removes a prefix of the log and
+//! truncation a suffix.
 //!
 //! # Column `state`: shard ‖ generation (u32) ‖ tag (u8) ‖ fields
 //!
-//! Written by the machine only, in one batch with [`MetaKey::Applied`]. A snapshot is installed beside the live state
-//! under the next generation, then [`MetaKey::Applied`] names it, then the old range is deleted; a crash at any
-//! point leaves one whole state. Values are sealed records of the [`Kind`] that belongs to the tag.
+//! Only the state machine writes here, in one batch with [`MetaKey::Applied`]. A snapshot is staged under the next
+//! generation, [`MetaKey::Applied`] is switched to it, and the old range is deleted, so a crash always leaves one
+//! complete state. Each value is a checksummed record of the tag's [`Kind`].
 //!
-//! | tag | key fields | how many | who changes it |
+//! | Tag | Key fields | One record per | Written by |
 //! |---|---|---|---|
-//! | 1 Shard | none | one | every entry |
-//! | 2 Directory | account | one per account claimed here | Claim, ConfirmClaim |
-//! | 3 Account | account | one per account | all commands of the account, Approve at home |
-//! | 4 Tombstone | account, session | one per ended session, for `TOMBSTONE_TTL_MS` | whatever ends sessions, Install, Tick |
-//! | 5 Change | account, set_version (u64) | the latest `CHANGES_KEPT` per account | as Account |
-//! | 6 Outcome | account, ticket | one per ticket decided here, for `OUTCOME_TTL_MS` | Link, Approve at home, DecideTicket, Install, Tick |
-//! | 7 Ticket | ticket | one per ticket, for `TICKET_KEPT_MS` after its end | ticket commands, Settle, Expire, Tick |
-//! | 8 AccountReply | account, request | one per request, for `RESULT_TTL_MS` | account commands, Tick |
-//! | 9 TicketReply | ticket, request | one per request, for `RESULT_TTL_MS` | ticket commands, Tick |
-//! | 10 Timer | due ms (u64), timer tag (u8), its ids | about one per ticket, reply, outcome and tombstone | all of these |
-//! | 11 Outbox | number (u64) | one per unperformed effect | Link, DecideTicket, Register, Install, Delete, CODE tickets, AckEffects |
-//! | 32 KeyIndex | account, mark of a device key | one per device key that ever ended, for ever | with Tombstone, Install, Delete; value: session id |
-//! | 40 Stub | account, session | one per ended session without a tombstone, for ever | Delete, Tick |
-//! | 41 Deleted | account | one per deleted account, for ever | Delete |
-//! | 60 Codes | account | one per account with a code lately | AttachCode, HoldCode, DetachCode, Delete, Tick |
-//! | 130 RegionKeys | none | one, in the directory's first shard | RegionKeys |
-//! | 140 Revoked | log index (u64) | one per entry that ended or suspended sessions, for `REVOCATION_TTL_MS` | whatever does so, Tick |
-//! | 143 Registry | none | one, in the directory's first shard | Registry |
-//! | 190 Forgotten | session | one per end that only gateways remember, for `REVOCATION_TTL_MS` | Recall, Tick |
-//! | 200 Luggage | account | one per account that was brought and does not live here yet | Move |
-//! | 201 Moved | account | one per account that has lived here, for ever | Move |
-//! | 230 Suspensions | account | one per account of another region that has any, for `SUSPENSION_MS_MAX` | Suspend, Lift, Tick |
-//! | 240 Map | none | one in the directory's first shard, and in each that has got or given slots | Transfer |
+//! | 1 Shard | none | shard | every entry |
+//! | 2 Directory | account | account claimed here | Claim, ConfirmClaim |
+//! | 3 Account | account | account | account commands, Approve in the home region |
+//! | 4 Tombstone | account, session | ended session, for `TOMBSTONE_TTL_MS` | sign-outs, Install, Tick |
+//! | 5 Change | account, set_version (u64) | change; the last `CHANGES_KEPT` | as Account |
+//! | 6 Outcome | account, ticket | decided ticket, for `OUTCOME_TTL_MS` | Link, Approve, DecideTicket, Install, Tick |
+//! | 7 Ticket | ticket | ticket, until `TICKET_KEPT_MS` after its end | ticket commands, Settle, Expire, Tick |
+//! | 8 AccountReply | account, request | request, for `RESULT_TTL_MS` | account commands, Tick |
+//! | 9 TicketReply | ticket, request | request, for `RESULT_TTL_MS` | ticket commands, Tick |
+//! | 10 Timer | due ms (u64), timer tag (u8), ids | ticket, reply, outcome or tombstone, roughly | as those records |
+//! | 11 Outbox | id (u64) | pending effect | Link, DecideTicket, Register, Install, Delete, code tickets, AckEffects |
+//! | 32 KeyIndex | account, device key hash | ended device key, permanent | as Tombstone, Delete; holds a session id |
+//! | 40 Stub | account, session | ended session without a tombstone, permanent | Delete, Tick |
+//! | 41 Deleted | account | deleted account, permanent | Delete |
+//! | 60 Codes | account | account with a recent code | AttachCode, HoldCode, DetachCode, Delete, Tick |
+//! | 130 RegionKeys | none | cluster, in the first directory shard | RegionKeys |
+//! | 140 Revoked | log index (u64) | revoking entry, for `REVOCATION_TTL_MS` | sign-outs, suspensions, Tick |
+//! | 143 Registry | none | cluster, in the first directory shard | Registry |
+//! | 190 Forgotten | session | revocation lost in a recovery, for `REVOCATION_TTL_MS` | recovery repair, Tick |
+//! | 200 Luggage | account | staged incoming account | account migration |
+//! | 201 Moved | account | account that migrated away, permanent | account migration |
+//! | 230 Suspensions | account | remote account with suspensions, for `SUSPENSION_MS_MAX` | Suspend, Lift, Tick |
+//! | 240 Map | none | first directory shard, and shard that migrated slots | slot migration |
 //!
 //! # Column `meta`: shard ‖ tag (u8)
 //!
-//! See [`MetaKey`]. The shard id `0xFFFF_FFFF` is no shard: under it are the node's own facts.
+//! See [`MetaKey`]. The reserved shard id `0xFFFF_FFFF` holds node-level metadata.
 //!
-//! Integers are big-endian. An account id is written with `00` escaped as `00 FF` and ends with `00 00`; all other ids
-//! have a fixed width. Both keep the order of the values, so the order of records is that of [`Key`].
+//! Integers are big-endian. An account id escapes `00` as `00 FF` and ends with `00 00`; all other ids have a fixed
+//! width. The encoding preserves order, so records sort like [`Key`].
 
 mod ranges;
 
@@ -53,7 +53,7 @@ use crate::codec::{Kind, Malformed};
 
 pub use ranges::*;
 
-/// Not a shard: the prefix of what belongs to the node as a whole.
+/// The reserved shard id for node-level metadata.
 pub const NODE: ShardId = ShardId(u32::MAX);
 
 const SHARD: u8 = 1;
@@ -80,7 +80,7 @@ const MOVED: u8 = 201;
 const SUSPENSIONS: u8 = 230;
 const MAP: u8 = 240;
 
-/// What goes with an account, in the order of keys.
+/// The tags of the records that migrate with an account, in key order.
 const BELONGINGS: [u8; 8] = [ACCOUNT, TOMBSTONE, CHANGE, OUTCOME, ACCOUNT_REPLY, KEY_INDEX, STUB, CODES];
 
 const TICKET_DEADLINE: u8 = 1;
@@ -97,27 +97,25 @@ const REVOKED_REMOVAL: u8 = 140;
 const FORGOTTEN_REMOVAL: u8 = 190;
 const SUSPENSION: u8 = 230;
 
-/// Key in column `meta`, one each per shard. Values are opaque payloads of the replica, sealed as [`MetaKey::kind`].
+/// A per-shard key in column `meta`. Values are records of [`MetaKey::kind`] with a payload defined by the replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MetaKey {
-    /// This replica's id; written once, before anything else of the shard.
+    /// The replica id. Written once, before any other data of the shard.
     Replica,
-    /// Raft's vote; by the log writer, always synced.
+    /// The Raft vote. Always synced.
     Vote,
-    /// The last purged log id; with every purge.
+    /// The last purged log id.
     Purged,
-    /// The last log id known to be committed; by the log writer, unsynced is enough.
+    /// The last log id known to be committed. Need not be synced.
     Committed,
-    /// The generation under which the state lives, the last applied log id and membership; in the batch of the entry's
-    /// changes, or of the switch to an installed snapshot.
+    /// The live state's generation, last applied log id and membership. Written atomically with an entry's changes or
+    /// the switch to a snapshot.
     Applied,
 }
 
 impl MetaKey {
-    /// All of them.
     pub const ALL: [Self; 5] = [Self::Replica, Self::Vote, Self::Purged, Self::Committed, Self::Applied];
 
-    /// The kind that its value is sealed as.
     pub fn kind(self) -> Kind {
         match self {
             Self::Replica => Kind::Replica,
@@ -139,7 +137,6 @@ impl MetaKey {
     }
 }
 
-/// Key of the log entry at `index`.
 pub fn log(shard: ShardId, index: u64) -> Vec<u8> {
     let mut key = Vec::with_capacity(12);
     key.extend_from_slice(&shard.0.to_be_bytes());
@@ -147,28 +144,26 @@ pub fn log(shard: ShardId, index: u64) -> Vec<u8> {
     key
 }
 
-/// Exclusive end of the shard's log: behind every index, before the next shard.
+/// Exclusive upper bound of the shard's log keys.
 pub fn log_end(shard: ShardId) -> Vec<u8> {
     let mut key = log(shard, u64::MAX);
     key.push(0);
     key
 }
 
-/// Shard and index of a log key.
 pub fn parse_log(key: &[u8]) -> Result<(ShardId, u64), Malformed> {
     let mut rest = Rest(key);
     let parsed = (ShardId(rest.u32()?), rest.u64()?);
     rest.end().map(|()| parsed)
 }
 
-/// Key of a shard's `meta` value.
 pub fn meta(shard: ShardId, key: MetaKey) -> Vec<u8> {
     let mut out = shard.0.to_be_bytes().to_vec();
     out.push(key.tag());
     out
 }
 
-/// The range of a shard's `meta` values: `from <= key < to`.
+/// The half-open range of a shard's `meta` keys.
 pub fn meta_range(shard: ShardId) -> (Vec<u8>, Vec<u8>) {
     let from = shard.0.to_be_bytes().to_vec();
     let mut to = from.clone();
@@ -176,36 +171,34 @@ pub fn meta_range(shard: ShardId) -> (Vec<u8>, Vec<u8>) {
     (from, to)
 }
 
-/// Key, in column `meta`, of the node's identity: node id and name, written once, and its cluster, written when it forms or
-/// joins one; sealed as [`Kind::NodeIdentity`].
+/// The `meta` key of the [`Kind::NodeIdentity`] record: node id, name and, once it has one, the node's cluster.
 pub fn node_identity() -> Vec<u8> {
     let mut out = NODE.0.to_be_bytes().to_vec();
     out.push(1);
     out
 }
 
-/// Key of a record, or of an entry in the index of device keys.
+/// The key of a record in column `state`.
 pub fn state(shard: ShardId, generation: u32, key: &Key) -> Vec<u8> {
     let mut out = prefix(shard, generation);
     push_record_key(&mut out, key);
     out
 }
 
-/// A key by itself, without shard and generation.
+/// A record's key without the shard and generation prefix.
 pub(crate) fn record(key: &Key) -> Vec<u8> {
     let mut out = Vec::with_capacity(80);
     push_record_key(&mut out, key);
     out
 }
 
-/// Reads what [`record`] wrote.
 pub(crate) fn parse_record(bytes: &[u8]) -> Result<Key, Malformed> {
     let mut rest = Rest(bytes);
     let key = parse_key(&mut rest)?;
     rest.end().map(|()| key)
 }
 
-/// Reads a key of column `state`. Accepts exactly what [`state()`] makes.
+/// The inverse of [`state()`]. Accepts only canonical encodings.
 pub fn parse_state(key: &[u8]) -> Result<(ShardId, u32, Key), Malformed> {
     let mut rest = Rest(key);
     let (shard, generation) = (ShardId(rest.u32()?), rest.u32()?);
@@ -243,7 +236,7 @@ fn parse_key(rest: &mut Rest<'_>) -> Result<Key, Malformed> {
 }
 
 fn prefix(shard: ShardId, generation: u32) -> Vec<u8> {
-    // Room for the longest key that is common: an account of some twenty bytes and two ids.
+    // Fits the longest common key: an account id of about twenty bytes and two ids.
     let mut out = Vec::with_capacity(80);
     out.extend_from_slice(&shard.0.to_be_bytes());
     out.extend_from_slice(&generation.to_be_bytes());
@@ -345,7 +338,7 @@ fn push_record_key(out: &mut Vec<u8>, key: &Key) {
     }
 }
 
-/// Four bits, because an account of a simulation ends some ten sessions and not some ten thousand.
+/// Keeps only four bits, so that keys collide among the ten or so sessions that a simulated account ends.
 #[cfg(kindred_mutants)]
 fn tombstone_key_by_mistake(session: &SessionId) -> SessionId {
     if !kindred_core::mutants::is("tombstone-key-truncated") {
@@ -387,14 +380,13 @@ fn push_timer(out: &mut Vec<u8>, timer: &Timer) {
     }
 }
 
-/// A timer by itself, as it stands at the end of its key.
+/// Encodes a timer as it appears at the end of its key.
 pub(crate) fn timer(timer: &Timer) -> Vec<u8> {
     let mut out = Vec::with_capacity(40);
     push_timer(&mut out, timer);
     out
 }
 
-/// Reads what [`timer`] wrote.
 pub(crate) fn parse_timer(bytes: &[u8]) -> Result<Timer, Malformed> {
     let mut rest = Rest(bytes);
     let timer = rest.timer()?;
@@ -412,7 +404,7 @@ fn push_account(out: &mut Vec<u8>, account: &AccountId) {
     out.extend_from_slice(&[0, 0]);
 }
 
-/// The first key behind all that begin with `prefix`.
+/// The smallest key greater than every key that starts with `prefix`.
 fn successor(prefix: &[u8]) -> Vec<u8> {
     let mut out = prefix.to_vec();
     while let Some(last) = out.pop() {
@@ -421,11 +413,11 @@ fn successor(prefix: &[u8]) -> Vec<u8> {
             return out;
         }
     }
-    // Nothing lies behind a prefix of all ones. No key does, since no shard has that id; any long run of ones will do.
+    // A prefix of all `FF` has no successor. No shard has that id, so any long run of `FF` will do.
     vec![u8::MAX; 128]
 }
 
-/// What is left to read of a key.
+/// The unread remainder of a key.
 struct Rest<'a>(&'a [u8]);
 
 impl Rest<'_> {

@@ -1,7 +1,7 @@
-//! What a node keeps, and how: the engine seam, the key-space, the records, the one log writer, a simulated disk.
+//! A node's storage: the engine interface, key layout, record encoding, log writer and a simulated disk.
 //!
 //! ```text
-//!    replica: log store, machine           readers, queries
+//!    replica: log store, state machine     readers, queries
 //!        │ entries, votes   │ changes           │ View
 //!        ▼                  ▼                   ▼
 //!    log_writer         state::writes     state::StateView
@@ -12,13 +12,13 @@
 //!            engine::Engine ──► RocksDB (kindred-rocks)  or  simulated::SimEngine
 //! ```
 //!
-//! Owns: the bytes on disk (which key, which value, which checksum) and when they are durable. Must not know: Raft's
-//! rules, sockets, clocks, RocksDB.
+//! This crate owns the on-disk format and decides when writes are durable. It must not know Raft's rules, sockets,
+//! clocks or RocksDB.
 //!
-//! **Invariant:** every value on disk carries format version, kind and checksum; what cannot be read is an error and
-//! never a default.
+//! **Invariant:** every stored value has a format version, kind and checksum. An unreadable value is an error, never a
+//! default.
 //!
-//! Reading order: [`engine`], [`keys`], [`codec`], [`state`], [`log_writer`], [`simulated`].
+//! Start reading at [`engine`], then [`keys`], [`codec`], [`state`], [`log_writer`] and [`simulated`].
 
 pub mod codec;
 #[doc(hidden)]

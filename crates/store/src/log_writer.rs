@@ -1,18 +1,13 @@
-//! The one log writer of a node. It drains the appends and votes of all shards into one batch with one synced write,
-//! then completes every callback, in order.
+//! Group commit. A node's single log writer merges the appends and votes of all shards into one synced write, then runs
+//! their callbacks in order.
 //!
-//! ```text
-//!   shard 1 ─┐
-//!   shard 2 ─┼─ submit ─► queue ─► take one, drain what waits ─► commit(Synced) ─► done, done, done
-//!   shard 3 ─┘                      └── while this syncs, the queue fills; so batches grow with the load by themselves
-//! ```
+//! The queue fills during each sync, so groups grow with load.
 //!
-//! The queue is an unbounded channel, so that [`LogWriter::submit`] never blocks an async caller. It is bounded in
-//! practice: a replica has one entry in flight (core's `ENTRY_BYTES_MAX`) as leader, openraft's `max_payload_entries`
-//! as follower, and one vote; hence items ≤ a few per replica of this node.
+//! The queue is unbounded, so that [`LogWriter::submit`] never blocks an async caller. In practice it holds a few items
+//! per replica: one vote, and one entry on a leader or up to openraft's `max_payload_entries` on a follower.
 //!
-//! **Invariant:** after a failed sync nothing is acknowledged any more and no sync is tried again: the kernel may have
-//! dropped the dirty pages and the next fsync would succeed over a hole.
+//! **Invariant:** after a failed sync, nothing more is acknowledged or synced. The kernel may have dropped the dirty
+//! pages, so a later fsync could succeed and leave a gap.
 
 use std::io;
 use std::sync::Arc;
@@ -24,18 +19,18 @@ use tokio::sync::oneshot;
 
 use crate::engine::{Batch, Durability, Engine, Error, Write};
 
-/// Most batches in one write.
+/// Batches per synced write.
 const ITEMS_MAX: usize = 1024;
-/// No further batch is taken once a write holds this many bytes.
+/// A write takes no more batches once it reaches this size.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Called with the result once the batch is durable, or is known not to be acknowledged.
+/// Called once the batch is durable or has failed.
 pub type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
-/// Called once, when the writer gives up.
+/// Called once, when the writer fails permanently.
 pub type OnFailure = Box<dyn Fn(Error) + Send>;
 
-/// A handle; clones share the writer. The writer ends when the last handle is gone and the queue is empty.
+/// Clones share one writer, which stops when the last is dropped and the queue is empty.
 #[derive(Clone)]
 pub struct LogWriter {
     queue: UnboundedSender<Item>,
@@ -43,23 +38,21 @@ pub struct LogWriter {
     chain: Chain,
 }
 
-/// Of batches that stand on each other: whether one of them has found the disk full.
+/// For a chain of dependent batches: set once one of them fails with a full disk.
 type Chain = Option<Arc<AtomicBool>>;
 
-/// What the writer has done so far; each number only rises.
+/// Cumulative counts of successful synced writes and their contents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Synced writes that succeeded.
     pub syncs: u64,
-    /// Batches in them.
     pub batches: u64,
-    /// Bytes of keys and values in them.
+    /// Key and value bytes.
     pub bytes: u64,
 }
 
 impl LogWriter {
-    /// Starts the writer on a thread of its own: production. `on_failure` gets the error that ended it, before any
-    /// callback hears of it; it should exit the process.
+    /// Starts the writer on its own thread, for production. `on_failure` runs before any callback sees the fatal error
+    /// and should exit the process.
     pub fn run_thread(engine: Arc<dyn Engine>, on_failure: OnFailure) -> io::Result<Self> {
         let (writer, mut queue, mut rounds) = Self::new(engine, Some(on_failure));
         std::thread::Builder::new().name("log-writer".into()).spawn(move || {
@@ -70,14 +63,14 @@ impl LogWriter {
         Ok(writer)
     }
 
-    /// Starts the writer as a task of the current runtime: simulations, where a commit does not block. A failed writer
-    /// answers every batch with its error.
+    /// Starts the writer as a task, for simulations, where commits do not block. After a fatal error, every batch fails
+    /// with that error.
     pub fn run_task(engine: Arc<dyn Engine>) -> Self {
         Self::run_paced_task(engine, None, Arc::new(|| Duration::ZERO))
     }
 
-    /// The same with `on_failure` as in production, and with syncs that take time: before each, the writer waits for as long
-    /// as `pace` says, and what comes meanwhile goes into the same write.
+    /// Like [`Self::run_task`], with `on_failure` and simulated latency. The writer sleeps for `pace()` before each
+    /// sync, and batches that arrive meanwhile join that write.
     pub fn run_paced_task(
         engine: Arc<dyn Engine>,
         on_failure: Option<OnFailure>,
@@ -103,15 +96,15 @@ impl LogWriter {
         (Self { queue: sender, counters, chain: None }, queue, rounds)
     }
 
-    /// A handle for batches that stand on each other, as those of one log do. Once one has found the disk full, all later ones
-    /// fail with [`Error::Full`] too, queued already or not: a smaller one that fitted would leave a hole behind it.
+    /// A handle for dependent batches, such as those of one log. Once one fails with [`Error::Full`], so do all later
+    /// ones, even if already queued. Otherwise a smaller batch could succeed and leave a gap.
     #[must_use]
     pub fn chained(&self) -> Self {
         Self { chain: Some(Arc::default()), ..self.clone() }
     }
 
-    /// Queues `batch`. `done` runs on the writer once the batch is durable; it must neither block nor panic. Batches
-    /// become durable in the order in which they were submitted.
+    /// Queues `batch`. Batches become durable in submission order. `done` runs on the writer and must not block or
+    /// panic.
     pub fn submit(&self, batch: Batch, done: Done) {
         let bytes = size(&batch);
         if let Err(refused) = self.queue.send(Item { batch, bytes, done, chain: self.chain.clone() }) {
@@ -119,15 +112,14 @@ impl LogWriter {
         }
     }
 
-    /// Writes `batch` and waits until it is durable. An empty batch writes nothing: it waits until what was submitted before
-    /// it is done, which tells whether the disk still answers. Dropping the future does not take the batch back.
+    /// Writes `batch` and waits until it is durable. An empty batch only waits for earlier ones, which serves as a
+    /// liveness check. Dropping the future does not cancel the write.
     pub async fn write(&self, batch: Batch) -> Result<(), Error> {
         let (sender, receiver) = oneshot::channel();
         self.submit(batch, Box::new(move |result| drop(sender.send(result))));
         receiver.await.unwrap_or_else(|_| Err(stopped()))
     }
 
-    /// What was done so far.
     pub fn stats(&self) -> Stats {
         Stats {
             syncs: self.counters.syncs.load(Ordering::Relaxed),
@@ -155,12 +147,12 @@ struct Rounds {
     engine: Arc<dyn Engine>,
     on_failure: Option<OnFailure>,
     counters: Arc<Counters>,
-    /// Set once and for ever.
+    /// Never cleared.
     failed: Option<Error>,
 }
 
 impl Rounds {
-    /// One synced write: `first` and what else has queued.
+    /// Commits `first` and everything else queued in one synced write.
     fn round(&mut self, first: Item, queue: &mut UnboundedReceiver<Item>) {
         let (mut batch, mut bytes, mut waiting, mut first) = (Batch::new(), 0, Vec::new(), Some(first));
         while waiting.len() < ITEMS_MAX && bytes < BYTES_MAX {
@@ -191,7 +183,7 @@ impl Rounds {
         if let Some(error) = &self.failed {
             return Err(error.clone());
         }
-        // Somebody asks whether the writer still gets through; there is nothing to sync.
+        // A liveness check; nothing to sync.
         if batch.is_empty() {
             return Ok(());
         }
@@ -200,10 +192,10 @@ impl Rounds {
         let durability = if kindred_core::mutants::is("ack-before-sync") { Durability::Buffered } else { durability };
         let result = self.engine.commit(batch, durability);
         match &result {
-            // Nothing of it is visible and nothing is lost: the next, smaller one may fit.
+            // A full disk is not fatal: nothing was applied, and a smaller write may fit.
             Ok(()) | Err(Error::Full) => {}
             Err(error) => {
-                tracing::error!(%error, "log writer stops");
+                tracing::error!(%error, "log writer failed; refusing further writes");
                 self.failed = Some(error.clone());
                 if let Some(on_failure) = &self.on_failure {
                     on_failure(error.clone());
@@ -215,8 +207,8 @@ impl Rounds {
 }
 
 impl Drop for Rounds {
-    /// A panic of the engine or of a callback ends the writer as well. A node that goes on without one would take part
-    /// in elections and never write a vote, so whoever waits for failures hears of this one too.
+    /// Reports a panic in the engine or a callback as a failure. Otherwise the node would keep taking part in elections
+    /// without being able to persist a vote.
     fn drop(&mut self) {
         if let (true, None, Some(on_failure)) = (std::thread::panicking(), &self.failed, &self.on_failure) {
             on_failure(Error::Io("the log writer has panicked".into()));

@@ -1,5 +1,4 @@
-//! Generated messages, in modules as their packages name one another. Private: outside there are only domain types and
-//! bytes.
+//! Generated protobuf messages, nested like their packages. Other crates see only domain types and bytes.
 
 pub(crate) mod storage {
     pub(crate) mod v1 {

@@ -1,12 +1,12 @@
-//! The simulated disk: everything in memory, nothing by chance, and every fault on demand.
+//! A deterministic in-memory engine with fault injection.
 //!
 //! ```text
 //!   durable ──► batch, batch, batch ──► visible
-//!               └── unsynced; a power loss takes some of these, from the end
+//!               └── unsynced; a power loss drops a suffix of these
 //! ```
 //!
-//! A simulated node crash drops the node and keeps its `Arc<SimEngine>`; [`SimEngine::crash`] then decides what the
-//! power loss took, and the restarted node opens the same engine. No threads, no clocks.
+//! To simulate a crash, drop the node but keep its `Arc<SimEngine>`, call [`SimEngine::crash`], and restart the node on
+//! the same engine. It uses no threads or clocks.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -17,41 +17,38 @@ use bytes::Bytes;
 
 use crate::engine::{Batch, Column, Durability, Engine, Error, Pair, Read, Write};
 
-/// One column. Shared with snapshots; copied when one of them is alive and a commit comes.
+/// One column, shared copy-on-write with snapshots.
 type Map = Arc<BTreeMap<Vec<u8>, Bytes>>;
 
-/// Sees every commit that came to be visible, in order.
+/// Receives every commit that becomes visible, in order.
 pub trait Observer: Send + Sync {
-    /// Nothing of `batch` is there yet. If the observer cuts the power now, nothing ever will be.
+    /// Called before `batch` is applied. Cutting the power here discards it.
     fn committing(&self, batch: &[Write]) {
         let _ = batch;
     }
-    /// `visible` is the store with `batch` in it. Called under the engine's lock: it must not call the engine.
+    /// `visible` already includes `batch`. Runs under the engine's lock, so it must not call the engine.
     fn committed(&self, batch: &[Write], visible: &dyn Read);
 }
 
-/// An [`Engine`] without a disk.
 #[derive(Default)]
 pub struct SimEngine {
     disk: Mutex<Disk>,
-    /// Without power nothing is written any more. Beside the lock, so that an observer can pull the plug.
+    /// Set while the power is off. Outside the lock, so that an observer can set it.
     cut: AtomicBool,
 }
 
-/// How often each fault has struck; a sweep in which one never did is worth little.
+/// How often each fault has occurred, so that a sweep can check its coverage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
     /// Power losses.
     pub crashes: u64,
-    /// Batches that they took.
+    /// Unsynced batches dropped by power losses.
     pub batches_lost: u64,
-    /// Syncs that failed.
     pub syncs_failed: u64,
-    /// Commits refused for lack of space.
+    /// Refused for lack of space.
     pub commits_refused: u64,
-    /// Values damaged.
     pub values_damaged: u64,
-    /// Syncs in the middle of which the power went.
+    /// Syncs interrupted by a power loss.
     pub writes_torn: u64,
 }
 
@@ -61,8 +58,8 @@ struct Disk {
     durable: Columns,
     unsynced: Vec<Batch>,
     fail_next_sync: bool,
-    /// After a failed sync the kernel has forgotten what was dirty: later syncs report success and make nothing
-    /// durable. That is what a caller which tries again walks into, and what the crash after it then shows.
+    /// Set by a failed sync, after which the kernel has dropped its dirty pages. Later syncs report success but persist
+    /// nothing, so a caller that retries loses data at the next crash.
     holed: bool,
     free_bytes: Option<u64>,
     tear_next_sync: bool,
@@ -80,13 +77,13 @@ impl SimEngine {
         Arc::default()
     }
 
-    /// Batches that are visible and not durable.
+    /// The number of batches that are visible but not durable.
     pub fn unsynced(&self) -> usize {
         self.disk().unsynced.len()
     }
 
-    /// Power loss: the last `lose` of the unsynced batches (or all, if there are fewer) are gone; what is left is
-    /// durable. Returns how many went. Whoever used the engine must be gone before.
+    /// Simulates a power loss: drops up to `lose` of the newest unsynced batches and makes the rest durable. Returns
+    /// the number dropped. All users of the engine must have stopped.
     pub fn crash(&self, lose: usize) -> usize {
         let mut disk = self.disk();
         let unsynced = std::mem::take(&mut disk.unsynced);
@@ -105,13 +102,12 @@ impl SimEngine {
         lost
     }
 
-    /// Reads what would be there after a loss of power just now that takes all that is not durable.
+    /// Reads the state that would survive if all unsynced batches were lost now.
     pub fn durable<T>(&self, look: impl FnOnce(&dyn Read) -> T) -> T {
         look(&self.disk().durable)
     }
 
-    /// The process that used the engine is gone and the machine is not: what was visible stays so, and what was not durable
-    /// still is not.
+    /// Simulates a process restart without a power loss. Unsynced batches stay visible and unsynced.
     pub fn reopen(&self) {
         let mut disk = self.disk();
         disk.fail_next_sync = false;
@@ -119,40 +115,39 @@ impl SimEngine {
         self.cut.store(false, Ordering::SeqCst);
     }
 
-    /// The next synced commit fails with [`Error::SyncFailed`]. Its batch is visible and not durable, and until the
-    /// crash nothing after it becomes durable either, whatever later syncs report.
+    /// Makes the next synced commit fail with [`Error::SyncFailed`]. Its batch is visible, but nothing becomes durable
+    /// until the next crash, whatever later syncs report.
     pub fn fail_next_sync(&self) {
         self.disk().fail_next_sync = true;
     }
 
-    /// From here on nothing is written: whoever uses the engine is dead and does not know it yet. [`Self::crash`] ends that.
+    /// Cuts the power: all commits fail until [`Self::crash`].
     pub fn cut(&self) {
         self.cut.store(true, Ordering::SeqCst);
     }
 
-    /// The power goes in the middle of the next synced commit, which does not return. Its batch is the last of the
-    /// unsynced ones. A write-ahead log keeps a batch whole or not at all, so what tears is a tail of batches: the crash that
-    /// follows must take this one at least, and may take any number before it.
+    /// Cuts the power during the next synced commit, whose batch becomes the last unsynced one. A write-ahead log keeps
+    /// batches atomic, so the following crash must drop this batch and may drop any number before it.
     pub fn tear_next_sync(&self) {
         self.disk().tear_next_sync = true;
     }
 
-    /// True once that has happened.
+    /// Whether that torn sync has happened.
     pub fn is_torn(&self) -> bool {
         self.disk().torn
     }
 
-    /// Shows `observer` every commit from here on. One at most.
+    /// Replaces any previous observer.
     pub fn observe(&self, observer: Arc<dyn Observer>) {
         self.disk().observer = Some(observer);
     }
 
-    /// Sets the space left; `None` is unlimited. Puts use it up, by key and value, and deletes give nothing back.
+    /// `None` is unlimited. Puts consume their key and value size; deletes free nothing.
     pub fn set_free_bytes(&self, free: Option<u64>) {
         self.disk().free_bytes = free;
     }
 
-    /// Bit rot: flips `bit` (modulo its length) of the value under `key`. False if there is none, or it is empty.
+    /// Flips `bit` (modulo the length) of the value under `key`. Returns false if the value is missing or empty.
     pub fn damage(&self, column: Column, key: &[u8], bit: usize) -> bool {
         let mut disk = self.disk();
         let hit = disk.visible.damage(column, key, bit);
@@ -163,12 +158,11 @@ impl SimEngine {
         hit
     }
 
-    /// How often each fault has struck.
     pub fn faults(&self) -> Faults {
         self.disk().faults
     }
 
-    /// A poisoned lock means that a test panicked elsewhere; what it holds is consistent between statements.
+    /// Ignores poisoning, which only means that a test panicked elsewhere.
     fn disk(&self) -> MutexGuard<'_, Disk> {
         self.disk.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -191,13 +185,13 @@ impl Read for SimEngine {
 impl Engine for SimEngine {
     fn commit(&self, batch: Batch, durability: Durability) -> Result<(), Error> {
         if self.cut.load(Ordering::SeqCst) {
-            return Err(Error::Io("no power".into()));
+            return Err(Error::Io("simulated power loss".into()));
         }
         let mut disk = self.disk();
         if let Some(observer) = &disk.observer {
             observer.committing(&batch);
             if self.cut.load(Ordering::SeqCst) {
-                return Err(Error::Io("no power".into()));
+                return Err(Error::Io("simulated power loss".into()));
             }
         }
         if durability == Durability::Synced && std::mem::take(&mut disk.tear_next_sync) {
@@ -205,7 +199,7 @@ impl Engine for SimEngine {
             disk.faults.writes_torn += 1;
             disk.unsynced.push(batch);
             self.cut();
-            return Err(Error::Io("no power".into()));
+            return Err(Error::Io("simulated power loss".into()));
         }
         disk.commit(batch, durability)
     }
@@ -295,7 +289,7 @@ impl Columns {
     }
 }
 
-/// `BTreeMap::range` panics when the bounds cross; here such a range is empty, as in the engine's contract.
+/// `BTreeMap::range` panics on inverted bounds; the engine contract treats them as empty.
 fn range<'a>(
     map: &'a BTreeMap<Vec<u8>, Bytes>,
     from: &'a [u8],

@@ -1,4 +1,4 @@
-//! The shard's state in the engine: the view that core reads through, and an apply's changes as writes.
+//! Connects core to the engine: [`StateView`] reads a shard's state, and [`writes`] turns changes into a batch.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +13,10 @@ use crate::codec::{self, Malformed};
 use crate::engine::{self, Batch, Column, Read, Write};
 use crate::keys;
 
-/// One shard's state, in one generation, at whatever point of the engine's history `read` stands.
+/// A view of one generation of a shard's state.
 ///
-/// Over the engine itself two reads may see two points; over [`crate::engine::Engine::snapshot`] they do not. The
-/// machine is the only writer of a shard and may read through the engine.
+/// Only a view over [`crate::engine::Engine::snapshot`] is consistent across reads. The state machine may read the live
+/// engine, because it is the shard's only writer.
 #[derive(Clone, Copy)]
 pub struct StateView<'a> {
     read: &'a dyn Read,
@@ -25,7 +25,6 @@ pub struct StateView<'a> {
 }
 
 impl<'a> StateView<'a> {
-    /// A view of `shard` as it is in `generation`.
     pub fn new(read: &'a dyn Read, shard: ShardId, generation: u32) -> Self {
         Self { read, shard, generation }
     }
@@ -34,7 +33,7 @@ impl<'a> StateView<'a> {
         self.read.get(Column::State, key).map_err(unreadable)
     }
 
-    /// Keys of all kinds in order, those behind `after` if it is given, at most `limit`.
+    /// Up to `limit` keys of any kind, in order, starting after `after`.
     pub fn keys(&self, after: Option<&Key>, limit: usize) -> Result<Vec<Key>, ReadError> {
         let (first, to) = keys::state_range(self.shard, self.generation);
         let from = after.map_or(first, |key| [keys::state(self.shard, self.generation, key), vec![0]].concat());
@@ -66,7 +65,7 @@ impl View for StateView<'_> {
         due.into_iter()
             .map(|(key, _)| match key {
                 Key::Timer(due_ms, timer) => Ok((due_ms, timer)),
-                _ => Err(damaged(Malformed("another record among the timers"))),
+                _ => Err(damaged(Malformed("unexpected record among the timers"))),
             })
             .collect()
     }
@@ -77,7 +76,7 @@ impl View for StateView<'_> {
             .into_iter()
             .map(|(_, record)| match record {
                 Record::Outbox(item) => Ok(item),
-                _ => Err(damaged(Malformed("another record in the outbox"))),
+                _ => Err(damaged(Malformed("unexpected record in the outbox"))),
             })
             .collect()
     }
@@ -87,7 +86,7 @@ impl View for StateView<'_> {
         all.into_iter()
             .map(|(_, record)| match record {
                 Record::Account(account) => Ok(account),
-                _ => Err(damaged(Malformed("another record among the accounts"))),
+                _ => Err(damaged(Malformed("unexpected record among the accounts"))),
             })
             .collect()
     }
@@ -97,7 +96,7 @@ impl View for StateView<'_> {
         all.into_iter()
             .map(|(_, record)| match record {
                 Record::Stub(stub) => Ok(stub),
-                _ => Err(damaged(Malformed("another record among the stubs"))),
+                _ => Err(damaged(Malformed("unexpected record among the stubs"))),
             })
             .collect()
     }
@@ -107,7 +106,7 @@ impl View for StateView<'_> {
         all.into_iter()
             .map(|pair| match pair {
                 (Key::Outcome(_, ticket), Record::Outcome(outcome)) => Ok((ticket, outcome)),
-                _ => Err(damaged(Malformed("another record among the outcomes"))),
+                _ => Err(damaged(Malformed("unexpected record among the outcomes"))),
             })
             .collect()
     }
@@ -119,8 +118,8 @@ impl View for StateView<'_> {
         if is_there(&Key::Tombstone(account.clone(), session))? || is_there(&Key::Stub(account.clone(), session))? {
             return Ok(Some(session));
         }
-        // What has ended is told of for ever. One that is gone must not look like a key that never was here.
-        Err(damaged(Malformed("the index names a session of which nothing is left")))
+        // An ended session always keeps a tombstone or stub. A missing one must not look like an unknown key.
+        Err(damaged(Malformed("the device key index names a session with no tombstone or stub")))
     }
 
     fn key_marks(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError> {
@@ -128,7 +127,7 @@ impl View for StateView<'_> {
         all.into_iter()
             .map(|pair| match pair {
                 (Key::KeyIndex(_, mark), Record::KeyIndex(session)) => Ok((mark, session)),
-                _ => Err(damaged(Malformed("another record in the index of device keys"))),
+                _ => Err(damaged(Malformed("unexpected record in the device key index"))),
             })
             .collect()
     }
@@ -139,7 +138,7 @@ impl View for StateView<'_> {
             .into_iter()
             .map(|(_, record)| match record {
                 Record::Tombstone(tombstone) => Ok(tombstone),
-                _ => Err(damaged(Malformed("another record among the tombstones"))),
+                _ => Err(damaged(Malformed("unexpected record among the tombstones"))),
             })
             .collect()
     }
@@ -157,7 +156,7 @@ impl View for StateView<'_> {
         all.into_iter()
             .map(|pair| match pair {
                 (Key::Revoked(log_index), Record::Revoked(revoked)) => Ok((log_index, revoked)),
-                _ => Err(damaged(Malformed("another record among the revoked sessions"))),
+                _ => Err(damaged(Malformed("unexpected record among the revocations"))),
             })
             .collect()
     }
@@ -171,7 +170,7 @@ impl View for StateView<'_> {
         all.into_iter()
             .map(|pair| match pair {
                 (Key::Suspensions(account), Record::Suspensions(all)) => Ok((account, all)),
-                _ => Err(damaged(Malformed("another record among the suspended sessions"))),
+                _ => Err(damaged(Malformed("unexpected record among the suspensions"))),
             })
             .collect()
     }
@@ -185,12 +184,10 @@ fn damaged(malformed: Malformed) -> ReadError {
     ReadError { what: malformed.to_string(), damaged: malformed.is_damage() }
 }
 
-/// An apply's changes as writes of the shard's state, with the index of device keys kept in step. The caller adds what
-/// else belongs into the batch (the applied index).
+/// Converts an entry's changes to writes and updates the device key index. The caller adds the applied index.
 ///
-/// Changes come in the order of their keys, which says nothing about the order of events: if one entry ends two
-/// sessions of one key, the index must name the one with the greater set_version. What the changes themselves put into the
-/// index is later than every tombstone.
+/// Changes are in key order, not event order. If one entry ends two sessions with the same key, the index names the one
+/// with the greater `set_version`. An explicit index change overrides any tombstone.
 pub fn writes(shard: ShardId, generation: u32, changes: &[Change]) -> Batch {
     let mut batch = Batch::with_capacity(changes.len() + 1);
     let mut ended: BTreeMap<(&AccountId, Digest), &Tombstone> = BTreeMap::new();
@@ -209,7 +206,7 @@ pub fn writes(shard: ShardId, generation: u32, changes: &[Change]) -> Batch {
                     *latest = tombstone;
                 }
             }
-            // Behind the tombstones in the order of keys.
+            // Index keys sort after tombstones.
             (Key::KeyIndex(account, mark), _) => {
                 ended.remove(&(account, *mark));
             }

@@ -1,15 +1,14 @@
-//! The directory and the homes of the accounts have lost their latest changes independently of each other. What one of them still
-//! knows is put right in the other.
+//! Reconciles the directory shard with the account shards, which lose their latest writes independently.
 //!
-//! | the directory says | the account's home | then |
+//! | Directory entry | Home region | Repair |
 //! |---|---|---|
-//! | nothing, or another home | has it | the directory is told: else somebody could register the id at another home (I16) |
-//! | deleted | has it | it is deleted again: its owner and its devices were told so (I9) |
-//! | anything else | has deleted it | the directory is told |
-//! | claimed, or at home | knows nothing | it is claimed: whoever registers the id again gets it (0035) |
+//! | none, or another region | has the account | fix the entry, or the id could be registered elsewhere (I16) |
+//! | deleted | has the account | delete it again, since its devices were signed out (I9) |
+//! | not deleted | deleted the account | mark the entry deleted |
+//! | claimed or home | has nothing | mark it claimed, so that the id can be registered again |
 //!
-//! Before that it is settled who is the home of an account that has moved, or was about to (docs/decisions/0052): whoever has it under the
-//! latest home_epoch, as luggage or in life, for that copy was made last. All others keep a note.
+//! Migrating accounts are resolved first (docs/design/sharding.md). The region with the highest `home_epoch`, staged or
+//! live, has the newest copy and becomes the home region. The others keep a forwarding record.
 
 use kindred_core::command::{Command, Entry, Envelope, Proven};
 use kindred_core::id::{AccountId, ClaimId, RegionIndex, RequestId, ShardId};
@@ -23,11 +22,10 @@ use super::NAMED_MAX;
 use super::rebuild::{ACCOUNTS_AT_ONCE, Rebuild};
 use crate::error::Error;
 
-/// Who deletes what was deleted before, as the record says.
+/// The actor recorded for repeated deletions.
 const OPERATOR: &str = "kindred recover";
 
 impl Rebuild<'_> {
-    /// Compares them, for all shards of the map.
     pub(super) fn compare(&mut self, map: &ShardMap) -> Result<(), Error> {
         let homes: Vec<_> = map.shards().into_iter().filter_map(|(shard, home)| Some((shard, home?))).collect();
         for (shard, _) in &homes {
@@ -68,7 +66,7 @@ impl Rebuild<'_> {
         Ok(Some((shard, entry)))
     }
 
-    /// Where the account lives by what is left: its latest home_epoch there, and whether it was deleted, which nothing comes after.
+    /// The winning copy of the account, as (is deleted, home epoch, region). A deletion beats any epoch.
     fn latest(&self, map: &ShardMap, account: &AccountId) -> Result<Option<(bool, u64, RegionIndex)>, Error> {
         let mut latest = None;
         for home in (0..).map(RegionIndex).take(map.regions.len()) {
@@ -83,8 +81,8 @@ impl Rebuild<'_> {
         Ok(latest)
     }
 
-    /// An account that was brought here comes, unless somebody has it under the same home_epoch or a later one: then the move was given up,
-    /// or is long over.
+    /// Activates a staged account, unless it is deleted or exists at the same or a later home epoch. In those cases the
+    /// migration was aborted or has finished.
     fn arrive(&mut self, map: &ShardMap, shard: ShardId, luggage: &Luggage) -> Result<(), Error> {
         let (account, home_epoch) = (luggage.account.clone(), luggage.home_epoch);
         let latest = self.latest(map, &account)?;
@@ -97,7 +95,7 @@ impl Rebuild<'_> {
         self.decide(shard, &Proven::Cluster, vec![Command::Move(step)])
     }
 
-    /// It has moved on, and this shard has forgotten that. Only a note stays.
+    /// Replaces a stale copy of a migrated account with a forwarding record.
     fn leave(&mut self, shard: ShardId, account: &AccountId, to: Moved) -> Result<(), Error> {
         let left = self.view(shard)?.belongings(account, usize::MAX)?;
         let mut changes: Vec<Change> = left.into_iter().map(|(key, _)| (key, None)).collect();
@@ -106,7 +104,7 @@ impl Rebuild<'_> {
         self.change(shard, &changes)
     }
 
-    /// A note leads to where the account lives; there is none of an account that lives here, or nowhere.
+    /// Points a forwarding record at the current home region. Deletes it if the account is here or nowhere.
     fn lead(
         &mut self,
         map: &ShardMap,
@@ -161,7 +159,7 @@ impl Rebuild<'_> {
         self.decide(shard, &Proven::Operator(OPERATOR.into()), accounts.into_iter().map(command).collect())
     }
 
-    /// As many commands as fit into one entry.
+    /// Applies `commands` as one entry. They must fit in one.
     pub(super) fn decide(&mut self, shard: ShardId, proven: &Proven, commands: Vec<Command>) -> Result<(), Error> {
         let env = self.env;
         let envelope = |command| {
@@ -178,7 +176,7 @@ impl Rebuild<'_> {
         if entry.as_ref().is_some_and(|entry| entry.state == DirectoryState::Deleted) {
             return Ok(());
         }
-        // Nobody asks any more under which claim it was.
+        // The claim id of a deleted account is never checked.
         let claim = entry.map_or(ClaimId([0; ClaimId::LEN]), |entry| entry.claim);
         let entry = DirectoryEntry { account: account.clone(), claim, home, state: DirectoryState::Deleted };
         self.change(directory, &[(Key::Directory(account.clone()), Some(Record::Directory(entry)))])
@@ -195,7 +193,7 @@ impl Rebuild<'_> {
                 self.done.missing_some.push(entry.account.clone());
             }
             if let (DirectoryState::Home { .. }, Some(directory)) = (entry.state, map.directory(&entry.account)) {
-                // Its next life begins with the first home_epoch.
+                // A new registration starts from the first home epoch.
                 let (key, state) = (Key::Directory(entry.account.clone()), DirectoryState::Claimed);
                 self.change(directory, &[(key, Some(Record::Directory(DirectoryEntry { state, ..entry })))])?;
             }

@@ -1,5 +1,5 @@
-//! The state of each shard as it is to be from now on, made beside the one that is there, like a snapshot that arrives; and the one
-//! batch that puts all of them in force.
+//! Stages each shard's recovered state in a new generation, like an incoming snapshot, then activates all of them in
+//! one batch.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -25,34 +25,32 @@ use crate::log_store::read_meta;
 use crate::state::{Applied, others};
 use crate::types::{Member, log_id};
 
-/// Records that are copied at once.
 const COPIED_AT_ONCE: usize = 256;
-/// Accounts that are looked at at once; so many commands fit into one entry.
+/// Accounts per page. This many commands fit in one entry.
 pub(super) const ACCOUNTS_AT_ONCE: usize = 128;
-/// Where no node says it; what is registered counts more.
+/// Fallback when no region is recorded. The node registry takes precedence.
 const SOME_REGION: RegionIndex = RegionIndex(0);
 
-/// A recovery under way.
+/// A recovery in progress.
 pub(super) struct Rebuild<'a> {
-    /// The survivor's directory.
+    /// The survivor's engine.
     to: &'a dyn Engine,
     pub(super) env: &'a Env,
     incarnation: u64,
     told: &'a mut dyn FnMut(Progress),
     records: u64,
     staged: BTreeMap<ShardId, Staged>,
-    /// The latest term of any shard.
+    /// The highest term of any shard.
     term: u64,
     members: BTreeMap<u64, Member>,
     pub(super) done: Recovered,
 }
 
-/// A shard's next state.
 #[derive(Clone, Copy)]
 struct Staged {
     home: RegionIndex,
     generation: u32,
-    /// The last entry in it.
+    /// The last log index applied to the staged state.
     index: u64,
 }
 
@@ -71,12 +69,12 @@ impl<'a> Rebuild<'a> {
         Self { to, env, incarnation, told, records: 0, staged, term: 0, members, done }
     }
 
-    /// Makes the next state of a shard from a replica of it.
+    /// Stages a shard from the given replica.
     pub(super) fn stage(&mut self, from: &dyn Engine, source: &Source, kept: &Kept) -> Result<(), Error> {
         let shard = source.shard;
         let live = applied(self.to, shard)?.map_or(1, |applied| applied.generation);
-        let Some(next) = live.checked_add(1) else { return refused(format!("shard {shard} has no generation left")) };
-        // What an attempt that was broken off has left, or a snapshot that never came to its end.
+        let Some(next) = live.checked_add(1) else { return refused(format!("shard {shard} has exhausted its generation numbers")) };
+        // Remove leftovers of an interrupted recovery or snapshot.
         self.to.commit(others(shard, live), Durability::Buffered)?;
         let (old, at) = applied(from, shard)?.map_or((1, None), |applied| (applied.generation, applied.applied));
         self.copy(from, shard, (old, next))?;
@@ -94,7 +92,7 @@ impl<'a> Rebuild<'a> {
         self.raise(shard)
     }
 
-    /// Copies a state, whole records only, to another generation.
+    /// Copies a state to another generation, verifying checksums.
     fn copy(&mut self, from: &dyn Engine, shard: ShardId, (old, next): (u32, u32)) -> Result<(), Error> {
         let (mut at, end) = keys::state_range(shard, old);
         let (prefix, _) = keys::state_range(shard, next);
@@ -120,15 +118,15 @@ impl<'a> Rebuild<'a> {
 
     fn at(&self, shard: ShardId) -> Result<Staged, Error> {
         let staged = self.staged.get(&shard).copied();
-        staged.ok_or_else(|| Error::Unrecoverable(format!("shard {shard} is none of the cluster's")))
+        staged.ok_or_else(|| Error::Unrecoverable(format!("shard {shard} is not part of the cluster")))
     }
 
-    /// The shard as it is to be.
+    /// A view of the staged state.
     pub(super) fn view(&self, shard: ShardId) -> Result<StateView<'a>, Error> {
         Ok(StateView::new(self.to, shard, self.at(shard)?.generation))
     }
 
-    /// All records of one range of the next state, some at a time: `range` is that of a kind of records.
+    /// Visits all staged records of one kind, page by page.
     pub(super) fn each(
         &mut self,
         shard: ShardId,
@@ -148,22 +146,21 @@ impl<'a> Rebuild<'a> {
         }
     }
 
-    /// Changes records of the next state.
+    /// Writes changes to the staged state.
     pub(super) fn change(&mut self, shard: ShardId, changes: &[Change]) -> Result<(), Error> {
         let generation = self.at(shard)?.generation;
         self.write(shard, writes(shard, generation, changes))
     }
 
-    /// As a replica does it.
     fn apply(&mut self, shard: ShardId, entry: &Entry, log_index: u64) -> Result<(), Error> {
         let (view, home) = (self.view(shard)?, self.at(shard)?.home);
         let applied = catch_unwind(AssertUnwindSafe(|| apply(&view, entry, log_index, home)));
-        let broken = |_| Error::Unrecoverable(format!("shard {shard}: entry {log_index} breaks an invariant"));
+        let broken = |_| Error::Unrecoverable(format!("shard {shard}: entry {log_index} violates an invariant"));
         let applied = applied.map_err(broken)??;
         self.change(shard, &applied.changes)
     }
 
-    /// Decides something more, as if a leader had proposed it.
+    /// Applies an extra entry, as if a leader had proposed it.
     pub(super) fn propose(&mut self, shard: ShardId, entry: &Entry) -> Result<(), Error> {
         let index = self.at(shard)?.index + 1;
         if let Some(staged) = self.staged.get_mut(&shard) {
@@ -172,7 +169,7 @@ impl<'a> Rebuild<'a> {
         self.apply(shard, entry, index)
     }
 
-    /// Puts the numbers of everything behind whatever was lost. What changed when is forgotten: who follows an account begins anew.
+    /// Advances all counters past any lost values. Drops the change history, so watchers restart from a snapshot.
     fn raise(&mut self, shard: ShardId) -> Result<(), Error> {
         let (view, generation) = (self.view(shard)?, self.at(shard)?.generation);
         let is_again = match view.get(&Key::Shard)? {
@@ -180,7 +177,7 @@ impl<'a> Rebuild<'a> {
             _ => false,
         };
         let own = self.own()?;
-        // For each incarnation since the one that this was in, and for the one that begins.
+        // Advance once per incarnation between the survivor's and the new one.
         let times = self.incarnation.saturating_sub(own.lineage.own.number);
         let mut changes = Vec::new();
         for key in [Key::Shard, Key::RegionKeys, Key::Registry] {
@@ -219,15 +216,15 @@ impl<'a> Rebuild<'a> {
     }
 
     fn own(&self) -> Result<Stored, Error> {
-        Stored::read(self.to)?.ok_or_else(|| Error::Unrecoverable("it holds no node's data".into()))
+        Stored::read(self.to)?.ok_or_else(|| Error::Unrecoverable("the data directory is empty".into()))
     }
 
-    /// Everything from here on is as it was made here, or nothing is.
+    /// Atomically activates all staged shards.
     pub(super) fn switch(self) -> Result<Recovered, Error> {
         let own = self.own()?;
         let region = self.members.get(&own.node_id).map_or(SOME_REGION.0, |member| member.region);
         let member = Member { node_id: own.node_id, region, name: own.name.clone() };
-        // Greater than any that lost nodes have reached, whatever they have done since.
+        // Higher than any term that the lost nodes can have reached.
         let term = incarnation::place(self.term + 1, self.incarnation);
         let mut batch = Batch::new();
         for (shard, Staged { generation, index, .. }) in &self.staged {

@@ -1,5 +1,5 @@
-//! Shards have lost their latest changes independently of each other, so they may disagree about who has a slot. It goes to whoever
-//! has its latest whole copy, all others are cleared of it, and a transfer that was under way is over.
+//! Reconciles slot ownership, on which shards may disagree after losing writes. Each slot goes to the shard with its
+//! newest complete copy and is cleared from the others. Any slot migration in progress is dropped.
 
 use kindred_core::command::{Command, Proven};
 use kindred_core::id::{ShardId, Slot};
@@ -18,10 +18,10 @@ use crate::error::Error;
 use crate::log_store::read_meta;
 use crate::state::Applied;
 
-/// Ids of shards that may have been made in what is lost.
+/// Shard ids to skip, since the lost writes may have allocated some.
 const SHARDS_SKIPPED: u32 = 1_000;
 
-/// The latest map that a replica in any of these directories has applied; `first` is the configuration's.
+/// The newest shard map applied in any of these data directories. `first` is the configured one.
 pub fn latest_map(disks: &[&dyn Engine], first: &ShardMap) -> Result<ShardMap, Error> {
     let mut latest = first.clone();
     loop {
@@ -39,11 +39,11 @@ pub fn latest_map(disks: &[&dyn Engine], first: &ShardMap) -> Result<ShardMap, E
     }
 }
 
-/// A shard has these slots whole, as they were under this epoch or later.
+/// A complete copy of some slots: (map epoch that it is at least as new as, shard, slots).
 type Copy = (u64, ShardId, Slots);
 
 impl Rebuild<'_> {
-    /// The map from now on, over the shards that are staged; all of them go by it.
+    /// Computes the new shard map and installs it in every staged shard.
     pub(super) fn settle_slots(&mut self, known: &ShardMap) -> Result<ShardMap, Error> {
         let names: Vec<_> = known.regions.iter().map(|region| region.name.clone()).collect();
         let first = ShardMap::fixed(&names, known.first_per_region);
@@ -53,7 +53,7 @@ impl Rebuild<'_> {
             let own = ShardMap::of(&self.view(*shard)?)?.unwrap_or_else(|| first.clone());
             epoch = epoch.max(own.epoch);
             copies.push((own.epoch, *shard, own.slots(*shard)));
-            // A giver keeps what has gone until every node has it in the taker.
+            // A source shard keeps migrated slots until every node has the destination's copy.
             copies.extend(own.moving().filter(|gave| gave.from == *shard).map(|gave| (gave.since, *shard, gave.slots)));
         }
         if epoch == FIRST_EPOCH {
@@ -67,7 +67,7 @@ impl Rebuild<'_> {
             let lost = region.shards.iter().fold(Slots::range(0..Slot::COUNT), |lost, (_, slots)| lost.without(slots));
             if !lost.is_empty() {
                 return refused(format!(
-                    "none of the directories has the slots {lost:?} of {}: give one that has",
+                    "no given data directory has slots {lost:?} of region {}; add one that does",
                     region.name
                 ));
             }
@@ -100,7 +100,7 @@ impl Rebuild<'_> {
     }
 }
 
-/// Each slot to that of a region's shards which has the latest copy of it.
+/// Assigns each slot to the shard with its newest copy.
 fn shared_out(shards: Vec<ShardId>, copies: &[Copy]) -> Vec<(ShardId, Slots)> {
     let mut copies: Vec<_> = copies.iter().filter(|(_, shard, _)| shards.contains(shard)).collect();
     copies.sort_by_key(|(epoch, ..)| *epoch);

@@ -1,4 +1,4 @@
-//! Directories as nodes leave them, made by hand: an identity and logs of which nothing is applied yet.
+//! Recovery tests on synthetic data directories: an identity and logs with nothing applied.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +36,7 @@ const DIRECTORY: ShardId = ShardId(1);
 const HOME: ShardId = ShardId(100);
 const NODES: [&str; 3] = ["a", "b", "c"];
 
-/// Time stands still; chance counts.
+/// A frozen clock and a counter for entropy.
 struct Still(AtomicU8);
 
 impl Clock for Still {
@@ -99,7 +99,7 @@ fn entry(index: u64, command: Envelope) -> Entry {
     Entry { elapsed_ms, wall_ms: 1_000 * index, entropy, gives_places: true, commands: vec![command] }
 }
 
-/// A directory of a node of three, whose replicas have the ids 10 × shard + its place.
+/// The data directory of one of three nodes. Its replica ids are 10 × shard + node index.
 struct Disk(Arc<SimEngine>, u64);
 
 impl Disk {
@@ -116,7 +116,7 @@ impl Disk {
         self.0.commit(vec![stored.write()], Durability::Synced).unwrap();
     }
 
-    /// Gives it the log of a shard: who votes, and one entry of this term for each command.
+    /// Writes a shard's log: the membership, then one entry in `term` per command.
     fn log(self, shard: ShardId, term: u64, commands: Vec<Envelope>) -> Self {
         let ids: Vec<u64> = (0..3).map(|at| u64::from(shard.0) * 10 + at).collect();
         let member = |name: &str| Member { node_id: u64::from(name.as_bytes()[0]), region: 0, name: name.into() };
@@ -165,14 +165,14 @@ impl Disk {
         }
     }
 
-    /// Everything that is there.
+    /// Every stored key and value.
     fn all(&self) -> Vec<(Vec<u8>, Bytes)> {
         let column = |column| self.0.scan(column, &[], &[0xFF; 64], usize::MAX).unwrap();
         Column::ALL.into_iter().flat_map(column).collect()
     }
 }
 
-/// Of the shards' logs, each as long as is said.
+/// A disk with the first `directory` and `home` entries of the two shards' logs.
 fn disk(at: usize, directory: usize, home: usize) -> Disk {
     let nodes = NODES.iter().map(|name| announces(name));
     let claims = nodes.chain(["ann", "bob", "cleo"].map(claims)).take(directory).collect();
@@ -199,17 +199,17 @@ fn the_survivor_is_alone_and_everything_comes_behind_what_was_lost() {
         assert!(kept.replica != old.replica && kept.last == INCARNATION_NUMBERS + old.last);
         assert!(kept.term > INCARNATION_NUMBERS && kept.applied == kept.last);
     }
-    assert!(plan(&[after], &map()).unwrap().is_whole(), "it is all that there is");
+    assert!(plan(&[after], &map()).unwrap().is_whole(), "the survivor is the only voter");
 
     let ann = survivor.account("ann").unwrap();
     assert_eq!((ann.sessions.len(), ann.sessions[0].seq), (1, 1));
     let numbers = [ann.set_version, ann.next_session_seq, ann.auth_epoch, ann.record_version];
     assert_eq!(numbers, [1, 2, 0, 0].map(|number| INCARNATION_NUMBERS + number));
-    let Some(Record::Registry(registry)) = survivor.get(DIRECTORY, &Key::Registry) else { panic!("no nodes") };
+    let Some(Record::Registry(registry)) = survivor.get(DIRECTORY, &Key::Registry) else { panic!("no registry") };
     assert_eq!(
         NODES.map(|name| registry.state(name)),
         [Some(NodeState::Active), None, None],
-        "whoever comes is let in"
+        "the other names are free for new nodes"
     );
 }
 
@@ -225,7 +225,7 @@ fn each_shard_is_taken_from_whoever_has_most_of_it() {
     assert!(survivor.account("cleo").is_some());
     assert_eq!(other.all(), untouched);
 
-    // A later term outweighs a longer log: its leader had all that was committed before.
+    // A later term beats a longer log.
     let longer = Disk::new(0).log(DIRECTORY, 1, vec![]).log(HOME, 1, vec![registers("ann"), registers("bob")]);
     let later = Disk::new(1).log(DIRECTORY, 1, vec![]).log(HOME, 2, vec![registers("cleo")]);
     assert_eq!(plan(&[longer.found(), later.found()], &map()).unwrap().shards[1].from, 1);
@@ -233,20 +233,20 @@ fn each_shard_is_taken_from_whoever_has_most_of_it() {
 
 #[test]
 fn what_the_directory_forgot_it_is_told_and_what_was_deleted_stays_deleted() {
-    // The directory knows the nodes and ann; bob is registered, and nobody there remembers him.
+    // The directory shard has the nodes and ann, but has lost bob's claim.
     let survivor = disk(0, 4, 2);
     assert_eq!(survivor.recover(&[]).unwrap().found_again, 1);
     let home = Some(DirectoryState::Home { home_epoch: INCARNATION_NUMBERS + 1 });
     assert_eq!([survivor.directory("ann"), survivor.directory("bob")], [home, home]);
 
-    // Ann was deleted, and her home has forgotten it.
+    // Ann was deleted, but her home shard has lost the deletion.
     let deleted = envelope(Command::MarkDeleted { account: id("ann"), claim: claim("ann") }, Proven::Cluster);
     let survivor = Disk::new(0).log(DIRECTORY, 1, vec![claims("ann"), deleted]).log(HOME, 1, vec![registers("ann")]);
     assert_eq!(survivor.recover(&[]).unwrap().deleted_again, 1);
     assert_eq!((survivor.account("ann"), survivor.directory("ann")), (None, Some(DirectoryState::Deleted)));
     assert!(survivor.get(HOME, &Key::Deleted(id("ann"))).is_some());
 
-    // And the other way round.
+    // The directory shard has lost the deletion.
     let delete = Command::Delete { account: id("ann"), set_version: 1 };
     let entries = vec![registers("ann"), envelope(delete, Proven::Operator("ops".into()))];
     let survivor = Disk::new(0).log(DIRECTORY, 1, vec![claims("ann")]).log(HOME, 1, entries);
@@ -273,13 +273,13 @@ fn an_account_that_was_moving_lives_in_one_region_wherever_the_move_had_come_to(
         recover(&[&*disk.0], &map, &env(), &mut |_| {}).unwrap();
         let Some(Record::Directory(entry)) = disk.get(DIRECTORY, &Key::Directory(id("ann"))) else { panic!("unknown") };
         let there = if entry.home == RegionIndex(0) { HOME } else { AWAY };
-        let Some(Record::Account(ann)) = disk.get(there, &Key::Account(id("ann"))) else { panic!("not there") };
+        let Some(Record::Account(ann)) = disk.get(there, &Key::Account(id("ann"))) else { panic!("the account is not in its home region") };
         assert_eq!((ann.home, ann.sessions.len(), ann.moves.leaving), (entry.home, 1, None));
         assert!(ann.home_epoch > INCARNATION_NUMBERS && ann.set_version == INCARNATION_NUMBERS + 1);
         entry.home
     };
 
-    // Her next home has the luggage, and the old one has forgotten that she was leaving.
+    // The destination has staged her, whether or not the source remembers starting the migration.
     for kept in 1..=2 {
         let left = moves().into_iter().take(kept).collect();
         let disk = Disk::new(0).log(DIRECTORY, 1, vec![claims("ann")]).log(HOME, 1, left);
@@ -291,7 +291,7 @@ fn an_account_that_was_moving_lives_in_one_region_wherever_the_move_had_come_to(
         assert_eq!(disk.get(AWAY, &Key::Luggage(id("ann"))), None);
     }
 
-    // The directory says that she has moved, and there she was forgotten.
+    // The directory shard committed the migration, but the destination has lost the staged copy.
     let commit = MoveStep::Commit { account: id("ann"), from: RegionIndex(0), to: RegionIndex(1), home_epoch: 2 };
     let commit = envelope(Command::Move(commit), Proven::Cluster);
     let disk = Disk::new(0).log(DIRECTORY, 1, vec![claims("ann"), commit]).log(HOME, 1, moves()).log(AWAY, 1, vec![]);
@@ -306,7 +306,7 @@ fn a_recovery_that_is_broken_off_has_changed_nothing_and_is_done_again() {
     assert!(matches!(survivor.recover(&[]), Err(Error::Engine(_))));
     survivor.0.crash(usize::MAX);
     assert_eq!(survivor.all(), untouched);
-    // What it has written besides survives this time.
+    // This time the staged data survives the crash.
     survivor.0.fail_next_sync();
     survivor.recover(&[]).unwrap_err();
     survivor.0.crash(1);
@@ -322,13 +322,13 @@ fn what_does_not_belong_together_is_not_put_together() {
         other => panic!("{other:?}"),
     };
     let (survivor, other) = (disk(0, 6, 3), disk(1, 6, 3));
-    assert!(refused(&[survivor.found(), disk(0, 1, 1).found()]).contains("two of the directories are of a"));
+    assert!(refused(&[survivor.found(), disk(0, 1, 1).found()]).contains("two of the data directories belong to a"));
     other.is(Belonging { cluster: Some(ClusterId([8; 16])), founding: false }, Lineage::default());
     assert!(refused(&[survivor.found(), other.found()]).contains("different clusters"));
     let lacking = Disk::new(0).log(DIRECTORY, 1, vec![]);
-    assert!(refused(&[lacking.found()]).contains("anything of shard 100"));
+    assert!(refused(&[lacking.found()]).contains("has shard 100"));
 
-    // Once recovered, it is of another incarnation than those that were left behind.
+    // After recovery, the survivor's incarnation differs from the others'.
     let left = disk(1, 6, 3);
     survivor.recover(&[]).unwrap();
     assert!(refused(&[survivor.found(), left.found()]).contains("recovered without the directory of b"));
@@ -346,12 +346,12 @@ fn what_does_not_belong_together_is_not_put_together() {
 fn a_recovery_that_was_a_mistake_is_taken_back_by_a_majority_of_those_it_was_made_without() {
     let (mistaken, one, other) = (disk(0, 6, 1), disk(1, 6, 3), disk(2, 6, 2));
     mistaken.recover(&[]).unwrap();
-    // They were well, and have closed for good.
+    // The other two were healthy and are now fenced.
     let belonging = Belonging { cluster: Some(ClusterId([7; 16])), founding: false };
     let latest = mistaken.found().lineage.own;
     for left in [&one, &other] {
         left.is(belonging, Lineage { latest, ..Lineage::default() });
-        assert!(plan(&[left.found()], &map()).is_err(), "one may have been left behind for good reason");
+        assert!(plan(&[left.found()], &map()).is_err(), "one fenced node is not a quorum");
     }
     let planned = plan(&[one.found(), other.found()], &map()).unwrap();
     assert_eq!((planned.incarnation, planned.instead_of), (2, Some(1)));
@@ -364,7 +364,7 @@ fn a_recovery_that_was_a_mistake_is_taken_back_by_a_majority_of_those_it_was_mad
     assert_eq!(
         numbers,
         [1, 2, 0, 0].map(|number| 2 * INCARNATION_NUMBERS + number),
-        "behind what the mistake has given out"
+        "counters must pass those of the mistaken recovery"
     );
 }
 

@@ -1,4 +1,4 @@
-//! A replica's store over any engine.
+//! Builds a replica's log store and state machine on any engine.
 #![allow(dead_code, clippy::unwrap_used)]
 
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use kindred_replica::state::{Opening, State};
 use kindred_store::engine::Engine;
 use kindred_store::log_writer::LogWriter;
 
-/// Time stands still and chance is a constant.
+/// A constant clock and constant entropy.
 pub struct Still;
 
 impl Clock for Still {
@@ -35,7 +35,7 @@ pub fn env() -> Env {
     Env { clock: Arc::new(Still), entropy: Arc::new(Still) }
 }
 
-/// Log and machine of one shard. Inside a runtime.
+/// Must be called inside a tokio runtime.
 pub fn store(engine: Arc<dyn Engine>) -> (LogStore, Machine) {
     let writer = LogWriter::run_task(engine.clone());
     let opening = || Opening {

@@ -1,4 +1,4 @@
-//! Whole accounts, in the log and between nodes.
+//! Account bundles for export and import.
 
 use kindred_core::bundle::{Bundle, Page};
 use kindred_core::command::Command;
@@ -48,7 +48,7 @@ impl TryFrom<pb::Bundle> for Bundle {
     }
 }
 
-/// The arm of an Install; `None` for every other command.
+/// `None` for any command but Install.
 pub(super) fn install_arm(command: &Command) -> Option<pb::command::Command> {
     let Command::Install { bundle, claim, home } = command else { return None };
     let install = pb::Install { bundle: Some(bundle.as_ref().into()), claim: raw(claim), home: home.0.into() };

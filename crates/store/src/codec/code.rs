@@ -1,4 +1,4 @@
-//! Typed codes: what an account's home keeps, and what it is asked.
+//! Pairing codes: the account's record and the query result.
 
 use kindred_core::code::{AttachedCode, Codes, MatchNumber, Standing};
 use kindred_core::command::CodeAnswer;
@@ -13,7 +13,7 @@ pub(super) fn of_account(account: &AccountId, ticket: &TicketId) -> pb::CodeOfAc
     pb::CodeOfAccount { account: raw_account(account), ticket: raw(ticket) }
 }
 
-/// The number of an approval, if there is one; one that is out of range is malformed, not absent.
+/// An out-of-range match number is malformed, not absent.
 pub(super) fn number_from(number: Option<u32>) -> Result<Option<MatchNumber>, Malformed> {
     number.map(|number| MatchNumber::new(number).ok_or(Malformed("number of an Approve"))).transpose()
 }
@@ -31,7 +31,7 @@ fn standing_from(standing: i32) -> Result<Standing, Malformed> {
         Ok(pb::CodeStanding::Waiting) => Ok(Standing::Waiting),
         Ok(pb::CodeStanding::Held) => Ok(Standing::Held),
         Ok(pb::CodeStanding::Over) => Ok(Standing::Over),
-        Ok(pb::CodeStanding::Unspecified) | Err(_) => Err(Malformed("standing of a code")),
+        Ok(pb::CodeStanding::Unspecified) | Err(_) => Err(Malformed("status of a code")),
     }
 }
 

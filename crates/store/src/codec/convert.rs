@@ -1,4 +1,4 @@
-//! Small parts that all conversions share.
+//! Helpers shared by all protobuf conversions.
 
 use bytes::Bytes;
 use kindred_core::id::{
@@ -8,9 +8,9 @@ use kindred_core::id::{
 use super::Malformed;
 use crate::proto::storage::v1::Unit;
 
-/// An id of fixed width.
+/// A fixed-width id.
 pub(super) trait FixedId: Sized {
-    /// Its name in an error.
+    /// Used in error messages.
     const NAME: &'static str;
     fn read(bytes: &[u8]) -> Option<Self>;
     fn raw(&self) -> &[u8];
@@ -38,10 +38,10 @@ fixed_ids! {
     DeviceKey: "width of a device key",
     Digest: "width of a digest",
     Signature: "width of a signature",
-    RegionKeyId: "width of a region key's name",
+    RegionKeyId: "width of a region key id",
 }
 
-/// Reads an id; absent is the empty one and therefore malformed.
+/// A missing id decodes as empty bytes and is therefore malformed.
 pub(super) fn id<T: FixedId>(bytes: &Bytes) -> Result<T, Malformed> {
     T::read(bytes).ok_or(Malformed(T::NAME))
 }
@@ -74,22 +74,19 @@ pub(super) fn region(index: u32) -> Result<RegionIndex, Malformed> {
     u16::try_from(index).map(RegionIndex).map_err(|_| Malformed("region index"))
 }
 
-/// A message or arm that must be there.
 pub(super) fn need<T>(part: Option<T>, what: &'static str) -> Result<T, Malformed> {
     part.ok_or(Malformed(what))
 }
 
-/// Converts a message that must be there.
+/// Converts a required message.
 pub(super) fn part<M, T: TryFrom<M, Error = Malformed>>(part: Option<M>, what: &'static str) -> Result<T, Malformed> {
     need(part, what)?.try_into()
 }
 
-/// Converts every message of a list.
 pub(super) fn parts<M, T: TryFrom<M, Error = Malformed>>(all: Vec<M>) -> Result<Vec<T>, Malformed> {
     all.into_iter().map(T::try_from).collect()
 }
 
-/// Converts every item of a list for writing.
 pub(super) fn each<'a, T, M: From<&'a T>>(all: &'a [T]) -> Vec<M> {
     all.iter().map(M::from).collect()
 }

@@ -1,4 +1,4 @@
-//! Tickets, what decides them, and refusals.
+//! Tickets, approvals, receipts and rejections.
 
 use bytes::Bytes;
 use kindred_core::model::{
@@ -354,7 +354,7 @@ impl TryFrom<pb::Rejection> for Rejection {
     }
 }
 
-/// Every field name that core puts into [`Rejection::InvalidRequest`].
+/// Every field name that core uses in [`Rejection::InvalidRequest`].
 pub(super) const FIELDS: [&str; 19] = [
     "app_version",
     "code",
@@ -377,7 +377,7 @@ pub(super) const FIELDS: [&str; 19] = [
     "voters",
 ];
 
-/// The name as a static. One that a later version wrote becomes "request": it is shown to people and decides nothing.
+/// Interns a field name. An unknown one, from a later version, becomes "request"; it is only displayed.
 fn known_field(name: &str) -> &'static str {
     FIELDS.into_iter().find(|known| *known == name).unwrap_or("request")
 }

@@ -1,4 +1,4 @@
-//! Accounts, sessions and how they end.
+//! Accounts, sessions, tombstones, directory entries and the shard record.
 
 use bytes::Bytes;
 use kindred_core::model::{

@@ -1,4 +1,4 @@
-//! Log entries and the commands in them.
+//! Log entries and their commands.
 
 use bytes::Bytes;
 use kindred_core::code::MatchNumber;
@@ -57,7 +57,7 @@ impl TryFrom<pb::Envelope> for Envelope {
         Ok(Self {
             request: id(&envelope.request)?,
             policy_version: envelope.policy_version,
-            proven: part(envelope.proven, "author of a command")?,
+            proven: part(envelope.proven, "principal of a command")?,
             command: part(envelope.command, "command")?,
         })
     }
@@ -83,7 +83,7 @@ impl TryFrom<pb::Proven> for Proven {
     type Error = Malformed;
     fn try_from(proven: pb::Proven) -> Result<Self, Malformed> {
         use pb::proven::Proven as By;
-        Ok(match need(proven.proven, "arm of an author")? {
+        Ok(match need(proven.proven, "variant of a principal")? {
             By::Cluster(_) => Self::Cluster,
             By::Key(key) => Self::Key(id(&key)?),
             By::Session(by) => {
@@ -104,7 +104,7 @@ impl From<&Command> for pb::Command {
     }
 }
 
-/// Commands of a ticket; `None` for all others.
+/// `None` for commands that do not address a ticket.
 fn ticket_arm(command: &Command) -> Option<Arm> {
     Some(match command {
         Command::Open { ticket, device_key, method, requester, key } => {
@@ -141,8 +141,8 @@ fn ticket_arm(command: &Command) -> Option<Arm> {
     })
 }
 
-/// Commands of an account, of the directory and of the shard itself. Names every command, so that a new one does not
-/// compile until it has a place here or in a function for its kind.
+/// Account, directory and shard commands. The match is exhaustive, so that a new command fails to compile until it has
+/// an encoding.
 fn account_arm(command: &Command) -> Arm {
     match command {
         Command::Claim { account, claim, home } => {
@@ -199,7 +199,7 @@ fn account_arm(command: &Command) -> Arm {
         | Command::Deny { .. }
         | Command::Cancel { .. }
         | Command::Expire { .. }
-        | Command::Settle { .. } => unreachable!("a command of a ticket"),
+        | Command::Settle { .. } => unreachable!("ticket commands are encoded separately"),
         Command::RegionKeys(step) => Arm::RegionKeys(step.into()),
         Command::Registry(step) => Arm::Registry(step.into()),
         Command::Transfer(step) => Arm::Transfer(step.into()),
@@ -213,21 +213,21 @@ fn account_arm(command: &Command) -> Arm {
         | Command::Sweep { .. }
         | Command::Connect { .. }
         | Command::Suspend { .. }
-        | Command::Lift { .. } => unreachable!("it has an arm of its own"),
+        | Command::Lift { .. } => unreachable!("this command is encoded separately"),
         Command::Revoke { .. }
         | Command::Lock { .. }
         | Command::Pin { .. }
         | Command::RotateDeviceKey { .. }
         | Command::ReplacePrimary { .. }
         | Command::Delete { .. }
-        | Command::MarkDeleted { .. } => unreachable!("a command of an account's life"),
+        | Command::MarkDeleted { .. } => unreachable!("account management commands are encoded separately"),
     }
 }
 
 impl TryFrom<pb::Command> for Command {
     type Error = Malformed;
     fn try_from(command: pb::Command) -> Result<Self, Malformed> {
-        Ok(match need(command.command, "arm of a command")? {
+        Ok(match need(command.command, "variant of a command")? {
             Arm::Claim(c) => Self::Claim { account: account(&c.account)?, claim: id(&c.claim)?, home: region(c.home)? },
             Arm::ConfirmClaim(c) => {
                 Self::ConfirmClaim { account: account(&c.account)?, claim: id(&c.claim)?, home_epoch: c.home_epoch }

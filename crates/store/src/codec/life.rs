@@ -1,4 +1,4 @@
-//! Commands of the life of an account: lock, pin, another key, another phone, the end.
+//! Account management commands: revoke, lock, pin, rotate key, replace primary and delete.
 
 use kindred_core::command::Command;
 
@@ -41,7 +41,7 @@ pub(super) fn life_arm(command: &Command) -> Option<Arm> {
     })
 }
 
-/// Reads what [`life_arm`] wrote; any other arm is malformed.
+/// Any other command variant is malformed.
 pub(super) fn life_from(arm: Arm) -> Result<Command, Malformed> {
     Ok(match arm {
         Arm::Revoke(c) => Command::Revoke { account: account(&c.account)?, session: id(&c.session)? },
@@ -61,6 +61,6 @@ pub(super) fn life_from(arm: Arm) -> Result<Command, Malformed> {
         },
         Arm::Delete(c) => Command::Delete { account: account(&c.account)?, set_version: c.set_version },
         Arm::MarkDeleted(c) => Command::MarkDeleted { account: account(&c.account)?, claim: id(&c.claim)? },
-        _ => return Err(Malformed("arm of a command")),
+        _ => return Err(Malformed("variant of a command")),
     })
 }

@@ -1,4 +1,4 @@
-//! Accounts whose homes move, in the log, on disk and between nodes.
+//! Account migration records and steps.
 
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_core::moving::{Came, Leaving, Listed, Luggage, MoveStep, Moved, Moves, Whereabouts};
@@ -110,7 +110,7 @@ impl TryFrom<pb::Whereabouts> for Whereabouts {
     type Error = Malformed;
     fn try_from(whereabouts: pb::Whereabouts) -> Result<Self, Malformed> {
         use pb::whereabouts::Place;
-        Ok(match need(whereabouts.place, "whereabouts of an account")? {
+        Ok(match need(whereabouts.place, "redirect of an account")? {
             Place::Moving(_) => Self::Moving,
             Place::Moved(moved) => Self::Moved(moved.try_into()?),
         })
@@ -129,7 +129,7 @@ pub(super) fn belongings_from(
 ) -> Result<Vec<(Key, Record)>, Malformed> {
     let unpacked = |belonging: &pb::Belonging| {
         let key = Some(keys::parse_record(&belonging.key)?).filter(&may_come);
-        let key = key.ok_or(Malformed("record in the luggage of another account"))?;
+        let key = key.ok_or(Malformed("record that does not belong to the migration"))?;
         super::decode_record(&key, &belonging.record).map(|record| (key, record))
     };
     all.iter().map(unpacked).collect()
@@ -153,7 +153,7 @@ impl TryFrom<pb::Luggage> for Luggage {
     type Error = Malformed;
     fn try_from(luggage: pb::Luggage) -> Result<Self, Malformed> {
         let of = account(&luggage.account)?;
-        // Nothing else may be written with it, and luggage holds no luggage.
+        // Accept only this account's records, which also rules out nested payloads.
         let records = belongings_from(&luggage.records, |key| key.belongs_to() == Some(&of))?;
         let pb::Luggage { from, home_epoch, time_ms, idle_ms, .. } = luggage;
         Ok(Self {
@@ -197,7 +197,7 @@ impl TryFrom<pb::MoveStep> for MoveStep {
     fn try_from(step: pb::MoveStep) -> Result<Self, Malformed> {
         use pb::move_step::Step;
         let of = |moving: pb::MovingAccount| Ok::<_, Malformed>((account(&moving.account)?, moving.home_epoch));
-        Ok(match need(step.step, "step of a move")? {
+        Ok(match need(step.step, "step of an account migration")? {
             Step::Bring(luggage) => Self::Bring(Box::new(luggage.try_into()?)),
             Step::Fence(moving) => of(moving).map(|(account, home_epoch)| Self::Fence { account, home_epoch })?,
             Step::GiveUp(moving) => of(moving).map(|(account, home_epoch)| Self::GiveUp { account, home_epoch })?,

@@ -1,4 +1,4 @@
-//! What happened to an account beside links and sign-outs.
+//! An account's audit trail.
 
 use kindred_core::past::{Changed, RecordChange};
 
@@ -47,11 +47,11 @@ impl TryFrom<pb::RecordChange> for RecordChange {
                 Ok(pb::Changed::KeyRotated) => Changed::KeyRotated,
                 Ok(pb::Changed::IdleWarned) => Changed::IdleWarned,
                 Ok(pb::Changed::Imported) => Changed::Imported,
-                Ok(pb::Changed::Unspecified) | Err(_) => return Err(Malformed("what a record change changed")),
+                Ok(pb::Changed::Unspecified) | Err(_) => return Err(Malformed("kind of an audit event")),
             },
             session: maybe_id(change.session.as_ref())?,
             value: change.value,
-            actor: actor_from(change.actor, "actor of a record change")?,
+            actor: actor_from(change.actor, "actor of an audit event")?,
             command: id(&change.command)?,
             log_index: change.log_index,
             wall_ms: change.wall_ms,

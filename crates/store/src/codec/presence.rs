@@ -1,4 +1,4 @@
-//! Sessions that were heard of, the ways to their devices, and sweeps of those that were not heard of.
+//! Session activity: last-seen updates, connections and idle sweeps.
 
 use kindred_core::command::{Command, Outcome, Swept};
 use kindred_core::id::{AccountId, SessionId};
@@ -71,7 +71,7 @@ pub(super) fn swept_to(swept: &[Swept]) -> pb::Swept {
 pub(super) fn swept_from(swept: pb::Swept) -> Result<Outcome, Malformed> {
     use pb::swept_session::What;
     let one = |swept: pb::SweptSession| {
-        Ok(match need(swept.what, "arm of a swept session")? {
+        Ok(match need(swept.what, "variant of a swept session")? {
             What::Nothing(_) => Swept::Nothing,
             What::WarnedEndsInMs(ends_in_ms) => Swept::Warned { ends_in_ms },
             What::Ended(tombstone) => Swept::Ended(Box::new(tombstone.try_into()?)),

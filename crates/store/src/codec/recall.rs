@@ -1,4 +1,4 @@
-//! What a recovery has forgotten, and who holds sessions.
+//! Post-recovery repair commands, and the query that finds the accounts of sessions.
 
 use kindred_core::command::Answer;
 use kindred_core::id::{AccountId, SessionId};
@@ -36,7 +36,7 @@ impl TryFrom<pb::Recall> for Recall {
     type Error = Malformed;
     fn try_from(recall: pb::Recall) -> Result<Self, Malformed> {
         use pb::recall::Recall as Arm;
-        Ok(match need(recall.recall, "arm of a Recall")? {
+        Ok(match need(recall.recall, "variant of a repair step")? {
             Arm::Note(c) => Self::Note(parts(c.ended)?),
             Arm::End(c) => Self::End { gateway: c.gateway, sessions: named_from(&c.sessions)? },
             Arm::Tell(c) => Self::Tell(ids(&c.sessions)?),

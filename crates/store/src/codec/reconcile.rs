@@ -1,4 +1,4 @@
-//! Views of a session set, between nodes.
+//! Reconcile queries and their results.
 
 use kindred_core::command::Compared;
 use kindred_core::id::AccountId;
@@ -90,7 +90,7 @@ impl TryFrom<pb::Unexpected> for Unexpected {
     type Error = Malformed;
     fn try_from(unexpected: pb::Unexpected) -> Result<Self, Malformed> {
         use pb::unexpected::Standing as Arm;
-        let standing = match need(unexpected.standing, "standing of a session")? {
+        let standing = match need(unexpected.standing, "status of a session")? {
             Arm::Ended(tombstone) => Standing::Ended(Box::new(tombstone.try_into()?)),
             Arm::EndedBefore(stub) => Standing::EndedBefore(stub.try_into()?),
             Arm::OtherSeq(seq) => Standing::OtherSeq(seq),

@@ -1,4 +1,4 @@
-//! The secret keys of the regions.
+//! Region keys and their rotation steps.
 
 use bytes::Bytes;
 use kindred_core::id::RegionKeyId;
@@ -44,7 +44,7 @@ impl TryFrom<pb::RegionKey> for RegionKey {
     type Error = Malformed;
     fn try_from(key: pb::RegionKey) -> Result<Self, Malformed> {
         use pb::region_key::{Id, Stage};
-        let stage = match need(key.stage, "stage of a region's key")? {
+        let stage = match need(key.stage, "stage of a region key")? {
             Stage::Published(pb::PublishedKey { since_ms, signs_from_ms }) => {
                 KeyStage::Published { since_ms, signs_from_ms }
             }
@@ -59,7 +59,7 @@ impl TryFrom<pb::RegionKey> for RegionKey {
     }
 }
 
-const NAME: &str = "name of a region's key";
+const NAME: &str = "id of a region key";
 
 impl From<&KeyStep> for pb::RegionKeyStep {
     fn from(step: &KeyStep) -> Self {
@@ -92,7 +92,7 @@ impl TryFrom<pb::RegionKeyStep> for KeyStep {
     fn try_from(step: pb::RegionKeyStep) -> Result<Self, Malformed> {
         use pb::publish_region_key::Id;
         use pb::region_key_step::Step;
-        Ok(match need(step.step, "arm of a step of the regions' keys")? {
+        Ok(match need(step.step, "variant of a region key step")? {
             Step::Publish(p) => {
                 let (purpose, id) = match need(p.id, NAME)? {
                     Id::Token(bytes) => (Purpose::Token, id(&bytes)?),

@@ -1,4 +1,4 @@
-//! The nodes, and how shards are placed on them.
+//! The node registry and placement policies.
 
 use kindred_core::id::ShardId;
 use kindred_core::registry::{Node, NodeState, Policy, Registered, Registry, RegistryStep, Site, Survival, Wish};
@@ -62,7 +62,7 @@ impl TryFrom<pb::RegistryStep> for RegistryStep {
     type Error = Malformed;
     fn try_from(step: pb::RegistryStep) -> Result<Self, Malformed> {
         use pb::registry_step::Step;
-        Ok(match need(step.step, "arm of a step of the registry")? {
+        Ok(match need(step.step, "variant of a registry step")? {
             Step::Announce(node) => {
                 let (name, node) = node_from(node)?;
                 Self::Announce { name, node }
@@ -102,9 +102,9 @@ fn policy_from(policy: &pb::RegionPolicy) -> Result<Policy, Malformed> {
     let survives = match pb::Survival::try_from(policy.survives) {
         Ok(pb::Survival::Region) => Survival::Region,
         Ok(pb::Survival::Zone) => Survival::Zone,
-        Ok(pb::Survival::Unspecified) | Err(_) => return Err(Malformed("what a region's shards survive")),
+        Ok(pb::Survival::Unspecified) | Err(_) => return Err(Malformed("failure domain of a region policy")),
     };
-    Ok(Policy { survives, voters: u8::try_from(policy.voters).map_err(|_| Malformed("votes of a shard"))? })
+    Ok(Policy { survives, voters: u8::try_from(policy.voters).map_err(|_| Malformed("voter count of a region policy"))? })
 }
 
 fn placed_to(shard: ShardId, voters: &[String]) -> pb::PlacedShard {
@@ -143,6 +143,6 @@ fn wish_from(wish: i32) -> Result<Wish, Malformed> {
         Ok(pb::Wish::Stay) => Ok(Wish::Stay),
         Ok(pb::Wish::Drain) => Ok(Wish::Drain),
         Ok(pb::Wish::Leave) => Ok(Wish::Leave),
-        Ok(pb::Wish::Unspecified) | Err(_) => Err(Malformed("what is wanted of a node")),
+        Ok(pb::Wish::Unspecified) | Err(_) => Err(Malformed("desired state of a node")),
     }
 }

@@ -1,4 +1,4 @@
-//! Outcomes, kept replies and the outbox.
+//! Command outcomes, idempotency records and outbox items.
 
 use kindred_core::command::{Effect, KeptReply, OutboxItem, Outcome, Reply};
 use kindred_core::id::ShardId;
@@ -69,7 +69,7 @@ impl TryFrom<pb::Outcome> for Outcome {
     type Error = Malformed;
     fn try_from(outcome: pb::Outcome) -> Result<Self, Malformed> {
         use pb::outcome::Outcome as Arm;
-        Ok(match need(outcome.outcome, "arm of an outcome")? {
+        Ok(match need(outcome.outcome, "variant of an outcome")? {
             Arm::Done(_) => Self::Done,
             Arm::Claimed(entry) => Self::Claimed(entry.try_into()?),
             Arm::Registered(registered) => {

@@ -1,4 +1,4 @@
-//! What gateways are told of ended and suspended sessions.
+//! Entries of the revocation feed.
 
 use kindred_core::model::Revoked;
 
@@ -37,5 +37,5 @@ pub(super) fn answer_to((last, places): (u64, u64), entries: &[(u64, Revoked)]) 
 }
 
 pub(super) fn entries_from(entries: Vec<shard_pb::RevokedEntry>) -> Result<Vec<(u64, Revoked)>, Malformed> {
-    entries.into_iter().map(|entry| Ok((entry.log_index, part(entry.revoked, "what an entry ended")?))).collect()
+    entries.into_iter().map(|entry| Ok((entry.log_index, part(entry.revoked, "revocations of an entry")?))).collect()
 }

@@ -1,4 +1,4 @@
-//! What nodes ask of one another's replicas.
+//! Submissions, queries and their results, as forwarded between nodes.
 
 use bytes::Bytes;
 use kindred_core::canonical::DeviceProof;
@@ -136,7 +136,7 @@ impl TryFrom<pb::Query> for Query {
     type Error = Malformed;
     fn try_from(query: pb::Query) -> Result<Self, Malformed> {
         use pb::query::Query as Arm;
-        Ok(match need(query.query, "arm of a query")? {
+        Ok(match need(query.query, "variant of a query")? {
             Arm::Account(bytes) => Self::Account(account(&bytes)?),
             Arm::Session(q) => Self::Session(account(&q.account)?, id(&q.session)?),
             Arm::Sessions(q) => Self::Sessions(asked_from(&q.sessions)?),
@@ -211,7 +211,7 @@ impl TryFrom<pb::Answer> for Answer {
     type Error = Malformed;
     fn try_from(answer: pb::Answer) -> Result<Self, Malformed> {
         use pb::answer::Answer as Arm;
-        Ok(match need(answer.answer, "arm of an answer")? {
+        Ok(match need(answer.answer, "variant of an answer")? {
             Arm::Account(a) => Self::Account(boxed(a.account)?),
             Arm::Session(a) => {
                 Self::Session { status: part(a.status, "status of a session")?, set_version: a.set_version }

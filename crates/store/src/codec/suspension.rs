@@ -1,4 +1,4 @@
-//! Sessions that are suspended while their account's home does not answer.
+//! Suspensions and their commands.
 
 use bytes::Bytes;
 use kindred_core::command::Command;

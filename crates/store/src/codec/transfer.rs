@@ -1,4 +1,4 @@
-//! The shard map and slots that move, in the log, on disk and between nodes.
+//! The shard map and slot migration steps.
 
 use kindred_core::id::{ShardId, Slot};
 use kindred_core::map::{RegionShards, ShardMap};
@@ -97,7 +97,7 @@ impl From<&Transfer> for pb::Transfer {
 impl TryFrom<pb::Transfer> for Transfer {
     type Error = Malformed;
     fn try_from(pb::Transfer { from, to, slots, since, stage }: pb::Transfer) -> Result<Self, Malformed> {
-        let stage = match need(stage, "stage of a transfer")? {
+        let stage = match need(stage, "stage of a slot migration")? {
             pb::transfer::Stage::Wanted(_) => Stage::Wanted,
             pb::transfer::Stage::Founding(replica) => Stage::Founding(replica),
             pb::transfer::Stage::Moving(_) => Stage::Moving,
@@ -133,7 +133,7 @@ impl TryFrom<pb::TransferStep> for TransferStep {
     type Error = Malformed;
     fn try_from(pb::TransferStep { epoch, step }: pb::TransferStep) -> Result<Self, Malformed> {
         use pb::transfer_step::Step;
-        Ok(match need(step, "step of a transfer")? {
+        Ok(match need(step, "step of a slot migration")? {
             Step::Decide(map) => Self::Decide(map.try_into()?),
             Step::Learn(told) => Self::Learn { shard: ShardId(told.shard), map: part(told.map, "shard map")? },
             Step::Freeze(slots) => Self::Freeze { epoch, slots: slots.try_into()? },

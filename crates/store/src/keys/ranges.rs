@@ -1,4 +1,4 @@
-//! Ranges of column `state`, each as `from <= key < to`.
+//! Half-open key ranges in column `state`.
 
 use kindred_core::id::{AccountId, ShardId};
 use kindred_core::state::Key;
@@ -8,14 +8,14 @@ use super::{
     SUSPENSIONS, TIMER, TOMBSTONE, prefix, push_account, state, successor,
 };
 
-/// The range of one generation of a shard's state: `from <= key < to`.
+/// One generation of a shard's state.
 pub fn state_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
     let from = prefix(shard, generation);
     let to = successor(&from);
     (from, to)
 }
 
-/// The range of the timers due at or before `until_ms`.
+/// Timers due at or before `until_ms`.
 pub(crate) fn timers_range(shard: ShardId, generation: u32, until_ms: u64) -> (Vec<u8>, Vec<u8>) {
     let mut from = prefix(shard, generation);
     from.push(TIMER);
@@ -24,26 +24,24 @@ pub(crate) fn timers_range(shard: ShardId, generation: u32, until_ms: u64) -> (V
     (from, successor(&until))
 }
 
-/// The range of the outbox from `number` on.
+/// Outbox items from `number` on.
 pub(crate) fn outbox_range(shard: ShardId, generation: u32, number: u64) -> (Vec<u8>, Vec<u8>) {
     let mut all = prefix(shard, generation);
     all.push(OUTBOX);
     (state(shard, generation, &Key::Outbox(number)), successor(&all))
 }
 
-/// The range of what entries behind log index `after` ended.
+/// Revocations after log index `after`.
 pub(crate) fn revoked_range(shard: ShardId, generation: u32, after: u64) -> (Vec<u8>, Vec<u8>) {
     let mut all = prefix(shard, generation);
     all.push(REVOKED);
     (successor(&state(shard, generation, &Key::Revoked(after))), successor(&all))
 }
 
-/// The range of the accounts behind `after`, or of all.
 pub(crate) fn accounts_range(shard: ShardId, generation: u32, after: Option<&AccountId>) -> (Vec<u8>, Vec<u8>) {
     behind(shard, generation, ACCOUNT, after)
 }
 
-/// The range of the suspensions of accounts behind `after`, or of all.
 pub(crate) fn suspensions_range(shard: ShardId, generation: u32, after: Option<&AccountId>) -> (Vec<u8>, Vec<u8>) {
     behind(shard, generation, SUSPENSIONS, after)
 }
@@ -59,27 +57,25 @@ fn behind(shard: ShardId, generation: u32, tag: u8, after: Option<&AccountId>) -
     (all, to)
 }
 
-/// The range of all entries of the directory in this shard.
 pub fn directory_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
     kind_range(shard, generation, DIRECTORY)
 }
 
-/// The range of the changes that are kept of all accounts.
+/// The change history of all accounts.
 pub fn changes_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
     kind_range(shard, generation, CHANGE)
 }
 
-/// The range of all accounts that were brought and do not live here yet.
+/// Staged incoming accounts.
 pub fn luggage_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
     kind_range(shard, generation, LUGGAGE)
 }
 
-/// The range of the notes of all accounts that have lived here.
+/// Forwarding records.
 pub fn moved_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
     kind_range(shard, generation, MOVED)
 }
 
-/// The range of what is left of all deleted accounts.
 pub fn deletions_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
     kind_range(shard, generation, DELETED)
 }
@@ -91,22 +87,20 @@ fn kind_range(shard: ShardId, generation: u32, tag: u8) -> (Vec<u8>, Vec<u8>) {
     (from, to)
 }
 
-/// The range of an account's tombstones.
 pub fn tombstones_range(shard: ShardId, generation: u32, account: &AccountId) -> (Vec<u8>, Vec<u8>) {
     account_range(shard, generation, TOMBSTONE, account)
 }
 
-/// The range of what became of tickets at an account.
+/// An account's ticket outcomes.
 pub(crate) fn outcomes_range(shard: ShardId, generation: u32, account: &AccountId) -> (Vec<u8>, Vec<u8>) {
     account_range(shard, generation, OUTCOME, account)
 }
 
-/// The range of the device keys of an account's ended sessions.
+/// The device key index of an account's ended sessions.
 pub(crate) fn key_marks_range(shard: ShardId, generation: u32, account: &AccountId) -> (Vec<u8>, Vec<u8>) {
     account_range(shard, generation, KEY_INDEX, account)
 }
 
-/// The range of an account's stubs.
 pub fn stubs_range(shard: ShardId, generation: u32, account: &AccountId) -> (Vec<u8>, Vec<u8>) {
     account_range(shard, generation, STUB, account)
 }
@@ -119,7 +113,7 @@ fn account_range(shard: ShardId, generation: u32, tag: u8, account: &AccountId) 
     (from, to)
 }
 
-/// The ranges of everything that goes with an account, in order.
+/// All records that migrate with an account, in key order.
 pub(crate) fn belongings_ranges(
     shard: ShardId,
     generation: u32,

@@ -1,4 +1,4 @@
-//! Whole accounts and views of session sets: they come back, and their bytes are what they always were.
+//! Round-trip and golden tests for account bundles and reconcile messages.
 
 use std::fmt::Write as _;
 
@@ -107,7 +107,7 @@ fn no_part_of_an_answer_that_was_cut_short_is_taken_for_the_whole() {
     for answer in answers() {
         let bytes = codec::encode_answer(&answer);
         for len in 0..bytes.len() {
-            // Cut between two fields it may decode, to less; never to the same.
+            // Truncated at a field boundary it may still decode, but never to the same value.
             assert_ne!(codec::decode_answer(&bytes.slice(..len)), Ok(answer.clone()));
         }
     }

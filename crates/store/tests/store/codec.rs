@@ -8,8 +8,8 @@ use kindred_store::codec::{self, Kind, Malformed, Observed};
 
 use crate::samples::{self, Random};
 
-/// Everything that a codec promises of one value: it comes back, any prefix and any mutation of it is a value or
-/// malformed, and whatever was read is written and read as itself.
+/// Checks that `value` round-trips, that truncations and mutations never panic, and that any mutation that decodes also
+/// round-trips.
 fn holds<T: PartialEq + Debug>(
     seed: u64,
     value: &T,
@@ -159,7 +159,7 @@ fn an_enum_value_of_a_later_version_is_malformed() {
     let sealed = codec::encode_record(&Record::Account(account));
     let payload = codec::open(Kind::Account, &sealed).unwrap();
     for role in [0, 7] {
-        // Field 4, a varint, within the session, before field 5 of three parts.
+        // The session's role: varint field 4, followed by the tag of field 5.
         let changed = codec::seal(Kind::Account, &patched(&payload, &[0x20, 1, 0x2A], &[0x20, role, 0x2A]));
         assert_eq!(codec::decode_record(&key, &changed), Err(Malformed("role of a session")));
     }
@@ -176,9 +176,9 @@ fn an_enum_value_of_a_later_version_is_malformed() {
 #[test]
 fn a_command_of_a_later_version_is_malformed() {
     let bytes = codec::encode_entry(&samples::entry(vec![samples::envelope(Proven::Cluster, Command::Tick)]));
-    // Tick is field 16; 39 is nobody's yet.
+    // Tick is field 16; 39 is unassigned.
     let changed = patched(&bytes, &[0x82, 0x01, 0], &[0xBA, 0x02, 0]);
-    assert_eq!(codec::decode_entry(&changed), Err(Malformed("arm of a command")));
+    assert_eq!(codec::decode_entry(&changed), Err(Malformed("variant of a command")));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Records, entries and messages of typed codes: they come back, and their bytes are what they always were.
+//! Round-trip and golden tests for pairing codes.
 
 use std::fmt::Write as _;
 

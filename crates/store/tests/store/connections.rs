@@ -1,4 +1,4 @@
-//! Connections and places in status lists: records, entries and answers come back, and their bytes are what they always were.
+//! Round-trip and golden tests for connections and status-list indexes.
 
 use std::fmt::Write as _;
 

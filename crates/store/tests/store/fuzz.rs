@@ -1,5 +1,5 @@
-//! Mangled bytes to everything that reads a disk or another node: malformed, or a value that is written and read as
-//! itself; and memory in proportion.
+//! Fuzzes every decoder of stored records and peer messages. Input must be rejected or round-trip, with memory use
+//! proportional to its size.
 
 use std::fmt::Debug;
 
@@ -21,7 +21,7 @@ use allocation::bounded;
 
 const ROUNDS: usize = 3_000;
 
-/// Mangles what `encode` makes of all values.
+/// Fuzzes `decode`, using the encodings of `values` as seeds.
 fn holds<T: PartialEq + Debug>(
     seed: u64,
     values: &[T],
@@ -47,7 +47,7 @@ fn mangled_records_of_every_kind_are_malformed_or_values() {
         .collect();
     let kinds: Vec<_> = records.iter().map(|(_, record)| codec::encode_record(record)[1]).collect();
     for ((seed, (key, _)), kind) in (0..).zip(&records).zip(kinds) {
-        // The checksum is made good again, or it would shield everything behind it.
+        // Recompute the checksum, or no mutation would reach the decoder.
         mangled::run(seed, payloads.clone(), ROUNDS / 10, |payload| {
             let sealed = resealed(kind, payload);
             if let Ok(read) = bounded(&sealed, || codec::decode_record(key, &sealed)) {
@@ -57,7 +57,7 @@ fn mangled_records_of_every_kind_are_malformed_or_values() {
     }
 }
 
-/// [`codec::seal`] for a kind that is a number.
+/// Like [`codec::wrap_record`], for a numeric kind.
 fn resealed(kind: u8, payload: &[u8]) -> Bytes {
     let mut body = [&[codec::FORMAT, kind], payload].concat();
     body.extend_from_slice(&crc32c::crc32c(&body).to_be_bytes());
@@ -127,7 +127,7 @@ fn mangled_keys_are_malformed_or_exactly_what_is_written() {
 
 #[test]
 fn lists_of_nothing_take_memory_in_proportion() {
-    // Of every record and message, each field that may be a list of empty messages, 4,000 times.
+    // For each field number, 4,000 empty messages, in case it is a repeated field.
     for tag in 1..64_u8 {
         let list = [tag << 3 | 2, 0].repeat(4_000);
         let shared = Bytes::from(list.clone());

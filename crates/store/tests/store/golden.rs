@@ -1,5 +1,5 @@
-//! Bytes that this version writes, word for word. A line that changes is a change of format: every cluster that exists
-//! must still be read. New arms add lines.
+//! Golden tests of the on-disk format. A changed line is a format change, and existing data must stay readable. New
+//! variants only add lines.
 
 use std::fmt::Write as _;
 
@@ -34,10 +34,10 @@ fn bytes_on_disk_are_what_they_always_were() {
     for (now, golden) in now.lines().zip(GOLDEN.lines()) {
         assert_eq!(now, golden, "the format has changed");
     }
-    assert_eq!(now.lines().count(), GOLDEN.lines().count(), "golden.txt lacks lines, or has too many:\n{now}");
+    assert_eq!(now.lines().count(), GOLDEN.lines().count(), "golden.txt has a different number of lines:\n{now}");
 }
 
-/// The arm of a value, as its Debug begins.
+/// The variant name, taken from the `Debug` output.
 fn name(value: &(impl std::fmt::Debug + ?Sized)) -> String {
     let text = format!("{value:?}");
     text.split(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default().to_owned()

@@ -4,7 +4,7 @@ use kindred_store::keys::{self, MetaKey};
 
 use crate::samples::Random;
 
-/// Ids of few values and many zeros, so that prefixes and escapes are frequent.
+/// Ids from a small alphabet with many zeros, so that shared prefixes and escapes are frequent.
 fn account(random: &mut Random) -> AccountId {
     let bytes: Vec<u8> = (0..1 + random.below(4)).map(|_| [0, 1, 0xFF][random.below(3)]).collect();
     AccountId::new(&bytes).unwrap()
@@ -99,7 +99,7 @@ fn a_mutated_key_never_panics_and_reads_only_as_what_it_spells() {
         let at = random.below(bytes.len());
         bytes[at] = u8::try_from(random.below(256)).unwrap();
         if let Ok((shard, generation, key)) = keys::parse_state(&bytes) {
-            assert_eq!(keys::state(shard, generation, &key), bytes, "one key, one spelling");
+            assert_eq!(keys::state(shard, generation, &key), bytes, "each key has exactly one encoding");
         }
     }
 }

@@ -27,7 +27,7 @@ fn what_queues_while_nobody_looks_becomes_one_sync() {
         writer.write(put(100, 4)).await.unwrap();
         assert_eq!(writer.stats(), Stats { syncs: 1, batches: 101, bytes: 808 });
         let expected: Vec<_> = (0..100).map(|n| (n, true)).collect();
-        assert_eq!(*order.lock().unwrap(), expected, "completed in order, before the one behind them");
+        assert_eq!(*order.lock().unwrap(), expected, "callbacks run in submission order");
         assert_eq!(engine.unsynced(), 0);
     });
 }
@@ -71,7 +71,7 @@ fn a_failed_sync_fails_everything_queued_and_everything_later() {
         assert_eq!(failed.load(Ordering::Relaxed), 9);
         let before = engine.unsynced();
         assert!(matches!(writer.write(put(11, 1)).await, Err(Error::SyncFailed(_))));
-        assert_eq!(engine.unsynced(), before, "the engine is not asked again");
+        assert_eq!(engine.unsynced(), before, "the engine is not called again");
         assert_eq!(writer.stats().syncs, 1);
     });
 }
@@ -139,7 +139,7 @@ fn the_thread_writes_and_ends_with_its_last_handle() {
     let (sender, receiver) = mpsc::channel();
     writer.submit(put(1, 1), Box::new(move |result| sender.send(result.is_ok()).unwrap()));
     drop(writer);
-    assert_eq!(receiver.recv(), Ok(true), "what was queued before is still written");
+    assert_eq!(receiver.recv(), Ok(true), "queued batches are still written");
     assert_eq!(engine.scan(Column::Log, &[0], &[1], 10).unwrap().len(), 2);
 }
 

@@ -1,4 +1,4 @@
-//! Tests of kindred-store through its public face. One binary, since linking is what takes time.
+//! Tests of kindred-store's public API, in one binary to save link time.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod bundles;

@@ -1,4 +1,4 @@
-//! Accounts that move: they come back whole, bring nothing that is not theirs, and their bytes are what they always were.
+//! Round-trip and golden tests for account migration.
 
 use std::fmt::Write as _;
 
@@ -26,7 +26,7 @@ fn leaving() -> Account {
     Account { moves: Moves { leaving: Some(leaving), came: Some(came), listed: vec![listed] }, ..samples::account() }
 }
 
-/// One of each record that an account takes along.
+/// One record of each kind that migrates with an account.
 fn luggage() -> Luggage {
     let mut records: Vec<(Key, Record)> = Vec::new();
     for (key, record) in
@@ -143,7 +143,7 @@ fn belongings_are_all_that_belongs_to_an_account_and_nothing_of_its_neighbours()
         assert_eq!(stored, memory.belongings(&account, usize::MAX).unwrap(), "{name}");
         assert_eq!(stored.is_empty(), name != "anna");
         assert_eq!(view.belongings(&account, 3).unwrap().len(), stored.len().min(3));
-        // Everything written is one or the other: a kind that is forgotten here would stay behind.
+        // A record kind missing from the scan would be left behind by a migration.
         let expected = memory.records.keys().filter(|key| key.belongs_to() == Some(&account));
         let of_sessions = stored.iter().map(|(key, _)| key).filter(|key| !matches!(key, Key::KeyIndex(..)));
         assert!(of_sessions.eq(expected), "{name}");
@@ -155,7 +155,7 @@ fn bytes_of_moves_are_what_they_always_were() {
     let mut now = String::new();
     for (n, (key, record)) in records().into_iter().enumerate() {
         writeln!(now, "key.{n} {}", hex(&keys::state(SHARD, 1, &key))).unwrap();
-        // Luggage holds what golden.txt has.
+        // The payload's records are already covered by golden.txt.
         if n < 5 {
             writeln!(now, "record.{n} {}", hex(&codec::encode_record(&record))).unwrap();
         }

@@ -1,4 +1,4 @@
-//! What happened to an account beside links and sign-outs: it comes back, and its bytes are what they always were.
+//! Round-trip and golden test for the audit trail.
 
 use kindred_core::id::{RequestId, SessionId, hex};
 use kindred_core::model::{Account, Actor};

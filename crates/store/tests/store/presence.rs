@@ -1,4 +1,4 @@
-//! Presence: records, entries and answers come back, and their bytes are what they always were.
+//! Round-trip and golden tests for session activity.
 
 use std::fmt::Write as _;
 

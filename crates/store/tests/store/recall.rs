@@ -1,4 +1,4 @@
-//! What a recovery has forgotten: it comes back, and its bytes are what they always were.
+//! Round-trip and golden tests for post-recovery repair.
 
 use std::fmt::Write as _;
 

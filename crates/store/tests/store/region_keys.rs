@@ -1,5 +1,4 @@
-//! The keys of the regions, and what names one: records, entries and messages come back, and their bytes are what they always
-//! were.
+//! Round-trip and golden tests for region keys and the records that reference them.
 
 use std::fmt::Write as _;
 
@@ -71,7 +70,7 @@ fn keys_steps_and_messages_come_back() {
     assert_eq!(codec::decode_query(&codec::encode_query(&Query::RegionKeys)), Ok(Query::RegionKeys));
     let bytes = keys::state(ShardId(1), 3, &Key::RegionKeys);
     assert_eq!(keys::parse_state(&bytes), Ok((ShardId(1), 3, Key::RegionKeys)));
-    assert!(bytes > keys::state(ShardId(1), 3, &Key::Codes(samples::account_id())), "behind all others, as in core");
+    assert!(bytes > keys::state(ShardId(1), 3, &Key::Codes(samples::account_id())), "key order must match core");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The nodes: records, entries and messages come back, and their bytes are what they always were.
+//! Round-trip and golden tests for the node registry.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -71,7 +71,7 @@ fn nodes_steps_and_messages_come_back() {
     assert_eq!(codec::decode_committed(&codec::encode_committed(&refused)), Ok(refused));
     let bytes = keys::state(ShardId(1), 3, &Key::Registry);
     assert_eq!(keys::parse_state(&bytes), Ok((ShardId(1), 3, Key::Registry)));
-    assert!(bytes > keys::state(ShardId(1), 3, &Key::Revoked(u64::MAX)), "behind all others, as in core");
+    assert!(bytes > keys::state(ShardId(1), 3, &Key::Revoked(u64::MAX)), "key order must match core");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What gateways are told of ended sessions: it comes back, in the order of the log, and its bytes are what they always were.
+//! Ordering and golden tests for the revocation feed.
 
 use std::fmt::Write as _;
 
@@ -36,7 +36,7 @@ fn entries_are_read_in_the_order_of_the_log_from_a_place_on() {
 #[test]
 fn bytes_of_what_has_ended_are_what_they_always_were() {
     let (key, timer) = (Key::Revoked(258), Key::Timer(1, Timer::RevokedRemoval(258)));
-    assert!(keys::state(ShardId(1), 1, &key) > keys::state(ShardId(1), 1, &Key::RegionKeys), "behind all others");
+    assert!(keys::state(ShardId(1), 1, &key) > keys::state(ShardId(1), 1, &Key::RegionKeys), "key order must match core");
     let record = codec::encode_record(&Record::Revoked(samples::revoked()));
     assert_eq!(codec::decode_record(&key, &record), Ok(Record::Revoked(samples::revoked())));
     let shard =

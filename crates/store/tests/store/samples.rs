@@ -1,4 +1,4 @@
-//! One value of every arm, with all fields different from their defaults and from one another where that is possible.
+//! A sample of every variant. Where possible, fields differ from their defaults and from each other.
 
 use kindred_core::canonical::DeviceProof;
 use kindred_core::command::*;
@@ -6,7 +6,7 @@ use kindred_core::id::*;
 use kindred_core::model::*;
 use kindred_core::state::{Key, Record, Shard, Timer};
 
-/// splitmix64: a small generator, so that a failure repeats from its seed.
+/// splitmix64, so that a failure is reproducible from its seed.
 pub struct Random(pub u64);
 
 impl Random {
@@ -203,7 +203,7 @@ pub fn rejections() -> Vec<Rejection> {
     ]
 }
 
-/// Those that came later: they stand behind all others, so that no line of golden.txt moves.
+/// Appended after all other samples, so that the lines of golden.txt keep their numbers.
 pub fn later_rejections() -> Vec<Rejection> {
     vec![
         Rejection::NonceStale { nonce: vec![1; 24] },
@@ -272,7 +272,7 @@ pub fn timers() -> Vec<Timer> {
     ]
 }
 
-/// Records of every arm, and of every arm inside them, each under a key that fits it.
+/// Every record variant and nested variant, each under a matching key.
 pub fn records() -> Vec<(Key, Record)> {
     let account = account_id();
     let mut all = vec![
@@ -440,7 +440,7 @@ pub fn entry(commands: Vec<Envelope>) -> Entry {
     Entry { elapsed_ms: 1, wall_ms: 1_700_000_000_000, entropy: [2; 32], gives_places: false, commands }
 }
 
-/// One entry per command, with every author in turn, then one of all of them, then an empty one.
+/// One entry per command, cycling through the principals; then one with all commands; then an empty one.
 pub fn entries() -> Vec<Entry> {
     let authors = [
         Proven::Cluster,

@@ -47,9 +47,9 @@ fn a_sync_that_is_tried_again_lies() {
     engine.commit(put(b"3"), Durability::Synced).unwrap();
     assert_eq!(keys(&engine), [b"1", b"2", b"3"], "all of it is visible");
     engine.crash(usize::MAX);
-    assert_eq!(keys(&engine), [b"1"], "and none of it was durable");
+    assert_eq!(keys(&engine), [b"1"], "nothing after the failed sync was durable");
     engine.commit(put(b"4"), Durability::Synced).unwrap();
-    assert_eq!(engine.crash(usize::MAX), 0, "a restarted node syncs as ever");
+    assert_eq!(engine.crash(usize::MAX), 0, "syncs work again after a crash");
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn a_full_disk_refuses_whole_batches_and_can_be_given_room() {
     assert_eq!(engine.free_bytes().unwrap(), Some(3));
     let two = [put(b"b"), put(b"cc")].concat();
     assert!(matches!(engine.commit(two.clone(), Durability::Synced), Err(Error::Full)));
-    assert_eq!(keys(&engine), [b"a"], "no half of a batch");
+    assert_eq!(keys(&engine), [b"a"], "no partial batch");
     engine.commit(put(b"d"), Durability::Synced).unwrap();
     engine.set_free_bytes(None);
     engine.commit(two, Durability::Synced).unwrap();
@@ -91,7 +91,7 @@ fn a_process_that_dies_leaves_to_the_machine_what_it_had_written() {
     let engine = SimEngine::new();
     engine.commit(put(b"1"), Durability::Buffered).unwrap();
     engine.reopen();
-    assert_eq!((keys(&engine).len(), engine.unsynced()), (1, 1), "it is there, and still not durable");
+    assert_eq!((keys(&engine).len(), engine.unsynced()), (1, 1), "visible but still unsynced");
     engine.crash(usize::MAX);
     assert!(keys(&engine).is_empty());
 }
@@ -102,11 +102,11 @@ fn a_sync_that_is_torn_never_returns_and_takes_a_tail_of_whole_batches() {
     engine.commit(put(b"1"), Durability::Buffered).unwrap();
     engine.tear_next_sync();
     engine.commit(put(b"2"), Durability::Buffered).unwrap();
-    assert!(!engine.is_torn(), "a buffered commit is no sync");
+    assert!(!engine.is_torn(), "a buffered commit does not sync");
     assert!(engine.commit(put(b"3"), Durability::Synced).is_err());
     assert!(engine.is_torn());
     assert_eq!(keys(&engine), [b"1", b"2"]);
-    assert!(engine.commit(put(b"4"), Durability::Buffered).is_err(), "there is no power");
+    assert!(engine.commit(put(b"4"), Durability::Buffered).is_err(), "the power is off");
     assert_eq!(engine.crash(1), 1);
     assert_eq!(keys(&engine), [b"1", b"2"]);
     engine.commit(put(b"5"), Durability::Synced).unwrap();

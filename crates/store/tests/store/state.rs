@@ -18,7 +18,6 @@ fn commit(engine: &SimEngine, generation: u32, changes: &[Change]) {
     engine.commit(writes(SHARD, generation, changes), Durability::Buffered).unwrap();
 }
 
-/// Both views must answer alike.
 fn same(engine: &Arc<SimEngine>, memory: &Memory) {
     let view = StateView::new(&**engine, SHARD, 0);
     for key in memory.records.keys() {
@@ -56,7 +55,7 @@ fn same(engine: &Arc<SimEngine>, memory: &Memory) {
 #[test]
 fn the_view_over_an_engine_answers_like_the_one_in_memory() {
     let (engine, mut memory) = (SimEngine::new(), Memory::default());
-    // Neighbours on both sides, which no range may reach into.
+    // Adjacent shards, which no range may reach into.
     for shard in [ShardId(299), ShardId(301)] {
         let strangers: Vec<Change> = samples::records().into_iter().map(|(k, r)| (k, Some(r))).collect();
         engine.commit(writes(shard, 0, &strangers), Durability::Buffered).unwrap();
@@ -66,7 +65,7 @@ fn the_view_over_an_engine_answers_like_the_one_in_memory() {
         let changes: Vec<Change> = samples::records()
             .into_iter()
             .filter_map(|(key, record)| match (random.below(4), &key) {
-                // Never without a stub in its place, which this does not have.
+                // Never delete a tombstone, because no stub would replace it here.
                 (0, Key::Tombstone(..)) => Some((key, Some(record))),
                 (0, _) => Some((key, None)),
                 (1, _) => Some((key, Some(record))),
@@ -175,7 +174,7 @@ fn a_device_key_is_found_through_a_stub() {
     commit(&engine, 0, &aged);
     assert_eq!(latest(&engine, 0), Some(session));
 
-    // A name that leads nowhere is damage, and not an unknown key.
+    // A dangling index entry is an error, not an unknown key.
     commit(&engine, 0, &[ended(8, 11)]);
     commit(&engine, 0, &[(Key::Tombstone(account.clone(), SessionId([8; 16])), None)]);
     let view = StateView::new(&*engine, SHARD, 0);

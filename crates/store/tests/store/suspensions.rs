@@ -1,4 +1,4 @@
-//! Suspended sessions: records, entries and messages come back, in the order of accounts, and their bytes are what they always were.
+//! Round-trip, ordering and golden tests for suspensions.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! The shard map and slots that move: records, entries and messages come back, and their bytes are what they always were.
+//! Round-trip and golden tests for the shard map and slot migration.
 
 use kindred_core::command::{Answer, Command, Entry, Proven, Query};
 use kindred_core::id::{AccountId, RegionIndex, ShardId, hex};
