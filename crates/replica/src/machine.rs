@@ -67,8 +67,8 @@ impl Machine {
         match applied {
             Ok(applied) => applied.map_err(Error::from),
             Err(_) => {
-                tracing::error!(shard = self.0.shard.0, log_index, "invariant violated; stopping this replica");
-                Err(Error::Raft(format!("invariant violated at log index {log_index}")))
+                tracing::error!(shard = self.0.shard.0, log_index, "an invariant was broken; stopping this replica");
+                Err(Error::Raft(format!("an invariant was broken at log index {log_index}")))
             }
         }
     }

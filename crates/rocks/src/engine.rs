@@ -1,3 +1,4 @@
+//! The [`Engine`] implementation.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
