@@ -1,8 +1,8 @@
-//! The leader's check before it proposes: repeats are answered, signatures are verified, once, and their nonces are fresh.
+//! Admission, the leader's check before it proposes: answers retries, verifies signatures and checks nonces.
 //!
-//! What `admit` refuses it refuses on the state that the leader has applied. A leader must therefore confirm by a read
-//! index that this state is current, and ask again, before it passes a rejection on; a kept reply may go out at once, and
-//! so may NonceStale, which decides nothing (but not to an Unlink, which another region holds where no leader is confirmed).
+//! `admit` rejects on the leader's applied state, which may be stale. Before returning a rejection, the leader must
+//! confirm with ReadIndex and run `admit` again. A stored reply can be returned immediately. So can NonceStale, which
+//! decides nothing, except for an Unlink: without a confirmed leader, another region turns that into a suspension.
 
 use crate::apply::{closed, fingerprint, repeat, reply_key};
 use crate::arguments;
@@ -18,28 +18,27 @@ use crate::signatures::{Signed, verify_all};
 use crate::state::{Key, ReadError, Record, Shard, View};
 use crate::ticket_keys::TicketKeys;
 
-/// What the leader of a shard knows beside its state.
+/// Leader state that admission needs besides the shard's records.
 #[derive(Clone, Copy)]
 pub struct Gate<'a> {
-    /// The cluster that signatures are for.
     pub cluster: &'a ClusterId,
-    /// The shard.
     pub shard: ShardId,
-    /// Its region's ticket keys. Without a present one no proof can be admitted; the directory has none, and takes none.
+    /// The region's ticket keys. No proof is admitted without an active key. Directory shards have none and take no
+    /// proofs.
     pub keys: &'a TicketKeys,
-    /// Its estimate of shard time.
+    /// The leader's estimate of shard time.
     pub now_ms: u64,
 }
 
 impl Gate<'_> {
-    /// The nonce for the caller's next proof here; empty where no proof came, or without a key.
+    /// The nonce for the caller's next proof; empty if the submission has no proof or there is no key.
     pub fn next_nonce(&self, submission: &Submission) -> Vec<u8> {
         let is_asked = submission.proof.is_some() || submission.possession.is_some();
         if is_asked { self.keys.nonce(self.shard, self.now_ms) } else { Vec::new() }
     }
 
-    /// An unlink that the cluster itself brings was held ([`crate::suspension`]): its nonce was good where it was taken, and the key
-    /// that made it may be in no node of this region.
+    /// An Unlink forwarded from a suspension ([`crate::account::suspension`]) is exempt: the suspending shard checked
+    /// its nonce, under a key that this region may not have.
     fn fresh(&self, submission: &Submission, proof: &DeviceProof) -> Result<(), Rejection> {
         let Envelope { proven, command, .. } = &submission.envelope;
         let was_held = *proven == Proven::Cluster && matches!(command, Command::Unlink { .. });
@@ -48,10 +47,10 @@ impl Gate<'_> {
     }
 }
 
-/// `Ok(Ok(envelope))`: propose this; its `proven` is what was verified. `Ok(Err(committed))`: answer this instead;
-/// `log_index` 0 marks a rejection made here, any other a kept reply.
+/// Returns `Ok(Ok(envelope))` to propose, with the verified principal, or `Ok(Err(result))` to reply without proposing.
+/// In the latter, `log_index` is 0 for a rejection and nonzero for a stored reply.
 ///
-/// [`examine`] and [`Pending::decide`] in one, for who has no other signatures to verify at the same time.
+/// Combines [`examine`] and [`PendingAdmission::decide`], for callers that do not batch signatures across submissions.
 pub fn admit(
     view: &dyn View,
     gate: &Gate<'_>,
@@ -66,25 +65,24 @@ pub fn admit(
     })
 }
 
-/// A submission that is good if its signatures are. Needs the state no longer, so that nothing waits while they are verified.
+/// A submission that only awaits signature verification. It does not borrow the state, so verification blocks nothing.
 pub struct Pending {
     envelope: Envelope,
     signatures: Vec<Signed>,
-    /// What a signature that does not hold is answered with, one for each.
+    /// The rejection for each signature, should it be invalid.
     refusals: Vec<Rejection>,
-    /// What follows if all of them hold.
+    /// The result if all signatures are valid.
     then: Result<Proven, Rejection>,
-    /// Goes with a refusal.
+    /// Template for a rejection.
     answer: Committed,
 }
 
 impl Pending {
-    /// To be verified.
     pub fn signatures(&self) -> &[Signed] {
         &self.signatures
     }
 
-    /// The result of [`admit`], once it is known which of [`Self::signatures`] hold.
+    /// Completes admission, given the validity of each of [`Self::signatures`].
     pub fn decide(self, hold: &[bool]) -> Result<Envelope, Box<Committed>> {
         let broken = (0..self.signatures.len()).find(|at| hold.get(*at) != Some(&true));
         let proven = match broken.and_then(|at| self.refusals.get(at)) {
@@ -98,12 +96,12 @@ impl Pending {
     }
 }
 
-/// Everything that [`admit`] does but for verifying signatures.
+/// Runs every check of [`admit`] except signature verification.
 ///
-/// The caller's `proven` is a claim: for commands of an account and for Approve and Deny its key is ignored and taken
-/// from the state; for Scan and ScanCode it is the key that the frontend read at the account's home. Whether a ScanCode has
-/// the right code, and from which key an Open's ticket follows, is found out here, and what the caller claims of it is
-/// ignored. An operator is believed, for it was the frontend that saw its certificate, and so is whoever showed a token.
+/// The submitted `principal` is only a claim. For account commands, Approve and Deny, the key is taken from the state.
+/// For Scan and ScanCode, it is the key that the frontend read in the account's home region. The code check of a
+/// ScanCode and the ticket key of an Open are computed here, overriding the submitted values. Operator and token
+/// principals are trusted, because the frontend verified the certificate or token.
 pub fn examine(
     view: &dyn View,
     gate: &Gate<'_>,
@@ -142,7 +140,7 @@ pub fn examine(
     }))
 }
 
-/// Signatures in the order in which they count: what comes behind one is only said if it holds.
+/// Signatures in order of precedence: a later rejection is revealed only if all earlier signatures are valid.
 #[derive(Default)]
 struct Checks {
     signatures: Vec<Signed>,
@@ -156,8 +154,8 @@ impl Checks {
     }
 }
 
-/// The submission with what only a leader can say: the key that an Open's ticket follows from, and the verdict on the code that
-/// a ScanCode brings. `None` for any other command, and for a ScanCode without a code, which is refused by what follows.
+/// Fills in the fields that only a leader can compute: the ticket key of an Open and the code check of a ScanCode.
+/// `None` for other commands, and for a ScanCode without a code, which is rejected later.
 fn completed(
     view: &dyn View,
     gate: &Gate<'_>,
@@ -174,7 +172,7 @@ fn completed(
         Command::ScanCode { ticket: id, scan, .. } => {
             let Some(typed) = submission.reference.as_deref().and_then(Code::from_letters) else { return Ok(Ok(None)) };
             let ticket = ticket(view, id)?;
-            // Without the key nobody can tell whether this is the code, nor whether it is the one that was typed before.
+            // Without the key, the code can be neither checked nor recognized as a retry.
             let Some(key) = ticket.as_ref().and_then(|ticket| gate.keys.of(ticket)) else {
                 return Ok(Err(Rejection::TicketNotFound));
             };
@@ -187,7 +185,7 @@ fn completed(
     Ok(Ok(Some(Submission { envelope, ..submission.clone() })))
 }
 
-/// Who the author of the command is, if all that went into `checks` holds.
+/// The command's principal, provided that every signature added to `checks` is valid.
 fn proven(
     view: &dyn View,
     gate: &Gate<'_>,
@@ -197,7 +195,7 @@ fn proven(
     let Envelope { command, proven, .. } = &submission.envelope;
     let act = Act::of(command);
     if act == Act::Bookkeeping {
-        // From the cluster's nodes only.
+        // Only cluster nodes may submit these.
         let is_cluster = *proven == Proven::Cluster;
         return Ok(if is_cluster { Ok(Proven::Cluster) } else { Err(Rejection::CallerNotAllowed) });
     }
@@ -234,8 +232,7 @@ fn proven(
         .and_then(|()| proven_by(command, proof, key)))
 }
 
-/// The proof, then the approval if there is one, then the nonce: who holds the key is told first whether its nonce is old,
-/// and nobody else is told anything of it.
+/// Checks the proof, then any approval, then the nonce. Only the key's holder learns that a nonce is stale.
 fn signed_by(
     gate: &Gate<'_>,
     submission: &Submission,
@@ -255,7 +252,7 @@ fn signed_by(
     gate.fresh(submission, proof)
 }
 
-/// A command that brings in a new device key needs a second proof, by that key, over the same arguments.
+/// A command that introduces a device key needs a second proof, by that key, over the same arguments.
 fn possesses(
     gate: &Gate<'_>,
     submission: &Submission,
@@ -275,7 +272,7 @@ fn possesses(
     signed_by(gate, submission, asked, (proof, key), checks)
 }
 
-/// What a verified proof makes of the command's author.
+/// The principal that a verified proof establishes.
 fn proven_by(command: &Command, proof: &DeviceProof, key: DeviceKey) -> Result<Proven, Rejection> {
     match command {
         Command::Open { .. } | Command::Register { .. } | Command::Cancel { .. } => Ok(Proven::Key(key)),
@@ -295,7 +292,7 @@ fn key_for(
     let proof_account = submission.proof.as_ref().and_then(|p| p.account.as_ref());
     Ok(match &submission.envelope.command {
         Command::Open { device_key, .. } | Command::Register { device_key, .. } => Ok(*device_key),
-        // What is written down is what was verified.
+        // The stored unlink must be the proof that is verified.
         Command::Suspend { account, key, unlink, .. } if submission.proof == Some(unlink.proof(account)) => Ok(*key),
         Command::Suspend { .. } => Err(Rejection::ProofInvalid),
         Command::ScanCode { ticket, scan, .. } if !is_for(view, ticket, &scan.account)? => {
@@ -311,7 +308,7 @@ fn key_for(
             let key = gate.keys.of(&ticket);
             let shown = key.is_some_and(|key| key.accepts(id, reference, window(&ticket, gate.now_ms).0));
             if !shown {
-                // A ref that has left the screen, or was never on one.
+                // The ref has expired or was never valid.
                 Err(if gate.now_ms >= ticket.deadline_ms {
                     Rejection::TicketExpired
                 } else {
@@ -354,7 +351,7 @@ fn key_for(
                 (Some(Record::Account(found)), Some(session)) => {
                     match found.sessions.iter().find(|s| s.id == session) {
                         Some(actor) => Ok(actor.device_key),
-                        // An ended session may learn of its own end, if it proves that it was that session.
+                        // An ended session may still authenticate, to learn why it ended.
                         None => match view.get(&Key::Tombstone(account.clone(), session))? {
                             Some(Record::Tombstone(tombstone)) => Ok(tombstone.session.device_key),
                             _ => Err(Rejection::ProofInvalid),
@@ -369,7 +366,7 @@ fn key_for(
     })
 }
 
-/// True if it is a CODE ticket of this account.
+/// Whether this is a CODE ticket of the account.
 fn is_for(view: &dyn View, id: &TicketId, scanning: &AccountId) -> Result<bool, ReadError> {
     let of_account = |t: Ticket| matches!(t.method, Method::Code { account, .. } if account == *scanning);
     Ok(ticket(view, id)?.is_some_and(of_account))

@@ -1,4 +1,5 @@
-//! `apply`: the one place where a shard's state changes. Pure: equal (state, entry) give equal results (I14).
+//! `apply`, the only place where a shard's state changes. Deterministic: equal state and entry give equal results
+//! (I14).
 
 mod account;
 mod code;
@@ -33,11 +34,11 @@ use crate::suspension::Notice;
 /// Result of one command: a reply, unless the state could not be read.
 type Step = Result<Reply, ReadError>;
 
-/// Applies one entry. `region` is the shard's home region (any value for the directory).
+/// Applies one entry. `region` is the shard's home region (any value for a directory shard).
 ///
 /// # Panics
-/// If the entry would break an invariant of the session set ([`crate::invariants`]): that replica must stop rather than
-/// go on with a set that nobody asked for.
+/// If the entry would violate an invariant ([`crate::state_machine::invariants`]). The replica must stop rather than
+/// continue with a corrupt session set.
 pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex) -> Result<Applied, ReadError> {
     let shard = Shard::of(view)?;
     let elapsed_ms = entry.elapsed_ms.min(limits::SHARD_TIME_STEP_MS_MAX);
@@ -84,7 +85,7 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
     })
 }
 
-/// The Link that an APPROVED ticket asks for; the same envelope whoever builds it. `None` in any other state.
+/// Builds the Link command for an APPROVED ticket; `None` in any other state. Every caller gets the same envelope.
 pub fn link_of(ticket: &Ticket) -> Option<Envelope> {
     let TicketState::Approved { approval, scan, .. } = &ticket.state else { return None };
     Some(Envelope {
@@ -101,17 +102,17 @@ pub fn link_of(ticket: &Ticket) -> Option<Envelope> {
     })
 }
 
-/// The state as the entry sees it: what was there, under what it has written so far.
+/// The transaction of one entry: its writes so far, layered over the view.
 struct Tx<'a> {
     view: &'a dyn View,
     writes: BTreeMap<Key, Option<Record>>,
-    /// Removals that this entry puts down, by when they are due.
+    /// Removals scheduled by this entry, by due time.
     removals: BTreeMap<u64, Vec<Timer>>,
     /// Sessions that this entry has ended so far.
     revoked: Vec<Stub>,
-    /// Places in the status lists of sessions that have ended elsewhere.
+    /// Status-list indexes of sessions that ended after migrating away.
     places: Vec<u64>,
-    /// Suspensions of which gateways are told.
+    /// Suspension notices for gateways.
     notices: Vec<Notice>,
     touched: Vec<Aggregate>,
     effects: bool,
@@ -174,7 +175,7 @@ impl Tx<'_> {
         self.effects = true;
     }
 
-    /// Runs the command unless its request id was answered before; keeps the answer.
+    /// Runs the command and stores its reply, unless a reply is already stored under its request id.
     fn once(&mut self, envelope: &Envelope) -> Result<(Reply, u64), ReadError> {
         if !self.shard.changes(|| envelope.command.slot()) {
             return Ok((Err(Rejection::WrongShard), self.log_index));
@@ -197,7 +198,7 @@ impl Tx<'_> {
             return Ok((reply, self.log_index));
         }
         let kept = match &reply {
-            // A ticket answers for itself; copying it (and its envelope) into every kept reply would say nothing more.
+            // Do not copy the ticket and its envelope into the stored reply; a retry reads the ticket itself.
             Ok(Outcome::Ticket(_)) => Ok(Outcome::Done),
             other => other.clone(),
         };
@@ -267,10 +268,10 @@ impl Tx<'_> {
         }
     }
 
-    /// Removes what has outlived its keeping. Deadlines of tickets are not fired here: they are proposed by name.
+    /// Removes expired records. Ticket deadlines are not handled here: the leader proposes Expire for them.
     fn tick(&mut self) -> Step {
-        // A timer that this entry has deleted is still in the view. Firing it again would remove what was written since
-        // under the same key, the fresh reply to a request whose old one has just gone, say.
+        // The view still contains timers that this entry deleted. Firing one again could remove a record written since
+        // under the same key, such as a new reply to a request whose old reply just expired.
         let due = state::due(self.view, self.now(), limits::TICK_REMOVALS_MAX, |due_ms, timer| {
             timer.is_removal() && !self.writes.contains_key(&Key::Timer(due_ms, timer.clone()))
         })?;
@@ -320,7 +321,7 @@ impl Tx<'_> {
     }
 }
 
-/// Where the reply to `envelope` is kept, and the timer that removes it.
+/// The key under which the reply to `envelope` is stored, and the timer that removes it.
 pub(crate) fn reply_key(envelope: &Envelope) -> Option<(Key, Timer)> {
     let request = envelope.request;
     match envelope.command.aggregate()? {
@@ -334,7 +335,7 @@ pub(crate) fn reply_key(envelope: &Envelope) -> Option<(Key, Timer)> {
     }
 }
 
-/// The answer to a repeated request: the kept one, with the ticket as it is now where the ticket is the answer.
+/// The reply to a retry: the stored one, or the ticket's current state for commands that return a ticket.
 pub(crate) fn repeat(
     kept: &KeptReply,
     command_hash: &Digest,
@@ -359,12 +360,12 @@ pub(crate) fn repeat(
     Ok((kept.reply.clone(), kept.log_index))
 }
 
-/// SHA-256 over what the caller asked for; what frontends, gateways and leaders add (a fresh read, a version, a location, a key)
-/// does not count, so that an honest retry through another one is the same request.
+/// Hashes what the caller requested. Fields added by frontends, gateways and leaders (a fresh read, a version, a
+/// location, a key) are excluded, so that a retry through another node counts as the same request.
 pub(crate) fn fingerprint(command: &Command) -> Digest {
     let c = |name: &str| Canonical::new("kindred/command/v1").bytes(name.as_bytes());
     match command {
-        // Its home is where the claim stands, and may have moved before the request is repeated.
+        // The home region is excluded: it comes from the claim and may change before a retry.
         Command::Register { account, claim, device_key, device, .. } => c("register")
             .bytes(arguments::register(account, device_key, device).as_bytes())
             .bytes(claim.as_bytes())
@@ -391,7 +392,7 @@ pub(crate) fn fingerprint(command: &Command) -> Digest {
             .bytes(scan.approver.as_bytes())
             .bytes(tried.as_bytes())
             .digest(),
-        // The envelope's bytes must match the hash in the approval, else the answer is ApprovalInvalid whatever they are.
+        // The approval's hash covers the envelope; a mismatch is rejected as ApprovalInvalid.
         Command::Approve { ticket, approval, number, .. } => {
             c("approve").bytes(ticket.as_bytes()).bytes(arguments::approve_with(approval, *number).as_bytes()).digest()
         }
@@ -424,7 +425,7 @@ pub(crate) fn fingerprint(command: &Command) -> Digest {
             .bytes(gateway.as_bytes())
             .u64(*continues)
             .digest(),
-        // Not kept by request id: idempotent by their own nature.
+        // Inherently idempotent; no reply is stored.
         Command::Claim { .. }
         | Command::ConfirmClaim { .. }
         | Command::MarkDeleted { .. }

@@ -1,12 +1,12 @@
-//! What a device proof covers besides its own fields: the method, and the hash of the arguments.
+//! The method name and argument hash that a device proof covers.
 //!
 //! ```text
-//!   phone / companion:  arguments ─► hash ─► proof_bytes ─► signature
-//!   leader:             command   ─► hash ─► proof_bytes ─► verify          (of_command)
+//!   device:  arguments ─► hash ─► proof_bytes ─► signature
+//!   leader:  command   ─► hash ─► proof_bytes ─► verify      (of_command)
 //! ```
 //!
-//! Both sides start from the same functions, so a frontend cannot change an argument without breaking the proof. The
-//! encodings are written down, with a test vector each, in docs/encoding.md; once shipped they never change.
+//! Both sides use these functions, so a frontend cannot alter an argument without breaking the proof. The encodings are
+//! frozen; `docs/reference/encoding.md` specifies each, with a test vector.
 
 use crate::canonical::Canonical;
 use crate::code::{Code, MatchNumber};
@@ -15,46 +15,30 @@ use crate::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
 use crate::model::{Approval, ApprovalKind, Device, Method, Requester};
 use crate::reconcile::{Believed, Set};
 
-/// Tag of the bytes that are hashed here.
+/// Domain tag of argument hashes.
 pub const TAG_ARGUMENTS: &str = "kindred/arguments/v1";
 
-/// Registers an account.
 pub const METHOD_REGISTER: &str = "kindred.account.v1.Account/Register";
-/// Sets the companion limit.
 pub const METHOD_SET_LIMIT: &str = "kindred.account.v1.Account/SetLimit";
-/// Opens a ticket.
 pub const METHOD_OPEN: &str = "kindred.pairing.v1.Pairing/OpenTicket";
-/// Watches a ticket; its signature opens the envelope.
+/// A signed watch also receives the envelope.
 pub const METHOD_WATCH: &str = "kindred.pairing.v1.Pairing/WatchTicket";
-/// Scans a ticket.
 pub const METHOD_SCAN: &str = "kindred.pairing.v1.Pairing/ScanTicket";
-/// Approves a ticket.
 pub const METHOD_APPROVE: &str = "kindred.pairing.v1.Pairing/ApproveTicket";
-/// Denies a ticket.
 pub const METHOD_DENY: &str = "kindred.pairing.v1.Pairing/DenyTicket";
-/// Cancels a ticket.
 pub const METHOD_CANCEL: &str = "kindred.pairing.v1.Pairing/CancelTicket";
-/// Ends one session.
 pub const METHOD_UNLINK: &str = "kindred.session.v1.Session/Unlink";
-/// Compares a view; a read.
 pub const METHOD_RECONCILE: &str = "kindred.session.v1.Session/Reconcile";
-/// Renews a token; a read.
 pub const METHOD_RENEW: &str = "kindred.session.v1.Session/RenewToken";
-/// Ends all other sessions.
 pub const METHOD_UNLINK_OTHERS: &str = "kindred.session.v1.Session/UnlinkOthers";
 
-/// Puts another phone in the primary's place.
 pub const METHOD_REPLACE_PRIMARY: &str = "kindred.account.v1.Account/ReplacePrimary";
-/// Deletes the account.
 pub const METHOD_DELETE: &str = "kindred.account.v1.Account/Delete";
-/// Pins a companion or lets it go.
 pub const METHOD_PIN: &str = "kindred.session.v1.Session/Pin";
-/// Gives the caller's session another device key.
 pub const METHOD_ROTATE: &str = "kindred.session.v1.Session/RotateDeviceKey";
 
-/// Method and argument hash of the proof that must stand behind `command`; `None` for what no device asks for: the
-/// cluster's own commands, and those of operators. `reference` is the ref that came with a Scan, or the letters that came
-/// with a ScanCode; without them neither has arguments to check.
+/// The method and argument hash that a proof for `command` must cover; `None` for cluster and operator commands. Scan
+/// and ScanCode also need `reference`, the ref or the typed letters, and return `None` without it.
 pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'static str, Digest)> {
     Some(match command {
         Command::Register { account, device_key, device, .. } => {
@@ -110,8 +94,8 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
     })
 }
 
-/// Register: account, device key, platform, app version, display name. The home is not covered: where an account lives
-/// is the operator's affair.
+/// Register: account, device key, platform, app version, display name. The home region is not covered, because the
+/// operator chooses it.
 pub fn register(account: &AccountId, device_key: &DeviceKey, device: &Device) -> Digest {
     with_device(Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(device_key.as_bytes()), device).digest()
 }
@@ -126,7 +110,7 @@ pub fn open(device_key: &DeviceKey, requester: &Requester) -> Digest {
     opening(device_key, requester).digest()
 }
 
-/// OpenTicket for a code: the same, then `code`, account.
+/// OpenTicket for a code: as [`open`], then `code`, account.
 pub fn open_code(device_key: &DeviceKey, requester: &Requester, account: &AccountId) -> Digest {
     opening(device_key, requester).bytes(b"code").bytes(account.as_bytes()).digest()
 }
@@ -136,23 +120,23 @@ fn opening(device_key: &DeviceKey, requester: &Requester) -> Canonical {
         .bytes(requester.location.as_bytes())
 }
 
-/// ScanTicket: the ref as it was in the QR.
+/// ScanTicket: the ref from the QR code.
 pub fn scan(reference: &[u8]) -> Digest {
     Canonical::new(TAG_ARGUMENTS).bytes(reference).digest()
 }
 
-/// ScanTicket by a code: no ref, then the eight letters as [`Code::letters`] has them.
+/// ScanTicket by code: an empty ref, then [`Code::letters`].
 pub fn scan_code(code: &Code) -> Digest {
     Canonical::new(TAG_ARGUMENTS).option(None).bytes(code.letters()).digest()
 }
 
-/// ApproveTicket: ticket id, operation, account, auth_epoch, hash of the companion's key, victim or absent, approver,
-/// hash of the envelope, lifetime, and the approval's signature. The envelope itself is covered by its hash.
+/// ApproveTicket: ticket id, operation, account, auth_epoch, hash of the companion's key, replaced session (optional),
+/// approver, hash of the envelope, lifetime, the approval's signature.
 pub fn approve(approval: &Approval) -> Digest {
     approve_with(approval, None)
 }
 
-/// ApproveTicket: the same, and behind it the number that the owner has confirmed, if there is one, as four digits.
+/// ApproveTicket: as [`approve`], then the confirmed match number, if any, as four digits.
 pub fn approve_with(approval: &Approval, number: Option<MatchNumber>) -> Digest {
     let bytes = approving(approval);
     match number {
@@ -199,7 +183,7 @@ pub fn unlink(account: &AccountId, session: &SessionId) -> Digest {
     Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(session.as_bytes()).digest()
 }
 
-/// UnlinkOthers: account, session to keep. The set_version that the frontend reads is not the device's statement.
+/// UnlinkOthers: account, session to keep. `set_version` is not covered, because the frontend supplies it.
 pub fn unlink_others(account: &AccountId, keep: &SessionId) -> Digest {
     Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(keep.as_bytes()).digest()
 }
@@ -224,7 +208,7 @@ pub fn renew(account: &AccountId, session: &SessionId, audience: &str) -> Digest
 }
 
 /// ReplacePrimary: account, new device key, platform, app version, display name, keep_companions (0 or 1). Both proofs
-/// cover the same.
+/// cover this hash.
 pub fn replace_primary(account: &AccountId, device_key: &DeviceKey, device: &Device, keep_companions: bool) -> Digest {
     with_device(Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(device_key.as_bytes()), device)
         .u64(u64::from(keep_companions))
@@ -242,13 +226,13 @@ pub fn pin(account: &AccountId, session: &SessionId, pinned: bool) -> Digest {
     bytes.u64(u64::from(pinned)).digest()
 }
 
-/// RotateDeviceKey: account, session, new device key. Both proofs cover the same.
+/// RotateDeviceKey: account, session, new device key. Both proofs cover this hash.
 pub fn rotate(account: &AccountId, session: &SessionId, device_key: &DeviceKey) -> Digest {
     let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(session.as_bytes());
     bytes.bytes(device_key.as_bytes()).digest()
 }
 
-// The method in the proof tells these three apart.
+// Shared by Deny, Cancel and Watch; the method in the proof distinguishes them.
 fn of_ticket(ticket: &TicketId) -> Digest {
     Canonical::new(TAG_ARGUMENTS).bytes(ticket.as_bytes()).digest()
 }

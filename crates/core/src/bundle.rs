@@ -1,8 +1,8 @@
-//! A whole account on its way into a cluster that does not have it: what export reads and Install takes in.
+//! Export and import of whole accounts between clusters.
 //!
-//! The minimum that keeps every promise (docs/decisions/0020): the account with its live sessions, every tombstone or stub, by which
-//! device keys the latter are found, and what became of tickets that were linked. Changes are not in it: a watch that asks for them
-//! gets a snapshot. Answers to request ids and refused tickets are not, since Install voids every proof and approval given before.
+//! A bundle holds the minimum that preserves the invariants: the account with its live sessions, all tombstones and
+//! stubs, the key index of the stubs, and link receipts. It omits membership changes (a watch gets a snapshot instead),
+//! and stored replies and refused tickets (Install voids all earlier proofs and approvals).
 
 use std::collections::BTreeSet;
 
@@ -19,23 +19,22 @@ use crate::limits::{
 use crate::model::{Account, Receipt, Role, Session, Stub, TicketOutcome, Tombstone};
 use crate::state::{Key, ReadError, Record, View};
 
-/// An account as it was at one point of its log.
+/// A snapshot of one account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bundle {
-    /// The account with its live sessions.
     pub account: Account,
-    /// One per ended session that has one, in order of seq.
+    /// Ordered by seq.
     pub tombstones: Vec<Tombstone>,
-    /// One per session that ended longer ago, in order of seq.
+    /// Ordered by seq.
     pub stubs: Vec<Stub>,
-    /// The marks of device keys ([`crate::state::key_mark`]) whose latest session is among the stubs, in order; of tombstones they
-    /// follow from the key.
+    /// Sorted key index entries ([`crate::state_machine::state::key_hash`]) that point to stubs. Those that point to
+    /// tombstones can be derived.
     pub key_marks: Vec<(Digest, SessionId)>,
-    /// Receipts of linked tickets that are still remembered, in order of ticket id.
+    /// Retained receipts of linked tickets, ordered by ticket id.
     pub linked: Vec<(TicketId, Receipt)>,
-    /// Shard time at that point: what all shard times in it count against.
+    /// The shard time that the bundle's timestamps are relative to.
     pub time_ms: u64,
-    /// The shard's idle clock at that point ([`crate::presence`]).
+    /// The idle clock ([`crate::account::activity`]) at the same instant.
     pub idle_ms: u64,
 }
 
@@ -46,12 +45,11 @@ pub struct Page {
     pub bundles: Vec<Bundle>,
     /// Accounts that are too large for a bundle.
     pub too_large: Vec<AccountId>,
-    /// The last account that was looked at; none if there is nothing behind what was asked for.
+    /// Cursor for the next page; `None` if no accounts remain.
     pub last: Option<AccountId>,
 }
 
-/// The accounts behind `after`, each as it is now. At most [`EXPORT_ACCOUNTS_MAX`] of them, and not more than fit into
-/// [`BUNDLE_BYTES_MAX`], but one at least.
+/// Exports the accounts after `after`: at most [`EXPORT_ACCOUNTS_MAX`] and [`BUNDLE_BYTES_MAX`], but at least one.
 pub(crate) fn page(view: &dyn View, after: Option<&AccountId>, now_ms: u64) -> Result<Page, ReadError> {
     let (mut page, mut bytes) = (Page::default(), 0);
     let idle_ms = match view.get(&Key::Shard)? {
@@ -80,7 +78,7 @@ fn read(view: &dyn View, account: Account, (time_ms, idle_ms): (u64, u64)) -> Re
     let mut tombstones = view.tombstones(&account.id, BUNDLE_RECORDS_MAX + 1)?;
     let mut stubs = view.stubs(&account.id, BUNDLE_RECORDS_MAX + 1)?;
     let outcomes = view.outcomes(&account.id, BUNDLE_RECORDS_MAX + 1)?;
-    // One for each session that has ended, at most.
+    // At most one per ended session.
     let key_marks_max = if stubs.is_empty() { 0 } else { 2 * BUNDLE_RECORDS_MAX };
     let mut key_marks = view.key_marks(&account.id, key_marks_max)?;
     if tombstones.len().max(stubs.len()).max(outcomes.len()) > BUNDLE_RECORDS_MAX {
@@ -94,14 +92,14 @@ fn read(view: &dyn View, account: Account, (time_ms, idle_ms): (u64, u64)) -> Re
         TicketOutcome::Linked(receipt) => Some((ticket, receipt)),
         _ => None,
     });
-    // What happened to it here is of no use elsewhere: it names commands and places of this cluster's logs.
+    // The audit trail refers to this cluster's commands and log positions, so it is not exported.
     let account = Account { past: Vec::new(), ..account };
     let bundle = Bundle { account, tombstones, stubs, key_marks, linked: linked.collect(), time_ms, idle_ms };
     Ok((bundle.weight() <= BUNDLE_BYTES_MAX).then_some(bundle))
 }
 
 impl Bundle {
-    /// The claim of an import of this bundle under this request id: the same for every attempt, and for nothing else.
+    /// Derives the directory claim of an import. Retries with the same request id and bundle get the same claim.
     pub fn claim(&self, request: &RequestId, home: RegionIndex) -> ClaimId {
         let digest = Canonical::new("kindred/import/v1")
             .bytes(request.as_bytes())
@@ -115,7 +113,7 @@ impl Bundle {
         ClaimId(claim)
     }
 
-    /// An upper estimate of its encoded size, in bytes.
+    /// Upper bound on the encoded size, in bytes.
     pub fn weight(&self) -> usize {
         const PLAIN: usize = 512;
         let session = |s: &Session| PLAIN + s.device.platform.len() + s.device.display_name.len();
@@ -127,10 +125,10 @@ impl Bundle {
             + self.linked.iter().map(|(_, r)| receipt(r)).sum::<usize>()
     }
 
-    /// Whether it can be installed; else the name of what is wrong with it. What a cluster exports always can.
+    /// Validates the bundle for import, returning the name of the invalid field. An exported bundle always passes.
     ///
-    /// The digest cannot be checked, for the history that it stands for is not here; whoever holds a view of the account
-    /// can, with Reconcile.
+    /// The digest cannot be checked without the change history. A client that has a view of the account can check it
+    /// with Reconcile.
     pub fn check(&self) -> Result<(), &'static str> {
         let most = self.tombstones.len().max(self.stubs.len()).max(self.key_marks.len()).max(self.linked.len());
         if self.weight() > BUNDLE_BYTES_MAX || most > BUNDLE_RECORDS_MAX {
@@ -147,7 +145,7 @@ impl Bundle {
         if !(COMPANION_LIMIT_MIN..=COMPANION_LIMIT_MAX).contains(&account.companion_limit) {
             return Err("companion_limit");
         }
-        // At their end they would run back, and every replica would stop at that entry.
+        // An epoch that overflowed would violate an invariant and stop every replica.
         let epochs = 1..=COUNTER_MAX;
         if !epochs.contains(&account.auth_epoch) || !epochs.contains(&account.home_epoch) {
             return Err("epoch");
@@ -157,7 +155,7 @@ impl Bundle {
             return Err("record_version");
         }
         let primaries = account.sessions.iter().filter(|s| s.role == Role::Primary).count();
-        // No account has ever had more companions than the highest limit that can be set.
+        // The current limit may have been lowered, so check against the highest possible one.
         let companions = u32::try_from(account.sessions.len() - primaries).unwrap_or(u32::MAX);
         if primaries > 1 || companions > COMPANION_LIMIT_MAX || check_account(account).is_err() {
             return Err("sessions");
@@ -168,7 +166,7 @@ impl Bundle {
         Ok(())
     }
 
-    /// Every number that was given out is live or has its tombstone or its stub, and only one of them (I3, I4).
+    /// Every issued `seq` must have exactly one live session, tombstone or stub (I3, I4).
     fn check_ended(&self) -> Result<(), &'static str> {
         let account = &self.account;
         let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
@@ -189,12 +187,12 @@ impl Bundle {
             }
         }
         let given = u64::try_from(numbers.len()).unwrap_or(u64::MAX);
-        // Above the incarnations that there can be, the next recovery would bring a number to its end.
+        // A larger value could overflow in the next recovery.
         let is_bounded = account.next_session_seq <= COUNTER_MAX;
         if given == 0 || !is_bounded || !are_all(&numbers, account.next_session_seq) {
             return Err("next_session_seq");
         }
-        // A change brings one session at most, and ends one at least if it brings none (I5).
+        // Each change adds at most one session, and ends at least one if it adds none (I5).
         let ended = u64::try_from(self.tombstones.len() + self.stubs.len()).unwrap_or(u64::MAX);
         let changes = account.set_version % INCARNATION_NUMBERS;
         if changes < given || changes > given + ended || account.set_version > COUNTER_MAX {
@@ -227,7 +225,7 @@ impl Bundle {
         if all { Ok(()) } else { Err("time_ms") }
     }
 
-    /// A receipt is for a session that came by that ticket; of a stub nobody knows any more by which.
+    /// Each receipt must match a session linked by that ticket. A stub has no ticket id, so any ticket matches it.
     fn check_linked(&self) -> Result<(), &'static str> {
         let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
         let came: BTreeSet<_> = self.account.sessions.iter().chain(ended).map(|s| (s.ticket, s.id, s.seq)).collect();
@@ -241,7 +239,7 @@ impl Bundle {
         if in_order && self.linked.iter().all(is_lawful) { Ok(()) } else { Err("linked") }
     }
 
-    /// The same as seen by a clock that shows `now_ms`: ages and what is left of quarantines stay what they are.
+    /// Converts timestamps to a clock that reads `now_ms`, preserving ages and remaining quarantine.
     pub(crate) fn rebased(mut self, now_ms: u64) -> Self {
         let clocks = Clocks { from_ms: self.time_ms, now_ms, idle: None };
         clocks.account(&mut self.account);

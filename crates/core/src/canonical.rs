@@ -1,4 +1,4 @@
-//! Canonical bytes: what is signed, hashed and MACed, exactly as docs/encoding.md writes it down.
+//! Canonical encoding of everything that is signed, hashed or MACed. Specified in `docs/reference/encoding.md`.
 //!
 //! Domain tag, then the fields in order, each as u32 big-endian length ‖ bytes; integers as 8 bytes big-endian; an
 //! absent field has length 0.
@@ -9,11 +9,11 @@ use sha2::{Digest as _, Sha256};
 use crate::id::{AccountId, ClusterId, Digest, RegionKeyId, RequestId, SessionId, Signature, TicketId};
 use crate::model::{Approval, ApprovalKind};
 
-/// Tag of a proof by a device key.
+/// Domain tag of a device proof.
 pub const TAG_PROOF: &str = "kindred/proof/v1";
-/// Tag of an approval.
+/// Domain tag of an approval.
 pub const TAG_APPROVAL: &str = "kindred/approval/v1";
-/// Tag of the change chain.
+/// Domain tag of the session set's digest chain.
 pub const TAG_CHANGE: &str = "kindred/change/v1";
 
 /// Builds canonical bytes field by field.
@@ -21,12 +21,12 @@ pub const TAG_CHANGE: &str = "kindred/change/v1";
 pub struct Canonical(Vec<u8>);
 
 impl Canonical {
-    /// Starts with the domain tag, itself a field.
+    /// Starts an encoding with the domain tag as its first field.
     pub fn new(tag: &str) -> Self {
         Self(Vec::with_capacity(256)).bytes(tag.as_bytes())
     }
 
-    /// Appends a byte field. Fields over 4 GiB do not occur: every input is bounded far below.
+    /// Appends a byte field. Input limits keep every field far below 4 GiB.
     #[must_use]
     pub fn bytes(mut self, field: &[u8]) -> Self {
         let len = u32::try_from(field.len()).unwrap_or(u32::MAX);
@@ -35,24 +35,22 @@ impl Canonical {
         self
     }
 
-    /// Appends an integer field.
     #[must_use]
     pub fn u64(self, field: u64) -> Self {
         self.bytes(&field.to_be_bytes())
     }
 
-    /// Appends a field that may be absent.
+    /// Appends an optional field; `None` is encoded as an empty one.
     #[must_use]
     pub fn option(self, field: Option<&[u8]>) -> Self {
         self.bytes(field.unwrap_or(&[]))
     }
 
-    /// The bytes.
     pub fn finish(self) -> Vec<u8> {
         self.0
     }
 
-    /// SHA-256 over the bytes.
+    /// SHA-256 of the encoding.
     pub fn digest(self) -> Digest {
         sha256(&[&self.0])
     }
@@ -69,32 +67,31 @@ pub fn sha256(parts: &[&[u8]]) -> Digest {
 
 /// HMAC-SHA-256 under `key` over the concatenation of `parts`.
 pub fn hmac(key: &[u8; 32], parts: &[&[u8]]) -> Digest {
-    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(key) else { unreachable!("HMAC takes keys of every length") };
+    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(key) else { unreachable!("HMAC accepts keys of any length") };
     for part in parts {
         mac.update(part);
     }
     Digest(mac.finalize().into_bytes().into())
 }
 
-/// Proof by a device key that it asked for exactly this.
+/// A device's signature over one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeviceProof {
-    /// The account; empty for Open, Watch and Cancel.
+    /// `None` for Open, Watch and Cancel.
     pub account: Option<AccountId>,
-    /// The session; none before there is one.
+    /// `None` until the device has a session.
     pub session: Option<SessionId>,
-    /// The request id of the call.
     pub request: RequestId,
-    /// The account's auth_epoch that the device knows; 0 before there is one.
+    /// The `auth_epoch` that the device last saw; 0 before it has an account.
     pub auth_epoch: u64,
-    /// Server nonce ([`crate::nonce`]); empty while the device has none, which brings it one.
+    /// Server nonce ([`crate::crypto::nonce`]). A device that has none sends it empty and gets one in the rejection.
     pub nonce: Vec<u8>,
     /// Over [`proof_bytes`].
     pub signature: Signature,
 }
 
-/// The bytes of a proof: tag, cluster id, method, account, session, request id, auth_epoch, hash of the arguments, nonce.
-/// `method` is the full gRPC name, e.g. `kindred.pairing.v1.Pairing/OpenTicket`.
+/// The signed bytes of a proof: tag, cluster id, method, account, session, request id, `auth_epoch`, argument hash,
+/// nonce. `method` is the full gRPC name, e.g. `kindred.pairing.v1.Pairing/OpenTicket`.
 pub fn proof_bytes(cluster: &ClusterId, method: &str, proof: &DeviceProof, arguments: &Digest) -> Vec<u8> {
     Canonical::new(TAG_PROOF)
         .bytes(cluster.as_bytes())
@@ -108,8 +105,8 @@ pub fn proof_bytes(cluster: &ClusterId, method: &str, proof: &DeviceProof, argum
         .finish()
 }
 
-/// The bytes of an approval: tag, cluster id, operation, account, auth_epoch, ticket id, hash of the companion's device
-/// key, victim or absent, approver's session, hash of the envelope, lifetime in ms.
+/// The signed bytes of an approval: tag, cluster id, operation, account, `auth_epoch`, ticket id, hash of the
+/// companion's device key, replaced session (optional), approver's session, hash of the envelope, lifetime in ms.
 pub fn approval_bytes(cluster: &ClusterId, approval: &Approval) -> Vec<u8> {
     let (operation, victim): (&str, Option<&[u8]>) = match &approval.kind {
         ApprovalKind::Link => ("link", None),
@@ -129,7 +126,7 @@ pub fn approval_bytes(cluster: &ClusterId, approval: &Approval) -> Vec<u8> {
         .finish()
 }
 
-/// A key that tickets and nonces follow from (HMAC-SHA-256). No Debug: it is a secret.
+/// HMAC-SHA-256 key from which refs, codes, watch secrets and nonces are derived. Secret, so it has no `Debug`.
 #[derive(Clone)]
 pub struct TicketKey(pub [u8; 32]);
 
@@ -137,12 +134,12 @@ pub struct TicketKey(pub [u8; 32]);
 pub const REF_LEN: usize = 34;
 
 impl TicketKey {
-    /// Its name, which tells nothing of it.
+    /// Public identifier of the key; reveals nothing about it.
     pub fn id(&self) -> RegionKeyId {
         RegionKeyId(hmac(&self.0, &[b"id"]).0)
     }
 
-    /// The ref that is on screen in `window`.
+    /// The ref (the content of the QR code) for time window `window`.
     pub fn reference(&self, ticket: &TicketId, window: u16) -> Vec<u8> {
         let mac = hmac(&self.0, &[b"ref", ticket.as_bytes(), &window.to_be_bytes()]);
         [ticket.as_bytes(), &window.to_be_bytes(), &mac.0[..16]].concat()
@@ -153,7 +150,7 @@ impl TicketKey {
         hmac(&self.0, &[b"watch", ticket.as_bytes()])
     }
 
-    /// True if `reference` is this ticket's ref of `window` or of the one before; constant time in the MAC.
+    /// Whether `reference` is the ticket's ref for `window` or the previous window. Compares in constant time.
     pub fn accepts(&self, ticket: &TicketId, reference: &[u8], window: u16) -> bool {
         use subtle::ConstantTimeEq as _;
         let now = self.reference(ticket, window);

@@ -1,26 +1,27 @@
-//! Shard times of one shard as the clock of another shows them: an account that comes from elsewhere is as old there as it was here.
+//! Converts timestamps from one shard's time to another's, so that migrated records keep their age.
 
 use crate::command::{Outcome, Reply};
 use crate::model::{Account, Rejection, Session, Ticket, TicketState, Tombstone};
 use crate::state::Record;
 
-/// Two clocks at one moment. What would lie before the beginning of the second becomes its beginning: younger, never older.
+/// The readings of two shards' clocks at one instant. A timestamp that would precede the destination's time 0 is
+/// clamped to 0, so a record can become younger but never older.
 pub(crate) struct Clocks {
-    /// What the clock shows that the times are by.
+    /// Source shard time.
     pub(crate) from_ms: u64,
-    /// What the other one shows.
+    /// Destination shard time.
     pub(crate) now_ms: u64,
-    /// The same of the idle clocks ([`crate::presence`]); none where everybody counts as seen just now.
+    /// Source and destination idle clocks ([`crate::account::activity`]); `None` if the caller resets activity.
     pub(crate) idle: Option<(u64, u64)>,
 }
 
 impl Clocks {
-    /// A moment that has been: its age stays.
+    /// Converts a past timestamp, preserving its age.
     pub(crate) fn past(&self, at_ms: u64) -> u64 {
         aged(at_ms, (self.from_ms, self.now_ms))
     }
 
-    /// A moment that may be to come: what is left until then stays.
+    /// Converts a deadline, preserving the time that remains.
     pub(crate) fn until(&self, until_ms: u64) -> u64 {
         match until_ms.checked_sub(self.from_ms) {
             Some(left_ms) => self.now_ms.saturating_add(left_ms),

@@ -1,8 +1,9 @@
-//! What people type and compare: the code of a CODE ticket, and the number that both screens show before an approval. And
-//! what an account's home knows of its codes.
+//! Pairing by typed code: the code of a CODE ticket, the number that both screens show before approval, and the
+//! per-account record of codes.
 //!
-//! Neither code nor number is stored. The code follows from the region's ticket key and the ticket's id, the number from what both sides
-//! know. The derivations are in docs/encoding.md, with test vectors; once shipped they never change.
+//! Neither the code nor the number is stored. The code is derived from the region's ticket key and the ticket id, the
+//! number from the device key and the ticket id. Both derivations are frozen; `docs/reference/encoding.md` specifies
+//! them, with test vectors.
 
 use std::fmt;
 
@@ -12,68 +13,69 @@ use crate::canonical::{Canonical, TicketKey, hmac};
 use crate::id::{DeviceKey, Digest, TicketId};
 use crate::model::Requester;
 
-/// Letters of a code: no vowels, so no words; nothing that looks like a digit.
+/// The letters of a code. It has no vowels, so a code cannot spell a word, and no letter that resembles a digit.
 pub const ALPHABET: &[u8; 20] = b"BCDFGHJKLMNPQRSTVWXZ";
-/// Letters in a code.
+/// Number of letters in a code.
 pub const CODE_LEN: usize = 8;
-/// Longest text that is looked at as a typed code: the letters with spaces and dashes to spare.
+/// Longest input that [`Code::parse`] accepts, including spaces and dashes.
 pub const CODE_TEXT_BYTES_MAX: usize = 32;
-/// Tag of the bytes that the number to match is derived from.
+/// Domain tag for deriving a [`MatchNumber`].
 pub const TAG_NUMBER: &str = "kindred/number/v1";
-/// There are so many numbers to match: four digits.
+/// Number of distinct match numbers (four digits).
 pub const NUMBERS: u16 = 10_000;
 
-/// Bytes from here on would favour the first letters of the alphabet, so they are passed over.
+/// Rejection-sampling bound: bytes from this value up would bias the code toward the first letters.
 const UNBIASED: u8 = 240;
 
 const _: () = assert!((UNBIASED as usize).is_multiple_of(ALPHABET.len()) && UNBIASED as usize + ALPHABET.len() > 256);
 
-/// Eight letters. No Debug, no comparison but [`Self::matches`]: while its ticket is open a code is a secret.
+/// An eight-letter pairing code. It is secret while its ticket is open, so it has neither `Debug` nor `PartialEq`;
+/// compare with [`Self::matches`].
 #[derive(Clone)]
 pub struct Code([u8; CODE_LEN]);
 
 impl Code {
-    /// Reads what a person typed: upper or lower case, with spaces and dashes anywhere. `None` for anything that cannot be
-    /// a code: another number of letters, a letter that codes do not have, more than [`CODE_TEXT_BYTES_MAX`] bytes.
+    /// Parses user input, ignoring case, spaces and dashes. Returns `None` for the wrong number of letters, a letter
+    /// outside [`ALPHABET`], or more than [`CODE_TEXT_BYTES_MAX`] bytes.
     pub fn parse(text: &str) -> Option<Self> {
         if text.len() > CODE_TEXT_BYTES_MAX {
             return None;
         }
-        // Phones make other dashes of the one that was typed.
+        // Phone keyboards substitute typographic dashes.
         let is_dash = |c: char| matches!(c, '-' | '\u{2010}'..='\u{2015}');
         let letters: String = text.chars().filter(|c| !is_dash(*c) && !c.is_whitespace()).collect();
         Self::from_letters(letters.to_ascii_uppercase().as_bytes())
     }
 
-    /// Reads exactly [`CODE_LEN`] letters of [`ALPHABET`].
+    /// Parses exactly [`CODE_LEN`] letters of [`ALPHABET`].
     pub fn from_letters(letters: &[u8]) -> Option<Self> {
         let letters: [u8; CODE_LEN] = letters.try_into().ok()?;
         letters.iter().all(|letter| ALPHABET.contains(letter)).then_some(Self(letters))
     }
 
-    /// The letters, as they are signed and compared.
+    /// The normalized letters, as signed and compared.
     pub fn letters(&self) -> &[u8; CODE_LEN] {
         &self.0
     }
 
-    /// For the screen: `XXXX-XXXX`.
+    /// Formats the code for display: `XXXX-XXXX`.
     pub fn shown(&self) -> String {
         let (left, right) = self.0.split_at(CODE_LEN / 2);
         [left, b"-", right].concat().into_iter().map(char::from).collect()
     }
 
-    /// True if they are the same code; in constant time.
+    /// Compares two codes in constant time.
     pub fn matches(&self, typed: &Self) -> bool {
         self.0.ct_eq(&typed.0).into()
     }
 }
 
 impl TicketKey {
-    /// The code of a CODE ticket. Every letter is as likely as any other: bytes that would favour some are passed over.
+    /// Derives the code of a CODE ticket. Rejection sampling makes the letters uniform.
     pub fn code(&self, ticket: &TicketId) -> Code {
         let first = std::iter::once(hmac(&self.0, &[b"code", ticket.as_bytes()]));
         let later = (1..=u8::MAX).map(|block| hmac(&self.0, &[b"code", ticket.as_bytes(), &[block]]));
-        // That the first block does not do happens once in 10^23 tickets.
+        // The first block has too few usable bytes for one ticket in 10^23.
         let letters = first.chain(later).flat_map(|block| block.0).filter(|byte| *byte < UNBIASED);
         let mut code = [ALPHABET[0]; CODE_LEN];
         for (place, byte) in code.iter_mut().zip(letters) {
@@ -82,22 +84,22 @@ impl TicketKey {
         Code(code)
     }
 
-    /// Tells one try from another in the log without telling what was typed: nobody without the key can go through all
-    /// codes to find the one that it stands for.
+    /// Identifies a code attempt in the Raft log without revealing it. The digest is keyed, so it cannot be
+    /// brute-forced from the log.
     pub fn tried(&self, ticket: &TicketId, typed: &Code) -> Digest {
         hmac(&self.0, &[b"tried", ticket.as_bytes(), typed.letters()])
     }
 }
 
-/// The number that both screens show: four digits that follow from the companion's device key and the ticket.
+/// The four-digit number that both screens show, derived from the companion's device key and the ticket.
 ///
-/// It tells two requests apart that are open at the same time. It is no proof against a cluster that lies about the key:
-/// whoever makes keys can try until the four digits fit.
+/// It distinguishes concurrent link requests. It does not protect against a malicious cluster, which could generate
+/// keys until the digits match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MatchNumber(u16);
 
 impl MatchNumber {
-    /// The number of this key and ticket: the first 8 bytes of a SHA-256, modulo [`NUMBERS`].
+    /// Derives the number: the first 8 bytes of a SHA-256 digest, modulo [`NUMBERS`].
     pub fn of(device_key: &DeviceKey, ticket: &TicketId) -> Self {
         let digest = Canonical::new(TAG_NUMBER).bytes(device_key.as_bytes()).bytes(ticket.as_bytes()).digest();
         let mut head = [0; 8];
@@ -105,17 +107,17 @@ impl MatchNumber {
         Self(u16::try_from(u64::from_be_bytes(head) % u64::from(NUMBERS)).unwrap_or_default())
     }
 
-    /// Reads a number below [`NUMBERS`].
+    /// Returns `None` unless `number` is below [`NUMBERS`].
     pub fn new(number: u32) -> Option<Self> {
         u16::try_from(number).ok().filter(|number| *number < NUMBERS).map(Self)
     }
 
-    /// Reads exactly four digits.
+    /// Parses exactly four digits.
     pub fn parse(text: &str) -> Option<Self> {
         (text.len() == 4 && text.bytes().all(|b| b.is_ascii_digit())).then(|| text.parse().ok().map(Self)).flatten()
     }
 
-    /// As a number, below [`NUMBERS`].
+    /// The numeric value, below [`NUMBERS`].
     pub fn number(self) -> u32 {
         self.0.into()
     }
@@ -127,38 +129,39 @@ impl fmt::Display for MatchNumber {
     }
 }
 
-/// The codes of an account, at its home. Goes by itself once nothing in it matters any more.
+/// An account's codes, stored in its home region. The record expires once none of its tickets can still be open.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Codes {
-    /// The latest one; at most one can be typed.
+    /// The latest code. Only this one can be typed.
     pub attached: Option<AttachedCode>,
-    /// Tickets that will not be attached (again), oldest first; at most [`crate::limits::CODES_OVER_MAX`].
+    /// Tickets that must not be attached, oldest first; at most [`crate::limits::CODES_OVER_MAX`].
     pub over: Vec<TicketId>,
-    /// Shard time of the home at which the record goes.
+    /// Shard time at which the record is removed.
     pub until_ms: u64,
 }
 
 /// A CODE ticket that names this account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttachedCode {
-    /// The ticket.
+    /// The ticket that the code belongs to.
     pub ticket: TicketId,
-    /// Who asks, for the account's watches.
+    /// The device requesting the link, reported to the account's watchers.
     pub requester: Requester,
-    /// When it was attached, shard time of the home.
+    /// When it was attached, in the time of the account's shard.
     pub attached_at_ms: u64,
-    /// What a newer one means to it.
+    /// Decides whether a newer code may replace this one.
     pub standing: Standing,
 }
 
-/// Where an attached code stands.
+/// State of an attached code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
-    /// Nobody has typed it; a newer one replaces it.
+    /// Not typed yet. A newer code replaces it.
     Waiting,
-    /// It was typed, and somebody decides; newer ones are not attached.
+    /// Typed and awaiting approval. Newer codes are not attached.
     Held,
-    /// Its ticket takes no codes any more. Still named, so that whoever types it late hears why; a newer one replaces it.
+    /// The ticket accepts no more codes. The entry stays so that a late attempt gets the reason. A newer code replaces
+    /// it.
     Over,
 }
 
@@ -192,11 +195,11 @@ mod tests {
                 counts[place][ALPHABET.iter().position(|l| l == letter).unwrap()] += 1;
             }
         }
-        // 1,000 expected, with a standard deviation of 31. A plain `% 20` gives the first 16 letters 1,016 and the last
-        // four 938 in the mean, which the sums over all places tell apart.
+        // Each count has mean 1,000 and standard deviation 31. A biased `% 20` would average 1,016 for the first 16
+        // letters and 938 for the last four, which the sum over all positions detects.
         assert!(counts.iter().flatten().all(|n| (800..1_200).contains(n)), "{counts:?}");
         let last_four: u32 = counts.iter().flat_map(|of_place| &of_place[16..]).sum();
-        assert!((31_200..32_800).contains(&last_four), "{last_four} of 160,000, not a fifth");
+        assert!((31_200..32_800).contains(&last_four), "expected a fifth of 160,000, got {last_four}");
     }
 
     #[test]

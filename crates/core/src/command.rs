@@ -1,4 +1,4 @@
-//! Commands, entries and what comes of them. `apply` is a pure function of (state, entry).
+//! Inputs and outputs of the state machine: log entries, commands, replies, effects, queries and answers.
 
 use crate::bundle::{Bundle, Page};
 use crate::code::{MatchNumber, Standing};
@@ -18,92 +18,90 @@ use crate::registry::{Registry, RegistryStep};
 use crate::suspension::{SignedUnlink, Suspension};
 use crate::transfer::TransferStep;
 
-/// One log entry: what the proposing leader stamped, and the commands it batched.
+/// One Raft log entry: a batch of commands, plus the time and randomness that the proposing leader supplied.
 ///
-/// Shard time advances by `min(elapsed_ms, SHARD_TIME_STEP_MS_MAX)`. `elapsed_ms` is monotonic time since the same
-/// leader's previous entry and 0 in its first, so time without a leader counts for no deadline (I18).
+/// Shard time advances by `min(elapsed_ms, SHARD_TIME_STEP_MS_MAX)`. A leader's first entry has `elapsed_ms` 0, so time
+/// without a leader counts toward no deadline (I18).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Monotonic milliseconds since the same leader's previous entry; 0 in its first.
+    /// Monotonic time since the same leader's previous entry.
     pub elapsed_ms: u64,
-    /// The leader's wall clock; for people, never for decisions.
+    /// The leader's wall clock. Informational only.
     pub wall_ms: u64,
-    /// Random bytes of the leader; a command's entropy is derived from it and its position.
+    /// Seed from which each command's randomness is derived.
     pub entropy: [u8; 32],
-    /// Sessions get places in the status lists. False in entries from before there were any, which a program that knows none may have
-    /// applied on another replica.
+    /// Whether new sessions get a status-list index. False in entries that predate status lists, which another replica
+    /// may have applied with an older release.
     pub gives_places: bool,
     /// At most [`crate::limits::ENTRY_COMMANDS_MAX`].
     pub commands: Vec<Envelope>,
 }
 
-/// A command with what makes it idempotent and verifiable.
+/// A command with its idempotency key and authenticated principal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
     /// Idempotency key within the command's aggregate.
     pub request: RequestId,
     /// Linking policy in force at the frontend.
     pub policy_version: u64,
-    /// Who proved it, as verified once by the leader before it proposed.
+    /// Verified once, by the leader, before it proposes.
     pub proven: Proven,
-    /// What to do.
     pub command: Command,
 }
 
-/// Who stands behind a command.
+/// The authenticated author of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Proven {
     /// The cluster itself (Tick, AckEffects, Expire, Settle, DecideTicket by expiry, Claim, Link).
     Cluster,
     /// A device key without a session (Open, Register, Cancel).
     Key(DeviceKey),
-    /// A live session of the account, by its device key, under this auth_epoch.
+    /// A live session of the account, authenticated by its device key.
     Session {
-        /// The session.
         session: SessionId,
-        /// Its key.
         key: DeviceKey,
         /// The epoch that the proof covers.
         auth_epoch: u64,
     },
-    /// An operator.
+    /// An operator, by name.
     Operator(String),
-    /// A token of this live session, which the frontend has verified. It ends that very session, or says through which gateway its
-    /// device is connected, and does nothing else (I11).
+    /// The bearer of this session's token, verified by the frontend. It may only end that session or record its gateway
+    /// connection (I11).
     Token(SessionId),
 }
 
 /// Everything that can change a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, clippy::large_enum_variant)] // fields are the dictionary's words; values are short-lived
+#[allow(missing_docs, clippy::large_enum_variant)] // values are short-lived
 pub enum Command {
-    /// Directory: first claim of an account id wins; the same claim again is the same answer.
+    /// Directory shard: reserves an account id. The first claim wins; repeating it returns the same reply.
     Claim { account: AccountId, claim: ClaimId, home: RegionIndex },
-    /// Directory: the account exists at its home.
+    /// Directory shard: records that the account exists in its home region.
     ConfirmClaim { account: AccountId, claim: ClaimId, home_epoch: u64 },
-    /// Makes the account with its primary session.
+    /// Creates the account and its primary session.
     Register { account: AccountId, claim: ClaimId, home: RegionIndex, device_key: DeviceKey, device: Device },
     /// Changes the companion limit.
     SetLimit { account: AccountId, limit: u32 },
-    /// Opens a ticket. `key` is the region's ticket key that its refs, its code and its watch secret follow from; the leader fills
-    /// it in. `None` in entries from before it was recorded.
+    /// Opens a ticket. The leader sets `key` to the ticket key from which the refs, code and watch secret are derived;
+    /// it is `None` in older entries.
     Open { ticket: TicketId, device_key: DeviceKey, method: Method, requester: Requester, key: Option<RegionKeyId> },
     /// Binds a ticket to the scanning account.
     Scan { ticket: TicketId, scan: Scan },
-    /// Records the approval and sets [`crate::state::Timer::Saga`], so that the ticket's leader finishes what a dead frontend
-    /// left behind. `number` is the one that the owner has confirmed; a CODE ticket asks for it.
+    /// Records the approval and sets [`crate::state_machine::state::Timer::Saga`], so that the ticket's shard leader
+    /// completes the link if the frontend dies. `number` is the match number that the owner confirmed; CODE tickets
+    /// require it.
     Approve { ticket: TicketId, approval: Approval, envelope: Vec<u8>, number: Option<MatchNumber> },
-    /// The owner says no.
+    /// The owner rejects the link.
     Deny { ticket: TicketId },
-    /// The companion gives up. In APPROVED it changes nothing here: DecideTicket decides.
+    /// The companion abandons the ticket. An APPROVED ticket is left unchanged; it needs DecideTicket.
     Cancel { ticket: TicketId },
-    /// Ends those of the named OPEN and SCANNED tickets whose deadline has passed.
+    /// Expires those of the listed OPEN and SCANNED tickets whose deadline has passed.
     Expire { tickets: Vec<TicketId> },
     /// Writes the account's decision into the APPROVED ticket.
     Settle { ticket: TicketId, outcome: TicketOutcome },
-    /// Adds one session; with `approval.kind` LinkReplacing also ends the named one. Idempotent by ticket.
-    /// `approver_key` verified the approval; one that was rotated since then links nobody. `None` in entries from before it
-    /// was recorded.
+    /// Adds one session and, for `ApprovalKind::LinkReplacing`, ends the named one. Idempotent by ticket.
+    /// `approver_key` is the key that verified the approval (`None` in older entries); the link is refused if that key
+    /// has been rotated.
     Link {
         ticket: TicketId,
         device_key: DeviceKey,
@@ -111,22 +109,22 @@ pub enum Command {
         approval: Approval,
         approver_key: Option<DeviceKey>,
     },
-    /// Decides an approved ticket against linking, unless it was decided already.
+    /// Cancels or expires an approved ticket at the account's shard, unless it already has an outcome.
     DecideTicket { account: AccountId, ticket: TicketId, decision: Decision },
-    /// Ends one session, by name.
+    /// Ends the named session.
     Unlink { account: AccountId, session: SessionId },
-    /// Ends all sessions but `keep`; raises auth_epoch (I22). Names every session that it ends: those of `set_version`.
+    /// Ends all sessions except `keep` and raises `auth_epoch` (I22). `set_version` identifies the sessions to end.
     UnlinkOthers { account: AccountId, keep: SessionId, set_version: u64 },
-    /// Ends a session whose device key is in other hands, by name; for operators.
+    /// Operator: ends a session whose device key is compromised.
     Revoke { account: AccountId, session: SessionId },
-    /// Locks or unlocks the account; raises auth_epoch and ends nothing.
+    /// Locks or unlocks the account. Raises `auth_epoch` and ends no session.
     Lock { account: AccountId, locked: bool },
-    /// Pins a companion or lets it go.
+    /// Pins or unpins a companion.
     Pin { account: AccountId, session: SessionId, pinned: bool },
-    /// Gives a session another device key; membership stays.
+    /// Replaces a session's device key without changing membership.
     RotateDeviceKey { account: AccountId, session: SessionId, device_key: DeviceKey },
-    /// Puts another phone in the primary's place and raises auth_epoch. Names every session that it ends: `ends` must be
-    /// the primary, if there is one, and, unless they are kept, all companions, by seq.
+    /// Replaces the primary and raises `auth_epoch`. `ends` must list, in `seq` order, the current primary (if any)
+    /// and, unless they are kept, all companions.
     ReplacePrimary {
         account: AccountId,
         device_key: DeviceKey,
@@ -134,383 +132,346 @@ pub enum Command {
         keep_companions: bool,
         ends: Vec<SessionId>,
     },
-    /// Ends all sessions, those of `set_version`, and erases the account; stubs stay.
+    /// Ends all sessions of `set_version` and erases the account. Stubs remain.
     Delete { account: AccountId, set_version: u64 },
-    /// Directory: the account was deleted at its home; its id stays taken.
+    /// Directory shard: records that the account was deleted. Its id stays reserved.
     MarkDeleted { account: AccountId, claim: ClaimId },
-    /// Moves shard time and removes what has outlived its keeping.
+    /// Advances shard time and removes expired records.
     Tick,
-    /// The effects were performed.
+    /// Removes completed effects from the outbox.
     AckEffects { effects: Vec<u64> },
-    /// Binds a CODE ticket to the account that it names if the `right` code was typed, else counts a wrong try. The leader
-    /// fills in both: it alone can derive the code. `tried` tells tries apart ([`crate::canonical::TicketKey::tried`]).
+    /// Binds a CODE ticket to its account if the code was correct, and otherwise counts a failed attempt. The leader
+    /// sets `attempt_digest` and `is_correct`, because only it can derive the code.
     ScanCode { ticket: TicketId, scan: Scan, tried: Digest, right: bool },
-    /// At home: this CODE ticket is open for the account. Replaces an older one that was not scanned yet.
+    /// Account's shard: registers an open CODE ticket, replacing an older one that has not been scanned.
     AttachCode { account: AccountId, ticket: TicketId, requester: Requester },
-    /// At home: its code was typed; it gives way to none.
+    /// Account's shard: the ticket's code was typed, so no newer code may replace it.
     HoldCode { account: AccountId, ticket: TicketId },
-    /// At home: the ticket is over, or approved and out of reach of codes.
+    /// Account's shard: the ticket was approved or closed and accepts no more codes.
     DetachCode { account: AccountId, ticket: TicketId },
-    /// Writes an account that comes from elsewhere, if there is none of that id. By an operator.
+    /// Operator: imports an account, unless one with that id exists.
     Install { bundle: Box<Bundle>, claim: ClaimId, home: RegionIndex },
-    /// Directory: something about the keys of the regions.
+    /// Directory shard: changes the region keys.
     RegionKeys(KeyStep),
-    /// These sessions were heard of, lately.
+    /// Records recent activity of these sessions.
     Touch { seen: Vec<(AccountId, SessionId)> },
-    /// What is due for these sessions, of which nobody hears: a warning, or the end. By an operator.
+    /// Operator: issues the idle warnings and expiries that are due for these sessions.
     Sweep { sessions: Vec<(AccountId, SessionId)> },
-    /// The device of this session is connected through this gateway now. `continues` is the number of the connection that it
-    /// goes on with, 0 for a new one, which takes over from whichever there is.
+    /// Records the gateway through which the session's device is connected. `continues` is the number of the connection
+    /// being resumed, or 0 for a new connection, which replaces any existing one.
     Connect { account: AccountId, session: SessionId, gateway: String, continues: u64 },
-    /// Directory: something about the nodes, or about how shards are placed on them.
+    /// Directory shard: changes the node registry or shard placement.
     Registry(RegistryStep),
-    /// Something that a recovery has forgotten.
+    /// Repairs state that a recovery lost ([`crate::recovery::repair`]).
     Recall(Recall),
-    /// The account is to live in another region. By an operator; what follows, the cluster does ([`crate::moving`]).
+    /// Operator: starts migrating the account to another home region ([`crate::migration::account`]).
     MoveHome { account: AccountId, to: RegionIndex },
-    /// A step of such a move.
+    /// One step of an account migration.
     Move(MoveStep),
-    /// In another region than the account's: its home does not answer, so its primary's unlink is held, and the session denied, until
-    /// home has decided. `key` is that of the primary as the frontend read it.
+    /// Outside the home region, while that is unreachable: stores the primary's unlink and denies the session until the
+    /// home region decides. `key` is the primary's device key as the frontend read it.
     Suspend { account: AccountId, session: SessionId, key: DeviceKey, unlink: SignedUnlink },
-    /// Home has decided on what was held under this request: the session has ended, or it goes on.
+    /// Resolves the suspension stored under `request` with the home region's decision.
     Lift { account: AccountId, session: SessionId, request: RequestId, has_ended: bool },
-    /// A step of a split or a merge.
+    /// One step of a split or merge.
     Transfer(TransferStep),
 }
 
-/// A decision against linking.
+/// Why an approved ticket must not be linked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// The companion cancelled.
     Cancelled,
-    /// The ticket's time was over.
     Expired,
 }
 
-/// What a command achieved.
+/// Result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, clippy::large_enum_variant)] // fields are the dictionary's words; values are short-lived
+#[allow(missing_docs, clippy::large_enum_variant)] // values are short-lived
 pub enum Outcome {
-    /// Nothing to report (Tick, AckEffects, Expire, ConfirmClaim, MarkDeleted, SetLimit, AttachCode, HoldCode, DetachCode,
-    /// RegionKeys, Touch, Registry, MoveHome, Lift, Recall, and most steps of a move).
+    /// The command has no result value.
     Done,
-    /// The directory entry that stands.
+    /// The current directory entry.
     Claimed(DirectoryEntry),
-    /// The account as registered.
     Registered { session: SessionId, set_version: u64 },
-    /// The ticket as it now is.
+    /// The ticket after the command.
     Ticket(Box<Ticket>),
-    /// What became of the ticket at the account.
+    /// The ticket's outcome, as recorded at the account.
     Decided(TicketOutcome),
-    /// The session has ended.
     Ended(Box<Tombstone>),
-    /// These sessions have ended.
     EndedOthers { tombstones: Vec<Tombstone>, set_version: u64, auth_epoch: u64 },
-    /// The account is here as installed; `again` if an earlier attempt of the same import did it.
+    /// The account was imported; `again` if an earlier attempt of the same import had already done it.
     Installed { set_version: u64, auth_epoch: u64, again: bool },
-    /// The session had ended long ago.
+    /// The session ended so long ago that only its stub remains.
     EndedBefore(Stub),
-    /// The account is locked or open, under this auth_epoch; set_version is as it was.
+    /// Result of Lock. `set_version` is unchanged.
     Locked { locked: bool, auth_epoch: u64, set_version: u64 },
-    /// The session's record as it now is.
+    /// The session's current record.
     Session(Box<Session>),
-    /// The same of a record that somebody has asked to change; set_version is as it was.
+    /// The session's record after Pin or RotateDeviceKey. `set_version` is unchanged.
     Changed { session: Box<Session>, set_version: u64 },
-    /// The new primary, and whom it replaced.
+    /// The new primary and the sessions that ended.
     Replaced { session: SessionId, tombstones: Vec<Tombstone>, set_version: u64, auth_epoch: u64 },
-    /// The account is gone; these were its sessions.
+    /// The account was deleted; `stubs` are the sessions that were live.
     Deleted { stubs: Vec<Stub>, set_version: u64 },
-    /// What became of each session that a Sweep names, in its order.
+    /// One result per session of the Sweep, in order.
     Swept(Vec<Swept>),
-    /// The session is suspended since then, shard time.
+    /// The session has been suspended since this shard time.
     Suspended { since_ms: u64 },
 }
 
 /// What a sweep did to one session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Swept {
-    /// Nothing: nothing is due, or it is not live here.
+    /// Nothing is due, or the session is not live in this shard.
     Nothing,
-    /// Its owner was warned: it ends this much later, if nobody hears of it until then.
+    /// The owner was warned that the session will expire unless it is used.
     Warned {
-        /// On the shard's idle clock, ms.
+        /// Measured on the shard's idle clock.
         ends_in_ms: u64,
     },
-    /// It has ended.
     Ended(Box<Tombstone>),
 }
 
-/// Answer to one command of an entry.
 pub type Reply = Result<Outcome, Rejection>;
 
-/// What a leader does after an apply; kept in a durable outbox until acknowledged.
+/// Work that the leader performs after apply. It stays in a durable outbox until acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, clippy::large_enum_variant)] // fields are the dictionary's words; values are short-lived
+#[allow(missing_docs, clippy::large_enum_variant)] // values are short-lived
 pub enum Effect {
     /// Account's shard → ticket's shard: write the decision.
     Settle { ticket: TicketId, outcome: TicketOutcome },
-    /// Account's shard → directory: the account exists.
+    /// Account's shard → directory shard: the account exists.
     ConfirmClaim { account: AccountId, claim: ClaimId, home_epoch: u64 },
-    /// Account's shard → directory: the account is no more.
+    /// Account's shard → directory shard: the account was deleted.
     MarkDeleted { account: AccountId, claim: ClaimId },
-    /// Ticket's shard → the account's home, found through the directory; nowhere if there is no such account.
+    /// Ticket's shard → account's shard, found through the directory shard. Dropped if the account does not exist.
     AttachCode { account: AccountId, ticket: TicketId, requester: Requester },
-    /// Like [`Self::AttachCode`].
+    /// Routed like [`Self::AttachCode`].
     HoldCode { account: AccountId, ticket: TicketId },
-    /// Like [`Self::AttachCode`].
+    /// Routed like [`Self::AttachCode`].
     DetachCode { account: AccountId, ticket: TicketId },
-    /// Sees to the account that leaves here under this home_epoch, or was brought here under it.
+    /// Drives the outbound or inbound account migration that has this `home_epoch`.
     MoveHome { account: AccountId, home_epoch: u64 },
-    /// Account's shard → that of a former home: see [`MoveStep::EndPlaces`], and [`crate::moving::Listed`] for `shard`.
+    /// Account's shard → its shard in a former home region: see [`MoveStep::RevokeStatusIndexes`], and
+    /// [`crate::migration::account::FormerStatusIndex`] for `shard`.
     EndPlaces { account: AccountId, home: RegionIndex, shard: Option<ShardId>, places: Vec<u64> },
 }
 
-/// An effect in the outbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutboxItem {
-    /// Its number within the shard.
+    /// Sequence number within the shard.
     pub id: u64,
-    /// Shard time from which the leader performs it.
+    /// Earliest shard time at which the leader performs it.
     pub due_ms: u64,
-    /// What to do.
     pub effect: Effect,
 }
 
-/// The kept answer of a request id.
+/// The reply stored under a request id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeptReply {
-    /// SHA-256 over the command; another command under the same id is REQUEST_ID_REUSED.
+    /// Hash of the command. A different command under the same id gets REQUEST_ID_REUSED.
     pub command_hash: Digest,
-    /// Log index at which it was decided.
+    /// Log index of the entry that produced the reply.
     pub log_index: u64,
-    /// In which shard, if it has come from another.
+    /// The shard that `log_index` refers to, if the record was migrated from another one.
     pub shard: Option<ShardId>,
-    /// The answer.
     pub reply: Reply,
 }
 
-/// A read of one shard.
+/// A read of one shard. Unless noted, it returns the [`Answer`] variant of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Query {
-    /// [`Answer::Account`].
     Account(AccountId),
-    /// [`Answer::Session`].
     Session(AccountId, SessionId),
-    /// [`Answer::Sessions`]: many at once, at most [`crate::limits::SESSIONS_ASKED_MAX`].
+    /// At most [`crate::limits::SESSIONS_PER_QUERY_MAX`].
     Sessions(Vec<(AccountId, SessionId)>),
-    /// Latest tombstone of this key in the account: [`Answer::Session`].
+    /// The live or most recently ended session with this device key. Returns [`Answer::Session`].
     SessionByKey(AccountId, DeviceKey),
-    /// [`Answer::Changes`]: changes with version above the given one.
+    /// Membership changes after the given `set_version`.
     Changes(AccountId, u64),
-    /// [`Answer::Ticket`].
     Ticket(TicketId),
-    /// [`Answer::Directory`].
     Directory(AccountId),
-    /// [`Answer::Outcome`]: what became of a ticket at the account.
+    /// A ticket's outcome, as recorded at the account.
     Outcome(AccountId, TicketId),
-    /// [`Answer::Nonce`]: is this nonce good at the shard, which must be the one that is asked?
+    /// Checks whether a nonce is fresh. The id must be that of the queried shard.
     Nonce(ShardId, Vec<u8>),
-    /// [`Answer::Code`]: the latest code of this account.
+    /// The account's latest code.
     Code(AccountId),
-    /// [`Answer::Export`]: whole accounts behind this one, in order of id; from the first one on if there is none.
+    /// A page of accounts in id order, starting after the given id.
     Export(Option<AccountId>),
-    /// [`Answer::Reconcile`]: how this view stands to the set.
+    /// Compares a client's view with the session set.
     Reconcile(AccountId, Believed),
-    /// [`Answer::RegionKeys`].
     RegionKeys,
-    /// [`Answer::Revoked`]: what has ended behind this log index.
+    /// Revocations after this log index.
     Revoked(u64),
-    /// [`Answer::Registry`].
     Registry,
-    /// [`Answer::Holders`]: which of these sessions are live, in the next accounts behind this one; in the first ones if there is none.
+    /// Searches one page of accounts, starting after the given id, for these live sessions.
     Holders(Option<AccountId>, Vec<SessionId>),
-    /// [`Answer::Suspensions`]: those of this account, in a shard of another region.
+    /// The account's suspensions, stored in a shard outside its home region.
     Suspensions(AccountId),
-    /// [`Answer::Map`].
     Map,
-    /// [`Answer::Signed`]: by the key of tokens of this name, which is sealed and does not open everywhere. Answered beside the
-    /// state, by whoever leads.
+    /// Signs with an encrypted token key that not every node can decrypt. The leader handles it outside the state
+    /// machine and returns [`Answer::Signed`].
     Sign {
-        /// The key's name.
         key: RegionKeyId,
-        /// Its secret, sealed.
+        /// The encrypted private key.
         sealed: Vec<u8>,
-        /// What is signed.
         message: Vec<u8>,
     },
 }
 
-/// What a session is, for [`Query::Session`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionStatus {
-    /// Live.
     Active(Box<Session>),
-    /// Ended, with the proof.
     Ended(Box<Tombstone>),
-    /// Never heard of; never a sign-out.
+    /// No record of the session. Must never be treated as a sign-out.
     Unknown,
-    /// Live, and its account is locked: denied for now.
+    /// Live, but denied while its account is locked.
     Suspended {
-        /// As it stands.
         session: Box<Session>,
-        /// Since when, shard time.
+        /// Shard time.
         since_ms: u64,
     },
-    /// Ended long ago, or with its account.
+    /// Ended long ago, or when its account was deleted.
     Stub(Stub),
 }
 
 /// A [`SessionStatus`] without the session's record, for [`Query::Sessions`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Brief {
-    /// Live.
     Active {
-        /// Number of its latest connection; 0 if there was none.
+        /// Number of the latest connection; 0 if there was none.
         connection: u64,
     },
-    /// Ended, with the proof.
     Ended(Box<Tombstone>),
-    /// Never heard of; never a sign-out.
+    /// No record of the session. Must never be treated as a sign-out.
     Unknown,
-    /// Live, and its account is locked: denied for now.
+    /// Live, but denied while its account is locked.
     Suspended {
-        /// Since when, shard time.
+        /// Shard time.
         since_ms: u64,
     },
-    /// Ended long ago, or with its account.
+    /// Ended long ago, or when its account was deleted.
     Stub(Stub),
 }
 
-/// Answer to a [`Query`].
+/// Result of a [`Query`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, clippy::large_enum_variant)] // fields are the dictionary's words; values are short-lived
+#[allow(missing_docs, clippy::large_enum_variant)] // values are short-lived
 pub enum Answer {
-    /// The account, if it is here.
     Account(Option<Box<Account>>),
-    /// Status, and the account's set_version (none if the account is not here).
+    /// `set_version` is `None` if the account is not in this shard.
     Session { status: SessionStatus, set_version: Option<u64> },
-    /// In the order of the question: status, and the account's set_version (none if the account is not here).
+    /// Status and `set_version` of each session, in query order.
     Sessions(Vec<(Brief, Option<u64>)>),
-    /// The account now, and the changes asked for, +1 each; empty with a newer account if they are no longer kept.
+    /// The current account and the requested consecutive changes. `changes` is empty if they are no longer retained.
     Changes { account: Option<Box<Account>>, changes: Vec<SetChange> },
     /// The ticket, with its current ref and watch secret if this replica has its key.
     Ticket(Option<Box<TicketAnswer>>),
-    /// The directory entry.
     Directory(Option<DirectoryEntry>),
-    /// The outcome.
     Outcome(Option<TicketOutcome>),
-    /// The account asked for was deleted here.
+    /// The account was deleted in this shard.
     Deleted(Deletion),
-    /// Whether the nonce is good, and the next one; empty if this replica lacks the region's keys.
+    /// `next` is the nonce to use next; empty if this replica lacks the region's keys.
     Nonce { is_fresh: bool, next: Vec<u8> },
-    /// The account's latest code, for as long as it is remembered.
     Code(Option<Box<CodeAnswer>>),
-    /// One page of accounts.
     Export(Box<Page>),
-    /// The account as it is and the verdict, if it is here.
+    /// `None` if the account is not in this shard.
     Reconcile(Option<Box<Compared>>),
-    /// The keys of all regions; those of the directory's first shard count.
+    /// The keys of all regions. Only the first directory shard has them.
     RegionKeys(RegionKeys),
-    /// Sessions that have ended, whole entries with their log indexes; in order.
+    /// Revocations in log order. An entry is never split across answers.
     Revoked {
-        /// Log index of the last entry of all that ended any session; 0 if there is none. If it is behind those here, there
-        /// are more, and if there are none here, they are no longer kept.
+        /// Log index of the shard's latest revocation; 0 if there is none. If it is beyond `entries`, more follow. If
+        /// it is beyond the queried index and `entries` is empty, the revocations are no longer retained.
         last: u64,
-        /// Latest place in the status lists that a session was given.
+        /// Highest status-list index assigned so far.
         places: u64,
         entries: Vec<(u64, Revoked)>,
     },
-    /// The nodes; those of the directory's first shard count.
+    /// Only the first directory shard has the registry.
     Registry(Registry),
-    /// Sessions that are live, and where the look ended; none if it has come to the last account.
+    /// The live sessions found, and the last account scanned; `last` is `None` when no accounts remain.
     Holders { held: Vec<(AccountId, SessionId)>, last: Option<AccountId> },
-    /// In the order in which they began.
+    /// Oldest first.
     Suspensions(Vec<Suspension>),
-    /// The signature; none if the key does not open at this replica.
+    /// `None` if this replica cannot decrypt the key.
     Signed(Option<Signature>),
-    /// To every question about one account: this shard does not answer for it.
+    /// Answers any single-account query if the account is migrating or has migrated.
     Elsewhere(Whereabouts),
-    /// The latest map in this shard's log, if any.
+    /// The latest shard map in this shard's log, if any.
     Map(Option<Box<ShardMap>>),
-    /// To every question about a slot that is not this shard's. Whoever routes asks the owner; no caller sees it.
+    /// Answers any query for a slot that this shard does not own. The router retries at the owner; clients never see
+    /// it.
     WrongShard,
 }
 
-/// A view compared with the set.
+/// Result of [`Query::Reconcile`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compared {
-    /// The account that it was compared with.
     pub account: Account,
-    /// How it stands.
     pub verdict: Verdict,
 }
 
-/// A CODE ticket as the account's home knows it.
+/// A CODE ticket as known to the account's shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CodeAnswer {
-    /// The ticket.
     pub ticket: TicketId,
-    /// Who asks.
     pub requester: Requester,
-    /// How long ago home heard of it, in ms.
+    /// Time since the code was attached.
     pub age_ms: u64,
-    /// How long it can be typed at most, in ms; 0 once it is over.
+    /// Upper bound on the time left to type it; 0 once it is closed.
     pub ttl_ms: u64,
-    /// Where it stands.
     pub standing: Standing,
 }
 
-/// A ticket with what follows from its key.
+/// A ticket with the values derived from its ticket key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TicketAnswer {
-    /// The ticket.
     pub ticket: Ticket,
-    /// What is on screen. QR: the current ref, ticket id ‖ window ‖ MAC (34 bytes). CODE: the letters of the code (8 bytes). Empty
-    /// without the key.
+    /// What the companion displays. QR: the current ref, ticket id ‖ window ‖ MAC (34 bytes). CODE: the code's 8
+    /// letters. Empty without the key.
     pub reference: Vec<u8>,
-    /// How long it stays the current one, in ms.
+    /// Time until `reference` changes.
     pub reference_ttl_ms: u64,
-    /// How long the ticket has left, in ms.
+    /// Time until the ticket expires.
     pub ticket_ttl_ms: u64,
-    /// Resumes the watch without a signature; opens neither token nor envelope. Zeros without the key.
+    /// Resumes the watch without a signature, but gives no access to the token or envelope. Zeros without the key.
     pub watch_secret: Digest,
-    /// The key is gone for good; false where only this replica lacks it.
+    /// The ticket key has been removed permanently. False if this replica merely lacks the region's keys.
     pub is_keyless: bool,
 }
 
-/// What a leader checks before it proposes. Signatures are not written to the log (the approval's is, as evidence).
+/// A command with the evidence that the leader checks before proposing it. Proofs are not written to the log; an
+/// approval's signature is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submission {
-    /// What would be proposed.
     pub envelope: Envelope,
-    /// The caller's proof; none for the cluster's own commands.
+    /// `None` for the cluster's own commands.
     pub proof: Option<crate::canonical::DeviceProof>,
-    /// For ReplacePrimary and RotateDeviceKey: proof by the new key, with the account and no session in it.
+    /// For ReplacePrimary and RotateDeviceKey: proof of possession of the new key. It names the account and no session.
     pub possession: Option<crate::canonical::DeviceProof>,
-    /// For Scan: the ref from the QR. For ScanCode: the letters that were typed.
+    /// For Scan: the ref from the QR code. For ScanCode: the typed letters.
     pub reference: Option<Vec<u8>>,
-    /// Dropped unproposed after this long at the shard, ms.
+    /// The shard drops the submission if it has not proposed it within this time.
     pub propose_within_ms: u64,
 }
 
-/// A command's answer with where it was decided.
+/// A command's reply with the log position that produced it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// The answer.
     pub reply: Reply,
-    /// Log index of the decision.
     pub log_index: u64,
-    /// In which shard's log; none for the one that was asked.
+    /// The shard that `log_index` refers to; `None` for the shard that received the command.
     pub shard: Option<ShardId>,
-    /// Shard time at the answer.
+    /// Shard time of the reply.
     pub shard_time_ms: u64,
     /// Nonce for the caller's next proof at this shard; empty for the cluster's own commands.
     pub nonce: Vec<u8>,
 }
 
 impl Command {
-    /// The record family that the command's request id lives in; `None` for the cluster's own bookkeeping.
+    /// The scope of the command's request id; `None` if its reply is not stored.
     pub fn aggregate(&self) -> Option<Aggregate> {
         match self {
             Self::Claim { .. }
@@ -519,18 +480,18 @@ impl Command {
             | Self::Tick
             | Self::AckEffects { .. }
             | Self::Expire { .. } => None,
-            // Idempotent by the ticket itself: its outcome is kept far longer than any request result.
+            // Idempotent by ticket: its outcome is retained far longer than a stored reply.
             Self::Link { .. } | Self::DecideTicket { .. } | Self::Settle { .. } => None,
             Self::AttachCode { .. } | Self::HoldCode { .. } | Self::DetachCode { .. } => None,
             // Idempotent by its claim, for as long as the account exists.
             Self::Install { .. } => None,
             // Idempotent by what each step names.
             Self::RegionKeys(_) | Self::Registry(_) | Self::Move(_) | Self::Transfer(_) => None,
-            // What is known is not forgotten.
+            // Repeating a repair has no effect.
             Self::Recall(_) => None,
-            // What was done is not due again.
+            // A repeat finds nothing due.
             Self::Touch { .. } | Self::Sweep { .. } => None,
-            // Idempotent by the session; its request id belongs to the account's home.
+            // Idempotent by session; the request id is reserved for the Unlink in the home region.
             Self::Suspend { .. } | Self::Lift { .. } => None,
             Self::Register { account, .. }
             | Self::SetLimit { account, .. }
@@ -554,20 +515,18 @@ impl Command {
     }
 }
 
-/// Unit of idempotency, and of watching.
+/// Scope of request ids, and subject of watches.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Aggregate {
-    /// An account.
     Account(AccountId),
-    /// A ticket.
     Ticket(TicketId),
-    /// What has ended in the shard; for watching only.
+    /// The shard's revocations. Used only for watches.
     Revoked,
-    /// Accounts that leave the shard, or were brought here; for watching only.
+    /// The shard's outbound and inbound account migrations. Used only for watches.
     Moves,
 }
 
-/// The answer of a link, for callers that only want it.
+/// The receipt, if the ticket was linked.
 pub fn receipt_of(outcome: &TicketOutcome) -> Option<&Receipt> {
     match outcome {
         TicketOutcome::Linked(receipt) => Some(receipt),

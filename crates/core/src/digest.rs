@@ -1,22 +1,22 @@
-//! The hash chain over the membership changes of an account (I5). A client can follow it from the changes alone.
+//! Hash chain over an account's membership changes (I5). A client can verify it from the changes alone.
 
 use crate::canonical::{Canonical, TAG_CHANGE};
 use crate::id::{AccountId, DeviceKey, Digest, SessionId};
 use crate::model::{EndReason, Session, Tombstone};
 
-/// The chain before the first change.
+/// The digest before the first change.
 pub fn empty(account: &AccountId) -> Digest {
     Canonical::new(TAG_CHANGE).bytes(account.as_bytes()).digest()
 }
 
-/// The chain after a change: tag, digest before, new version, then per added session ("+", id, seq, device key) and per
-/// ended session ("-", id, seq, reason number).
+/// The digest after a change. It covers the tag, the previous digest, the new version, ("+", id, seq, device key) for
+/// each added session and ("-", id, seq, reason number) for each ended one.
 pub fn next(before: &Digest, version: u64, added: &[Session], ended: &[Tombstone]) -> Digest {
     let added = added.iter().map(|s| (s.id, s.seq, s.device_key));
     next_of(before, version, added, ended.iter().map(|t| (t.session.id, t.session.seq, reason_number(t.reason))))
 }
 
-/// The same from what enters the chain alone: id, seq and key of who came, id, seq and [`reason_number`] of who left.
+/// Like [`next`], but takes only the hashed fields. The last field of `ended` is a [`reason_number`].
 pub fn next_of(
     before: &Digest,
     version: u64,
@@ -26,7 +26,7 @@ pub fn next_of(
     chained(before, version, added, ended).digest()
 }
 
-/// The bytes that [`next_of`] hashes.
+/// The bytes that [`next_from_parts`] hashes.
 pub fn chained(
     before: &Digest,
     version: u64,
@@ -43,7 +43,7 @@ pub fn chained(
     bytes
 }
 
-/// The number of a reason, on the wire, on disk and in the chain. Numbers are for ever.
+/// A reason's number on the wire, on disk and in the digest chain. These numbers must never change.
 pub fn reason_number(reason: EndReason) -> u64 {
     match reason {
         EndReason::UserUnlinkedFromPrimary => 1,

@@ -1,33 +1,33 @@
-//! The seam for time and chance. Production reads the machine; simulations inject both.
+//! Interfaces for time and randomness. Production uses the operating system; simulations inject both.
 
 use std::sync::Arc;
 
-/// Reads time.
+/// A source of time.
 pub trait Clock: Send + Sync {
-    /// Milliseconds on a clock that never runs back, from an arbitrary start.
+    /// Monotonic milliseconds since an arbitrary start.
     fn monotonic_ms(&self) -> u64;
-    /// Milliseconds since the Unix epoch; for people, never for decisions, but that of the binary whether keys are new enough to found a
-    /// cluster with.
+    /// Milliseconds since the Unix epoch. Informational, except that a node uses it to decide whether its keys are
+    /// recent enough to bootstrap a cluster.
     fn wall_ms(&self) -> u64;
 }
 
-/// Draws random bytes.
+/// A source of randomness.
 pub trait Entropy: Send + Sync {
     /// Fills `bytes` from a cryptographic source.
     fn fill(&self, bytes: &mut [u8]);
 }
 
-/// Time and chance of one node.
+/// The clock and randomness of one node or client.
 #[derive(Clone)]
 pub struct Env {
-    /// Time.
+    /// The source of time.
     pub clock: Arc<dyn Clock>,
-    /// Chance.
+    /// The source of randomness.
     pub entropy: Arc<dyn Entropy>,
 }
 
 impl Env {
-    /// N random bytes.
+    /// Returns `N` random bytes.
     pub fn random<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];
         self.entropy.fill(&mut bytes);

@@ -1,11 +1,11 @@
-//! Identifiers. Opaque outside, fixed width inside, ordered so that no map iteration can leak chance into a result.
+//! Identifiers. All implement `Ord`, so that maps keyed by them iterate deterministically.
 
 use std::cmp::Ordering;
 use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// Writes bytes as lower-case hexadecimal.
+/// Encodes bytes as lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let mut out = String::with_capacity(bytes.len() * 2);
@@ -16,7 +16,7 @@ pub fn hex(bytes: &[u8]) -> String {
     out
 }
 
-/// Reads lower- or upper-case hexadecimal; `None` if `text` is not whole bytes of it.
+/// Decodes lower- or upper-case hexadecimal; `None` for an odd length or an invalid digit.
 pub fn unhex(text: &str) -> Option<Vec<u8>> {
     let digits = text.as_bytes();
     if !digits.len().is_multiple_of(2) {
@@ -42,7 +42,7 @@ macro_rules! bytes_id {
             /// Width in bytes.
             pub const LEN: usize = $len;
 
-            /// Reads exactly [`Self::LEN`] bytes; `None` for any other length.
+            /// Returns `None` unless `bytes` has exactly [`Self::LEN`] bytes.
             pub fn from_slice(bytes: &[u8]) -> Option<Self> {
                 bytes.try_into().ok().map(Self)
             }
@@ -76,11 +76,11 @@ bytes_id!(
     TicketId, 16
 );
 bytes_id!(
-    /// Idempotency key of one request, chosen by the caller; also the name of the command that it became.
+    /// Idempotency key of one request, chosen by the caller. It also identifies the resulting command.
     RequestId, 16
 );
 bytes_id!(
-    /// The claim under which an account was registered.
+    /// Identifies the reservation of an account id in the directory shard.
     ClaimId, 16
 );
 bytes_id!(
@@ -88,7 +88,7 @@ bytes_id!(
     DeviceKey, 32
 );
 bytes_id!(
-    /// Name of a secret key of a region: the public half of one that signs tokens, a MAC by one that tickets follow from.
+    /// Identifies a region key: the public key of a token key, or a MAC made with a ticket key.
     RegionKeyId, 32
 );
 bytes_id!(
@@ -100,12 +100,12 @@ bytes_id!(
     Signature, 64
 );
 bytes_id!(
-    /// A Kindred cluster. Random, made once when the cluster is formed.
+    /// A Kindred cluster. Generated randomly at bootstrap.
     ClusterId, 16
 );
 
 impl TicketId {
-    /// Composes the id, so that a retried Open by the same device finds the same ticket.
+    /// Derives the id deterministically, so that a device that retries Open gets the same ticket.
     pub fn compose(region: RegionIndex, slot: Slot, device_key: &DeviceKey, request: &RequestId) -> Self {
         let digest = crate::canonical::sha256(&[device_key.as_bytes(), request.as_bytes()]);
         let mut id = [0; 16];
@@ -115,7 +115,7 @@ impl TicketId {
         Self(id)
     }
 
-    /// The region that opened the ticket and keeps it for its whole life.
+    /// The region that opened the ticket. Tickets never change region.
     pub fn region(&self) -> RegionIndex {
         RegionIndex(u16::from_be_bytes([self.0[0], self.0[1]]))
     }
@@ -130,10 +130,10 @@ impl TicketId {
 #[derive(Clone)]
 pub struct AccountId(Text);
 
-/// Longest id that is kept in place: a UUID, a number and a name are made and copied without an allocation.
+/// Longest id stored inline. UUIDs, numbers and short names need no allocation.
 const NEAR: usize = 38;
 
-/// Which one it is follows from the length.
+/// The length determines the variant.
 #[derive(Clone)]
 enum Text {
     Near(u8, [u8; NEAR]),
@@ -218,7 +218,7 @@ impl Slot {
     /// Slots per region.
     pub const COUNT: u16 = 1024;
 
-    /// First ten bits of SHA-256(`key`).
+    /// The slot of `key`: the first ten bits of its SHA-256.
     pub fn of(key: &[u8]) -> Self {
         let digest = crate::canonical::sha256(&[key]);
         Self(u16::from_be_bytes([digest.0[0], digest.0[1]]) >> 6)

@@ -1,18 +1,18 @@
-//! What a recovery puts between the numbers of before and after, when it loses changes that were acknowledged
-//! (docs/recovery.md).
+//! Incarnations keep counters unique across a recovery that lost acknowledged writes. See
+//! `docs/how-to/disaster-recovery.md`.
 //!
 //! ```text
-//!   bits 40 and up: incarnation │ bits 0 to 39: the number as it would be without one
+//!   bits 40 and up: incarnation │ bits 0 to 39: counter
 //! ```
 //!
-//! Log indexes, terms and positions of feeds carry it, and of each account set_version, the next session number, both epochs and
-//! record_version. So what was given out in the lost tail is never given out again (I4, I24), no approval and no proof of
-//! before counts (I22), and whoever has seen more than is left finds that his view is old.
+//! Log indexes, terms and feed positions carry the incarnation, as do an account's `set_version`, `next_session_seq`,
+//! `record_version` and both epochs. Numbers issued in the lost log tail are therefore never reissued (I4, I24),
+//! earlier approvals and proofs are void (I22), and a client that saw lost state finds its view outdated.
 //!
-//! The low bits of auth_epoch begin at 0 with it, and nowhere else. So they tell whether an account was there, and whether anybody has been
-//! shut out of it as a whole since: then nobody comes back who was forgotten (I22).
+//! Only a recovery sets the low bits of `auth_epoch` to 0. Zero therefore means that the account existed at the
+//! recovery and that nothing has raised its epoch since. Lost sessions are readmitted only in that case (I22).
 //!
-//! **Invariant:** a recovery ends nobody and touches no session's record.
+//! **Invariant:** a recovery ends no session and changes no session record.
 
 use std::collections::BTreeSet;
 
@@ -28,44 +28,44 @@ pub const fn of(number: u64) -> u64 {
     number / INCARNATION_NUMBERS
 }
 
-/// A log index or a term of this incarnation: greater than all of earlier ones, whatever this one was in its own.
+/// Moves a log index or term into `incarnation`, above every value of earlier incarnations.
 pub const fn place(number: u64, incarnation: u64) -> u64 {
     incarnation * INCARNATION_NUMBERS + number % INCARNATION_NUMBERS
 }
 
-/// A number of an account that comes to be at this log index, which begins with `number` where nothing was ever lost: an
-/// account of the same id may have been here, and be forgotten.
+/// Initial value of a counter for an account created at `log_index`: `number`, offset by the incarnation, because a
+/// recovery may have lost an account with the same id.
 pub const fn begun(number: u64, log_index: u64) -> u64 {
     number.saturating_add(of(log_index) * INCARNATION_NUMBERS)
 }
 
-/// The same number of an account after a recovery.
+/// Moves a counter into the next incarnation.
 const fn raised(number: u64) -> u64 {
     number.saturating_add(INCARNATION_NUMBERS)
 }
 
-/// While what a recovery has lost may still be known elsewhere: no token and no revocation is older.
+/// Whether the last recovery is so recent that tokens and revocations from before it may still be in use.
 pub const fn is_recalling(shard: &Shard) -> bool {
     shard.recovered_ms > 0 && shard.time_ms < shard.recovered_ms.saturating_add(REVOCATION_TTL_MS)
 }
 
-/// Whether sessions that a recovery has forgotten may come back to this account: it was there, and nobody has signed out all others,
-/// locked it or given it another phone since.
+/// Whether lost sessions may be readmitted: the account existed at the recovery and has had no UnlinkOthers, Lock or
+/// ReplacePrimary since.
 pub const fn is_open(account: &Account) -> bool {
     account.auth_epoch.is_multiple_of(INCARNATION_NUMBERS)
 }
 
-/// Whether these are all session numbers that an account gave out before `next`: recoveries leave gaps between them, but each
-/// incarnation goes on counting where the one before, as far as it is known, had stopped.
+/// Whether `numbers` are all the session numbers issued before `next`. Recoveries leave gaps in the high bits, but the
+/// low bits must count up without any.
 pub fn are_all(numbers: &BTreeSet<u64>, next: u64) -> bool {
     let counted = (1_u64..).zip(numbers).all(|(count, number)| number % INCARNATION_NUMBERS == count);
     let given = u64::try_from(numbers.len()).unwrap_or(u64::MAX);
     counted && next % INCARNATION_NUMBERS == given + 1 && numbers.last().is_none_or(|last| *last < next)
 }
 
-/// An account after a recovery: the same sessions, and nothing of the lost tail can be mistaken for what comes now. If it was on its way
-/// to another home, that is over: the recovery says where it lives. `is_again` while its shard [`is_recalling`] from the recovery before:
-/// who was shut out since stays out.
+/// The account after a recovery: same sessions, all counters in the next incarnation, and any outbound migration
+/// cancelled. Pass `is_again` if the shard [`is_in_repair_window`] of an earlier recovery, so that sessions locked out
+/// since then stay locked out.
 #[must_use]
 pub fn account(account: Account, is_again: bool) -> Account {
     let next_session_seq = raised(account.next_session_seq);
@@ -85,7 +85,7 @@ pub fn account(account: Account, is_again: bool) -> Account {
     }
 }
 
-/// The same of one that was brought to its next home and has not come yet.
+/// Applies [`account`] to a staged migration payload.
 #[must_use]
 pub fn luggage(luggage: Luggage, is_again: bool) -> Luggage {
     let mut records = luggage.records;
@@ -100,8 +100,8 @@ pub fn luggage(luggage: Luggage, is_again: bool) -> Luggage {
     Luggage { home_epoch: raised(luggage.home_epoch), records, ..luggage }
 }
 
-/// A shard's clock and counters after a recovery. Time goes on from where it is known to have been, a moment later, so that nothing from
-/// before is as young as what comes now.
+/// The shard record after a recovery. Time resumes 1 ms after its last known value, so that new records are strictly
+/// younger than old ones.
 #[must_use]
 pub fn shard(shard: Shard) -> Shard {
     let time_ms = shard.time_ms + 1;
@@ -109,14 +109,14 @@ pub fn shard(shard: Shard) -> Shard {
     Shard { time_ms, recovered_ms: time_ms, last_status_index, ..shard }
 }
 
-/// The keys of the regions after a recovery: gateways that have heard of later ones take these for news all the same.
+/// The region keys after a recovery. The version rises so that gateways that saw a lost version accept this one.
 #[must_use]
 pub fn region_keys(keys: RegionKeys) -> RegionKeys {
     RegionKeys { version: raised(keys.version), ..keys }
 }
 
-/// The nodes after a recovery: the survivor, and names that operators had sent away before. All others are forgotten, so whoever comes with an
-/// empty directory is let in; one of before is shut out by its incarnation.
+/// The registry after a recovery: the survivor and the decommissioned nodes. Other nodes are removed so that they can
+/// rejoin with an empty data directory; the incarnation fences their old ones.
 #[must_use]
 pub fn registry(mut registry: Registry, survivor: &str) -> Registry {
     registry.nodes.retain(|name, known| name == survivor || known.state == NodeState::Gone);
@@ -147,8 +147,8 @@ mod tests {
         let late = |number| place(number, 1);
         let numbers = BTreeSet::from([1, 2, late(3), late(4)]);
         assert!(are_all(&numbers, late(5)) && are_all(&BTreeSet::from([1, 2]), late(3)));
-        assert!(!are_all(&numbers, late(6)), "one is missing at the end");
-        assert!(!are_all(&BTreeSet::from([1, late(3)]), late(4)), "one is missing before the gap");
-        assert!(!are_all(&numbers, 5), "the next number is not behind all of them");
+        assert!(!are_all(&numbers, late(6)), "last number is missing");
+        assert!(!are_all(&BTreeSet::from([1, late(3)]), late(4)), "a number before the gap is missing");
+        assert!(!are_all(&numbers, 5), "`next` is not above all numbers");
     }
 }

@@ -1,5 +1,5 @@
-//! The law as executable checks: run by `apply` before every write of a session set, in release builds too, and by the
-//! log checker over whole histories.
+//! Executable invariants (`docs/design/invariants.md`). `apply` runs them before every write of a session set, in
+//! release builds too, and the log checker runs them over whole histories.
 
 use std::collections::BTreeMap;
 
@@ -8,8 +8,8 @@ use crate::limits::CODE_TRIES_MAX;
 use crate::model::{Account, Method, Role, Session, SetChange, Ticket, TicketState};
 use crate::past::follows;
 
-/// I1–I5 and I8: consecutive sets differ by exactly what the change names; siblings are unchanged byte for byte; numbers
-/// and ids are new; version and digest follow the chain; nothing is linked over the limit.
+/// Checks a membership change (I1–I5, I8): the sets differ by exactly what `change` names, siblings are unchanged, ids
+/// and numbers are new, version and digest follow the chain, and the companion limit holds.
 pub fn check_change(before: &Account, after: &Account, change: &SetChange) -> Result<(), String> {
     let old: BTreeMap<SessionId, &Session> = before.sessions.iter().map(|s| (s.id, s)).collect();
     let new: BTreeMap<SessionId, &Session> = after.sessions.iter().map(|s| (s.id, s)).collect();
@@ -19,16 +19,16 @@ pub fn check_change(before: &Account, after: &Account, change: &SetChange) -> Re
     check_departures(&old, &new, change)?;
     check_arrivals(before, after, &old, &new, change)?;
     if (&after.id, after.home, after.claim) != (&before.id, before.home, before.claim) {
-        return Err("the account became another one".into());
+        return Err("the account's id, home region or claim changed".into());
     }
     if after.auth_epoch < before.auth_epoch {
-        return Err("auth_epoch ran back (I22)".into());
+        return Err("auth_epoch decreased (I22)".into());
     }
     let is_next = after.set_version == before.set_version + 1;
     #[cfg(kindred_mutants)]
     let is_next = is_next || crate::mutants::is("replacing-bumps-twice");
     if !is_next || change.version != after.set_version {
-        return Err("set_version did not rise by one (I5)".into());
+        return Err("set_version did not increase by one (I5)".into());
     }
     let chained = crate::digest::next(&before.set_digest, change.version, &change.added, &change.ended);
     if after.set_digest != chained || change.digest != chained {
@@ -37,7 +37,7 @@ pub fn check_change(before: &Account, after: &Account, change: &SetChange) -> Re
     check_account(after)
 }
 
-/// Who left was named, once, with a tombstone that shows it as it was; who stayed is unchanged.
+/// Each removed session has exactly one matching tombstone, and every other session is unchanged.
 fn check_departures(
     old: &BTreeMap<SessionId, &Session>,
     new: &BTreeMap<SessionId, &Session>,
@@ -49,19 +49,19 @@ fn check_departures(
             (Some(kept), None) if kept == session => {}
             (Some(_), None) => return Err(format!("sibling {id} was changed (I1)")),
             (None, Some(tombstone)) if tombstone.session == **session => {}
-            (None, Some(_)) => return Err(format!("tombstone of {id} shows another session (I3)")),
-            (None, None) => return Err(format!("session {id} left without being named (I2)")),
+            (None, Some(_)) => return Err(format!("tombstone of {id} does not match the session (I3)")),
+            (None, None) => return Err(format!("session {id} was removed without being named (I2)")),
             (Some(_), Some(_)) => return Err(format!("session {id} has a tombstone and is live (I3)")),
         }
     }
     let left = old.keys().filter(|id| !new.contains_key(*id)).count();
     if change.ended.len() != left {
-        return Err("a tombstone is for a session that was not live, or is there twice (I3)".into());
+        return Err("a tombstone is duplicated or names a session that was not live (I3)".into());
     }
     Ok(())
 }
 
-/// At most one came, announced, under a new number, and there was room for it.
+/// At most one session was added. The change lists it, its number is new, and it is within the limit.
 fn check_arrivals(
     before: &Account,
     after: &Account,
@@ -74,18 +74,18 @@ fn check_arrivals(
         return Ok(());
     }
     if after.next_session_seq < before.next_session_seq {
-        return Err("the next session number ran back (I4)".into());
+        return Err("next_session_seq decreased (I4)".into());
     }
     let came: Vec<_> = new.iter().filter(|(id, _)| !old.contains_key(*id)).map(|(_, session)| *session).collect();
     if change.added.len() > 1 || came.len() > 1 {
         return Err("more than one session was added (I1)".into());
     }
     if came.first().copied() != change.added.first() {
-        return Err("a session came unannounced, or was announced and did not come (I1)".into());
+        return Err("the added session does not match the change record (I1)".into());
     }
     let Some(session) = came.first() else { return Ok(()) };
     if session.seq < before.next_session_seq || session.seq >= after.next_session_seq {
-        return Err(format!("session {} has a used number {} (I4)", session.id, session.seq));
+        return Err(format!("session {} reuses seq {} (I4)", session.id, session.seq));
     }
     let companions = after.sessions.iter().filter(|s| s.role == Role::Companion).count();
     if session.role == Role::Companion && u32::try_from(companions).is_ok_and(|n| n > after.companion_limit) {
@@ -94,8 +94,9 @@ fn check_arrivals(
     Ok(())
 }
 
-/// What is none of membership leaves it alone: the same sessions under the same numbers, version and digest (I1, I2, I5);
-/// only `named` has another record, and of that only its key (with the next generation, I11), its pin, when it was seen, or the way to its device (I21).
+/// Checks that a non-membership change keeps the sessions, their numbers, the version and the digest (I1, I2, I5). Only
+/// the `named` session may differ, and only in its key (with the next generation, I11), pin, activity, connection (I21)
+/// or first status-list index.
 pub fn check_records(before: &Account, after: &Account, named: Option<&SessionId>) -> Result<(), String> {
     let whole = |a: &Account| Account { sessions: Vec::new(), ..a.clone() };
     let allowed = Account {
@@ -107,13 +108,13 @@ pub fn check_records(before: &Account, after: &Account, named: Option<&SessionId
         ..whole(before)
     };
     if whole(after) != allowed || after.auth_epoch < before.auth_epoch {
-        return Err("more of the account changed than may".into());
+        return Err("a non-membership change modified a protected account field".into());
     }
     if !follows(&before.past, &after.past, after.record_version) {
-        return Err("what happened to the account was written anew".into());
+        return Err("the audit trail was rewritten".into());
     }
     if before.sessions.len() != after.sessions.len() {
-        return Err("membership changed without a version (I5)".into());
+        return Err("membership changed without a new set_version (I5)".into());
     }
     for (old, new) in before.sessions.iter().zip(&after.sessions) {
         if old == new {
@@ -142,14 +143,14 @@ pub fn check_records(before: &Account, after: &Account, named: Option<&SessionId
     check_account(after)
 }
 
-/// I4 on a set by itself: in order of number, every number given out before, one session per device key, one primary at most. The
-/// limit is no property of a set: it may be lowered below what is linked, and then ends nobody (I8).
+/// Checks one session set (I4): sorted by `seq`, every `seq` already issued, one session per device key, at most one
+/// primary. The companion limit is not checked, because lowering it ends no session (I8).
 pub fn check_account(account: &Account) -> Result<(), String> {
     if !account.sessions.windows(2).all(|w| w[0].seq < w[1].seq) {
-        return Err("sessions are not in order of seq".into());
+        return Err("sessions are not sorted by seq".into());
     }
     if account.sessions.iter().any(|s| s.seq >= account.next_session_seq) {
-        return Err("a live seq was not yet given out (I4)".into());
+        return Err("a live session has a seq that was never issued (I4)".into());
     }
     if account.sessions.iter().filter(|s| s.role == Role::Primary).count() > 1 {
         return Err("an account has two primaries".into());
@@ -164,31 +165,31 @@ pub fn check_account(account: &Account) -> Result<(), String> {
     Ok(())
 }
 
-/// A ticket goes on or ends, and what has ended stays as it is; APPROVED leaves by the account's decision only.
+/// Checks a ticket's state transition. Terminal states are final, and only the account's decision leaves APPROVED.
 pub fn check_step(before: &TicketState, after: &TicketState) -> Result<(), String> {
     use TicketState as T;
     let is_lawful = match before {
         T::Open => matches!(after, T::Open | T::Scanned(_) | T::Expired | T::Cancelled | T::Locked),
-        // Opened where its account lives, it is approved and decided in one step.
+        // A ticket in its account's shard is approved and settled in one step.
         T::Scanned(_) => !matches!(after, T::Open),
         T::Approved { .. } => matches!(after, T::Linked { .. } | T::Refused { .. } | T::Cancelled | T::Expired),
         T::Linked { .. } | T::Refused { .. } | T::Expired | T::Denied | T::Cancelled | T::Locked => false,
     };
-    if is_lawful { Ok(()) } else { Err(format!("a ticket went from {before:?} to {after:?}")) }
+    if is_lawful { Ok(()) } else { Err(format!("invalid ticket transition from {before:?} to {after:?}")) }
 }
 
-/// A ticket is LOCKED exactly when its guesses are used up, and there are never more of them.
+/// Checks that failed attempts never exceed the limit and that the ticket is LOCKED exactly when they reach it.
 pub fn check_ticket(ticket: &Ticket) -> Result<(), String> {
     let used_up = match ticket.method {
         Method::Qr => false,
         Method::Code { wrong_tries, .. } if wrong_tries > CODE_TRIES_MAX => {
-            return Err(format!("ticket {} had {wrong_tries} wrong tries", ticket.id));
+            return Err(format!("ticket {} has too many failed attempts: {wrong_tries}", ticket.id));
         }
         Method::Code { wrong_tries, .. } => wrong_tries == CODE_TRIES_MAX,
     };
     if used_up == (ticket.state == TicketState::Locked) {
         Ok(())
     } else {
-        Err(format!("ticket {} is locked without its guesses used up, or the other way round", ticket.id))
+        Err(format!("LOCKED state of ticket {} does not match its failed attempts", ticket.id))
     }
 }

@@ -1,4 +1,4 @@
-//! The domain of Kindred: types, limits, and `apply`, a pure function of (state, entry).
+//! Kindred's domain model: types, limits and the deterministic state machine of a shard.
 //!
 //! ```text
 //!   Submission ─admit(view, …)→ Envelope ─┐ batched by the leader into an Entry
@@ -9,15 +9,19 @@
 //!    └─► answer(view, …, query) ──► Answer
 //! ```
 //!
-//! Owns: what a session set is and what may happen to it. Must not know: clocks, sockets, disks, Raft, protobuf,
-//! async. **Invariant:** no iteration over hash maps, no randomness, no time but the entry's.
+//! This crate owns the session set and the rules for changing it. It must not know about clocks, sockets, disks, Raft,
+//! protobuf or async. **Invariant:** the state machine never iterates over a hash map, and takes time and randomness
+//! only from the log entry.
 //!
-//! Reading order: [`model`], [`command`], [`state`], [`mod@apply`], [`invariants`], [`mod@admit`], [`query`]. What is signed
-//! is in [`canonical`], [`arguments`] and [`nonce`], what people type and compare in [`code`]; who may do what in [`rules`], and what
-//! was done beside links and sign-outs in [`past`]; every bound in [`limits`]. The keys of the regions are in [`region_keys`] and [`ticket_keys`], who is still there in [`presence`]. Nodes
-//! are in [`registry`], who votes in a shard in [`placement`], and how it comes to that in [`membership`]. What a recovery changes is in [`incarnation`], and who comes back after it in
-//! [`recall`]. What is done while an account's home does not answer is in [`suspension`]. How views are compared is in [`reconcile`], how accounts come and go as a whole in [`bundle`], and how
-//! their homes move in [`moving`], their slots in [`transfer`].
+//! Start with [`model`], then read `command`, `state`, `apply`, `invariants`, `admit` and `query` in [`state_machine`].
+//!
+//! - [`id`], [`limits`], [`env`](mod@env): identifiers, every bound, and the interfaces for time and randomness.
+//! - [`code`], [`reconcile`]: pairing by typed code; comparing a client's view with the session set.
+//! - [`account`]: permissions, audit trail, idle expiry, suspensions, export bundles and the digest chain.
+//! - [`crypto`]: signed encodings, signature verification, nonces and region keys.
+//! - [`cluster`]: shard map, node registry, replica placement and membership planning.
+//! - [`migration`]: moving accounts between regions and slots between shards.
+//! - [`recovery`]: incarnations, and repair of state that a disaster recovery lost.
 
 pub mod admit;
 pub mod apply;

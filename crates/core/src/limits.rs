@@ -1,282 +1,283 @@
-//! Every bound of the domain, in one place, with the relations between them checked at compile time.
+//! Every limit of the domain, with the relations between them checked at compile time.
 //!
-//! Times are in milliseconds of *shard time* (see [`crate::command::Entry`]) unless a name says otherwise.
+//! Times are in milliseconds of *shard time* (see [`crate::state_machine::command::Entry`]) unless noted.
 
 /// Longest account id.
 pub const ACCOUNT_ID_BYTES_MAX: usize = 64;
-/// Longest platform, app version, coarse location.
+/// Longest platform, app version or location.
 pub const LABEL_BYTES_MAX: usize = 64;
 /// Longest display name of a device; opaque bytes.
 pub const DISPLAY_NAME_BYTES_MAX: usize = 128;
 /// Largest opaque envelope that an approval carries to the companion.
 pub const ENVELOPE_BYTES_MAX: usize = 64 * 1024;
 
-/// Companions of an account unless changed.
+/// Default companion limit of an account.
 pub const COMPANION_LIMIT_DEFAULT: u32 = 4;
 /// Smallest settable companion limit.
 pub const COMPANION_LIMIT_MIN: u32 = 1;
 /// Largest settable companion limit.
 pub const COMPANION_LIMIT_MAX: u32 = 64;
 
-/// Life of a QR ticket.
+/// Lifetime of a QR ticket.
 pub const QR_TICKET_TTL_MS: u64 = 160_000;
-/// Life of the first ref of a QR ticket.
+/// Lifetime of the first ref of a QR ticket.
 pub const REF_WINDOW_FIRST_MS: u64 = 60_000;
-/// Life of every later ref.
+/// Lifetime of each later ref.
 pub const REF_WINDOW_MS: u64 = 20_000;
-/// Scanned QR tickets that an account may have open at once.
+/// Intended limit on an account's concurrently scanned QR tickets.
 ///
-/// Not enforced: a scan is written at the ticket's shard, which does not know the account's other tickets, and a record at
-/// the account's home would cost every pairing more than it protects (docs/decisions/0017). Each of them still needs its
-/// own signed approval, and the companion limit holds whatever was scanned.
+/// Not enforced. A scan is recorded in the ticket's shard, which does not know the account's other tickets, and
+/// tracking them in the home region would slow every pairing. Each ticket still needs its own signed approval, and the
+/// companion limit still applies.
 pub const SCANNED_TICKETS_MAX: usize = 4;
-/// Life of a CODE ticket.
+/// Lifetime of a CODE ticket.
 pub const CODE_TICKET_TTL_MS: u64 = 180_000;
-/// So many wrong tries lock a CODE ticket.
+/// Failed attempts that lock a CODE ticket.
 pub const CODE_TRIES_MAX: u8 = 5;
-/// An account's codes are kept this long after their last change, so that whoever types one late is told why it is refused.
+/// Retention of an account's codes after their last change, so that a late attempt gets the reason for its rejection.
 pub const CODES_KEPT_MS: u64 = 2 * CODE_TICKET_TTL_MS;
-/// What an account's home could not be told of a code for so long is dropped: codes must not pile up before a home that is
-/// down, in front of what has to be told. Home forgets a code by itself, and a companion can open a new one.
+/// A code notification that cannot reach the home region within this time is dropped, so that it does not delay other
+/// effects. Codes expire there anyway, and the companion can open a new ticket.
 pub const CODE_NOTICE_TTL_MS: u64 = 15_000;
-/// Tickets whose code is over that an account remembers, so that no late or repeated AttachCode brings one back.
+/// Closed CODE tickets that an account remembers, so that a late or repeated AttachCode cannot revive one.
 pub const CODES_OVER_MAX: usize = 16;
 
-/// Young sessions may end only themselves for this long (I20).
+/// How long a new companion may end only itself (I20).
 pub const QUARANTINE_MS: u64 = 24 * HOUR_MS;
-/// That a session is there is noted once in this time.
+/// A session's activity is recorded at most once in this period.
 pub const SEEN_GRAIN_MS: u64 = DAY_MS;
-/// Once nobody at all was heard of for so long, nobody counts as idle.
+/// The idle clock stops once a shard has seen no session for this long.
 pub const SILENCE_MS: u64 = 3 * HOUR_MS;
-/// A companion that nobody hears of may be ended after this time.
+/// Idle time after which a companion may be ended.
 pub const COMPANION_IDLE_MS: u64 = 45 * DAY_MS;
-/// The owner of a phone that nobody hears of is asked for it after this time.
+/// Idle time that the warnings about a primary count down to. A primary is never ended for idleness.
 pub const PRIMARY_IDLE_MS: u64 = 30 * DAY_MS;
-/// Warnings before that, so long before it, first to last.
+/// How long before the idle limit each warning is issued, earliest first.
 pub const IDLE_WARNINGS_MS: [u64; 2] = [7 * DAY_MS, 2 * DAY_MS];
-/// Sessions that one Touch names.
+/// Most sessions in one Touch.
 pub const SEEN_MAX: usize = 256;
-/// Sessions that one Sweep names.
+/// Most sessions in one Sweep.
 pub const SWEEP_MAX: usize = 64;
-/// Results of request ids are kept this long.
+/// Retention of the reply stored under a request id.
 pub const RESULT_TTL_MS: u64 = 24 * HOUR_MS;
-/// Outcomes of tickets are kept this long at the account.
+/// Retention of a ticket's outcome at the account.
 pub const OUTCOME_TTL_MS: u64 = 90 * DAY_MS;
-/// Settled tickets are kept this long, so that both sides can be told again.
+/// Retention of a settled ticket, so that both devices can fetch the result again.
 pub const TICKET_KEPT_MS: u64 = 24 * HOUR_MS;
-/// Tombstones are whole for this long; then a stub is left.
+/// Retention of a tombstone before it is reduced to a stub.
 pub const TOMBSTONE_TTL_MS: u64 = 90 * DAY_MS;
-/// Life of a token for gateways that follow the revocations.
+/// Token lifetime for gateways that follow the revocation feed.
 pub const TOKEN_TTL_MS: u64 = 24 * HOUR_MS;
-/// Life of a token for gateways that check a JWT and nothing else.
+/// Token lifetime for gateways that only verify the JWT.
 pub const TOKEN_SHORT_TTL_MS: u64 = 5 * 60_000;
-/// A device is asked to renew its token after this long, give or take [`TOKEN_RENEW_JITTER_MS`].
+/// Devices are asked to renew a token after this long, plus or minus [`TOKEN_RENEW_JITTER_MS`].
 pub const TOKEN_RENEW_MS: u64 = 10 * 60_000;
-/// So that devices that were linked at once do not renew at once.
+/// Spreads the renewals of devices that were linked at the same time.
 pub const TOKEN_RENEW_JITTER_MS: u64 = 2 * 60_000;
-/// No gateway takes a token that is out of time for longer than this after it has last heard from a node.
+/// Longest fail-static period: how long after its last contact with a node a gateway may accept expired tokens.
 pub const FAILSTATIC_MS_MAX: u64 = 24 * HOUR_MS;
-/// That a session has ended is told to gateways for this long: then no token of it is taken anywhere.
+/// Retention of a revocation in the feed. After it, no gateway accepts any token of the session.
 pub const REVOCATION_TTL_MS: u64 = TOKEN_TTL_MS + FAILSTATIC_MS_MAX + HOUR_MS;
-/// A look at the ended sessions is over once it has found so many; whole entries, so it may be more by one of them.
+/// A read of the revocations stops at this count. It returns whole log entries, so it may exceed the count by one
+/// entry.
 pub const REVOCATIONS_SEEN_MAX: usize = 2_048;
-/// Sessions of one account that one shard holds as suspended: as many as it can have companions.
+/// Most suspended sessions of one account in one shard.
 pub const SUSPENSIONS_MAX: usize = COMPANION_LIMIT_MAX as usize;
-/// No session is suspended for longer; whoever still wants it ended asks again.
+/// Longest suspension. After it, the primary must repeat the unlink.
 pub const SUSPENSION_MS_MAX: u64 = 30 * DAY_MS;
-/// Gateways go by what they were told of a suspension for this long.
+/// Validity of a suspension notice at gateways.
 pub const SUSPENSION_TOLD_FOR_MS: u64 = 36 * HOUR_MS;
-/// They are told again this often.
+/// Interval at which a suspension notice is renewed.
 pub const SUSPENSION_TOLD_EVERY_MS: u64 = 24 * HOUR_MS;
-/// A session that has ended at home stays suspended for this long, until everybody has heard of its end.
+/// How long a session stays suspended after its home region ended it, so that the revocation can propagate.
 pub const SUSPENSION_LINGERS_MS: u64 = HOUR_MS;
-/// A region's key is published for this long before it signs, so that every gateway and every node has it by then.
+/// How long a region key is published before it signs, so that every gateway and node has it.
 pub const REGION_KEY_AHEAD_MS: u64 = 48 * HOUR_MS;
-/// The same where an operator asks for the next key: longer than any cache of the published keys.
+/// Minimum publication time in an operator's early rotation. Longer than any cache of the published keys.
 pub const REGION_KEY_AHEAD_MS_MIN: u64 = HOUR_MS;
-/// A region's key signs for this long.
+/// How long a region key is active.
 pub const REGION_KEY_TURN_MS: u64 = 24 * HOUR_MS;
-/// A key that signs no more is kept for this long, until the last of what it has signed is over.
+/// How long a key is kept after it stops signing, until everything that it signed has expired.
 pub const REGION_KEY_PASSIVE_MS: u64 = TOKEN_TTL_MS + HOUR_MS;
-/// Whoever signs tokens knows the keys as they were this long ago at most.
+/// Maximum age of a token signer's copy of the region keys.
 pub const SIGNER_AGE_MS_MAX: u64 = HOUR_MS / 2;
-/// Keys of one region and one purpose that are ready to take over.
+/// Keys published ahead of use, per region and purpose.
 pub const REGION_KEYS_AHEAD: usize = 2;
-/// Keys of one region and one purpose; when there are so many, no new one is made until one is gone.
+/// Most keys per region and purpose. At the limit, no key is added until one is removed.
 pub const REGION_KEYS_MAX: usize = 16;
-/// A sealed key.
+/// Largest encrypted key.
 pub const SEALED_KEY_BYTES_MAX: usize = 128;
-/// A server nonce is good for this long.
+/// Lifetime of a server nonce.
 pub const NONCE_TTL_MS: u64 = 5 * 60_000;
-/// A nonce may be this far ahead of the leader that sees it: after an election the estimate of shard time may be behind
-/// that of the leader before, by one step at most.
+/// How far a nonce may be ahead of the verifying leader. After an election, the new leader's estimate of shard time may
+/// lag by at most one step.
 pub const NONCE_AHEAD_MS_MAX: u64 = SHARD_TIME_STEP_MS_MAX;
 /// Membership changes kept for gapless watches.
 pub const CHANGES_KEPT: u64 = 1_024;
-/// Other changes that an account remembers. They lie in its record, some 100 bytes each.
+/// Audit events kept per account. Each takes about 100 bytes of the account record.
 pub const RECORD_CHANGES_KEPT: usize = 64;
 
 /// Longest time between the arrival of a request and its proposal (`not_after`).
 pub const PROPOSE_WITHIN_MS_MAX: u64 = 60_000;
-/// One entry advances shard time by no more than this, so no jump can fire a deadline (I18).
+/// Most that one entry advances shard time, so that a clock jump cannot fire a deadline (I18).
 pub const SHARD_TIME_STEP_MS_MAX: u64 = 5_000;
-/// The leader ticks an otherwise idle shard this often.
+/// Interval at which the leader ticks an otherwise idle shard.
 pub const TICK_INTERVAL_MS: u64 = 1_000;
-/// An approved ticket that its frontend has not linked after this long is taken over by the ticket's shard leader.
+/// The leader of a ticket's shard takes over an approved ticket that its frontend has not linked within this time.
 pub const SAGA_TAKEOVER_MS: u64 = 1_500;
 
-/// Commands in one entry.
+/// Most commands in one entry.
 pub const ENTRY_COMMANDS_MAX: usize = 256;
-/// Encoded size of one entry.
+/// Largest encoded entry.
 pub const ENTRY_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Proposals that wait at one shard.
+/// Most queued proposals per shard.
 pub const PROPOSALS_QUEUED_MAX: usize = 1_024;
-/// Tickets that one Expire names.
+/// Most tickets in one Expire.
 pub const EXPIRE_TICKETS_MAX: usize = 128;
-/// Expired records that one Tick removes; those that one entry put down together go together, so that it may be more by
-/// what one entry puts down.
+/// Expired records that one Tick removes. Removals scheduled by one entry are never split, so a Tick may exceed this by
+/// one such batch.
 pub const TICK_REMOVALS_MAX: usize = 512;
-/// Ticks that a leader proposes at once, one after the other, while expired records are left.
+/// Most consecutive Ticks that a leader proposes while expired records remain.
 pub const TICKS_AT_ONCE_MAX: usize = 64;
-/// Tombstones and device keys that one Tick erases of one deleted account.
+/// Most tombstones of a deleted account that one Tick reduces to stubs.
 pub const TICK_ERASES_MAX: usize = 128;
-/// Effects that one AckEffects names.
+/// Most effects in one AckEffects.
 pub const ACK_EFFECTS_MAX: usize = 256;
 
-/// Timers one look at the schedule returns.
+/// Most timers returned by one read.
 pub const TIMERS_SEEN_MAX: usize = 512;
-/// Timers that [`crate::state::due`] passes over, at most, to find wanted ones behind them.
+/// Most timers that [`crate::state_machine::state::due_timers`] scans to find matching ones.
 pub const TIMERS_PASSED_MAX: usize = 16_384;
 
-/// Epochs, versions and session numbers that an account brings along from elsewhere; from there on they can rise for ever.
+/// Highest epoch, version or session number of an imported account. Leaves room to grow without overflow.
 pub const COUNTER_MAX: u64 = 1 << 62;
 
-/// Sessions in a list that somebody asks to be compared.
+/// Most sessions in a list passed to Reconcile.
 pub const VIEW_SESSIONS_MAX: usize = 256;
-/// Sessions of one batch of validations, and of one query about many.
+/// Most sessions in one validation batch or multi-session query.
 pub const SESSIONS_ASKED_MAX: usize = 512;
 
-/// Approvals in one message of many.
+/// Most approvals in one batch message.
 pub const APPROVALS_MAX: usize = 128;
 
-/// Nodes of a cluster, those that have left included.
+/// Most nodes in the registry, including decommissioned ones.
 pub const NODES_MAX: usize = 256;
-/// Data directories that are remembered because their node's name went on to another one.
+/// Former data directories remembered per node name.
 pub const FORMER_MAX: usize = 4;
 /// Longest name of a node or of its zone.
 pub const NODE_NAME_BYTES_MAX: usize = 64;
 /// Longest address of a node, `host:port`.
 pub const ADDRESS_BYTES_MAX: usize = 255;
-/// Replicas of a shard that vote, unless its region's policy says otherwise.
+/// Voters per shard, unless the region's policy says otherwise.
 pub const VOTERS_DEFAULT: u8 = 3;
-/// Most replicas of a shard that vote.
+/// Most voters per shard.
 pub const VOTERS_MAX: u8 = 5;
-/// Regions that have a policy of their own.
+/// Most regions with a non-default placement policy.
 pub const POLICIES_MAX: usize = 64;
-/// Shards that operators have placed by hand.
+/// Most shards placed manually.
 pub const PLACED_MAX: usize = 256;
 
-/// Numbers of one incarnation of a cluster ([`crate::incarnation`]): log entries of a shard, changes of an account. A thousand
-/// entries a second take 34 years.
+/// Counter range of one incarnation ([`crate::recovery::incarnation`]), for log indexes and account versions. It lasts
+/// 34 years at 1,000 entries per second.
 pub const INCARNATION_NUMBERS: u64 = 1 << 40;
-/// Recoveries of a cluster that have lost something.
+/// Most lossy recoveries of one cluster.
 pub const INCARNATIONS_MAX: u64 = (1 << 12) - 1;
-/// Places in the status lists that a recovery leaves out: tokens of sessions that it forgot may name them.
+/// Status-list indexes that a recovery skips, because tokens of lost sessions may refer to them.
 pub const STATUS_PLACES_SKIPPED: u64 = 1 << 20;
 
-/// Ended sessions of which one command reminds a shard.
+/// Most replayed revocations in one command.
 pub const REMINDERS_MAX: usize = 64;
-/// Accounts in which one look searches for sessions.
+/// Most accounts that one query scans for sessions.
 pub const HOLDERS_SEEN_MAX: usize = 1_024;
 
-/// Accounts in one page of an export.
+/// Most accounts in one page of an export.
 pub const EXPORT_ACCOUNTS_MAX: usize = 64;
-/// Tombstones, and likewise outcomes of tickets, that an account may have to be exported and installed as a whole.
+/// Most tombstones, stubs or ticket outcomes (each) of an account that can be exported and imported.
 pub const BUNDLE_RECORDS_MAX: usize = 2_048;
-/// Largest bundle, by [`crate::bundle::Bundle::weight`]; also what a page of them holds, but for a single one.
+/// Largest bundle, by [`crate::account::bundle::Bundle::size_estimate`]. Also the size limit of an export page.
 pub const BUNDLE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Records that an account may have to go and live in another region.
+/// Most records of an account that can migrate to another region.
 pub const LUGGAGE_RECORDS_MAX: usize = 8_192;
-/// The same in bytes, by an upper estimate. Its changes do not count: as many of the latest go along as there is room for.
+/// Largest estimated size of such an account. Membership changes do not count: the latest ones fill the space left.
 pub const LUGGAGE_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// An account that leaves takes changes again if its new home, or the directory, has not answered for so long.
+/// A migration is aborted if the destination or the directory shard does not respond within this time.
 pub const MOVE_PATIENCE_MS: u64 = 20_000;
-/// After so long a new home asks the directory by itself what became of an account that was brought to it.
+/// After this long, the destination asks the directory shard for the outcome of a staged migration.
 pub const MOVE_TAKEOVER_MS: u64 = 5_000;
-/// After so long a new home asks the old one whether an account that was brought still comes. It is thrown away only if not.
+/// After this long, the destination asks the source about a staged payload, and discards it if the attempt was aborted.
 pub const LUGGAGE_KEPT_MS: u64 = HOUR_MS;
-/// Places in status lists of former homes that an account remembers; beyond it the oldest go. One day of moves is in them.
+/// Most status-list indexes from former home regions per account. They are needed for a day; the oldest are dropped.
 pub const PLACES_LISTED_MAX: usize = 512;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-// A result must outlive every moment at which its request could still be proposed again; otherwise a late retry would
-// run twice. Shard time never runs faster than real time, so the factor two covers the queue and the retry itself.
+// A stored reply must outlive any moment at which its request could be proposed again, or a late retry would run twice.
+// Shard time never runs faster than real time, so the factor of two covers the queue and the retry.
 const _: () = assert!(RESULT_TTL_MS >= 2 * PROPOSE_WITHIN_MS_MAX);
-// No recorded request runs a second time. A request is admitted only while its nonce is fresh: at the latest NONCE_TTL_MS
-// after the nonce was made, NONCE_AHEAD_MS_MAX more if that was by a leader whose clock was ahead, and proposed at most
-// PROPOSE_WITHIN_MS_MAX later. It was first decided no earlier than NONCE_AHEAD_MS_MAX before the time in its nonce, and from
-// that moment its result is kept for RESULT_TTL_MS. So whenever it could be proposed again, the result is still there and
-// answers it. (Between proposal and application shard time moves by entries only, and those stand before it in the log.)
+// A captured request cannot be replayed. It is admitted at most NONCE_TTL_MS after its nonce was issued, plus
+// NONCE_AHEAD_MS_MAX if the issuer's clock was ahead, and proposed at most PROPOSE_WITHIN_MS_MAX later. It was first
+// applied no earlier than NONCE_AHEAD_MS_MAX before the time in its nonce, and its reply is stored for RESULT_TTL_MS
+// from then. So the stored reply exists whenever the request could be proposed again. (Between proposal and apply,
+// shard time advances only through entries that precede it in the log.)
 const _: () = assert!(RESULT_TTL_MS > NONCE_TTL_MS + PROPOSE_WITHIN_MS_MAX + 2 * NONCE_AHEAD_MS_MAX);
-// A ticket's outcome at the account must outlive the ticket, else a repeated Link could link twice (I6).
+// A ticket's outcome at the account must outlive the ticket, or a repeated Link could link twice (I6).
 const _: () = assert!(OUTCOME_TTL_MS > QR_TICKET_TTL_MS + TICKET_KEPT_MS);
 const _: () = assert!(OUTCOME_TTL_MS > CODE_TICKET_TTL_MS + TICKET_KEPT_MS);
-// A notice must survive an election, and is of no use once the ticket is over.
+// A code notification must survive an election, and is useless once the ticket has expired.
 const _: () = assert!(CODE_NOTICE_TTL_MS >= 10_000 && CODE_NOTICE_TTL_MS < CODE_TICKET_TTL_MS);
-// Guessing must stay hopeless: five tries at 20^8 codes.
+// Guessing one of 20^8 codes must stay infeasible.
 const _: () = assert!(CODE_TRIES_MAX >= 1 && CODE_TRIES_MAX <= 10);
-// With one key a day, a region has those ahead, the one that signs, and one or two that serve their last tokens; the rest is
-// for keys that operators ask for.
+// With daily rotation, a region has the published keys, the active key and one or two passive keys. The rest is
+// headroom for early rotations.
 const _: () = assert!(REGION_KEYS_MAX >= REGION_KEYS_AHEAD + 4);
 const _: () = assert!(REGION_KEY_AHEAD_MS >= REGION_KEY_TURN_MS && REGION_KEY_AHEAD_MS_MIN <= REGION_KEY_AHEAD_MS);
-// A key may sign for so long after another has taken over, and its last token may be taken a little longer by whose clock is
-// late.
+// A signer with stale keys may still use a key after rotation, and a gateway with a slow clock may accept its last
+// token slightly longer.
 const _: () = assert!(REGION_KEY_PASSIVE_MS >= TOKEN_TTL_MS + SIGNER_AGE_MS_MAX + 5 * 60_000);
-// A ticket finds its key for as long as anybody may ask about it, and so does a nonce.
+// A ticket key must outlive every ticket and nonce derived from it.
 const _: () = assert!(REGION_KEY_PASSIVE_MS >= CODE_TICKET_TTL_MS + TICKET_KEPT_MS + SIGNER_AGE_MS_MAX);
 const _: () = assert!(CODE_TICKET_TTL_MS >= QR_TICKET_TTL_MS && TICKET_KEPT_MS > NONCE_TTL_MS);
-// Gateways allow a minute between their clock and a node's; the rest is for the last token, signed while its session ended.
+// The margin covers a minute of clock skew at gateways, and a token signed while its session was ending.
 const _: () = assert!(REVOCATION_TTL_MS >= TOKEN_TTL_MS + FAILSTATIC_MS_MAX + 10 * 60_000);
-// Whoever begins anew finds the latest word on every suspension among what has ended, and nobody is let in between two of them.
+// A new subscriber must find the latest notice of every suspension, and notices must overlap.
 const _: () = assert!(REVOCATION_TTL_MS > SUSPENSION_TOLD_FOR_MS && SUSPENSION_TOLD_FOR_MS > SUSPENSION_TOLD_EVERY_MS);
-// A device must have time for many tries at renewing.
+// A device must have time for many renewal attempts.
 const _: () = assert!(TOKEN_TTL_MS > 10 * (TOKEN_RENEW_MS + TOKEN_RENEW_JITTER_MS));
 const _: () = assert!(TOKEN_RENEW_MS > TOKEN_RENEW_JITTER_MS);
-// What comes in one message can be decided in one entry.
+// A batch of approvals must fit in one entry.
 const _: () = assert!(APPROVALS_MAX <= ENTRY_COMMANDS_MAX);
 // An entry must be able to hold at least a few approvals with full envelopes.
 const _: () = assert!(ENTRY_BYTES_MAX >= 8 * (ENVELOPE_BYTES_MAX + 4096));
-// A majority of an even number is no better than that of one less.
+// An even number of voters tolerates no more failures than one fewer.
 const _: () = assert!(VOTERS_DEFAULT % 2 == 1 && VOTERS_MAX % 2 == 1 && VOTERS_MAX > VOTERS_DEFAULT);
-// No entry ends more sessions than one of UnlinkOthers in full accounts, which gateways are told in one message.
+// A repair must end no more sessions than UnlinkOthers on a full account, so that an entry fits in one feed message.
 const _: () = assert!(REMINDERS_MAX <= COMPANION_LIMIT_MAX as usize + 1);
-// Versions and positions stand in JSON, whose readers may take numbers above 2^53 for their neighbours.
+// Versions and positions appear in JSON, whose parsers may round integers above 2^53.
 const _: () = assert!((INCARNATIONS_MAX + 1) * INCARNATION_NUMBERS <= 1 << 53);
-// A bundle goes into one entry, beside others.
+// A bundle must fit in one entry along with other commands.
 const _: () = assert!(ENTRY_BYTES_MAX >= 2 * BUNDLE_BYTES_MAX);
-// So does an account that moves.
+// So must a migrating account.
 const _: () = assert!(ENTRY_BYTES_MAX >= LUGGAGE_BYTES_MAX + LUGGAGE_BYTES_MAX / 4);
-// Nobody gives up, and nobody takes over, because of an election.
+// An election alone must cause neither an abort nor a takeover.
 const _: () = assert!(MOVE_PATIENCE_MS > 2 * MOVE_TAKEOVER_MS && MOVE_TAKEOVER_MS >= SHARD_TIME_STEP_MS_MAX);
-// Whatever is live fits into a list.
+// Every live set must fit in a Reconcile list.
 const _: () = assert!(VIEW_SESSIONS_MAX > COMPANION_LIMIT_MAX as usize + 1);
-// Passing over what is not wanted must reach further than one look.
+// A filtered timer scan must reach further than a single read.
 const _: () = assert!(TIMERS_PASSED_MAX >= 4 * TIMERS_SEEN_MAX && TIMERS_SEEN_MAX >= TICK_REMOVALS_MAX);
-// What is due to be removed goes in one round, and does not stand in front of deadlines in the next look.
+// One round of Ticks must clear enough removals that they do not hide deadlines from the next scan.
 const _: () = assert!(TICKS_AT_ONCE_MAX * TICK_REMOVALS_MAX >= TIMERS_PASSED_MAX);
-// What a session is noted as must not make it look idle, and the last warning must come in time.
+// The last-seen granularity must not make a session look idle, and the last warning must come in time.
 const _: () = assert!(IDLE_WARNINGS_MS[0] > IDLE_WARNINGS_MS[1] && IDLE_WARNINGS_MS[1] > SEEN_GRAIN_MS);
 const _: () = assert!(COMPANION_IDLE_MS > PRIMARY_IDLE_MS && PRIMARY_IDLE_MS > 2 * IDLE_WARNINGS_MS[0]);
-// The first jump of a new leader must not be able to eat a whole ref window.
+// A new leader's first step must not consume a whole ref window.
 const _: () = assert!(SHARD_TIME_STEP_MS_MAX < REF_WINDOW_MS);
 
-/// Shards of one region, those included that have no slots any more.
+/// Most shards in one region, including those that no longer own slots.
 pub const SHARDS_PER_REGION_MAX: u32 = 100;
-/// Records that one step of a transfer brings or clears.
+/// Most records that one step of a slot migration copies or clears.
 pub const PARCEL_RECORDS_MAX: usize = 512;
-/// A parcel is full at this weight, in bytes. Its last record may be luggage.
+/// Estimated size at which a slot batch is full. Its last record may be a whole account payload.
 pub const PARCEL_BYTES_MAX: usize = 512 * 1024;
 const _: () = assert!(PARCEL_BYTES_MAX + LUGGAGE_BYTES_MAX < ENTRY_BYTES_MAX);

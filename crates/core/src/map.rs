@@ -1,64 +1,62 @@
-//! Which shard owns a key. The first map follows from the configuration; each later one from the one before, by a function of this
-//! page ([`crate::transfer`]).
+//! The assignment of slots to shards. The initial map comes from the configuration. Each later map is derived from its
+//! predecessor by a function in this module; see [`crate::migration::slots`].
 
 use crate::id::{AccountId, RegionIndex, ShardId, Slot, TicketId};
 use crate::limits::SHARDS_PER_REGION_MAX;
 use crate::slots::Slots;
 use crate::transfer::{Stage, Transfer};
 
-/// Epoch of the map that the configuration gives.
+/// Epoch of the initial map.
 pub const FIRST_EPOCH: u64 = 1;
-/// Shards that splits make are numbered from here on, unless the first ones reach as far.
+/// Lowest id of a shard created by a split, unless the initial shards reach this far.
 const FIRST_MADE: u32 = 10_000;
 
-/// Regions, their shards, and the directory's shards.
+/// The shards of every region, and the directory shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardMap {
-    /// Raised by every change.
+    /// Incremented by every change.
     pub epoch: u64,
-    /// Shards of the directory, by slot range.
+    /// Directory shards, by slot range.
     pub directory: Vec<ShardId>,
     /// Regions by index.
     pub regions: Vec<RegionShards>,
-    /// Shards that each region had in the first map.
+    /// Shards per region in the initial map.
     pub first_per_region: u32,
-    /// Id of the next shard that is made; none is used twice.
+    /// Id of the next new shard. Ids are never reused.
     pub next_shard: ShardId,
-    /// Slots on their way; one transfer at a time.
+    /// The slot migration in progress. Only one runs at a time.
     pub transfer: Option<Transfer>,
 }
 
-/// Shards of one region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegionShards {
-    /// The region's name.
     pub name: String,
-    /// In order of id, with their slots; each slot is in one. The first makes the region's keys, and never goes. One without slots
-    /// stays for as long as gateways may ask what has ended in it.
+    /// Shards in id order; each slot belongs to exactly one. The first shard generates the region's keys and is never
+    /// removed. A shard without slots stays while gateways may still need its revocations.
     pub shards: Vec<(ShardId, Slots)>,
 }
 
-/// Why there is no such next map.
+/// Why a split or merge is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages say it")]
+#[expect(missing_docs, reason = "the error messages describe the variants")]
 pub enum Unchanged {
-    #[error("slots are on their way from shard {0} to shard {1}; wait until they are there")]
+    #[error("slots are migrating from shard {0} to shard {1}; wait for that to finish")]
     Busy(ShardId, ShardId),
-    #[error("shard {0} has no slots, or there is none of that number")]
+    #[error("shard {0} does not exist or owns no slots")]
     Empty(ShardId),
     #[error("a shard with one slot cannot be split")]
     OneSlot,
-    #[error("a region has {SHARDS_PER_REGION_MAX} shards at most")]
+    #[error("a region can have at most {SHARDS_PER_REGION_MAX} shards")]
     TooMany,
-    #[error("slots go to another shard of the same region")]
+    #[error("a shard can only be merged into another shard of the same region")]
     Apart,
-    #[error("the first shard of a region stays; merge the other one into it")]
+    #[error("the first shard of a region cannot be removed; merge the other shard into it")]
     First,
 }
 
 impl ShardMap {
-    /// The first map: `shards_per_region` shards in each region and one directory shard (id 1). Region `r` has the ids
-    /// `100 * (r + 1)` and up; with more than 100 shards per region that number takes the place of 100.
+    /// The initial map: `shards_per_region` shards in each region and one directory shard (id 1). The ids of region `r`
+    /// start at `max(100, shards_per_region) * (r + 1)`.
     pub fn fixed(regions: &[String], shards_per_region: u32) -> Self {
         let first = |region, slot| first_owner(shards_per_region, RegionIndex(region), slot);
         let of_region = |(region, name): (u16, &String)| {
@@ -84,21 +82,21 @@ impl ShardMap {
         shards.iter().find(|(_, slots)| slots.contains(slot)).map(|(id, _)| *id)
     }
 
-    /// Owner of the account at its home.
+    /// Owner of the account in region `home`.
     pub fn account(&self, home: RegionIndex, account: &AccountId) -> Option<ShardId> {
         match self.regions.get(usize::from(home.0))?.shards.as_slice() {
-            // Finding the slot would take longer than anything else here.
+            // Avoids the hash, which costs more than the rest of the lookup.
             [(only, _)] => Some(*only),
             _ => self.slot(home, account.slot()),
         }
     }
 
-    /// The same in the first map.
+    /// Owner of the account under the initial map.
     pub fn first_account(&self, home: RegionIndex, account: &AccountId) -> ShardId {
         first_owner(self.first_per_region, home, account.slot())
     }
 
-    /// False for a shard that a split has made.
+    /// False for a shard created by a split.
     pub fn is_first(&self, shard: ShardId) -> bool {
         let last = RegionIndex(u16::try_from(self.regions.len().saturating_sub(1)).unwrap_or(u16::MAX));
         shard <= first_owner(self.first_per_region, last, Slot(Slot::COUNT - 1))
@@ -117,7 +115,6 @@ impl ShardMap {
         }
     }
 
-    /// The region's index.
     pub fn region(&self, name: &str) -> Option<RegionIndex> {
         let index = self.regions.iter().position(|r| r.name == name)?;
         u16::try_from(index).ok().map(RegionIndex)
@@ -128,17 +125,17 @@ impl ShardMap {
         regions.flat_map(|(home, region)| region.shards.iter().map(move |(id, slots)| (*id, home, slots)))
     }
 
-    /// The shard's home; none for the directory's, and for one that is not among [`Self::shards`].
+    /// The shard's region; `None` for a directory shard or an unknown one.
     pub fn home(&self, shard: ShardId) -> Option<RegionIndex> {
         self.owners().find(|(id, ..)| *id == shard).map(|(_, home, _)| home)
     }
 
-    /// The shard's slots; none for the directory's.
+    /// The shard's slots; empty for a directory shard.
     pub fn slots(&self, shard: ShardId) -> Slots {
         self.owners().find(|(id, ..)| *id == shard).map(|(.., slots)| *slots).unwrap_or_default()
     }
 
-    /// All shards that serve, with the home region of each (none for the directory), in order of id.
+    /// All serving shards in id order, with their regions (`None` for directory shards).
     pub fn shards(&self) -> Vec<(ShardId, Option<RegionIndex>)> {
         let directory = self.directory.iter().map(|id| (*id, None));
         let mut all: Vec<_> = directory.chain(self.owners().map(|(id, home, _)| (id, Some(home)))).collect();
@@ -146,39 +143,39 @@ impl ShardMap {
         all
     }
 
-    /// [`Self::shards`], and the one that is being founded: every node has a replica of each.
+    /// The shards that every node hosts: [`Self::shards`] plus one that is being bootstrapped.
     pub fn hosted(&self) -> Vec<(ShardId, Option<RegionIndex>)> {
         let mut all = self.shards();
         all.extend(self.founding().map(|transfer| (transfer.to, self.home(transfer.from))));
         all
     }
 
-    /// The shards of all regions in which an account of this one may have lived; none for the directory's.
+    /// The shards, in all regions, that may have held an account of this shard; empty for a directory shard.
     pub fn alike(&self, shard: ShardId) -> Vec<ShardId> {
         let own = self.slots(shard);
         let is_alike = |slots: &Slots| self.home(shard).is_some() && (self.epoch > FIRST_EPOCH || *slots == own);
         self.owners().filter(|(.., slots)| is_alike(slots)).map(|(id, ..)| id).collect()
     }
 
-    /// The transfer, while its taker is being founded.
+    /// The migration, while its destination shard is being bootstrapped.
     pub fn founding(&self) -> Option<Transfer> {
         self.transfer.filter(|transfer| transfer.stage != Stage::Moving)
     }
 
-    /// The transfer, while its giver writes the map.
+    /// The migration, while its source shard is the writer of the map.
     pub fn moving(&self) -> Option<Transfer> {
         self.transfer.filter(|transfer| transfer.stage == Stage::Moving)
     }
 
-    /// The slots that have yet to go.
+    /// The slots that have not migrated yet.
     pub fn to_go(&self) -> Slots {
         self.transfer.map(|transfer| transfer.slots.without(&self.slots(transfer.to))).unwrap_or_default()
     }
 }
 
-/// The maps that may come next.
+/// Transitions to the next map.
 impl ShardMap {
-    /// The upper half of the shard's slots is to go to a new shard.
+    /// Starts migrating the upper half of the shard's slots to a new shard.
     pub fn split(&self, from: ShardId) -> Result<Self, Unchanged> {
         let (home, owned) = self.at_rest(from)?;
         let slots: Slots = owned.iter().rev().take(owned.count() as usize / 2).collect();
@@ -191,7 +188,8 @@ impl ShardMap {
         Ok(self.wanting(from, slots))
     }
 
-    /// All slots of one shard are to go to another. To merge a shard that is still being founded takes its split back.
+    /// Starts migrating all slots of `from` to `to`. If `from` is still being bootstrapped by a split of `to`, cancels
+    /// that split.
     pub fn merge(&self, from: ShardId, to: ShardId) -> Result<Self, Unchanged> {
         if self.founding().is_some_and(|split| (split.to, split.from) == (from, to)) {
             return Ok(self.finished());
@@ -206,14 +204,14 @@ impl ShardMap {
         Ok(self.next(Some(Transfer { from, to, slots, since: self.epoch + 1, stage: Stage::Moving })))
     }
 
-    /// These slots are to go to a shard that nobody has heard of; also in the place of one whose founder is lost.
+    /// Starts migrating `slots` to a shard with a new id. Also used to replace a shard whose bootstrap replica is dead.
     #[must_use]
     pub fn wanting(&self, from: ShardId, slots: Slots) -> Self {
         let transfer = Transfer { from, to: self.next_shard, slots, since: self.epoch + 1, stage: Stage::Wanted };
         Self { next_shard: ShardId(self.next_shard.0 + 1), ..self.next(Some(transfer)) }
     }
 
-    /// The founding of a new shard has come so far. It serves from [`Stage::Moving`] on.
+    /// Advances the new shard's bootstrap to `stage`. The shard serves from [`Stage::Moving`] on.
     #[must_use]
     pub fn at(&self, stage: Stage) -> Self {
         let mut next = self.next(self.transfer.map(|transfer| Transfer { stage, ..transfer }));
@@ -225,7 +223,7 @@ impl ShardMap {
         next
     }
 
-    /// These slots of the transfer have gone.
+    /// Reassigns `moved` from the source to the destination.
     pub(crate) fn given(&self, transfer: &Transfer, gone: &Slots) -> Self {
         let mut next = self.next(self.transfer);
         for (id, slots) in next.regions.iter_mut().flat_map(|region| &mut region.shards) {
@@ -238,12 +236,12 @@ impl ShardMap {
         next
     }
 
-    /// The transfer is over.
+    /// Ends the migration.
     pub(crate) fn finished(&self) -> Self {
         self.next(None)
     }
 
-    /// A shard that has no slots is no more. `None` if it has some, is its region's first, or a transfer is under way.
+    /// Removes an empty shard. `None` if it owns slots, is its region's first shard, or a migration is in progress.
     pub fn without(&self, shard: ShardId) -> Option<Self> {
         let mut next = self.next(None);
         let shards = &mut next.regions.get_mut(usize::from(self.home(shard)?.0))?.shards;

@@ -1,15 +1,15 @@
-//! How a shard's members come to be those that it should have: one step at a time, each of which leaves it whole. What is next follows
-//! from who is a member now and from what is registered, so the next leader goes on where the last one stopped.
+//! Plans a shard's Raft membership changes, one safe step at a time. The next step depends only on the current members
+//! and the registry, so a new leader continues where the last one stopped.
 //!
 //! ```text
-//!   a node asks for its place ─► learner ─ filled ─► it has the place of what its node had before
-//!   a learner that should vote, filled ─► votes instead of one that should not, which stays a learner
-//!   a lone voter, as a recovery leaves it ─ two learners filled ─► three vote
-//!   a node that leaves: its vote goes first, its replica after it
+//!   a replica asks to join ─► learner ─ caught up ─► replaces its node's previous replica
+//!   a learner that should vote, caught up ─► swaps with a voter that should not, which becomes a learner
+//!   a single voter (after a recovery) ─ two learners caught up ─► three voters
+//!   a decommissioned node loses its vote, then its replica
 //! ```
 //!
-//! **Invariant:** a voter that is heard of goes only when another one that is heard of, and lacks nothing much, comes in its place,
-//! or when there are more than the policy asks for.
+//! **Invariant:** a reachable voter is demoted only if a reachable, caught-up replica replaces it, or if there are more
+//! voters than the policy requires.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,133 +17,115 @@ use crate::id::{RegionIndex, ShardId};
 use crate::placement::voters;
 use crate::registry::{NodeState, Registry, Site};
 
-/// A replica that lacks at most so many entries may get a vote.
+/// Largest lag, in entries, at which a learner may be promoted.
 pub const VOTER_BEHIND_MAX: u64 = 64;
-/// A voter that lacks at most so many entries may be given leadership.
+/// Largest lag, in entries, at which a voter may receive leadership.
 pub const LEADER_BEHIND_MAX: u64 = 16;
 
 /// A replica of a shard, as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
     pub replica: u64,
-    /// Name of its node.
     pub node: String,
-    /// Region of its node when it became a member; what is registered counts more.
+    /// The node's region when it joined. The registry takes precedence.
     pub region: RegionIndex,
-    /// False for a learner.
     pub votes: bool,
-    /// It answered a moment ago.
+    /// It responded recently.
     pub is_heard: bool,
-    /// Nothing was heard of it for so long that others are to vote.
+    /// It has been unreachable for so long that its vote should move.
     pub is_lost: bool,
-    /// Entries that it lacks.
+    /// Replication lag, in entries.
     pub behind: u64,
-    /// Its node has said that it lacks the keys of the shard's region: it could take no proof, so it is not to lead.
+    /// Its node reported that it lacks the region's keys. It could not admit proofs, so it should not lead.
     pub lacks_keys: bool,
 }
 
-/// A shard, as its leader sees it.
+/// Input of the planner: a shard as its leader sees it.
 #[derive(Clone, Debug)]
 pub struct Picture<'a> {
-    /// The shard.
     pub shard: ShardId,
-    /// Its home; none for the directory.
+    /// `None` for a directory shard.
     pub home: Option<RegionIndex>,
-    /// The nodes.
     pub registry: &'a Registry,
-    /// All members.
     pub members: &'a [Member],
-    /// The replica that leads.
+    /// Replica id of the leader.
     pub leader: u64,
-    /// False if it lacks the keys of the shard's region: it can take no proof, so whoever has them leads better.
+    /// Whether the leader has the region's keys. If not, any voter that has them is a better leader.
     pub has_keys: bool,
-    /// Replicas that ask for the place of their nodes, by node.
+    /// Replicas that have asked to join, by node name.
     pub asking: &'a BTreeMap<String, u64>,
 }
 
-/// Something for the leader to do.
+/// An action for the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// This replica, which asks, becomes a learner.
     TakeIn {
-        /// Its node.
         node: String,
-        /// Its id.
         replica: u64,
     },
-    /// These are the voters from now on.
     Vote {
-        /// All of them.
+        /// The complete new set.
         voters: BTreeSet<u64>,
-        /// Who votes no more stays as a learner; else it is no member any more.
+        /// Whether demoted voters stay as learners instead of being removed.
         keeps: bool,
     },
-    /// These learners are no members any more.
     Remove(BTreeSet<u64>),
-    /// One of these voters is to lead, the first that will.
+    /// Transfers leadership to the first of these voters that accepts.
     HandOver(Vec<u64>),
 }
 
-/// Why a shard is not as it should be, and nothing is to be done just now.
+/// Why a needed membership change cannot proceed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Nothing is heard of this node.
     Unheard(String),
-    /// This node's replica is being filled.
     Filling {
-        /// The node.
         node: String,
-        /// Entries that it lacks.
         behind: u64,
     },
-    /// No other node can take the vote of this one.
+    /// No other node can take over this node's vote.
     Nobody(String),
-    /// This node leads, though it should not, and no voter has taken that from it yet.
+    /// This node should not lead, but no voter has taken over yet.
     Leads(String),
 }
 
-/// What is next.
+/// The planner's decision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// Nothing: it is as it should be.
+    /// Membership and leadership are as desired.
     Settled,
-    /// This.
     Do(Step),
-    /// Time has to pass, or something has to come back.
     Wait(Wait),
 }
 
-/// How a shard stands, for whoever asks its leader.
+/// A shard's membership status, as reported by its leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// Version of the registry that this follows from.
+    /// The registry version that it is based on.
     pub version: u64,
-    /// Name of the node that leads.
+    /// Node name.
     pub leader: String,
-    /// All members, by node.
+    /// Sorted by node.
     pub members: Vec<Member>,
     /// Names of the nodes that should vote.
     pub wanted: Vec<String>,
-    /// Names of the nodes that may lead: they have the region's keys, and none that votes and has them would be better.
+    /// Names of the best eligible leaders: caught-up voters that have the region's keys.
     pub may_lead: Vec<String>,
-    /// What the next move waits for, one line of English; empty if nothing does.
+    /// One-line reason why the next change is blocked; empty if it is not.
     pub waits: String,
 }
 
 impl std::fmt::Display for Wait {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::Unheard(node) => write!(f, "nothing is heard of {node}"),
-            Self::Filling { node, behind } => write!(f, "{node} is being filled, and lacks {behind} entries"),
-            Self::Nobody(node) => write!(f, "no other node can take the vote of {node}"),
+            Self::Unheard(node) => write!(f, "{node} is unreachable"),
+            Self::Filling { node, behind } => write!(f, "{node} is catching up and lags by {behind} entries"),
+            Self::Nobody(node) => write!(f, "no other node can take over the vote of {node}"),
             Self::Leads(node) => write!(f, "{node} leads until a voter that has the region's keys takes over"),
         }
     }
 }
 
 impl Picture<'_> {
-    /// For whoever asks.
     pub fn standing(&self) -> Standing {
         let leader = self.members.iter().find(|member| member.replica == self.leader);
         let mut members = self.members.to_vec();
@@ -155,10 +137,10 @@ impl Picture<'_> {
         let should_not = |leader: &&Member| !self.has_keys || !wanted.contains(&leader.node);
         let leads = leader.filter(should_not).map(|leader| Wait::Leads(leader.node.clone()));
         let waits = match self.next() {
-            // Others have votes enough; none of them can lead.
+            // There are enough other voters, but none of them can lead.
             Next::Wait(Wait::Nobody(node)) if leads == Some(Wait::Leads(node.clone())) => leads,
             Next::Wait(wait) => Some(wait),
-            // If nobody is willing, this is next for ever; if nobody has the keys, nothing is.
+            // The transfer repeats forever if no voter accepts, and is never planned if none has the keys.
             Next::Settled | Next::Do(Step::HandOver(_)) => leads,
             Next::Do(_) => None,
         };
@@ -174,11 +156,11 @@ impl Picture<'_> {
 
     /// Names of the nodes that should vote.
     pub fn wanted(&self) -> Vec<String> {
-        // While a leader without the region's keys stands in, nobody there can prove anything: who is silent is not waited for.
+        // A leader without the region's keys cannot admit proofs, so unreachable members are replaced without delay.
         let is_lost = |member: &Member| member.is_lost || (!self.has_keys && !member.is_heard);
         let mut sites = BTreeMap::new();
         for member in self.members {
-            // A node that has not announced itself yet counts as one that has: a new cluster begins so.
+            // An unregistered node counts as Active, because all nodes of a new cluster start that way.
             let may_vote = matches!(self.registry.state(&member.node), None | Some(NodeState::Active));
             let all_lost = self.of(&member.node).all(is_lost);
             if may_vote && !all_lost {
@@ -203,7 +185,6 @@ impl Picture<'_> {
         self.members.iter().filter(|member| member.votes).map(|member| member.replica).collect()
     }
 
-    /// What is next.
     pub fn next(&self) -> Next {
         let wanted = self.wanted();
         let voting = match self.replacement().or_else(|| self.removal()) {
@@ -216,7 +197,7 @@ impl Picture<'_> {
         }
     }
 
-    /// One replica for each node: who asks takes the place of whatever its node had before.
+    /// Each node has one replica per shard: a joining replica replaces any that its node had before.
     fn replacement(&self) -> Option<Step> {
         for (node, replica) in self.asking.iter().filter(|(node, _)| self.registry.may_have_replicas(node)) {
             let Some(new) = self.of(node).find(|member| member.replica == *replica) else {
@@ -238,7 +219,8 @@ impl Picture<'_> {
         None
     }
 
-    /// Learners of nodes that leave. One may lead, if a change of the voters was finished by one that was to go: it hands over first.
+    /// Removes the learners of decommissioned nodes. The leader can be one, if it committed its own demotion; it
+    /// transfers leadership first.
     fn removal(&self) -> Option<Step> {
         let leaves = |member: &&Member| {
             !member.votes && member.replica != self.leader && !self.registry.may_have_replicas(&member.node)
@@ -247,7 +229,7 @@ impl Picture<'_> {
         (!gone.is_empty()).then_some(Step::Remove(gone))
     }
 
-    /// One vote comes, goes or moves; but see [`Self::first_votes`].
+    /// Adds, removes or moves one vote. [`Self::grow_single_voter`] is the exception.
     fn votes(&self, wanted: &[String]) -> Next {
         let voting: Vec<_> = self.members.iter().filter(|member| member.votes).collect();
         let count = usize::from(self.registry.policy(self.home).voters);
@@ -255,7 +237,7 @@ impl Picture<'_> {
         let missing: Vec<_> = missing.filter_map(|node| self.of(node).last()).collect();
         let surplus: Vec<_> = voting.iter().filter(|member| !wanted.contains(&member.node)).copied().collect();
         let away = voting.iter().find(|member| !member.is_heard);
-        // The leader first hands over. And while another voter is away, one that is there is not for moving.
+        // The leader transfers leadership before it is demoted. No reachable voter is demoted while another is down.
         let may_go = |old: &&&Member| old.replica != self.leader && (!old.is_heard || away.is_none());
         let goes = surplus.iter().filter(may_go).min_by_key(|member| (member.is_heard, member.replica)).copied();
         let comes = missing.iter().find(|member| self.is_ready(member)).copied();
@@ -263,7 +245,7 @@ impl Picture<'_> {
             return next;
         }
         let is_over = missing.is_empty() && voting.len() > count;
-        // Who comes may be the only other one with the region's keys. So it votes beside the leader, and then takes over.
+        // The new voter may be the only other node with the region's keys, so it joins the leader and then takes over.
         let is_led_by_surplus = voting.len() <= count && surplus.iter().any(|old| old.replica == self.leader);
         #[cfg(kindred_mutants)]
         let is_over = is_over
@@ -278,8 +260,8 @@ impl Picture<'_> {
         }
     }
 
-    /// A lone voter is joined by two at once, for of two voters neither may be lost. It takes a single one if no third is in sight, since
-    /// two disks are better than one, or if it lacks the keys and can serve nobody before it has handed over.
+    /// A single voter adds two voters at once, because a group of two tolerates no failure. It adds just one if there
+    /// is no third candidate (two copies are better than one), or if it lacks the keys and must hand over to serve.
     fn first_votes(&self, missing: &[&Member]) -> Option<Next> {
         let (ready, late): (Vec<&Member>, Vec<&Member>) = missing.iter().partition(|member| self.is_ready(member));
         match (ready.as_slice(), late.first()) {
@@ -295,7 +277,7 @@ impl Picture<'_> {
         Next::Do(Step::Vote { voters, keeps: true })
     }
 
-    /// What a vote that is to come, or one that is to go, waits for.
+    /// Why a pending promotion or demotion cannot proceed.
     fn why_not(&self, (late, old): (Option<&Member>, Option<&Member>), away: Option<&Member>) -> Next {
         match (late.filter(|late| !self.is_ready(late)).or(old.and(away)), old) {
             (Some(late), _) => {
@@ -311,18 +293,18 @@ impl Picture<'_> {
         }
     }
 
-    /// It can vote at once, and is all that its node has.
+    /// Whether it is reachable, caught up and its node's only replica.
     fn is_ready(&self, member: &Member) -> bool {
         member.is_heard && member.behind <= VOTER_BEHIND_MAX && self.of(&member.node).count() == 1
     }
 
-    /// The greater, the better it is that this one leads: its node takes part, it is to go on voting, it is at home.
+    /// Leadership preference, higher is better: node is Active, should remain a voter, is in the home region.
     fn rank(&self, member: &Member, wanted: &[String]) -> (bool, bool, bool) {
         let takes_part = matches!(self.registry.state(&member.node), None | Some(NodeState::Active));
         (takes_part, wanted.contains(&member.node), self.home == Some(self.site(member).region))
     }
 
-    /// Better voters to lead than the one that does.
+    /// Transfers leadership if any voter ranks above the leader.
     fn leadership(&self, wanted: &[String]) -> Option<Step> {
         let rank = |member: &Member| self.rank(member, wanted);
         let leader = self.members.iter().find(|member| member.replica == self.leader)?;
@@ -335,7 +317,6 @@ impl Picture<'_> {
     }
 }
 
-/// It could lead at once.
 fn is_fit(member: &Member) -> bool {
     member.votes && member.is_heard && member.behind <= LEADER_BEHIND_MAX && !member.lacks_keys
 }

@@ -1,4 +1,4 @@
-//! Shards that are led from one membership to the next, as leaders would, with nodes that come, go and are away.
+//! Runs the membership planner against a model shard whose nodes join, leave and fail.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use super::*;
@@ -6,14 +6,14 @@ use crate::registry::{Node, RegistryStep, Wish};
 
 const REGIONS: u16 = 3;
 
-/// A shard at home in the first of three regions, and the nodes.
+/// A shard whose home is the first of three regions, and the cluster's nodes.
 #[derive(Default)]
 struct World {
     registry: Registry,
     members: Vec<Member>,
     leader: u64,
     lacks_keys: bool,
-    /// Nodes without the keys of the shard's region: none of them takes leadership.
+    /// Nodes without the region's keys. They refuse leadership.
     keyless: Vec<&'static str>,
     asking: BTreeMap<String, u64>,
     replicas: u64,
@@ -30,7 +30,7 @@ impl World {
         world
     }
 
-    /// Everybody is there but this one, and each with the replica that it has now.
+    /// Marks every node's current replica reachable, except that of node `down`.
     fn is_away(&mut self, away: Option<u64>) {
         let away = away.map(|number| format!("n{number}"));
         for member in &mut self.members {
@@ -38,7 +38,7 @@ impl World {
         }
     }
 
-    /// A node comes, or comes back with an empty directory. From then on it asks for its place, whether it has it or not.
+    /// Starts a node with an empty data directory. It keeps asking to join from then on.
     fn comes(&mut self, number: u64) {
         self.replicas += 1;
         let (name, id) = (format!("n{number}"), self.replicas);
@@ -76,7 +76,7 @@ impl World {
         !self.members.iter().any(|member| member.replica == replica && self.keyless.contains(&member.node.as_str()))
     }
 
-    /// Number of the node that leads.
+    /// Number of the leader's node.
     fn leads(&self) -> u64 {
         let leader = self.members.iter().find(|member| member.replica == self.leader).unwrap();
         leader.node[1..].parse().unwrap()
@@ -93,26 +93,26 @@ impl World {
                 self.members.push(Member { behind: 1_000, ..member(&node, replica) });
             }
             Step::Vote { voters, keeps } => {
-                assert!(voters.contains(&self.leader), "who leads goes on voting");
+                assert!(voters.contains(&self.leader), "the leader must remain a voter");
                 let comes_max = if before.len() == 1 { 2 } else { 1 };
                 assert!(voters.difference(&before).count() <= comes_max && before.difference(&voters).count() <= 1);
                 self.members.retain(|member| keeps || voters.contains(&member.replica) || !member.votes);
                 self.members.iter_mut().for_each(|member| member.votes = voters.contains(&member.replica));
             }
             Step::Remove(gone) => {
-                assert!(gone.is_disjoint(&before), "a voter is not removed");
+                assert!(gone.is_disjoint(&before), "only learners may be removed");
                 self.members.retain(|member| !gone.contains(&member.replica));
             }
             Step::HandOver(to) => match to.into_iter().find(|replica| self.would_lead(*replica)) {
                 Some(willing) => self.leader = willing,
-                // It goes on leading, and time passes.
+                // The transfer is refused. Meanwhile the learners catch up.
                 None => self.members.iter_mut().for_each(|member| member.behind = 0),
             },
         }
         assert!(self.live_voters() >= live.min(3), "{live} live voters, then {:?}", self.members);
     }
 
-    /// Does what is next for a while, though nobody may be willing to lead.
+    /// Runs a fixed number of steps, for plans that never settle.
     fn tries(&mut self) {
         for _ in 0..20 {
             if let Next::Do(step) = self.picture().next() {
@@ -121,12 +121,12 @@ impl World {
         }
     }
 
-    /// Does all that can be done; whoever is being filled is full in the end.
+    /// Runs steps, letting replicas catch up, until the plan is settled or blocked.
     fn settle(&mut self) -> Next {
         for _ in 0..300 {
             let lacks = |member: &Member| member.is_heard && member.behind > 0;
             match self.picture().next() {
-                // Whoever is asked and declines is asked again; meanwhile others are filled.
+                // A refused transfer is retried; meanwhile other replicas catch up.
                 Next::Do(step) if !(matches!(step, Step::HandOver(_)) && self.members.iter().any(lacks)) => {
                     self.act(step)
                 }
@@ -136,7 +136,7 @@ impl World {
                 end => return end,
             }
         }
-        panic!("it never comes to an end: {:?}", self.members);
+        panic!("the plan does not converge: {:?}", self.members);
     }
 
     fn voters(&self) -> Vec<String> {
@@ -151,7 +151,7 @@ impl World {
         wanted.sort();
         assert_eq!(self.voters(), wanted);
         let nodes: BTreeSet<_> = self.members.iter().map(|member| &member.node).collect();
-        assert_eq!(nodes.len(), self.members.len(), "one replica for each node: {:?}", self.members);
+        assert_eq!(nodes.len(), self.members.len(), "expected one replica per node: {:?}", self.members);
         let leader = self.members.iter().find(|member| member.replica == self.leader).unwrap();
         let at_home = |member: &&Member| member.votes && member.region == RegionIndex(0);
         assert!(leader.region == RegionIndex(0) || !self.members.iter().any(|member| at_home(&member)));
@@ -175,7 +175,7 @@ fn a_cluster_of_three_is_left_as_it_is_and_led_from_home() {
     world.leader = 2;
     assert_eq!(world.picture().next(), Next::Do(Step::HandOver(vec![1])));
     assert_eq!(world.picture().standing().may_lead, ["n0"]);
-    // Before anybody has announced itself.
+    // Before any node has registered.
     world.registry = Registry::default();
     assert_eq!(world.settle(), Next::Settled);
     assert_eq!(world.voters(), ["n0", "n1", "n2"]);
@@ -190,7 +190,7 @@ fn a_leader_without_the_regions_keys_gives_way_to_anybody_and_to_one_at_home_fir
     assert_eq!(world.picture().next(), Next::Do(Step::HandOver(vec![1, 3])));
 }
 
-/// n0 and n3 are at home and have the keys, n1 and n2 do not, and one of each region votes.
+/// n0 and n3 are in the home region and have the keys; n1 and n2 do not. Each region has one voter.
 fn with_two_holders() -> World {
     let mut world = World::new(4);
     world.keyless = vec!["n1", "n2"];
@@ -212,7 +212,7 @@ fn a_leader_that_no_other_voter_can_relieve_goes_once_one_that_can_votes_too() {
         assert_eq!(world.settle(), Next::Settled);
         world.is_as_wanted();
     }
-    // Nobody else has the keys: it goes on leading, and says so.
+    // No other node has the keys: the leader stays and reports why.
     let last = world.leads();
     world.keyless.push(if last == 0 { "n3" } else { "n0" });
     world.wish(last, Wish::Drain);
@@ -226,17 +226,17 @@ fn who_has_said_that_it_lacks_the_keys_is_not_asked_to_lead_and_not_named() {
     let mut world = World::new(3);
     world.leader = 2;
     world.of(0).for_each(|member| member.lacks_keys = true);
-    assert_eq!(world.picture().next(), Next::Settled, "n0 is at home, and could do nothing there");
+    assert_eq!(world.picture().next(), Next::Settled, "n0 is in the home region but lacks the keys");
     let standing = world.picture().standing();
     assert_eq!((standing.may_lead, standing.waits), (vec!["n1".to_owned(), "n2".to_owned()], String::new()));
-    // Nobody has them: whoever leads says so.
+    // No node has the keys: the leader reports that.
     world.lacks_keys = true;
     world.members.iter_mut().for_each(|member| member.lacks_keys = true);
     assert_eq!(world.picture().next(), Next::Settled);
     let standing = world.picture().standing();
     assert_eq!((standing.may_lead.len(), standing.waits), (0, Wait::Leads("n1".into()).to_string()));
 
-    // The last one that has them is drained: it keeps its vote beside three others, and says why.
+    // The last node with the keys is drained: it stays as a fourth voter and reports why.
     let mut world = with_two_holders();
     let last = world.leads();
     world.keyless.push(if last == 0 { "n3" } else { "n0" });
@@ -293,11 +293,11 @@ fn three_become_nine_and_three_others_again() {
 #[test]
 fn a_wiped_node_gets_its_vote_back_and_nothing_of_it_stays_behind() {
     let mut world = World::new(3);
-    // Twice in a row, the second time while it is being filled.
+    // Wiped twice, the second time while catching up.
     for _ in 0..2 {
         world.of(1).for_each(|member| member.is_heard = false);
         world.comes(1);
-        let Next::Do(step @ Step::TakeIn { .. }) = world.picture().next() else { panic!("it is not taken in") };
+        let Next::Do(step @ Step::TakeIn { .. }) = world.picture().next() else { panic!("expected a new learner") };
         world.act(step);
     }
     assert_eq!(world.of(1).count(), 3);
@@ -314,7 +314,7 @@ fn a_node_that_is_lost_is_replaced_if_another_can_take_its_place() {
     let gone = world.members.iter().find(|member| member.votes && member.replica != world.leader).unwrap();
     let gone: u64 = gone.node[1..].parse().unwrap();
     world.of(gone).for_each(|member| member.is_heard = false);
-    assert_eq!(world.settle(), Next::Settled, "for a while nothing happens");
+    assert_eq!(world.settle(), Next::Settled, "a brief outage changes nothing");
     assert!(world.of(gone).all(|member| member.votes));
     world.of(gone).for_each(|member| member.is_lost = true);
     assert_eq!(world.settle(), Next::Settled);
@@ -323,7 +323,7 @@ fn a_node_that_is_lost_is_replaced_if_another_can_take_its_place() {
     let mut three = World::new(3);
     three.of(2).for_each(|member| (member.is_heard, member.is_lost) = (false, true));
     assert_eq!(three.settle(), Next::Wait(Wait::Unheard("n2".into())));
-    assert_eq!(three.voters(), ["n0", "n1", "n2"], "never below the count");
+    assert_eq!(three.voters(), ["n0", "n1", "n2"], "the voter count must not drop");
 }
 
 #[test]
@@ -339,7 +339,7 @@ fn a_node_that_is_drained_leads_nothing_even_while_nobody_can_take_its_vote() {
     assert!(now.node != leader && world.voters().contains(&leader), "{now:?}");
 }
 
-/// Nodes are away, come back empty, are drained and taken back in any order; in the end all is as it should be.
+/// Nodes fail, are wiped, drained and undrained in random order.
 #[test]
 fn whatever_happens_on_the_way_a_shard_gets_where_it_should_be() {
     for seed in 1..400_u64 {
@@ -355,7 +355,7 @@ fn whatever_happens_on_the_way_a_shard_gets_where_it_should_be() {
             let leader = world.leader;
             let leads = world.of(number).any(|member| member.replica == leader);
             match draw(6) {
-                // One at a time, so that there is always a majority.
+                // One at a time, to keep a quorum.
                 0 if !leads => world.is_away(Some(number)),
                 1 if !leads => {
                     world.comes(number);

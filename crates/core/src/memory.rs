@@ -1,4 +1,4 @@
-//! A shard's state in memory: for tests, for the log checker's replay, never on the production path.
+//! In-memory shard state for tests and the log checker. Not used in production.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,21 +9,19 @@ use crate::model::{Account, Revoked, Stub, TicketOutcome, Tombstone};
 use crate::state::{Change, Key, ReadError, Record, Timer, View, key_mark};
 use crate::suspension::Suspension;
 
-/// Records by key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// Everything the shard holds.
     pub records: BTreeMap<Key, Record>,
-    /// For [`View::ended_by_key`]: the session, with the set_version at which it ended.
+    /// Index for [`View::ended_by_key`]: the `set_version` at which the session ended, and its id.
     keys: BTreeMap<(AccountId, Digest), (u64, SessionId)>,
 }
 
 impl Memory {
-    /// Takes in the writes of an apply.
+    /// Applies the writes of one entry.
     pub fn absorb(&mut self, changes: &[Change]) {
         for (key, record) in changes {
             match (key, record) {
-                // Behind all tombstones of the entry, and before all later ones.
+                // Overrides this entry's tombstones; any later tombstone overrides it.
                 (Key::KeyIndex(account, mark), Some(Record::KeyIndex(session))) => {
                     self.keys.insert((account.clone(), *mark), (0, *session));
                     continue;

@@ -1,4 +1,4 @@
-//! Entities as they are stored. One aggregate is one or more [`crate::state::Record`]s that change in one entry.
+//! Stored entities: accounts, sessions, tombstones and tickets.
 
 use crate::id::{
     AccountId, ClaimId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId,
@@ -8,51 +8,51 @@ use crate::past::RecordChange;
 use crate::presence::Presence;
 use crate::suspension::Notice;
 
-/// The session set of one account and what guards it.
+/// An account and its session set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Account {
-    /// Who it is.
+    /// The id chosen by the operator.
     pub id: AccountId,
-    /// Where its commands are accepted.
+    /// The home region, which alone accepts the account's commands.
     pub home: RegionIndex,
-    /// Fences moves of the home (I16): raised by each, and by each that came to nothing.
+    /// Fencing token for migrations (I16). Every attempt raises it, including an aborted one.
     pub home_epoch: u64,
-    /// Raised by UnlinkOthers and other acts that void earlier approvals (I22).
+    /// Raised by UnlinkOthers and other commands that void earlier approvals (I22).
     pub auth_epoch: u64,
-    /// +1 per membership change (I5).
+    /// Incremented by each membership change (I5).
     pub set_version: u64,
     /// Hash chain over the membership changes.
     pub set_digest: Digest,
-    /// Next session number; never runs back (I4).
+    /// Next session number. Never decreases (I4).
     pub next_session_seq: u64,
-    /// Most companions at once.
+    /// Maximum number of live companions.
     pub companion_limit: u32,
-    /// The directory claim that made it.
+    /// The directory claim under which it was registered.
     pub claim: ClaimId,
-    /// When it was registered, shard time.
+    /// Shard time of registration.
     pub registered_at_ms: u64,
     /// Live sessions, ordered by seq.
     pub sessions: Vec<Session>,
-    /// Since when an operator has it locked, shard time. Ends nothing; see [`crate::rules`].
+    /// Shard time at which an operator locked it. A lock ends no session; see [`crate::account::permissions`].
     pub locked_at_ms: Option<u64>,
-    /// Raised by every change that is none of membership: lock, limit, a pin, a key.
+    /// Raised by every non-membership change, such as a lock, limit, pin or key rotation.
     pub record_version: u64,
-    /// Whether it is about to live elsewhere, and where it came from.
+    /// State of the current and past migrations.
     pub moves: Moves,
-    /// The latest of those, oldest first.
+    /// Recent non-membership changes, oldest first.
     pub past: Vec<RecordChange>,
 }
 
 /// Role of a device in its account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// The phone that owns the account.
+    /// The device that owns the account.
     Primary,
     /// A linked device.
     Companion,
 }
 
-/// What a device says of itself.
+/// A device's self-reported description.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Device {
     /// Kind of app, for example `web`, `desktop`, `android`.
@@ -63,42 +63,42 @@ pub struct Device {
     pub display_name: Vec<u8>,
 }
 
-/// The live, credentialed presence of one device in an account.
+/// One device's live membership in an account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
-    /// Its id, never reused.
+    /// Never reused.
     pub id: SessionId,
-    /// Its number within the account, never reused.
+    /// Sequence number within the account, never reused.
     pub seq: u64,
     /// The installation's public key.
     pub device_key: DeviceKey,
     /// Primary or companion.
     pub role: Role,
-    /// What the device said of itself.
+    /// The device's self-reported description.
     pub device: Device,
-    /// When it was linked, shard time.
+    /// Shard time of the link.
     pub linked_at_ms: u64,
-    /// When it was linked, the leader's wall clock; for people, never for decisions.
+    /// The leader's wall clock at the link. Informational only.
     pub linked_wall_ms: u64,
-    /// The session that approved it; none for the primary.
+    /// The session that approved the link; `None` for the primary.
     pub linked_by: Option<SessionId>,
-    /// The ticket through which it came; none for the primary.
+    /// The ticket that linked it; `None` for the primary.
     pub ticket: Option<TicketId>,
-    /// Linking policy in force at that moment.
+    /// Linking policy in force at the link.
     pub policy_version: u64,
     /// Raised by RotateDeviceKey only.
     pub key_generation: u64,
     /// Raised by every change of this record.
     pub record_version: u64,
-    /// May end only itself before this shard time (I20); 0 for the primary.
+    /// Until this shard time the session may end only itself (I20); 0 for the primary.
     pub quarantine_until_ms: u64,
-    /// Ended by itself, the primary or an operator only, never by a sibling.
+    /// If set, other companions cannot end the session.
     pub pinned: bool,
-    /// Whether anybody still hears of it.
+    /// When it was last seen, and the idle warnings since.
     pub presence: Presence,
-    /// Its place in the status lists of its shard (docs/tokens.md), never reused; 0 if it has none.
+    /// Index in its shard's status lists (`docs/reference/tokens.md`), never reused; 0 if it has none.
     pub status_index: u64,
-    /// Through which gateway its device is connected; none if no gateway ever said so.
+    /// The device's latest gateway connection; `None` if no gateway has reported one.
     pub connection: Option<Connection>,
 }
 
@@ -109,20 +109,20 @@ impl Session {
     }
 }
 
-/// The way to a device. It has one at a time; whoever takes it over ends nothing (I21).
+/// A device's connection to a gateway. A session has one at a time; replacing it does not end the session (I21).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Connection {
-    /// Raised by one with every new connection, starting with 1.
+    /// Incremented by each connection, starting at 1.
     pub number: u64,
-    /// Number of the one that it went on with; 0 for a new one.
+    /// Number of the connection that it resumed; 0 for a new one.
     pub continues: u64,
-    /// What the gateway calls itself.
+    /// The gateway's self-reported name.
     pub gateway: String,
-    /// Since when, the leader's wall clock; for people.
+    /// The leader's wall clock at connection. Informational only.
     pub since_wall_ms: u64,
 }
 
-/// Why a session ended. There is no "unknown".
+/// Why a session ended. There is deliberately no "unknown" reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EndReason {
     /// The primary unlinked it.
@@ -133,17 +133,17 @@ pub enum EndReason {
     SelfLogout,
     /// A session signed all others out.
     LogoutOthers,
-    /// A link whose approval named it took its place.
+    /// A replacing link named it in its approval.
     ReplacedByLink,
     /// An operator ended it.
     AdminRevoked,
-    /// Another phone took the primary's place; its companions too, if the owner said so.
+    /// The primary was replaced. Companions end with it if the owner chose so.
     PrimaryReplaced,
     /// Its account was deleted.
     AccountDeleted,
-    /// An operator knows that its device key is in other hands.
+    /// An operator revoked it because its device key is compromised.
     CredentialCompromised,
-    /// Nobody had heard of it for long, and its owner was warned.
+    /// It stayed idle after its owner was warned.
     CompanionIdle,
 }
 
@@ -163,53 +163,53 @@ impl EndReason {
     ];
 }
 
-/// Who did it, as proved.
+/// The authenticated author of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Actor {
-    /// A session of the account, by its device key.
+    /// A session of the account, authenticated by its device key.
     Session(SessionId),
-    /// An operator, by certificate.
+    /// An operator, authenticated by certificate.
     Operator(String),
 }
 
 /// Immutable record of how and why a session ended (I3).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tombstone {
-    /// The session that ended, as it last was.
+    /// The session's last record.
     pub session: Session,
-    /// Why.
+    /// Why it ended.
     pub reason: EndReason,
-    /// By whom.
+    /// Who ended it.
     pub actor: Actor,
-    /// Through which command.
+    /// Request id of the command that ended it.
     pub command: RequestId,
-    /// At which log index of the account's shard.
+    /// Log index in the account's shard.
     pub log_index: u64,
     /// set_version after the change.
     pub set_version: u64,
-    /// When, shard time.
+    /// Shard time of the end.
     pub at_ms: u64,
-    /// When, the leader's wall clock; for people.
+    /// The leader's wall clock at the end. Informational only.
     pub wall_ms: u64,
-    /// The account's home then.
+    /// The account's home region at the time.
     pub region: RegionIndex,
     /// Policy in force.
     pub policy_version: u64,
 }
 
-/// What is left of a tombstone for ever: enough that "signed out" never turns into "unknown", and nothing that tells of a
-/// person. After 90 days, and at once when the account is deleted.
+/// The permanent remainder of a tombstone, after 90 days or on account deletion. It keeps "signed out" from turning
+/// into "unknown" and holds no personal data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stub {
     /// The session that ended.
     pub session: SessionId,
-    /// Its number.
+    /// Its sequence number.
     pub seq: u64,
-    /// Why.
+    /// Why it ended.
     pub reason: EndReason,
-    /// At which log index of the account's shard.
+    /// Log index in the account's shard.
     pub log_index: u64,
-    /// Its place in the status lists, as in [`Session`].
+    /// Its status-list index, as in [`Session`].
     pub status_index: u64,
 }
 
@@ -221,57 +221,57 @@ impl From<&Tombstone> for Stub {
     }
 }
 
-/// What one entry of the log ended or suspended, for gateways that check tokens by themselves.
+/// The revocations and suspensions of one log entry, for gateways that verify tokens locally.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Revoked {
-    /// Log index of the last entry before this one that has such a record; 0 if there was none.
+    /// Log index of the previous batch; 0 if there is none.
     pub previous: u64,
-    /// When, shard time.
+    /// Shard time of the entry.
     pub at_ms: u64,
-    /// In the order in which they ended.
+    /// Ended sessions, in order.
     pub sessions: Vec<Stub>,
-    /// Places in the status lists of sessions that have ended where they had moved to.
+    /// Status-list indexes of sessions that ended after migrating away from this shard.
     pub places: Vec<u64>,
-    /// Of suspensions, in their order.
+    /// Suspension notices, in order.
     pub notices: Vec<Notice>,
 }
 
 impl Revoked {
-    /// How many sessions it speaks of.
+    /// Total number of items in the batch.
     pub fn count(&self) -> usize {
         self.sessions.len() + self.places.len() + self.notices.len()
     }
 }
 
-/// What is left of a deleted account at its home, for ever: its id is never registered again.
+/// Permanent record of a deleted account. It prevents the id from being registered again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Deletion {
-    /// set_version after it.
+    /// set_version after the deletion.
     pub set_version: u64,
-    /// At which log index.
+    /// Log index of the deletion.
     pub log_index: u64,
-    /// When, shard time.
+    /// Shard time of the deletion.
     pub at_ms: u64,
 }
 
-/// How a ticket is shown to the phone.
+/// How a ticket reaches the approving device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Method {
     /// As a QR code with rotating refs.
     Qr,
-    /// As a code that is typed on a phone of the account named here. Found through that account, never by its id.
+    /// As a code typed on a device of the named account. The ticket is looked up by account, never by id.
     Code {
-        /// The account that the companion's user gave.
+        /// The account that the user entered on the companion.
         account: AccountId,
-        /// Wrong codes that were typed; at [`crate::limits::CODE_TRIES_MAX`] the ticket is LOCKED. 0 when it is opened.
+        /// Failed attempts, initially 0. At [`crate::limits::CODE_TRIES_MAX`] the ticket is LOCKED.
         wrong_tries: u8,
     },
 }
 
-/// Who asks to be linked, shown to the owner before approval.
+/// The device requesting a link, shown to the owner before approval.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Requester {
-    /// The companion's own words.
+    /// The companion's self-reported description.
     pub device: Device,
     /// Coarse location as seen by the companion's gateway.
     pub location: String,
@@ -280,32 +280,31 @@ pub struct Requester {
 /// A single-use, expiring pairing offer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ticket {
-    /// Its id.
+    /// See [`TicketId::compose`].
     pub id: TicketId,
     /// The companion's key; everything in the ticket is bound to it.
     pub device_key: DeviceKey,
     /// QR or CODE.
     pub method: Method,
-    /// Another account tried to scan it after it was bound: whoever sits before the companion should open a new one.
+    /// A second account tried to scan it after it was bound. The companion should open a new ticket.
     pub contested: bool,
     /// The request that opened it.
     pub opened_by: RequestId,
     /// Shown before approval.
     pub requester: Requester,
-    /// The region's ticket key that its refs, its code and its watch secret follow from, for as long as it is kept. `None` in
-    /// tickets from before it was recorded.
+    /// The ticket key from which its refs, code and watch secret are derived. `None` in older tickets.
     pub key: Option<RegionKeyId>,
     /// Shard time of opening.
     pub opened_at_ms: u64,
-    /// Shard time at which OPEN and SCANNED end.
+    /// Shard time at which an OPEN or SCANNED ticket expires.
     pub deadline_ms: u64,
     /// Raised by every change, starting with 1.
     pub version: u64,
-    /// Where it stands.
+    /// Current state.
     pub state: TicketState,
 }
 
-/// State of a ticket with the data that is true in it.
+/// State of a ticket, with the data that belongs to that state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // nearly every ticket becomes the largest one
 pub enum TicketState {
@@ -313,9 +312,9 @@ pub enum TicketState {
     Open,
     /// Bound to an account; waiting for its decision.
     Scanned(Scan),
-    /// Approved; leaves only by Settle.
+    /// Approved. Only Settle leaves this state.
     Approved {
-        /// The scan that it rests on.
+        /// The scan that preceded the approval.
         scan: Scan,
         /// The signed approval.
         approval: Approval,
@@ -323,12 +322,12 @@ pub enum TicketState {
         envelope: Vec<u8>,
         /// Shard time of the approval.
         approved_at_ms: u64,
-        /// The request that approved it; its receipt answers a retry.
+        /// The request that approved it; a retry of it gets the receipt.
         approved_by: RequestId,
     },
     /// The account's shard linked it.
     Linked {
-        /// The account.
+        /// The account that the companion joined.
         account: AccountId,
         /// The new session, as committed.
         receipt: Receipt,
@@ -337,33 +336,33 @@ pub enum TicketState {
     },
     /// The account's shard refused it.
     Refused {
-        /// The account.
+        /// The account that refused it.
         account: AccountId,
-        /// Why.
+        /// Why the link was refused.
         reason: Rejection,
     },
-    /// Nobody decided in time.
+    /// The deadline passed.
     Expired,
-    /// The owner said no.
+    /// The owner rejected it.
     Denied,
-    /// The companion gave up.
+    /// The companion abandoned it.
     Cancelled,
     /// Too many wrong codes were typed.
     Locked,
 }
 
-/// A scan: the approver as read, linearizably, at the account's home.
+/// The approver of a ticket, from a linearizable read in the account's home region.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scan {
     /// The account that scanned.
     pub account: AccountId,
-    /// The account's home, so that no look-up stands between approval and link.
+    /// The account's home region, recorded so that the link needs no directory lookup.
     pub home: RegionIndex,
     /// The session that scanned; only it may approve or deny.
     pub approver: SessionId,
-    /// Its key then.
+    /// The approver's device key at the time of the scan.
     pub approver_key: DeviceKey,
-    /// The account's auth_epoch then.
+    /// The account's auth_epoch at the time of the scan.
     pub auth_epoch: u64,
     /// Shard time of the scan.
     pub scanned_at_ms: u64,
@@ -374,58 +373,58 @@ pub struct Scan {
 pub enum ApprovalKind {
     /// Add a session.
     Link,
-    /// Add a session and end this one, which the approver names.
+    /// Add a session and end the named one.
     LinkReplacing(SessionId),
 }
 
-/// The approver's signed statement; see [`crate::canonical::approval_bytes`].
+/// The approver's signed statement; see [`crate::crypto::canonical::approval_bytes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Approval {
     /// Link, or link replacing a named session.
     pub kind: ApprovalKind,
-    /// For which account.
+    /// The account to link to.
     pub account: AccountId,
-    /// Under which auth_epoch.
+    /// The account's auth_epoch. The approval is void once that changes.
     pub auth_epoch: u64,
-    /// Which ticket.
+    /// The ticket being approved.
     pub ticket: TicketId,
-    /// SHA-256 of the companion's device key, as the phone saw it.
+    /// SHA-256 of the companion's device key, as the approver saw it.
     pub device_key_hash: Digest,
-    /// Who approves.
+    /// The approving session.
     pub approver: SessionId,
     /// SHA-256 of the envelope.
     pub envelope_hash: Digest,
-    /// How long after the scan it may be used, in shard time of the ticket.
+    /// How long the approval is valid after the scan, in the time of the ticket's shard.
     pub lifetime_ms: u64,
-    /// Over all of the above and the cluster id, by the approver's device key.
+    /// Signature by the approver's device key over the other fields and the cluster id.
     pub signature: Signature,
 }
 
-/// What a link did, the same for every repeat of it.
+/// Result of a link. Every retry returns the same receipt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt {
     /// The new session.
     pub session: SessionId,
-    /// Its number.
+    /// Its sequence number.
     pub seq: u64,
-    /// set_version before.
+    /// set_version before the link.
     pub version_before: u64,
-    /// set_version after.
+    /// set_version after the link.
     pub version_after: u64,
-    /// Digest after.
+    /// Set digest after the link.
     pub digest_after: Digest,
-    /// Sessions before, by seq.
+    /// Live sessions before the link, ordered by seq.
     pub sessions_before: Vec<SessionId>,
-    /// Sessions after, by seq.
+    /// Live sessions after the link, ordered by seq.
     pub sessions_after: Vec<SessionId>,
     /// Log index at the account's shard.
     pub log_index: u64,
 }
 
-/// What became of a ticket, decided once, in the account's log.
+/// Final outcome of an approved ticket, decided once in the log of the account's shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TicketOutcome {
-    /// Linked.
+    /// A session was added.
     Linked(Receipt),
     /// Refused by the account.
     Refused(Rejection),
@@ -438,89 +437,89 @@ pub enum TicketOutcome {
 /// One membership change, kept for watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetChange {
-    /// set_version that it made.
+    /// set_version after the change.
     pub version: u64,
-    /// Digest after it.
+    /// Set digest after the change.
     pub digest: Digest,
-    /// Sessions that came.
+    /// Added sessions.
     pub added: Vec<Session>,
-    /// Sessions that left, each with its tombstone.
+    /// Tombstones of the ended sessions.
     pub ended: Vec<Tombstone>,
-    /// The command.
+    /// Request id of the command.
     pub command: RequestId,
-    /// Log index.
+    /// Log index in the account's shard.
     pub log_index: u64,
-    /// Wall clock of the leader; for people.
+    /// The leader's wall clock. Informational only.
     pub wall_ms: u64,
 }
 
-/// Directory entry of an account.
+/// An account's entry in the directory shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirectoryEntry {
-    /// The account.
+    /// The claimed account id.
     pub account: AccountId,
     /// The claim that won.
     pub claim: ClaimId,
-    /// Its home.
+    /// The account's home region.
     pub home: RegionIndex,
-    /// Claimed or confirmed.
+    /// Progress of the registration.
     pub state: DirectoryState,
 }
 
-/// How far a registration has come.
+/// Progress of a registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DirectoryState {
     /// Claimed; the account may not exist yet.
     Claimed,
-    /// The account exists at its home under this epoch.
+    /// The account exists in its home region.
     Home {
-        /// Fences home moves.
+        /// Fencing token for migrations.
         home_epoch: u64,
     },
-    /// The account was deleted; the id stays taken, and the home keeps the stubs of its sessions.
+    /// The account was deleted. The id stays reserved, and the home region keeps the stubs of its sessions.
     Deleted,
 }
 
-/// A business refusal: data, replicated and repeated like any outcome.
+/// A business rejection. It is data: replicated, stored and returned to retries like a successful outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Rejection {
-    /// No such ticket here.
+    /// The ticket is not in this shard.
     TicketNotFound,
-    /// Its time is over.
+    /// The ticket or its approval has expired.
     TicketExpired,
     /// The companion cancelled it.
     TicketCancelled,
     /// The owner denied it.
     TicketDenied,
-    /// It is bound to another account, or its single use is spent.
+    /// The ticket is bound to another account or already consumed.
     TicketAlreadyUsed,
-    /// The step does not fit the ticket's state, named here (an approval before a scan, say).
+    /// The ticket has not reached the required state, as with an approval before a scan.
     TicketNotReady,
     /// The approval does not verify, or does not cover this ticket, key, envelope or account.
     ApprovalInvalid,
-    /// auth_epoch has moved on; scan again.
+    /// auth_epoch has changed; scan again.
     EpochChanged {
-        /// Now in force.
+        /// The current epoch.
         auth_epoch: u64,
     },
-    /// No room; nothing is ever evicted (I8).
+    /// The account is at its limit. No session is ever evicted (I8).
     CompanionLimitReached {
-        /// Companions now.
+        /// Number of live companions.
         now: u32,
-        /// The limit.
+        /// The account's limit.
         max: u32,
     },
-    /// This key has a session in the account already.
+    /// The device key already has a session in the account.
     DeviceKeyAlreadyLinked {
-        /// That session.
+        /// The existing session.
         session: SessionId,
     },
-    /// Young sessions may end only themselves (I20).
+    /// A quarantined session may end only itself (I20).
     QuarantinedActor {
-        /// Shard time from which it may.
+        /// Shard time at which the quarantine ends.
         until_ms: u64,
     },
-    /// See [`crate::rules`].
+    /// The permission table ([`crate::account::permissions`]) forbids it.
     CallerNotAllowed,
     /// The proof does not verify, or its session is not live.
     ProofInvalid,
@@ -528,51 +527,52 @@ pub enum Rejection {
     RequestIdReused,
     /// The account is registered already.
     AccountExists,
-    /// No such account here.
+    /// The account is not in this shard.
     AccountNotFound,
-    /// The account never had such a session; for a replacement: has no such session now.
+    /// The account never had the session. For a replacing link: the session is not live.
     SessionUnknown,
-    /// The session has ended; its tombstone tells why.
+    /// The session has ended; the tombstone has the reason.
     SessionEnded(Box<Tombstone>),
-    /// set_version is not the one that the caller relied on.
+    /// set_version differs from the one that the caller expected.
     SetVersionConflict {
-        /// Now in force.
+        /// The current version.
         current: u64,
     },
-    /// A field is out of bounds; its name.
+    /// The named field is invalid.
     InvalidRequest(&'static str),
-    /// The proof verifies, and its nonce is none of ours or too old. Never kept: the same request id goes with the new one.
+    /// The proof verifies, but its nonce is expired or foreign. Never stored: retry with the same request id and the
+    /// new nonce.
     NonceStale {
-        /// To be signed instead; empty where the leader lacks the region's key.
+        /// The nonce to sign; empty if the leader lacks the region's key.
         nonce: Vec<u8>,
     },
     /// An operator has locked the account.
     AccountLocked,
     /// A sibling cannot end a pinned session.
     SessionPinned {
-        /// That session.
+        /// The pinned session.
         session: SessionId,
     },
     /// Too many wrong codes were typed.
     TicketLocked,
-    /// The code that was typed is not the ticket's.
+    /// The typed code is wrong.
     CodeMismatch {
-        /// Tries left.
+        /// Attempts remaining.
         left: u8,
     },
-    /// The approval lacks the number that both screens show, or has another one.
+    /// The approval's match number is missing or wrong.
     StepUpRequired,
-    /// Another gateway has the way to this device since.
+    /// Another connection has replaced the one being resumed.
     ConnectionReplaced(Box<Connection>),
-    /// Shards would have fewer votes than they are to have.
+    /// The change would leave shards with too few voters.
     TooFewNodes {
-        /// Nodes that would be left to vote.
+        /// Nodes that could still vote.
         left: u32,
-        /// Votes of a shard.
+        /// Voters required per shard.
         needed: u32,
     },
-    /// The account is not here, or on its way. Never kept: the same request id goes to wherever it is.
+    /// The account is migrating or has migrated. Never stored: retry with the same request id at the new location.
     AccountElsewhere(Whereabouts),
-    /// The slot is not this shard's, or frozen; or the map is another by now. Never kept, and no caller sees it.
+    /// The slot is frozen or owned by another shard, or the shard map has changed. Never stored; clients never see it.
     WrongShard,
 }

@@ -1,13 +1,14 @@
-//! Accounts that go to live in another region (docs/decisions/0052).
+//! Migration of an account to another home region. See `docs/design/sharding.md`.
 //!
 //! ```text
-//!   old home   MoveHome: leaving ──► Fence: says nothing ──────────────► Leave: a note where it went
-//!                 │ reads go on         │                                  ▲
-//!   directory     │                     └─► Commit: home and home_epoch    │
-//!   new home      └─► Bring: luggage, which nobody sees ──► Enter: lives here
+//!   source       MoveHome: read-only ──► Fence: no reads ──────────────► Release: forwarding record
+//!                  │                        │                               ▲
+//!   directory      │                        └─► Commit: home, home_epoch    │
+//!   destination    └─► Stage: invisible copy ──────► Activate: serves ──────┘
 //! ```
 //!
-//! **Invariant:** between Fence and Enter no shard says anything of the account; before, the old home does, behind, the new one.
+//! **Invariant:** the source serves the account until Fence and the destination from Activate on. In between, no shard
+//! serves it.
 
 use crate::clocks::Clocks;
 use crate::command::{Answer, Command, Outcome, Query};
@@ -17,132 +18,123 @@ use crate::model::{Account, DirectoryEntry, DirectoryState, Ticket, TicketOutcom
 use crate::recall::Recall;
 use crate::state::{Key, ReadError, Record, Shard, View};
 
-/// How an account stands to its home.
+/// An account's migration state.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Moves {
-    /// It is on its way out: its home takes no changes of it.
+    /// The migration in progress. While it is set, the account is read-only.
     pub leaving: Option<Leaving>,
-    /// How it came to where it is, if it was not always here; for people.
+    /// The last completed migration. Informational only.
     pub came: Option<Came>,
-    /// Where status lists of former homes may still be asked about its sessions; the oldest first.
+    /// Status-list indexes in former home regions that unexpired tokens may still name, oldest first.
     pub listed: Vec<Listed>,
 }
 
-/// A session's place in the status lists of a former home, which tokens that were signed there name.
+/// A session's status-list index in a former home region. Tokens signed there refer to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Listed {
-    /// That home.
     pub home: RegionIndex,
-    /// The shard there; none for the one of the first map.
+    /// The shard in that region; `None` means the owner under the initial shard map.
     pub shard: Option<ShardId>,
-    /// The session.
     pub session: SessionId,
-    /// Its place, as in [`crate::model::Session`].
     pub status_index: u64,
-    /// When the last such token is out of time, shard time.
+    /// Shard time at which the last such token expires.
     pub until_ms: u64,
 }
 
-/// A move under way, as the old home knows it.
+/// A migration in progress, as recorded at the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leaving {
-    /// Where it goes.
     pub to: RegionIndex,
-    /// Its home_epoch there. No two attempts have the same.
+    /// The account's `home_epoch` at the destination. Unique to this attempt.
     pub home_epoch: u64,
-    /// Since when, shard time.
+    /// Shard time.
     pub since_ms: u64,
-    /// Only the directory knows any more who has it.
+    /// Once fenced, only the directory shard can say which region owns the account.
     pub is_fenced: bool,
-    /// The operator that wants it.
+    /// The operator who requested it.
     pub by: String,
 }
 
-/// A move that was completed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Came {
-    /// The home before.
     pub from: RegionIndex,
-    /// The version of the set that came.
+    /// `set_version` on arrival.
     pub set_version: u64,
-    /// When, the leader's wall clock.
+    /// The leader's wall clock.
     pub wall_ms: u64,
-    /// The operator that wanted it.
+    /// The operator who requested it.
     pub by: String,
 }
 
-/// What an old home keeps of an account, for ever.
+/// What a former home region keeps, permanently, of a migrated account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moved {
-    /// Where it went. It may have gone on from there.
+    /// The destination. The account may have migrated again since.
     pub home: RegionIndex,
-    /// Its home_epoch there.
     pub home_epoch: u64,
 }
 
-/// Where an account is that a shard does not answer for.
+/// Why a shard does not serve an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Whereabouts {
-    /// On its way; nobody says anything of it for a moment, or takes changes of it.
+    /// A migration is in progress; retry shortly.
     Moving,
-    /// It went there.
     Moved(Moved),
 }
 
-/// Everything that an account takes along, under the clocks of one shard.
+/// All records of a migrating account, with timestamps in one shard's time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Luggage {
-    /// Whose.
     pub account: AccountId,
-    /// The home that it leaves.
     pub from: RegionIndex,
-    /// The shard there, as in [`Listed`]; whoever sends it fills this in.
+    /// The source shard, as in [`FormerStatusIndex`]. Set by the sender.
     pub shard: Option<ShardId>,
-    /// Its home_epoch where it goes.
+    /// The account's `home_epoch` at the destination.
     pub home_epoch: u64,
-    /// Shard time that all shard times in it count against.
+    /// The shard time that the records' timestamps are relative to.
     pub time_ms: u64,
-    /// The same of the idle clock ([`crate::presence`]).
+    /// The idle clock ([`crate::account::activity`]) at the same instant.
     pub idle_ms: u64,
-    /// All that [`Key::belongs_to`] it; of its changes perhaps only the latest.
+    /// Every record that [`Key::belongs_to`] the account. The oldest membership changes may be omitted.
     pub records: Vec<(Key, Record)>,
 }
 
-/// One step of a move, by the cluster itself. Each may be done again, late, or not at all.
+/// One step of a migration, issued by the cluster. Any step may be repeated, delayed or lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields are the dictionary's words")]
+#[expect(missing_docs, reason = "fields are named after domain terms")]
 pub enum MoveStep {
-    /// New home: this is the account. Nobody sees it yet.
+    /// Destination: stores the payload without serving it.
     Bring(Box<Luggage>),
-    /// Old home: nothing is said of it any more.
+    /// Source: stops serving the account.
     Fence { account: AccountId, home_epoch: u64 },
-    /// Old home: it stays after all. Nothing behind the fence.
+    /// Source: cancels the migration. No effect after Fence.
     GiveUp { account: AccountId, home_epoch: u64 },
-    /// Directory: it lives there, if it has lived where it is said, under a lower home_epoch. Answers with the entry that stands.
+    /// Directory shard: sets the home region to `to` if it is `from` under a lower `home_epoch`. Returns the current
+    /// entry.
     Commit { account: AccountId, from: RegionIndex, to: RegionIndex, home_epoch: u64 },
-    /// New home: the directory says that it lives here.
+    /// Destination: starts serving the account, once the directory shard has committed.
     Enter { account: AccountId, home_epoch: u64 },
-    /// Old home: it lives elsewhere; only a note stays.
+    /// Source: replaces the account with a forwarding record.
     Leave { account: AccountId, home_epoch: u64 },
-    /// New home: it will not come.
+    /// Destination: drops the payload of an aborted migration.
     Forget { account: AccountId, home_epoch: u64 },
-    /// A former home: sessions that have these places in its status lists have ended.
+    /// Former home region: marks these status-list indexes as revoked.
     EndPlaces { account: AccountId, places: Vec<u64> },
 }
 
-/// Who does a step.
+/// The shard that executes a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// The shard that asks.
+    /// The source shard itself.
     Here,
-    /// The directory's shard of the account.
+    /// The account's directory shard.
     Directory,
     /// The account's shard in this region.
     Home(RegionIndex),
 }
 
-/// What the old home, in `region`, has to see to next, in this order: each step needs the one before it done. Nothing once the
-/// account has left, or stays.
+/// The next steps that the source, in `region`, must run in order. Empty once the migration has completed or been
+/// aborted.
 pub fn errands(
     view: &dyn View,
     region: RegionIndex,
@@ -169,8 +161,8 @@ pub fn errands(
     ])
 }
 
-/// What becomes of luggage that was brought to `region` under this home_epoch, by what the directory says; nothing while that has not
-/// decided. An old entry will do: what it says of this attempt stays true.
+/// The step that resolves a payload staged in `region`, given the directory entry; `None` while the migration is
+/// undecided. A stale entry is safe, because the decision on an attempt is final.
 pub fn decided(id: &AccountId, home_epoch: u64, region: RegionIndex, entry: &DirectoryEntry) -> Option<MoveStep> {
     let account = id.clone();
     match entry.state {
@@ -183,8 +175,8 @@ pub fn decided(id: &AccountId, home_epoch: u64, region: RegionIndex, entry: &Dir
     }
 }
 
-/// Whether an old home that says this of the account will never bring it by the attempt with this home_epoch. One that says nothing may
-/// have fenced it, and be about to commit.
+/// Whether the source's `answer` proves that the attempt with this `home_epoch` was aborted. A redirect proves nothing:
+/// the source may be fenced and about to commit.
 pub fn is_given_up(said: &Answer, home_epoch: u64) -> bool {
     match said {
         Answer::Account(Some(account)) => {
@@ -196,7 +188,7 @@ pub fn is_given_up(said: &Answer, home_epoch: u64) -> bool {
     }
 }
 
-/// Where the account is, unless this shard has it and answers for it. With `is_change` also if it takes no changes.
+/// The redirect for an account that this shard does not serve. With `is_write`, a read-only account also gets one.
 pub(crate) fn elsewhere(view: &dyn View, id: &AccountId, is_change: bool) -> Result<Option<Whereabouts>, ReadError> {
     let mut found = None;
     view.look_at_account(id, &mut |account| found = Some(waits(account, is_change)))?;
@@ -206,7 +198,7 @@ pub(crate) fn elsewhere(view: &dyn View, id: &AccountId, is_change: bool) -> Res
     }
 }
 
-/// Whether nothing can be said of an account that is here, or changed in it.
+/// Whether a migration blocks this read or write.
 pub(crate) fn waits(account: &Account, is_change: bool) -> bool {
     let leaving = account.moves.leaving.as_ref();
     #[cfg(kindred_mutants)]
@@ -214,7 +206,8 @@ pub(crate) fn waits(account: &Account, is_change: bool) -> bool {
     leaving.is_some_and(|leaving| is_change || leaving.is_fenced)
 }
 
-/// Where an account is that is not here, if it ever was or is about to be. A note leads on to who answers now; luggage does not.
+/// The redirect for an absent account that has left or is staged here. A forwarding record takes precedence, because it
+/// leads to the current owner.
 pub(crate) fn gone(
     id: &AccountId,
     get: impl Fn(&Key) -> Result<Option<Record>, ReadError>,
@@ -226,7 +219,7 @@ pub(crate) fn gone(
 }
 
 impl Command {
-    /// The account at whose home this is decided. MoveHome is decided there too, and knows about moves by itself.
+    /// The account whose home region must decide this command. Excludes MoveHome, which handles redirects itself.
     pub fn at_home(&self) -> Option<&AccountId> {
         match self {
             Self::Register { account, .. }
@@ -253,7 +246,7 @@ impl Command {
 }
 
 impl Query {
-    /// The account that it is about, if it is about one.
+    /// The account that the query reads, if it reads exactly one.
     pub fn account(&self) -> Option<&AccountId> {
         match self {
             Self::Account(account)
@@ -269,7 +262,7 @@ impl Query {
 }
 
 impl Luggage {
-    /// All that an account on its way out takes along, as it is now; none if it is not on its way.
+    /// Collects the account's current records; `None` if it is not migrating.
     pub fn pack(view: &dyn View, id: &AccountId) -> Result<Option<Self>, ReadError> {
         let Some(Record::Account(Account { home, moves, .. })) = view.get(&Key::Account(id.clone()))? else {
             return Ok(None);
@@ -282,19 +275,19 @@ impl Luggage {
         Ok(Some(Self { account: id.clone(), from: home, shard: None, home_epoch, time_ms, idle_ms, records }))
     }
 
-    /// Whether the account has so little that it can be moved.
+    /// Whether the account is small enough to migrate.
     pub(crate) fn fits(view: &dyn View, id: &AccountId) -> Result<bool, ReadError> {
         let all = view.belongings(id, LUGGAGE_RECORDS_MAX + 1)?;
         let needed: usize = all.iter().filter(|(key, _)| !is_change(key)).map(|(_, record)| record.weight()).sum();
         Ok(all.len() <= LUGGAGE_RECORDS_MAX && needed <= LUGGAGE_BYTES_MAX)
     }
 
-    /// An upper estimate of its encoded size, in bytes.
+    /// Upper bound on the encoded size, in bytes.
     pub fn weight(&self) -> usize {
         self.records.iter().map(|(_, record)| record.weight()).sum()
     }
 
-    /// The same as the clocks of another shard show it.
+    /// Converts all timestamps to another shard's clocks.
     pub(crate) fn rebased(self, now_ms: u64, idle_ms: u64) -> Self {
         let clocks = Clocks { from_ms: self.time_ms, now_ms, idle: Some((self.idle_ms, idle_ms)) };
         let mut records = self.records;
@@ -307,7 +300,7 @@ fn is_change(key: &Key) -> bool {
     matches!(key, Key::Change(..))
 }
 
-/// Everything but the oldest changes, if there is no room for them: a watch that asks for those gets a snapshot.
+/// Drops the oldest membership changes until the payload fits. A watch that asks for them gets a snapshot.
 fn with_what_fits(all: Vec<(Key, Record)>) -> Vec<(Key, Record)> {
     let (changes, mut kept): (Vec<_>, Vec<_>) = all.into_iter().partition(|(key, _)| is_change(key));
     let needed: usize = kept.iter().map(|(_, record)| record.weight()).sum();
@@ -329,7 +322,7 @@ fn without_tombstones_by_mistake(mut records: Vec<(Key, Record)>) -> Vec<(Key, R
 }
 
 impl Record {
-    /// An upper estimate of its encoded size with its key, in bytes.
+    /// Upper bound on the encoded size of the record and its key, in bytes.
     pub fn weight(&self) -> usize {
         const SMALL: usize = 256;
         const SESSION: usize = 1_024;

@@ -1,45 +1,39 @@
-//! Known bugs, seeded into the production crates to test the testers: compiled in only under `--cfg kindred_mutants`,
-//! chosen at run time, one per process. What each breaks, and what finds it, is in `simulations/mutants/*.toml`.
+//! Deliberate bugs that test the checkers. They are compiled only under `--cfg kindred_mutants`, and a process enables
+//! one at run time. `simulations/mutants/*.toml` says what each breaks and which scenario detects it.
 //!
-//! A call site is a handful of lines below `#[cfg(kindred_mutants)]`, at the place where somebody might have made that
-//! very mistake. An ordinary build holds none of it: this module is not there, so a call site without the `cfg` does not
-//! compile. `simulations/tests/mutants.rs` compares this list, the call sites and the files.
+//! Each bug is a few lines under `#[cfg(kindred_mutants)]`, at the place where the mistake could really be made. This
+//! module is absent from ordinary builds, so a call site without the `cfg` does not compile.
+//! `simulations/tests/mutants.rs` checks that this list, the call sites and the TOML files agree.
 
 use std::sync::OnceLock;
 
-/// A bug that can be put back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mutant {
-    /// Its name, unique, in kebab case.
+    /// Unique, in kebab case.
     pub name: &'static str,
-    /// What is wrong, in one line.
+    /// One-line description.
     pub bug: &'static str,
 }
 
-/// Why a mutant was not put in.
+/// Why a mutant could not be enabled.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// There is none of that name.
-    #[error("no mutant is called {0}")]
+    #[error("unknown mutant {0}")]
     Unknown(String),
-    /// A process has one bug at a time, for its whole life.
-    #[error("this process has the mutant {0} already")]
+    #[error("mutant {0} is already enabled in this process")]
     Chosen(&'static str),
 }
 
 static CHOSEN: OnceLock<&'static str> = OnceLock::new();
 
-/// Puts the bug of this name into this process. To be called before anything else is done.
-///
-/// # Errors
-/// [`Error`], and then nothing has changed.
+/// Enables the named mutant for the lifetime of the process. Call it before anything else runs.
 pub fn choose(name: &str) -> Result<(), Error> {
     let found = ALL.iter().find(|mutant| mutant.name == name).ok_or_else(|| Error::Unknown(name.to_owned()))?;
     let chosen = *CHOSEN.get_or_init(|| found.name);
     if chosen == found.name { Ok(()) } else { Err(Error::Chosen(chosen)) }
 }
 
-/// Whether this process has that bug.
+/// Whether the named mutant is enabled.
 pub fn is(name: &str) -> bool {
     CHOSEN.get().is_some_and(|chosen| *chosen == name)
 }
@@ -48,10 +42,10 @@ const fn mutant(name: &'static str, bug: &'static str) -> Mutant {
     Mutant { name, bug }
 }
 
-/// All of them, in the order of the crates that they are in.
+/// Every mutant, grouped by crate.
 #[rustfmt::skip]
 pub const ALL: &[Mutant] = &[
-    // core: how a set changes
+    // core
     mutant("link-stale-set", "a command reads the set as it was before the entry, not as earlier commands of the entry left it"),
     mutant("limit-evicts-oldest", "a link at the limit makes room by ending the oldest companion"),
     mutant("relink-ends-platform", "a link ends the companions of the same platform, as if they were the same device"),

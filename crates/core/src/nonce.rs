@@ -1,5 +1,5 @@
-//! Server nonces: a proof is good only if it covers one that this shard made lately (RFC 9449 §8). Nothing is stored for
-//! them.
+//! Stateless server nonces. A proof is accepted only if it covers a nonce that this shard issued recently (RFC 9449
+//! §8).
 //!
 //! ```text
 //!   nonce (24 bytes) = shard time in ms (8, big-endian) ‖ first 16 bytes of HMAC-SHA-256(region's ticket key,
@@ -15,7 +15,7 @@ use crate::limits::{NONCE_AHEAD_MS_MAX, NONCE_TTL_MS};
 /// Width of a nonce in bytes.
 pub const NONCE_LEN: usize = 24;
 
-/// The nonce that a leader of `shard` makes at this shard time.
+/// The nonce that a leader of `shard` issues at this shard time.
 pub fn nonce(key: &TicketKey, shard: ShardId, time_ms: u64) -> [u8; NONCE_LEN] {
     let time = time_ms.to_be_bytes();
     let mac = hmac(&key.0, &[b"nonce", &shard.0.to_be_bytes(), &time]);
@@ -25,7 +25,7 @@ pub fn nonce(key: &TicketKey, shard: ShardId, time_ms: u64) -> [u8; NONCE_LEN] {
     nonce
 }
 
-/// True if `nonce` was made for `shard` within the last [`NONCE_TTL_MS`]; constant time in the MAC.
+/// Whether `nonce` was issued for `shard` within the last [`NONCE_TTL_MS`]. Compares the MAC in constant time.
 pub fn is_fresh(key: &TicketKey, shard: ShardId, now_ms: u64, nonce: &[u8]) -> bool {
     let Some((time, _)) = nonce.split_first_chunk::<8>() else { return false };
     let time_ms = u64::from_be_bytes(*time);

@@ -1,8 +1,8 @@
-//! Which nodes vote in a shard. A pure function of where they are, so whoever leads next wants the same as the one before.
+//! Chooses a shard's voters. The choice is a pure function of the topology, so every leader reaches the same one.
 //!
-//! Nodes of a zone, zones of a region and regions are in an order that follows from hashes of their names and the shard's number
-//! (rendezvous hashing). Votes go round: first one to each region, then to zones that have none, then to those that have fewest. So
-//! one node more or less moves one vote of a shard at most, and each node gets its share.
+//! Rendezvous hashing on names and the shard id orders the regions, the zones of a region and the nodes of a zone.
+//! Votes are assigned round-robin: one per region, then to zones that have none, then to the zones that have fewest.
+//! Adding or removing a node therefore moves at most one vote per shard, and load is even.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +10,27 @@ use crate::canonical::sha256;
 use crate::id::{RegionIndex, ShardId};
 use crate::registry::{Policy, Site, Survival};
 
-/// The turn of a node; the smallest ones vote.
+/// Sort key of a candidate; the lowest ranks vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Turn {
-    /// It is not among those that an operator has named.
+    /// Not listed in an operator's placement.
     is_unnamed: bool,
-    /// Its region gets votes only if home has too few nodes.
+    /// Its region gets votes only if the home region has too few nodes.
     is_last_resort: bool,
-    /// Its region has a vote before it.
+    /// Another node of its region ranks before it.
     is_another_of_region: bool,
-    /// Nodes of its zone before it.
+    /// Position within its zone.
     in_zone: usize,
-    /// Nodes of its region before it.
+    /// Position within its region.
     in_region: usize,
-    /// Home comes first.
+    /// Outside the home region.
     is_abroad: bool,
-    /// Then chance, the same everywhere.
+    /// Rendezvous hash of the region, as the tie-break.
     region: u64,
 }
 
-/// The nodes that vote in `shard`, in order of their turn: as many as `policy` says, or all there are. `placed` are those that an
-/// operator wants; a name that is not among `sites` does not count.
+/// The voters of `shard`, best first: as many as `policy` requires, or all nodes if there are fewer. Nodes in `placed`
+/// are preferred; names that are not in `sites` are ignored.
 pub fn voters<'a>(
     sites: &'a BTreeMap<String, Site>,
     (shard, home): (ShardId, Option<RegionIndex>),
@@ -98,7 +98,7 @@ mod tests {
         Site { region: RegionIndex(u16::try_from(place / 2).unwrap()), zone: ["a", "b"][place % 2].into() }
     }
 
-    /// Every cluster of up to six nodes in three regions of two zones; which of the nodes is where does not matter.
+    /// Every topology of up to six nodes in three regions of two zones, ignoring node order.
     fn clusters() -> Vec<Sites> {
         let mut all = vec![vec![]];
         let mut last: Vec<Vec<usize>> = vec![vec![]];

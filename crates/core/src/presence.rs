@@ -1,40 +1,40 @@
-//! Who is still there: when a session that nobody hears of is spoken about, and when it ends.
+//! Last-seen tracking and idle expiry of sessions.
 //!
-//! All of it goes by the *idle clock* of a shard ([`crate::state::Shard::idle_ms`]). It is shard time, and stands still besides
-//! while no session at all is heard of: then the way to here is broken, and nobody is idle.
+//! Times are on the shard's *idle clock* ([`crate::state_machine::state::Shard::idle_ms`]). It follows shard time but
+//! stops while no session at all is seen, since that indicates an outage rather than idle devices.
 
 use crate::limits::{COMPANION_IDLE_MS, IDLE_WARNINGS_MS, PRIMARY_IDLE_MS};
 use crate::model::{Role, Session};
 
-/// When a session was last heard of, and what was said of its silence.
+/// When a session was last seen, and the idle warnings issued since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Presence {
-    /// To the day, idle clock.
+    /// On the idle clock, with a granularity of one day.
     pub seen_ms: u64,
-    /// The same, the leader's wall clock; for people.
+    /// The same instant on the leader's wall clock. Informational only.
     pub seen_wall_ms: u64,
-    /// How often its owner was warned since.
+    /// Warnings since it was last seen.
     pub warnings: u8,
-    /// When for the last time, idle clock.
+    /// Time of the last warning, on the idle clock.
     pub warned_ms: u64,
 }
 
 /// What a sweep may do to a session now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Due {
-    /// Nothing; always so for a pinned one.
+    /// Always the case for a pinned session.
     Nothing,
-    /// Warn its owner: it ends this much later, if nobody hears of it until then.
+    /// Warn the owner that the session will expire unless it is used.
     Warning {
-        /// On the idle clock, ms.
+        /// On the idle clock.
         ends_in_ms: u64,
     },
-    /// End it. Never a primary.
+    /// Never for a primary.
     End,
 }
 
-/// One step at most, however late the sweep comes: between the first warning and the end there are always as many days as the
-/// warning says, and the session was found idle each time (I18).
+/// Advances at most one step, however late the sweep runs. The owner therefore always gets the full notice that a
+/// warning promised, and the session is found idle at every step (I18).
 pub fn due(session: &Session, idle_ms: u64) -> Due {
     if session.pinned {
         return Due::Nothing;
@@ -47,7 +47,7 @@ pub fn due(session: &Session, idle_ms: u64) -> Due {
     };
     let before = |warning: usize| IDLE_WARNINGS_MS.get(warning).copied().unwrap_or(0);
     let step = usize::from(warnings);
-    // Since the last warning as long as lies between the two moments of which they speak.
+    // The full interval between the previous step and this one must have passed.
     let is_fair = step == 0 || idle_ms.saturating_sub(warned_ms) >= before(step - 1) - before(step);
     if !is_fair || silent_ms + before(step) < limit_ms {
         return Due::Nothing;

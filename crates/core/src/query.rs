@@ -1,4 +1,4 @@
-//! Reads: pure functions of a view.
+//! Evaluates queries, as pure functions of a [`View`].
 
 use std::collections::BTreeSet;
 
@@ -105,7 +105,7 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
             Some(Record::Suspensions(all)) => all,
             _ => Vec::new(),
         }),
-        // No state tells it, and no state is needed.
+        // The leader handles Sign outside the state machine.
         Query::Sign { .. } => Answer::Signed(None),
         Query::Code(id) => Answer::Code(match view.get(&Key::Codes(id.clone()))? {
             Some(Record::Codes(Codes { attached: Some(code), .. })) => Some(Box::new(code_answer(code, now_ms))),
@@ -114,7 +114,7 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
     })
 }
 
-/// The latest code. That its time is over home need not be told.
+/// Derives expiry from the code's age, so the account's shard needs no notification of it.
 fn code_answer(code: AttachedCode, now_ms: u64) -> CodeAnswer {
     let age_ms = now_ms.saturating_sub(code.attached_at_ms);
     let (ttl_ms, standing) = match CODE_TICKET_TTL_MS.checked_sub(age_ms) {
@@ -124,7 +124,7 @@ fn code_answer(code: AttachedCode, now_ms: u64) -> CodeAnswer {
     CodeAnswer { ticket: code.ticket, requester: code.requester, age_ms, ttl_ms, standing }
 }
 
-/// The window whose ref is on screen at `now_ms`, and how long it stays.
+/// The ref window at `now_ms`, and the time left in it.
 pub fn window(ticket: &Ticket, now_ms: u64) -> (u16, u64) {
     let age = now_ms.saturating_sub(ticket.opened_at_ms);
     match age.checked_sub(REF_WINDOW_FIRST_MS) {
@@ -171,7 +171,7 @@ fn deletion(view: &dyn View, id: &AccountId) -> Result<Option<Deletion>, ReadErr
     })
 }
 
-/// What is known of the session; `None` asks only for the version of the set.
+/// The session's status and the `set_version`. With no session, only the version.
 fn session_answer(view: &dyn View, id: &AccountId, session: Option<SessionId>) -> Result<Answer, ReadError> {
     let account = account(view, id)?;
     let set_version = match &account {
@@ -188,7 +188,7 @@ fn session_answer(view: &dyn View, id: &AccountId, session: Option<SessionId>) -
     Ok(Answer::Session { status, set_version })
 }
 
-/// The same without the record, and without a copy of the account.
+/// Like [`session_answer`], without copying the account or the session record.
 fn brief(view: &dyn View, id: &AccountId, session: SessionId) -> Result<(Brief, Option<u64>), ReadError> {
     let found = view.glance(id, session)?.map(|glance| (glance.set_version, glance.connection, glance.locked_at_ms));
     let status = match found {
@@ -220,7 +220,7 @@ fn ended(view: &dyn View, id: &AccountId, session: SessionId) -> Result<SessionS
     if let Some(Record::Tombstone(tombstone)) = view.get(&Key::Tombstone(id.clone(), session))? {
         return Ok(SessionStatus::Ended(Box::new(tombstone)));
     }
-    // Or a recovery has forgotten it, and a gateway has not.
+    // `Key::Forgotten` holds revocations that a recovery lost and a gateway replayed.
     for key in [Key::Stub(id.clone(), session), Key::Forgotten(session)] {
         if let Some(Record::Stub(stub)) = view.get(&key)? {
             return Ok(SessionStatus::Stub(stub));
@@ -229,13 +229,13 @@ fn ended(view: &dyn View, id: &AccountId, session: SessionId) -> Result<SessionS
     Ok(SessionStatus::Unknown)
 }
 
-/// All changes after `from`, or none if the first of them is no longer kept.
+/// All changes after `from`, or none if the first of them is no longer retained.
 pub(crate) fn changes(view: &dyn View, account: &Account, from: u64) -> Result<Vec<SetChange>, ReadError> {
     if account.set_version.saturating_sub(from) > CHANGES_KEPT {
         return Ok(Vec::new());
     }
     let mut found = Vec::new();
-    // `from` is the caller's word and may be any number; one from the future has no changes after it.
+    // `from` is untrusted and may be any value. A future version has no changes.
     for version in from.saturating_add(1)..=account.set_version {
         match view.get(&Key::Change(account.id.clone(), version))? {
             Some(Record::Change(change)) => found.push(change),

@@ -1,49 +1,45 @@
-//! What a recovery has forgotten, and others still know ([`crate::incarnation`]): gateways which sessions had ended, and devices which
-//! sessions they have.
+//! Repairs state that a recovery lost ([`crate::recovery::incarnation`]). Gateways replay revocations, and devices
+//! present tokens of lost sessions.
 //!
 //! ```text
-//!   gateway: "these had ended" ─► Note: none of them is let in any more ─► live all the same? End, by name, with a tombstone
-//!                                                                        └► Tell: all gateways hear of the others
-//!   device: a token of then, its key ─► Readmit ─► known to have ended? it is told so
-//!                                                  └► else its session is back, under its own id
+//!   gateway replays revocations ─► Record: block readmission ─► session is live ─► Revoke, with a tombstone
+//!                                                            └► otherwise ───────► Publish to all gateways
+//!   device shows token and proof ─► Readmit ─► known to have ended ─► signed out
+//!                                           └► otherwise ──────────► restored under its old id
 //! ```
 //!
-//! **Invariant:** whoever comes back is named by a token of this cluster and has proved the key in it; whoever a tombstone, a stub or
-//! a gateway has named stays out (I24). Gateways are told of nobody who is live.
+//! **Invariant:** a readmitted session has a token of this cluster and has proved the key in it. A session named by a
+//! tombstone, a stub or a gateway is never readmitted (I24). No live session is published as revoked.
 
 use crate::id::{AccountId, DeviceKey, SessionId};
 use crate::model::Stub;
 
-/// Something that was lost. Each may be said again.
+/// One repair step. All are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Recall {
-    /// These sessions had ended; at most [`crate::limits::REMINDERS_MAX`], as a gateway was told.
+    /// Records revocations that a gateway had received; at most [`crate::limits::REMINDERS_MAX`].
     Note(Vec<Stub>),
-    /// These live sessions are noted, and end again.
+    /// Ends those recorded sessions that are live.
     End {
-        /// What the certificate of the gateway that knew of them calls it.
+        /// The reporting gateway's name, from its certificate.
         gateway: String,
         /// At most [`crate::limits::REMINDERS_MAX`].
         sessions: Vec<(AccountId, SessionId)>,
     },
-    /// The last of the noted sessions that were live has ended: gateways may hear of these, at most [`crate::limits::REMINDERS_MAX`].
+    /// Publishes recorded revocations to gateways, once none of the sessions is live; at most
+    /// [`crate::limits::REMINDERS_MAX`].
     Tell(Vec<SessionId>),
-    /// This session was there. The frontend has verified token and proof.
+    /// Restores a lost session. The frontend has verified its token and proof.
     Readmit(Box<Forgotten>),
 }
 
-/// A session as its token tells of it.
+/// A session as described by its token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forgotten {
-    /// Its account.
     pub account: AccountId,
-    /// Its id.
     pub session: SessionId,
-    /// The key that its device has proved.
     pub device_key: DeviceKey,
-    /// That key's generation.
     pub key_generation: u64,
-    /// Kind of app.
     pub platform: String,
     /// The account's set_version when the token was signed.
     pub set_version: u64,

@@ -1,5 +1,4 @@
-//! Compares what somebody believes of a session set with what it is. Reads only: a view may be wrong, the state is not
-//! changed for it.
+//! Compares a client's view of a session set with the stored set. Read-only: a wrong view never changes the state.
 
 use crate::digest;
 use crate::id::{Digest, SessionId};
@@ -7,78 +6,77 @@ use crate::model::{Account, Session, SetChange, Stub, Tombstone};
 use crate::query::changes;
 use crate::state::{Key, ReadError, Record, View};
 
-/// What somebody believes.
+/// The session set that a client claims to have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Believed {
     /// The set_version that the view belongs to.
     pub set_version: u64,
-    /// What it was then.
+    /// The set at that version.
     pub set: Set,
 }
 
-/// A session set as held by somebody.
+/// A session set, as a digest or a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Set {
-    /// Its digest.
+    /// The set digest.
     Digest(Digest),
-    /// Its sessions with their numbers; at most [`crate::limits::VIEW_SESSIONS_MAX`].
+    /// Session ids with their sequence numbers; at most [`crate::limits::VIEW_SESSIONS_MAX`].
     Sessions(Vec<(SessionId, u64)>),
 }
 
-/// How a view stands to the set.
+/// Result of the comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is the set.
+    /// The view matches the current set.
     InSync,
-    /// It was the set.
+    /// The view matches an earlier set.
     Behind {
-        /// What came after it, +1 each; empty if that is no longer kept.
+        /// The consecutive changes since then; empty if they are no longer retained.
         changes: Vec<SetChange>,
-        /// Tombstones of the sessions in the view that have ended since; for a list only.
+        /// Tombstones of the view's sessions that have ended since. Only for [`Set::Sessions`].
         ended: Vec<Tombstone>,
-        /// Stubs of those among them that ended long ago.
+        /// Stubs of those that ended long ago.
         stubs: Vec<Stub>,
     },
-    /// It never was the set.
+    /// The view matches no version of the set.
     Diverged(Differences),
 }
 
-/// What differs.
+/// How a diverged view differs from the set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Differences {
-    /// In the view, and not live under that number.
+    /// Sessions in the view that are not live under that sequence number.
     pub unexpected: Vec<Unexpected>,
-    /// Live, and not in the view; of a list only.
+    /// Live sessions that the view lacks. Only for [`Set::Sessions`].
     pub missing: Vec<SessionId>,
-    /// The digest that is not the view's, by its version: the first one that can be compared.
+    /// The first comparable version and its actual digest, if the view contradicts it.
     pub digest: Option<(u64, Digest)>,
 }
 
-/// A session that the view has and the set has not.
+/// A session that is in the view but not in the set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unexpected {
-    /// As the view has it.
+    /// The id in the view.
     pub session: SessionId,
-    /// As the view has it.
+    /// The sequence number in the view.
     pub seq: u64,
-    /// What there is of it.
+    /// What the account records about it.
     pub standing: Standing,
 }
 
-/// What there is of a session.
+/// The stored state of an [`UnexpectedSession`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// It has ended.
     Ended(Box<Tombstone>),
-    /// It has ended long ago.
+    /// It ended long ago; only its stub remains.
     EndedBefore(Stub),
-    /// It is live under another number.
+    /// It is live under another sequence number.
     OtherSeq(u64),
-    /// The account never had it. Never a sign-out.
+    /// The account never had it. Must never be treated as a sign-out.
     Unknown,
 }
 
-/// Compares.
 pub(crate) fn compare(view: &dyn View, account: &Account, believed: &Believed) -> Result<Verdict, ReadError> {
     match &believed.set {
         Set::Digest(digest) => by_digest(view, account, believed.set_version, digest),
@@ -118,7 +116,7 @@ fn by_list(
     let is_known = |u: &Unexpected| matches!(u.standing, Standing::Ended(_) | Standing::EndedBefore(_));
     if version < account.set_version && unexpected.iter().all(is_known) {
         let changes = changes(view, account, version)?;
-        // Without the changes nobody can say what the set was then; that all in the view were once its sessions will do.
+        // Without the changes the old set cannot be rebuilt, so it suffices that every listed session once existed.
         if changes.is_empty() || set_before(account, &changes) == in_order {
             let (mut ended, mut stubs) = (Vec::new(), Vec::new());
             for known in unexpected {
@@ -136,7 +134,7 @@ fn by_list(
     Ok(Verdict::Diverged(Differences { missing: missing.collect(), unexpected, digest }))
 }
 
-/// Live sessions that a list lacks, in order of seq.
+/// Live sessions that a list omits, ordered by seq.
 pub fn omitted<'a>(account: &'a Account, believed: &[(SessionId, u64)]) -> Vec<&'a Session> {
     account.sessions.iter().filter(|s| !believed.contains(&(s.id, s.seq))).collect()
 }
@@ -160,7 +158,7 @@ fn unexpected(view: &dyn View, account: &Account, believed: &[(SessionId, u64)])
     Ok(found)
 }
 
-/// The set before all of these changes, which are the latest ones.
+/// Rebuilds the earlier set by undoing `changes`, which must be the latest ones.
 fn set_before(account: &Account, changes: &[SetChange]) -> Vec<(SessionId, u64)> {
     let mut set = pairs(&account.sessions);
     for change in changes.iter().rev() {

@@ -1,14 +1,14 @@
-//! The secret keys of the regions, as the directory keeps them: those that tokens are signed with, and those that follow what
-//! tickets show, and nonces ([`crate::ticket_keys`]). Both kinds go one way:
+//! The regions' secret keys, stored in the directory shard: token signing keys and ticket keys
+//! ([`crate::crypto::ticket_keys`]). Both kinds have the same life cycle:
 //!
 //! ```text
-//!   Publish ─► Published ─ its time has come, or there is none that signs ─► Active ─ the next one signs ─► Passive ─► gone
-//!                  └───────────────────────────── Retire, from any of them ──────────────────────────────────────────►
+//!   Publish ─► Published ─ due, or no key is active ─► Active ─ next key activates ─► Passive ─► removed
+//!                  └──────────────────────── Retire, from any stage ─────────────────────────────►
 //! ```
 //!
-//! Whoever leads at home makes the key, seals the secret and proposes it; what is in the log tells no secret.
+//! A leader in the key's region generates it, encrypts the secret and proposes it. The log holds no plaintext secret.
 //!
-//! **Invariant:** but for Retire, a key is there for as long as anything that it has signed may live.
+//! **Invariant:** unless retired, a key is kept for as long as anything that it signed may be valid.
 
 use crate::id::{RegionIndex, RegionKeyId};
 use crate::limits::{
@@ -16,87 +16,70 @@ use crate::limits::{
     REGION_KEYS_MAX,
 };
 
-/// What a key is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
     /// Signs the tokens of the region's accounts (Ed25519).
     Token,
-    /// Refs, codes and watch secrets of the tickets that are opened in the region follow from it, and nonces (HMAC-SHA-256).
+    /// Derives nonces, and the refs, codes and watch secrets of tickets opened in the region (HMAC-SHA-256).
     Ticket,
 }
 
 impl Purpose {
-    /// Both.
     pub const ALL: [Self; 2] = [Self::Token, Self::Ticket];
 }
 
-/// What is to be done about them.
+/// A change to the region keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyStep {
-    /// A new key. The first one of a region signs at once.
+    /// Adds a key. A region's first key is active immediately.
     Publish {
-        /// What for.
         purpose: Purpose,
-        /// Of which region.
         region: RegionIndex,
-        /// Its name.
         id: RegionKeyId,
-        /// The secret, sealed under the region's key-encryption key.
+        /// The secret, encrypted under the region's key-encryption key.
         sealed: Vec<u8>,
     },
-    /// What is due by now.
+    /// Performs the rotations and removals that are due.
     Turn,
-    /// The next key takes over from this one before its time. Nothing, if this one does not sign.
+    /// Rotates to the next key early. No effect unless `from` is active.
     Rotate {
-        /// The key that signs.
         from: RegionKeyId,
-        /// True for now; else as soon as every cache of the published keys must have the next one.
+        /// If false, waits until every cache of the published keys must have the next key.
         at_once: bool,
     },
-    /// This key is in other hands: it goes at once, and all that it has signed with it.
+    /// Removes a compromised key immediately, which invalidates everything that it signed.
     Retire(RegionKeyId),
 }
 
-/// A key and what it is for just now. Times are shard time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegionKey {
-    /// Its name.
     pub id: RegionKeyId,
-    /// What for.
     pub purpose: Purpose,
-    /// Of which region.
     pub region: RegionIndex,
-    /// The secret, sealed.
     pub sealed: Vec<u8>,
-    /// Where it stands.
     pub stage: KeyStage,
 }
 
-/// Where a key stands.
+/// Life-cycle stage of a key. Times are shard time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyStage {
-    /// Signs nothing yet.
+    /// Distributed, but not signing yet.
     Published {
-        /// Since when everybody can have it.
         since_ms: u64,
-        /// When it takes over.
         signs_from_ms: u64,
     },
-    /// Signs.
     Active,
-    /// Signs no more; what it has signed serves until its time is over.
+    /// No longer signs. Kept until everything that it signed has expired.
     Passive {
-        /// Since when.
         since_ms: u64,
     },
 }
 
-/// All keys.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct RegionKeys {
-    /// Raised by every change.
+    /// Incremented by every change.
     pub version: u64,
-    /// Those of a region and a purpose in the order in which they were published.
+    /// In order of publication within each region and purpose.
     pub keys: Vec<RegionKey>,
 }
 
@@ -106,19 +89,19 @@ impl RegionKeys {
         self.keys.iter().filter(move |key| (key.purpose, key.region) == (purpose, region))
     }
 
-    /// The key that signs for this region; none before the first one.
+    /// The region's signing key; `None` before the first is published.
     pub fn active(&self, purpose: Purpose, region: RegionIndex) -> Option<&RegionKey> {
         self.of(purpose, region).find(|key| key.stage == KeyStage::Active)
     }
 
-    /// True if another key of this purpose has to be made for this region.
+    /// Whether the region needs another key for this purpose.
     pub fn wants_key(&self, purpose: Purpose, region: RegionIndex) -> bool {
         let ahead = self.of(purpose, region).filter(|key| matches!(key.stage, KeyStage::Published { .. })).count();
         let ready = ahead + usize::from(self.active(purpose, region).is_some());
         ready <= REGION_KEYS_AHEAD && self.of(purpose, region).count() < REGION_KEYS_MAX
     }
 
-    /// What these keys become by `step`.
+    /// The keys after applying `step`.
     #[must_use]
     pub fn after(&self, step: &KeyStep, now_ms: u64) -> Self {
         let mut next = self.clone();
@@ -137,7 +120,7 @@ impl RegionKeys {
         next
     }
 
-    /// Keys take over one after the other, a turn apart, and none before it was published long enough.
+    /// Schedules activations one rotation period apart, and no earlier than [`REGION_KEY_AHEAD_MS`] from now.
     fn publish(&mut self, (purpose, region): (Purpose, RegionIndex), id: RegionKeyId, sealed: &[u8], now_ms: u64) {
         if !self.wants_key(purpose, region) || self.keys.iter().any(|key| key.id == id) {
             return;
@@ -163,8 +146,8 @@ impl RegionKeys {
         }
     }
 
-    /// Lets the oldest published key of each kind take over if its time has come, or if none signs; and drops those of which
-    /// nothing can be alive any more.
+    /// For each region and purpose, activates the oldest published key if it is due or no key is active. Removes
+    /// passive keys that have expired.
     fn turn(&mut self, now_ms: u64) {
         let mut kinds: Vec<_> = self.keys.iter().map(|key| (key.purpose, key.region)).collect();
         kinds.sort_unstable();
@@ -228,7 +211,7 @@ mod tests {
         keys.of(Purpose::Token, region)
     }
 
-    /// EU with a key that signs and two ahead, all published at 0.
+    /// EU with one active and two published keys, all added at time 0.
     fn three() -> RegionKeys {
         (1..=3).fold(RegionKeys::default(), |keys, number| keys.after(&publish(EU, number), 0))
     }
@@ -238,14 +221,14 @@ mod tests {
         let keys = three();
         assert_eq!((signing(&keys, EU), signing(&keys, US), keys.version), (Some(id(1)), None, 3));
         assert!(!wants_key(&keys, EU) && wants_key(&keys, US));
-        assert_eq!(keys.after(&publish(EU, 4), 0), keys, "there are enough ahead");
+        assert_eq!(keys.after(&publish(EU, 4), 0), keys, "enough keys are already published");
         assert_eq!(keys.after(&KeyStep::Turn, 48 * HOUR_MS - 1), keys);
         let turned = keys.after(&KeyStep::Turn, 48 * HOUR_MS);
         assert_eq!((signing(&turned, EU), turned.version), (Some(id(2)), 4));
         assert!(wants_key(&turned, EU));
         let turned = turned.after(&publish(EU, 4), 48 * HOUR_MS).after(&KeyStep::Turn, 72 * HOUR_MS);
         assert_eq!(signing(&turned, EU), Some(id(3)));
-        assert_eq!(signing(&turned.after(&KeyStep::Turn, 96 * HOUR_MS), EU), Some(id(4)), "one a day from then on");
+        assert_eq!(signing(&turned.after(&KeyStep::Turn, 96 * HOUR_MS), EU), Some(id(4)), "keys rotate daily from then on");
     }
 
     #[test]
@@ -264,7 +247,7 @@ mod tests {
         assert_eq!(signing(&asked, EU), Some(id(1)));
         assert_eq!(signing(&asked.after(&KeyStep::Turn, HOUR_MS), EU), Some(id(2)));
         let turned = keys.after(&KeyStep::Rotate { from: id(1), at_once: true }, 60_000);
-        assert_eq!(turned.after(&KeyStep::Rotate { from: id(1), at_once: true }, 60_000), turned, "a repeat");
+        assert_eq!(turned.after(&KeyStep::Rotate { from: id(1), at_once: true }, 60_000), turned, "a repeat has no effect");
         assert_eq!(turned.after(&KeyStep::Rotate { from: id(9), at_once: true }, 60_000), turned);
     }
 

@@ -1,16 +1,16 @@
-//! The nodes of a cluster, as the directory keeps them: where each is reached, whether it may have replicas and votes, and what
-//! operators want of places. One record, which every node has.
+//! The node registry: each node's address and state, and the operators' placement settings. It is one record in the
+//! directory shard, and every node has a copy.
 //!
 //! ```text
-//!   announces itself ─► Active ◄─► Draining ─► Leaving ─ no shard has a replica there ─► Gone
-//!          ▲                                                                              │
-//!          └───────────────────── an operator frees the name ◄────────────────────────────┘
+//!   Announce ─► Active ◄─► Draining ─► Leaving ─ last replica removed ─► Gone
+//!      ▲                                                                  │
+//!      └─────────────────── an operator frees the name ◄──────────────────┘
 //! ```
 //!
-//! **Invariant:** no step leaves fewer Active nodes than a shard has votes.
+//! **Invariant:** no step leaves fewer Active nodes than a shard needs voters.
 //!
-//! **Invariant:** what an operator wants of a node holds for its name, whatever directory it comes with. A name has one directory at a
-//! time, and one that has lost it does not get it back.
+//! **Invariant:** a node's state belongs to its name, not to its data directory. A name has one data directory at a
+//! time, and a displaced data directory never gets it back.
 
 use std::collections::BTreeMap;
 
@@ -23,42 +23,39 @@ use crate::model::Rejection;
 /// Failure domains of a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Site {
-    /// Its region.
     pub region: RegionIndex,
-    /// Its zone within the region; empty if it says none.
+    /// Empty if the node configures none.
     pub zone: String,
 }
 
-/// What a node says of itself.
+/// What a node announces about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Random, made once per data directory.
+    /// Random id of the data directory.
     pub id: u64,
-    /// Where other nodes reach it, `host:port`.
+    /// Peer address, `host:port`.
     pub address: String,
-    /// Where it is.
     pub site: Site,
 }
 
-/// What becomes of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
-    /// It may lead and vote.
+    /// May lead and vote.
     Active,
-    /// It keeps its replicas, and neither leads nor votes.
+    /// Keeps its replicas, but neither leads nor votes.
     Draining,
-    /// Its votes go, and then its replicas.
+    /// Being decommissioned: loses its votes, then its replicas.
     Leaving,
-    /// It has left. Nobody of its name is let in until an operator wants it to take part.
+    /// Decommissioned. The name is refused until an operator frees it.
     Gone,
 }
 
-/// Why the cluster takes nothing from a node.
+/// Why the cluster rejects a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Barred {
-    /// An operator had it leave.
+    /// An operator decommissioned it.
     Left,
-    /// Another directory has its name now.
+    /// Another data directory has taken its name.
     Displaced,
 }
 
@@ -66,43 +63,39 @@ impl std::fmt::Display for Barred {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Left => {
-                "this node has left the cluster; `kindred ctl node undrain` with its name lets a node of that name in again"
+                "this node was decommissioned; run `kindred ctl node undrain` with its name to let a node of that name rejoin"
             }
             Self::Displaced => {
-                "another process has taken this node's name, with a data directory of its own; if this is the one to keep, stop \
-                 the other one and start this one with an empty directory"
+                "another process has taken this node's name with a different data directory; to keep this node, stop the other process and restart this one with an empty data directory"
             }
         })
     }
 }
 
-/// A node and what becomes of it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registered {
-    /// As it announced itself last.
+    /// Its latest announcement.
     pub node: Node,
-    /// What becomes of it.
     pub state: NodeState,
-    /// Ids of directories that had its name before, oldest first; [`FORMER_MAX`] at most.
+    /// Ids of the data directories that had this name before, oldest first; at most [`FORMER_MAX`].
     pub former: Vec<u64>,
 }
 
-/// What a region's shards survive.
+/// The failure domain that a region's shards must tolerate losing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Survival {
-    /// The loss of a region: votes are spread over as many as possible.
+    /// Voters are spread over as many regions as possible.
     #[default]
     Region,
-    /// The loss of a zone: votes stay at home for as long as there are enough nodes.
+    /// Voters stay in the home region while it has enough nodes.
     Zone,
 }
 
-/// How the shards of a region are placed.
+/// Placement policy for the shards of a region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// What they survive.
     pub survives: Survival,
-    /// Replicas of each that vote: 3 or 5.
+    /// Voters per shard: 3 or 5.
     pub voters: u8,
 }
 
@@ -112,72 +105,63 @@ impl Default for Policy {
     }
 }
 
-/// What an operator wants of a node.
+/// Node state requested by an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wish {
-    /// That it takes part; of one that has left, that its name is free.
+    /// Participates normally. For a decommissioned node, frees the name.
     Stay,
-    /// That it neither leads nor votes.
+    /// Neither leads nor votes.
     Drain,
-    /// That it goes for good.
+    /// Leaves the cluster permanently.
     Leave,
 }
 
-/// A change of the registry.
+/// A change to the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegistryStep {
-    /// A node says who it is. Its certificate has proved the name.
+    /// Registers or updates a node. Its certificate has authenticated the name.
     Announce {
-        /// Its name.
         name: String,
-        /// The rest.
         node: Node,
     },
-    /// An operator wants something of a node.
     Wish {
-        /// Its name.
         name: String,
-        /// What.
         wish: Wish,
     },
-    /// No shard has a replica on this node any more, which was leaving.
+    /// Completes a decommission, once no shard has a replica on the node.
     Close {
-        /// Its name.
         name: String,
-        /// Its id: one with another directory has come back.
+        /// The data directory that was checked. No effect if the node has since returned with another.
         id: u64,
     },
-    /// The shards of a region are placed so from now on.
+    /// Sets a region's placement policy.
     Policy {
-        /// Which region.
         region: RegionIndex,
-        /// How.
         policy: Policy,
     },
-    /// These nodes vote in the shard, if they may; others fill up. None: the cluster decides by itself again.
+    /// Prefers these nodes as the shard's voters; others fill any remaining votes. An empty list restores automatic
+    /// placement.
     Place {
-        /// Which shard.
         shard: ShardId,
-        /// Names of nodes.
+        /// Node names.
         voters: Vec<String>,
     },
 }
 
-/// All nodes, and how shards are placed on them.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Registry {
-    /// Raised by every change.
+    /// Incremented by every change.
     pub version: u64,
     /// By name.
     pub nodes: BTreeMap<String, Registered>,
-    /// Of regions that have another one than the default.
+    /// Only regions whose policy is not the default.
     pub policies: BTreeMap<RegionIndex, Policy>,
-    /// Shards that an operator has placed.
+    /// Voters chosen by an operator, by shard.
     pub placed: BTreeMap<ShardId, Vec<String>>,
 }
 
 impl Registry {
-    /// What becomes of the node; none if nobody of that name has announced itself.
+    /// `None` if no node of that name is registered.
     pub fn state(&self, name: &str) -> Option<NodeState> {
         self.nodes.get(name).map(|known| known.state)
     }
@@ -187,7 +171,7 @@ impl Registry {
         !matches!(self.state(name), Some(NodeState::Leaving | NodeState::Gone))
     }
 
-    /// Why nothing is taken from the node of this name and id; none if it may be here.
+    /// Why the node with this name and data directory id is rejected, if it is.
     pub fn barred(&self, name: &str, id: u64) -> Option<Barred> {
         let known = self.nodes.get(name)?;
         match known.state {
@@ -196,12 +180,12 @@ impl Registry {
         }
     }
 
-    /// True if the name belongs to another directory, whether this one had it before or not.
+    /// Whether the name is registered to a different data directory.
     pub fn is_anothers(&self, name: &str, id: u64) -> bool {
         self.nodes.get(name).is_some_and(|known| known.node.id != id)
     }
 
-    /// How shards at home there are placed. The directory, which has no home, survives what any of them does.
+    /// The policy for shards of this home region. Directory shards (`None`) get the strongest policy in use.
     pub fn policy(&self, home: Option<RegionIndex>) -> Policy {
         match home {
             Some(region) => self.policies.get(&region).copied().unwrap_or_default(),
@@ -209,21 +193,18 @@ impl Registry {
         }
     }
 
-    /// Most votes that any shard has.
+    /// The highest voter count of any shard.
     fn voters_max(&self) -> u8 {
         self.policies.values().map(|policy| policy.voters).fold(VOTERS_DEFAULT, u8::max)
     }
 
-    /// Active nodes but this one.
+    /// Number of Active nodes other than `name`.
     fn others(&self, name: &str) -> usize {
         let active = |(other, known): &(&String, &Registered)| *other != name && known.state == NodeState::Active;
         self.nodes.iter().filter(active).count()
     }
 
-    /// What it becomes by `step`. A repeat changes nothing.
-    ///
-    /// # Errors
-    /// Why the step is refused.
+    /// The registry after applying `step`. A repeat changes nothing.
     pub fn after(&self, step: &RegistryStep) -> Result<Self, Rejection> {
         let mut next = self.clone();
         match step {
@@ -259,7 +240,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Whoever has left gives way to who comes.
+    /// Evicts a decommissioned node if the registry is full.
     fn make_room(&mut self) -> Result<(), Rejection> {
         if self.nodes.len() < NODES_MAX {
             return Ok(());
@@ -290,7 +271,7 @@ impl Registry {
         Ok(())
     }
 
-    /// Refuses what would leave a shard with fewer votes than it is to have.
+    /// Rejects a change that would leave fewer than `needed` nodes able to vote.
     fn needs(&self, left: usize, needed: u8) -> Result<(), Rejection> {
         #[cfg(kindred_mutants)]
         if crate::mutants::is("drained-below-the-count") {
@@ -363,7 +344,7 @@ mod tests {
         RegistryStep::Wish { name: name.into(), wish }
     }
 
-    /// Nodes n1, n2 and so on.
+    /// A registry of nodes n1, n2, ...
     fn of(count: u64) -> Registry {
         (1..=count).fold(Registry::default(), |all, id| all.after(&announce(&format!("n{id}"), id)).unwrap())
     }
@@ -387,7 +368,7 @@ mod tests {
         assert!(taken.is_anothers("n2", 2) && !taken.is_anothers("n2", 9) && !taken.is_anothers("n9", 2));
         assert_eq!((taken.barred("n2", 2), taken.barred("n2", 9)), (Some(Barred::Displaced), None));
         assert_eq!(taken.after(&announce("n2", 2)), Err(Rejection::CallerNotAllowed));
-        // A node that is wiped again and again is let in each time, and what is remembered of it has an end.
+        // A repeatedly wiped node is readmitted each time, and its list of former ids stays bounded.
         let worn = (10..30).fold(taken, |all, id| all.after(&announce("n2", id)).unwrap());
         assert_eq!(worn.nodes["n2"].former, [25, 26, 27, 28]);
     }
@@ -401,7 +382,7 @@ mod tests {
         assert_eq!(four.after(&wish("n1", Wish::Stay)).unwrap().state("n1"), Some(NodeState::Active));
         let leaving = four.after(&wish("n1", Wish::Leave)).unwrap();
         assert_eq!(leaving.state("n1"), Some(NodeState::Leaving));
-        assert_eq!(leaving.after(&wish("n1", Wish::Drain)), Ok(leaving.clone()), "it leaves already");
+        assert_eq!(leaving.after(&wish("n1", Wish::Drain)), Ok(leaving.clone()), "already leaving");
         assert_eq!(leaving.after(&wish("n9", Wish::Drain)), Err(Rejection::InvalidRequest("node")));
     }
 
@@ -409,10 +390,10 @@ mod tests {
     fn who_has_left_is_shut_out_whatever_directory_it_has_until_an_operator_frees_the_name() {
         let close = |id| RegistryStep::Close { name: "n4".into(), id };
         let four = of(4);
-        assert_eq!(four.after(&close(4)), Ok(four.clone()), "it does not leave");
+        assert_eq!(four.after(&close(4)), Ok(four.clone()), "not leaving");
         let leaving = four.after(&wish("n4", Wish::Leave)).unwrap();
         assert!(!leaving.may_have_replicas("n4") && leaving.barred("n4", 4).is_none());
-        assert_eq!(leaving.after(&close(9)), Ok(leaving.clone()), "that was another one");
+        assert_eq!(leaving.after(&close(9)), Ok(leaving.clone()), "different data directory");
         let gone = leaving.after(&close(4)).unwrap();
         for id in [4, 5] {
             assert_eq!(gone.barred("n4", id), Some(Barred::Left));
@@ -430,7 +411,7 @@ mod tests {
         let wiped = leaving.after(&announce("n4", 5)).unwrap();
         assert_eq!((wiped.state("n4"), wiped.may_have_replicas("n4")), (Some(NodeState::Leaving), false));
         let close = |id| RegistryStep::Close { name: "n4".into(), id };
-        assert_eq!(wiped.after(&close(4)), Ok(wiped.clone()), "it came back since");
+        assert_eq!(wiped.after(&close(4)), Ok(wiped.clone()), "returned with a new data directory");
         assert_eq!(wiped.after(&close(5)).unwrap().state("n4"), Some(NodeState::Gone));
         assert_eq!(wiped.after(&wish("n4", Wish::Stay)).unwrap().state("n4"), Some(NodeState::Active));
     }

@@ -1,29 +1,26 @@
-//! Who may do what, as one table, and the reason that a sign-out gets. `apply` asks nothing else, and tests go through
+//! The permission table: action × target × actor. It is the only authorization that `apply` consults, and tests cover
 //! every cell.
 //!
-//! A reason is never the caller's to choose: it follows from who proved what to whom.
+//! The table also determines the [`EndReason`] of a sign-out; a caller can never choose it.
 
 use crate::command::Command;
 use crate::model::{Account, EndReason, Rejection, Role, Session};
 use crate::region_keys::KeyStep;
 use crate::registry::RegistryStep;
 
-/// Who asks, in relation to what is asked for. One column each.
+/// The actor, relative to the target. One table column each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Who {
-    /// The very session that the act is about, young or not.
+    /// The target session itself, quarantined or not.
     Itself,
     /// Another companion, in quarantine (I20).
     Young,
     /// Another companion.
     Companion,
-    /// The primary.
     Primary,
-    /// An operator, by certificate.
     Operator,
     /// A device key that has no session.
     Key,
-    /// The cluster.
     Cluster,
 }
 
@@ -33,9 +30,8 @@ impl Who {
         [Self::Itself, Self::Young, Self::Companion, Self::Primary, Self::Operator, Self::Key, Self::Cluster];
 }
 
-/// What is asked for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "they are the commands, which say what they are")]
+#[expect(missing_docs, reason = "named after the commands")]
 pub enum Act {
     Unlink,
     LinkReplacing,
@@ -52,26 +48,25 @@ pub enum Act {
     Decide,
     /// Register, Open, Cancel: by a device key alone.
     Begin,
-    /// Writes a whole account that comes from elsewhere, where there is none.
+    /// Imports an account.
     Install,
-    /// Warns about sessions of which nobody hears, or ends them.
+    /// Warns about idle sessions or ends them.
     Sweep,
-    /// Says through which gateway a device is connected. Ends nothing (I21).
+    /// Records a device's gateway connection. Ends no session (I21).
     Connect,
-    /// Rotates or retires a key of a region. Ends nothing: a token is renewed, an open ticket opened anew.
+    /// Rotates or retires a region key. Ends no session: devices renew tokens and reopen tickets.
     TurnKeys,
-    /// Has nodes come and go, and says how shards are placed on them. Touches no account.
+    /// Drains or decommissions nodes, or changes shard placement.
     PlaceNodes,
-    /// Has an account live in another region. Ends nothing.
+    /// Migrates an account to another region. Ends no session.
     MoveHome,
-    /// Has a session denied in another region while the account's home does not answer. Ends nothing (I23).
+    /// Denies a session from another region while the home region is unreachable. Ends no session (I23).
     Suspend,
-    /// What the cluster does by itself.
+    /// The cluster's own commands.
     Bookkeeping,
 }
 
 impl Act {
-    /// Every act.
     pub const ALL: [Self; 21] = [
         Self::Unlink,
         Self::LinkReplacing,
@@ -96,7 +91,7 @@ impl Act {
         Self::Bookkeeping,
     ];
 
-    /// What a command asks for. The command Link is the cluster's; [`Act::Link`] is what its approver wants of it.
+    /// The action of a command. The Link command is bookkeeping; [`Action::Link`] is checked against its approver.
     pub fn of(command: &Command) -> Self {
         match command {
             Command::Unlink { .. } => Self::Unlink,
@@ -142,24 +137,20 @@ impl Act {
     }
 }
 
-/// What it is about.
+/// What an action applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
     /// The account, ticket or shard as a whole.
     Whole,
-    /// Its primary.
     Primary,
-    /// A companion.
     Companion,
-    /// A pinned companion.
     Pinned,
 }
 
 impl Target {
-    /// Every target.
     pub const ALL: [Self; 4] = [Self::Whole, Self::Primary, Self::Companion, Self::Pinned];
 
-    /// What the table calls this session; none is the whole account.
+    /// Classifies a session; `None` is the whole account.
     pub fn of(session: Option<&Session>) -> Self {
         match session {
             None => Self::Whole,
@@ -170,14 +161,14 @@ impl Target {
     }
 }
 
-/// One cell.
+/// One cell of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// Allowed; ends nothing.
+    /// Allowed; ends no session.
     May,
-    /// Allowed, and this is what the sign-out is called.
+    /// Allowed; ends the target with this reason.
     Ends(EndReason),
-    /// The act is allowed and passes over this session.
+    /// Allowed; skips this session.
     Spared,
     /// CALLER_NOT_ALLOWED.
     No,
@@ -185,11 +176,11 @@ pub enum Rule {
     TooYoung,
     /// SESSION_PINNED.
     IsPinned,
-    /// PROOF_INVALID: nobody of the account has proved it.
+    /// PROOF_INVALID: no session of the account signed the request.
     Unproved,
 }
 
-/// The table: act, target, then a cell for each of [`Who::ALL`]. What has no row is not allowed to anybody.
+/// Rows of action, target and one cell per [`ActorKind::ALL`]. An action without a row is denied.
 #[rustfmt::skip]
 pub const TABLE: &[(Act, Target, [Rule; 7])] = {
     use {Act as A, EndReason as E, Rule::*, Target as T};
@@ -203,15 +194,16 @@ pub const TABLE: &[(Act, Target, [Rule; 7])] = {
     const STOLEN: Rule = Ends(E::CredentialCompromised);
     const IDLE: Rule = Ends(E::CompanionIdle);
     &[
-        //                                  itself               young     companion  primary         operator        key       cluster
+        // itself               quarantined companion primary         operator        key       cluster
         (A::Unlink,          T::Primary,   [No,                  No,       No,        No,             ADMIN,          Unproved, Unproved]),
         (A::Unlink,          T::Companion, [Ends(E::SelfLogout), TooYoung, SIBLING,   PHONE,          ADMIN,          Unproved, Unproved]),
         (A::Unlink,          T::Pinned,    [Ends(E::SelfLogout), TooYoung, IsPinned,  PHONE,          ADMIN,          Unproved, Unproved]),
-        // By approval: the actor is the approver, and an operator approves nothing.
+        // The actor is the approver. Operators cannot approve.
         (A::LinkReplacing,   T::Primary,   [No,                  No,       No,        No,             No,             No,       No]),
         (A::LinkReplacing,   T::Companion, [REPLACED,            TooYoung, REPLACED,  REPLACED,       No,             No,       No]),
         (A::LinkReplacing,   T::Pinned,    [REPLACED,            TooYoung, IsPinned,  REPLACED,       No,             No,       No]),
-        // Whole: may it be done at all? Sessions: whom does it end? Never the one that is kept, never the primary.
+        // The Whole row permits the action; the others say which sessions end. The kept session and the primary never
+        // do.
         (A::UnlinkOthers,    T::Whole,     [No,                  TooYoung, May,       May,            May,            Unproved, Unproved]),
         (A::UnlinkOthers,    T::Primary,   [Spared,              No,       Spared,    Spared,         Spared,         Unproved, Unproved]),
         (A::UnlinkOthers,    T::Companion, [Spared,              No,       OTHERS,    OTHERS,         OTHERS,         Unproved, Unproved]),
@@ -219,7 +211,7 @@ pub const TABLE: &[(Act, Target, [Rule; 7])] = {
         (A::Revoke,          T::Primary,   [No,                  No,       No,        No,             STOLEN,         Unproved, Unproved]),
         (A::Revoke,          T::Companion, [No,                  No,       No,        No,             STOLEN,         Unproved, Unproved]),
         (A::Revoke,          T::Pinned,    [No,                  No,       No,        No,             STOLEN,         Unproved, Unproved]),
-        // Whole: may it be done at all? Sessions: what their end is called, if they end.
+        // The Whole row permits the action; the others give the reason for sessions that end.
         (A::ReplacePrimary,  T::Whole,     [No,                  No,       No,        May,            May,            Unproved, Unproved]),
         (A::ReplacePrimary,  T::Primary,   [PHONE_REPLACED,      No,       No,        No,             PHONE_REPLACED, Unproved, Unproved]),
         (A::ReplacePrimary,  T::Companion, [No,                  No,       No,        PHONE_REPLACED, PHONE_REPLACED, Unproved, Unproved]),
@@ -231,7 +223,7 @@ pub const TABLE: &[(Act, Target, [Rule; 7])] = {
         (A::Link,            T::Whole,     [No,                  May,      May,       May,            No,             No,       No]),
         (A::SetLimit,        T::Whole,     [No,                  No,       No,        May,            May,            Unproved, Unproved]),
         (A::Lock,            T::Whole,     [No,                  No,       No,        No,             May,            Unproved, Unproved]),
-        // Pinning is for companions; nobody but an operator ends a primary anyway.
+        // Only companions can be pinned: no companion can end the primary anyway.
         (A::Pin,             T::Primary,   [No,                  No,       No,        No,             No,             Unproved, Unproved]),
         (A::Pin,             T::Companion, [No,                  No,       No,        May,            May,            Unproved, Unproved]),
         (A::Pin,             T::Pinned,    [No,                  No,       No,        May,            May,            Unproved, Unproved]),
@@ -241,58 +233,57 @@ pub const TABLE: &[(Act, Target, [Rule; 7])] = {
         (A::Decide,          T::Whole,     [No,                  May,      May,       May,            No,             Unproved, Unproved]),
         (A::Begin,           T::Whole,     [No,                  Unproved, Unproved,  Unproved,       No,             May,      Unproved]),
         (A::Install,         T::Whole,     [No,                  No,       No,        No,             May,            No,       No]),
-        // Sessions: whom may it end, once they were idle for long enough? Never a phone, and nobody whom the owner has pinned.
+        // Idle expiry never ends the primary or a pinned session.
         (A::Sweep,           T::Whole,     [No,                  No,       No,        No,             May,            No,       No]),
         (A::Sweep,           T::Primary,   [No,                  No,       No,        No,             Spared,         No,       No]),
         (A::Sweep,           T::Companion, [No,                  No,       No,        No,             IDLE,           No,       No]),
         (A::Sweep,           T::Pinned,    [No,                  No,       No,        No,             Spared,         No,       No]),
-        // By a token of the session, so by nobody else.
+        // Authenticated by the session's own token.
         (A::Connect,         T::Primary,   [May,                 No,       No,        No,             No,             No,       No]),
         (A::Connect,         T::Companion, [May,                 No,       No,        No,             No,             No,       No]),
         (A::Connect,         T::Pinned,    [May,                 No,       No,        No,             No,             No,       No]),
         (A::TurnKeys,        T::Whole,     [No,                  No,       No,        No,             May,            No,       No]),
         (A::PlaceNodes,      T::Whole,     [No,                  No,       No,        No,             May,            No,       No]),
         (A::MoveHome,        T::Whole,     [No,                  No,       No,        No,             May,            Unproved, Unproved]),
-        // Judged by what was known of the account last (`suspension::held`); home judges the Unlink itself.
+        // Checked against the last known account state (`suspension::suspend_command`). The home region checks the
+        // Unlink.
         (A::Suspend,         T::Companion, [No,                  No,       No,        May,            No,             Unproved, Unproved]),
         (A::Suspend,         T::Pinned,    [No,                  No,       No,        May,            No,             Unproved, Unproved]),
         (A::Bookkeeping,     T::Whole,     [No,                  No,       No,        No,             No,             No,       May]),
     ]
 };
 
-/// The cell; [`Rule::No`] where there is no row.
+/// Looks up a cell; [`Rule::Deny`] if there is no row.
 pub fn rule(act: Act, target: Target, who: Who) -> Rule {
     let column = Who::ALL.iter().position(|w| *w == who);
     let row = TABLE.iter().find(|(a, t, _)| (*a, *t) == (act, target));
     row.zip(column).map_or(Rule::No, |((_, _, cells), column)| cells[column])
 }
 
-/// True where a locked account refuses nothing: to an operator, to a session that ends itself, and to whatever is not
-/// decided at the account (the steps of a ticket; its link is).
+/// Whether the action is permitted on a locked account: for operators, for a session ending itself, and for ticket
+/// steps, which the account's shard does not decide (the link itself is refused).
 pub fn is_open_while_locked(act: Act, who: Who) -> bool {
     matches!(who, Who::Operator | Who::Cluster | Who::Key)
         || (act, who) == (Act::Unlink, Who::Itself)
         || matches!(act, Act::Decide | Act::Begin | Act::Bookkeeping)
 }
 
-/// True if there is anything in this act that an operator may do: else `admit` need not look further.
+/// Whether an operator may perform the action on any target. If not, `admit` rejects it early.
 pub fn is_for_operators(act: Act) -> bool {
     Target::ALL.iter().any(|target| matches!(rule(act, *target, Who::Operator), Rule::May | Rule::Ends(_)))
 }
 
-/// What the table allows.
+/// What a permitted action does to its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It may be done.
     May,
-    /// It ends the target, which is called so.
     Ends(EndReason),
-    /// It passes over the target.
+    /// The action skips the target.
     Spared,
 }
 
-/// Asks the table. `actor` is a live session of the account, or none for an operator; `target` a live one, or none for the
-/// account as a whole.
+/// Checks an action against the table. `actor` is a live session, or `None` for an operator. `target` is a live
+/// session, or `None` for the whole account.
 pub fn judge(
     account: &Account,
     act: Act,
@@ -321,7 +312,6 @@ pub fn judge(
     Ok(verdict)
 }
 
-/// The column of whoever asks.
 fn who(actor: Option<&Session>, target: Option<&Session>, now_ms: u64) -> Who {
     match actor {
         None => Who::Operator,

@@ -1,4 +1,4 @@
-//! Ed25519 signatures (RFC 8032), one by one or many together.
+//! Single and batch verification of Ed25519 signatures (RFC 8032).
 
 use curve25519_dalek::edwards::{CompressedEdwardsY, EdwardsPoint};
 use curve25519_dalek::scalar::Scalar;
@@ -8,14 +8,10 @@ use sha2::{Digest as _, Sha512};
 
 use crate::id::{DeviceKey, Signature};
 
-/// A signature that is to be verified.
 #[derive(Clone, Debug)]
 pub struct Signed {
-    /// By whom.
     pub key: DeviceKey,
-    /// Over what.
     pub message: Vec<u8>,
-    /// The signature.
     pub signature: Signature,
 }
 
@@ -26,8 +22,8 @@ pub fn verify(key: &DeviceKey, message: &[u8], signature: &Signature) -> bool {
         .is_ok()
 }
 
-/// [`verify`] for each of them, at a third of the price: if their sum holds, all of them do. If it does not, each is looked at
-/// by itself. What passes here and not there only the owner of a key can make (docs/decisions/0028).
+/// Verifies all signatures as a batch, at about a third of the cost of [`verify`], and falls back to single
+/// verification if the batch fails. Only a key's owner can craft a signature that passes here and fails [`verify`].
 pub fn verify_all(signed: &[Signed]) -> Vec<bool> {
     if signed.len() > 1 && hold_together(signed) == Some(true) {
         return vec![true; signed.len()];
@@ -35,16 +31,16 @@ pub fn verify_all(signed: &[Signed]) -> Vec<bool> {
     signed.iter().map(|one| verify(&one.key, &one.message, &one.signature)).collect()
 }
 
-/// A signature (R, s) by the key A over a message with the hash k holds if R + k·A − s·B = 0. So does the sum of many, each
-/// times a number z that nobody can choose (Bernstein et al., "High-speed high-security signatures", §5). One key's signatures
-/// in a row share its term. `None` if something is no point, no number, or of small order.
+/// A signature (R, s) by key A over a message with hash k is valid if R + k·A − s·B = 0. This checks the sum of those
+/// equations, each scaled by an unpredictable z (Bernstein et al., "High-speed high-security signatures", §5).
+/// Consecutive signatures by one key share its term. `None` for an invalid or small-order point or an invalid scalar.
 fn hold_together(signed: &[Signed]) -> Option<bool> {
     let (mut scalars, mut points) = (vec![Scalar::ZERO], vec![curve25519_dalek::constants::ED25519_BASEPOINT_POINT]);
     let mut latest: Option<(&DeviceKey, usize)> = None;
     let parts: Vec<_> = signed.iter().map(parts).collect::<Option<_>>()?;
     for ((one, Parts { r, s, k }), z) in signed.iter().zip(&parts).zip(factors(&parts)) {
         scalars[0] -= z * s;
-        // Not negated, so that it stays half as long as the others.
+        // z is not negated, so it stays half the length of the other scalars.
         scalars.push(z);
         points.push(*r);
         match latest {
@@ -59,7 +55,7 @@ fn hold_together(signed: &[Signed]) -> Option<bool> {
     Some(EdwardsPoint::vartime_multiscalar_mul(&scalars, &points).is_identity())
 }
 
-/// A signature's two halves, and the hash of key and message.
+/// A signature's two halves, and the hash of R, key and message.
 struct Parts {
     r: EdwardsPoint,
     s: Scalar,
@@ -73,16 +69,16 @@ fn parts(one: &Signed) -> Option<Parts> {
     Some(Parts { r: point(r)?, s: s?, k: Scalar::from_bytes_mod_order_wide(&hash.into()) })
 }
 
-/// The point that this is the only encoding of; none of small order.
+/// Decodes a point, rejecting non-canonical encodings and points of small order.
 fn point(bytes: &[u8; 32]) -> Option<EdwardsPoint> {
-    // A y that is not below 2^255 − 19 stands for another one as well.
+    // An encoding with y ≥ 2^255 − 19 is not canonical.
     let is_canonical = bytes[0] < 0xed || bytes[31] & 0x7f != 0x7f || bytes[1..31].iter().any(|byte| *byte != 0xff);
     CompressedEdwardsY(*bytes).decompress().filter(|point| is_canonical && !point.is_small_order())
 }
 
-/// A number of 128 bits for each, which follows from all of them: who changes one signature changes all numbers.
+/// One 128-bit coefficient per signature, derived from the whole batch, so that changing any signature changes all.
 fn factors(parts: &[Parts]) -> impl Iterator<Item = Scalar> {
-    // k stands for key, message and R.
+    // k commits to the key, the message and R.
     let seed = parts
         .iter()
         .fold(Sha512::new(), |hash, part| hash.chain_update(part.k.as_bytes()).chain_update(part.s.as_bytes()));
@@ -106,7 +102,7 @@ mod tests {
         Signed { key: DeviceKey(key.verifying_key().to_bytes()), message, signature }
     }
 
-    /// Two by each key, as with approvals.
+    /// Two signatures per key, as in approvals.
     fn many() -> Vec<Signed> {
         (0..40).map(|n| signed(n / 2, n)).collect()
     }
@@ -132,16 +128,16 @@ mod tests {
         for (nr, spoil) in spoil.into_iter().enumerate() {
             let mut all = many();
             spoil(&mut all[17]);
-            assert_ne!(hold_together(&all), Some(true), "spoilt in way {nr}");
+            assert_ne!(hold_together(&all), Some(true), "corruption {nr}");
             let bad: Vec<_> =
                 verify_all(&all).iter().enumerate().filter(|(_, holds)| !**holds).map(|(n, _)| n).collect();
-            assert_eq!(bad, [17], "spoilt in way {nr}");
+            assert_eq!(bad, [17], "corruption {nr}");
         }
     }
 
     #[test]
     fn two_wrongs_make_no_right() {
-        // s + 1 and s − 1: their plain sum would hold.
+        // s + 1 and s − 1 would cancel in an unweighted sum.
         let mut all = many();
         let shift = |one: &mut Signed, by: Scalar| {
             let s = Scalar::from_canonical_bytes(*one.signature.0.last_chunk().unwrap()).unwrap() + by;
@@ -154,7 +150,7 @@ mod tests {
 
     #[test]
     fn a_key_of_small_order_signs_nothing() {
-        // With the neutral point as key and R, s = 0 fits every message.
+        // With the identity as key and R, s = 0 satisfies the equation for every message.
         let mut neutral = [0; 32];
         neutral[0] = 1;
         let mut signature = [0; 64];
@@ -165,7 +161,7 @@ mod tests {
 
     #[test]
     fn a_point_has_one_encoding() {
-        // Below, at and above 2^255 − 19, and what differs from those in one byte.
+        // Values around 2^255 − 19, and encodings that differ from them in one byte.
         for (first, middle, last) in
             (0xd8..=0xff).flat_map(|y| [(y, 0xff, 0x7f), (y, 0xff, 0xff), (y, 0xfe, 0x7f), (y, 0xff, 0x7e)])
         {

@@ -1,4 +1,4 @@
-//! Sets of slots, and which slot a command, a question or a record is about.
+//! Slot sets, and the slot of each command, query and record key.
 
 use std::ops::Range;
 
@@ -7,38 +7,36 @@ use crate::id::{AccountId, Slot};
 use crate::moving::MoveStep;
 use crate::state::Key;
 
-/// Some of a region's slots.
+/// A set of a region's slots, as a bitmap.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Slots([u64; Slot::COUNT as usize / 64]);
 
 impl Slots {
-    /// Those of these numbers that are slots.
+    /// The slots in `range`, clamped to [`Slot::COUNT`].
     pub fn range(range: Range<u16>) -> Self {
         (range.start..range.end.min(Slot::COUNT)).map(Slot).collect()
     }
 
-    /// False for a number that is no slot.
+    /// False for an out-of-range slot.
     pub fn contains(&self, slot: Slot) -> bool {
         self.0.get(usize::from(slot.0 / 64)).is_some_and(|word| word >> (slot.0 % 64) & 1 == 1)
     }
 
-    /// How many.
     pub fn count(&self) -> u32 {
         self.0.iter().map(|word| word.count_ones()).sum()
     }
 
-    /// True if there are none.
     pub fn is_empty(&self) -> bool {
         self.count() == 0
     }
 
-    /// These and those.
+    /// Set union.
     #[must_use]
     pub fn with(&self, other: &Self) -> Self {
         Self(std::array::from_fn(|at| self.0[at] | other.0[at]))
     }
 
-    /// These but for those.
+    /// Set difference.
     #[must_use]
     pub fn without(&self, other: &Self) -> Self {
         Self(std::array::from_fn(|at| self.0[at] & !other.0[at]))
@@ -49,7 +47,7 @@ impl Slots {
         (0..Slot::COUNT).map(Slot).filter(|slot| self.contains(*slot))
     }
 
-    /// As few ranges as it takes, in ascending order.
+    /// The set as maximal ranges, in ascending order.
     pub fn ranges(&self) -> Vec<Range<u16>> {
         let mut ranges: Vec<Range<u16>> = Vec::new();
         for Slot(slot) in self.iter() {
@@ -81,14 +79,15 @@ impl std::fmt::Debug for Slots {
 }
 
 impl AccountId {
-    /// Its slot, the same in every region.
+    /// The account's slot, which is the same in every region.
     pub fn slot(&self) -> Slot {
         Slot::of(self.as_bytes())
     }
 }
 
 impl Command {
-    /// The slot whose owner decides it. `None` for what goes to a shard by its name, or is about many accounts or tickets.
+    /// The slot whose owner decides the command. `None` if it is addressed to a shard or covers many accounts or
+    /// tickets.
     pub fn slot(&self) -> Option<Slot> {
         match self {
             Self::Settle { ticket, .. } => Some(ticket.slot()),
@@ -112,7 +111,7 @@ impl Command {
 }
 
 impl Query {
-    /// The slot whose owner answers it; as [`Command::slot`].
+    /// The slot whose owner answers the query; see [`Command::slot`].
     pub fn slot(&self) -> Option<Slot> {
         match self {
             Self::Ticket(ticket) => Some(ticket.slot()),
@@ -123,7 +122,7 @@ impl Query {
 }
 
 impl Key {
-    /// The slot that this record goes with; `None` for what stays in its shard.
+    /// The slot that the record migrates with; `None` for shard-local records.
     pub fn slot(&self) -> Option<Slot> {
         match self {
             Self::Ticket(ticket) | Self::TicketReply(ticket, _) => Some(ticket.slot()),

@@ -15,60 +15,58 @@ use crate::registry::Registry;
 use crate::suspension::Suspension;
 use crate::transfer::Holding;
 
-/// Key of a record within a shard. Order of the arms is the order on disk.
+/// Key of a record within a shard. The order of the variants is the order on disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Key {
     /// The shard's clock and counters; one per shard.
     Shard,
-    /// One per account claimed here.
+    /// One per account id claimed in this directory shard.
     Directory(AccountId),
-    /// One per account.
     Account(AccountId),
     /// One per ended session.
     Tombstone(AccountId, SessionId),
-    /// One per membership change, the latest `CHANGES_KEPT`; by set_version.
+    /// The latest `CHANGES_KEPT` membership changes, by `set_version`.
     Change(AccountId, u64),
-    /// One per ticket decided here.
+    /// One per ticket decided at this account.
     Outcome(AccountId, TicketId),
-    /// One per ticket.
     Ticket(TicketId),
-    /// One per request id of an account.
+    /// The stored reply for a request id of an account.
     AccountReply(AccountId, RequestId),
-    /// One per request id of a ticket.
+    /// The stored reply for a request id of a ticket.
     TicketReply(TicketId, RequestId),
-    /// One per deadline: (due shard time, what).
+    /// One per deadline, ordered by the shard time at which it is due.
     Timer(u64, Timer),
-    /// One per unperformed effect, by number.
+    /// One per pending effect, by sequence number.
     Outbox(u64),
-    /// The index from a device key, by its [`key_mark`], to the latest session that ended with it; for ever. The view keeps it,
-    /// as it follows from the tombstones; core writes it only where a session ends without one.
+    /// Permanent index from a device key's [`key_hash`] to the latest session that ended with that key. The view
+    /// derives it from tombstones; `apply` writes it only for sessions that have none.
     KeyIndex(AccountId, Digest),
-    /// One per ended session whose tombstone is gone.
+    /// One per ended session whose tombstone was removed.
     Stub(AccountId, SessionId),
     /// One per deleted account.
     Deleted(AccountId),
-    /// At most one per account, for as long as a code of it matters.
+    /// The account's pairing codes, until they expire.
     Codes(AccountId),
-    /// One in the directory's first shard: the keys of all regions.
+    /// First directory shard only: the keys of all regions.
     RegionKeys,
-    /// One per entry of the log that ended or suspended any session, by its index, for `REVOCATION_TTL_MS`.
+    /// One per log entry that ended or suspended a session, by log index; kept for `REVOCATION_TTL_MS`.
     Revoked(u64),
-    /// One in the directory's first shard: the nodes, and how shards are placed on them.
+    /// First directory shard only: the node registry.
     Registry,
-    /// One per session of which nothing is known but that it had ended before a recovery, for `REVOCATION_TTL_MS`.
+    /// One per revocation that a recovery lost and a gateway replayed; kept for `REVOCATION_TTL_MS`.
     Forgotten(SessionId),
-    /// One per account that was brought here and does not live here yet.
+    /// The staged payload of an account that is migrating here.
     Luggage(AccountId),
-    /// One per account that has lived here, for ever.
+    /// The permanent forwarding record of an account that migrated away.
     Moved(AccountId),
-    /// One per account with sessions that are suspended here, since its home in another region did not answer.
+    /// The suspensions of an account whose home region was unreachable.
     Suspensions(AccountId),
-    /// One in the directory's first shard, and in each that has got or given slots: the latest map that it has heard of.
+    /// The latest known shard map, in the first directory shard and in every shard that has gained or lost slots.
     Map,
 }
 
 impl Key {
-    /// The account that this record goes with, wherever that lives; `None` for what stays in its shard.
+    /// The account that the record migrates with; `None` for records that an account migration leaves behind.
     pub fn belongs_to(&self) -> Option<&AccountId> {
         match self {
             Self::Account(account)
@@ -98,56 +96,51 @@ impl Key {
     }
 }
 
-/// What a deadline is for.
+/// What a timer triggers. The leader handles `TicketDeadline` and `Saga`; Tick handles all others.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
-    /// OPEN or SCANNED ends: proposed as Expire.
+    /// An OPEN or SCANNED ticket expires: the leader proposes Expire.
     TicketDeadline(TicketId),
-    /// An APPROVED ticket that nobody has settled: the leader's driver links it at the account's home (or, past
-    /// `deadline_ms`, submits DecideTicket EXPIRED there). Set by Approve, removed by Settle; a due one stays until then,
-    /// so the driver remembers which it is working on. The home's outbox then settles the ticket.
+    /// An APPROVED ticket is still unsettled: the leader submits Link to the account's shard (or, past `deadline_ms`,
+    /// DecideTicket EXPIRED), whose outbox then settles the ticket. Approve sets the timer and only Settle removes it,
+    /// so the leader must track which due timers it is already working on.
     Saga(TicketId),
-    /// A settled ticket and its replies may go: done by Tick.
+    /// Removes a settled ticket.
     TicketRemoval(TicketId),
-    /// A kept reply may go: done by Tick.
     AccountReplyRemoval(AccountId, RequestId),
-    /// A kept reply of a ticket may go: done by Tick.
     TicketReplyRemoval(TicketId, RequestId),
-    /// A ticket outcome may go: done by Tick.
     OutcomeRemoval(AccountId, TicketId),
-    /// Several removals that one entry, this one by log index, has put down for the same moment: done by Tick. One record
-    /// for all of them, because a busy shard would write as many timers as everything else together.
+    /// All removals that the entry with this log index scheduled for the same time. They share one record because a
+    /// busy shard would otherwise write as many timers as all other records combined.
     Removals(u64),
-    /// A tombstone becomes a stub: done by Tick.
+    /// Reduces a tombstone to a stub.
     TombstoneAgeing(AccountId, SessionId),
-    /// A deleted account's tombstones and device keys go: done by Tick, some at a time.
+    /// Reduces a deleted account's tombstones to stubs, one batch per Tick.
     Erasure(AccountId),
-    /// An account's codes may go: done by Tick.
     CodesRemoval(AccountId),
-    /// That sessions ended in the entry of this index need no longer be told to gateways: done by Tick.
+    /// Removes the revocation batch of this log index.
     RevokedRemoval(u64),
-    /// No token of this session is taken any more, so that its end may be forgotten: done by Tick.
+    /// Removes a replayed revocation once no token of the session can be valid.
     ForgottenRemoval(SessionId),
-    /// A suspension goes, or is told to gateways anew: done by Tick.
+    /// Expires a suspension or renews its notice to gateways.
     Suspension(AccountId, SessionId),
 }
 
 impl Timer {
-    /// True for what Tick does; the leader has to act on all others.
+    /// Whether Tick handles this timer, rather than the leader.
     pub fn is_removal(&self) -> bool {
         let is_more =
             matches!(self, Self::Removals(_) | Self::TombstoneAgeing(..) | Self::Erasure(_) | Self::Suspension(..));
         is_more || self.removes().is_some()
     }
 
-    /// True if it may be put down in a [`Self::Removals`] with others. That of an account's codes is moved when they change,
-    /// so it has to be found by itself.
+    /// Whether the timer can be batched into [`Self::Removals`]. `CodesRemoval` cannot: it is rescheduled when the
+    /// codes change, so it needs its own key.
     pub fn may_share(&self) -> bool {
         self.removes().is_some() && !matches!(self, Self::CodesRemoval(_))
     }
 
-    /// The one record that goes when this timer is due. `None` for what the leader has to act on, for what takes more than
-    /// that, and for [`Self::Removals`], whose record lists what goes.
+    /// The record that this timer deletes. `None` if the timer does anything other than delete one record.
     pub fn removes(&self) -> Option<Key> {
         match self {
             Self::TicketDeadline(_)
@@ -170,105 +163,86 @@ impl Timer {
 /// The shard's clock and counters.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Shard {
-    /// Shard time, ms since the shard was made.
+    /// Shard time since the shard was created.
     pub time_ms: u64,
-    /// Next number in the outbox.
+    /// Next outbox sequence number.
     pub next_effect: u64,
     /// Log index of the last entry that ended or suspended any session; 0 before the first.
     pub last_revoked: u64,
-    /// Shard time, but for the time in which nobody was heard of ([`crate::presence`]).
+    /// The idle clock: shard time, excluding periods in which no session was seen ([`crate::account::activity`]).
     pub idle_ms: u64,
-    /// Shard time at which anybody was heard of last.
+    /// Shard time at which any session was last seen.
     pub heard_ms: u64,
-    /// Latest place in the status lists that a session was given.
+    /// Highest status-list index assigned so far.
     pub last_status_index: u64,
-    /// Shard time at which the present incarnation began; 0 before the first recovery.
+    /// Shard time at which the current incarnation began; 0 before the first recovery.
     pub recovered_ms: u64,
-    /// Accounts of other regions with sessions that are suspended here.
+    /// Number of accounts with suspensions stored here.
     pub suspending: u64,
-    /// What it answers for, once slots have come or gone.
+    /// `None` until a split or merge has involved this shard.
     pub holding: Option<Holding>,
 }
 
-/// A record's value.
+/// A record's value. Unless noted, it belongs to the [`Key`] variant of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // short-lived: decoded, changed, encoded
 pub enum Record {
-    /// For [`Key::Shard`].
     Shard(Shard),
-    /// For [`Key::Directory`].
     Directory(DirectoryEntry),
-    /// For [`Key::Account`].
     Account(Account),
-    /// For [`Key::Tombstone`].
     Tombstone(Tombstone),
-    /// For [`Key::Change`].
     Change(SetChange),
-    /// For [`Key::Outcome`].
     Outcome(TicketOutcome),
-    /// For [`Key::Ticket`].
     Ticket(Ticket),
     /// For [`Key::AccountReply`] and [`Key::TicketReply`].
     Reply(KeptReply),
-    /// For [`Key::Timer`]; the key says it all.
+    /// The key holds all the data.
     Timer,
-    /// For [`Timer::Removals`]: each of them removes one record.
+    /// For [`Timer::Removals`]; each timer removes one record.
     Removals(Vec<Timer>),
-    /// For [`Key::Outbox`].
     Outbox(OutboxItem),
-    /// For [`Key::KeyIndex`].
     KeyIndex(SessionId),
     /// For [`Key::Stub`] and [`Key::Forgotten`].
     Stub(Stub),
-    /// For [`Key::Deleted`].
     Deleted(Deletion),
-    /// For [`Key::Codes`].
     Codes(Codes),
-    /// For [`Key::RegionKeys`].
     RegionKeys(RegionKeys),
-    /// For [`Key::Revoked`].
     Revoked(Revoked),
-    /// For [`Key::Registry`].
     Registry(Registry),
-    /// For [`Key::Luggage`].
     Luggage(Box<Luggage>),
-    /// For [`Key::Moved`].
     Moved(Moved),
-    /// For [`Key::Suspensions`]; never empty.
+    /// Never empty.
     Suspensions(Vec<Suspension>),
-    /// For [`Key::Map`].
     Map(Box<ShardMap>),
 }
 
-/// What stands for a device key in [`Key::KeyIndex`]: whoever has the key finds its session, also after the account was deleted,
-/// and nobody finds the key. No two accounts have the same one.
+/// Represents a device key in [`Key::KeyIndex`]. The key's holder can find its session even after account deletion, but
+/// the key cannot be recovered or correlated across accounts.
 pub fn key_mark(account: &AccountId, key: &DeviceKey) -> Digest {
     Canonical::new("kindred/key-mark/v1").bytes(account.as_bytes()).bytes(key.as_bytes()).digest()
 }
 
-/// Reading failed; the replica cannot go on.
+/// A failed read of the state. The replica cannot continue.
 #[derive(Debug, Clone, thiserror::Error)]
-#[error("state cannot be read: {what}")]
+#[error("cannot read shard state: {what}")]
 pub struct ReadError {
-    /// What went wrong.
     pub what: String,
-    /// Stored bytes are damaged. False for anything that another program version, or more memory, might read.
+    /// The stored bytes are corrupt. False if another release, or more memory, might be able to read them.
     pub damaged: bool,
 }
 
-/// An account, as far as a verdict on one session goes.
+/// The account fields needed to validate one session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Glance {
-    /// Version of its set of sessions.
     pub set_version: u64,
-    /// Shard time since which it is locked.
+    /// Shard time at which the account was locked.
     pub locked_at_ms: Option<u64>,
-    /// Number of the session's connection; none if the session is not among the live ones.
+    /// The session's connection number; `None` if the session is not live.
     pub connection: Option<u64>,
 }
 
 impl Glance {
-    /// None while the account is fenced for a move.
+    /// `None` while the account is fenced for a migration.
     pub fn at(account: &Account, session: SessionId) -> Option<Self> {
         let Account { set_version, locked_at_ms, .. } = *account;
         let connection = account.sessions.iter().find(|live| live.id == session).map(Session::connection_number);
@@ -278,10 +252,9 @@ impl Glance {
 
 /// Read access to one shard's state at one point of its log.
 pub trait View {
-    /// The record under `key`.
     fn get(&self, key: &Key) -> Result<Option<Record>, ReadError>;
 
-    /// Shows the account, if it is here, without a copy where the view can.
+    /// Calls `visit` with the account, if it exists. Implementations can override this to avoid a copy.
     fn look_at_account(&self, id: &AccountId, look: &mut dyn FnMut(&Account)) -> Result<(), ReadError> {
         if let Some(Record::Account(account)) = self.get(&Key::Account(id.clone()))? {
             look(&account);
@@ -289,7 +262,7 @@ pub trait View {
         Ok(())
     }
 
-    /// What a verdict on the session needs of the account, if that answers here. A view may have it nearer at hand than the account.
+    /// `None` if this shard does not serve the account. Implementations can override this to use a faster index.
     fn glance(&self, id: &AccountId, session: SessionId) -> Result<Option<Glance>, ReadError> {
         let mut found = None;
         self.look_at_account(id, &mut |account| found = Glance::at(account, session))?;
@@ -299,15 +272,15 @@ pub trait View {
     /// Timers due at or before `until_ms`, earliest first, at most `limit`.
     fn timers(&self, until_ms: u64, limit: usize) -> Result<Vec<(u64, Timer)>, ReadError>;
 
-    /// Outbox items in order of number from `from` on, at most `limit`.
+    /// Up to `limit` outbox items, in order, starting at `from`.
     fn outbox(&self, from: u64, limit: usize) -> Result<Vec<OutboxItem>, ReadError>;
 
-    /// Accounts in order of id, those behind `after` if it is given, at most `limit`.
+    /// Up to `limit` accounts in id order, starting after `after`.
     fn accounts(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<Account>, ReadError>;
-    /// The latest ended session of `account` that had this device key; its tombstone or its stub is there.
+    /// The latest ended session of `account` with this device key. It has a tombstone or a stub.
     fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError>;
 
-    /// The marks of device keys of `account` in [`Key::KeyIndex`], in order, each with its latest ended session; at most `limit`.
+    /// Up to `limit` [`Key::KeyIndex`] entries of `account`, in order.
     fn key_marks(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError>;
 
     /// Tombstones of `account` in order of session id, at most `limit`.
@@ -316,16 +289,16 @@ pub trait View {
     /// Stubs of `account` in order of session id, at most `limit`.
     fn stubs(&self, account: &AccountId, limit: usize) -> Result<Vec<Stub>, ReadError>;
 
-    /// What became of tickets at `account`, in order of ticket id, at most `limit`.
+    /// Up to `limit` ticket outcomes of `account`, in order of ticket id.
     fn outcomes(&self, account: &AccountId, limit: usize) -> Result<Vec<(TicketId, TicketOutcome)>, ReadError>;
 
-    /// All that [`Key::belongs_to`] this account, in the order of the keys, at most `limit`.
+    /// Up to `limit` records that [`Key::belongs_to`] assigns to `account`, in key order.
     fn belongings(&self, account: &AccountId, limit: usize) -> Result<Vec<(Key, Record)>, ReadError>;
 
-    /// What entries behind log index `after` ended, with their indexes, in order, at most `limit` entries.
+    /// Up to `limit` revocation batches after log index `after`, in order.
     fn revoked(&self, after: u64, limit: usize) -> Result<Vec<(u64, Revoked)>, ReadError>;
 
-    /// Suspensions by account, in order of its id, behind `after` if it is given, of at most `limit` accounts.
+    /// The suspensions of up to `limit` accounts in id order, starting after `after`.
     fn suspensions(
         &self,
         after: Option<&AccountId>,
@@ -333,9 +306,8 @@ pub trait View {
     ) -> Result<Vec<(AccountId, Vec<Suspension>)>, ReadError>;
 }
 
-/// The first `limit` due timers that are `wanted`. Others in front do not hide them: the Sagas of a region that is down stay
-/// due until it is back, and neither removals nor other tickets may wait for that. Looks at [`TIMERS_PASSED_MAX`] timers
-/// at most; what lies behind those waits.
+/// The first `limit` due timers that match `wanted`. Other timers are skipped, because Saga timers stay due while a
+/// region is down and must not block removals or other tickets. Scans at most [`TIMERS_PASSED_MAX`] timers.
 pub fn due(
     view: &dyn View,
     until_ms: u64,
@@ -360,11 +332,11 @@ pub type Change = (Key, Option<Record>);
 /// Result of applying one entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// Writes, in key order, one per key; to be committed together with the applied index.
+    /// Writes in key order, one per key. Must be committed atomically with the applied index.
     pub changes: Vec<Change>,
-    /// One reply per command, in order, with the log index that decided it (an earlier one for repeats).
+    /// One reply per command, in order, with the log index that produced it (an earlier one for a retry).
     pub replies: Vec<(crate::command::Reply, u64)>,
-    /// Aggregates whose watchers should look again.
+    /// Aggregates whose watchers must be notified.
     pub touched: Vec<crate::command::Aggregate>,
     /// Shard time after the entry.
     pub time_ms: u64,

@@ -1,7 +1,7 @@
-//! The ticket keys of one region as a replica has them ([`crate::region_keys`]): what a ticket shows follows from the key that
-//! signed when it was opened, for as long as the ticket is kept, and nonces from whichever signed lately.
+//! A replica's decrypted ticket keys for one region ([`crate::crypto::region_keys`]). A ticket uses the key that was
+//! active when it was opened. A nonce may come from any key in the set.
 //!
-//! **Invariant:** what is missing here says nothing about a session. It costs a nonce, or another QR code.
+//! **Invariant:** a missing key never affects a session. At worst the client needs a new nonce or QR code.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::id::{RegionKeyId, ShardId};
 use crate::model::Ticket;
 use crate::nonce::{NONCE_LEN, is_fresh, nonce};
 
-/// Keys by their names. No Debug: they are secrets.
+/// Keys by id. Secret, so it has no `Debug`.
 #[derive(Clone, Default)]
 pub struct TicketKeys {
     present: Option<RegionKeyId>,
@@ -18,36 +18,34 @@ pub struct TicketKeys {
 }
 
 impl TicketKeys {
-    /// These keys; new tickets and nonces follow from `present`, if it is among them.
+    /// New tickets and nonces use `active`, if it is among `keys`.
     pub fn new(present: Option<RegionKeyId>, keys: impl IntoIterator<Item = TicketKey>) -> Self {
         let keys: BTreeMap<_, _> = keys.into_iter().map(|key| (key.id(), key)).collect();
         Self { present: present.filter(|id| keys.contains_key(id)), keys }
     }
 
-    /// The key that signs for new tickets. Without one nothing can be told of any: this replica lacks the region's keys, or has
-    /// not read them yet.
+    /// The key for new tickets. `None` if this replica lacks the region's keys or has not loaded them yet.
     pub fn present(&self) -> Option<RegionKeyId> {
         self.present
     }
 
-    /// The key that this ticket follows from; none if it is not here.
+    /// The ticket's key, if this replica has it.
     pub fn of(&self, ticket: &Ticket) -> Option<&TicketKey> {
         self.keys.get(ticket.key.as_ref()?)
     }
 
-    /// True if the key that this ticket follows from is gone, so that nobody can tell its refs any more.
+    /// Whether the ticket's key has been removed, so that its refs can no longer be derived.
     pub fn lost(&self, ticket: &Ticket) -> bool {
         self.present.is_some() && self.of(ticket).is_none()
     }
 
-    /// The nonce that a leader of `shard` gives at this shard time; empty without a key.
+    /// The nonce that a leader of `shard` issues at this shard time; empty without a key.
     pub fn nonce(&self, shard: ShardId, time_ms: u64) -> Vec<u8> {
         let key = self.present.and_then(|id| self.keys.get(&id));
         key.map(|key| nonce(key, shard, time_ms).to_vec()).unwrap_or_default()
     }
 
-    /// True if any of these keys has made `nonce` for `shard` lately: a leader may hear of a key's turn earlier or later than the
-    /// one before it.
+    /// Whether `nonce` is fresh under any of the keys. Successive leaders may see a rotation at different times.
     pub fn made(&self, nonce: &[u8], shard: ShardId, now_ms: u64) -> bool {
         let mut latest_first = self.present.iter().chain(self.keys.keys().filter(|id| Some(**id) != self.present));
         nonce.len() == NONCE_LEN
@@ -74,7 +72,7 @@ mod tests {
         let made = before.nonce(SHARD, 1_000);
         assert_ne!(made, after.nonce(SHARD, 1_000));
         assert!(before.made(&made, SHARD, 1_000) && after.made(&made, SHARD, 1_000 + NONCE_TTL_MS));
-        assert!(before.made(&after.nonce(SHARD, 1_000), SHARD, 1_000), "its key takes its turn here a little later");
+        assert!(before.made(&after.nonce(SHARD, 1_000), SHARD, 1_000), "a key that is not yet active here is accepted");
         assert!(!after.made(&made, SHARD, 1_001 + NONCE_TTL_MS) && !retired.made(&made, SHARD, 1_000));
         assert!(!after.made(&made, ShardId(301), 1_000));
     }

@@ -1,105 +1,101 @@
-//! Slots that go from one shard of a region to another: a split, or a merge (docs/decisions/0057).
+//! Migration of slots between shards of one region, for a split or merge. See `docs/design/sharding.md`.
 //!
 //! ```text
-//!   directory  Decide: a transfer ─► (a new shard is founded) ─┐                               ┌─► Learn
-//!   giver                       ┌─► Freeze some ──► Fence: the next map ─┬─► Clear ─► Finish ──┘
-//!                               │     │ reads go on      │ wrong shard   │
-//!   taker                       │     └─► Bring, unseen  └─► Learn: its own
-//!                               └────────── until all are there ─────────┘
+//!   directory    Decide ─► (bootstrap a new shard) ─► source takes over                         ┌─► Learn
+//!   source                      ┌─► Freeze a batch ─► Fence: next map ─────┬─► Clear ─► Finish ─┘
+//!                               │     │ read-only       │ WrongShard       │
+//!   destination                 │     └─► Stage         └─► Learn: serves  │
+//!                               └────────── until all slots have moved ────┘
 //! ```
 //!
-//! **Invariant:** the map has one writer at a time: the giver while slots move, otherwise the directory. So each epoch is one map, and
-//! anybody may tell it to anybody.
+//! **Invariant:** the shard map has one writer at a time: the source while slots move, otherwise the directory shard.
+//! Each epoch therefore identifies one map, and any node may pass it on.
 //!
-//! **Invariant:** a shard answers for a slot by the map in its own log, whatever the caller's says. The giver's log has the map that
-//! takes a slot from it before anybody else has heard of that map.
+//! **Invariant:** a shard serves a slot according to the map in its own log, not the caller's. The source commits the
+//! map that takes a slot from it before any other shard learns that map.
 
 use crate::id::{ShardId, Slot};
 use crate::map::ShardMap;
 use crate::slots::Slots;
 use crate::state::{Key, ReadError, Record, Shard, View};
 
-/// Slots on their way.
+/// A slot migration in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transfer {
-    /// The giver.
     pub from: ShardId,
-    /// The taker.
     pub to: ShardId,
-    /// All that are to go, those included that have gone.
+    /// All slots of the migration, including those already moved.
     pub slots: Slots,
-    /// Epoch of the map that began it.
+    /// Epoch of the map that started it.
     pub since: u64,
-    /// How far it is.
     pub stage: Stage,
 }
 
-/// How far a [`Transfer`] is.
+/// Progress of a [`SlotMigration`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
-    /// The taker is new, and nobody has been chosen to found it.
+    /// The destination is a new shard, and no replica has been chosen to bootstrap it.
     Wanted,
-    /// The replica of this id founds it, and no other ever does. The others join.
+    /// Only the replica with this id may bootstrap the destination. The others join it.
     Founding(u64),
-    /// The giver does the rest.
+    /// The source drives the remaining steps.
     Moving,
 }
 
-/// What a shard answers for, once slots have come or gone. One without has what it was made with, and nobody asks it for more.
+/// The slots that a shard serves. A shard that has no such record serves its initial slots, and is sent no others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holding {
-    /// The shard itself.
     pub shard: ShardId,
-    /// Its slots.
     pub owned: Slots,
-    /// Those of them that are being copied, and take no changes.
+    /// Owned slots that are read-only while being copied.
     pub frozen: Slots,
-    /// When it last got or gave any, shard time.
+    /// Shard time at which `owned` last changed.
     pub since_ms: u64,
 }
 
-/// Records of frozen slots, on their way to the taker.
+/// A batch of records of frozen slots, sent to the destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parcel {
     /// Epoch of the map under which they are frozen.
     pub epoch: u64,
-    /// The giver's shard time, against which all shard times in it count.
+    /// The source's shard time, which the records' timestamps are relative to.
     pub time_ms: u64,
-    /// The same of its idle clock ([`crate::presence`]).
+    /// The source's idle clock ([`crate::account::activity`]) at the same instant.
     pub idle_ms: u64,
     /// Each has a [`Key::slot`].
     pub records: Vec<(Key, Record)>,
 }
 
-/// One step. Each may be done again, or late: one that names another epoch than the shard's map has is refused.
+/// One step of a slot migration. Steps may be repeated or delayed; one whose epoch differs from the shard's map is
+/// rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields are the dictionary's words")]
+#[expect(missing_docs, reason = "fields are named after domain terms")]
 pub enum TransferStep {
-    /// Directory: this is the next map, if it follows on the present one and no slots move.
+    /// Directory shard: commits the next map, if it succeeds the current one and no slots are moving.
     Decide(Box<ShardMap>),
-    /// Any shard, which is told its own name: this map has been decided.
+    /// Any shard: adopts a committed map. `shard` is the receiver's own id.
     Learn { shard: ShardId, map: Box<ShardMap> },
-    /// Giver: these slots take no more changes. Nothing if others are frozen already.
+    /// Source: makes these slots read-only. No effect if others are already frozen.
     Freeze { epoch: u64, slots: Slots },
-    /// Taker: keeps these, and shows them to nobody yet.
+    /// Destination: stores the records without serving them.
     Bring(Box<Parcel>),
-    /// Giver: what is frozen has been brought, and is the taker's from the next epoch on. The commit point.
+    /// Source: assigns the frozen, fully copied slots to the destination in the next epoch. The commit point.
     Fence { epoch: u64 },
-    /// Removes records of slots that are not this shard's.
+    /// Deletes records of slots that this shard does not own.
     Clear { epoch: u64, keys: Vec<Key> },
-    /// Giver: nothing is left of what has gone; the map is the directory's again.
+    /// Source: all moved records are deleted; the directory shard writes the map again.
     Finish { epoch: u64 },
 }
 
 impl Parcel {
-    /// An upper estimate of its encoded size, in bytes.
+    /// Upper bound on the encoded size, in bytes.
     pub fn weight(&self) -> usize {
         self.records.iter().map(|(_, record)| record.weight()).sum()
     }
 }
 
 impl Shard {
-    /// The record of the shard that `view` shows.
+    /// Reads the shard record, or the default for a new shard.
     pub fn of(view: &dyn View) -> Result<Self, ReadError> {
         Ok(match view.get(&Key::Shard)? {
             Some(Record::Shard(shard)) => shard,
@@ -107,7 +103,7 @@ impl Shard {
         })
     }
 
-    /// Whether it answers questions about a slot. `slot` costs a hash, and is asked only where it matters.
+    /// Whether the shard serves reads for a slot. `slot` is lazy because it costs a hash.
     pub fn owns(&self, slot: impl FnOnce() -> Option<Slot>) -> bool {
         #[cfg(kindred_mutants)]
         if crate::mutants::is("stale-map") {
@@ -116,7 +112,7 @@ impl Shard {
         self.holding.as_ref().is_none_or(|holding| slot().is_none_or(|slot| holding.owned.contains(slot)))
     }
 
-    /// Whether it takes changes of a slot.
+    /// Whether the shard accepts writes for a slot.
     pub fn changes(&self, slot: impl FnOnce() -> Option<Slot>) -> bool {
         let Some((holding, slot)) = self.holding.as_ref().and_then(|holding| Some((holding, slot()?))) else {
             return true;
@@ -129,7 +125,7 @@ impl Shard {
 }
 
 impl ShardMap {
-    /// The latest map in the log of the shard that `view` shows; none if no change has concerned it.
+    /// The latest map in the shard's log; `None` if no split or merge has involved the shard.
     pub fn of(view: &dyn View) -> Result<Option<Self>, ReadError> {
         Ok(match view.get(&Key::Map)? {
             Some(Record::Map(map)) => Some(*map),

@@ -1,4 +1,5 @@
-//! The session set. Every change of membership goes through [`Tx::lawful_change`], which checks the law before anything is written.
+//! Session-set commands. Every membership change goes through [`Tx::checked_change`], which asserts the invariants
+//! before anything is written.
 
 use super::{Step, Tx, ticket::oversized};
 use crate::canonical::sha256;
@@ -75,7 +76,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Registered { session: id, set_version: account.set_version }))
     }
 
-    /// Decides the ticket, once; a repeat gets the decision that stands.
+    /// Decides the ticket exactly once. A repeat returns the recorded outcome.
     pub(super) fn link(&mut self, envelope: &Envelope) -> Step {
         let Command::Link { ticket, approval, .. } = &envelope.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
@@ -92,7 +93,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Decided(outcome)))
     }
 
-    /// Links a ticket that is not decided yet, and records what became of it. Who calls sees to it that it is settled.
+    /// Attempts the link of an undecided ticket and records the outcome. The caller must settle the ticket.
     pub(super) fn link_undecided(
         &mut self,
         envelope: &Envelope,
@@ -128,7 +129,6 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Decided(outcome)))
     }
 
-    /// What became of the ticket at this account.
     pub(super) fn decided(&self, account: &AccountId, ticket: &TicketId) -> Result<Option<TicketOutcome>, ReadError> {
         Ok(match self.get(&Key::Outcome(account.clone(), *ticket))? {
             Some(Record::Outcome(outcome)) => Some(outcome),
@@ -255,7 +255,7 @@ impl Tx<'_> {
         }
     }
 
-    /// What there is to say of a session that is not live.
+    /// The reply for a session that is not live: its tombstone, its stub or SessionUnknown.
     pub(super) fn ended_before(&self, id: &AccountId, session: &SessionId) -> Step {
         if let Some(tombstone) = self.tombstone(id, session)? {
             return Ok(Ok(Outcome::Ended(Box::new(tombstone))));
@@ -266,7 +266,7 @@ impl Tx<'_> {
         })
     }
 
-    /// Ends every session but `keep` and those that the table spares: exactly those of `set_version`.
+    /// Ends every session of `set_version` except `keep` and those that the permission table skips.
     pub(super) fn unlink_others(
         &mut self,
         envelope: &Envelope,
@@ -307,7 +307,8 @@ impl Tx<'_> {
         Ok(Ok(Outcome::EndedOthers { tombstones, set_version: account.set_version, auth_epoch: account.auth_epoch }))
     }
 
-    /// The account and who asks, once the table has allowed the act upon `target`, or upon the account as a whole.
+    /// Loads the account and the acting session, and checks the command against the permission table. `target` is
+    /// `None` for the whole account.
     pub(super) fn asked(
         &self,
         envelope: &Envelope,
@@ -328,7 +329,7 @@ impl Tx<'_> {
         Ok(verdict.map(|_| (account, actor)))
     }
 
-    /// The session behind a proof, `None` for an operator. A proof of an ended session is told so, with the tombstone.
+    /// The session behind a proof, or `None` for an operator. An ended session is rejected with its tombstone.
     fn actor(&self, account: &Account, proven: &Proven) -> Result<Result<Option<Session>, Rejection>, ReadError> {
         let Proven::Session { session, key, auth_epoch } = proven else {
             return Ok(match proven {
@@ -351,7 +352,7 @@ impl Tx<'_> {
         Ok(Ok(Some(actor.clone())))
     }
 
-    /// A session with the next number and an id that depends on the log, never on the live set (I4).
+    /// Creates a session with the next `seq`. Its id depends on the log entry, never on the live set (I4).
     pub(super) fn new_session(
         &mut self,
         account: &mut Account,
@@ -395,7 +396,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Shard-wide and dense, so that the status lists are short.
+    /// Indexes are shard-wide and dense, which keeps the status lists short.
     pub(super) fn next_status_index(&mut self) -> u64 {
         if !self.gives_places {
             return 0;
@@ -426,7 +427,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Writes the account, its tombstones and the change that watches will see, after checking the law.
+    /// Checks the invariants, then writes the account, its tombstones and the change record for watches.
     pub(super) fn commit_set(
         &mut self,
         before: &Account,
@@ -463,10 +464,10 @@ impl Tx<'_> {
         account
     }
 
-    /// The account under its next version, and the change that led there; none if nobody came or left.
+    /// Returns the account at its next version and the change record, which is `None` if membership is unchanged.
     ///
     /// # Panics
-    /// If the change breaks the law: see [`super::apply`].
+    /// If the change violates an invariant; see [`super::apply`].
     pub(super) fn lawful_change(
         &mut self,
         before: &Account,
@@ -494,16 +495,16 @@ impl Tx<'_> {
             wall_ms: self.wall_ms,
         };
         if let Err(broken) = invariants::check_change(before, &account, &change) {
-            panic!("invariant of the session set broken, this replica stops: {broken}");
+            panic!("session-set invariant violated, stopping this replica: {broken}");
         }
         self.revoke(before, &change.ended);
         (account, Some(change))
     }
 
-    /// Writes a change that is none of membership: to the account, or to the record of one named session.
+    /// Writes a non-membership change to the account or to the `named` session.
     ///
     /// # Panics
-    /// If it touches anything else: see [`super::apply`].
+    /// If anything else changed; see [`super::apply`].
     pub(super) fn commit_records(
         &mut self,
         before: &Account,
@@ -512,7 +513,7 @@ impl Tx<'_> {
     ) -> Account {
         account.record_version += 1;
         if let Err(broken) = invariants::check_records(before, &account, named) {
-            panic!("invariant of the session set broken, this replica stops: {broken}");
+            panic!("session-set invariant violated, stopping this replica: {broken}");
         }
         self.touched.push(Aggregate::Account(account.id.clone()));
         self.put(Key::Account(account.id.clone()), Record::Account(account.clone()));
@@ -520,7 +521,7 @@ impl Tx<'_> {
     }
 }
 
-/// Refuses the link, or names the session that it ends besides.
+/// Validates a link. Returns the session that it replaces, if any.
 fn may_link(
     account: &Account,
     approval: &Approval,
@@ -535,7 +536,7 @@ fn may_link(
         return Err(Rejection::EpochChanged { auth_epoch: account.auth_epoch });
     }
     let approver = account.sessions.iter().find(|s| s.id == approval.approver).ok_or(Rejection::ApprovalInvalid)?;
-    // Rotated since it signed: the old key proves nothing any more, wherever its ticket lives.
+    // The approver has rotated its key since signing, which voids the approval.
     if approver_key.is_some_and(|key| *key != approver.device_key) {
         return Err(Rejection::ApprovalInvalid);
     }

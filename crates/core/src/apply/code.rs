@@ -1,13 +1,13 @@
-//! Typed codes: tries are counted in the ticket, and the account's home knows which code can be typed.
+//! Pairing by typed code. The ticket counts attempts, and the account's shard tracks which code is current.
 //!
 //! ```text
-//!   ticket's shard  Open ──────► ScanCode wrong (counted; the last one locks) ──► ScanCode right ──► approved or over
-//!                    │ outbox                                                       │ outbox           │ outbox
-//!   account's home  AttachCode                                                    HoldCode          DetachCode
+//!   ticket's shard   Open ──► ScanCode wrong (counted; the last locks) ──► ScanCode correct ──► approved or closed
+//!                     │ outbox                                                │ outbox            │ outbox
+//!   account's shard  AttachCode                                             HoldCode           DetachCode
 //! ```
 //!
-//! What home is told comes late, twice, or in another order than it happened, and must not matter: at most one code is
-//! attached, and one that is over stays over.
+//! These notifications may arrive late, twice or out of order. Regardless, at most one code is attached and a closed
+//! code stays closed.
 
 use super::ticket::closed;
 use super::{Step, Tx};
@@ -19,7 +19,7 @@ use crate::model::{Method, Rejection, Requester, Scan, Ticket, TicketState};
 use crate::state::{Key, ReadError, Record, Timer};
 
 impl Tx<'_> {
-    /// Whether the code is `right` is the leader's word, as a signature is: only who has the ticket key can tell.
+    /// Trusts the leader's `is_correct`, as it does for signatures: checking the code needs the ticket key.
     pub(super) fn scan_code(&mut self, envelope: &Envelope, id: &TicketId, scan: &Scan, right: bool) -> Step {
         let proven = Proven::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
         if envelope.proven != proven {
@@ -42,7 +42,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Counts it, whoever has typed the right one before: there is one number of guesses per ticket.
+    /// Counts a failed attempt, even after a correct one: the limit is per ticket.
     fn wrong_try(&mut self, mut ticket: Ticket) -> Step {
         let Method::Code { wrong_tries, .. } = &mut ticket.method else { return Ok(Err(Rejection::TicketNotFound)) };
         *wrong_tries = wrong_tries.saturating_add(1);
@@ -52,7 +52,7 @@ impl Tx<'_> {
         Ok(Err(Rejection::CodeMismatch { left }))
     }
 
-    /// Home hears of a CODE ticket when it opens, when its code was typed, and when no code of it counts any more.
+    /// Notifies the account's shard when a CODE ticket opens, is scanned, or stops accepting codes.
     pub(super) fn tell_home(&mut self, before: &TicketState, ticket: &Ticket) {
         let Method::Code { account, .. } = &ticket.method else { return };
         let (account, id) = (account.clone(), ticket.id);
@@ -69,7 +69,7 @@ impl Tx<'_> {
         }
     }
 
-    /// The newest code is the one that counts, unless an older one was typed already.
+    /// The new code replaces the current one, unless that has already been typed.
     pub(super) fn attach_code(&mut self, account: &AccountId, ticket: &TicketId, requester: &Requester) -> Step {
         if self.account(account)?.is_none() {
             return Ok(Err(Rejection::AccountNotFound));
@@ -105,7 +105,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// Remembered even if it is not attached: AttachCode may still be on its way.
+    /// Records the ticket as closed even if it is not attached, because AttachCode may still be in flight.
     pub(super) fn detach_code(&mut self, account: &AccountId, ticket: &TicketId) -> Step {
         if self.account(account)?.is_none() {
             return Ok(Err(Rejection::AccountNotFound));
@@ -121,7 +121,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// Nothing is left of a deleted account's codes: they hold who asked.
+    /// Removes a deleted or migrated account's codes, which contain requester details.
     pub(super) fn forget_codes(&mut self, account: &AccountId) -> Result<(), ReadError> {
         if let Some(codes) = self.codes(account)? {
             self.delete(Key::Timer(codes.until_ms, Timer::CodesRemoval(account.clone())));
@@ -137,7 +137,7 @@ impl Tx<'_> {
         })
     }
 
-    /// Kept for longer than any ticket in it may be open.
+    /// Stores the record for longer than any of its tickets can be open.
     fn put_codes(&mut self, account: &AccountId, mut codes: Codes) {
         if codes.until_ms > 0 {
             self.delete(Key::Timer(codes.until_ms, Timer::CodesRemoval(account.clone())));

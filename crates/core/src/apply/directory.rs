@@ -1,4 +1,4 @@
-//! The directory: which region is an account's home.
+//! Directory shard commands, which map accounts to home regions.
 
 use super::{Step, Tx};
 use crate::command::Outcome;
@@ -14,10 +14,10 @@ impl Tx<'_> {
         })
     }
 
-    /// The first claim wins; the same claim again gets the same answer.
+    /// The first claim wins. Repeating it returns the same reply.
     pub(super) fn claim(&mut self, account: &AccountId, claim: &ClaimId, home: RegionIndex) -> Step {
         if let Some(entry) = self.directory(account)? {
-            // The id of a deleted account is not for a second life, not even under the same claim.
+            // A deleted account's id is never reused, even under the same claim.
             let same = entry.claim == *claim && entry.state != DirectoryState::Deleted;
             return Ok(if same { Ok(Outcome::Claimed(entry)) } else { Err(Rejection::AccountExists) });
         }
@@ -26,7 +26,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Claimed(entry)))
     }
 
-    /// The account exists at its home; a claim that is not the standing one changes nothing.
+    /// Marks the claim as confirmed. A claim that did not win changes nothing.
     pub(super) fn confirm_claim(&mut self, account: &AccountId, claim: &ClaimId, home_epoch: u64) -> Step {
         let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
         if entry.claim != *claim {
@@ -39,7 +39,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// The one point at which an account's home moves (I16).
+    /// The commit point of an account migration (I16).
     pub(super) fn commit_home(
         &mut self,
         account: &AccountId,
@@ -48,7 +48,7 @@ impl Tx<'_> {
     ) -> Step {
         let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
         let is_next = match entry.state {
-            // Its home knows the account, whether we were told so or not.
+            // The source has the account, so ConfirmClaim is merely late.
             DirectoryState::Claimed => true,
             DirectoryState::Home { home_epoch: before } => before < home_epoch,
             DirectoryState::Deleted => false,
@@ -60,7 +60,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Claimed(entry)))
     }
 
-    /// The account was deleted at its home. Whatever the claim has come to, this is its end.
+    /// Marks the account as deleted, whether or not its claim was confirmed.
     pub(super) fn mark_deleted(&mut self, account: &AccountId, claim: &ClaimId) -> Step {
         let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
         if entry.claim != *claim {

@@ -1,4 +1,4 @@
-//! What becomes of tombstones: whole for 90 days, then a stub; at once when the account is deleted, some per Tick.
+//! Reduces tombstones to stubs: after 90 days, or one batch per Tick once the account is deleted.
 
 use super::Tx;
 use crate::id::{AccountId, SessionId};
@@ -7,7 +7,7 @@ use crate::model::Tombstone;
 use crate::state::{Key, ReadError, Record};
 
 impl Tx<'_> {
-    /// The tombstone becomes a stub, if it is still there. The index goes on naming it by its device key.
+    /// Reduces the tombstone, if it still exists. The key index keeps pointing to the session.
     pub(super) fn age(&mut self, account: &AccountId, session: &SessionId) -> Result<bool, ReadError> {
         if let Some(tombstone) = self.tombstone(account, session)? {
             self.reduce(account, &tombstone);
@@ -15,8 +15,8 @@ impl Tx<'_> {
         Ok(true)
     }
 
-    /// Erases some of what a deleted account has left: how much, and whether there is nothing more. Nothing is added to it
-    /// any more, so what the view shows is all there is.
+    /// Reduces one batch of a deleted account's tombstones. Returns the count and whether it was the last batch.
+    /// Reading the view suffices, because a deleted account gains no tombstones.
     pub(super) fn erase_some(&mut self, account: &AccountId) -> Result<(usize, bool), ReadError> {
         let tombstones = self.view.tombstones(account, TICK_ERASES_MAX)?;
         let erased = tombstones.len();

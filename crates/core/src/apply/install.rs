@@ -1,5 +1,5 @@
-//! An account that comes from elsewhere. Like a registration: the directory was claimed first, and only what is absent is
-//! written.
+//! Account import. As in a registration, the id is first claimed in the directory shard, and an existing account is
+//! never overwritten.
 
 use super::{Step, Tx};
 use crate::bundle::Bundle;
@@ -14,7 +14,7 @@ use crate::presence::Presence;
 use crate::state::{Key, Record, Timer};
 
 impl Tx<'_> {
-    /// Idempotent by its claim, which follows from the request id and from what the bundle holds.
+    /// Idempotent by its claim, which is derived from the request id and the bundle.
     pub(super) fn install(&mut self, envelope: &Envelope) -> Step {
         let Command::Install { bundle, claim, home } = &envelope.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
@@ -29,7 +29,7 @@ impl Tx<'_> {
             return Ok(Err(Rejection::InvalidRequest(what)));
         }
         if let Some(found) = self.account(&bundle.account.id)? {
-            // A phone may have registered under the claim of an import that was broken off; its account is in its first epoch.
+            // A device may have registered under the claim of an interrupted import; that account has `home_epoch` 1.
             let same = found.claim == *claim && found.home_epoch % INCARNATION_NUMBERS > 1;
             return Ok(if same { Ok(installed(&found, true)) } else { Err(Rejection::AccountExists) });
         }
@@ -40,13 +40,12 @@ impl Tx<'_> {
         Ok(Ok(installed(&account, false)))
     }
 
-    /// Ids, numbers, version and digest stay, so the chain goes on from here; where a recovery has lost something, what comes next is
-    /// counted behind that, for the same import may be among it. Both epochs rise: no approval, no proof and no
-    /// command for the account's former home counts any more (I16, I22).
+    /// Ids, sequence numbers, version and digest are kept, so the chain continues. After a recovery, counters move to
+    /// the current incarnation, because the lost writes may include this same import. Both epochs rise, which voids
+    /// every approval, proof and command from before the import (I16, I22).
     fn write_bundle(&mut self, envelope: &Envelope, bundle: &Bundle, claim: &ClaimId) -> Account {
         let Bundle { mut account, tombstones, stubs, key_marks, linked, .. } = bundle.clone().rebased(self.now());
-        // This idle clock knows nothing of how long they were idle there: all begin anew. No gateway here has a way to them, and no
-        // token of there counts.
+        // Idle clocks, gateway connections and tokens do not carry over from the other cluster, so reset them.
         for session in &mut account.sessions {
             let seen_wall_ms = session.presence.seen_wall_ms;
             session.presence = Presence { seen_wall_ms, ..self.seen_now() };
@@ -68,7 +67,7 @@ impl Tx<'_> {
             ..account
         };
         if let Err(broken) = invariants::check_account(&account) {
-            panic!("invariant of the session set broken, this replica stops: {broken}");
+            panic!("session-set invariant violated, stopping this replica: {broken}");
         }
         let id = &account.id;
         for mut tombstone in tombstones {

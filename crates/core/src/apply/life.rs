@@ -1,4 +1,4 @@
-//! The life of an account beside its links: limit, lock, pin, another key, another phone, the end.
+//! Account management: set limit, lock, pin, rotate a device key, replace the primary, delete.
 
 use super::account::actor_of;
 use super::ticket::oversized;
@@ -12,7 +12,7 @@ use crate::rules::{self, Act, Verdict};
 use crate::state::{Key, Record, Timer, key_mark};
 
 impl Tx<'_> {
-    /// Ends nobody, whatever the limit.
+    /// Lowering the limit ends no session.
     pub(super) fn set_limit(&mut self, envelope: &Envelope, id: &AccountId, limit: u32) -> Step {
         let (before, _) = match self.asked(envelope, id, None)? {
             Ok(asked) => asked,
@@ -29,7 +29,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// Ends nobody. What was approved or proved before is void; asking for what is so already changes nothing.
+    /// Ends no session, but voids earlier approvals and proofs. No effect if the account is already in that state.
     pub(super) fn lock(&mut self, envelope: &Envelope, id: &AccountId, locked: bool) -> Step {
         let (before, _) = match self.asked(envelope, id, None)? {
             Ok(asked) => asked,
@@ -56,7 +56,7 @@ impl Tx<'_> {
         })
     }
 
-    /// From here on the old key proves nothing: not here, and not in an approval that it signed before (see `may_link`).
+    /// Invalidates the old key, including approvals that it has already signed (see `check_link`).
     pub(super) fn rotate(
         &mut self,
         envelope: &Envelope,
@@ -78,8 +78,8 @@ impl Tx<'_> {
         })
     }
 
-    /// Changes the record of one session, of this one only, and answers with it. `change` sees all live sessions as well,
-    /// and says what it has changed, if anything.
+    /// Updates one session's record and returns it. `change` also receives all live sessions, and returns what to
+    /// audit, or `None` if it changed nothing.
     fn change_session(
         &mut self,
         envelope: &Envelope,
@@ -108,7 +108,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Changed { session, set_version }))
     }
 
-    /// What is to be written down of a change that makes the next record_version, for whoever asks later what happened.
+    /// Builds the audit event for the account's next `record_version`.
     pub(super) fn noted(
         &self,
         before: &Account,
@@ -129,7 +129,7 @@ impl Tx<'_> {
         }
     }
 
-    /// The old primary ends, and those companions that the command names: all, or none.
+    /// Ends the old primary, and either all companions or none.
     pub(super) fn replace_primary(&mut self, envelope: &Envelope) -> Step {
         let Command::ReplacePrimary { account: id, device_key, device, keep_companions, ends } = &envelope.command
         else {
@@ -168,8 +168,8 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Replaced { session: new, tombstones, set_version, auth_epoch }))
     }
 
-    /// Ends all sessions of `set_version`. Stubs stay, and a mark that the account was here; what else there is of it goes
-    /// now, or by [`Timer::Erasure`].
+    /// Ends all sessions of `set_version`, leaving stubs and a deletion record. Older tombstones are reduced later, by
+    /// [`Timer::Erasure`].
     pub(super) fn delete_account(&mut self, envelope: &Envelope, id: &AccountId, set_version: u64) -> Step {
         let (before, actor) = match self.asked(envelope, id, None)? {
             Ok(asked) => asked,
@@ -204,7 +204,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Deleted { stubs, set_version }))
     }
 
-    /// A tombstone for each session that goes, called as the table says.
+    /// Builds a tombstone for each selected session, with the reason from the permission table.
     fn ended(
         &self,
         envelope: &Envelope,

@@ -1,4 +1,5 @@
-//! Homes that move: what each shard does when it is its turn ([`crate::moving`]). Every step may come again, late, or not at all.
+//! Applies the steps of an account migration ([`crate::migration::account`]). Any step may be repeated, delayed or
+//! lost.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use crate::moving::{Came, Leaving, Listed, Luggage, MoveStep, Moved, Moves, Wher
 use crate::state::{Key, ReadError, Record, Timer};
 
 impl Tx<'_> {
-    /// Where the account is, unless it is here and takes changes.
+    /// The redirect for an account that has left, is staged here, or is read-only for a migration.
     pub(super) fn elsewhere(&self, id: &AccountId) -> Result<Option<Whereabouts>, ReadError> {
         let mut found = None;
         match self.writes.get(&Key::Account(id.clone())) {
@@ -29,13 +30,13 @@ impl Tx<'_> {
         }
     }
 
-    /// False while the account, or its slot, is on its way.
+    /// False while the account or its slot is migrating.
     pub(super) fn takes_changes(&self, account: &Account) -> bool {
         account.moves.leaving.is_none() && self.shard.changes(|| Some(account.id.slot()))
     }
 
-    /// From here on the account takes no changes, and the leader sees to it that it gets there. To have it where it is takes that
-    /// back, for as long as that is this shard's to say.
+    /// Makes the account read-only and has the leader migrate it. Naming the current region aborts a migration that is
+    /// not fenced yet.
     pub(super) fn move_home(&mut self, envelope: &Envelope, id: &AccountId, to: RegionIndex) -> Step {
         if self.account(id)?.is_none()
             && let Some(whereabouts) = gone(id, |key| self.get(key))?
@@ -56,7 +57,7 @@ impl Tx<'_> {
             None if to == self.region => return Ok(Ok(Outcome::Done)),
             None => {}
         }
-        // Gateways remind the shard that had told them of an end; it would look for that session in vain.
+        // Gateways replay a lost revocation to the shard that published it, so the session must stay there.
         if self.is_recalling() {
             return Ok(Err(Rejection::InvalidRequest("recovery")));
         }
@@ -95,7 +96,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Has the status lists of former homes say that these sessions have ended, as long as a token from there may be good.
+    /// Revokes these sessions in the status lists of former home regions whose tokens may still be valid.
     pub(super) fn end_places(&mut self, account: &Account, ended: &[Tombstone]) {
         let now_ms = self.now();
         let mut homes: BTreeMap<_, Vec<u64>> = BTreeMap::new();
@@ -111,7 +112,7 @@ impl Tx<'_> {
 
     fn bring(&mut self, luggage: &Luggage) -> Step {
         let (id, home_epoch) = (&luggage.account, luggage.home_epoch);
-        // It came by this move, or has come since, or what was copied later is here: this was delayed.
+        // A delayed step: this or a later migration has completed, or a payload at least as new is staged.
         let is_late =
             self.has_come(id, home_epoch)? || self.luggage(id)?.is_some_and(|waiting| waiting.home_epoch >= home_epoch);
         if is_late {
@@ -152,7 +153,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// The account takes changes again. The epoch of this attempt is never used again: luggage bears it.
+    /// Makes the account writable again. The attempt's epoch is consumed, because a staged payload may carry it.
     fn stay(&mut self, before: &Account, home_epoch: u64) {
         self.put_moves(before, Moves { leaving: None, ..before.moves.clone() }, home_epoch);
     }
@@ -168,7 +169,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// Nothing is left of it but where it went.
+    /// Deletes the account's records and leaves a forwarding record.
     fn leave(&mut self, id: &AccountId, home_epoch: u64) -> Step {
         let Some((_, leaving)) = self.leaving(id, home_epoch)?.filter(|(_, leaving)| leaving.is_fenced) else {
             return Ok(Ok(Outcome::Done));
@@ -183,7 +184,8 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// Whether the account has lived here under this home_epoch or a later one, whatever has become of it.
+    /// Whether the account has been active here under this or a later `home_epoch`, even if it has since left or been
+    /// deleted.
     fn has_come(&self, id: &AccountId, home_epoch: u64) -> Result<bool, ReadError> {
         let moved = match self.get(&Key::Moved(id.clone()))? {
             Some(Record::Moved(moved)) => Some(moved.home_epoch),
@@ -193,7 +195,7 @@ impl Tx<'_> {
         Ok(latest.is_some_and(|latest| latest >= home_epoch) || self.get(&Key::Deleted(id.clone()))?.is_some())
     }
 
-    /// The account as it leaves by the attempt that has this home_epoch.
+    /// The account and its outbound migration, if that has this `home_epoch`.
     fn leaving(&self, id: &AccountId, home_epoch: u64) -> Result<Option<(Account, Leaving)>, ReadError> {
         let found = self.account(id)?.and_then(|account| {
             let leaving = account.moves.leaving.clone()?;
@@ -209,13 +211,13 @@ impl Tx<'_> {
         })
     }
 
-    /// Writes how the account stands to its home, and nothing else of it.
+    /// Writes only the account's migration state and `home_epoch`.
     fn put_moves(&mut self, before: &Account, moves: Moves, home_epoch: u64) {
         let account = Account { moves, home_epoch, ..before.clone() };
         self.commit_records(&account, account.clone(), None);
     }
 
-    /// Sessions, numbers, versions, epochs and answers are what they were, so whatever is under way goes on here.
+    /// Preserves sessions, versions, `auth_epoch` and stored replies, so that in-flight requests can continue here.
     fn unpack(&mut self, luggage: Luggage) {
         let Luggage { account: id, from, shard, home_epoch, records, .. } = luggage;
         for (key, record) in records {
@@ -247,12 +249,12 @@ impl Tx<'_> {
         let (moves, record_version) = (Moves { leaving: None, came, listed }, account.record_version + 1);
         let account = Account { home: self.region, home_epoch, moves, record_version, ..account };
         if let Err(broken) = invariants::check_account(&account) {
-            panic!("invariant of the session set broken, this replica stops: {broken}");
+            panic!("session-set invariant violated, stopping this replica: {broken}");
         }
         account
     }
 
-    /// Places are those of a shard's own lists; tokens that name the old ones are good for a while.
+    /// Assigns status-list indexes in this shard, and remembers the old ones until the tokens that name them expire.
     pub(super) fn relist(&mut self, account: &mut Account, (home, shard): (RegionIndex, Option<ShardId>)) {
         let (listed, until_ms) = (&mut account.moves.listed, self.now() + TOKEN_TTL_MS);
         for session in &mut account.sessions {
@@ -265,7 +267,7 @@ impl Tx<'_> {
         listed.drain(..listed.len().saturating_sub(PLACES_LISTED_MAX));
     }
 
-    /// Until when a record is kept that has just come: as long as if it were new, or, where it says its age, for what is left.
+    /// The timer for a migrated record. A record with a timestamp keeps its remaining time; others get a full period.
     pub(super) fn keeping(&self, key: &Key, record: &Record) -> Option<(u64, Timer)> {
         let now_ms = self.now();
         Some(match (key, record) {

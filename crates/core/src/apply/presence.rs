@@ -1,4 +1,4 @@
-//! Sessions that were heard of, the ways to their devices, and sweeps of those that were not heard of.
+//! Session activity, gateway connections and idle sweeps.
 
 use super::account::actor_of;
 use super::{Step, Tx};
@@ -13,7 +13,7 @@ use crate::rules::{self, Act, Verdict};
 use crate::state::ReadError;
 
 impl Tx<'_> {
-    /// Notes that they are there, each once a day. That anybody is keeps the idle clock going.
+    /// Records each session's activity, at most once a day. Any Touch keeps the idle clock running.
     pub(super) fn touch(&mut self, seen: &[(AccountId, SessionId)]) -> Step {
         self.shard.heard_ms = self.now();
         for (id, named) in seen.iter().take(SEEN_MAX) {
@@ -36,8 +36,9 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// The way to the device of one session. Whoever had it before finds a higher number and gives it up; nobody is ended by that,
-    /// and who goes on with a way that somebody else has taken over is refused, so that two of them do not take turns (I21).
+    /// Records a session's gateway connection. The previous gateway sees a higher number and disconnects; the session
+    /// does not end. Resuming a replaced connection is rejected, so that two connections cannot keep displacing each
+    /// other (I21).
     pub(super) fn connect(
         &mut self,
         envelope: &Envelope,
@@ -60,9 +61,9 @@ impl Tx<'_> {
             return Ok(Err(rejection));
         }
         let number = session.connection_number();
-        // The latest one will do, and the one that it went on with: the answer that told of the latest may have been lost. Whoever
-        // goes on gets a number of its own in any case, which copies of its credentials do not know.
-        // And so will a later one that a recovery has lost.
+        // Accept the latest connection or the one that it resumed, since the reply with the latest number may have been
+        // lost. Also accept a later connection that a recovery lost. A resumed connection always gets a new number,
+        // which copies of the credentials do not know.
         let is_lost = continues > number && incarnation::of(self.log_index) > incarnation::of(number);
         if let Some(held) = session.connection.as_ref().filter(|_| continues != 0 && !is_lost)
             && ![number, held.continues].contains(&continues)
@@ -90,7 +91,7 @@ impl Tx<'_> {
         Presence { seen_ms: self.shard.idle_ms, seen_wall_ms: self.wall_ms, ..Presence::default() }
     }
 
-    /// What is due for each of them; nobody else is touched. Not kept by request id: a repeat finds nothing due.
+    /// Performs the idle action that is due for each listed session. No reply is stored: a repeat finds nothing due.
     pub(super) fn sweep(&mut self, envelope: &Envelope, sessions: &[(AccountId, SessionId)]) -> Step {
         let swept = sessions.iter().take(SWEEP_MAX).map(|(id, named)| self.sweep_one(envelope, id, named));
         Ok(Ok(Outcome::Swept(swept.collect::<Result<_, _>>()?)))
@@ -98,7 +99,7 @@ impl Tx<'_> {
 
     fn sweep_one(&mut self, envelope: &Envelope, id: &AccountId, named: &SessionId) -> Result<Swept, ReadError> {
         let Some(before) = self.account(id)? else { return Ok(Swept::Nothing) };
-        // While its account is locked nobody hears of a session, whatever its device does. One that moves is looked at where it goes.
+        // Sessions of a locked account cannot be active. A migrating account is swept at its destination.
         let is_still = before.locked_at_ms.is_some() || !self.takes_changes(&before);
         let found = before.sessions.iter().position(|s| s.id == *named).filter(|_| !is_still);
         let Some(position) = found else { return Ok(Swept::Nothing) };

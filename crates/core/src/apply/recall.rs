@@ -1,4 +1,4 @@
-//! Who comes back after a recovery that lost something, and who stays out. Why is told in [`crate::recall`].
+//! Applies repairs after a lossy recovery. See [`crate::recovery::repair`].
 
 use super::{Step, Tx};
 use crate::command::{Envelope, Outcome, Proven};
@@ -45,7 +45,7 @@ impl Tx<'_> {
         incarnation::is_recalling(&self.shard)
     }
 
-    /// A session that had ended before the recovery is not let in again.
+    /// Records a revocation from before the recovery, so that the session cannot be readmitted.
     fn note(&mut self, ended: &Stub) -> Result<(), ReadError> {
         let is_lost = self.is_recalling() && of(ended.log_index) < of(self.log_index);
         if is_lost && self.remembered(&ended.session)?.is_none() {
@@ -55,7 +55,6 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// The end of a session of which nobody here may know anything else.
     fn remembered(&self, session: &SessionId) -> Result<Option<Stub>, ReadError> {
         Ok(match self.get(&Key::Forgotten(*session))? {
             Some(Record::Stub(stub)) => Some(stub),
@@ -73,19 +72,19 @@ impl Tx<'_> {
         let Some(position) = before.sessions.iter().position(|s| s.id == *session) else { return Ok(()) };
         let mut account = before.clone();
         let ended = account.sessions.remove(position);
-        // Who had ended it nobody knows any more.
+        // The original actor was lost in the recovery.
         let mut actor = if gateway.is_empty() { "recovery".into() } else { format!("recovery: {gateway}") };
         while actor.len() > LABEL_BYTES_MAX {
             actor.pop();
         }
         let tombstone = self.tomb(&account, ended, stub.reason, Actor::Operator(actor), envelope);
         self.commit_set(&before, account, Vec::new(), vec![tombstone], envelope.request);
-        // The tombstone says it from now on.
+        // The tombstone supersedes the record.
         self.delete(Key::Forgotten(*session));
         Ok(())
     }
 
-    /// Gateways that were not there at the time hear of it, once: then it counts as an end of this incarnation.
+    /// Publishes the revocation once, for gateways that missed it. It then belongs to the current incarnation.
     fn tell_again(&mut self, session: &SessionId) -> Result<(), ReadError> {
         let noted = self.remembered(session)?.filter(|stub| of(stub.log_index) < of(self.log_index));
         if let Some(stub) = noted {
@@ -96,8 +95,8 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// A session that was forgotten is back under its own id, as a companion, young again. One that has taken another key since has
-    /// that again. Whoever asks again gets the same answer.
+    /// Restores a lost session under its old id, as a quarantined companion, or restores a lost key rotation.
+    /// Idempotent.
     fn readmit(&mut self, envelope: &Envelope, forgotten: &Forgotten) -> Step {
         let Forgotten { account: id, session, device_key, key_generation, platform, set_version } = forgotten;
         let Some(before) = self.account(id)? else { return Ok(Err(Rejection::AccountNotFound)) };
@@ -128,8 +127,8 @@ impl Tx<'_> {
                 false => Err(Rejection::ProofInvalid),
             });
         }
-        // An account that was registered since is another one, whatever its id was before. And whoever has signed out all others since
-        // meant this one too, and could not name it.
+        // An account registered after the recovery is a different account. An UnlinkOthers since the recovery was meant
+        // to end this session too, but could not name it.
         if !incarnation::is_open(&before) {
             return Ok(Err(Rejection::SessionUnknown));
         }
@@ -152,7 +151,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Session(Box::new(session))))
     }
 
-    /// The rotation of its key was forgotten.
+    /// Restores a lost key rotation.
     fn rekey(&mut self, envelope: &Envelope, before: &Account, forgotten: &Forgotten) -> Outcome {
         let mut account = before.clone();
         let Some(session) = account.sessions.iter_mut().find(|s| s.id == forgotten.session) else {

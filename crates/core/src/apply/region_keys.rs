@@ -1,4 +1,4 @@
-//! The keys of the regions. All rules are in [`crate::region_keys`].
+//! Applies region key steps. The logic is in [`crate::crypto::region_keys`].
 
 use super::{Step, Tx};
 use crate::command::{Outcome, Proven};

@@ -1,4 +1,4 @@
-//! The nodes. All rules are in [`crate::registry`].
+//! Applies registry steps. The logic is in [`crate::cluster::registry`].
 
 use super::{Step, Tx};
 use crate::command::{Outcome, Proven};

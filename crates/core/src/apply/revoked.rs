@@ -1,5 +1,5 @@
-//! What gateways are told of ended and suspended sessions: one record for each entry that ended or suspended any, chained, so that
-//! whoever follows knows that nothing lies between two of them.
+//! The revocation feed: one record per log entry that ended or suspended a session. Each record points to the previous
+//! one, so that subscribers can detect gaps.
 
 use super::Tx;
 use crate::command::{Aggregate, Answer};
@@ -7,19 +7,19 @@ use crate::limits::{REVOCATION_TTL_MS, REVOCATIONS_SEEN_MAX};
 use crate::model::{Account, Revoked, Stub, Tombstone};
 use crate::state::{Key, ReadError, Record, Shard, Timer, View};
 
-/// Entries that one read brings, at first and while each of them has ended much.
+/// Entries per read, initially and while they are large.
 const ENTRIES_READ_MIN: usize = 2;
-/// The same while they have ended little.
+/// Most entries per read, while they are small.
 const ENTRIES_READ_MAX: usize = 32;
 
 impl Tx<'_> {
-    /// Every end of a session passes here, whatever its reason.
+    /// Every session that ends passes through here.
     pub(super) fn revoke(&mut self, account: &Account, ended: &[Tombstone]) {
         self.revoked.extend(ended.iter().map(Stub::from));
         self.end_places(account, ended);
     }
 
-    /// Once per entry, behind its commands.
+    /// Called once per entry, after its commands.
     pub(super) fn write_revoked(&mut self) {
         let (sessions, places) = (std::mem::take(&mut self.revoked), std::mem::take(&mut self.places));
         let notices = std::mem::take(&mut self.notices);
@@ -34,7 +34,7 @@ impl Tx<'_> {
     }
 }
 
-/// The sessions that have ended behind log index `after`, as far as they are kept and fit into one answer.
+/// The retained revocations after log index `after`, as many as fit in one answer.
 pub(crate) fn revoked(view: &dyn View, after: u64) -> Result<Answer, ReadError> {
     let (places, last) = match view.get(&Key::Shard)? {
         Some(Record::Shard(Shard { last_status_index, last_revoked, .. })) => (last_status_index, last_revoked),

@@ -1,5 +1,5 @@
-//! Unlinks that are held for an account whose home does not answer. Nothing here knows the account: who may ask was found out by the
-//! frontend that has read it ([`crate::suspension::held`]), and what becomes of the session its home decides.
+//! Stores unlinks for accounts whose home region is unreachable. This shard does not have the account: the frontend
+//! authorizes the request ([`crate::account::suspension::suspend_command`]), and the home region decides it.
 
 use super::{Step, Tx};
 use crate::command::{Envelope, Outcome, Proven};
@@ -12,7 +12,7 @@ use crate::state::{Key, ReadError, Record, Timer};
 use crate::suspension::{Notice, SignedUnlink, Suspension};
 
 impl Tx<'_> {
-    /// Once per session: who asks again is told since when it is so.
+    /// Idempotent by session: a repeat returns the original start time.
     pub(super) fn suspend(
         &mut self,
         envelope: &Envelope,
@@ -22,14 +22,14 @@ impl Tx<'_> {
         if envelope.proven != (Proven::Session { session: unlink.by, key: *key, auth_epoch: unlink.auth_epoch }) {
             return Ok(Err(Rejection::ProofInvalid));
         }
-        // Where the account lives it is ended or it is not.
+        // The account's own shard ends sessions; it never suspends them.
         if self.account(account)?.is_some() {
             return Ok(Err(Rejection::InvalidRequest("home")));
         }
         let mut all = self.suspensions(account)?;
         if let Some(at) = all.iter().position(|known| known.session == *session) {
             let since_ms = all[at].since_ms;
-            // Home refuses what was signed under an epoch that is over, or by a key that the phone has no more. So the latest counts.
+            // The home region rejects an unlink signed under an old epoch or a rotated key, so keep the latest.
             let is_later =
                 |before: &SignedUnlink| before.auth_epoch <= unlink.auth_epoch && before.request != unlink.request;
             if all[at].unlink.as_ref().is_some_and(is_later) {
@@ -39,7 +39,7 @@ impl Tx<'_> {
             return Ok(Ok(Outcome::Suspended { since_ms }));
         }
         if all.len() >= SUSPENSIONS_MAX {
-            // Of those that home has ended it tells by itself.
+            // Evict a session that has already ended: the home region publishes that itself.
             let Some(ended) = all.iter().position(|known| known.unlink.is_none()) else {
                 return Ok(Err(Rejection::InvalidRequest("limit")));
             };
@@ -55,8 +55,8 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Suspended { since_ms }))
     }
 
-    /// Home has decided on that request. If the session has ended, it stays suspended for a while: there are nodes and gateways that
-    /// have not heard of its end yet.
+    /// Applies the home region's decision on `request`. An ended session stays suspended for a while, until its
+    /// revocation has reached all nodes and gateways.
     pub(super) fn lift(
         &mut self,
         (account, session): (&AccountId, &SessionId),
@@ -82,7 +82,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// Its timer is due: it goes, or gateways are told of it once more.
+    /// Handles the suspension's timer: removes the suspension or renews its notice.
     pub(super) fn look_at_suspension(&mut self, account: &AccountId, session: &SessionId) -> Result<(), ReadError> {
         let mut all = self.suspensions(account)?;
         let Some(at) = all.iter().position(|known| known.session == *session) else { return Ok(()) };
@@ -100,7 +100,7 @@ impl Tx<'_> {
         self.put_suspensions(account, all)
     }
 
-    /// They have come with their slot, and this shard tells of them from now on.
+    /// Takes over suspensions that migrated here with their slot, and publishes them.
     pub(super) fn take_suspensions(&mut self, account: &AccountId, all: Vec<Suspension>) -> Result<(), ReadError> {
         for known in &all {
             self.set_timer(known.due_ms, Timer::Suspension(account.clone(), known.session));
@@ -109,7 +109,8 @@ impl Tx<'_> {
         self.put_suspensions(account, all)
     }
 
-    /// They have gone with their slot. Gateways go by what the taker says, which may lift them.
+    /// Lifts this shard's notices for suspensions that migrated away. Gateways follow the destination shard from now
+    /// on.
     pub(super) fn give_suspensions(&mut self, account: &AccountId) -> Result<(), ReadError> {
         for known in self.suspensions(account)? {
             self.delete(Key::Timer(known.due_ms, Timer::Suspension(account.clone(), known.session)));
@@ -140,7 +141,7 @@ impl Tx<'_> {
         })
     }
 
-    /// Keeps count of the accounts that have any, so that nobody has to look for them where there are none.
+    /// Maintains `Shard::suspended_accounts`, which lets readers skip shards without suspensions.
     fn put_suspensions(&mut self, account: &AccountId, all: Vec<Suspension>) -> Result<(), ReadError> {
         let key = Key::Suspensions(account.clone());
         match (self.get(&key)?.is_some(), all.is_empty()) {

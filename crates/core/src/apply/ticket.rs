@@ -1,4 +1,4 @@
-//! Tickets: OPEN → SCANNED → APPROVED → settled; every step consumes the state before it.
+//! The ticket state machine: OPEN → SCANNED → APPROVED → settled.
 
 use super::{Step, Tx};
 use crate::canonical::sha256;
@@ -17,13 +17,13 @@ impl Tx<'_> {
         })
     }
 
-    /// Moves the ticket on, keeps its timers in step with its state, and answers with it.
+    /// Moves the ticket to state `to`, updates its timers and returns it.
     pub(super) fn advance(&mut self, mut ticket: Ticket, to: TicketState) -> Step {
         let before = std::mem::replace(&mut ticket.state, to);
         ticket.version += 1;
         let lawful = invariants::check_step(&before, &ticket.state).and_then(|()| invariants::check_ticket(&ticket));
         if let Err(broken) = lawful {
-            panic!("invariant of a ticket broken, this replica stops: {broken}");
+            panic!("ticket invariant violated, stopping this replica: {broken}");
         }
         self.tell_home(&before, &ticket);
         match &before {
@@ -42,7 +42,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Ticket(Box::new(ticket))))
     }
 
-    /// What is next for a ticket that has just come into its state, and when.
+    /// The timer for a ticket that has just entered its state.
     pub(super) fn ticket_timer(&self, ticket: &Ticket) -> (u64, Timer) {
         match &ticket.state {
             TicketState::Open | TicketState::Scanned(_) => (ticket.deadline_ms, Timer::TicketDeadline(ticket.id)),
@@ -103,7 +103,7 @@ impl Tx<'_> {
             return Ok(Err(Rejection::TicketNotFound));
         };
         match &ticket.state {
-            // It stays bound to the first account, and its companion hears that it may be the wrong one.
+            // The ticket stays bound to the first account, and the companion is warned that it is contested.
             TicketState::Scanned(earlier) if earlier.account != scan.account => {
                 let state = ticket.state.clone();
                 if !ticket.contested {
@@ -131,8 +131,8 @@ impl Tx<'_> {
         let scan = match &ticket.state {
             TicketState::Scanned(scan) => scan.clone(),
             TicketState::Open => return Ok(Err(Rejection::TicketNotReady)),
-            // The very same approval under another request id. Any other one (another victim, another envelope) has come
-            // too late and must not be told that it was accepted.
+            // The same approval under a new request id. A different approval (another replaced session or envelope) is
+            // too late and must not be reported as accepted.
             TicketState::Approved { approval: standing, .. } if standing == approval => {
                 return Ok(Ok(Outcome::Ticket(Box::new(ticket))));
             }
@@ -162,7 +162,7 @@ impl Tx<'_> {
         if !covers {
             return Ok(Err(Rejection::ApprovalInvalid));
         }
-        // No QR code carried the companion's key to the phone, so the owner has compared the number that follows from it.
+        // Without a QR code to carry the companion's key, the owner must confirm the number derived from it.
         let must_match = number.is_some() || ticket.method != Method::Qr;
         if must_match && *number != Some(MatchNumber::of(&ticket.device_key, &ticket.id)) {
             return Ok(Err(Rejection::StepUpRequired));
@@ -181,8 +181,8 @@ impl Tx<'_> {
         }
     }
 
-    /// A ticket that was opened where its account lives, in the same shard, is decided and settled in the entry that
-    /// approves it: there is no other shard to ask, so nothing can come in between. `None` for any other ticket.
+    /// If the ticket and its account are in the same shard, links and settles the ticket in the entry that approves it.
+    /// Otherwise returns `None`.
     fn finish_at_home(&mut self, ticket: &Ticket) -> Result<Option<TicketState>, ReadError> {
         let (TicketState::Approved { scan, .. }, Some(link)) = (&ticket.state, super::link_of(ticket)) else {
             return Ok(None);
@@ -217,7 +217,7 @@ impl Tx<'_> {
         }
     }
 
-    /// In APPROVED the account's shard decides; the caller sees the state and goes there.
+    /// An APPROVED ticket is returned unchanged: the caller must cancel it at the account's shard.
     pub(super) fn cancel(&mut self, envelope: &Envelope, id: &TicketId) -> Step {
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
         if envelope.proven != Proven::Key(ticket.device_key) {
@@ -244,7 +244,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// Writes the account's decision. A ticket that is settled already answers with what it is.
+    /// Records the account's decision. An already settled ticket is returned unchanged.
     pub(super) fn settle(&mut self, id: &TicketId, outcome: &TicketOutcome) -> Step {
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
         match settled(&ticket.state, outcome) {
@@ -254,7 +254,7 @@ impl Tx<'_> {
     }
 }
 
-/// What the account's decision makes of an APPROVED ticket; `None` in any other state.
+/// The state of an APPROVED ticket after `outcome`; `None` in any other state.
 fn settled(state: &TicketState, outcome: &TicketOutcome) -> Option<TicketState> {
     let TicketState::Approved { scan, envelope, .. } = state else { return None };
     let account = scan.account.clone();
@@ -268,7 +268,7 @@ fn settled(state: &TicketState, outcome: &TicketOutcome) -> Option<TicketState> 
     })
 }
 
-/// What a step that comes too late is told.
+/// The rejection for a step that the ticket's state does not allow.
 pub(crate) fn closed(state: &TicketState) -> Rejection {
     match state {
         TicketState::Locked => Rejection::TicketLocked,
@@ -281,7 +281,7 @@ pub(crate) fn closed(state: &TicketState) -> Rejection {
     }
 }
 
-/// The field of `device` that is over its bound.
+/// The name of the first field of `device` that exceeds its limit.
 pub(crate) fn oversized(device: &Device) -> Option<&'static str> {
     if device.platform.len() > limits::LABEL_BYTES_MAX {
         Some("platform")

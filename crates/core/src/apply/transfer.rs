@@ -1,4 +1,4 @@
-//! Slots that move: what each shard does when it is its turn ([`crate::transfer`]).
+//! Applies the steps of a slot migration ([`crate::migration::slots`]).
 
 use super::{Step, Tx};
 use crate::clocks::Clocks;
@@ -20,7 +20,7 @@ impl Tx<'_> {
         let epoch = known.as_ref().map_or(FIRST_EPOCH, |map| map.epoch);
         let is_done = match (step, known, self.shard.holding) {
             (TransferStep::Decide(next), Some(known), _) if **next == known => true,
-            // Gateways remind the shard that had told them of an end, and would look for that session in vain.
+            // Gateways replay a lost revocation to the shard that published it, so the session must stay there.
             (TransferStep::Decide(_), ..) if self.is_recalling() => {
                 return Ok(Err(Rejection::InvalidRequest("recovery")));
             }
@@ -43,7 +43,7 @@ impl Tx<'_> {
         Ok(if is_done { Ok(Outcome::Done) } else { Err(Rejection::WrongShard) })
     }
 
-    /// A step of the giver or the taker. False if it is not this shard's to do under this map.
+    /// Applies a step of the source or destination. Returns false if it does not apply to this shard under `map`.
     fn under(&mut self, map: &ShardMap, holding: Holding, step: &TransferStep) -> Result<bool, ReadError> {
         let gives = |epoch: u64| map.moving().filter(|transfer| epoch == map.epoch && transfer.from == holding.shard);
         match step {
@@ -84,7 +84,7 @@ impl Tx<'_> {
     }
 
     fn take_in(&mut self, parcel: &Parcel, from: ShardId, expected: &Slots) -> Result<(), ReadError> {
-        // A new shard has nothing that is due, and goes on with the giver's clocks: on its own nothing could be older than itself.
+        // A new shard adopts the source's clocks, or no record could be older than the shard. It has no timers yet.
         if self.shard.holding.is_some_and(|holding| holding.owned.is_empty()) {
             self.shard.time_ms = self.now().max(parcel.time_ms);
             self.shard.idle_ms = self.shard.idle_ms.max(parcel.idle_ms);
@@ -92,8 +92,8 @@ impl Tx<'_> {
         let clocks =
             Clocks { from_ms: parcel.time_ms, now_ms: self.now(), idle: Some((parcel.idle_ms, self.shard.idle_ms)) };
         for (key, record) in parcel.records.iter().take(PARCEL_RECORDS_MAX) {
-            // What is frozen is the same each time that it is brought. But what the index says by itself follows from only some of
-            // the tombstones.
+            // Frozen records are identical in every copy, so existing ones are skipped. Key index entries are always
+            // written, because the ones derived here may reflect only some of the tombstones.
             let is_new = matches!(key, Key::KeyIndex(..)) || self.get(key)?.is_none();
             if is_new && key.slot().is_some_and(|slot| expected.contains(slot)) {
                 let mut record = record.clone();
@@ -104,14 +104,14 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Puts down a record that has come, with its timer and whatever was under way with it.
+    /// Writes a migrated record with its timer, and resumes any account migration that it belongs to.
     fn keep(&mut self, key: &Key, mut record: Record, from: ShardId) -> Result<(), ReadError> {
         match (key, &mut record) {
             (Key::Suspensions(id), Record::Suspensions(all)) => return self.take_suspensions(id, std::mem::take(all)),
             (Key::Account(id), Record::Account(account)) => {
                 self.relist(account, (self.region, Some(from)));
                 if let Some(leaving) = &mut account.moves.leaving {
-                    // Luggage that was packed before knows nothing of the places that were given just now.
+                    // A payload staged earlier lacks the new status-list indexes, so start a new attempt.
                     leaving.home_epoch += u64::from(!leaving.is_fenced);
                     self.see_to_move(id, leaving.home_epoch, 0);
                 }
@@ -127,13 +127,13 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// The leader is to see to an account that leaves, or was brought, after so long.
+    /// Schedules the leader to drive an outbound or inbound account migration after `after_ms`.
     pub(super) fn see_to_move(&mut self, id: &AccountId, home_epoch: u64, after_ms: u64) {
         self.emit_at(self.now() + after_ms, Effect::MoveHome { account: id.clone(), home_epoch });
         self.touched.push(Aggregate::Moves);
     }
 
-    /// Timers that only remove something stay, and find nothing.
+    /// Batched removal timers are left in place; they find nothing when they fire.
     fn clear(&mut self, key: &Key) -> Result<(), ReadError> {
         if let Key::Suspensions(id) = key {
             return self.give_suspensions(id);
