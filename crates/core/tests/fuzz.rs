@@ -1,4 +1,4 @@
-//! What people type and devices send as plain bytes: any of it is a value or none, and a value is written as it was read.
+//! Fuzzes the parsers of untrusted input: none may panic, and accepted values must round-trip.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use kindred_core::canonical::TicketKey;
@@ -17,7 +17,7 @@ use allocation::bounded;
 fn a_code_that_was_typed_is_eight_letters_or_none() {
     fuzz::run_text(1, &["BCDF-GHJK", "bcdf ghjk", "ZZZZ-ZZZZ", ""], 4_000, |text| {
         if let Some(code) = bounded(text.as_bytes(), || Code::parse(text)) {
-            // No assert_eq: a code is a secret, and has no Debug.
+            // `Code` has no `Debug`, so `assert_eq!` is not available.
             assert!(Code::parse(&code.shown()).is_some_and(|again| again.matches(&code)));
             assert!(Code::from_letters(code.letters()).is_some_and(|again| again.matches(&code)));
         }
@@ -68,7 +68,7 @@ fn no_ref_but_the_ones_on_screen_is_taken() {
 
 #[test]
 fn whatever_stands_for_a_key_or_a_signature_verifies_nothing() {
-    // A key that is one, the neutral element, and bytes that are no point.
+    // A valid key, the identity point, and bytes that are not a point.
     let key = unhex("8a88e3dd7409f195fd52db2d3cba5d72ca6709bf1d94121bf3748801b40f6f5c").unwrap();
     let neutral = [&[1][..], &[0; 31]].concat();
     fuzz::run(6, vec![key, neutral, vec![0xFF; 32]], 1_000, |bytes| {

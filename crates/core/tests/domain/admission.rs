@@ -1,4 +1,4 @@
-//! The leader's check before it proposes, with real keys: the right signature passes, and with anything changed it does not.
+//! Admission with real keys: a correct signature passes, and any tampering fails.
 
 use crate::support::{ENVELOPE, REGION, Shard, TICKET_KEY, TICKET_KEYS, account, claim, envelope, nobody, request};
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -36,7 +36,7 @@ fn public(n: u8) -> DeviceKey {
     DeviceKey(signing(n).verifying_key().to_bytes())
 }
 
-/// Phone = key 1, companion = key 2; the ticket is open.
+/// An account (primary: key 1) and an open ticket (companion: key 2).
 struct Stage {
     shard: Shard,
     id: AccountId,
@@ -97,7 +97,7 @@ impl Stage {
 
     fn refusal(&self, submission: &Submission) -> Rejection {
         let committed = self.admit(submission).unwrap_err();
-        assert_eq!(committed.log_index, 0, "refused here, not in the log");
+        assert_eq!(committed.log_index, 0, "expected a rejection at admission, not from the log");
         committed.reply.unwrap_err()
     }
 
@@ -169,12 +169,12 @@ fn signed(
     let nonce = nonce(&TICKET_KEY, SHARD, 0).to_vec();
     let proof = DeviceProof { account, session, request, auth_epoch, nonce, signature: Signature([0; 64]) };
     let proof = resigned(by, &CLUSTER, method, proof, &hash);
-    // What the caller claims to have proven counts for nothing; so claim nonsense.
+    // Admission must ignore the claimed principal, so claim a wrong one.
     let envelope = envelope(request, Proven::Key(DeviceKey([0xAB; 32])), command);
     Submission { envelope, proof: Some(proof), possession: None, reference, propose_within_ms: 5_000 }
 }
 
-/// With the proof by the key that the command brings in.
+/// Adds the proof of possession for the command's new key.
 fn possessed(mut submission: Submission, by: u8) -> Submission {
     let (method, hash) = arguments::of_command(&submission.envelope.command, None).unwrap();
     let proof = DeviceProof { session: None, auth_epoch: 0, ..submission.proof.clone().unwrap() };
@@ -187,7 +187,7 @@ fn resigned(by: u8, cluster: &ClusterId, method: &str, proof: DeviceProof, hash:
     DeviceProof { signature, ..proof }
 }
 
-/// Every command that a device may ask for, properly signed, on a stage where it would be admitted.
+/// Every command that a device can submit, correctly signed, with a fixture that admits it.
 fn honest() -> Vec<(&'static str, Stage, Submission)> {
     let mut all = Vec::new();
     let stage = Stage::new();
@@ -320,7 +320,7 @@ fn a_command_with_any_argument_changed_no_longer_fits_its_proof() {
     }
 }
 
-/// The command with one argument that the device has signed changed, each in its turn.
+/// Copies of the command, each with one signed argument changed.
 fn changed(command: &Command) -> Vec<Command> {
     let other_device = |device: &Device| {
         let (platform, app_version, display_name) = ("x".to_owned(), "x".to_owned(), b"x".to_vec());
@@ -370,7 +370,7 @@ fn changed(command: &Command) -> Vec<Command> {
     }
 }
 
-/// The approval with one field changed, each in its turn.
+/// Copies of the approval, each with one field changed.
 fn spoilt(approval: &Approval) -> Vec<(&'static str, Approval)> {
     let a = || approval.clone();
     let kind = match approval.kind {
@@ -443,12 +443,12 @@ fn a_ticket_keeps_to_the_key_that_signed_when_it_was_opened() {
     assert!(under(&turned, &stage, &scan).is_ok());
     assert_eq!(under(&retired, &stage, &scan), Err(Err(Rejection::TicketNotFound)));
 
-    // The leader says which key it is, whatever was claimed.
+    // The leader picks the key, overriding the submitted one.
     let opened = signed(3, None, request(9), open_by(3, 9), None);
     let envelope = under(&turned, &stage, &opened).unwrap();
-    let Ok(Outcome::Ticket(ticket)) = stage.shard.run(envelope) else { panic!("it opens") };
+    let Ok(Outcome::Ticket(ticket)) = stage.shard.run(envelope) else { panic!("expected an open ticket") };
     assert_eq!(ticket.key, Some(next.id()));
-    let Err(Ok(Outcome::Ticket(again))) = under(&TICKET_KEYS, &stage, &opened) else { panic!("a repeat") };
+    let Err(Ok(Outcome::Ticket(again))) = under(&TICKET_KEYS, &stage, &opened) else { panic!("expected the stored reply") };
     assert_eq!(again, ticket);
 }
 
@@ -465,7 +465,7 @@ fn a_ref_that_was_never_on_a_screen_opens_nothing() {
     }
     let without = Submission { reference: None, ..stage.scan() };
     assert_eq!(stage.refusal(&without), Rejection::InvalidRequest("ref"));
-    // A replica without the region's key cannot tell; it must not let it through.
+    // A replica without the region's key cannot check the ref and must reject it.
     let keyless = admit(&stage.shard.memory, &Gate { keys: &TicketKeys::default(), ..gate(0) }, &stage.scan()).unwrap();
     assert!(keyless.is_err());
 }
@@ -489,15 +489,15 @@ fn a_kept_answer_comes_before_proofs_and_epochs() {
     stage.through(&others);
 
     let again = stage.admit(&limit).unwrap_err();
-    assert_eq!((again.reply, again.log_index), (Ok(Outcome::Done), decided_at), "its epoch is over");
+    assert_eq!((again.reply, again.log_index), (Ok(Outcome::Done), decided_at), "stored reply despite the old epoch");
     let mut garbled = limit.clone();
     proof(&mut garbled).signature = Signature([0; 64]);
-    assert_eq!(stage.admit(&garbled).unwrap_err().reply, Ok(Outcome::Done), "a nonce would be over as well");
+    assert_eq!(stage.admit(&garbled).unwrap_err().reply, Ok(Outcome::Done), "stored reply despite an invalid proof");
     let other = stage.by_phone(32, Command::SetLimit { account: stage.id.clone(), limit: 6 });
     let reused = stage.admit(&other).unwrap_err();
     assert_eq!((reused.reply, reused.log_index), (Err(Rejection::RequestIdReused), decided_at));
 
-    // A fresh request under the old epoch is admitted; it is the log that refuses it.
+    // A new request under the old epoch is admitted, then rejected by apply.
     let fresh = stage.by_phone(34, Command::SetLimit { account: stage.id.clone(), limit: 7 });
     let envelope = stage.admit(&fresh).unwrap();
     assert_eq!(stage.shard.run(envelope), Err(Rejection::EpochChanged { auth_epoch: 2 }));
@@ -602,7 +602,7 @@ fn nobody_acts_for_an_account_that_is_not_here() {
     assert_eq!(stage.refusal(&submission), Rejection::AccountNotFound);
 }
 
-/// The same request, signed anew with this nonce. `by` is the key that signed it.
+/// Re-signs the submission with key `by` and this nonce.
 fn with_nonce(submission: &Submission, by: u8, nonce: &[u8]) -> Submission {
     let mut again = submission.clone();
     let (method, hash) = arguments::of_command(&again.envelope.command, again.reference.as_deref()).unwrap();
@@ -634,18 +634,18 @@ fn without_a_fresh_nonce_a_proof_brings_one_and_the_same_request_id_goes_with_it
         ] {
             let Rejection::NonceStale { nonce: fresh } = stage.refusal(&with_nonce(&submission, signer(name), &bad))
             else {
-                panic!("{name}: {bad:?} was taken");
+                panic!("{name}: nonce {bad:?} was accepted");
             };
             assert_eq!(fresh, nonce(&TICKET_KEY, SHARD, now_ms), "{name}");
         }
-        // Nothing was proposed and nothing kept: the very same id goes through with the nonce that came.
+        // Nothing was proposed or stored, so the same request id succeeds with the returned nonce.
         let again = with_nonce(&submission, signer(name), &nonce(&TICKET_KEY, SHARD, now_ms));
         let envelope = stage.admit(&again).unwrap_or_else(|refused| panic!("{name}: {refused:?}"));
         assert_eq!(envelope.request, submission.envelope.request);
         let _ = stage.shard.run(envelope);
         let answered = stage.admit(&with_nonce(&submission, signer(name), b"")).unwrap_err();
-        assert!(answered.log_index > 0, "{name}: an honest retry gets its answer, whatever its nonce");
-        assert_eq!(answered.nonce, nonce(&TICKET_KEY, SHARD, now_ms), "and the next nonce with it");
+        assert!(answered.log_index > 0, "{name}: a retry gets the stored reply regardless of its nonce");
+        assert_eq!(answered.nonce, nonce(&TICKET_KEY, SHARD, now_ms), "the reply carries the next nonce");
     }
 }
 
@@ -655,17 +655,17 @@ fn a_recorded_request_never_runs_a_second_time() {
         let envelope = stage.admit(&submission).unwrap();
         let first = stage.shard.run(envelope);
         let kept = |stage: &Stage| stage.shard.count(|key| matches!(key, Key::AccountReply(..) | Key::TicketReply(..)));
-        // Step by step through the life of the kept answer, and beyond.
+        // Replay the request every minute, until after the stored reply has expired.
         let mut left_ms = limits::RESULT_TTL_MS + crate::support::HOUR_MS;
         while left_ms > 0 {
             let said = stage.admit(&submission).unwrap_err();
-            // Answered as then, or refused; the nonce is the last to stand in its way, not the only one.
+            // It gets the stored reply or a rejection. The nonce is the last defence, not the only one.
             assert!(said.log_index > 0 || said.reply.is_err(), "{name}: {said:?} after {first:?}");
             stage.shard.sleep(60_000);
             stage.shard.by_cluster(Command::Tick).unwrap();
             left_ms = left_ms.saturating_sub(60_000);
         }
-        assert_eq!(kept(&stage), 0, "{name}: the answer is gone");
+        assert_eq!(kept(&stage), 0, "{name}: the stored reply should have expired");
         let late = stage.admit(&submission).unwrap_err();
         assert_eq!(late.log_index, 0, "{name}");
     }
@@ -694,7 +694,7 @@ fn a_new_key_must_prove_itself_whoever_brings_it_in() {
         let old = other(DeviceProof { nonce: Vec::new(), ..good.clone() });
         let stale = Submission { possession: old, ..submission.clone() };
         assert!(matches!(stage.refusal(&stale), Rejection::NonceStale { .. }), "{name}");
-        // An operator's certificate stands in for the old phone, never for the new one.
+        // An operator's certificate replaces the old primary's proof, never the new key's.
         let mut by_operator = Submission { proof: None, ..submission.clone() };
         by_operator.envelope.proven = Proven::Operator("ops".into());
         if name == "replace primary" {
@@ -724,14 +724,14 @@ fn an_operator_gets_in_with_what_the_table_has_for_operators_and_nothing_else() 
             true => assert!(stage.admit(&by_operator).is_ok(), "{name}"),
             false => assert_eq!(stage.refusal(&by_operator), Rejection::CallerNotAllowed, "{name}"),
         }
-        // And no device with what is for operators only.
+        // Devices cannot submit operator-only commands.
         if matches!(name, "lock" | "revoke") {
             assert_eq!(stage.refusal(&submission), Rejection::CallerNotAllowed, "{name}");
         }
     }
 }
 
-/// The rows that `apply` never sees: who may begin, decide, install, turn keys or keep the books is settled here.
+/// Covers the rows of the permission table that admission enforces rather than `apply`.
 #[test]
 fn what_is_decided_at_the_door_is_what_the_table_says() {
     use rules::{Rule, Target, Who};
@@ -766,7 +766,7 @@ fn what_is_decided_at_the_door_is_what_the_table_says() {
             let submission = match who {
                 Who::Operator => claims(Proven::Operator("ops".into())),
                 Who::Cluster => claims(Proven::Cluster),
-                // Signed where there is anything to sign; by the phone for its session, by the companion for nobody.
+                // Sign if the command can be signed: as the primary's session, or with the companion's bare key.
                 _ if asked.proof.is_some() => {
                     let (key, session) =
                         if who == Who::Key { (2, None) } else { (1, Some((&stage.id, stage.phone.id))) };

@@ -1,4 +1,4 @@
-//! What comes from a shard with another clock is as old as it was, and is kept for as long as it would have been.
+//! Records that migrate to a shard with a different clock keep their age and remaining retention.
 
 use kindred_core::code::{AttachedCode, Codes, Standing};
 use kindred_core::command::{Command, Effect, Outcome};
@@ -15,12 +15,12 @@ use kindred_core::transfer::{Parcel, Stage, TransferStep};
 use crate::support::samples::{Samples, kept};
 use crate::support::*;
 
-/// What the two clocks show. Both idle clocks have long come to a halt.
+/// Shard time at the source and the destination. Both idle clocks stopped long ago.
 const THERE_MS: u64 = 10 * HOUR_MS;
 const HERE_MS: u64 = 77 * HOUR_MS;
 const EPOCH: u64 = 3;
 
-/// Records of every kind that tells a time, made at this one.
+/// One record of every kind that has a timestamp, created at `now_ms`.
 fn records(now_ms: u64) -> Vec<(Key, Record)> {
     let samples = Samples::at(now_ms);
     let (ann, tablet, until_ms) = (|| account(1), || samples.tablet.clone(), now_ms + 500);
@@ -56,7 +56,7 @@ fn here() -> Shard {
     shard
 }
 
-/// A shard to which these were brought with their slots.
+/// A destination shard that has received these records in a slot migration.
 fn taker(records: Vec<(Key, Record)>) -> Shard {
     let mut shard = here();
     let map = ShardMap::fixed(&["north".into()], 1).wanting(ShardId(100), Slots::range(0..Slot::COUNT));
@@ -68,7 +68,7 @@ fn taker(records: Vec<(Key, Record)>) -> Shard {
     shard
 }
 
-/// When the leader is to see to which attempt at a move.
+/// Due time and `home_epoch` of each MoveHome effect in the outbox.
 fn moves(shard: &Shard) -> Vec<(u64, u64)> {
     let items = shard.memory.outbox(0, 10).unwrap().into_iter();
     let moves = items.filter_map(|item| match item.effect {
@@ -101,7 +101,7 @@ fn nothing_that_has_come_is_kept_for_ever_or_goes_early() {
     for (timer, after_ms) in timers {
         assert_eq!(shard.due(&timer), [HERE_MS + after_ms], "{timer:?}");
     }
-    assert_eq!(moves(&shard), [(HERE_MS + MOVE_TAKEOVER_MS, 2)], "somebody sees to the luggage");
+    assert_eq!(moves(&shard), [(HERE_MS + MOVE_TAKEOVER_MS, 2)], "a takeover is scheduled for the staged payload");
 }
 
 #[test]
@@ -131,12 +131,12 @@ fn luggage_is_unpacked_or_thrown_away_by_its_own_attempt_only() {
     let was = Account { home: ABROAD, ..samples.account.clone() };
     let luggage = samples.luggage(vec![(Key::Account(ann()), Record::Account(was.clone()))]);
     shard.by_cluster(Command::Move(MoveStep::Bring(Box::new(luggage)))).unwrap();
-    let Record::Luggage(waits) = &shard.memory.records[&Key::Luggage(ann())] else { panic!("no luggage") };
+    let Record::Luggage(waits) = &shard.memory.records[&Key::Luggage(ann())] else { panic!("no staged payload") };
     assert_eq!((waits.time_ms, waits.idle_ms), (HERE_MS, shard.clock().idle_ms));
     shard.by_cluster(Command::Move(MoveStep::Forget { account: ann(), home_epoch: 3 })).unwrap();
     let mut enter = |home_epoch| shard.by_cluster(Command::Move(MoveStep::Enter { account: ann(), home_epoch }));
     assert_eq!([enter(3), enter(2)], [Err(Rejection::AccountNotFound), Ok(Outcome::Done)]);
     let is = shard.account(&ann());
     assert_eq!((is.home, is.record_version), (REGION, was.record_version + 1));
-    assert_eq!(is.moves.listed[0].until_ms, HERE_MS + TOKEN_TTL_MS, "tokens of the old home are good for so long");
+    assert_eq!(is.moves.listed[0].until_ms, HERE_MS + TOKEN_TTL_MS, "former indexes are kept for one token lifetime");
 }

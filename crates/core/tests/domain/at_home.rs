@@ -1,4 +1,4 @@
-//! A ticket that was opened in the shard where its account lives is approved, linked and settled in one entry.
+//! A ticket in the same shard as its account is approved, linked and settled in one entry.
 
 use crate::support::{REGION, Shard, account, approval, approve, envelope, key, request};
 use kindred_core::command::{Command, Envelope, Outcome, Proven, Reply};
@@ -114,7 +114,7 @@ fn two_approvals_in_one_entry_race_for_the_last_place_and_nobody_is_evicted() {
     let refused = TicketState::Refused { account: home.id.clone(), reason: reason.clone() };
     assert_eq!(state(&replies[1].0), refused);
     assert_eq!(home.shard.ticket(&late).state, refused);
-    assert_eq!(home.shard.run(second), Err(reason), "a repeat is told the refusal");
+    assert_eq!(home.shard.run(second), Err(reason), "a retry gets the rejection");
     let sessions: Vec<_> = home.shard.account(&home.id).sessions.iter().map(|s| s.id).collect();
     assert_eq!(sessions, [home.phone.id, receipt.session]);
 }
@@ -157,7 +157,7 @@ fn a_link_approved_before_all_others_were_signed_out_is_refused_here_too() {
 fn an_account_that_lives_elsewhere_leaves_the_ticket_approved_for_the_saga() {
     let mut home = Home::new();
     let ticket = home.scanned(2);
-    // The same ticket as a shard sees it that does not have the account.
+    // Remove the account, as if it were in another shard.
     home.shard.memory.records.remove(&Key::Account(home.id.clone()));
     let approval = Approval { account: account(1), auth_epoch: 1, ..template(&home, &ticket) };
     let proven = Proven::Session { session: home.phone.id, key: key(1), auth_epoch: 1 };

@@ -1,4 +1,5 @@
-//! What is as large as it may be is taken, and one more is not. Weights decide in `apply`, so all versions of a cluster must agree on them.
+//! Values at a limit are accepted and values above it are rejected. `apply` depends on size estimates, so they must be
+//! the same in every release.
 
 use kindred_core::bundle::Bundle;
 use kindred_core::canonical::sha256;
@@ -76,7 +77,7 @@ fn the_limits_are_those_that_operators_read() {
             "min" => 60_000,
             "h" => HOUR_MS,
             "days" => 24 * HOUR_MS,
-            other => panic!("no unit: {other}"),
+            other => panic!("unknown unit: {other}"),
         };
         (cells[3], number.replace(',', "").parse::<u64>().unwrap() * unit)
     });
@@ -93,7 +94,7 @@ fn labels_may_be_as_long_as_their_bound() {
             display_name: vec![1; DISPLAY_NAME_BYTES_MAX + more[2]],
         };
         let mut open = open(1, 1);
-        let Command::Open { requester, .. } = &mut open.command else { panic!("no Open") };
+        let Command::Open { requester, .. } = &mut open.command else { panic!("expected Open") };
         *requester = Requester { device, location: label(3) };
         answer(&Shard::default().run(open))
     };
@@ -156,7 +157,7 @@ fn old_changes_stay_behind_when_luggage_is_full_and_nothing_else_does() {
     );
 }
 
-/// Ann's, with so many more sessions that have ended long ago.
+/// The sample bundle with this many additional stubs.
 fn with_stubs(stubs: usize) -> Bundle {
     let mut bundle = Samples::new().bundle();
     bundle.stubs = (4..).map(stub).take(stubs).collect();

@@ -1,4 +1,4 @@
-//! The leader's part of a typed code, with real keys: it alone can compare, and what the caller claims counts for nothing.
+//! Admission of typed codes with real keys: the leader checks the code and ignores what the caller claims.
 
 use crate::support::{ENVELOPE, REGION, Shard, TICKET_KEY, TICKET_KEYS, account, envelope, key, request};
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -32,7 +32,7 @@ fn letters(code: &Code) -> Vec<u8> {
     code.letters().to_vec()
 }
 
-/// Phone = key 1; the CODE ticket of companion 2 is open for its account.
+/// An account (primary: key 1) with an open CODE ticket (companion: key 2).
 struct Stage {
     shard: Shard,
     phone: Session,
@@ -56,7 +56,7 @@ impl Stage {
         TICKET_KEY.code(&self.ticket)
     }
 
-    /// Of another ticket, so not this one's.
+    /// The code of a different ticket.
     fn wrong(&self) -> Code {
         TICKET_KEY.code(&TicketId([9; 16]))
     }
@@ -72,7 +72,7 @@ impl Stage {
         Submission { envelope, proof: Some(proof), possession: None, reference: typed, propose_within_ms: 5_000 }
     }
 
-    /// A try, with the caller's own word on how it went.
+    /// A code attempt in which the caller sets `is_correct` to `claimed`.
     fn typed(&self, by: u8, number: u64, code: &Code, claimed: bool) -> Submission {
         let scan = Scan {
             account: account(1),
@@ -98,7 +98,7 @@ impl Stage {
 fn verdict(envelope: &Envelope) -> bool {
     match envelope.command {
         Command::ScanCode { right, tried, .. } => {
-            assert_ne!(tried, Digest([7; 32]), "the caller's word");
+            assert_ne!(tried, Digest([7; 32]), "the submitted digest must be replaced");
             right
         }
         _ => panic!("{envelope:?}"),
@@ -135,7 +135,7 @@ fn a_try_without_a_proof_is_refused_before_it_is_counted() {
     let stage = Stage::new();
     assert_eq!(stage.refusal(&stage.typed(3, 5, &stage.wrong(), false)), Rejection::ProofInvalid);
     assert_eq!(stage.refusal(&stage.typed(3, 5, &stage.code(), true)), Rejection::ProofInvalid);
-    // A proof over another code than the one that comes with it.
+    // The proof covers a different code than the one submitted.
     let swapped = Submission { reference: Some(letters(&stage.wrong())), ..stage.typed(1, 5, &stage.code(), false) };
     assert_eq!(stage.refusal(&swapped), Rejection::ProofInvalid);
     let command = stage.typed(1, 5, &stage.code(), false).envelope.command;
@@ -190,9 +190,9 @@ fn a_code_counts_whatever_key_signs_since_and_goes_with_its_own() {
     let envelope = under(&turned, &stage).unwrap();
     assert_eq!(stage.shard.run(envelope), Err(Rejection::CodeMismatch { left: 4 }));
     for keys in [&turned, &*TICKET_KEYS] {
-        assert_eq!(under(keys, &stage), Err(Err(Rejection::CodeMismatch { left: 4 })), "the same try, word for word");
+        assert_eq!(under(keys, &stage), Err(Err(Rejection::CodeMismatch { left: 4 })), "an identical retry gets the stored reply");
     }
-    // Nobody can tell any more what was typed; so it is not said to be another code.
+    // Without the key the attempt cannot be compared, so it must not be reported as a reused request id.
     assert_eq!(under(&TicketKeys::new(Some(next.id()), [next]), &stage), Err(Err(Rejection::TicketNotFound)));
 }
 

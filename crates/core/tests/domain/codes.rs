@@ -1,5 +1,5 @@
-//! Typed codes: tries are counted once and never given back, a locked ticket never links, an account has one code at a
-//! time, and an approval carries the number that both screens show.
+//! Typed codes: each failed attempt counts once, a locked ticket never links, an account has one code at a time, and an
+//! approval needs the match number.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ impl Pairing {
 
     fn typed(&self, account: &AccountId, session: &Session, word: u8) -> (Proven, Command) {
         let account = self.shard.account(account);
-        // Word 0 stands for the right code.
+        // Guess 0 is the correct code.
         let command = Command::ScanCode {
             ticket: self.ticket,
             scan: scan(&account, session),
@@ -76,7 +76,7 @@ impl Pairing {
     fn wrong_tries(&self) -> u8 {
         match self.shard.ticket(&self.ticket).method {
             Method::Code { wrong_tries, .. } => wrong_tries,
-            Method::Qr => panic!("a QR ticket"),
+            Method::Qr => panic!("expected a CODE ticket"),
         }
     }
 
@@ -84,7 +84,7 @@ impl Pairing {
         crate::support::state_name(&self.shard.ticket(&self.ticket).state)
     }
 
-    /// Performs what the outbox has for the account's home.
+    /// Delivers the outbox's code notifications to the account.
     fn told_home(&mut self) {
         for item in self.shard.memory.outbox(0, 100).unwrap() {
             let command = match item.effect {
@@ -106,7 +106,7 @@ impl Pairing {
         }
     }
 
-    /// A newer ticket opens for ann, and home hears of it.
+    /// Opens a newer ticket for ann and delivers its notification.
     fn opens_another(&mut self, n: u8) -> TicketId {
         self.shard.run(open(n, 900, &self.ann.0.clone())).unwrap();
         self.told_home();
@@ -126,7 +126,7 @@ fn five_wrong_codes_lock_the_ticket_and_the_right_one_comes_too_late() {
     assert_eq!(pairing.tries(9), Err(Rejection::TicketLocked));
     assert_eq!(pairing.approves(pairing.number()), Err(Rejection::TicketLocked));
     pairing.told_home();
-    assert_eq!(pairing.attached(), None, "nobody can type it any more");
+    assert_eq!(pairing.attached(), None, "the code is detached");
 }
 
 #[test]
@@ -170,15 +170,15 @@ fn a_code_ticket_is_found_by_its_account_alone() {
     let bob = pairing.shard.registered(2);
     let (by_bob, typed_by_bob) = pairing.typed(&bob.0, &bob.1, 0);
     assert_eq!(pairing.shard.ask(by_bob, typed_by_bob), Err(Rejection::TicketNotFound));
-    // Its ref, which nobody has seen, is none.
+    // A CODE ticket cannot be scanned by ref.
     let ann = pairing.shard.account(&pairing.ann.0);
     let by_ref = Command::Scan { ticket: pairing.ticket, scan: scan(&ann, &pairing.ann.1) };
     assert_eq!(pairing.shard.ask(proven(&ann, &pairing.ann.1), by_ref), Err(Rejection::TicketNotFound));
-    // And a QR ticket has no code.
+    // A QR ticket cannot be scanned by code.
     pairing.shard.run(crate::support::open(NEW, 78)).unwrap();
     pairing.ticket = ticket_id(NEW, 78);
     assert_eq!(pairing.tries(0), Err(Rejection::TicketNotFound));
-    // A try without proof of the session that it names is none.
+    // An attempt without a proof by the named session is not counted.
     pairing.ticket = ticket_id(NEW, 77);
     let (_, typed) = pairing.typed(&pairing.ann.0, &pairing.ann.1, 1);
     assert_eq!(pairing.shard.ask(Proven::Key(key(1)), typed), Err(Rejection::ProofInvalid));
@@ -193,7 +193,7 @@ fn a_code_lives_for_three_minutes() {
     assert_eq!(pairing.attached(), Some(pairing.ticket));
     pairing.shard.sleep(1);
     assert_eq!(pairing.tries(0), Err(Rejection::TicketExpired));
-    assert_eq!(pairing.wrong_tries(), 1, "what comes too late is no try");
+    assert_eq!(pairing.wrong_tries(), 1, "an attempt after expiry is not counted");
     assert_eq!(pairing.attached(), None);
     pairing.shard.by_cluster(Command::Expire { tickets: vec![pairing.ticket] }).unwrap();
     assert_eq!(pairing.state(), "expired");
@@ -205,18 +205,18 @@ fn a_newer_code_replaces_an_older_one_that_nobody_typed_and_waits_for_one_that_s
     assert_eq!(pairing.attached(), Some(pairing.ticket));
     let second = pairing.opens_another(101);
     assert_eq!(pairing.attached(), Some(second));
-    // The older one is not told: the companion of an account that nobody has is not told anything, either.
+    // The older ticket stays open, so that it cannot be told apart from a ticket for a nonexistent account.
     assert_eq!(pairing.state(), "open");
 
     pairing.ticket = second;
     pairing.tries(0).unwrap();
     pairing.told_home();
     pairing.opens_another(102);
-    assert_eq!(pairing.attached(), Some(second), "it is held while somebody decides");
+    assert_eq!(pairing.attached(), Some(second), "a typed code is not replaced");
     let ann = pairing.shard.account(&pairing.ann.0);
     pairing.shard.ask(proven(&ann, &pairing.ann.1), Command::Deny { ticket: second }).unwrap();
     pairing.told_home();
-    assert_eq!(pairing.attached(), None, "the one that came meanwhile is not brought back");
+    assert_eq!(pairing.attached(), None, "the code opened in the meantime is not attached later");
     let fourth = pairing.opens_another(103);
     assert_eq!(pairing.attached(), Some(fourth));
 }
@@ -235,7 +235,7 @@ fn what_home_is_told_late_or_twice_brings_no_code_back() {
     pairing.shard.by_cluster(Command::DetachCode { account: crate::support::account(1), ticket: third }).unwrap();
     pairing.shard.by_cluster(attach(third)).unwrap();
     assert_eq!(pairing.attached(), Some(second));
-    // However many come, what is remembered is bounded, and in the end it goes.
+    // The list of closed tickets is bounded, and the record eventually expires.
     for n in 0..200 {
         pairing.shard.by_cluster(attach(ticket_id(103, n))).unwrap();
     }
@@ -289,7 +289,7 @@ fn a_second_account_at_one_qr_code_is_refused_once_and_the_companion_hears_of_it
         assert_eq!(scans(&mut shard, &bob), Err(Rejection::TicketAlreadyUsed));
         let now = shard.ticket(&ticket);
         assert!(now.contested && matches!(&now.state, TicketState::Scanned(scan) if scan.account == ann.0));
-        assert_eq!(now.version, version + 1, "told once");
+        assert_eq!(now.version, version + 1, "the ticket is marked contested only once");
     }
     scans(&mut shard, &ann).unwrap();
     assert!(shard.ticket(&ticket).contested);
@@ -322,9 +322,8 @@ fn act() -> impl Strategy<Value = Act> {
     ]
 }
 
-/// Whatever happens in whatever order: as many tries are counted as request ids had a wrong code while it counted, never
-/// more than five; LOCKED is the end; nothing is approved without its number; at most one code is attached, and never one
-/// that is over.
+/// In any order of events: each request id with a wrong code counts once, up to five; LOCKED is terminal; approval
+/// needs the match number; and the attached code is never on the closed list.
 fn holds(acts: &[Act]) -> Result<(), TestCaseError> {
     let mut pairing = Pairing::opened();
     let (first, mut counted) = (pairing.ticket, BTreeSet::new());
@@ -368,7 +367,7 @@ fn holds(acts: &[Act]) -> Result<(), TestCaseError> {
         prop_assert_eq!(usize::from(pairing.wrong_tries()), counted.len());
         prop_assert!(pairing.wrong_tries() <= CODE_TRIES_MAX);
         prop_assert_eq!(locked(&now.state), pairing.wrong_tries() == CODE_TRIES_MAX);
-        prop_assert!(!locked(&before.state) || before == now, "LOCKED is the end");
+        prop_assert!(!locked(&before.state) || before == now, "LOCKED is terminal");
         let kept = pairing.shard.memory.get(&Key::Codes(pairing.ann.0.clone())).unwrap();
         if let Some(Record::Codes(codes)) = kept {
             prop_assert!(codes.over.len() <= CODES_OVER_MAX);

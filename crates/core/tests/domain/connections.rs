@@ -1,4 +1,4 @@
-//! The way to a device: one gateway has it at a time, and whoever loses it loses nothing else.
+//! Gateway connections: a session has one at a time, and replacing it ends no session (I21).
 
 use crate::support::*;
 use kindred_core::command::{Command, Outcome, Proven, Reply};
@@ -27,7 +27,7 @@ impl Home {
         self.shard.ask(proven, Command::Connect { account, session, gateway: gateway.into(), continues })
     }
 
-    /// Number and gateway of the laptop's connection, or why it got none.
+    /// Connects the laptop and returns the connection's number and gateway.
     fn connect(&mut self, gateway: &str, continues: u64) -> Result<(u64, String), Rejection> {
         match self.by(Proven::Token(self.laptop.id), gateway, continues)? {
             Outcome::Session(session) => {
@@ -45,7 +45,7 @@ fn whoever_asks_for_a_connection_takes_it_over_and_nobody_is_ended() {
     let before = home.shard.account(&home.id);
     assert_eq!(home.connect("east", 0), Ok((1, "east".into())));
     assert_eq!(home.connect("west", 0), Ok((2, "west".into())));
-    assert_eq!(home.connect("west", 0), Ok((3, "west".into())), "a second window at the same gateway is another one");
+    assert_eq!(home.connect("west", 0), Ok((3, "west".into())), "a second connection at the same gateway gets a new number");
     let after = home.shard.account(&home.id);
     assert_eq!((after.set_version, after.set_digest), (before.set_version, before.set_digest));
     assert_eq!(after.sessions[0], home.phone, "a sibling is untouched");
@@ -56,14 +56,14 @@ fn whoever_asks_for_a_connection_takes_it_over_and_nobody_is_ended() {
 fn whoever_comes_back_by_itself_goes_on_wherever_it_is_also_if_an_answer_was_lost() {
     let mut home = Home::new();
     assert_eq!(home.connect("east", 0), Ok((1, "east".into())));
-    assert_eq!(home.connect("east", 1), Ok((2, "east".into())), "the line broke");
-    assert_eq!(home.connect("west", 2), Ok((3, "west".into())), "it came back elsewhere");
-    // Nobody has told it of the third one: west died, or gave up waiting. It goes from one gateway to the next with what it knows.
+    assert_eq!(home.connect("east", 1), Ok((2, "east".into())), "reconnects to the same gateway");
+    assert_eq!(home.connect("west", 2), Ok((3, "west".into())), "reconnects to another gateway");
+    // The reply with number 3 was lost, so the device keeps resuming number 2 at different gateways.
     for (number, gateway) in [(4, "south"), (5, "south"), (6, "north")] {
         assert_eq!(home.connect(gateway, 2), Ok((number, gateway.into())));
     }
     assert_eq!(home.connect("north", 6), Ok((7, "north".into())));
-    let Err(Rejection::ConnectionReplaced(by)) = home.connect("south", 2) else { panic!("somebody has it since") };
+    let Err(Rejection::ConnectionReplaced(by)) = home.connect("south", 2) else { panic!("expected ConnectionReplaced") };
     assert_eq!((by.number, by.gateway.as_str()), (7, "north"));
 }
 
@@ -71,17 +71,17 @@ fn whoever_comes_back_by_itself_goes_on_wherever_it_is_also_if_an_answer_was_los
 fn two_copies_of_a_device_do_not_take_turns_not_even_at_one_gateway() {
     for (one, other) in [("east", "east"), ("east", "west")] {
         let mut home = Home::new();
-        // The credentials are copied together with the number 1, and each copy comes back whenever it is thrown out.
+        // Both copies start with connection 1, and each reconnects whenever it is displaced.
         home.connect(one, 0).unwrap();
         let mut known = [1, 1];
         let mut turns = 0;
         while let Ok((number, _)) = home.connect([one, other][turns % 2], known[turns % 2]) {
             known[turns % 2] = number;
             turns += 1;
-            assert!(turns < 10, "for ever");
+            assert!(turns < 10, "the copies keep displacing each other");
         }
         assert_eq!(turns, 2, "{one} and {other}");
-        assert_eq!(home.connect(one, 0), Ok((4, one.into())), "somebody asked for it");
+        assert_eq!(home.connect(one, 0), Ok((4, one.into())), "a new connection always takes over");
     }
 }
 
@@ -108,7 +108,7 @@ fn a_locked_account_connects_nobody_and_a_session_that_has_ended_is_told_why() {
     home.connect("east", 0).unwrap();
     home.shard.ask(ops(), Command::Unlink { account: home.id.clone(), session: home.laptop.id }).unwrap();
     let Ok(Outcome::Ended(tombstone)) = home.by(Proven::Token(home.laptop.id), "east", 1) else {
-        panic!("it has ended")
+        panic!("expected the tombstone")
     };
     assert_eq!((tombstone.reason, tombstone.session.connection_number()), (EndReason::AdminRevoked, 1));
 }
@@ -122,15 +122,15 @@ fn every_session_of_a_shard_has_a_place_of_its_own_in_the_status_lists() {
     assert_eq!(places, [1, 2, 3, 4]);
     let unlink = Command::Unlink { account: home.id.clone(), session: tablet.id };
     home.shard.ask(Proven::Operator("ops".into()), unlink).unwrap();
-    assert_eq!(home.shard.linked(&home.id.clone(), &home.phone.clone(), 3).status_index, 5, "never used again");
+    assert_eq!(home.shard.linked(&home.id.clone(), &home.phone.clone(), 3).status_index, 5, "indexes are never reused");
 }
 
 #[test]
 fn a_connection_that_a_recovery_has_lost_goes_on_and_one_that_was_replaced_before_does_not() {
     let (mut home, east) = (Home::new(), "e".repeat(LABEL_BYTES_MAX));
     (0..2).for_each(|_| _ = home.connect("west", 0).unwrap());
-    assert!(home.connect(&east, 5).is_err(), "nothing was lost");
+    assert!(home.connect(&east, 5).is_err(), "unknown connection without a recovery");
     home.shard.index = place(home.shard.index, 1);
-    assert!(home.connect(&east, 1).is_err(), "it was replaced");
+    assert!(home.connect(&east, 1).is_err(), "replaced before the recovery");
     assert_eq!(home.connect(&east, 5), Ok((place(1, 1), east)));
 }

@@ -1,4 +1,4 @@
-//! The checks that stand before every write, shown what `apply` never does.
+//! The invariant checks reject states that `apply` never produces.
 
 use kindred_core::invariants::{check_account, check_change, check_records, check_step, check_ticket};
 use kindred_core::limits::CODE_TRIES_MAX;
@@ -30,9 +30,9 @@ fn only_the_session_that_is_named_changes_and_only_in_what_may() {
         change(&mut after);
         check_records(&before, &after, Some(&before.sessions[named].id)).is_ok()
     };
-    assert!(passes(1, |after| after.sessions[1].status_index = 7), "it had no place");
-    assert!(!passes(0, |after| after.sessions[0].status_index = 7), "it had one");
-    assert!(!passes(0, |after| after.sessions[1].record_version += 1), "a sibling");
+    assert!(passes(1, |after| after.sessions[1].status_index = 7), "a first status index may be assigned");
+    assert!(!passes(0, |after| after.sessions[0].status_index = 7), "a status index may not change");
+    assert!(!passes(0, |after| after.sessions[1].record_version += 1), "a sibling may not change");
     assert!(!passes(0, |after| after.set_version += 1));
     assert!(!passes(0, |after| after.auth_epoch -= 1));
 }

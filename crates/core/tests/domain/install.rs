@@ -1,5 +1,4 @@
-//! Accounts leave a shard as a whole and come into another one: nothing that was promised is lost on the way, and what is
-//! there is never touched.
+//! Export and import preserve an account's invariants and never overwrite an existing account.
 
 use crate::support::*;
 use kindred_core::bundle::Bundle;
@@ -23,7 +22,7 @@ fn exported(shard: &Shard) -> Vec<Bundle> {
     loop {
         let Answer::Export(page) = answer(&shard.memory, &TICKET_KEYS, shard.now(), &Query::Export(after)).unwrap()
         else {
-            panic!("another answer");
+            panic!("expected an export page");
         };
         assert!(page.too_large.is_empty() && page.bundles.len() <= limits::EXPORT_ACCOUNTS_MAX);
         if page.last.is_none() {
@@ -47,22 +46,22 @@ fn installed(shard: &mut Shard, bundle: &Bundle) -> Reply {
     shard.ask(operator(), install(bundle, 1))
 }
 
-/// Everything but the clock.
+/// All records except the shard record.
 fn records(memory: &Memory) -> Memory {
     let mut memory = memory.clone();
     memory.records.remove(&Key::Shard);
     memory
 }
 
-/// What must survive, with times as they look from the moment of the export.
+/// The parts of a bundle that an import must preserve, with times relative to the export.
 fn essence(bundle: &Bundle) -> Bundle {
     let mut bundle = bundle.clone();
     let now_ms = bundle.time_ms;
     let session = |s: &mut Session| {
         s.linked_at_ms = now_ms - s.linked_at_ms;
-        // Who comes from elsewhere counts as seen.
+        // An import resets these.
         (s.presence, s.status_index, s.connection) = Default::default();
-        // What is left of a quarantine, or how long ago it ended; never either as the other.
+        // The offset keeps remaining time distinct from time since expiry.
         s.quarantine_until_ms = match s.quarantine_until_ms {
             0 => 0,
             until_ms => (1 << 50) + until_ms - now_ms,
@@ -79,7 +78,7 @@ fn essence(bundle: &Bundle) -> Bundle {
     bundle
 }
 
-/// A primary, a companion past its quarantine, a young one, and three that have ended.
+/// A primary, one companion past its quarantine, one within it, and three ended sessions.
 fn family(shard: &mut Shard, n: u8) -> (AccountId, Session) {
     let (id, primary) = shard.registered(n);
     let old = shard.linked(&id, &primary, n + 1);
@@ -97,7 +96,7 @@ fn family(shard: &mut Shard, n: u8) -> (AccountId, Session) {
     (id, primary)
 }
 
-/// A shard whose clock shows something else.
+/// An empty shard whose clock is at `hours`.
 fn elsewhere(hours: u64) -> Shard {
     let mut shard = Shard::default();
     shard.sleep(hours * HOUR_MS);
@@ -150,14 +149,14 @@ fn what_is_there_is_not_touched_whatever_comes_and_a_repeat_is_told_so() {
     installed(&mut target, &early).unwrap();
     target.linked(&id, &primary, 40);
     let before = records(&target.memory);
-    // The same again, whatever happened since.
+    // A retry succeeds even after later changes.
     let set_version = target.account(&id).set_version;
     let again = Ok(Outcome::Installed { set_version, auth_epoch: early.account.auth_epoch + 1, again: true });
     assert_eq!(installed(&mut target, &early), again);
-    assert_eq!(installed(&mut target, &late), Err(Rejection::AccountExists), "the same request, another account");
-    assert_eq!(target.ask(operator(), install(&early, 2)), Err(Rejection::AccountExists), "another request");
+    assert_eq!(installed(&mut target, &late), Err(Rejection::AccountExists), "same request id, different bundle");
+    assert_eq!(target.ask(operator(), install(&early, 2)), Err(Rejection::AccountExists), "different request id");
     assert_eq!(records(&target.memory), before);
-    // One that was registered is as little overwritten, and is no import's to answer for.
+    // A registered account is not overwritten either, nor reported as imported.
     let mut registered = Shard::default();
     registered.ask(Proven::Key(key(10)), register(&id, key(10))).unwrap();
     let before = records(&registered.memory).records.remove(&Key::Account(id.clone()));
@@ -224,7 +223,7 @@ fn a_bundle_that_breaks_a_law_is_refused_by_the_name_of_what_is_wrong() {
     for (at, (what, spoil)) in spoils.into_iter().enumerate() {
         let (mut target, mut bad) = (Shard::default(), good.clone());
         spoil(&mut bad);
-        assert_eq!(installed(&mut target, &bad), Err(Rejection::InvalidRequest(what)), "spoil {at}");
+        assert_eq!(installed(&mut target, &bad), Err(Rejection::InvalidRequest(what)), "corruption {at}");
         assert_eq!(records(&target.memory), Memory::default());
     }
     assert_eq!(good.check(), Ok(()));
@@ -334,7 +333,7 @@ fn an_account_with_too_much_history_is_named_and_does_not_stop_the_others() {
     assert_eq!((ids, page.too_large, page.last), (vec![first, last.clone()], vec![big], Some(last)));
 }
 
-/// What happens to an account; whom it is about is looked up when its turn comes.
+/// A random operation. Its targets are resolved when it runs.
 #[derive(Clone, Debug)]
 enum Deed {
     Link { a: u8, approver: u8, replacing: Option<u8> },
@@ -355,7 +354,7 @@ fn deed() -> impl Strategy<Value = Deed> {
     ]
 }
 
-/// Does it; refusals are part of life. The laws look at every step (support/laws.rs).
+/// Runs the operation, ignoring rejections. The test shard checks the invariants at every step.
 fn act(shard: &mut Shard, deed: &Deed, n: u8) {
     let (a, deed) = match deed {
         Deed::Sleep { ms } => return shard.sleep(*ms),
@@ -408,7 +407,7 @@ proptest! {
         let bundles = exported(&source);
         prop_assert_eq!(bundles.len(), 3);
         let mut target = Shard::default();
-        // Behind the source's clock, or before it: ages that fit below the target's clock stay exact.
+        // The target's clock is not behind the source's, so ages are preserved exactly.
         target.sleep(source.now() + hours * HOUR_MS);
         for bundle in &bundles {
             prop_assert_eq!(bundle.check(), Ok(()));
@@ -424,7 +423,7 @@ proptest! {
         for (n, deed) in (150..).zip(&after) {
             act(&mut target, deed, n);
         }
-        // And it moves again.
+        // The imported accounts can be exported and imported again.
         let mut third = Shard::default();
         for bundle in exported(&target) {
             prop_assert!(installed(&mut third, &bundle).is_ok());
@@ -452,7 +451,7 @@ fn a_session_that_ended_long_ago_is_still_known_to_have_ended_where_the_account_
     let mut source = Shard::default();
     let (id, _) = family(&mut source, 10);
     source.sleep(limits::TOMBSTONE_TTL_MS);
-    // The first look takes the answers and the outcomes, the next ones what is left.
+    // One Tick is not enough: the first removes stored replies and outcomes.
     for _ in 0..4 {
         source.by_cluster(Command::Tick).unwrap();
     }
@@ -460,7 +459,7 @@ fn a_session_that_ended_long_ago_is_still_known_to_have_ended_where_the_account_
     assert_eq!((bundle.tombstones.len(), bundle.stubs.len(), bundle.check()), (0, 3, Ok(())));
     let mut target = elsewhere(50);
     installed(&mut target, &bundle).unwrap();
-    // By their device keys too, of which nobody has more than the marks.
+    // Lookup by device key works too, although only key hashes remain.
     assert_eq!(bundle.key_marks.len(), 3);
     for n in [12, 13, 14] {
         let by_key = Query::SessionByKey(id.clone(), key(n));
@@ -470,18 +469,18 @@ fn a_session_that_ended_long_ago_is_still_known_to_have_ended_where_the_account_
         };
         assert_eq!(status(&target), status(&source));
     }
-    // Who comes again with such a key and goes is found as the one that went last.
+    // If such a key links and ends again, the lookup finds the newer session.
     let phone = target.account(&id).sessions[0].clone();
     let again = target.linked(&id, &phone, 12);
     target.ask(operator(), Command::Unlink { account: id.clone(), session: again.id }).unwrap();
     assert_eq!(target.memory.ended_by_key(&id, &key(12)).unwrap(), Some(again.id));
     let mut target = elsewhere(50);
     installed(&mut target, &bundle).unwrap();
-    // Places in the status lists are those of another shard.
+    // Status-list indexes belong to the source shard and are reset.
     assert_eq!(export(&target, &id).stubs, essence(&bundle).stubs);
     let nobody = Bundle { key_marks: vec![(Digest([1; 32]), SessionId([1; 16]))], ..bundle.clone() };
     assert_eq!(nobody.check(), Err("key_marks"));
-    // One of them is missing: a number that was given out to nobody.
+    // A missing stub leaves an issued seq unaccounted for.
     let lacking = Bundle { stubs: bundle.stubs[1..].to_vec(), ..bundle.clone() };
     assert_eq!(lacking.check(), Err("next_session_seq"));
 }

@@ -1,4 +1,4 @@
-//! The life of an account beside its links, as stories: lock, pin, another key, another phone, the end, and what is left.
+//! Account management: lock, pin, key rotation, primary replacement and deletion.
 
 use crate::support::*;
 use kindred_core::command::{Answer, Command, Effect, Outcome, Proven, Query, Reply, SessionStatus};
@@ -88,7 +88,7 @@ fn a_lock_ends_nobody_says_suspended_and_voids_what_was_approved() {
     assert_eq!(
         family.lock(true),
         Ok(Outcome::Locked { locked: true, auth_epoch: 2, set_version: before.set_version }),
-        "once more changes nothing"
+        "a second lock changes nothing"
     );
 
     let locked = family.shard.account(&family.id);
@@ -97,7 +97,7 @@ fn a_lock_ends_nobody_says_suspended_and_voids_what_was_approved() {
     let session = Box::new(family.laptop.clone());
     assert_eq!(family.status(&family.laptop.id), SessionStatus::Suspended { session, since_ms });
 
-    // Approved before: void. Approved since, under the present epoch: refused as well.
+    // An approval from before the lock is void, and one under the new epoch is refused too.
     assert_eq!(family.shard.by_cluster(approved), refused(Rejection::EpochChanged { auth_epoch: 2 }));
     let (id, primary) = (family.id.clone(), family.primary.clone());
     let reply = family.shard.link(&id, &primary, 51, kindred_core::model::ApprovalKind::Link);
@@ -106,7 +106,7 @@ fn a_lock_ends_nobody_says_suspended_and_voids_what_was_approved() {
     let session = family.laptop.id;
     let unlink = Command::Unlink { account: family.id.clone(), session };
     assert_eq!(family.shard.ask(by, unlink.clone()), Err(Rejection::AccountLocked));
-    // A session may always go by itself, and an operator may always act.
+    // A session may still end itself, and an operator may still act.
     let by = family.by(&family.laptop.clone());
     assert_eq!(reason(&family.shard.ask(by, unlink)), EndReason::SelfLogout);
     let revoke = Command::Revoke { account: family.id.clone(), session: family.tablet.id };
@@ -141,7 +141,7 @@ fn a_pinned_companion_outlives_its_siblings_wishes_and_not_its_owners() {
     let (by, keep) = (family.by(&family.tablet.clone()), family.tablet.id);
     let others = Command::UnlinkOthers { account: family.id.clone(), keep, set_version: account.set_version };
     let Ok(Outcome::EndedOthers { tombstones, .. }) = family.shard.ask(by, others) else { panic!("refused") };
-    assert!(tombstones.is_empty(), "the primary and the pinned one are all the others there are");
+    assert!(tombstones.is_empty(), "the primary and the pinned session are skipped");
     let by = family.by(&family.primary.clone());
     assert!(
         matches!(family.shard.ask(by, pin(&family, true)), Ok(Outcome::Changed { session, .. }) if session.record_version == 2)
@@ -160,7 +160,7 @@ fn after_a_rotation_the_old_key_proves_nothing_and_nothing_else_has_changed() {
     let before = family.shard.account(&family.id);
     let old = family.by(&family.laptop.clone());
     let (session, ticket) = (family.laptop.clone(), ticket_id(50, 1));
-    // What the old key has approved, on its way while the key changes.
+    // An approval by the old key is in flight during the rotation.
     let approved = approval(&before, &session, &ticket, 50);
     let approver_key = Some(session.device_key);
     let on_its_way =
@@ -183,7 +183,7 @@ fn after_a_rotation_the_old_key_proves_nothing_and_nothing_else_has_changed() {
 
     assert_eq!(family.rotate(old, &session, key(71)), Err(Rejection::ProofInvalid));
     assert_eq!(family.shard.by_cluster(on_its_way), refused(Rejection::ApprovalInvalid));
-    // The new key speaks for the same session.
+    // The new key authenticates the same session.
     let by = family.by(&session);
     let gone = family.shard.ask(by, Command::Unlink { account: family.id.clone(), session: session.id });
     assert_eq!((reason(&gone), ended(&gone).session.device_key), (EndReason::SelfLogout, key(70)));
@@ -203,7 +203,7 @@ fn a_ticket_approved_with_the_old_key_links_nobody_through_any_path() {
     family.rotate(by.clone(), &family.laptop.clone(), key(70)).unwrap();
     family.shard.ask(by, approve(ticket, approval)).unwrap();
     let found = family.shard.ticket(&ticket);
-    assert!(matches!(found.state, TicketState::Approved { .. }), "the ticket's shard knows of no rotation");
+    assert!(matches!(found.state, TicketState::Approved { .. }), "the ticket's shard does not know of the rotation");
     let link = kindred_core::apply::link_of(&found).unwrap();
     assert_eq!(family.shard.run(link), refused(Rejection::ApprovalInvalid));
 }
@@ -224,7 +224,7 @@ fn another_phone_keeps_every_companion_if_the_owner_says_so() {
     assert_eq!(after.sessions[..2], [family.laptop.clone(), family.tablet.clone()], "unchanged, byte for byte");
     let new = &after.sessions[2];
     assert_eq!((new.id, new.role, new.device_key, new.quarantine_until_ms), (session, Role::Primary, key(80), 0));
-    // The old phone is told so, by name, and can do nothing more.
+    // The old primary is rejected with its tombstone.
     assert!(
         matches!(family.replace(by, 81, true), Err(Rejection::SessionEnded(t)) if t.reason == EndReason::PrimaryReplaced)
     );
@@ -276,7 +276,7 @@ fn a_replacement_names_what_it_ends_or_ends_nothing() {
     let reply = family.shard.ask(ops(), command(true, &[primary], 10));
     assert_eq!(reply, Err(Rejection::DeviceKeyAlreadyLinked { session: laptop }));
     assert_eq!(family.shard.account(&family.id), before);
-    // The primary is gone already: there is nobody to replace, and a new one comes all the same.
+    // A new primary can be added even if the old one has already ended.
     family.shard.ask(ops(), Command::Unlink { account: family.id.clone(), session: primary }).unwrap();
     assert!(family.shard.ask(ops(), command(true, &[], 80)).is_ok());
 }
@@ -294,7 +294,7 @@ fn a_deleted_account_leaves_stubs_and_its_id_and_nothing_of_anybody() {
     let expected = live.map(|s| (s.id, s.seq, EndReason::AccountDeleted));
     assert_eq!(stubs.iter().map(|s| (s.session, s.seq, s.reason)).collect::<Vec<_>>(), expected);
 
-    // At once: nobody is unknown, nobody is live.
+    // Immediately after deletion, every session reads as ended.
     for stub in &stubs {
         assert_eq!(family.status(&stub.session), SessionStatus::Stub(*stub));
     }
@@ -305,7 +305,7 @@ fn a_deleted_account_leaves_stubs_and_its_id_and_nothing_of_anybody() {
     assert!(matches!(family.read(&Query::Account(id.clone())), Answer::Deleted(d) if d.set_version == set_version));
     assert!(matches!(family.read(&Query::Changes(id.clone(), 1)), Answer::Deleted(_)));
 
-    // Soon: no key, no name. Whoever has a key still learns what became of its session.
+    // After erasure no key or name remains, but a key's holder can still look up its session.
     family.tick_until_still();
     assert!(
         matches!(family.status(&family.tablet.id), SessionStatus::Stub(s) if s.reason == EndReason::UserUnlinkedFromPrimary)
@@ -314,13 +314,13 @@ fn a_deleted_account_leaves_stubs_and_its_id_and_nothing_of_anybody() {
         let Answer::Session { status, .. } = family.read(&Query::SessionByKey(id.clone(), session.device_key)) else {
             panic!("no answer")
         };
-        assert_eq!(status, family.status(&session.id), "by its key as by its id");
+        assert_eq!(status, family.status(&session.id), "lookups by key and by id agree");
     }
     let stranger = family.read(&Query::SessionByKey(id.clone(), key(99)));
     assert!(matches!(stranger, Answer::Session { status: SessionStatus::Unknown, set_version: Some(_) }));
     let left = family.shard.count(|key| matches!(key, Key::Account(_) | Key::Tombstone(..) | Key::Change(..)));
     assert_eq!(left, 0);
-    // The answers to what was asked name sessions whole, and are kept for a day only.
+    // Stored replies contain full session records, but expire after a day.
     family.shard.sleep(25 * HOUR_MS);
     family.tick_until_still();
     for (key, record) in &family.shard.memory.records {
@@ -349,10 +349,10 @@ fn a_deleted_id_is_never_registered_again() {
     for _ in 0..2 {
         assert_eq!(family.shard.by_cluster(mark.clone()), Ok(Outcome::Done));
     }
-    // A confirmation that comes late brings nothing back.
+    // A late ConfirmClaim does not revive the entry.
     family.shard.by_cluster(Command::ConfirmClaim { account: id.clone(), claim: claim_of, home_epoch: 1 }).unwrap();
     let Some(Record::Directory(entry)) = family.shard.memory.get(&Key::Directory(id.clone())).unwrap() else {
-        panic!("the id is free")
+        panic!("the directory entry is missing")
     };
     assert_eq!((entry.state, entry.home), (DirectoryState::Deleted, REGION));
     for n in [1, 2] {
@@ -377,7 +377,7 @@ fn an_account_with_a_long_past_is_erased_step_by_step() {
     let tombstones = |family: &Family| family.shard.count(|key| matches!(key, Key::Tombstone(..)));
     let stubs = |family: &Family| family.shard.count(|key| matches!(key, Key::Stub(..)));
     assert_eq!((tombstones(&family), stubs(&family)), (many, 3));
-    // Two in one entry do what one does: both see the same.
+    // Two Ticks in one entry read the same view, so they erase only one batch.
     family.shard.entry(
         0,
         vec![
@@ -404,7 +404,7 @@ fn a_tombstone_is_whole_for_ninety_days_and_then_a_stub_that_still_says_signed_o
     family.tick_until_still();
     let stub = Stub::from(&tombstone);
     assert_eq!(family.status(&session), SessionStatus::Stub(stub));
-    // By its key as well, and to whoever asks for its end once more.
+    // Lookup by key and a repeated Unlink also return the stub.
     let by_key = Query::SessionByKey(family.id.clone(), family.laptop.device_key);
     assert!(matches!(family.read(&by_key), Answer::Session { status: SessionStatus::Stub(s), .. } if s == stub));
     assert_eq!(family.shard.ask(by, unlink), Ok(Outcome::EndedBefore(stub)));

@@ -1,4 +1,4 @@
-//! The rules of the domain. One program, so that what the tests share is compiled once.
+//! Tests of the state machine. They form one binary, so that `support` is compiled once.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::result_large_err)]
 
 mod admission;

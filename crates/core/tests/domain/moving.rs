@@ -1,4 +1,4 @@
-//! Accounts that go to live in another region: every step may come late, twice or not at all, and there is one account all the same.
+//! Account migration: at most one region serves the account, even if steps are delayed, repeated or lost.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ use kindred_core::state::{Key, Record, View as _};
 use kindred_core::suspension::SignedUnlink;
 use proptest::prelude::*;
 
-/// Three regions with a shard each, and behind them the directory.
+/// Shards 0 to 2 are the regions; this one is the directory shard.
 const DIRECTORY: usize = 3;
 const OLD: usize = 0;
 const NEW: usize = 1;
@@ -30,14 +30,14 @@ const MOVING: Rejection = Rejection::AccountElsewhere(Whereabouts::Moving);
 
 struct World {
     shards: [(Memory, u64); 4],
-    /// Steps that were sent, and to whom; any of them may arrive once more.
+    /// Every step sent, with its target shard, for redelivery.
     sent: Vec<(usize, MoveStep)>,
     fresh: u64,
     ann: AccountId,
 }
 
 impl World {
-    /// Ann lives in the first region, with a phone.
+    /// Registers ann in the first region.
     fn new() -> Self {
         let mut world = Self { shards: Default::default(), sent: Vec::new(), fresh: 1 << 40, ann: account(1) };
         let (ann, home) = (world.ann.clone(), RegionIndex(0));
@@ -66,7 +66,7 @@ impl World {
         self.entry(at, 1, envelope(request(self.fresh), by, command))
     }
 
-    /// What this shard says of ann.
+    /// This shard's answer to a query for ann.
     fn said(&self, at: usize) -> Answer {
         answer(&self.shards[at].0, &TICKET_KEYS, 0, &Query::Account(self.ann.clone())).unwrap()
     }
@@ -78,7 +78,7 @@ impl World {
         }
     }
 
-    /// Whatever it says or not.
+    /// The stored account, whether or not the shard serves it.
     fn stored(&self, at: usize) -> Option<Account> {
         match self.shards[at].0.get(&Key::Account(self.ann.clone())).unwrap() {
             Some(Record::Account(account)) => Some(account),
@@ -103,7 +103,7 @@ impl World {
         self.ask(to, Proven::Cluster, Command::Move(step))
     }
 
-    /// What the leader of this shard has to see to; it may break off after `most` steps.
+    /// Runs up to `most` pending steps, as this shard's leader would.
     fn drive(&mut self, at: usize, most: usize) {
         let region = RegionIndex(u16::try_from(at).unwrap());
         let Some(leaving) = self.stored(at).and_then(|account| account.moves.leaving) else { return };
@@ -124,7 +124,7 @@ impl World {
         }
     }
 
-    /// What the leader of a shard does with luggage for which nobody comes.
+    /// Resolves a staged payload from the directory entry, as the destination's leader would.
     fn take_over(&mut self, at: usize) {
         let luggage = match self.shards[at].0.get(&Key::Luggage(self.ann.clone())).unwrap() {
             Some(Record::Luggage(luggage)) => luggage,
@@ -136,7 +136,7 @@ impl World {
         }
     }
 
-    /// The whole way.
+    /// Runs a complete migration.
     fn moved(&mut self, from: usize, to: usize) {
         self.move_to(from, to).unwrap();
         self.drive(from, usize::MAX);
@@ -150,7 +150,7 @@ impl World {
         (account, phone)
     }
 
-    /// A Link for the device with `key(n)`, as the phone has approved it with what it knows.
+    /// A Link for the device with `key(n)`, approved by the primary against the state in shard `at`.
     fn approved(&mut self, at: usize, n: u8) -> Command {
         let (account, phone) = self.phone(at);
         self.fresh += 1;
@@ -185,10 +185,10 @@ fn all_that_a_shard_keeps_of_an_account_goes_along() {
     world.ask(OLD, Proven::Cluster, cancelled).unwrap();
     let code = Command::AttachCode { account: ann.clone(), ticket, requester: Default::default() };
     world.ask(OLD, Proven::Cluster, code).unwrap();
-    // What has happened to it beside links and sign-outs lies in its record.
+    // Add an audit event.
     world.ask(OLD, Proven::Operator("ops".into()), Command::SetLimit { account: ann.clone(), limit: 7 }).unwrap();
     assert_eq!(world.stored(OLD).unwrap().past.len(), 1);
-    // One that ended long ago, of which a stub and the mark of its key are left.
+    // Add a session of which only a stub and a key hash remain.
     let stub =
         Stub { session: SessionId([7; 16]), seq: 9, reason: EndReason::SelfLogout, log_index: 3, status_index: 0 };
     let old = [
@@ -202,7 +202,7 @@ fn all_that_a_shard_keeps_of_an_account_goes_along() {
         before.iter().map(|(key, _)| format!("{key:?}").split('(').next().unwrap().to_owned()).collect();
     let all = ["Account", "AccountReply", "Change", "Codes", "KeyIndex", "Outcome", "Stub", "Tombstone"];
     assert!(kinds.iter().eq(all), "{kinds:?}");
-    // The clocks stand alike, so that everything can be compared as it is.
+    // Align the clocks, so that the records can be compared directly.
     let clock = world.shards[OLD].0.records[&Key::Shard].clone();
     world.move_to(OLD, NEW).unwrap();
     world.shards[NEW].0.records.insert(Key::Shard, clock);
@@ -213,7 +213,7 @@ fn all_that_a_shard_keeps_of_an_account_goes_along() {
     let after = world.shards[NEW].0.belongings(&ann, usize::MAX).unwrap();
     let plain = |all: Vec<(Key, Record)>| -> Vec<(Key, Record)> {
         let is_kept = |(key, record): &(Key, Record)| {
-            // The answer to the request that has it move came since.
+            // Ignore the reply to MoveHome itself.
             !matches!((key, record), (Key::AccountReply(..), Record::Reply(KeptReply { reply: Ok(Outcome::Done), .. })))
         };
         let mut all: Vec<_> = all.into_iter().filter(is_kept).collect();
@@ -224,7 +224,7 @@ fn all_that_a_shard_keeps_of_an_account_goes_along() {
                     account.moves = Default::default();
                     account.sessions.iter_mut().for_each(|session| session.status_index = 0);
                 }
-                // Some milliseconds lie between what was written and what was copied.
+                // A few milliseconds pass between writing and copying.
                 Record::Codes(codes) => codes.until_ms = 0,
                 _ => {}
             }
@@ -240,7 +240,7 @@ fn all_that_a_shard_keeps_of_an_account_goes_along() {
     assert_eq!((came.from, came.by.as_str()), (RegionIndex(0), "ops"));
 }
 
-/// A record without digits, since the clocks went on a little.
+/// The record's `Debug` text without timestamps, which shift slightly.
 fn without_times(record: &Record) -> String {
     let text = format!("{record:?}");
     let words = text.split(' ').collect::<Vec<_>>();
@@ -261,13 +261,13 @@ fn reads_go_on_until_the_fence_and_then_at_the_new_home() {
         assert!(matches!(change, Err(Rejection::AccountElsewhere(_))), "{change:?}");
         told.push((world.seen(OLD).is_some(), world.seen(NEW).is_some()));
     }
-    // Leaving, brought, fenced, committed, entered, left.
+    // After MoveHome, Stage, Fence, Commit, Activate and Release.
     assert_eq!(told, [(true, false), (true, false), (false, false), (false, false), (false, true), (false, true)]);
     assert_eq!(world.said(OLD), Answer::Elsewhere(moved(NEW, 2)));
     assert_eq!(world.entry_of().state, DirectoryState::Home { home_epoch: 2 });
-    // The refused request was never kept: under the same id it is done where the account is.
+    // The redirect was not stored, so the request succeeds at the destination.
     let (proven, _) = world.unlink(NEW, companion);
-    assert_eq!(proven, by, "auth_epoch stays, so what was signed before the move is good");
+    assert_eq!(proven, by, "auth_epoch is unchanged, so earlier proofs stay valid");
     assert!(matches!(world.ask(NEW, by, unlink), Ok(Outcome::Ended(_))));
 }
 
@@ -307,7 +307,7 @@ fn a_request_that_the_old_home_has_answered_is_answered_alike_by_the_new_one() {
         other => panic!("{other:?}"),
     };
     assert_eq!((ids(&again), ids(&told)), (vec![first, second], vec![first, second]));
-    assert!(world.seen(NEW).unwrap().sessions.iter().any(|session| session.id == after), "it never ran again");
+    assert!(world.seen(NEW).unwrap().sessions.iter().any(|session| session.id == after), "the request must not run again");
 }
 
 #[test]
@@ -318,7 +318,7 @@ fn a_move_that_comes_to_nothing_leaves_no_trace_that_could_come_back() {
     let late = world.sent[0].clone();
     world.send(OLD, MoveStep::GiveUp { account: world.ann.clone(), home_epoch: 2 }).unwrap();
     let companion = world.linked(OLD, 2);
-    // The next attempt brings what is true by then, and the first one's luggage comes once more behind it.
+    // The second attempt stages newer state; then the first attempt's payload is redelivered.
     world.move_to(OLD, NEW).unwrap();
     world.drive(OLD, 2);
     world.ask(late.0, Proven::Cluster, Command::Move(late.1)).unwrap();
@@ -331,15 +331,15 @@ fn a_move_that_comes_to_nothing_leaves_no_trace_that_could_come_back() {
 fn an_operator_takes_a_move_back_before_the_fence_and_not_behind_it() {
     let mut world = World::new();
     world.move_to(OLD, NEW).unwrap();
-    assert_eq!(world.move_to(OLD, NEW), Ok(Outcome::Done), "the same again");
-    assert_eq!(world.move_to(OLD, 2), Err(MOVING), "one at a time");
+    assert_eq!(world.move_to(OLD, NEW), Ok(Outcome::Done), "a repeat succeeds");
+    assert_eq!(world.move_to(OLD, 2), Err(MOVING), "one migration at a time");
     world.move_to(OLD, OLD).unwrap();
     world.linked(OLD, 2);
     world.move_to(OLD, NEW).unwrap();
     world.drive(OLD, 2);
     assert_eq!(world.move_to(OLD, OLD), Err(MOVING));
     world.send(OLD, MoveStep::GiveUp { account: world.ann.clone(), home_epoch: 3 }).unwrap();
-    assert_eq!(world.seen(OLD), None, "behind the fence only the directory decides");
+    assert_eq!(world.seen(OLD), None, "Abort has no effect after Fence");
 }
 
 #[test]
@@ -348,9 +348,9 @@ fn a_new_home_goes_by_the_directory_when_the_old_one_is_lost() {
     world.move_to(OLD, NEW).unwrap();
     world.drive(OLD, 2);
     world.take_over(NEW);
-    assert_eq!(world.said(NEW), Answer::Elsewhere(Whereabouts::Moving), "nothing is decided yet");
+    assert_eq!(world.said(NEW), Answer::Elsewhere(Whereabouts::Moving), "the directory shard has not committed yet");
     world.drive(OLD, 1);
-    // From here on nothing is heard of the old home.
+    // The source is unreachable from here on.
     let due: Vec<_> =
         world.shards[NEW].0.outbox(0, 10).unwrap().into_iter().map(|item| (item.due_ms, item.effect)).collect();
     let reminder = Effect::MoveHome { account: world.ann.clone(), home_epoch: 2 };
@@ -364,13 +364,13 @@ fn luggage_is_kept_for_as_long_as_the_old_home_may_have_fenced_the_account() {
     let mut world = World::new();
     world.move_to(OLD, NEW).unwrap();
     world.drive(OLD, 1);
-    assert!(!is_given_up(&world.said(OLD), 2), "it is about to be fenced");
+    assert!(!is_given_up(&world.said(OLD), 2), "the source may still fence");
     world.move_to(OLD, OLD).unwrap();
     assert!(is_given_up(&world.said(OLD), 2));
     world.move_to(OLD, NEW).unwrap();
-    assert!(is_given_up(&world.said(OLD), 2) && !is_given_up(&world.said(OLD), 3), "each attempt by itself");
+    assert!(is_given_up(&world.said(OLD), 2) && !is_given_up(&world.said(OLD), 3), "attempts are independent");
     world.drive(OLD, 2);
-    assert!(!is_given_up(&world.said(OLD), 3), "behind the fence only the directory decides");
+    assert!(!is_given_up(&world.said(OLD), 3), "after Fence only the directory shard decides");
     assert_eq!(decided(&world.ann, 3, RegionIndex(1), &world.entry_of()), None);
 }
 
@@ -378,7 +378,7 @@ fn luggage_is_kept_for_as_long_as_the_old_home_may_have_fenced_the_account() {
 fn a_registration_that_is_repeated_behind_a_move_is_answered_alike() {
     let mut world = World::new();
     let (ann, device) = (world.ann.clone(), Device::default());
-    // The second thing that was ever asked, by its phone; the directory names the new home to whoever repeats it.
+    // Register was the second request. A retry carries the new home region, read from the directory shard.
     let (asked, home) = (request((1 << 40) + 2), RegionIndex(1));
     let register = Command::Register { account: ann, claim: claim(1), home, device_key: key(1), device };
     let phone = world.phone(OLD).1.id;
@@ -417,7 +417,7 @@ fn status_lists_of_the_old_home_hear_who_has_ended_at_the_new_one() {
     assert!(last.sessions.is_empty());
     assert_eq!(last.places, [place]);
 
-    // Once no token from there is good, nobody asks that list.
+    // Once the old region's tokens have expired, its status list is no longer updated.
     let mut account = world.stored(NEW).unwrap();
     account.moves.listed.iter_mut().for_each(|listed| listed.until_ms = 0);
     world.shards[NEW].0.absorb(&[(Key::Account(world.ann.clone()), Some(Record::Account(account)))]);
@@ -446,15 +446,15 @@ fn a_suspension_stays_where_it_is_held_whoever_comes_to_live_there_or_leaves() {
         }
     };
     let known = world.phone(OLD);
-    // The new home is asked to hold one while the luggage is there already.
+    // The destination stores a suspension while the payload is staged.
     world.move_to(OLD, NEW).unwrap();
     world.drive(OLD, 1);
     let suspended = hold(&mut world, NEW, known);
     assert!(matches!(suspended, Ok(Outcome::Suspended { .. })), "{suspended:?}");
     world.drive(OLD, usize::MAX);
     world.drive(OLD, usize::MAX);
-    assert_eq!((world.seen(NEW).unwrap().sessions.len(), held(&world, NEW)), (2, 1), "nobody has ended");
-    // The old home knows where the account went, and holds what that does not take.
+    assert_eq!((world.seen(NEW).unwrap().sessions.len(), held(&world, NEW)), (2, 1), "no session has ended");
+    // The former home region can store a suspension; the current one cannot.
     let known = world.phone(NEW);
     let suspended = hold(&mut world, OLD, known.clone());
     assert!(matches!(suspended, Ok(Outcome::Suspended { .. })), "{suspended:?}");
@@ -474,11 +474,11 @@ fn what_was_young_or_idle_there_is_so_here() {
     sleep(&mut world, OLD, 20);
     sleep(&mut world, NEW, 2);
     world.moved(OLD, NEW);
-    let Some(Record::Shard(clock)) = world.shards[NEW].0.get(&Key::Shard).unwrap() else { panic!("no clock") };
+    let Some(Record::Shard(clock)) = world.shards[NEW].0.get(&Key::Shard).unwrap() else { panic!("no shard record") };
     let young = world.stored(NEW).unwrap().sessions.into_iter().find(|session| session.id == companion).unwrap();
     let left_ms = young.quarantine_until_ms - clock.time_ms;
     assert!((4 * HOUR_MS - 60_000..=4 * HOUR_MS).contains(&left_ms), "{left_ms}");
-    assert_eq!(young.linked_at_ms, 0, "that clock has not run for so long");
+    assert_eq!(young.linked_at_ms, 0, "clamped to the destination's time 0");
 }
 
 #[test]
@@ -496,7 +496,7 @@ fn an_account_with_too_long_a_past_stays() {
     assert!(world.stored(OLD).unwrap().moves.leaving.is_none());
 }
 
-/// What must be true of ann whoever is asked.
+/// The expected state of ann.
 #[derive(Default)]
 struct Truth {
     set_version: u64,
@@ -511,10 +511,10 @@ impl Truth {
         (self.set_version, self.live) = (account.set_version, live);
     }
 
-    /// At most one shard answers, and it tells the truth; whoever has had her says where she went.
+    /// At most one shard serves ann, and its state is current. No former owner reports the account as missing.
     fn holds(&self, world: &World, had: &BTreeSet<usize>) {
         let answering: Vec<_> = (0..DIRECTORY).filter(|at| world.seen(*at).is_some()).collect();
-        assert!(answering.len() <= 1, "{answering:?} answer");
+        assert!(answering.len() <= 1, "served by several shards: {answering:?}");
         for at in answering {
             let account = world.seen(at).unwrap();
             let live: BTreeSet<_> = account.sessions.iter().map(|session| session.id).collect();
@@ -522,10 +522,10 @@ impl Truth {
             let memory = &world.shards[at].0;
             let gone =
                 |session: &&SessionId| memory.get(&Key::Tombstone(world.ann.clone(), **session)).unwrap().is_none();
-            assert_eq!(self.ended.iter().find(gone), None, "it has ended, and {at} does not know");
+            assert_eq!(self.ended.iter().find(gone), None, "shard {at} lacks a tombstone");
         }
         for at in had {
-            assert_ne!(world.said(*at), Answer::Account(None), "{at} has had her");
+            assert_ne!(world.said(*at), Answer::Account(None), "former owner {at} must redirect");
         }
     }
 }
@@ -533,7 +533,7 @@ impl Truth {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Leaders break off anywhere, whatever was sent comes again at any time, operators and devices ask whom they like.
+    /// Leaders stop at random steps, steps are redelivered at random times, and requests go to random shards.
     #[test]
     fn there_is_one_account_whatever_comes_late_or_twice(choices in prop::collection::vec(any::<u32>(), 1..160)) {
         let mut world = World::new();
@@ -543,7 +543,7 @@ proptest! {
             let (what, at, other) = (choice % 16, (choice / 16 % 3) as usize, (choice / 64) as usize);
             match what {
                 0..=3 => {
-                    // Whoever asks knows what was true last.
+                    // The client builds its request from the latest state.
                     let holder = (0..DIRECTORY).find(|at| world.stored(*at).is_some());
                     if let (Some(holder), true) = (holder, n < 200) {
                         n += 1;
@@ -577,7 +577,7 @@ proptest! {
             had.extend((0..DIRECTORY).filter(|at| world.stored(*at).is_some()));
             truth.holds(&world, &had);
         }
-        // Everybody is heard again: she lives somewhere, and there alone.
+        // Once all steps can complete, exactly one region has the account.
         for _ in 0..4 {
             for at in 0..DIRECTORY {
                 world.drive(at, usize::MAX);

@@ -1,4 +1,4 @@
-//! An account remembers what was done to it beside links and sign-outs, by whom and through which command.
+//! The audit trail records each non-membership change with its actor and command.
 
 use crate::support::*;
 use kindred_core::command::{Command, Proven};
@@ -22,7 +22,7 @@ fn every_change_is_there_with_its_cause_and_repeats_and_links_are_not() {
     let pin = |pinned| Command::Pin { account: id.clone(), session: laptop.id, pinned };
     let limit = |limit| Command::SetLimit { account: id.clone(), limit };
     let lock = |locked| Command::Lock { account: id.clone(), locked };
-    // Each of them twice: the second one changes nothing.
+    // The second of each pair changes nothing and must not be recorded.
     for command in [pin(true), pin(false), limit(7), lock(true), lock(false)] {
         shard.ask(ops(), command.clone()).unwrap();
         shard.ask(ops(), command).unwrap();
@@ -47,7 +47,7 @@ fn every_change_is_there_with_its_cause_and_repeats_and_links_are_not() {
     let (last, others) = account.past.split_last().unwrap();
     assert_eq!(last.actor, Actor::Session(laptop.id));
     assert!(others.iter().all(|change| change.actor == Actor::Operator("ops".into())));
-    // Whoever links somebody else leaves it alone.
+    // A link adds no audit event.
     shard.linked(&id, &phone, 11);
     assert_eq!(shard.account(&id).past, account.past);
 }

@@ -1,4 +1,4 @@
-//! Sessions of which nobody hears: owners are warned, then companions end; and never because of an outage.
+//! Idle expiry: the owner is warned, then the companion ends. An outage never causes it.
 
 use crate::support::*;
 use kindred_core::command::{Command, Outcome, Proven, Swept};
@@ -8,7 +8,7 @@ use kindred_core::model::{Actor, EndReason, Session};
 
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// An account with a phone and a companion; somebody else's device is heard of all the time.
+/// An account with a primary and one companion.
 struct Home {
     shard: Shard,
     id: AccountId,
@@ -24,7 +24,8 @@ impl Home {
         Self { shard, id, phone, companion }
     }
 
-    /// So many days, in which `seen` of this account are heard of, and a stranger besides.
+    /// Advances `days` in which the `seen` sessions are active, plus an unrelated one that keeps the idle clock
+    /// running.
     fn live(&mut self, days: u64, seen: &[SessionId]) {
         for _ in 0..days * 12 {
             self.shard.sleep(2 * HOUR_MS);
@@ -106,7 +107,7 @@ fn nobody_is_idle_while_nobody_at_all_is_heard_of() {
     let mut home = Home::new();
     home.live(30, &[]);
     let before = home.shard.clock();
-    // Gateways cannot reach the cluster, which itself goes on, for half a year.
+    // The cluster runs for half a year, but no gateway reaches it.
     for _ in 0..180 {
         home.shard.sleep(DAY_MS);
     }
@@ -114,7 +115,7 @@ fn nobody_is_idle_while_nobody_at_all_is_heard_of() {
     assert!(after.idle_ms <= before.idle_ms + SILENCE_MS, "{before:?} {after:?}");
     assert_eq!(home.sweep(&[home.companion.id]), [Swept::Nothing]);
     home.live(9, &[]);
-    assert!(matches!(home.sweep(&[home.companion.id])[..], [Swept::Warned { .. }]), "from there on it counts");
+    assert!(matches!(home.sweep(&[home.companion.id])[..], [Swept::Warned { .. }]), "the idle clock resumes");
 }
 
 #[test]
@@ -124,7 +125,7 @@ fn a_session_is_noted_once_a_day_and_changes_nobody_else() {
     home.live(10, &[home.companion.id]);
     let after = home.shard.account(&home.id);
     assert_eq!((after.set_version, after.set_digest), (before.set_version, before.set_digest));
-    assert_eq!(after.sessions[0], before.sessions[0], "the phone's record");
+    assert_eq!(after.sessions[0], before.sessions[0], "the primary's record is unchanged");
     let noted = after.sessions[1].record_version - before.sessions[1].record_version;
     assert_eq!(noted, 10 * DAY_MS / SEEN_GRAIN_MS);
 }
@@ -138,10 +139,10 @@ fn the_pinned_the_locked_and_the_unnamed_are_spared() {
     let other = home.shard.linked(&id, &home.phone, 3).id;
     home.live(50, &[]);
     for _ in 0..4 {
-        assert_eq!(home.sweep(&[pinned]), [Swept::Nothing], "nor is anybody warned of it");
+        assert_eq!(home.sweep(&[pinned]), [Swept::Nothing], "a pinned session gets no warning");
         home.live(8, &[]);
     }
-    assert_eq!(home.shard.account(&id).sessions.len(), 3, "nobody else was named, and a pinned session stays");
+    assert_eq!(home.shard.account(&id).sessions.len(), 3, "unlisted and pinned sessions stay");
     home.shard.ask(ops(), Command::Lock { account: id, locked: true }).unwrap();
-    assert_eq!(home.sweep(&[other]), [Swept::Nothing], "it could not be heard of");
+    assert_eq!(home.sweep(&[other]), [Swept::Nothing], "sessions of a locked account are exempt");
 }

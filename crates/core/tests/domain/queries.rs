@@ -1,4 +1,4 @@
-//! Reads, the digest chain as a client follows it, refs and their windows, and which shard owns what.
+//! Queries, client-side digest verification, ref windows and shard routing.
 
 use crate::support::{HOUR_MS, REGION, Shard, TICKET_KEY, TICKET_KEYS, account, key, nobody, open, proven, ticket_id};
 use kindred_core::canonical::TicketKey;
@@ -30,7 +30,7 @@ fn changes(shard: &Shard, account: &AccountId, from: u64) -> Vec<SetChange> {
     }
 }
 
-/// A life with links, replacements and departures; ends with the primary and one companion.
+/// An account after links, a replacement and unlinks, left with the primary and one companion.
 fn lived() -> (Shard, AccountId, Session) {
     let mut shard = Shard::default();
     let (id, primary) = shard.registered(1);
@@ -54,7 +54,7 @@ fn a_session_is_active_ended_or_unknown_and_unknown_is_never_ended() {
     let version = Some(shard.account(&id).set_version);
     assert_eq!(status(&shard, &id, primary.id), (SessionStatus::Active(Box::new(primary)), version));
     assert_eq!(status(&shard, &id, nobody(1)), (SessionStatus::Unknown, version));
-    assert_eq!(status(&shard, &account(9), nobody(1)), (SessionStatus::Unknown, None), "no such account here");
+    assert_eq!(status(&shard, &account(9), nobody(1)), (SessionStatus::Unknown, None), "unknown account");
     let ended = changes(&shard, &id, 0).into_iter().flat_map(|change| change.ended);
     let mut count = 0;
     for tombstone in ended {
@@ -83,10 +83,10 @@ fn a_device_key_finds_its_live_session_or_its_latest_tombstone() {
         last = Some(crate::support::ended(&shard.ask(proven(&shard.account(&id), &primary), unlink)));
     }
     shard.linked(&other, &other_primary, 10);
-    assert_eq!(by_key(&shard, &id), SessionStatus::Ended(Box::new(last.unwrap())), "of this account, the latest");
+    assert_eq!(by_key(&shard, &id), SessionStatus::Ended(Box::new(last.unwrap())), "the latest tombstone of this account");
 }
 
-/// A client with nothing but the changes: what it arrives at is the account.
+/// A client that rebuilds the session set from changes alone.
 struct Client {
     version: u64,
     digest: kindred_core::id::Digest,
@@ -158,7 +158,7 @@ fn changes_that_are_no_longer_kept_are_not_half_told() {
     let version = shard.account(&id).set_version;
     let oldest = version - CHANGES_KEPT;
     assert_eq!(changes(&shard, &id, oldest).len(), usize::try_from(CHANGES_KEPT).unwrap());
-    assert_eq!(changes(&shard, &id, oldest - 1), [], "a snapshot is due");
+    assert_eq!(changes(&shard, &id, oldest - 1), [], "the client needs a snapshot");
     assert_eq!(changes(&shard, &id, version - 1).len(), 1);
 }
 
@@ -231,11 +231,11 @@ fn a_replica_that_is_behind_or_far_ahead_in_time_still_answers() {
 fn a_replica_without_the_regions_key_shows_neither_ref_nor_secret() {
     let mut shard = Shard::default();
     shard.run(open(50, 1)).unwrap();
-    // One that has others knows that this one is gone; one that has none knows nothing.
+    // A replica with other keys knows that this key was removed. A replica with no keys does not.
     let other = TicketKey([1; 32]);
     for (keys, is_keyless) in [(TicketKeys::default(), false), (TicketKeys::new(Some(other.id()), [other]), true)] {
         let answer = answer(&shard.memory, &keys, 0, &Query::Ticket(ticket_id(50, 1))).unwrap();
-        let Answer::Ticket(Some(answer)) = answer else { panic!("the ticket is here") };
+        let Answer::Ticket(Some(answer)) = answer else { panic!("expected the ticket") };
         assert_eq!((answer.reference.len(), answer.watch_secret.0), (0, [0; 32]));
         assert_eq!(answer.is_keyless, is_keyless);
     }
@@ -249,7 +249,7 @@ fn every_slot_of_every_region_has_exactly_one_owner() {
         let all = map.shards();
         let mut ids: Vec<_> = all.iter().map(|(id, _)| *id).collect();
         ids.dedup();
-        assert_eq!(ids.len(), 1 + 3 * usize::try_from(per_region).unwrap(), "no id twice: {per_region}");
+        assert_eq!(ids.len(), 1 + 3 * usize::try_from(per_region).unwrap(), "shard ids must be unique: {per_region}");
         for region in 0..3 {
             let region = RegionIndex(region);
             let owners: Vec<ShardId> = (0..Slot::COUNT).map(|s| map.slot(region, Slot(s)).unwrap()).collect();
@@ -271,7 +271,7 @@ fn tickets_and_accounts_are_found_where_their_ids_say() {
     let ticket = TicketId::compose(RegionIndex(1), Slot(1023), &key(1), &crate::support::request(1));
     assert_eq!((ticket.region(), ticket.slot()), (RegionIndex(1), Slot(1023)));
     assert_eq!(map.ticket(&ticket), Some(ShardId(203)));
-    // An id from outside may say anything.
+    // A ticket id is untrusted input.
     assert_eq!(map.ticket(&TicketId([0xFF; 16])), None);
     let mut beyond = ticket;
     beyond.0[2..4].copy_from_slice(&Slot::COUNT.to_be_bytes());
@@ -282,7 +282,7 @@ fn tickets_and_accounts_are_found_where_their_ids_say() {
     assert!((0..200u8).all(|n| Slot::of(&[n]).0 < Slot::COUNT));
 }
 
-/// The checks that stop a replica, each on a change that they must not let pass.
+/// The invariant checks detect each corrupted change.
 #[test]
 fn a_broken_change_is_recognised() {
     let (shard, id, primary) = lived();

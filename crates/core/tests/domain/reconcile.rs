@@ -1,4 +1,4 @@
-//! Views that are right, old, wrong, from the future or from another world, compared with the set.
+//! Reconcile with current, stale, wrong, future and foreign views.
 
 use crate::support::*;
 use kindred_core::command::{Answer, Command, Proven, Query};
@@ -10,12 +10,12 @@ use kindred_core::query::answer;
 use kindred_core::reconcile::{Believed, Differences, Set, Standing, Verdict, omitted};
 use proptest::prelude::*;
 
-/// The set as it was at every version.
+/// An account with its session set at every version.
 struct Past {
     shard: Shard,
     id: AccountId,
     primary: Session,
-    /// By version; before the first change there was nothing.
+    /// Indexed by version; version 0 is empty.
     sets: Vec<(Digest, Vec<(SessionId, u64)>)>,
 }
 
@@ -67,7 +67,7 @@ impl Past {
         Believed { set_version: version, set }
     }
 
-    /// The verdict; the state is the same before and after.
+    /// Runs Reconcile and checks that it does not change the state.
     fn verdict(&self, believed: &Believed) -> Verdict {
         let before = self.shard.memory.clone();
         let query = Query::Reconcile(self.id.clone(), believed.clone());
@@ -87,7 +87,7 @@ impl Past {
     }
 }
 
-/// Linked, replaced, ended.
+/// A history with links, a replacement and an unlink.
 fn eventful() -> (Past, SessionId) {
     let mut past = past();
     let first = past.link(10);
@@ -107,10 +107,10 @@ fn every_view_that_was_once_right_is_in_sync_or_behind_by_exactly_what_came_sinc
             match past.verdict(&believed) {
                 Verdict::InSync => assert_eq!(version, now),
                 Verdict::Behind { changes, ended, stubs } => {
-                    assert!(stubs.is_empty(), "nothing is that old");
+                    assert!(stubs.is_empty(), "no tombstone has become a stub yet");
                     let versions: Vec<_> = changes.iter().map(|c| c.version).collect();
                     assert_eq!(versions, (version + 1..=now).collect::<Vec<_>>());
-                    // Of a list, each session that has left is proved to have ended.
+                    // For a list, every session that has ended comes with its tombstone.
                     if let Set::Sessions(held) = &believed.set {
                         let live = &past.sets.last().unwrap().1;
                         let left = held.iter().filter(|s| !live.contains(s)).count();
@@ -137,7 +137,7 @@ fn a_digest_that_never_was_is_met_with_the_first_that_differs() {
         let wrong = Believed { set_version: version, set: Set::Digest(Digest([9; 32])) };
         assert_eq!(past.differences(&wrong).digest, Some((now, past.account().set_digest)));
     }
-    // The right digest of a version that is not there yet.
+    // The current digest with a future version.
     let ahead = Believed { set_version: now + 1, set: Set::Digest(past.account().set_digest) };
     assert!(past.differences(&ahead).digest.is_some());
 }
@@ -158,7 +158,7 @@ fn a_list_that_differs_is_told_what_differs_and_unknown_is_never_ended() {
     assert!(told.contains(&(nobody(9), Standing::Unknown)));
     assert!(told.contains(&(live[0].0, Standing::OtherSeq(live[0].1))));
     assert_eq!(differences.missing, []);
-    // A tombstone speaks for the number that it has, and for no other.
+    // A tombstone matches only under its own seq.
     let wrong_seq = Believed { set_version: now - 1, set: Set::Sessions(vec![(ended, seq + 1)]) };
     assert_eq!(past.differences(&wrong_seq).unexpected[0].standing, Standing::Unknown);
 }
@@ -174,7 +174,7 @@ fn a_list_with_a_session_too_few_has_diverged_at_its_own_version_and_names_it() 
         let account = past.account();
         assert_eq!(omitted(&account, &less).iter().map(|s| s.id).collect::<Vec<_>>(), [session]);
     }
-    // An old list that lacked one even then.
+    // An old list that was incomplete at its own version.
     let mut early = past.sets[3].1.clone();
     early.pop();
     assert!(matches!(past.verdict(&Believed { set_version: 3, set: Set::Sessions(early) }), Verdict::Diverged(_)));
@@ -209,10 +209,10 @@ fn a_view_older_than_what_is_kept_gets_the_set_as_a_whole_and_tombstones_for_wha
     }
     let Verdict::Behind { changes, .. } = past.verdict(&past.by_digest(edge)) else { panic!() };
     assert_eq!(changes.len() as u64, CHANGES_KEPT);
-    // The oldest that can be checked still is.
+    // The oldest retained version is still checked.
     let wrong = Believed { set_version: edge, set: Set::Digest(Digest([9; 32])) };
     assert!(past.differences(&wrong).digest.is_some());
-    // What nobody ever had is never passed over for being old.
+    // An unknown session is reported even in a very old view.
     let strange = Believed { set_version: 2, set: Set::Sessions(vec![(nobody(1), 2)]) };
     assert_eq!(past.differences(&strange).unexpected[0].standing, Standing::Unknown);
 }
@@ -231,7 +231,7 @@ proptest! {
         ..ProptestConfig::default()
     })]
 
-    /// IN_SYNC and BEHIND exactly where the view was the set of its version; so nobody is told to be right who is not.
+    /// The verdict is IN_SYNC or BEHIND exactly if the view equals the set at its version.
     #[test]
     fn in_sync_or_behind_means_that_the_view_was_the_set(
         deeds in proptest::collection::vec((any::<u8>(), 0..3u8), 0..12),

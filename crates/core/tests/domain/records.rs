@@ -1,4 +1,4 @@
-//! What a command puts down is what a question finds.
+//! Queries return what commands have written.
 
 use kindred_core::code::Standing;
 use kindred_core::command::{Answer, Brief, Command, Proven, Query, receipt_of};
@@ -37,7 +37,7 @@ fn a_session_shows_the_device_that_it_came_with() {
 fn a_token_ends_its_own_session_and_no_other() {
     let Samples { mut shard, account: ann, laptop, .. } = Samples::new();
     let unlink = Command::Unlink { account: ann.id.clone(), session: laptop.id };
-    assert!(shard.ask(Proven::Token(ann.sessions[0].id), unlink.clone()).is_err(), "not even the phone's");
+    assert!(shard.ask(Proven::Token(ann.sessions[0].id), unlink.clone()).is_err(), "not even the primary's token");
     assert_eq!(reason(&shard.ask(Proven::Token(laptop.id), unlink)), EndReason::SelfLogout);
 }
 
@@ -87,7 +87,7 @@ fn codes_are_kept_from_their_last_change_on_and_a_repeat_is_none() {
         );
     }
     shard.ask(Proven::Operator("ops".into()), Command::Delete { account: ann(), set_version: 4 }).unwrap();
-    assert_eq!(shard.count(|key| matches!(key, Key::Codes(_))), 0, "they tell who asked");
+    assert_eq!(shard.count(|key| matches!(key, Key::Codes(_))), 0, "codes contain requester details and must be deleted");
 }
 
 #[test]

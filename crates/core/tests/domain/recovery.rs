@@ -1,4 +1,4 @@
-//! What a shard makes of what a recovery has forgotten (I24), and that it goes on in the next incarnation as in any other.
+//! A shard after a lossy recovery: counters are not reused, and lost sessions and revocations are repaired (I24).
 
 use crate::support::samples::{Samples, stub};
 use crate::support::*;
@@ -13,15 +13,15 @@ use kindred_core::recall::{Forgotten, Recall};
 use kindred_core::region_keys::RegionKeys;
 use kindred_core::state::{Key, Record, Timer};
 
-/// An account with a phone and a tablet, as a survivor has it; and what happened behind its back.
+/// A recovered shard that has a primary and a tablet, and the writes that it lost.
 struct Story {
     shard: Shard,
     id: AccountId,
     phone: Session,
     tablet: Session,
-    /// Linked since.
+    /// Linked in the lost log tail.
     laptop: Session,
-    /// As gateways were told: the tablet, and somebody who came and went since.
+    /// Revocations in the lost tail: the tablet, and a session that was both linked and ended there.
     ended: [Stub; 2],
 }
 
@@ -48,7 +48,7 @@ impl Story {
         self.shard.account(&self.id).sessions.iter().map(|session| session.id).collect()
     }
 
-    /// As its token tells of it.
+    /// The session as its token describes it.
     fn forgotten(&self, session: &Session) -> Forgotten {
         Forgotten {
             account: self.id.clone(),
@@ -73,11 +73,11 @@ impl Story {
     }
 }
 
-/// What `kindred recover` makes of it.
+/// The shard after `kindred recover`.
 fn recovered(then: Shard) -> Shard {
     let mut shard = then;
     let is_again = incarnation::is_recalling(&shard.clock());
-    // Those that look on remember what came before.
+    // The invariant checker's history does not apply across a recovery.
     shard.unwatched();
     shard.index = place(shard.index, of(shard.index) + 1);
     for record in shard.memory.records.values_mut() {
@@ -94,13 +94,13 @@ fn recovered(then: Shard) -> Shard {
 fn nothing_that_was_given_out_and_lost_is_given_out_again() {
     let mut story = Story::new();
     let account = story.shard.account(&story.id);
-    assert_eq!(account.sessions, [story.phone.clone(), story.tablet.clone()], "nobody is touched");
+    assert_eq!(account.sessions, [story.phone.clone(), story.tablet.clone()], "sessions are unchanged");
     let epoch_of_before = Proven::Session { session: story.phone.id, key: story.phone.device_key, auth_epoch: 1 };
     assert!(account.auth_epoch >= INCARNATION_NUMBERS && account.set_version > INCARNATION_NUMBERS);
     let new = story.shard.linked(&story.id, &story.phone, 5);
     assert!(new.seq > story.laptop.seq + 1 && of(new.seq) == 1);
     let unlink = Command::Unlink { account: story.id.clone(), session: new.id };
-    assert!(story.shard.ask(epoch_of_before, unlink.clone()).is_err(), "a proof of before");
+    assert!(story.shard.ask(epoch_of_before, unlink.clone()).is_err(), "a proof from before the recovery is void");
     ended(&story.shard.ask(proven(&account, &story.phone), unlink));
     assert_eq!(story.live(), [story.phone.id, story.tablet.id]);
 }
@@ -109,15 +109,15 @@ fn nothing_that_was_given_out_and_lost_is_given_out_again() {
 fn a_session_that_was_forgotten_comes_back_once_under_its_own_id() {
     let mut story = Story::new();
     let (forgotten, laptop) = (story.forgotten(&story.laptop), story.laptop.id);
-    let Ok(Outcome::Session(back)) = story.readmit(forgotten.clone()) else { panic!("not let in") };
+    let Ok(Outcome::Session(back)) = story.readmit(forgotten.clone()) else { panic!("not readmitted") };
     assert_eq!((back.id, back.device_key, back.role), (laptop, story.laptop.device_key, Role::Companion));
-    assert!(back.seq > story.laptop.seq && back.quarantine_until_ms > story.shard.now(), "young again");
+    assert!(back.seq > story.laptop.seq && back.quarantine_until_ms > story.shard.now(), "expected a new seq and quarantine");
     assert_eq!(story.live(), [story.phone.id, story.tablet.id, laptop]);
-    assert_eq!(story.readmit(forgotten.clone()), Ok(Outcome::Session(back)), "asked again");
+    assert_eq!(story.readmit(forgotten.clone()), Ok(Outcome::Session(back)), "readmission is idempotent");
 
     let by = proven(&story.shard.account(&story.id), &story.phone);
     let tombstone = ended(&story.shard.ask(by, Command::Unlink { account: story.id.clone(), session: laptop }));
-    assert_eq!(story.readmit(forgotten), Ok(Outcome::Ended(Box::new(tombstone))), "its token is no way back");
+    assert_eq!(story.readmit(forgotten), Ok(Outcome::Ended(Box::new(tombstone))), "the old token cannot revive an ended session");
 }
 
 #[test]
@@ -126,9 +126,9 @@ fn who_may_not_come_back_does_not() {
     let good = story.forgotten(&story.laptop);
     let refused = |story: &mut Story, forgotten| story.readmit(forgotten).unwrap_err();
     let recent = Forgotten { set_version: story.shard.account(&story.id).set_version, ..good.clone() };
-    assert_eq!(refused(&mut story, recent), Rejection::SessionUnknown, "nothing was lost since that token");
+    assert_eq!(refused(&mut story, recent), Rejection::SessionUnknown, "the token was issued after the recovery");
     let stolen = Forgotten { session: story.tablet.id, ..good.clone() };
-    assert_eq!(refused(&mut story, stolen), Rejection::ProofInvalid, "the tablet has another key, and no later one");
+    assert_eq!(refused(&mut story, stolen), Rejection::ProofInvalid, "a different key needs a later generation");
     let taken = Forgotten { device_key: story.tablet.device_key, ..good.clone() };
     let known = Rejection::DeviceKeyAlreadyLinked { session: story.tablet.id };
     assert_eq!(refused(&mut story, taken), known);
@@ -140,14 +140,14 @@ fn who_may_not_come_back_does_not() {
     (5..8).for_each(|n| drop(story.shard.link(&story.id.clone(), &story.phone.clone(), n, ApprovalKind::Link)));
     assert_eq!(refused(&mut story, good.clone()), Rejection::CompanionLimitReached { now: 4, max: 4 });
     story.shard.sleep(REVOCATION_TTL_MS);
-    assert_eq!(refused(&mut story, good), Rejection::SessionUnknown, "gateways may have forgotten its end by now");
+    assert_eq!(refused(&mut story, good), Rejection::SessionUnknown, "the repair window has closed");
 }
 
 #[test]
 fn whoever_signs_out_all_others_keeps_out_who_was_forgotten() {
     let mut story = Story::new();
     let laptop = story.forgotten(&story.laptop);
-    // A second recovery right after the first one changes nothing of it.
+    // A second recovery does not prevent readmission.
     story.shard = recovered(story.shard.clone());
     assert!(matches!(story.readmit(laptop.clone()), Ok(Outcome::Session(_))));
 
@@ -157,9 +157,9 @@ fn whoever_signs_out_all_others_keeps_out_who_was_forgotten() {
     let others = Command::UnlinkOthers { account: story.id.clone(), keep, set_version };
     story.shard.ask(proven(&account, &story.phone), others).unwrap();
     assert_eq!(story.live(), [story.phone.id]);
-    assert_eq!(story.readmit(laptop.clone()), Err(Rejection::SessionUnknown), "it could not be named");
+    assert_eq!(story.readmit(laptop.clone()), Err(Rejection::SessionUnknown), "UnlinkOthers also excludes lost sessions");
     story.shard = recovered(story.shard.clone());
-    assert_eq!(story.readmit(laptop), Err(Rejection::SessionUnknown), "nor does another recovery let it in");
+    assert_eq!(story.readmit(laptop), Err(Rejection::SessionUnknown), "a second recovery does not undo that");
 }
 
 #[test]
@@ -188,7 +188,7 @@ fn an_account_that_was_registered_since_is_another_one() {
 fn a_key_whose_rotation_was_forgotten_counts_again() {
     let mut story = Story::new();
     let rotated = Forgotten { device_key: key(20), key_generation: 2, ..story.forgotten(&story.tablet) };
-    let Ok(Outcome::Session(back)) = story.readmit(rotated) else { panic!("not taken") };
+    let Ok(Outcome::Session(back)) = story.readmit(rotated) else { panic!("rotation not restored") };
     assert_eq!((back.id, back.device_key, back.key_generation), (story.tablet.id, key(20), 2));
     assert_eq!(back.seq, story.tablet.seq);
 }
@@ -200,16 +200,16 @@ fn what_gateways_remember_stays_ended_and_is_told_last() {
     let sessions = vec![(story.id.clone(), tablet.session)];
     let end = Recall::End { gateway: "edge-1".into(), sessions };
     story.recall(end.clone());
-    assert_eq!(story.live().len(), 2, "nobody had named it");
+    assert_eq!(story.live().len(), 2, "Revoke needs a recorded revocation");
 
     story.recall(Recall::Note(vec![tablet, guest]));
     let came = Forgotten { session: guest.session, device_key: key(4), ..story.forgotten(&story.laptop) };
-    // Its place in a status list is of the time before.
+    // The status-list index predates the recovery and is reset.
     assert_eq!(story.readmit(came), Ok(Outcome::EndedBefore(Stub { status_index: 0, ..guest })));
-    assert_eq!(story.shard.clock().last_revoked, 0, "not yet");
+    assert_eq!(story.shard.clock().last_revoked, 0, "nothing is published yet");
     story.recall(end.clone());
     let tombstone = story.shard.tombstone(&story.id, &tablet.session).unwrap();
-    assert_eq!(tombstone.reason, EndReason::UserUnlinkedFromPrimary, "as it was then");
+    assert_eq!(tombstone.reason, EndReason::UserUnlinkedFromPrimary, "the original reason is kept");
     assert_eq!(tombstone.actor, Actor::Operator("recovery: edge-1".into()));
     assert_eq!(story.live(), [story.phone.id]);
 
@@ -220,15 +220,15 @@ fn what_gateways_remember_stays_ended_and_is_told_last() {
     let Answer::Revoked { entries, .. } =
         answer(&story.shard.memory, &TICKET_KEYS, story.shard.now(), &Query::Revoked(0)).unwrap()
     else {
-        panic!("no feed")
+        panic!("expected revocations")
     };
     let told: Vec<_> = entries.iter().flat_map(|(_, revoked)| &revoked.sessions).map(|stub| stub.session).collect();
-    assert_eq!(told, [tablet.session, guest.session], "each once");
+    assert_eq!(told, [tablet.session, guest.session], "each is published once");
     assert!(matches!(story.status(guest.session), SessionStatus::Stub(stub) if stub.reason == guest.reason));
 
     story.shard.sleep(REVOCATION_TTL_MS);
     story.shard.by_cluster(Command::Tick).unwrap();
-    assert_eq!(story.shard.count(|key| matches!(key, Key::Forgotten(_))), 0, "no token of it counts any more");
+    assert_eq!(story.shard.count(|key| matches!(key, Key::Forgotten(_))), 0, "the record expires with the session's tokens");
 }
 
 #[test]
@@ -255,7 +255,7 @@ fn sessions_are_found_in_whichever_account_they_are() {
     held.sort();
     let wanted = vec![held[5].1, nobody(77), held[2].1];
     let look = |after| answer(&shard.memory, &TICKET_KEYS, 0, &Query::Holders(after, wanted.clone())).unwrap();
-    let Answer::Holders { held: found, last } = look(None) else { panic!("another answer") };
+    let Answer::Holders { held: found, last } = look(None) else { panic!("expected FindSessions") };
     assert_eq!((found, &last), (vec![held[2].clone(), held[5].clone()], &Some(held[7].0.clone())));
     assert_eq!(look(last), Answer::Holders { held: vec![], last: None });
 }
@@ -299,7 +299,7 @@ fn an_import_after_a_recovery_is_not_mistaken_for_one_that_was_lost() {
     assert_eq!((ann.home, ann.moves), (REGION, Moves::default()));
     assert_eq!(ann.sessions[1].presence.seen_wall_ms, bundle.account.sessions[1].presence.seen_wall_ms);
     let registered = recovered(Samples::new().shard).ask(Proven::Operator("ops".into()), install);
-    assert_eq!(registered, Err(Rejection::AccountExists), "a phone has registered under that claim");
+    assert_eq!(registered, Err(Rejection::AccountExists), "a device has registered under that claim");
 }
 
 #[test]
@@ -309,7 +309,7 @@ fn who_comes_back_is_what_its_token_says() {
     let shown = |bytes| Forgotten { platform: "x".repeat(bytes), key_generation: 4, ..laptop.clone() };
     assert_eq!(story.readmit(shown(LABEL_BYTES_MAX + 1)), Err(Rejection::SessionUnknown));
     story.shard.sleep(HOUR_MS);
-    let Ok(Outcome::Session(back)) = story.readmit(shown(LABEL_BYTES_MAX)) else { panic!("not let in") };
+    let Ok(Outcome::Session(back)) = story.readmit(shown(LABEL_BYTES_MAX)) else { panic!("not readmitted") };
     assert_eq!((back.device.platform.len(), back.key_generation), (LABEL_BYTES_MAX, 4));
     assert_eq!(back.quarantine_until_ms, story.shard.now() + QUARANTINE_MS);
 }

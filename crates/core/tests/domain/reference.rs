@@ -1,7 +1,7 @@
-//! Random histories through apply and through the reference model: after every entry they agree on every answer, on who
-//! is linked, who was ended and why, and on every ticket; and the law holds at every step (support/laws.rs).
+//! Differential test of `apply` against the reference model. After every entry of a random history, they must agree on
+//! all replies, sessions, tombstones and tickets, and the invariants must hold (`support/invariants.rs`).
 //!
-//! Seeds are fixed, so that a run repeats itself; `PROPTEST_RNG_SEED` and `PROPTEST_CASES` go further.
+//! Seeds are fixed. Set `PROPTEST_RNG_SEED` and `PROPTEST_CASES` to explore further.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -12,11 +12,11 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 
 const TICKETS: u8 = 72;
-/// Tickets under way at once; when one is over, the next of its line takes its place.
+/// Number of concurrent tickets. When one finishes, the next in its lane takes over.
 const LINES: u8 = 9;
 const ACCOUNTS: u8 = 3;
 
-/// An intention; what it names is looked up when its turn comes.
+/// A random operation. Its targets are resolved when it runs.
 #[derive(Clone, Debug)]
 enum Wish {
     Claim {
@@ -115,7 +115,7 @@ enum Wish {
         who: By,
         target: u8,
     },
-    /// Whatever brings this ticket a step further.
+    /// The step that advances this ticket.
     Next {
         t: u8,
         a: u8,
@@ -138,7 +138,7 @@ struct By {
 struct Round {
     sleep_ms: u64,
     elapsed_ms: u64,
-    /// With the request id, or a fresh one.
+    /// Each with its request id, or `None` for a fresh one.
     wishes: Vec<(Option<u64>, Wish)>,
 }
 
@@ -149,7 +149,7 @@ fn by() -> impl Strategy<Value = By> {
 }
 
 fn wish() -> impl Strategy<Value = Wish> {
-    // From LINES on: an old ticket, whatever has become of it.
+    // Values from LANES up select an old ticket in any state.
     let (a, t) = (0..ACCOUNTS, 0..LINES + 3);
     let odd = || prop::bool::weighted(0.1);
     let tamper = || {
@@ -211,7 +211,7 @@ fn rounds() -> impl Strategy<Value = Vec<Round>> {
     prop::collection::vec(round, 1..120)
 }
 
-/// The model beside a real shard, and what a wish needs to become a command.
+/// The model, and the state needed to turn an intent into a command.
 #[derive(Clone, Default)]
 struct Run {
     model: Model,
@@ -227,7 +227,7 @@ impl Run {
         Who { seq, key: self.key(a, seq), forged: by.forged, epoch, operator: by.operator }
     }
 
-    /// 0 is nobody, 1 to 8 are among the live sessions in order of number, the rest are among all that ever were.
+    /// Selects a session: 0 is none, 1 to 8 are live ones in seq order, and higher values are any ever issued.
     fn seq(&self, a: u8, wanted: u8) -> u64 {
         let Some(account) = self.model.accounts.get(&a) else { return 0 };
         let live = account.live.keys().cycle().nth(usize::from(wanted.max(1)) - 1);
@@ -246,7 +246,7 @@ impl Run {
         live.or_else(dead).unwrap_or(200 + a)
     }
 
-    /// A key that nobody has had, or one that somebody has.
+    /// An unused key or, if `taken`, one that may be in use.
     fn new_key(&self, a: u8, taken: bool) -> u8 {
         let given = self.model.accounts.get(&a).map_or(0, |account| account.given + account.epoch);
         if taken { ticket_key(0) } else { 20 + u8::try_from((given + self.fresh) % 60).unwrap() }
@@ -257,7 +257,7 @@ impl Run {
         if t >= LINES { t - LINES } else { (t..TICKETS).step_by(LINES.into()).find(|t| !over(t)).unwrap_or(t) }
     }
 
-    /// What the wish comes to in the present state; `None` if nobody could ask for it now.
+    /// Resolves the intent against the current state; `None` if it cannot be issued now.
     fn op(&self, wish: &Wish) -> Option<Op> {
         Some(match wish {
             Wish::Claim { a, claim } => match self.model.accounts.get(a) {
@@ -286,7 +286,7 @@ impl Run {
             Wish::Approve { t, who, victim, tamper, lifetime_ms } => {
                 let t = self.ticket(*t);
                 let St::Scanned(a, scan, _) = self.model.tickets.get(&t)?.st else { return None };
-                // Mostly by who has scanned, else nothing but the proof would ever be looked at.
+                // Usually approve as the scanner, or nearly every approval would fail on its proof.
                 let by = if who.session < 9 { scan } else { self.who(a, who) };
                 let victim = victim.map(|v| self.seq(a, v));
                 let epoch = if who.stale { by.epoch.wrapping_sub(1) } else { by.epoch };
@@ -372,7 +372,7 @@ impl Run {
         wanted.unwrap_or(1_000_000 + self.fresh)
     }
 
-    /// The round's operations, each with its request id, as they can be built before any of it is applied.
+    /// The round's operations and request ids, all resolved before any is applied.
     fn resolve(&mut self, round: &Round) -> Vec<(u64, Op)> {
         let wishes = round.wishes.iter();
         let ops: Vec<_> = wishes.filter_map(|(request, wish)| Some((*request, self.op(wish)?))).collect();
@@ -388,7 +388,7 @@ impl Run {
         }
     }
 
-    /// The model knows no bound on what one Tick removes; after a long sleep the shard gets the Ticks that it needs.
+    /// The model's Tick is unbounded, so after a long sleep the shard needs several to match it.
     fn clean(&self, round: &Round, real: &mut Bridge) {
         let ticks = match round.sleep_ms {
             0 => 0,
@@ -400,13 +400,13 @@ impl Run {
         }
     }
 
-    /// The model takes in what was said; they must agree, then and afterwards.
+    /// Checks each reply against the model and advances the model.
     fn judge(&mut self, round: &Round, ops: &[(u64, Op)], said: &[String]) -> Result<(), String> {
         self.model.now += round.elapsed_ms.min(5_000);
         for ((number, op), said) in ops.iter().zip(said) {
-            // Open finds its ticket by the request id, so that is always the same one.
+            // The ticket id is derived from the request id, so Open always uses the same one.
             let number = if let Op::Open { t, .. } = op { 5_000 + u64::from(*t) } else { *number };
-            self.model.step(number, op, said).map_err(|why| format!("{op:?}\nsaid: {said}\n{why}"))?;
+            self.model.step(number, op, said).map_err(|why| format!("{op:?}\nreply: {said}\n{why}"))?;
             if let Op::Approve { t, .. } = op
                 && let Some(St::Approved(_, approval)) = self.model.tickets.get(t).map(|ticket| &ticket.st)
             {
@@ -436,7 +436,7 @@ fn runner(cases: u32) -> TestRunner {
     TestRunner::new(Config { cases, rng_seed, failure_persistence: None, max_shrink_iters: 2_000, ..config })
 }
 
-/// Goes through the rounds; `after` sees the state after each.
+/// Runs the rounds, counting each kind of reply in `seen`.
 fn run(rounds: &[Round], seen: &mut BTreeMap<String, u64>) -> Result<(), String> {
     let (mut run, mut real) = (Run::default(), Bridge::default());
     for round in prelude().iter().chain(rounds) {
@@ -468,7 +468,7 @@ fn apply_and_the_reference_agree_on_every_history() {
     if let Err(failure) = result {
         panic!("{failure}");
     }
-    // A run in which some answer never came would have shown nothing about it.
+    // Check coverage: every interesting reply must have occurred.
     let seen = seen.into_inner();
     for wanted in WANTED {
         assert!(seen.get(*wanted).is_some_and(|n| *n >= 3), "{wanted}: too rare\n{seen:#?}");

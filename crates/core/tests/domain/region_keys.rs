@@ -1,4 +1,4 @@
-//! The keys of the regions in the directory's log: who may do what with them.
+//! Authorization and storage of region key steps.
 
 use crate::support::Shard;
 use kindred_core::command::{Answer, Command, Outcome, Proven, Query};

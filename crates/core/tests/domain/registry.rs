@@ -1,4 +1,4 @@
-//! The nodes in the directory's log: who may say what of them.
+//! Authorization and storage of registry steps.
 
 use crate::support::{Shard, TICKET_KEYS};
 use kindred_core::command::{Answer, Command, Outcome, Proven, Query};

@@ -1,5 +1,5 @@
-//! What gateways are told of ended sessions. That every end is told, and only ends, is checked after every entry of every
-//! test of core (`support/laws.rs`).
+//! The revocation feed. `support/invariants.rs` also checks, after every entry, that it lists exactly the ended
+//! sessions.
 
 use crate::support::*;
 use kindred_core::command::{Answer, Command, Proven, Query};
@@ -70,7 +70,7 @@ fn however_a_session_ends_gateways_are_told_in_the_order_of_the_log() {
     assert_eq!(entries.last().unwrap().0, last);
     let previous: Vec<_> = entries.iter().map(|(_, revoked)| revoked.previous).collect();
     let before: Vec<_> = std::iter::once(0).chain(entries.iter().map(|(log_index, _)| *log_index)).collect();
-    assert_eq!(previous, before[..entries.len()], "each names the one before it");
+    assert_eq!(previous, before[..entries.len()], "each batch points to the previous one");
     assert_eq!(behind(&shard, entries[6].0), (last, entries[7..].to_vec()));
 }
 

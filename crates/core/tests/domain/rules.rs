@@ -1,5 +1,4 @@
-//! Every cell of the table of who may do what, against what `apply` does: each act, upon each target, by everybody, while the
-//! account is open and while it is locked.
+//! Checks every cell of the permission table against `apply`, on both unlocked and locked accounts.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +8,8 @@ use kindred_core::id::{AccountId, SessionId};
 use kindred_core::model::{Actor, ApprovalKind, Device, EndReason, Rejection, Role, Session, TicketOutcome};
 use kindred_core::rules::{Act, Rule, TABLE, Target, Who, is_for_operators, is_open_while_locked, rule};
 
-/// An account with a primary; companions of every kind, each twice, so that nobody has to be its own target: grown up,
-/// pinned and young; and a stranger's account.
+/// An account with a primary and two companions of each kind (established, pinned, quarantined), so that actor and
+/// target can differ.
 struct Family {
     shard: Shard,
     id: AccountId,
@@ -48,7 +47,7 @@ impl Family {
         }
     }
 
-    /// The session that stands for `who`; none for those who have no session.
+    /// The session that represents this actor; `None` for actors without one.
     fn session(&self, who: Who, target: Target) -> Option<Session> {
         match who {
             Who::Itself => self.target(target),
@@ -68,7 +67,7 @@ impl Family {
         }
     }
 
-    /// The command for the act; none for those that are decided elsewhere.
+    /// The command for the action; `None` for actions that are tested elsewhere.
     fn command(&self, act: Act, target: Target, by: Option<&Session>) -> Option<Command> {
         let account = self.shard.account(&self.id);
         let (id, set_version) = (self.id.clone(), account.set_version);
@@ -89,10 +88,8 @@ impl Family {
                 let (device, ends) = (Device::default(), account.sessions.iter().map(|s| s.id).collect());
                 Command::ReplacePrimary { account: id, device_key: key(77), device, keep_companions: false, ends }
             }
-            // Install is for accounts that are not here: `install` tests it. Keys are no account's: `signing` tests them. Who is
-            // swept has to be idle first: `presence`.
-            // Who connects shows a token: `connections`. What is held is held where the account is not: `suspensions`.
-            // Nodes are no account's: `registry`.
+            // These need other fixtures: see the `import`, `region_keys`, `registry`, `activity`, `connections` and
+            // `suspensions` tests.
             Act::Install | Act::TurnKeys | Act::PlaceNodes | Act::Sweep | Act::Connect | Act::Suspend => return None,
             Act::Link | Act::LinkReplacing | Act::Decide | Act::Begin | Act::Bookkeeping => return None,
         })
@@ -107,7 +104,7 @@ impl Family {
 
     fn reason_of(&self, session: &SessionId) -> EndReason {
         let tombstone = self.shard.tombstone(&self.id, session).map(|t| t.reason);
-        tombstone.or(self.shard.stub(&self.id, session).map(|s| s.reason)).expect("it has ended")
+        tombstone.or(self.shard.stub(&self.id, session).map(|s| s.reason)).expect("the session has ended")
     }
 }
 
@@ -128,7 +125,7 @@ fn name_of(reply: &Reply) -> String {
     }
 }
 
-/// Acts upon one session, or upon the account as a whole, and ends at most what it names.
+/// Actions on one session or on the whole account, which end at most their target.
 #[test]
 fn every_single_act_is_what_its_cell_says() {
     let whole = [Act::SetLimit, Act::Lock, Act::MoveHome];
@@ -138,12 +135,12 @@ fn every_single_act_is_what_its_cell_says() {
     for (act, target, locked, who) in all(&single) {
         let mut family = family();
         let by = family.session(who, target);
-        // Cells that nobody stands in: an account is no session, and some acts are about accounts only.
+        // Skip impossible cells: an account is not a session, and some actions apply only to accounts.
         let is_whole = target == Target::Whole;
         if (who == Who::Itself && is_whole) || (whole.contains(&act) && !is_whole) {
             continue;
         }
-        // The primary as its own target is the column "itself".
+        // The primary acting on itself uses the `Itself` column.
         let who = if who == Who::Primary && target == Target::Primary { Who::Itself } else { who };
         if locked {
             family.lock();
@@ -174,7 +171,7 @@ fn every_single_act_is_what_its_cell_says() {
     assert!(cells > 150, "{cells}");
 }
 
-/// Acts that end several sessions: whether they may be done at all, whom they end, and what that is called.
+/// Actions that end several sessions: whether they are allowed, which sessions end, and with what reason.
 #[test]
 fn every_act_upon_many_is_what_its_cells_say() {
     for (act, _, locked, who) in all(&[Act::UnlinkOthers, Act::ReplacePrimary, Act::Delete]) {
@@ -210,7 +207,7 @@ fn every_act_upon_many_is_what_its_cells_say() {
     }
 }
 
-/// Links: the actor is whoever approved.
+/// For links, the actor is the approver.
 #[test]
 fn every_link_is_what_its_cell_says() {
     for (act, target, locked, who) in all(&[Act::Link, Act::LinkReplacing]) {
@@ -230,7 +227,7 @@ fn every_link_is_what_its_cell_says() {
         let cell = rule(act, target, who);
         let context = format!("{who:?} {act:?} {target:?}, locked {locked}: {reply:?}");
         let refused = match refusal_of(cell) {
-            // Whether it may link at all is asked first.
+            // Permission to link is checked first.
             _ if locked => "AccountLocked",
             refused => refused,
         };
@@ -255,7 +252,7 @@ fn the_table_is_whole() {
         }
     }
     for act in Act::ALL {
-        assert!(rows.iter().any(|(of, _)| *of == act), "{act:?} has no row: nobody may do it");
+        assert!(rows.iter().any(|(of, _)| *of == act), "{act:?} has no row");
     }
 }
 
@@ -272,12 +269,12 @@ fn every_reason_is_somebodys_and_the_laws_show_in_the_table() {
                 let Some(reason) = ends(act, target, who) else { continue };
                 reasons.insert(reason);
                 assert_ne!(target, Target::Whole);
-                // I20: the young end themselves at most.
+                // I20: a quarantined session ends only itself.
                 assert_ne!(who, Who::Young, "{act:?}");
-                // Nobody ends a session without proof.
+                // Ending a session needs a proof or an operator.
                 assert!(!matches!(who, Who::Key | Who::Cluster), "{act:?}");
                 if target == Target::Primary && who != Who::Operator {
-                    // A primary goes by its own act, and only together with its place or its account.
+                    // Only the primary can end itself, and only by replacement or account deletion.
                     assert!(who == Who::Itself && matches!(act, Act::ReplacePrimary | Act::Delete), "{act:?} {who:?}");
                 }
                 if target == Target::Pinned {
@@ -306,7 +303,7 @@ fn what_the_table_calls_a_session_follows_from_its_record() {
 }
 
 impl Family {
-    /// Everybody learns the new epoch, so that nothing but the lock stands in the way.
+    /// Locks the account. Later principals use the new epoch, so only the lock can reject them.
     fn lock(&mut self) {
         let lock = Command::Lock { account: self.id.clone(), locked: true };
         self.shard.ask(Proven::Operator("ops".into()), lock).unwrap();
@@ -326,7 +323,6 @@ fn all(acts: &[Act]) -> Vec<(Act, Target, bool, Who)> {
     all
 }
 
-/// A refusal is data like any other; this one is only named here.
 #[test]
 fn a_refusal_names_the_pinned_session() {
     let mut family = family();

@@ -1,4 +1,4 @@
-//! Session sets: who may do what to whom, as a table, and the stories behind the rules.
+//! Session-set commands: permissions, limits, idempotency and retention.
 
 use crate::support::*;
 use kindred_core::canonical::sha256;
@@ -39,7 +39,7 @@ impl Family {
             "young" => self.young[0].clone(),
             "other young" => self.young[1].clone(),
             "stranger" => self.stranger.1.clone(),
-            _ => panic!("nobody is called {name}"),
+            _ => panic!("unknown session name {name}"),
         }
     }
 
@@ -110,7 +110,7 @@ fn who_may_replace_whom_is_what_the_table_says() {
     let table = [
         ("primary", [no, yes, yes, yes, yes, unknown]),
         ("old", [no, yes, yes, yes, yes, unknown]),
-        // Itself is what a young session may end, so itself it may replace.
+        // A quarantined session may end itself, so it may replace itself.
         ("young", [no, young, young, yes, young, unknown]),
         ("stranger", ["ApprovalInvalid"; 6]),
     ];
@@ -166,7 +166,7 @@ fn who_may_sign_out_all_others_is_what_the_table_says() {
             Err(rejection) => rejection_name(&rejection),
         };
         assert_eq!(said, expected, "{who}");
-        assert!(family.live().contains(&family.primary.id), "a primary is ended by its name or not at all");
+        assert!(family.live().contains(&family.primary.id), "UnlinkOthers never ends the primary");
     }
 }
 
@@ -230,7 +230,7 @@ fn two_links_in_one_entry_share_what_room_is_left() {
     };
     let replies = family.shard.entry(0, vec![link(50), link(51), link(50)]);
     assert_eq!(replies[1].0, refused(Rejection::CompanionLimitReached { now: 4, max: 4 }));
-    assert_eq!(replies[0].0, replies[2].0, "the first one again is the same session, not another refusal");
+    assert_eq!(replies[0].0, replies[2].0, "a repeat returns the same session");
     assert_eq!(family.shard.account(&family.id).sessions.len(), 5);
 }
 
@@ -260,7 +260,7 @@ fn a_repeated_link_gets_the_same_session_even_after_that_has_ended() {
     let session = receipt(&first).session;
     let by = family.proven("primary");
     family.shard.ask(by, Command::Unlink { account: family.id.clone(), session }).unwrap();
-    assert_eq!(family.shard.by_cluster(command), first, "decided once; it brings nobody back");
+    assert_eq!(family.shard.by_cluster(command), first, "a repeat returns the original outcome");
     assert!(!family.live().contains(&session));
 }
 
@@ -314,7 +314,7 @@ fn a_link_approved_before_all_others_were_signed_out_never_lands_after_it() {
     let (account, ticket) = (family.shard.account(&family.id), ticket_id(50, 1));
     let command = link(ticket, 50, approval(&account, &family.primary, &ticket, 50));
     let (by, others) = (family.proven("primary"), family.others_command(&family.primary));
-    // In the same entry, even.
+    // Even within one entry.
     let entry = vec![envelope(request(1), by, others), envelope(request(2), Proven::Cluster, command)];
     let replies = family.shard.entry(0, entry);
     assert_eq!(replies[1].0, refused(Rejection::EpochChanged { auth_epoch: 2 }));
@@ -341,11 +341,11 @@ fn signing_out_all_others_ends_exactly_those_of_the_version_that_it_names() {
     let before = family.live();
     assert_eq!(family.shard.ask(by, others), Err(Rejection::SetVersionConflict { current }));
     assert_eq!(family.live(), before);
-    // Keeping somebody else would end the caller by a name that it did not say.
+    // Keeping another session would end the caller implicitly.
     let (by, others) = (family.proven("other old"), family.others_command(&family.primary));
     assert_eq!(family.shard.ask(by, others), Err(Rejection::CallerNotAllowed));
     let (by, others) = (family.proven("operator"), family.others_command(&family.old[0]));
-    assert_eq!(family.shard.ask(by, others), Err(Rejection::SessionUnknown), "it has ended");
+    assert_eq!(family.shard.ask(by, others), Err(Rejection::SessionUnknown), "the kept session has ended");
 }
 
 #[test]
@@ -404,7 +404,7 @@ fn a_device_has_at_most_one_session_in_an_account() {
         let reply = family.shard.link(&id, &primary, n, ApprovalKind::Link);
         assert_eq!(reply, refused(Rejection::DeviceKeyAlreadyLinked { session }));
     }
-    // Its own successor it may be.
+    // A device may replace its own session.
     let reply = family.shard.link(&id, &primary, 11, ApprovalKind::LinkReplacing(other.id));
     assert_eq!(receipt(&reply).sessions_after.len(), 4);
 }
@@ -423,7 +423,7 @@ fn a_link_writes_down_how_it_came_about_and_leaves_siblings_byte_for_byte() {
     assert_eq!(shard.account(&id).sessions, [primary, first, second]);
 }
 
-/// A recovery that lost a tail gives the numbers of that tail again; only the entry's entropy keeps the ids apart (I4, I24).
+/// If a lost log tail made a seq repeat, the entry's entropy would still keep the ids distinct (I4, I24).
 #[test]
 fn a_session_id_is_never_the_same_twice_even_when_its_number_is() {
     let mut shard = Shard::default();
@@ -472,7 +472,7 @@ fn a_rejection_is_a_result_too_and_is_found_before_any_epoch() {
     );
     let refused = family.shard.run(too_young.clone());
     assert!(matches!(refused, Err(Rejection::QuarantinedActor { .. })));
-    // Grown up, but the answer to that request stands until it is forgotten.
+    // The stored rejection is returned until it expires.
     family.shard.sleep(limits::RESULT_TTL_MS - 1);
     family.shard.by_cluster(Command::Tick).unwrap();
     assert_eq!(family.shard.run(too_young), refused);
@@ -481,7 +481,7 @@ fn a_rejection_is_a_result_too_and_is_found_before_any_epoch() {
     let answer = family.shard.run(done.clone());
     let (by, others) = (family.proven("primary"), family.others_command(&family.primary));
     family.shard.ask(by, others).unwrap();
-    assert_eq!(family.shard.run(done), answer, "its epoch is over, its answer is not");
+    assert_eq!(family.shard.run(done), answer, "the stored reply outlives its epoch");
 }
 
 #[test]
@@ -501,7 +501,7 @@ fn kept_answers_go_after_their_time_and_not_before() {
     family.unlink("primary", "old").unwrap();
     family.shard.sleep(limits::RESULT_TTL_MS - 1);
     family.shard.by_cluster(Command::Tick).unwrap();
-    assert_eq!(family.shard.count(kept), 1, "those of the day before are gone, this one is not");
+    assert_eq!(family.shard.count(kept), 1, "only the previous day's replies have expired");
     family.shard.sleep(1);
     family.shard.by_cluster(Command::Tick).unwrap();
     assert_eq!(family.shard.count(kept), 0);
@@ -580,7 +580,7 @@ fn the_first_claim_wins_and_only_it_is_confirmed() {
     let confirm = |n| Command::ConfirmClaim { account: account(1), claim: claim(n), home_epoch: 1 };
     assert_eq!(shard.by_cluster(confirm(1)), Err(Rejection::AccountNotFound));
     let first = shard.by_cluster(claiming(1, 0));
-    assert_eq!(shard.by_cluster(claiming(1, 5)), first, "the same claim finds the home that stands");
+    assert_eq!(shard.by_cluster(claiming(1, 5)), first, "a repeated claim returns the original home region");
     assert_eq!(shard.by_cluster(claiming(2, 0)), Err(Rejection::AccountExists));
     assert_eq!(shard.by_cluster(confirm(2)), Err(Rejection::AccountExists));
     assert_eq!(shard.by_cluster(confirm(1)), Ok(Outcome::Done));
@@ -654,12 +654,12 @@ fn effects_are_numbered_once_and_stay_until_they_are_acknowledged() {
     family.unlink("primary", "old").unwrap();
     let (id, primary) = (family.id.clone(), family.primary.clone());
     family.shard.linked(&id, &primary, 50);
-    assert_eq!(ids(&family.shard), [6], "no number comes twice");
+    assert_eq!(ids(&family.shard), [6], "effect ids are not reused");
     let item = family.shard.memory.outbox(0, 1).unwrap().remove(0);
     assert!(matches!(item.effect, Effect::Settle { outcome: TicketOutcome::Linked(Receipt { seq: 6, .. }), .. }));
 }
 
-/// Shared with nobody: a whole pairing from Open to LINKED over both shards' records.
+/// A complete pairing, from Open to LINKED.
 #[test]
 fn a_pairing_goes_from_open_to_linked_and_its_receipt_is_the_accounts() {
     let mut shard = Shard::default();

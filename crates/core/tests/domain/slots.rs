@@ -1,4 +1,4 @@
-//! Which slot something is about, and which shards the map gives for it.
+//! The slots of commands, queries and keys, and their routing through the shard map.
 
 use std::collections::BTreeSet;
 
@@ -25,10 +25,10 @@ fn slots_are_told_in_as_few_ranges_as_it_takes() {
     let slots = Slots::range(3..70).with(&Slots::range(60..80)).with(&Slots::range(1_023..2_000));
     assert_eq!(slots.ranges(), [3..80, 1_023..1_024]);
     assert_eq!(format!("{slots:?}"), "[3..80, 1023..1024]");
-    assert!(Slots::from_iter([Slot(Slot::COUNT)]).is_empty(), "that is no slot");
+    assert!(Slots::from_iter([Slot(Slot::COUNT)]).is_empty(), "out-of-range slots are ignored");
 }
 
-/// What has no slot is decided by whichever shard is asked, also by one that has given the slot away.
+/// A command without a slot would be accepted even by a shard that no longer owns the data.
 #[test]
 fn whatever_is_about_one_account_or_ticket_has_its_slot() {
     let samples = Samples::new();

@@ -1,4 +1,4 @@
-//! An account's home does not answer: its primary's unlink is held elsewhere, the session is denied, and home decides (I23).
+//! While the home region is unreachable, another region stores the primary's unlink and denies the session (I23).
 
 use crate::support::*;
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -30,7 +30,7 @@ fn public(n: u8) -> DeviceKey {
     DeviceKey(signing(n).verifying_key().to_bytes())
 }
 
-/// An account with its phone (key 1) and two companions, and a shard of another region that knows nothing of it.
+/// An account with a primary (key 1) and two companions, and an empty shard in another region.
 struct World {
     home: Shard,
     elsewhere: Shard,
@@ -55,7 +55,7 @@ impl World {
         self.home.account(&self.id)
     }
 
-    /// What the phone signs to end `target`, with a nonce of the other region.
+    /// The primary's proof for unlinking `target`, with a nonce of the other region.
     fn proof(&self, number: u64, target: &SessionId) -> DeviceProof {
         let (account, session, request) = (Some(self.id.clone()), Some(self.phone.id), request(number));
         let nonce = nonce(&OTHER_KEY, ELSEWHERE, self.elsewhere.now()).to_vec();
@@ -66,16 +66,16 @@ impl World {
         DeviceProof { signature: Signature(signing(1).sign(&bytes).to_bytes()), ..proof }
     }
 
-    /// As a leader does it, in the shard of the other region.
+    /// Admits and applies a Suspend in the other region.
     fn suspend(&mut self, number: u64, target: &SessionId) -> Reply {
         let proof = self.proof(number, target);
-        let command = held(&self.known(), target, &proof, self.home.now()).expect("there is ground for it");
+        let command = held(&self.known(), target, &proof, self.home.now()).expect("the suspension is authorized");
         let submission = submission(Proven::Key(public(9)), command, proof);
         let envelope = admitted(&self.elsewhere, (ELSEWHERE, &OTHER_KEY), &submission).unwrap();
         self.elsewhere.run(envelope)
     }
 
-    /// As the leader of the other region sends it home.
+    /// The Unlink that the other region's leader forwards to the home region.
     fn sent_home(&self, of: &Suspension) -> Submission {
         let command = Command::Unlink { account: self.id.clone(), session: of.session };
         submission(Proven::Cluster, command, of.unlink.as_ref().unwrap().proof(&self.id))
@@ -94,11 +94,11 @@ impl World {
         }
     }
 
-    /// What gateways have been told of suspensions behind a log index.
+    /// Suspension notices after this log index.
     fn notices(&self, after: u64) -> Vec<Notice> {
         match answer(&self.elsewhere.memory, &TICKET_KEYS, self.elsewhere.now(), &Query::Revoked(after)).unwrap() {
             Answer::Revoked { entries, .. } => {
-                assert!(entries.iter().all(|(_, told)| told.sessions.is_empty()), "nobody has ended there");
+                assert!(entries.iter().all(|(_, told)| told.sessions.is_empty()), "a suspension ends no session");
                 entries.into_iter().flat_map(|(_, told)| told.notices).collect()
             }
             other => panic!("{other:?}"),
@@ -138,20 +138,20 @@ fn what_the_phone_has_signed_denies_one_session_elsewhere_and_ends_it_at_home() 
     let laptop = world.laptop.id;
     assert_eq!(world.suspend(50, &laptop), Ok(Outcome::Suspended { since_ms: 0 }));
     let all = world.suspended();
-    assert_eq!(all.iter().map(|held| held.session).collect::<Vec<_>>(), [laptop], "nobody else is touched");
+    assert_eq!(all.iter().map(|held| held.session).collect::<Vec<_>>(), [laptop], "only the named session is suspended");
     assert_eq!(world.notices(0), [Notice { session: laptop, since_ms: 0, until_ms: SUSPENSION_TOLD_FOR_MS }]);
 
-    // At home, whose nodes cannot tell whether a nonce of the other region is good.
+    // The home region accepts it although it cannot check the other region's nonce.
     let sent = world.sent_home(&all[0]);
     let envelope = admitted(&world.home, (HOME, &TICKET_KEY), &sent).unwrap();
     let tombstone = ended(&world.home.run(envelope));
     assert_eq!((tombstone.session.id, tombstone.reason), (laptop, EndReason::UserUnlinkedFromPrimary));
-    assert_eq!(tombstone.command, request(50), "under the phone's own request id");
+    assert_eq!(tombstone.command, request(50), "uses the primary's request id");
     let again = at_the_door(&world.home, (HOME, &TICKET_KEY), &sent).unwrap_err();
-    assert_eq!(ended(&again.reply), tombstone, "a repeat is answered, not run");
+    assert_eq!(ended(&again.reply), tombstone, "a repeat gets the stored reply");
     world.lift(&laptop, 50, true);
-    assert_eq!(world.suspended()[0].unlink, None, "denied until everybody has heard of its end");
-    assert_eq!(world.tick_after(SUSPENSION_LINGERS_MS), [], "of which gateways hear from its home");
+    assert_eq!(world.suspended()[0].unlink, None, "stays suspended while the revocation propagates");
+    assert_eq!(world.tick_after(SUSPENSION_LINGERS_MS), [], "the home region publishes the revocation");
     assert_eq!((world.suspended(), world.elsewhere.clock().suspending), (vec![], 0));
 }
 
@@ -187,7 +187,7 @@ fn home_may_refuse_and_then_the_session_goes_on_everywhere() {
     assert!(matches!(world.home.run(envelope), Err(Rejection::EpochChanged { .. })));
     let before = world.elsewhere.index;
     world.lift(&laptop, 49, false);
-    assert_eq!(world.suspended().len(), 1, "that was another request");
+    assert_eq!(world.suspended().len(), 1, "Lift named a different request");
     world.lift(&laptop, 50, false);
     assert_eq!((world.suspended(), world.elsewhere.clock().suspending), (vec![], 0));
     assert_eq!(world.notices(before), [Notice { session: laptop, since_ms: 0, until_ms: 0 }]);
@@ -205,19 +205,19 @@ fn there_is_ground_for_it_only_where_the_primary_could_end_the_session_as_far_as
     assert!(may(&known, &laptop, &proof));
     assert!(
         may(&known, &laptop, &DeviceProof { auth_epoch: known.auth_epoch + 1, ..proof.clone() }),
-        "home knows more"
+        "a newer epoch may be current"
     );
     let later = Account { auth_epoch: known.auth_epoch + 1, ..known.clone() };
-    assert!(!may(&later, &laptop, &proof), "void at home as well");
+    assert!(!may(&later, &laptop, &proof), "an older epoch is void");
     assert!(!may(&Account { locked_at_ms: Some(1), ..known.clone() }, &laptop, &proof));
-    assert!(!may(&known, &phone, &of_phone), "the primary stays");
-    assert!(!may(&known, &nobody(9), &proof), "a session that nobody here knows");
-    assert!(!may(&known, &laptop, &DeviceProof { session: Some(world.tablet.id), ..proof.clone() }), "a sibling");
+    assert!(!may(&known, &phone, &of_phone), "the primary cannot be suspended");
+    assert!(!may(&known, &nobody(9), &proof), "unknown session");
+    assert!(!may(&known, &laptop, &DeviceProof { session: Some(world.tablet.id), ..proof.clone() }), "signed by a sibling");
     assert!(!may(&known, &laptop, &DeviceProof { session: Some(laptop), ..proof.clone() }), "itself");
     assert!(!may(&known, &laptop, &DeviceProof { account: Some(account(2)), ..proof.clone() }));
     assert!(!may(&known, &laptop, &DeviceProof { session: None, ..proof.clone() }));
 
-    // What is written down is what was signed, by the key that the account was known to have.
+    // The stored unlink must be what was signed, with the primary's known key.
     let command = held(&known, &laptop, &proof, now_ms).unwrap();
     let Command::Suspend { account, session, key, unlink } = command.clone() else { panic!("{command:?}") };
     let elsewhere = |command: Command, proof: &DeviceProof| {
@@ -234,7 +234,7 @@ fn there_is_ground_for_it_only_where_the_primary_could_end_the_session_as_far_as
     let unlink = SignedUnlink::new(&stale).unwrap();
     assert_eq!(elsewhere(other(key, session, unlink), &stale), Err(Rejection::ProofInvalid), "the nonce is signed");
 
-    // At home there is nothing to hold.
+    // The home region does not store suspensions.
     let by_phone = proven(&known, &world.phone);
     assert_eq!(world.home.ask(by_phone, command), Err(Rejection::InvalidRequest("home")));
 }
@@ -249,7 +249,7 @@ fn gateways_are_told_again_each_day_and_after_a_month_it_is_over() {
     let mut until_ms = SUSPENSION_TOLD_FOR_MS;
     for day in 1..days {
         let notices = world.tick_after(if day == 1 { 1 } else { SUSPENSION_TOLD_EVERY_MS });
-        assert!(world.elsewhere.now() < until_ms, "nobody is let in between");
+        assert!(world.elsewhere.now() < until_ms, "notices must overlap");
         until_ms = world.elsewhere.now() + SUSPENSION_TOLD_FOR_MS;
         assert_eq!(notices, [Notice { session: laptop, since_ms: 0, until_ms }], "day {day}");
     }
@@ -278,19 +278,19 @@ fn an_account_has_as_many_as_companions_at_most_and_the_latest_epoch_counts() {
         world.elsewhere.ask(by(1), suspend(n, 1)).unwrap();
     }
     assert_eq!(world.elsewhere.ask(by(1), suspend(200, 1)), Err(Rejection::InvalidRequest("limit")));
-    assert!(world.elsewhere.ask(by(1), suspend(3, 1)).is_ok(), "that one is there");
+    assert!(world.elsewhere.ask(by(1), suspend(3, 1)).is_ok(), "already suspended");
     for (auth_epoch, counts) in [(2, 2_003), (1, 2_003)] {
         world.elsewhere.ask(by(auth_epoch), suspend(3, auth_epoch)).unwrap();
         assert_eq!(world.suspended()[3].unlink.as_ref().unwrap().request, request(counts));
     }
-    // The phone may have another key by now, without another epoch.
-    let Command::Suspend { account, session, key, unlink } = suspend(3, 2) else { panic!("it suspends") };
+    // The primary may have rotated its key within the same epoch.
+    let Command::Suspend { account, session, key, unlink } = suspend(3, 2) else { panic!("expected Suspend") };
     let unlink = SignedUnlink { request: request(77), ..unlink };
     world.elsewhere.ask(by(2), Command::Suspend { account, session, key, unlink }).unwrap();
     assert_eq!(world.suspended()[3].unlink.as_ref().unwrap().request, request(77));
     world.lift(&nobody(3), 2_003, false);
-    assert_eq!(world.suspended().len(), SUSPENSIONS_MAX, "home has yet to hear of the latest");
+    assert_eq!(world.suspended().len(), SUSPENSIONS_MAX, "the latest unlink is still pending");
     world.lift(&nobody(3), 77, true);
-    assert!(world.elsewhere.ask(by(1), suspend(200, 1)).is_ok(), "what home has ended makes room");
+    assert!(world.elsewhere.ask(by(1), suspend(200, 1)).is_ok(), "an ended session's entry is evicted");
     assert_eq!((world.suspended().len(), world.elsewhere.clock().suspending), (SUSPENSIONS_MAX, 1));
 }

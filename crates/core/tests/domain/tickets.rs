@@ -1,4 +1,4 @@
-//! The ticket's state machine, as a table: every state × every command. And the stories of tickets that a table cannot tell.
+//! The ticket state machine: a table of every command in every state, then races, retries and timers.
 
 use crate::support::*;
 use kindred_core::command::{Command, Decision, Effect, Outcome, Proven, Reply};
@@ -19,7 +19,7 @@ struct Pairing {
 }
 
 impl Pairing {
-    /// Every timer, those among them that are put down together one by one.
+    /// Every timer, with batched removals expanded.
     fn timers(&self) -> Vec<(u64, Timer)> {
         let one_by_one = |(key, record): (&Key, &Record)| match (key, record) {
             (Key::Timer(due_ms, _), Record::Removals(timers)) => timers.iter().map(|t| (*due_ms, t.clone())).collect(),
@@ -104,7 +104,7 @@ impl Pairing {
 const STATES: [&str; 9] =
     ["none", "open", "scanned", "approved", "linked", "refused", "expired", "denied", "cancelled"];
 
-/// Per command and state: the answer, and with → the state that it leads to. In the order of STATES.
+/// For each command, the reply in each of STATES, with → and the new state if the ticket changes.
 const TABLE: &[(&str, [&str; 9])] = &[
     ("open", ["open → open", "open", "scanned", "approved", "linked", "refused", "expired", "denied", "cancelled"]),
     (
@@ -140,7 +140,7 @@ const TABLE: &[(&str, [&str; 9])] = &[
         [
             "TicketNotFound",
             "scanned → scanned",
-            // It stays bound, and its companion hears that there was another.
+            // The ticket stays bound and is marked contested.
             "TicketAlreadyUsed → scanned",
             "TicketAlreadyUsed",
             "TicketAlreadyUsed",
@@ -327,7 +327,7 @@ fn every_command_in_every_state_does_what_the_table_says() {
     }
 }
 
-/// I13: whatever is not over has its deadline, whatever is over has its removal, and nothing has both.
+/// I13: every open ticket has a deadline or saga timer, every closed one a removal timer, and none has two.
 #[test]
 fn every_state_has_exactly_the_timer_that_belongs_to_it() {
     for (step, row) in TABLE {
@@ -425,13 +425,13 @@ fn cancel_and_link_never_both_win_whichever_comes_first() {
             for entry in entries {
                 said.extend(pairing.shard.entry(0, entry).into_iter().map(|(reply, _)| reply));
             }
-            assert_eq!(said[0], said[1], "both are told what stands");
+            assert_eq!(said[0], said[1], "both get the same outcome");
             let cancelled = said[0] == Ok(Outcome::Decided(TicketOutcome::Cancelled));
             assert_eq!(cancelled, cancel_first);
             let live = pairing.shard.account(&account).sessions.len();
             assert_eq!(live, if cancel_first { 1 } else { 2 });
 
-            // Settled once; the other way round it would have stood as well.
+            // Only one Settle is emitted, and a conflicting one has no effect.
             let outbox = pairing.shard.memory.outbox(0, 100).unwrap();
             let settles: Vec<_> = outbox.iter().filter(|i| matches!(i.effect, Effect::Settle { .. })).collect();
             assert_eq!(settles.len(), 1);
@@ -453,12 +453,12 @@ fn a_repeated_request_is_answered_with_the_ticket_as_it_is_now() {
     let outcome = pairing.linked();
     pairing.shard.by_cluster(Command::Settle { ticket: pairing.ticket, outcome }).unwrap();
     let (again, index) = pairing.shard.entry(0, vec![approve.clone()]).remove(0);
-    assert_eq!((answer(&again).as_str(), index), ("linked", decided_at), "and with the index that decided it");
+    assert_eq!((answer(&again).as_str(), index), ("linked", decided_at), "a retry returns the original log index");
 
     let mut refused = Pairing::at("scanned");
     refused.shard.run(approve.clone()).unwrap();
     refused.step("settle refused").unwrap();
-    assert_eq!(refused.shard.run(approve), Err(Rejection::ApprovalInvalid), "the refusal, not a ticket");
+    assert_eq!(refused.shard.run(approve), Err(Rejection::ApprovalInvalid), "a retry returns the rejection");
 }
 
 #[test]
@@ -487,7 +487,7 @@ fn a_settled_ticket_goes_a_day_later_and_its_decision_stays() {
     pairing.shard.by_cluster(Command::Tick).unwrap();
     assert_eq!(pairing.state(), "none");
     assert_eq!(pairing.shard.outcome(&pairing.ann.0, &pairing.ticket), Some(outcome));
-    // A decision repeated after the ticket has gone still decides nothing new.
+    // A Link repeated after the ticket's removal still gets the recorded outcome.
     let again = link(pairing.ticket, NEW, pairing.approval());
     assert!(matches!(pairing.shard.by_cluster(again), Ok(Outcome::Decided(TicketOutcome::Linked(_)))));
     assert_eq!(pairing.shard.account(&pairing.ann.0).sessions.len(), 2);
@@ -513,8 +513,8 @@ fn what_one_entry_lets_go_at_one_moment_goes_by_one_timer_and_not_before() {
     assert_eq!(kept(&shard), 40);
     shard.sleep(1);
     shard.by_cluster(Command::Tick).unwrap();
-    assert_eq!((kept(&shard), removals(&shard)), (0, 1), "the answers are gone");
-    assert_eq!(shard.count(|key| matches!(key, Key::Ticket(_))), 40, "the tickets are not");
+    assert_eq!((kept(&shard), removals(&shard)), (0, 1), "the stored replies have expired");
+    assert_eq!(shard.count(|key| matches!(key, Key::Ticket(_))), 40, "the tickets have not expired");
     shard.sleep(limits::TICKET_KEPT_MS);
     shard.by_cluster(Command::Tick).unwrap();
     assert_eq!(shard.count(|key| matches!(key, Key::Ticket(_) | Key::Timer(..))), 0);
@@ -538,7 +538,7 @@ fn a_removal_does_not_starve_behind_sagas_that_cannot_end() {
 #[test]
 fn what_a_busy_hour_left_behind_goes_at_once_and_hides_no_deadline() {
     let mut pairing = Pairing::at("open");
-    // Kept answers of a day ago, far more than one look passes over.
+    // More expired replies than one timer scan covers.
     let busy = AccountId::new(b"busy").unwrap();
     for n in 0..20_000 {
         let timer = Timer::AccountReplyRemoval(busy.clone(), request(100_000 + n));
@@ -582,9 +582,9 @@ fn two_ticks_in_one_entry_do_not_remove_what_was_written_between_them() {
     pairing.shard.sleep(limits::RESULT_TTL_MS);
     let tick = || envelope(request(0), Proven::Cluster, Command::Tick);
     pairing.shard.entry(0, vec![tick(), open(NEW, OPENED_BY), tick()]);
-    assert_eq!(pairing.state(), "open", "the ticket that was opened anew");
+    assert_eq!(pairing.state(), "open", "the reopened ticket survives");
     let reply = Key::TicketReply(pairing.ticket, request(OPENED_BY));
-    assert!(pairing.shard.memory.records.contains_key(&reply), "and its answer is kept");
+    assert!(pairing.shard.memory.records.contains_key(&reply), "its stored reply survives");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Slots that go from shard to shard: each has one owner whatever comes late or twice, and nothing is lost on the way.
+//! Slot migration: each slot has at most one owner and no record is lost, even if steps are delayed or repeated.
 
 use kindred_core::command::{Answer, Brief, Command, Effect, Outcome, Proven, Query, Reply};
 use kindred_core::id::{AccountId, RegionIndex, ShardId, Slot};
@@ -28,7 +28,7 @@ fn does(shard: &mut Shard, step: TransferStep) -> Reply {
     shard.by_cluster(Command::Transfer(step))
 }
 
-/// All slots are to go to a new shard, from one that is an hour old and has ann, her phone and her laptop.
+/// A migration of all slots to a new shard, from an hour-old shard that has ann, her primary and her laptop.
 struct World {
     giver: Shard,
     taker: Shard,
@@ -46,14 +46,14 @@ impl World {
         giver.sleep(HOUR_MS);
         let map = Box::new(first().wanting(GIVER, all()).at(Stage::Moving));
         for (shard, id) in [(&mut giver, GIVER), (&mut taker, TAKER)] {
-            // Its laws are those of a shard from which no account goes.
+            // The invariant checker assumes that accounts never leave a shard.
             shard.unwatched();
             assert_eq!(does(shard, TransferStep::Learn { shard: id, map: map.clone() }), DONE);
         }
         Self { giver, taker, epoch: map.epoch, ann, phone, laptop }
     }
 
-    /// Freezes and brings; the step that brought.
+    /// Freezes and copies all slots. Returns the Stage step.
     fn copy(&mut self) -> TransferStep {
         assert_eq!(does(&mut self.giver, TransferStep::Freeze { epoch: self.epoch, slots: all() }), DONE);
         let records = self.giver.memory.records.clone().into_iter().filter(|(key, _)| key.slot().is_some()).collect();
@@ -79,14 +79,14 @@ impl World {
         bring
     }
 
-    /// Always under the same request id.
+    /// Always uses the same request id.
     fn unlink(&mut self, at: ShardId) -> Reply {
         let by = proven(&self.giver.account(&self.ann), &self.phone);
         let command = Command::Unlink { account: self.ann.clone(), session: self.laptop.id };
         if at == GIVER { &mut self.giver } else { &mut self.taker }.run(envelope(request(7), by, command))
     }
 
-    /// Whether giver and taker answer for ann; whoever does not says "wrong shard", and nothing else.
+    /// Whether the source and the destination serve ann. A shard that does not must answer WrongShard.
     fn answer_for_ann(&self) -> [bool; 2] {
         [&self.giver, &self.taker].map(|shard| {
             let many = shard.says(&Query::Sessions(vec![(self.ann.clone(), self.phone.id)]));
@@ -115,7 +115,7 @@ fn reads_go_on_until_the_fence_and_changes_wait_for_the_taker() {
     world.tell();
     assert_eq!(world.answer_for_ann(), [false, true]);
     assert_eq!(world.unlink(GIVER), WRONG);
-    assert_eq!(ended(&world.unlink(TAKER)).session.id, world.laptop.id, "the refusals were not kept");
+    assert_eq!(ended(&world.unlink(TAKER)).session.id, world.laptop.id, "WrongShard replies must not be stored");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn tombstones_and_answers_come_along_as_old_as_they_were() {
     world.moves();
     assert_eq!(world.unlink(TAKER), told);
     let kept = world.taker.memory.get(&Key::AccountReply(world.ann.clone(), request(7))).unwrap();
-    assert!(matches!(kept, Some(Record::Reply(kept)) if kept.shard == Some(GIVER)), "its log index is the giver's");
+    assert!(matches!(kept, Some(Record::Reply(kept)) if kept.shard == Some(GIVER)), "the log index refers to the source shard");
     assert_eq!(world.taker.tombstone(&world.ann, &world.laptop.id).unwrap().at_ms + HOUR_MS, world.taker.now());
 }
 
@@ -150,7 +150,7 @@ fn steps_that_come_late_change_nothing() {
         assert_eq!(shard.memory.records, before);
     }
     does(&mut world.taker, TransferStep::Clear { epoch: epoch + 1, keys }).unwrap();
-    assert_eq!(world.answer_for_ann(), [false, true], "nobody clears what is its own");
+    assert_eq!(world.answer_for_ann(), [false, true], "Clear must not delete owned records");
 }
 
 #[test]

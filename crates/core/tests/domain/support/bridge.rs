@@ -1,4 +1,4 @@
-//! From the model's words to commands, and from apply's answers back to the model's words.
+//! Translates the reference model's operations into commands, and replies back into the model's strings.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use kindred_core::state::{Key, Record};
 use super::model::{self, Op, Tamper, Who};
 use super::{ENVELOPE, REGION, Shard, account, claim, envelope, key, nobody, request, ticket_id};
 
-/// The real shard beside what the model knows by number.
+/// A real shard, with the mapping between its ids and the model's numbers.
 #[derive(Clone, Default)]
 pub struct Bridge {
     pub shard: Shard,
@@ -36,7 +36,7 @@ fn opened_by(t: u8) -> u64 {
 }
 
 impl Bridge {
-    /// Applies one entry and says what apply said.
+    /// Applies one entry and returns the formatted replies.
     pub fn entry(&mut self, elapsed_ms: u64, commands: Vec<Envelope>) -> Vec<String> {
         let replies = self.shard.entry(elapsed_ms, commands);
         for record in self.shard.memory.records.values() {
@@ -50,7 +50,7 @@ impl Bridge {
                 self.names.insert(session.id, session.seq);
             }
         }
-        // Linked and ended within one entry: only the tombstone tells, or the stub.
+        // A session linked and ended within one entry appears only as a tombstone or stub.
         for (key, record) in &self.shard.memory.records {
             if let (Key::Stub(of, id), Record::Stub(stub)) = (key, record) {
                 let a = of.as_bytes().last().unwrap() - b'0';
@@ -79,7 +79,7 @@ impl Bridge {
         Proven::Session { session, key, auth_epoch: who.epoch }
     }
 
-    /// The command for `op`, from what is known before its entry. `None` if nobody could build it.
+    /// Builds the command for `op` from the state before its entry; `None` if that is impossible.
     pub fn command(&self, number: u64, op: &Op) -> Option<Envelope> {
         let (proven, command) = match op {
             Op::Claim { a, claim: c } => {
@@ -181,7 +181,7 @@ impl Bridge {
         Some(envelope(request(number), proven, command))
     }
 
-    /// What the saga sends: the same whoever builds it.
+    /// The saga's Link, checked to equal the one that production code builds.
     fn link(&self, t: u8, approval: &model::Approval) -> Envelope {
         let mut command = super::link(ticket(t), model::ticket_key(t), self.approval(t, approval));
         if let Command::Link { approver_key, .. } = &mut command {
@@ -294,7 +294,7 @@ impl Bridge {
         format!("ticket {state}")
     }
 
-    /// What [`model::Model::picture`] must be equal to.
+    /// The shard's state in the format of [`model::Model::describe`].
     pub fn picture(&self, tickets: u8) -> Vec<String> {
         let records = &self.shard.memory.records;
         let mut picture = Vec::new();
@@ -348,7 +348,7 @@ impl Bridge {
         format!("account {a}: e{e} v{v} limit {limit} locked {locked} live {live:?} dead {dead:?}")
     }
 
-    /// A deleted account: its tombstones become stubs at their own pace, and say the same.
+    /// Describes a deleted account. Tombstones and stubs are equivalent, because erasure is gradual.
     fn deleted(&self, of: &kindred_core::id::AccountId, version: u64) -> String {
         let ended = self.shard.memory.records.iter().filter_map(|(key, record)| match (key, record) {
             (Key::Tombstone(id, _), Record::Tombstone(t)) if id == of => {

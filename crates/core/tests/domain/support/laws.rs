@@ -1,5 +1,5 @@
-//! The law over two consecutive states, read from the records alone: it knows no command and no reply, and shares no code
-//! with `kindred_core::invariants`.
+//! Checks the invariants between two consecutive states, from the records alone. It sees no commands or replies and
+//! shares no code with the production invariant checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use kindred_core::memory::Memory;
 use kindred_core::model::{Account, Actor, EndReason, Role, Session, SetChange, Stub, TicketOutcome, Tombstone};
 use kindred_core::state::{Key, Record, Shard};
 
-/// What must be remembered over the whole run.
+/// History accumulated over the whole run.
 #[derive(Clone, Default)]
 pub struct Laws {
     numbers: BTreeMap<SessionId, (AccountId, u64)>,
@@ -21,7 +21,7 @@ pub struct Laws {
 }
 
 impl Laws {
-    /// Panics with the name of the invariant that does not hold. `limit` is the highest that was asked for in between.
+    /// Panics with the id of a violated invariant. `limit` is the highest companion limit that the entry requested.
     pub fn check(&mut self, before: &Memory, after: &Memory, limit: u32) {
         for account in accounts(after) {
             let old = accounts(before).find(|old| old.id == account.id);
@@ -33,16 +33,16 @@ impl Laws {
         self.check_tombstones(after);
         check_revoked(before, after);
         for (key, record) in &before.records {
-            // A decision may go when its time is over, but is never another one (I6).
+            // A ticket outcome may expire, but never changes (I6).
             if let (Key::Outcome(..), Record::Outcome(was)) = (key, record) {
                 assert!(after.records.get(key).is_none_or(|is| *is == Record::Outcome(was.clone())), "I6");
             }
         }
     }
 
-    /// I5 and with it I1–I4, I8, I20: the snapshot before, plus the changes, is the snapshot after.
+    /// I5, and with it I1–I4, I8 and I20: the earlier state plus the changes equals the later state.
     fn check_account(&mut self, old: Option<&Account>, account: &Account, (limit, after): (u32, &Memory)) {
-        // One that was installed begins with the history that it brings.
+        // An imported account starts with its own history.
         if old.is_none() && account.home_epoch > 1 {
             return self.check_installed(account, after);
         }
@@ -50,8 +50,8 @@ impl Laws {
             Some(old) => (old.sessions.clone(), old.set_version, old.auth_epoch, limit.max(old.companion_limit)),
             None => (Vec::new(), 0, 0, limit),
         };
-        assert!(account.set_version >= from, "I5: set_version ran back");
-        assert!(account.auth_epoch >= epoch, "I22: auth_epoch ran back");
+        assert!(account.set_version >= from, "I5: set_version decreased");
+        assert!(account.auth_epoch >= epoch, "I22: auth_epoch decreased");
         for version in from + 1..=account.set_version {
             let Some(Record::Change(change)) = after.records.get(&Key::Change(account.id.clone(), version)) else {
                 panic!("I5: change {version} is missing");
@@ -66,15 +66,15 @@ impl Laws {
             records += grown(was, is);
         }
         if let Some(old) = old {
-            let raised = account.record_version.checked_sub(old.record_version).expect("record_version ran back");
-            assert!(raised >= records, "a record was changed and nobody was told");
+            let raised = account.record_version.checked_sub(old.record_version).expect("record_version decreased");
+            assert!(raised >= records, "a session record changed without raising the account's record_version");
             let turned = old.locked_at_ms.is_some() != account.locked_at_ms.is_some();
-            assert!(!turned || account.auth_epoch > epoch, "I22: a lock that voids nothing");
+            assert!(!turned || account.auth_epoch > epoch, "I22: a lock change did not raise auth_epoch");
         }
         assert_eq!(*self.chains.get(&account.id).unwrap(), account.set_digest, "I5: digest");
     }
 
-    /// I3, I4, I6 over what an account brings along.
+    /// Checks I3, I4 and I6 on an imported account.
     fn check_installed(&mut self, account: &Account, after: &Memory) {
         let ended = after.records.iter().filter_map(|(key, record)| match (key, record) {
             (Key::Tombstone(of, _), Record::Tombstone(t)) if *of == account.id => Some(&t.session),
@@ -82,20 +82,20 @@ impl Laws {
         });
         let mut numbers = BTreeSet::new();
         for session in account.sessions.iter().chain(ended) {
-            assert!(numbers.insert(session.seq), "I4: seq {} is there twice", session.seq);
+            assert!(numbers.insert(session.seq), "I4: duplicate seq {}", session.seq);
             let known = self.numbers.insert(session.id, (account.id.clone(), session.seq));
-            assert!(known.is_none(), "I4: session id was used");
+            assert!(known.is_none(), "I4: session id reused");
             if let Some(ticket) = session.ticket {
-                assert!(self.tickets.insert((account.id.clone(), ticket)), "I6: the ticket was used");
+                assert!(self.tickets.insert((account.id.clone(), ticket)), "I6: ticket reused");
             }
         }
         for (key, record) in &after.records {
             if let (Key::Stub(of, session), Record::Stub(stub)) = (key, record)
                 && *of == account.id
             {
-                assert!(numbers.insert(stub.seq), "I4: seq {} is there twice", stub.seq);
+                assert!(numbers.insert(stub.seq), "I4: duplicate seq {}", stub.seq);
                 let known = self.numbers.insert(*session, (account.id.clone(), stub.seq));
-                assert!(known.is_none(), "I4: session id was used");
+                assert!(known.is_none(), "I4: session id reused");
             }
         }
         assert!(numbers.iter().copied().eq(1..account.next_session_seq), "I3: a session without tombstone or stub");
@@ -110,16 +110,16 @@ impl Laws {
         change: &SetChange,
         (limit_before, after): (u32, &Memory),
     ) {
-        assert!(!(change.added.is_empty() && change.ended.is_empty()), "I5: a change without a change");
-        assert!(change.added.len() <= 1, "I1: more than one came");
+        assert!(!(change.added.is_empty() && change.ended.is_empty()), "I5: empty change");
+        assert!(change.added.len() <= 1, "I1: more than one session added");
         for tombstone in &change.ended {
-            let at = live.iter().position(|s| s.id == tombstone.session.id).expect("I2, I3: ended what was not live");
+            let at = live.iter().position(|s| s.id == tombstone.session.id).expect("I2, I3: ended a session that was not live");
             let actor = actor_of(tombstone, live, after);
             grown(&live.remove(at), &tombstone.session);
             if let Some(actor) = actor {
                 let young = actor.role == Role::Companion && tombstone.at_ms < actor.quarantine_until_ms;
                 let itself = actor.id == tombstone.session.id;
-                assert!(!young || itself, "I20: the young ended another");
+                assert!(!young || itself, "I20: a quarantined session ended another");
                 let pinned = tombstone.session.pinned && actor.role == Role::Companion;
                 assert!(!pinned || itself, "a sibling ended a pinned session");
             }
@@ -135,21 +135,21 @@ impl Laws {
         assert!(!linked || replaced, "I8: a link ended more than the session that it replaces");
         for session in &change.added {
             let highest = self.highest.entry(account.id.clone()).or_default();
-            assert!(session.seq > *highest, "I4: seq {} was used", session.seq);
+            assert!(session.seq > *highest, "I4: seq {} reused", session.seq);
             *highest = session.seq;
             let known = self.numbers.insert(session.id, (account.id.clone(), session.seq));
-            assert!(known.is_none(), "I4: session id was used");
+            assert!(known.is_none(), "I4: session id reused");
             assert!(live.iter().all(|s| s.device_key != session.device_key), "I6: a device has two sessions");
             if let Some(ticket) = session.ticket {
-                assert!(self.tickets.insert((account.id.clone(), ticket)), "I6: the ticket was used");
+                assert!(self.tickets.insert((account.id.clone(), ticket)), "I6: ticket reused");
                 let outcome = after.records.get(&Key::Outcome(account.id.clone(), ticket));
                 let told =
                     matches!(outcome, Some(Record::Outcome(TicketOutcome::Linked(r))) if r.session == session.id);
-                assert!(told, "I6: the decision does not name the session");
+                assert!(told, "I6: the ticket outcome does not name the session");
             }
             live.push(session.clone());
         }
-        // The limit may have moved within the entry; where it did not, it holds exactly.
+        // The limit may have changed within the entry, so use its highest value.
         let companions = live.iter().filter(|s| s.role == Role::Companion).count();
         let limit = usize::try_from(account.companion_limit.max(limit_before)).unwrap();
         assert!(!linked || companions <= limit, "I8: over the limit");
@@ -179,7 +179,7 @@ impl Laws {
             let ended = whole || stub.is_some();
             assert!(ended || !self.tombstones.contains_key(id), "I3: a tombstone is gone");
             if let (Some(stub), Some(first)) = (stub, self.tombstones.get(id)) {
-                assert_eq!(stub, Stub::from(first), "I3: a stub says something else");
+                assert_eq!(stub, Stub::from(first), "I3: a stub differs from its tombstone");
             }
             let live = live.contains(id);
             assert!(live != ended, "I3: session {id} is live: {live}, has a tombstone: {ended}");
@@ -187,7 +187,7 @@ impl Laws {
     }
 }
 
-/// Gateways are told of whoever has ended in between, of nobody else, and for long enough.
+/// The revocation feed lists exactly the newly ended sessions, and retains them long enough.
 fn check_revoked(before: &Memory, after: &Memory) {
     let came_along = |account: &AccountId| {
         let is_new = !before.records.contains_key(&Key::Account(account.clone()));
@@ -210,17 +210,17 @@ fn check_revoked(before: &Memory, after: &Memory) {
     let named: BTreeSet<_> = new.iter().flat_map(|(_, revoked)| &revoked.sessions).map(|stub| stub.session).collect();
     assert!(
         ended(after).difference(&ended(before)).eq(&named),
-        "an end that gateways do not hear of, or none that they do"
+        "the revocation feed differs from the ended sessions"
     );
     let (was, is) = (clock(before), clock(after));
     match &new[..] {
         [] => assert_eq!(was.last_revoked, is.last_revoked),
         [(log_index, revoked)] => assert_eq!((revoked.previous, *log_index), (was.last_revoked, is.last_revoked)),
-        more => panic!("one entry, {} records of what it ended", more.len()),
+        more => panic!("one entry wrote {} revocation batches", more.len()),
     }
     for (log_index, gone) in before.records.iter().filter(|(key, _)| !after.records.contains_key(key)).filter_map(told)
     {
-        assert!(is.time_ms >= gone.at_ms + REVOCATION_TTL_MS, "what ended at {log_index} is forgotten too soon");
+        assert!(is.time_ms >= gone.at_ms + REVOCATION_TTL_MS, "revocations at {log_index} expired early");
     }
 }
 
@@ -231,7 +231,7 @@ fn clock(memory: &Memory) -> Shard {
     }
 }
 
-/// Only a key, with the next generation, a pin, when it was seen, and its connection may change in a session's record; how often it did.
+/// Checks that only mutable fields of a session changed, and returns how many times it was updated.
 fn grown(was: &Session, is: &Session) -> u64 {
     let changed = Session {
         device_key: is.device_key,
@@ -243,27 +243,27 @@ fn grown(was: &Session, is: &Session) -> u64 {
         record_version: is.record_version,
         ..was.clone()
     };
-    assert_eq!(changed, *is, "I1: more of a session changed than may");
-    let rotations = is.key_generation.checked_sub(was.key_generation).expect("I11: a generation ran back");
-    let records = is.record_version.checked_sub(was.record_version).expect("a record ran back");
+    assert_eq!(changed, *is, "I1: an immutable session field changed");
+    let rotations = is.key_generation.checked_sub(was.key_generation).expect("I11: key_generation decreased");
+    let records = is.record_version.checked_sub(was.record_version).expect("record_version decreased");
     assert!(
         records >= rotations && (rotations > 0 || was.device_key == is.device_key),
-        "I11: a key without a generation"
+        "I11: key changed without a new generation"
     );
     assert!(records > 0 || was == is, "a record changed under the same version");
     records
 }
 
-/// A deletion ends everybody by name, and the id does not come back.
+/// Deletion leaves a deletion record, and a tombstone or stub for every session.
 fn check_deleted(account: &Account, after: &Memory) {
     let Some(Record::Deleted(deletion)) = after.records.get(&Key::Deleted(account.id.clone())) else {
         panic!("I2: account {} is gone", account.id);
     };
-    assert!(deletion.set_version >= account.set_version, "I5: set_version ran back");
+    assert!(deletion.set_version >= account.set_version, "I5: set_version decreased");
     for session in &account.sessions {
         let key = Key::Stub(account.id.clone(), session.id);
         let tombstone = after.records.contains_key(&Key::Tombstone(account.id.clone(), session.id));
-        assert!(tombstone || after.records.contains_key(&key), "I2, I3: session {} left nothing", session.id);
+        assert!(tombstone || after.records.contains_key(&key), "I2, I3: session {} has no tombstone or stub", session.id);
     }
 }
 

@@ -1,4 +1,4 @@
-//! What the tests of core share: one shard in memory, short names for ids, and the law checked at every step.
+//! Shared test support: an in-memory shard that checks the invariants at every step, and constructors for ids.
 #![allow(dead_code)] // each test file uses its own part
 
 pub mod bridge;
@@ -25,16 +25,16 @@ use kindred_core::state::{Key, Record, Shard as Clock, Timer, View as _};
 use kindred_core::ticket_keys::TicketKeys;
 
 pub const REGION: RegionIndex = RegionIndex(0);
-/// Tickets are opened elsewhere, so that their saga has all its steps; see `at_home` for the others.
+/// Tickets are opened in this other region, so that the full saga runs. `same_shard` tests the shortcut.
 pub const ABROAD: RegionIndex = RegionIndex(1);
 pub const HOUR_MS: u64 = 3_600_000;
 pub const ENVELOPE: &[u8] = b"sealed for the companion";
-/// The key that every ticket here follows from.
+/// The ticket key of every test ticket.
 pub const TICKET_KEY: TicketKey = TicketKey([0x44; 32]);
-/// What a replica has that has this key and no other.
+/// A key set that contains only [`TICKET_KEY`].
 pub static TICKET_KEYS: LazyLock<TicketKeys> = LazyLock::new(|| TicketKeys::new(Some(TICKET_KEY.id()), [TICKET_KEY]));
 
-/// One shard that is home to accounts, tickets and directory alike.
+/// One shard that stores accounts, tickets and directory entries.
 #[derive(Clone, Default)]
 pub struct Shard {
     pub memory: Memory,
@@ -45,7 +45,7 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// Applies one entry, twice (I14), checks the law, and goes on from there.
+    /// Applies one entry, checks that doing so is deterministic (I14), and checks the invariants.
     pub fn entry(&mut self, elapsed_ms: u64, commands: Vec<Envelope>) -> Vec<(Reply, u64)> {
         self.index += 1;
         let mut entropy = [0; 32];
@@ -62,14 +62,14 @@ impl Shard {
         self.memory.absorb(&applied.changes);
         if !self.unwatched {
             assert_eq!(applied, apply(&before, &entry, self.index, REGION).unwrap(), "I14");
-            assert!(applied.changes.windows(2).all(|w| w[0].0 < w[1].0), "changes come in order, one per key");
+            assert!(applied.changes.windows(2).all(|w| w[0].0 < w[1].0), "changes must be sorted and unique by key");
             self.laws.check(&before, &self.memory, limit);
         }
         assert_eq!(applied.time_ms, self.now());
         applied.replies
     }
 
-    /// From here on the law is not checked: for histories so long that looking at every step is too slow.
+    /// Turns off the checks, for histories that are too long to check at every step or that bypass `apply`.
     pub fn unwatched(&mut self) {
         self.unwatched = true;
     }
@@ -79,7 +79,7 @@ impl Shard {
         self.entry(0, vec![envelope]).remove(0).0
     }
 
-    /// One command under a request id that nobody used.
+    /// One command under a fresh request id.
     pub fn ask(&mut self, proven: Proven, command: Command) -> Reply {
         self.fresh += 1;
         self.run(envelope(request(1 << 40 | self.fresh), proven, command))
@@ -89,10 +89,10 @@ impl Shard {
         self.ask(Proven::Cluster, command)
     }
 
-    /// Shard time goes by as if many entries had passed; nothing fires before a command makes it.
+    /// Advances shard time without applying an entry. No timer fires until a command handles it.
     pub fn sleep(&mut self, ms: u64) {
         let mut clock = self.clock();
-        // The idle clock goes on for as long as anybody was heard of lately.
+        // The idle clock runs only until SILENCE_MS after the last activity.
         clock.idle_ms += ms.min((clock.heard_ms + SILENCE_MS).saturating_sub(clock.time_ms));
         clock.time_ms += ms;
         self.memory.records.insert(Key::Shard, Record::Shard(clock));
@@ -148,7 +148,7 @@ impl Shard {
         kindred_core::query::answer(&self.memory, &TICKET_KEYS, self.now(), query).unwrap()
     }
 
-    /// When this timer is set for, by itself or among others.
+    /// The due times of this timer, including batched occurrences.
     pub fn due(&self, timer: &Timer) -> Vec<u64> {
         let set = self.memory.records.iter().filter_map(|pair| match pair {
             (Key::Timer(due_ms, _), Record::Removals(many)) => many.contains(timer).then_some(*due_ms),
@@ -179,7 +179,7 @@ impl Shard {
         self.account(account).sessions.into_iter().find(|s| s.id == receipt.session).unwrap()
     }
 
-    /// The account's part of a pairing: a Link with an approval as it should be.
+    /// Submits a Link with a valid approval: the account's half of a pairing.
     pub fn link(&mut self, account: &AccountId, approver: &Session, n: u8, kind: ApprovalKind) -> Reply {
         self.fresh += 1;
         let ticket = ticket_id(n, 1 << 41 | self.fresh);
@@ -187,7 +187,7 @@ impl Shard {
         self.by_cluster(link(ticket, n, approval))
     }
 
-    /// The young period of everybody linked so far goes by.
+    /// Waits out the quarantine of all current sessions.
     pub fn grow_up(&mut self) {
         self.sleep(24 * HOUR_MS);
     }
@@ -211,7 +211,7 @@ pub fn claim(n: u8) -> ClaimId {
     ClaimId([n; 16])
 }
 
-/// A session that nobody ever had.
+/// A session id that was never issued.
 pub fn nobody(n: u8) -> SessionId {
     SessionId([n; 16])
 }
@@ -251,12 +251,12 @@ pub fn scan(account: &Account, session: &Session) -> Scan {
     }
 }
 
-/// What the account's present state makes of a proof by that session.
+/// The principal of this session under the account's current epoch.
 pub fn proven(account: &Account, session: &Session) -> Proven {
     Proven::Session { session: session.id, key: session.device_key, auth_epoch: account.auth_epoch }
 }
 
-/// An approval as it should be, for the device with `key(n)`. The signature is a name only: apply compares, admit verifies.
+/// A valid approval for the device with `key(n)`. The signature is a placeholder, because only `admit` verifies it.
 pub fn approval(account: &Account, approver: &Session, ticket: &TicketId, n: u8) -> Approval {
     Approval {
         kind: ApprovalKind::Link,
@@ -315,7 +315,7 @@ pub fn state_name(state: &TicketState) -> &'static str {
     }
 }
 
-/// The state of a ticket that came back, or the name of the rejection.
+/// The state of the returned ticket, or the name of the rejection.
 pub fn answer(reply: &Reply) -> String {
     match reply {
         Ok(Outcome::Ticket(ticket)) => state_name(&ticket.state).to_owned(),

@@ -1,14 +1,14 @@
-//! The reference: what domain.md says, in sets and maps, written without looking at how apply does it.
+//! Reference model of the domain rules (`docs/design/invariants.md`), in plain sets and maps and independent of
+//! `apply`.
 //!
-//! It answers with words. A refusal may name any rule that is broken: which one first, domain.md leaves open. So the model
-//! is told what apply said, checks that it was entitled to say it, and goes on from there.
+//! Replies are strings. A command that breaks several rules may be rejected for any of them, so the model takes the
+//! real reply, checks that it is permitted, and continues from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Who asks: the session with this number and the key that it had when it asked, or perhaps another one, under this
-/// auth_epoch.
+/// The caller: a session number, with the key and `auth_epoch` that it uses.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Who {
     pub seq: u64,
@@ -31,7 +31,7 @@ pub enum Tamper {
 pub struct Approval {
     pub a: u8,
     pub seq: u64,
-    /// The approver's, as scanned; no part of what it signs.
+    /// The approver's key at the scan. Not signed.
     pub key: u8,
     pub epoch: u64,
     pub victim: Option<u64>,
@@ -40,7 +40,7 @@ pub struct Approval {
 }
 
 impl Approval {
-    /// What is signed.
+    /// The signed fields only.
     fn signed(&self) -> Self {
         Self { key: 0, ..*self }
     }
@@ -74,7 +74,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// Where its request id counts, and what makes it the same request.
+    /// The scope of the request id, and the arguments that identify a retry.
     fn idempotency(&self) -> Option<(String, String)> {
         let (scope, arguments) = match self {
             Self::Register { a, claim, key, .. } => (format!("account {a}"), format!("register {claim} {key}")),
@@ -98,7 +98,7 @@ impl Op {
     }
 }
 
-/// Five keys for more tickets, so that a device comes back.
+/// Tickets share five keys, so that devices link repeatedly.
 pub fn ticket_key(t: u8) -> u8 {
     100 + t % 5
 }
@@ -152,16 +152,16 @@ pub struct Model {
     pub accounts: BTreeMap<u8, Acc>,
     pub tickets: BTreeMap<u8, Tick>,
     pub fates: BTreeMap<(u8, u8), String>,
-    /// As they were when they ended.
+    /// Deleted accounts, in their final state.
     pub deleted: BTreeMap<u8, Acc>,
     pub marked: BTreeSet<u8>,
     answered: BTreeMap<(String, u64), (String, String, u64)>,
 }
 
 impl Model {
-    /// Takes in one command and what apply said to it; an error says why it should not have.
+    /// Checks the real reply to one command and advances the model.
     pub fn step(&mut self, request: u64, op: &Op, said: &str) -> Result<(), String> {
-        let same = |expected: String| if said == expected { Ok(()) } else { Err(format!("should be: {expected}")) };
+        let same = |expected: String| if said == expected { Ok(()) } else { Err(format!("expected: {expected}")) };
         let id = op.idempotency();
         if let Some((scope, arguments)) = &id
             && let Some((earlier, kept, _)) = self.answered.get(&(scope.clone(), request))
@@ -171,8 +171,8 @@ impl Model {
         let wrong = self.wrong(op);
         match said.strip_prefix("no ") {
             Some(why) if wrong.contains(why) => {}
-            Some(_) => return Err(format!("may refuse only for: {wrong:?}")),
-            None if !wrong.is_empty() => return Err(format!("should be refused for one of: {wrong:?}")),
+            Some(_) => return Err(format!("permitted rejections: {wrong:?}")),
+            None if !wrong.is_empty() => return Err(format!("expected one of these rejections: {wrong:?}")),
             None => {
                 let expected = self.accept(op, said)?;
                 same(expected)?;
@@ -184,7 +184,7 @@ impl Model {
         Ok(())
     }
 
-    /// A repeat: the same answer, with the ticket as it now is.
+    /// The reply to a retry: the stored one, with the ticket's current state.
     fn again(&self, op: &Op, kept: &str) -> String {
         let (Op::Open { t, .. }
         | Op::Scan { t, .. }
@@ -276,7 +276,7 @@ impl Model {
         }
     }
 
-    /// A session ends itself; grown-up companions end companions; the primary ends companions; an operator, anybody.
+    /// A session may end itself. The primary and unquarantined companions may end companions. An operator may end any.
     fn wrong_end(&self, a: u8, who: &Who, target: u64, named: &Member) -> Vec<String> {
         match self.member(a, who) {
             None => vec![],
@@ -349,7 +349,7 @@ impl Model {
         wrong
     }
 
-    /// Why the account's shard refuses the link.
+    /// Every reason for which the account's shard may refuse the link.
     fn wrong_link(&self, t: u8, approval: &Approval) -> BTreeSet<String> {
         let mut wrong = BTreeSet::new();
         let Some(account) = self.accounts.get(&approval.a) else { return BTreeSet::from(["AccountNotFound".into()]) };
@@ -374,7 +374,7 @@ impl Model {
         wrong
     }
 
-    /// Does it, and says what to expect.
+    /// Applies a valid operation and returns the expected reply.
     fn accept(&mut self, op: &Op, said: &str) -> Result<String, String> {
         let now = self.now;
         Ok(match op {
@@ -472,10 +472,10 @@ impl Model {
     fn link(&mut self, t: u8, approval: &Approval, said: &str) -> Result<String, String> {
         let wrong = self.wrong_link(t, approval);
         let fate = if let Some(why) = said.strip_prefix("decided refused ") {
-            wrong.contains(why).then_some(()).ok_or(format!("may refuse the link only for: {wrong:?}"))?;
+            wrong.contains(why).then_some(()).ok_or(format!("permitted link refusals: {wrong:?}"))?;
             format!("refused {why}")
         } else if !wrong.is_empty() {
-            return Err(format!("the link should be refused for one of: {wrong:?}"));
+            return Err(format!("expected one of these link refusals: {wrong:?}"));
         } else {
             let version = self.accounts[&approval.a].version;
             if let Some(victim) = approval.victim {
@@ -508,7 +508,7 @@ impl Model {
 
     fn becomes(&mut self, t: u8, st: St) -> String {
         let ticket = self.tickets.get_mut(&t).unwrap();
-        // What is over stays as it is; only a repeated Deny comes here.
+        // A terminal state is final. Only a repeated Deny gets here with one.
         if !matches!(ticket.st, St::Over(_)) {
             ticket.st = st;
             ticket.over_at = self.now;
@@ -525,7 +525,7 @@ impl Model {
         }
     }
 
-    /// Everything that must be equal, in words.
+    /// The state as comparable lines of text.
     pub fn picture(&self) -> Vec<String> {
         let mut picture = Vec::new();
         for (a, (claim, home)) in &self.claims {

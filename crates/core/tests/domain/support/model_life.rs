@@ -1,11 +1,11 @@
-//! The reference for the life of an account beside its links.
+//! The reference model's account management commands.
 
 use std::collections::BTreeSet;
 
 use super::model::{Member, Model, Op, Who};
 
 impl Model {
-    /// Every rule that such a command breaks.
+    /// Every rule that the command breaks.
     pub(super) fn wrong_for_life(&self, op: &Op) -> BTreeSet<String> {
         let mut wrong = BTreeSet::new();
         match op {
@@ -63,7 +63,7 @@ impl Model {
         }
     }
 
-    /// For the primary and operators; a locked account is for operators alone.
+    /// Checks a command reserved for the primary and operators. On a locked account, only operators are allowed.
     pub(super) fn wrong_owner(&self, a: u8, who: &Who) -> Vec<String> {
         let mut wrong = self.wrong_actor(a, who);
         let locked = self.accounts.get(&a).is_some_and(|account| account.locked);
@@ -83,13 +83,13 @@ impl Model {
         }
     }
 
-    /// Whom a replacement of the primary must name.
+    /// The sessions that ReplacePrimary must name.
     pub fn replaced(&self, a: u8, keep: bool) -> Vec<u64> {
         let Some(account) = self.accounts.get(&a) else { return Vec::new() };
         account.live.iter().filter(|(_, m)| m.primary || !keep).map(|(seq, _)| *seq).collect()
     }
 
-    /// Does it, and says what to expect.
+    /// Applies a valid operation and returns the expected reply.
     pub(super) fn accept_for_life(&mut self, op: &Op) -> String {
         match op {
             Op::Lock { a, locked, .. } => {

@@ -1,4 +1,4 @@
-//! One of each record, as a shard has made them.
+//! Sample records, produced by a real shard.
 
 use kindred_core::bundle::{Bundle, Page};
 use kindred_core::command::KeptReply;
@@ -7,7 +7,7 @@ use kindred_core::moving::Luggage;
 
 use super::*;
 
-/// Ann has a phone and a laptop, had a tablet, and somebody has opened a ticket; all at the same moment.
+/// Ann with a primary, a laptop and an unlinked tablet, and an open ticket, all created at one instant.
 pub struct Samples {
     pub shard: Shard,
     pub account: Account,
@@ -34,7 +34,7 @@ impl Samples {
     }
 
     pub fn page(&self) -> Page {
-        let Answer::Export(page) = self.shard.says(&Query::Export(None)) else { panic!("another answer") };
+        let Answer::Export(page) = self.shard.says(&Query::Export(None)) else { panic!("expected an export page") };
         *page
     }
 
@@ -47,7 +47,7 @@ impl Samples {
         Luggage { account, from: ABROAD, shard: None, home_epoch: 2, time_ms, idle_ms: 0, records }
     }
 
-    /// The one that led to this version: 3 brought the tablet, 4 ended it.
+    /// The change that produced `version`: 3 linked the tablet and 4 ended it.
     pub fn change(&self, version: u64) -> SetChange {
         match &self.shard.memory.records[&Key::Change(self.account.id.clone(), version)] {
             Record::Change(change) => change.clone(),
@@ -76,7 +76,7 @@ pub fn kept(reply: Reply) -> Record {
     Record::Reply(KeptReply { command_hash: sha256(&[]), log_index: 1, shard: Some(ShardId(100)), reply })
 }
 
-/// What is left of the session of this number.
+/// A stub for the session with this seq.
 pub fn stub(seq: u64) -> Stub {
     Stub { session: SessionId(request(seq).0), seq, reason: EndReason::SelfLogout, log_index: 1, status_index: 0 }
 }
