@@ -202,8 +202,7 @@ pub const TABLE: &[(Act, Target, [Rule; 7])] = {
         (A::LinkReplacing,   T::Primary,   [No,                  No,       No,        No,             No,             No,       No]),
         (A::LinkReplacing,   T::Companion, [REPLACED,            TooYoung, REPLACED,  REPLACED,       No,             No,       No]),
         (A::LinkReplacing,   T::Pinned,    [REPLACED,            TooYoung, IsPinned,  REPLACED,       No,             No,       No]),
-        // The Whole row permits the action; the others say which sessions end. The kept session and the primary never
-        // do.
+        // The Whole row permits the action; the others say who ends. The kept session and the primary never do.
         (A::UnlinkOthers,    T::Whole,     [No,                  TooYoung, May,       May,            May,            Unproved, Unproved]),
         (A::UnlinkOthers,    T::Primary,   [Spared,              No,       Spared,    Spared,         Spared,         Unproved, Unproved]),
         (A::UnlinkOthers,    T::Companion, [Spared,              No,       OTHERS,    OTHERS,         OTHERS,         Unproved, Unproved]),
