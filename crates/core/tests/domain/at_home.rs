@@ -23,7 +23,7 @@ impl Home {
         Self { shard, id, phone, fresh: 0 }
     }
 
-    /// A ticket of the device with `key(n)`, scanned by the phone.
+    /// A ticket of the device with `key(n)`, scanned by the primary.
     fn scanned(&mut self, n: u8) -> TicketId {
         self.fresh += 1;
         let opened_by = request(7_000 + self.fresh);
