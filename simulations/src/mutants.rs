@@ -1,70 +1,64 @@
-//! The registry of known bugs, `simulations/mutants/*.toml`, and how one of them is put into this process.
+//! Loads the registry of mutants (deliberate bugs) from `simulations/mutants/*.toml` and activates one of them.
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
-/// A bug that can be put back.
+/// A deliberate bug that the checkers must detect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mutant {
-    /// Its name.
     pub name: String,
-    /// What is wrong, in one line.
+    /// One-line description.
     pub bug: String,
-    /// The words of testing.md's list that it stands for; none for one of our own.
+    /// The entry of the required-bug list that this mutant implements, if any. A test holds that list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listed: Option<String>,
-    /// Which invariants it breaks.
+    /// Invariants that it violates.
     pub breaks: Vec<String>,
-    /// Files that it is in, from the root of the workspace.
+    /// Source files that contain it, relative to the workspace root.
     pub sites: Vec<String>,
-    /// The scenario that finds it.
+    /// The scenario that exposes it.
     pub scenario: String,
-    /// What has to happen in a run for the bug to show.
+    /// Conditions that a run must reach to trigger it.
     pub needs: Vec<String>,
-    /// What production's own checks make of it.
+    /// How it fares against the runtime checks in production code.
     pub runtime_check: String,
-    /// Which checkers are expected to find it.
+    /// Checkers that are expected to detect it.
     pub found_by: String,
-    /// What else there is to say.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
 }
 
-/// A bug of the list whose feature does not exist yet.
+/// A required bug that has no mutant, because the affected feature does not exist yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Waiting {
-    /// The words of testing.md's list.
+    /// The entry of the required-bug list.
     pub listed: String,
-    /// What does not exist yet.
+    /// The missing feature.
     pub feature: String,
-    /// The mutant that comes nearest.
+    /// The most similar existing mutant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stand_in: Option<String>,
 }
 
-/// All that the files list.
+/// The merged contents of all registry files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Registry {
-    /// Bugs that can be put back, in the order of the files and of their lines.
+    /// Ordered by file name, then by position in the file.
     #[serde(default, rename = "mutant")]
     pub mutants: Vec<Mutant>,
-    /// Those that wait.
     #[serde(default)]
     pub waiting: Vec<Waiting>,
 }
 
 impl Registry {
-    /// Reads every `*.toml` of `directory`.
-    ///
-    /// # Errors
-    /// If one of them cannot be read, or is not as README.md beside them says, or if two mutants share a name.
+    /// Reads every `*.toml` file in `directory`. Fails on a malformed file or a duplicate mutant name.
     pub fn load(directory: &Path) -> anyhow::Result<Self> {
-        let listing = std::fs::read_dir(directory).with_context(|| format!("mutants in {}", directory.display()))?;
+        let listing = std::fs::read_dir(directory).with_context(|| format!("cannot list mutants in {}", directory.display()))?;
         let mut files = listing.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
         files.retain(|path| path.extension().is_some_and(|extension| extension == "toml"));
         files.sort();
@@ -77,34 +71,29 @@ impl Registry {
         }
         for (at, mutant) in all.mutants.iter().enumerate() {
             let is_double = all.mutants[..at].iter().any(|earlier| earlier.name == mutant.name);
-            anyhow::ensure!(!is_double, "two mutants are called {}", mutant.name);
+            anyhow::ensure!(!is_double, "duplicate mutant name {}", mutant.name);
         }
         Ok(all)
     }
 }
 
-/// Where the files are in the sources that this was built from.
+/// The registry's location in the source tree that this binary was built from.
 pub fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("mutants")
 }
 
-/// Whether this build has any.
+/// Whether this build contains mutants.
 pub const COMPILED_IN: bool = cfg!(kindred_mutants);
 
-/// Puts the bug of this name into this process; to be called before anything else is done.
-///
-/// # Errors
-/// In words: there is none of that name, there is another one already, or this build has none.
+/// Activates the named mutant for this process. Call it before anything else runs. Fails if the name is unknown or
+/// another mutant is active.
 #[cfg(kindred_mutants)]
 pub fn choose(name: &str) -> Result<(), String> {
     kindred_core::mutants::choose(name).map_err(|error| error.to_string())
 }
 
-/// As above, in a build that has none.
-///
-/// # Errors
-/// Always.
+/// Always fails, because this build contains no mutants.
 #[cfg(not(kindred_mutants))]
 pub fn choose(name: &str) -> Result<(), String> {
-    Err(format!("this build has no mutants, so not {name} either; build with --cfg kindred_mutants"))
+    Err(format!("cannot activate {name}: this build has no mutants; build with --cfg kindred_mutants"))
 }

@@ -1,11 +1,11 @@
-//! The two networks on which a world can run. Production code meets either through `kindred_wire::net::Net`.
+//! The two simulated networks. Production code uses either through `kindred_wire::net::Net`.
 //!
 //! ```text
-//!   tonic:     client ─ HTTP/2 ─ bytes ─ turmoil's TCP ─ bytes ─ HTTP/2 ─ service       every layer, 2 ms ticks
-//!   messages:  client ─ request, each message of a stream, answer ─ service             no HTTP/2, faults per message
+//!   tonic:     client ─ HTTP/2 ─ bytes ─ turmoil's TCP ─ bytes ─ HTTP/2 ─ service    full stack, 2 ms ticks
+//!   messages:  client ─ request, stream messages, response ─ service                 no HTTP/2, per-message faults
 //! ```
 //!
-//! Reading order: [`fabric`], [`calls`], [`rules`], [`lockstep`]; [`tonic`] by itself.
+//! For the message-level network read [`fabric`], [`calls`], [`rules`] and [`lockstep`]. [`tonic`] is independent.
 
 pub mod calls;
 pub mod digest;

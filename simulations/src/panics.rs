@@ -1,15 +1,15 @@
-//! Notices panics that nobody passes on. tokio catches the panic of a task, a node that loses a replica that way starts it again, and
-//! all promises may be kept in the end; a run in which that happened has still found a bug.
+//! Detects panics that are not propagated. tokio catches a task's panic and the node restarts the affected replica, so
+//! every invariant may still hold. The run has found a bug all the same.
 
 use std::cell::RefCell;
 use std::sync::Once;
 
 thread_local! {
-    /// A whole world runs on one thread.
+    /// The first panic on this thread. A whole world runs on one thread.
     static FIRST: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// What `play` comes to, and where and why this thread panicked first meanwhile, in one line.
+/// Runs the closure. Returns its result and a one-line description of the first panic on this thread meanwhile.
 pub fn during<T>(play: impl FnOnce() -> T) -> (T, Option<String>) {
     static HOOKED: Once = Once::new();
     HOOKED.call_once(|| {

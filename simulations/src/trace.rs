@@ -1,4 +1,4 @@
-//! What a run prints: every event of the nodes and of the simulated network, with virtual time and no other.
+//! Prints the events of the nodes and the simulated network, stamped with simulated time only.
 
 use std::fmt;
 use std::io::Write;
@@ -17,10 +17,10 @@ impl FormatTime for VirtualTime {
     }
 }
 
-/// Whether anything is to be printed: a program that reads the outcome wants nothing else on standard output.
+/// Whether tracing is enabled. Otherwise standard output must carry only the result, for programs that parse it.
 static IS_ON: AtomicBool = AtomicBool::new(false);
 
-/// Prints events that pass `filter` to standard output, for the whole process.
+/// Prints events that match `filter` to standard output, for the whole process.
 pub fn init(filter: &str) {
     IS_ON.store(true, Ordering::Relaxed);
     tracing_subscriber::fmt()
@@ -31,7 +31,7 @@ pub fn init(filter: &str) {
         .init();
 }
 
-/// Prints one line of the run's own, with virtual time, if there is a trace at all.
+/// Prints a line with the simulated time, if tracing is enabled.
 pub fn line(text: impl fmt::Display) {
     if IS_ON.load(Ordering::Relaxed) {
         let _ = writeln!(std::io::stdout(), "{:>9.3} {text}", crate::world::now().as_secs_f64());

@@ -1,29 +1,29 @@
-//! The clocks of the machine, as a simulated run wants them to be seen.
+//! Replaces the system clocks with simulated time during a simulation run.
 //!
 //! ```text
-//!   library ─ std::time::Instant::now ─ clock_gettime ─┬─ while a run lasts: where the run says that time stands
+//!   library ─ std::time::Instant::now ─ clock_gettime ─┬─ during a run: simulated time
 //!                                                      └─ otherwise: the kernel
 //! ```
 //!
-//! Kindred asks its own environment for the time; libraries below it ask the machine, and what they make of it must follow
-//! from the seed as well. Owns: the symbol `clock_gettime` of every program that this is linked into. Must not know: what is
-//! simulated. **Invariant:** nothing that is shipped links this crate.
+//! Kindred reads time from its `Env`, but its dependencies read the system clocks, and their behaviour must also be
+//! determined by the seed. This crate owns the `clock_gettime` symbol of every program that links it and knows nothing
+//! about what is simulated. No shipped binary may link it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// What the clocks show, in ns since the run began; [`REAL`] while nothing is simulated.
+/// Simulated nanoseconds since the run started, or [`REAL`] outside a run.
 static STANDS_AT_NS: AtomicU64 = AtomicU64::new(REAL);
 const REAL: u64 = u64::MAX;
-/// What they show at the beginning of a run, s. Far enough from zero that nobody who subtracts comes out below it.
+/// Clock value at the start of a run, in seconds. Large enough that subtracting a duration does not underflow.
 const BEGIN_S: u64 = 1 << 30;
 
-/// While this lives, the clocks stand where [`stand_at`] puts them. One at a time.
+/// Guard that freezes the clocks at the time set by [`set_time`]. Only one may exist at a time.
 #[derive(Debug)]
 pub struct Simulated(());
 
 impl Simulated {
-    /// From here on.
+    /// Switches to simulated time, starting at zero.
     #[must_use]
     pub fn begin() -> Self {
         STANDS_AT_NS.store(0, Ordering::Relaxed);
@@ -37,7 +37,7 @@ impl Drop for Simulated {
     }
 }
 
-/// The clocks show this, if they are simulated.
+/// Sets the simulated time. Has no effect outside a run.
 pub fn stand_at(since_begin: Duration) {
     if STANDS_AT_NS.load(Ordering::Relaxed) != REAL {
         let ns = u64::try_from(since_begin.as_nanos()).unwrap_or(REAL - 1);
@@ -45,28 +45,28 @@ pub fn stand_at(since_begin: Duration) {
     }
 }
 
-/// In the place of the C library's, which is where the standard library reads its clocks.
+/// Overrides the libc function through which the standard library reads its clocks.
 ///
 /// # Safety
-/// As there: `shown` may be written to.
+/// As for the libc function, the pointer must be valid for writes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, shown: *mut libc::timespec) -> libc::c_int {
     let at_ns = STANDS_AT_NS.load(Ordering::Relaxed);
     let is_cpu_time = matches!(clock, libc::CLOCK_PROCESS_CPUTIME_ID | libc::CLOCK_THREAD_CPUTIME_ID);
     if at_ns == REAL || is_cpu_time {
-        // SAFETY: the kernel's contract is the C library's, which the caller keeps.
+        // SAFETY: the syscall has the same contract as the libc function, which the caller upholds.
         let answered = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, shown) };
         return if answered == 0 { 0 } else { -1 };
     }
     let at = Duration::from_secs(BEGIN_S) + Duration::from_nanos(at_ns);
     let (tv_sec, tv_nsec) = (at.as_secs().cast_signed(), i64::from(at.subsec_nanos()));
-    // SAFETY: the caller may be written to.
+    // SAFETY: the caller guarantees that the pointer is valid for writes.
     unsafe { shown.write(libc::timespec { tv_sec, tv_nsec }) };
     0
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "the machine's own clocks are what is tested")]
+#[expect(clippy::disallowed_methods, reason = "this test checks the system clocks")]
 mod tests {
     use std::time::{Instant, SystemTime};
 
@@ -77,7 +77,7 @@ mod tests {
         let simulated = Simulated::begin();
         let (began, day) = (Instant::now(), SystemTime::now());
         std::thread::yield_now();
-        assert_eq!(began.elapsed(), Duration::ZERO, "time passes only where the run says so");
+        assert_eq!(began.elapsed(), Duration::ZERO, "simulated time must not advance by itself");
         stand_at(Duration::from_millis(1_500));
         assert_eq!(began.elapsed(), Duration::from_millis(1_500));
         assert_eq!(day.elapsed().ok(), Some(Duration::from_millis(1_500)));
@@ -86,6 +86,6 @@ mod tests {
         let before = Instant::now();
         while before.elapsed() == Duration::ZERO {}
         let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        assert!(since_1970 > Duration::from_secs(BEGIN_S + 1), "the real clock again");
+        assert!(since_1970 > Duration::from_secs(BEGIN_S + 1), "the real clock must be restored");
     }
 }

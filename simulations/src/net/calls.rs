@@ -1,4 +1,4 @@
-//! Calls over the [`Fabric`]: how a request becomes messages at one host and a request again at another.
+//! Carries gRPC calls over the [`Fabric`]: splits a request into packets and reassembles it at the server.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,19 +22,18 @@ use tower::ServiceExt as _;
 use crate::net::fabric::{End, Fabric, Item, Kind, Packet};
 use crate::net::rules::Host;
 
-/// A call to nobody fails after this time; at once, a retry would spin.
+/// Delay before a call to an unknown host fails. Without it, a retry loop would spin.
 const NOBODY: Duration = Duration::from_millis(50);
-/// Bytes before each message of a gRPC body: compressed or not (1), length (4).
+/// Length of the prefix of each gRPC message: compression flag (1 byte) and length (4 bytes).
 const GRPC_HEAD: usize = 5;
 
-/// The network as one host sees it.
+/// One host's view of the message-level network.
 pub struct MessageNet {
     fabric: Arc<Fabric>,
     host: Host,
 }
 
 impl MessageNet {
-    /// As seen from `host`.
     pub fn new(fabric: Arc<Fabric>, host: Host) -> Self {
         Self { fabric, host }
     }
@@ -44,7 +43,7 @@ impl Net for MessageNet {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>> {
         Box::pin(async move {
             tokio::time::sleep(NOBODY).await;
-            Err(io::Error::new(io::ErrorKind::Unsupported, format!("{address}: this network carries whole calls")))
+            Err(io::Error::new(io::ErrorKind::Unsupported, format!("cannot dial {address}: the message-level network has no byte streams")))
         })
     }
 
@@ -110,7 +109,7 @@ fn broken(why: &'static str) -> BoxError {
     Box::new(Status::unavailable(why))
 }
 
-/// One call, from the caller's side.
+/// Performs the client side of a call.
 async fn call(
     fabric: Arc<Fabric>,
     from: Host,
@@ -132,7 +131,7 @@ async fn call(
     }
 }
 
-/// The caller's end: dropping it tells the other one.
+/// The client end of a call. Dropping it resets the stream.
 struct Mine {
     fabric: Arc<Fabric>,
     host: Host,
@@ -150,7 +149,7 @@ impl Drop for Mine {
 }
 
 impl Fabric {
-    /// Tells the server that nobody listens any more, if it still may speak.
+    /// Sends a reset to the server if the client end is still open.
     fn send_if_open(&self, host: Host, stream: u64) {
         if self.is_open(host, stream) {
             self.send(stream, true, Kind::Reset);
@@ -158,7 +157,7 @@ impl Fabric {
         }
     }
 
-    /// Hands an arrived message to its end. To be called in the runtime of the host's group.
+    /// Delivers a packet to its endpoint. Must run in the runtime of the destination host's group.
     pub(super) fn deliver(self: &Arc<Self>, packet: Packet) {
         if let Kind::Open { port, .. } = &packet.kind {
             match self.service(packet.to, *port) {
@@ -200,7 +199,7 @@ impl Fabric {
         let request = Request::from_parts(*head, Body::new(Incoming { heard, mine: None }));
         let fabric = self.clone();
         let task = tokio::spawn(async move {
-            // What is served answers everything; see `ServedCalls`.
+            // `ServedCalls` is infallible.
             let Ok(response) = service.oneshot(request).await;
             let (head, mut body) = response.into_parts();
             let (ready, end) = at_once(&mut body);
@@ -215,7 +214,7 @@ impl Fabric {
     }
 }
 
-/// The messages of a body that are there without waiting, and its end, if that is there, too.
+/// Takes the messages of a body that are ready now, and its trailers if it has ended.
 fn at_once(body: &mut Body) -> (Vec<Bytes>, Option<Option<HeaderMap>>) {
     let mut ready = Vec::new();
     while let Some(next) = next_frame(body).now_or_never() {
@@ -228,7 +227,7 @@ fn at_once(body: &mut Body) -> (Vec<Bytes>, Option<Option<HeaderMap>>) {
     (ready, None)
 }
 
-/// Sends the rest of a body as it comes.
+/// Forwards the rest of a body as it becomes ready.
 async fn pump(fabric: Arc<Fabric>, stream: u64, to_server: bool, mut body: Body) {
     loop {
         match next_frame(&mut body).await {
@@ -260,7 +259,7 @@ async fn next_frame(body: &mut Body) -> Next {
     }
 }
 
-/// tonic packs what is ready into one piece; the network carries each message by itself.
+/// Splits a data frame into gRPC messages. tonic coalesces them, but this network carries each separately.
 fn messages(mut data: Bytes) -> Vec<Bytes> {
     let mut found = Vec::with_capacity(1);
     while let Some(length) = data.get(1..GRPC_HEAD) {
@@ -273,10 +272,10 @@ fn messages(mut data: Bytes) -> Vec<Bytes> {
     found
 }
 
-/// A body that arrives.
+/// A request or response body that is being received.
 struct Incoming {
     heard: UnboundedReceiver<Item>,
-    /// On the caller's side, kept until the answer is read or dropped.
+    /// On the client, keeps the call open until the response is fully read or dropped.
     mine: Option<Mine>,
 }
 

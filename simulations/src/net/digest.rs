@@ -1,16 +1,16 @@
-//! A digest over everything that crossed the simulated network: two runs that agree here took the same way.
+//! Digest of all simulated network traffic. Two runs with equal digests exchanged the same messages.
 
 use std::sync::{Mutex, PoisonError};
 
 use kindred_core::id::hex;
 use sha2::{Digest as _, Sha256};
 
-/// Grows with every message; one per world.
+/// Running hash and message count. There is one per world.
 #[derive(Default)]
 pub struct Trace(Mutex<(Sha256, u64)>);
 
 impl Trace {
-    /// Takes in one message: when, from whom to whom, and what.
+    /// Records one message with its time, sender and receiver.
     pub fn note(&self, at_us: u64, from: u64, to: u64, parts: &[&[u8]]) {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (hasher, messages) = &mut *state;
@@ -23,12 +23,12 @@ impl Trace {
         parts.iter().for_each(|part| hasher.update(part));
     }
 
-    /// Messages so far.
+    /// Number of messages recorded.
     pub fn messages(&self) -> u64 {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).1
     }
 
-    /// The digest so far, with `more` behind it, in hexadecimal.
+    /// The hex digest of the traffic so far, followed by `more`.
     pub fn with(&self, more: &[&[u8]]) -> String {
         let mut hasher = self.0.lock().unwrap_or_else(PoisonError::into_inner).0.clone();
         more.iter().for_each(|part| hasher.update(part));

@@ -1,9 +1,9 @@
-//! The message-level network: who has what on its way to whom.
+//! The message-level network: hosts, open streams and packets in flight.
 //!
-//! A call is a *stream* with two ends. What travels are the request with what of its body is there at once, each further
-//! message, the answer with what is there at once, and the end; prost has encoded them, HTTP/2 never sees them. Between
-//! nodes whole messages are lost, doubled and overtaken; the frames in them carry what puts that right. Elsewhere a stream
-//! that loses a message breaks, as a connection would.
+//! A call is a stream with two endpoints. Its packets are the request head with the part of the body that is ready, the
+//! response head likewise, each further protobuf message, and the trailers. There is no HTTP/2. Between nodes, single
+//! messages can be lost, duplicated and reordered, and the peer protocol must cope. Any other stream breaks when it
+//! loses a message, as a connection would.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,11 +20,11 @@ use crate::net::digest::Trace;
 use crate::net::rules::{Host, Rules};
 use crate::world::clock;
 
-/// A stream that lost a message is given up by both ends within this time, µs: a reset soon, or a keepalive late.
+/// Range of µs after which an endpoint notices a broken stream: soon through a reset, or late through a keepalive.
 const BREAKS_SOON_US: (u64, u64) = (50_000, 2_000_000);
 const BREAKS_LATE_US: (u64, u64) = (2_000_000, 30_000_000);
 
-/// A message on its way.
+/// A message in flight.
 pub struct Packet {
     pub(super) to: Host,
     pub(super) stream: u64,
@@ -32,7 +32,7 @@ pub struct Packet {
     pub(super) kind: Kind,
 }
 
-/// What travels. Data between nodes is one whole message each.
+/// The payload of a packet. Between nodes, each `Data` is one complete message.
 pub(super) enum Kind {
     Open { port: u16, head: Box<http::request::Parts>, body: Vec<Bytes>, ended: bool },
     Head { head: Box<http::response::Parts>, body: Vec<Bytes>, end: Option<Option<HeaderMap>> },
@@ -41,7 +41,7 @@ pub(super) enum Kind {
     Reset,
 }
 
-/// What an end of a stream hears.
+/// An event that an endpoint receives.
 pub(super) enum Item {
     Head(Box<http::response::Parts>),
     Data(Bytes),
@@ -51,7 +51,7 @@ pub(super) enum Item {
 
 pub(super) struct End {
     pub(super) hears: UnboundedSender<Item>,
-    /// The task that serves it, at the server's end.
+    /// The handler task, on the server side only.
     pub(super) task: Option<AbortHandle>,
 }
 
@@ -59,21 +59,21 @@ struct Stream {
     client: Host,
     server: Host,
     between_nodes: bool,
-    /// It tells a gateway of ended sessions.
+    /// Whether this is a gateway's revocation feed.
     is_feed: bool,
     changes_something: bool,
-    /// Nothing of it arrives any more.
+    /// Once set, only resets are delivered.
     dead: bool,
-    /// When the latest message in each direction arrives, µs.
+    /// Arrival time of the latest packet in each direction, µs.
     last_due_us: [u64; 2],
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Up,
-    /// No process; the machine says so.
+    /// The process is down, and the machine refuses connections.
     Refuses,
-    /// No machine.
+    /// The machine is down and drops packets.
     Silent,
 }
 
@@ -81,11 +81,11 @@ struct Machine {
     name: String,
     group: usize,
     state: State,
-    /// Its process is as good as dead: what it still says is not heard.
+    /// Whether outgoing packets are dropped because the process is being killed.
     cut: bool,
     listeners: BTreeMap<u16, ServedCalls>,
     ends: BTreeMap<(u64, bool), End>,
-    /// Answers to clients that will vanish.
+    /// Number of upcoming replies to clients to drop.
     replies_lost: u32,
 }
 
@@ -100,14 +100,14 @@ struct Core {
     rng: StdRng,
 }
 
-/// The network. One per world, on one thread; the lock is there because production asks for `Send`.
+/// The network of one world. It runs on one thread; the lock exists because production code requires `Send`.
 pub struct Fabric {
     core: Mutex<Core>,
     trace: Arc<Trace>,
 }
 
 impl Fabric {
-    /// No hosts yet. The first `nodes` of them are nodes.
+    /// Creates an empty network. The first `nodes` hosts added are cluster nodes.
     pub fn new(rng: StdRng, nodes: usize, trace: Arc<Trace>) -> Arc<Self> {
         let core = Core {
             machines: Vec::new(),
@@ -126,7 +126,7 @@ impl Fabric {
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A new host, whose tasks run in that group.
+    /// Adds a host whose tasks run in the runtime of `group`.
     pub fn add(&self, name: &str, group: usize) -> Host {
         let mut core = self.core();
         let host = core.machines.len();
@@ -146,27 +146,25 @@ impl Fabric {
         host
     }
 
-    /// The host of that name.
     pub fn host(&self, name: &str) -> Option<Host> {
         self.core().names.get(name).copied()
     }
 
-    /// How many hosts there are.
     pub fn hosts(&self) -> usize {
         self.core().machines.len()
     }
 
-    /// Changes what happens to messages.
+    /// Gives access to the active network faults.
     pub fn rules<T>(&self, change: impl FnOnce(&mut Rules) -> T) -> T {
         change(&mut self.core().rules)
     }
 
-    /// From now on nothing that the host's process says is heard: it is dead and does not know it yet.
+    /// Drops everything that the host sends from now on, for a process that has crashed but whose tasks still run.
     pub fn cut(&self, host: Host) {
         self.core().machines[host].cut = true;
     }
 
-    /// The host's process is gone. With `silent` its machine is, too: nobody is told.
+    /// Stops the host's process. With `silent`, the machine is down too, so peers get no prompt reset.
     pub fn down(&self, host: Host, silent: bool) {
         let mut core = self.core();
         let machine = &mut core.machines[host];
@@ -183,13 +181,13 @@ impl Fabric {
         drop((listeners, ends));
     }
 
-    /// The host's process starts.
+    /// Marks the host's process as started.
     pub fn up(&self, host: Host) {
         let machine = &mut self.core().machines[host];
         (machine.state, machine.cut, machine.replies_lost) = (State::Up, false, 0);
     }
 
-    /// All connections of the host break; true if there were any.
+    /// Resets all of the host's connections. Returns whether there were any.
     pub fn reset(&self, host: Host) -> bool {
         let mut core = self.core();
         let streams = core.streams_of(host);
@@ -197,7 +195,7 @@ impl Fabric {
         !streams.is_empty()
     }
 
-    /// All connections of the host go dead; true if there were any. Their ends give up late.
+    /// Makes all of the host's connections half-open, so that both ends notice late. Returns whether there were any.
     pub fn half_open(&self, host: Host) -> bool {
         let mut core = self.core();
         let streams = core.streams_of(host);
@@ -205,12 +203,12 @@ impl Fabric {
         !streams.is_empty()
     }
 
-    /// The next answers of the host to clients that changed something vanish.
+    /// Drops the host's next successful replies to client mutations.
     pub fn lose_replies(&self, host: Host, answers: u32) {
         self.core().machines[host].replies_lost += answers;
     }
 
-    /// No answers vanish any more.
+    /// Cancels all pending reply loss.
     pub fn keep_replies(&self) {
         self.core().machines.iter_mut().for_each(|machine| machine.replies_lost = 0);
     }
@@ -228,7 +226,7 @@ impl Fabric {
         self.core().machines[host].listeners.get(&port).cloned()
     }
 
-    /// A new stream from one host to another.
+    /// Opens a stream and returns its id.
     pub(super) fn open(&self, client: Host, server: Host, path: &str, hears: UnboundedSender<Item>) -> u64 {
         let mut core = self.core();
         core.numbers += 1;
@@ -251,7 +249,7 @@ impl Fabric {
         self.core().machines[host].ends.insert((stream, true), end);
     }
 
-    /// An end that is over; true if it was there until now.
+    /// Removes an endpoint. Returns whether it existed.
     pub(super) fn close(&self, host: Host, stream: u64, is_server: bool) -> bool {
         let mut core = self.core();
         let gone = core.machines[host].ends.remove(&(stream, is_server));
@@ -260,7 +258,6 @@ impl Fabric {
         gone.is_some()
     }
 
-    /// Sends one message of a stream.
     pub(super) fn send(&self, stream: u64, to_server: bool, kind: Kind) {
         let at_us = clock::now_us();
         let mut core = self.core();
@@ -287,7 +284,7 @@ impl Fabric {
             if is_news { rules.garble(rng, fate) } else { fate }
         });
         let Some(after_us) = fate.after_us else {
-            // Between nodes the message alone is lost, unless it was the one that ends the stream.
+            // Between nodes only this message is lost, unless it ends the stream.
             if !between_nodes || matches!(kind, Kind::Reset | Kind::End(_)) {
                 core.break_stream(stream, matches!(kind, Kind::Reset | Kind::End(_)));
             }
@@ -308,8 +305,8 @@ impl Fabric {
         core.fly(due_us, Packet { to, stream, to_server, kind });
     }
 
-    /// What has arrived by now goes into the inboxes of its hosts' groups. True if nothing is on its way to anybody, and
-    /// nothing has arrived.
+    /// Moves packets that are due into their groups' inboxes. Returns true if the network is idle: the inboxes are
+    /// empty and only resets are in flight.
     pub(super) fn sort(&self, now_us: u64) -> bool {
         let mut core = self.core();
         core.arrive(now_us);
@@ -325,7 +322,7 @@ impl Fabric {
         std::mem::take(&mut self.core().inboxes[group])
     }
 
-    /// The end that a message is for; [`Kind::Reset`] takes it away.
+    /// Applies `with` to the packet's destination endpoint, and removes the endpoint if this is its last packet.
     pub(super) fn end<T>(&self, packet: &Packet, with: impl FnOnce(&End) -> T) -> Option<T> {
         let key = (packet.stream, packet.to_server);
         let mut core = self.core();
@@ -362,7 +359,7 @@ impl Core {
                 return;
             }
             let packet = entry.remove();
-            // A connection that broke takes along what was on its way.
+            // A broken connection loses its packets in flight.
             let dead = self.streams.get(&packet.stream).is_some_and(|stream| stream.dead);
             if dead && !matches!(packet.kind, Kind::Reset) {
                 continue;
@@ -370,7 +367,7 @@ impl Core {
             let Machine { state, group, .. } = &self.machines[packet.to];
             match (*state, *group) {
                 (State::Up, group) => self.inboxes[group].push_back(packet),
-                // Nobody listens there, and the machine says so at once.
+                // The process is down, so the machine refuses the connection at once.
                 (State::Refuses, _) if matches!(packet.kind, Kind::Open { .. }) => {
                     if let Some(stream) = self.streams.get_mut(&packet.stream) {
                         stream.dead = true;
@@ -398,7 +395,7 @@ impl Core {
         self.streams.iter().filter_map(of).collect()
     }
 
-    /// Nothing of the stream arrives any more; both ends learn it in a while, `late` or as soon as they might.
+    /// Stops delivery on the stream and schedules a reset for both ends. `late` forces the keepalive delay.
     fn break_stream(&mut self, stream: u64, late: bool) {
         let Some(found) = self.streams.get_mut(&stream) else { return };
         if std::mem::replace(&mut found.dead, true) {
@@ -413,25 +410,25 @@ impl Core {
         }
     }
 
-    /// Forgets a stream without ends.
+    /// Removes the stream if both endpoints are closed.
     fn forget(&mut self, stream: u64) {
         let Some(Stream { client, server, .. }) = self.streams.get(&stream) else { return };
         let has = |host: &Host, is_server| self.machines[*host].ends.contains_key(&(stream, is_server));
-        // The request may still be on its way to a server that has no end yet; an empty stream costs nothing until then.
+        // The request may still be in flight, in which case the server has no endpoint yet.
         if !has(client, false) && !has(server, true) {
             self.streams.remove(&stream);
         }
     }
 }
 
-/// True for a call of a client after which something is different.
+/// Whether `path` is a client call that changes state.
 fn changes_something(path: &str) -> bool {
     let method = path.rsplit('/').next().unwrap_or_default();
     let reads = ["Get", "List", "Validate", "Why", "Watch", "Reconcile", "Export", "Check"];
     !path.starts_with("/kindred.raft.") && !reads.iter().any(|read| method.starts_with(read))
 }
 
-/// True for an answer that is no refusal: those have their status in the head.
+/// Whether this is the head of a successful response. An error response has its status in the head.
 fn is_good_news(kind: &Kind) -> bool {
     matches!(kind, Kind::Head { head, .. } if !head.headers.contains_key("grpc-status"))
 }

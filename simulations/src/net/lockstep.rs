@@ -1,11 +1,11 @@
-//! The scheduler of the message-level network: runtimes that walk in step.
+//! Scheduler for the message-level network: advances several tokio runtimes in lockstep.
 //!
-//! Each node, and all clients together, have a tokio runtime with a clock of their own, which stands still unless it is
-//! told to move. A step moves them all by one tick, one after the other. Nothing that is sent within a tick arrives within
-//! it, since no message is faster than a tick; so the order in which the runtimes walk cannot matter, and cause comes
-//! before effect (conservative parallel simulation: Chandy and Misra, with the shortest latency as the lookahead).
+//! Each node has a runtime with a paused clock, and all clients share one more. A step advances each runtime in turn by
+//! one tick. No message is faster than a tick, so nothing sent in a step arrives in it, and the order of the runtimes
+//! cannot matter. This is conservative parallel simulation (Chandy and Misra), with the minimum latency as the
+//! lookahead.
 //!
-//! A crash drops the runtime, and with it every task. A pause leaves it where it is; when it goes on, its clock jumps.
+//! A crash drops the runtime and all its tasks. A pause skips the runtime, and its clock jumps when it resumes.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::net::fabric::Fabric;
 use crate::net::rules::LATENCY_US;
 use crate::world::clock;
 
-/// Length of a step.
+/// Length of a normal step.
 pub const TICK: Duration = Duration::from_micros(LATENCY_US.0);
-/// Length of a step that begins with nothing on its way to anybody. What is sent in it arrives at its end, so the first
-/// message after a silence may take longer; cause still comes before effect, and idle time costs a third.
+/// Length of a step that starts with an idle network, which cuts the cost of idle time to a third. A message sent in it
+/// arrives no earlier than its end, so latency may be higher but causality holds.
 pub const QUIET_TICK: Duration = Duration::from_micros(3 * LATENCY_US.0);
 
 /// The runtimes of one world.
@@ -35,27 +35,25 @@ pub struct Lockstep {
 struct Group {
     runtime: Runtime,
     local: LocalSet,
-    /// Simulated time, and the runtime's clock, when it was made.
+    /// Simulated time and the runtime's own clock at its creation.
     base: Duration,
     started: Instant,
-    /// Where its clock stands.
+    /// Simulated time up to which it has run.
     at: Duration,
     paused: bool,
 }
 
 impl Lockstep {
-    /// No runtimes yet.
     pub fn new(fabric: Arc<Fabric>) -> Self {
         clock::stand_at(Duration::ZERO);
         Self { fabric, groups: Vec::new(), now: Duration::ZERO }
     }
 
-    /// Simulated time.
     pub fn now(&self) -> Duration {
         self.now
     }
 
-    /// Starts `main` in a new runtime as the group of that number; its chance follows from `seed`.
+    /// Starts `main` in a new runtime for `group`. `seed` seeds the runtime's RNG.
     pub fn start(&mut self, group: usize, seed: u64, main: impl Future<Output = ()> + 'static) -> std::io::Result<()> {
         let runtime = Builder::new_current_thread()
             .enable_time()
@@ -79,26 +77,25 @@ impl Lockstep {
         }
     }
 
-    /// Ends every task of the group, wherever it stands.
+    /// Drops the group's runtime and all its tasks.
     pub fn stop(&mut self, group: usize) {
         if let Some(gone) = self.groups.get_mut(group) {
             drop(gone.take());
         }
     }
 
-    /// True while the group has a runtime.
     pub fn is_running(&self, group: usize) -> bool {
         matches!(self.groups.get(group), Some(Some(_)))
     }
 
-    /// From now on the group stands still, or walks again.
+    /// Pauses or resumes the group.
     pub fn pause(&mut self, group: usize, paused: bool) {
         if let Some(Some(group)) = self.groups.get_mut(group) {
             group.paused = paused;
         }
     }
 
-    /// One tick.
+    /// Advances every running group by one tick.
     pub fn step(&mut self) {
         let is_quiet = self.fabric.sort(u64::try_from(self.now.as_micros()).unwrap_or(u64::MAX));
         let until = self.now + if is_quiet { QUIET_TICK } else { TICK };
@@ -115,7 +112,7 @@ impl Lockstep {
 impl Group {
     fn walk(&mut self, number: usize, fabric: &Arc<Fabric>, (from, until): (Duration, Duration)) {
         clock::follow_runtime(self.base, self.started);
-        // All at once, as for a process that was stopped: what was due meanwhile is late.
+        // After a pause, jump over the missed time as a stopped process would, so that timers fire late.
         let missed = from.saturating_sub(self.at);
         let end = self.started + until.saturating_sub(self.base);
         let mail = if fabric.has_mail(number) { fabric.take_mail(number) } else { Default::default() };
@@ -133,7 +130,7 @@ impl Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // Destructors of tasks may ask for the time; there is one only while the world stands.
+        // Task destructors may read the time, and the runtime's clock is no longer available.
         clock::stand_at(self.at);
     }
 }

@@ -1,4 +1,4 @@
-//! What the message-level network does to a message: how long it takes, and what else becomes of it.
+//! Latency and per-message faults of the message-level network.
 
 use std::collections::BTreeSet;
 
@@ -6,48 +6,47 @@ use rand::{RngExt as _, rngs::StdRng};
 
 use crate::faults::{Counts, Fault};
 
-/// A host of the network: nodes first, in their order, then clients.
+/// Index of a host: nodes first, in order, then clients.
 pub type Host = usize;
 
-/// Shortest and longest way of a message, µs. The shortest is the length of a tick: within a tick nobody hears anybody.
+/// Minimum and maximum latency, µs. The minimum is one tick, so no message arrives in the tick in which it was sent.
 pub const LATENCY_US: (u64, u64) = (10_000, 25_000);
 
-/// The faults in force. Rates are per 1,000 messages.
+/// The active network faults. Rates are per 1,000 messages.
 #[derive(Default)]
 pub struct Rules {
-    /// Hosts before this one are nodes.
+    /// Number of nodes. Hosts with a higher index are clients.
     pub nodes: usize,
-    /// Messages that vanish.
     pub loss: u32,
-    /// Messages that take longer, and by how many µs at most.
+    /// Rate, and maximum extra delay in µs.
     pub delay: (u32, u64),
-    /// Messages between nodes that come twice.
+    /// Applies only between nodes.
     pub duplicate: u32,
-    /// Messages between nodes that overtake others.
+    /// Applies only between nodes.
     pub reorder: u32,
-    /// Messages that tell gateways of ended sessions: those that come again, and those that overtake others.
+    /// Replay rate and reorder rate on revocation feeds.
     pub feed: (u32, u32),
-    /// Pairs (from, to) between which nothing goes.
+    /// Blocked (from, to) pairs.
     pub blocked: BTreeSet<(Host, Host)>,
-    /// Nodes between which and the clients nothing goes, in that direction: (node, towards the node).
+    /// Blocked directions between a node and all clients: (node, whether towards the node).
     pub cut_off: BTreeSet<(Host, bool)>,
-    /// How often each struck.
+    /// How often each fault fired.
     pub counts: Counts,
 }
 
-/// What becomes of one message.
+/// How one message is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fate {
-    /// µs until it arrives; none if it never does.
+    /// Latency in µs, or `None` if the message is lost.
     pub after_us: Option<u64>,
-    /// µs until it arrives once more.
+    /// Latency of a duplicate, µs.
     pub again_us: Option<u64>,
-    /// May arrive before what was sent earlier.
+    /// Whether it may arrive before earlier messages.
     pub overtakes: bool,
 }
 
 impl Rules {
-    /// Draws the fate of a message. `whole` is a message between nodes that may come twice or out of order.
+    /// Draws the delivery of a message. Only messages between nodes can be duplicated or reordered.
     pub fn fate(&mut self, rng: &mut StdRng, (from, to): (Host, Host), whole: bool) -> Fate {
         let way = |rng: &mut StdRng| rng.random_range(LATENCY_US.0..=LATENCY_US.1);
         let mut fate = Fate { after_us: Some(way(rng)), again_us: None, overtakes: false };
@@ -77,7 +76,7 @@ impl Rules {
         fate
     }
 
-    /// The same for a message that tells a gateway of ended sessions. No connection does that to it, but whatever stands between may.
+    /// Replays or reorders a revocation feed message. A connection never does that, but a proxy might.
     pub fn garble(&mut self, rng: &mut StdRng, fate: Fate) -> Fate {
         let Some(after_us) = fate.after_us else { return fate };
         let mut garbled = fate;
@@ -93,7 +92,6 @@ impl Rules {
         garbled
     }
 
-    /// True if nothing gets from one to the other.
     pub fn is_blocked(&self, from: Host, to: Host) -> bool {
         if self.blocked.is_empty() && self.cut_off.is_empty() {
             return false;
@@ -106,6 +104,6 @@ impl Rules {
 }
 
 fn strikes(rng: &mut StdRng, per_mille: u32) -> bool {
-    // Drawn only while the fault is on: another fault must not change what an unrelated seed does more than it has to.
+    // Draw only while the fault is active, so that adding a fault disturbs other seeds as little as possible.
     per_mille > 0 && rng.random_range(0..1_000) < per_mille
 }

@@ -1,4 +1,4 @@
-//! The network of all layers: tonic's HTTP/2 over the sockets of turmoil, with what turmoil cannot do done to the streams.
+//! The full-stack network: tonic's HTTP/2 over turmoil's sockets, plus connection faults that turmoil lacks.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,15 +17,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::net::digest::Trace;
 use crate::world::clock;
 
-/// An answer of a gateway's connection is at least so long; settings, pings and window updates are shorter.
+/// Minimum size of a write that counts as a reply. HTTP/2 settings, pings and window updates are smaller.
 const ANSWER_BYTES_MIN: usize = 80;
-/// From so many known streams on, those that are gone are forgotten at each new one.
+/// Once this many streams are tracked, each new one prunes those that have closed.
 const OPEN_LOOKED_AT: usize = 256;
-/// Shortest and longest way of a message when nothing delays it. The shortest is the length of a tick: within a tick nobody
-/// hears anybody. Half of what an idle cluster costs here are ticks in which nothing happens.
+/// Minimum and maximum latency without faults. The minimum is one tick, so no message arrives in the tick in which it
+/// was sent. Empty ticks are half the cost of simulating an idle cluster.
 pub const LATENCY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(8));
 
-/// What can be done to the streams of all hosts.
+/// Injects faults into the TCP streams of all hosts.
 #[derive(Default)]
 pub struct Streams {
     open: Mutex<BTreeMap<u64, Weak<Ends>>>,
@@ -34,7 +34,7 @@ pub struct Streams {
     trace: Arc<Trace>,
 }
 
-/// One host's process.
+/// Fault state of one host's process.
 #[derive(Default)]
 struct Process {
     cut: AtomicBool,
@@ -56,7 +56,6 @@ struct EndState {
 }
 
 impl Streams {
-    /// None yet.
     pub fn new(trace: Arc<Trace>) -> Arc<Self> {
         Arc::new(Self { trace, ..Self::default() })
     }
@@ -66,28 +65,28 @@ impl Streams {
         hosts.entry(host.to_owned()).or_default().clone()
     }
 
-    /// What the host's process writes from now on is not heard; with false, it is again.
+    /// Sets whether the host's writes are discarded and its reads hang.
     pub fn cut(&self, host: &str, cut: bool) {
         self.process(host).cut.store(cut, Ordering::Relaxed);
     }
 
-    /// Instead of carrying an answer, that many gateway connections of the host break.
+    /// Resets the connection in place of each of the host's next replies to a gateway.
     pub fn lose_replies(&self, host: &str, answers: u32) {
         self.process(host).replies_lost.fetch_add(answers, Ordering::Relaxed);
     }
 
-    /// No answers vanish any more.
+    /// Cancels all pending reply loss.
     pub fn keep_replies(&self) {
         let hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
         hosts.values().for_each(|process| process.replies_lost.store(0, Ordering::Relaxed));
     }
 
-    /// Answers of the host that vanished so.
+    /// Number of the host's replies that were dropped.
     pub fn replies_gone(&self, host: &str) -> u32 {
         self.process(host).replies_gone.load(Ordering::Relaxed)
     }
 
-    /// Breaks every stream of the host, or (`dead`) lets it hang; true if there were any.
+    /// Resets every stream of the host, or with `dead` makes it hang. Returns whether there were any.
     pub fn strike(&self, host: &str, dead: bool) -> bool {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|_, ends| ends.strong_count() > 0);
@@ -125,7 +124,7 @@ impl Streams {
     }
 }
 
-/// Sockets of turmoil, on one host.
+/// One host's view of the turmoil network.
 pub struct SimNet {
     host: String,
     gateway_port: u16,
@@ -133,7 +132,7 @@ pub struct SimNet {
 }
 
 impl SimNet {
-    /// As seen from `host`; connections to `gateway_port` are of clients.
+    /// Connections accepted on `gateway_port` count as client connections.
     pub fn new(host: &str, gateway_port: u16, streams: Arc<Streams>) -> Self {
         Self { host: host.to_owned(), gateway_port, streams }
     }
@@ -146,7 +145,7 @@ impl Net for SimNet {
             match turmoil::net::TcpStream::connect(address).await {
                 Ok(stream) => Ok(streams.wrap(&host, false, stream)),
                 Err(error) => {
-                    // turmoil refuses at once; without this a retry loop would spin in one virtual instant.
+                    // turmoil refuses at once, so a retry loop would otherwise spin without advancing simulated time.
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     Err(error)
                 }
@@ -181,7 +180,7 @@ impl Listener for SimAccept {
     }
 }
 
-/// Tells the trace of every write (who to whom, how much, and a digest of what), and does what was asked of it.
+/// A TCP stream that applies injected faults and records every write in the digest and the trace.
 struct Wrapped {
     stream: turmoil::net::TcpStream,
     text: String,
@@ -210,7 +209,7 @@ impl Wrapped {
         if state.dead || self.process.cut.load(Ordering::Relaxed) { Now::Dead } else { Now::Whole }
     }
 
-    /// True if this answer is one that vanishes.
+    /// Decides whether this write is a reply to drop. If so, breaks the connection.
     fn loses(&self, bytes: usize) -> bool {
         let armed = &self.process.replies_lost;
         if !self.gateway || bytes < ANSWER_BYTES_MIN || armed.load(Ordering::Relaxed) == 0 {

@@ -1,5 +1,5 @@
-//! One run in a process of its own: `sim run … --out DIR`. Separate processes, because a run uses generators and caches
-//! that belong to the process; a second run in the same one would differ.
+//! Runs one seed in a child process: `sim run … --out DIR`. A run uses process-wide RNGs and caches, so a second run in
+//! the same process would not be reproducible.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -14,39 +14,36 @@ use tokio::time::Instant;
 use super::exit;
 use super::summary::Summary;
 
-/// Bytes of standard error kept of a run that broke.
+/// Bytes read from the end of a crashed run's standard error.
 const TAIL_BYTES_MAX: u64 = 4_000;
-/// Where a child's standard output goes, in its directory.
+/// The child's standard output, in its directory.
 pub const TRACE_FILE: &str = "trace.txt";
-/// And its standard error.
+/// The child's standard error.
 pub const ERRORS_FILE: &str = "errors.txt";
 
-/// The word for no fault at all in `--only-faults`.
+/// The `--only-faults` value that disables all faults.
 pub const NONE: &str = "none";
 
-/// What makes a run the run that it is.
+/// The parameters that determine a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Job {
-    /// A name or a file.
+    /// A scenario name or file.
     pub scenario: String,
-    /// The seed.
     pub seed: u64,
     /// `tonic` or `messages`.
     pub network: String,
-    /// The bug to put back.
     pub mutant: Option<String>,
-    /// Only these faults: kinds, or `#N` for one event of the plan.
+    /// Inject only these faults: kinds, or `#N` for one event of the plan.
     pub only_faults: Option<Vec<String>>,
-    /// Not these.
     pub without_faults: Vec<String>,
-    /// No faults after that much simulated time.
+    /// Inject no faults after this simulated time.
     pub until_ms: Option<u64>,
-    /// Which events to print.
+    /// `tracing` filter for the events to print.
     pub trace: Option<String>,
 }
 
 impl Job {
-    /// The arguments after the program's name.
+    /// The command-line arguments, without the program name.
     pub fn arguments(&self) -> Vec<String> {
         let mut arguments = vec!["run".to_owned(), self.scenario.clone()];
         let mut flag = |name: &str, value: String| arguments.extend([name.to_owned(), value]);
@@ -70,7 +67,7 @@ impl Job {
         arguments
     }
 
-    /// The command that repeats the run, to be pasted into a shell.
+    /// The shell command that replays the run.
     pub fn command(&self) -> String {
         let mut line = "sim".to_owned();
         for argument in self.arguments() {
@@ -88,40 +85,34 @@ impl Job {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Ended {
-    /// Nothing contradicts a promise.
+    /// No invariant was violated.
     Ok,
-    /// Something does.
     Violated,
-    /// The child refused its command line.
+    /// The child rejected its arguments.
     Refused,
-    /// It panicked, was killed by a signal, or left no summary.
+    /// The child panicked, was killed by a signal, or wrote no summary.
     Broken,
-    /// It was stopped, since it took more than its share of real time.
+    /// The child exceeded its wall-clock limit and was killed.
     TimedOut,
 }
 
-/// A run that is over.
+/// The result of a finished run.
 #[derive(Debug)]
 pub struct Ran {
-    /// What was run.
     pub job: Job,
-    /// How it ended.
     pub ended: Ended,
-    /// What it left; there for all that are [`Ended::Ok`] or [`Ended::Violated`].
+    /// Always present for [`Ended::Ok`] and [`Ended::Violated`].
     pub summary: Option<Summary>,
-    /// Real time that it took.
     pub wall: Duration,
-    /// Its directory.
     pub dir: PathBuf,
 }
 
 impl Ran {
-    /// The end of what it said on standard error, for runs that are no verdict.
     pub fn last_words(&self) -> String {
         tail(&self.dir.join(ERRORS_FILE)).unwrap_or_default()
     }
 
-    /// What went wrong, in one line; empty if nothing did.
+    /// A one-line description of the failure; empty if the run passed.
     pub fn trouble(&self) -> String {
         match (self.ended, &self.summary) {
             (Ended::Ok, _) => String::new(),
@@ -130,18 +121,15 @@ impl Ran {
                 [only] => format!("{}: {}", only.rule, only.detail),
                 [first, rest @ ..] => format!("{}: {} (and {} more)", first.rule, first.detail, rest.len()),
             },
-            (Ended::TimedOut, _) => format!("did not end within {} s of real time", self.wall.as_secs()),
+            (Ended::TimedOut, _) => format!("timed out after {} s of wall-clock time", self.wall.as_secs()),
             _ => {
-                self.last_words().lines().rfind(|line| !line.trim().is_empty()).unwrap_or("left no summary").to_owned()
+                self.last_words().lines().rfind(|line| !line.trim().is_empty()).unwrap_or("the run wrote no summary").to_owned()
             }
         }
     }
 }
 
-/// Runs `program` with the job's arguments and `--out dir`, for `limit` of real time at most.
-///
-/// # Errors
-/// Only if the process cannot be started or the directory not be made.
+/// Runs `program` with the job's arguments and `--out dir`, and kills it after `limit`. A failing run is not an error.
 pub async fn run(program: &Path, job: Job, dir: PathBuf, limit: Duration) -> anyhow::Result<Ran> {
     std::fs::create_dir_all(&dir)?;
     let began = Instant::now();
@@ -155,7 +143,7 @@ pub async fn run(program: &Path, job: Job, dir: PathBuf, limit: Duration) -> any
         .stderr(File::create(dir.join(ERRORS_FILE))?)
         .kill_on_drop(true)
         .spawn()
-        .map_err(|error| anyhow::anyhow!("{}: {error}", program.display()))?;
+        .map_err(|error| anyhow::anyhow!("cannot start {}: {error}", program.display()))?;
     let status = match tokio::time::timeout(limit, child.wait()).await {
         Ok(status) => Some(status?),
         Err(_) => {
@@ -183,12 +171,12 @@ fn tail(path: &Path) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The program that children run: this one.
+/// The path of this executable, which the children also run.
 pub fn this_program() -> anyhow::Result<PathBuf> {
-    std::env::current_exe().map_err(|error| anyhow::anyhow!("where this program lies is unknown: {error}"))
+    std::env::current_exe().map_err(|error| anyhow::anyhow!("cannot locate the current executable: {error}"))
 }
 
-/// Processes at a time, where nothing else is said: one per core.
+/// The default number of parallel processes.
 pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }

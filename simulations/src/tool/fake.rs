@@ -1,15 +1,15 @@
-//! For the tests: a program that stands in for `sim run` and fails as the scenario's name says.
+//! Test helpers: a fake `sim run` whose behaviour is selected by the scenario name.
 
 use std::path::PathBuf;
 
 use clap::Parser;
 
-/// The stand-in; see the file for what its scenarios do.
+/// Path of the fake. The script defines its scenarios.
 pub fn program() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fake-sim")
 }
 
-/// Arguments of a command, as typed.
+/// Parses a subcommand's arguments from a string.
 pub fn parse<A: clap::Args>(line: &str) -> A {
     #[derive(Parser)]
     struct Typed<A: clap::Args> {

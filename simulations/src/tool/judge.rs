@@ -1,4 +1,4 @@
-//! `sim judge`: the checkers over a recorded history.
+//! `sim judge`: runs the checkers on a recorded history.
 
 use std::path::PathBuf;
 
@@ -9,16 +9,15 @@ use super::output::{self, Exit, Output, exit, fields, print, thousands};
 /// Arguments of `sim judge`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// A history as in docs/history.md: one JSON object per line.
+    /// History file with one JSON object per line (docs/testing/history-format.md).
     file: PathBuf,
 }
 
-/// Judges a file.
 pub fn run(args: &Args, output: Output) -> anyhow::Result<u8> {
     let events =
-        read_file(&args.file).map_err(|error| Exit::usage(format!("{error}; docs/history.md has the format")))?;
+        read_file(&args.file).map_err(|error| Exit::usage(format!("{error}; see docs/history.md for the format")))?;
     if events.is_empty() {
-        return Err(Exit::usage(format!("{} holds no event, so there is nothing to judge", args.file.display())));
+        return Err(Exit::usage(format!("{} contains no events, so there is nothing to judge", args.file.display())));
     }
     let report = judge(&events);
     match output {

@@ -1,4 +1,4 @@
-//! `sim scenarios`, and what else is known by name: kinds of faults.
+//! `sim scenarios`, and lookups of scenarios and fault kinds.
 
 use std::path::PathBuf;
 
@@ -15,31 +15,29 @@ use super::output::{self, Output, exit, lines, print, table};
 /// A scenario that can be run by name.
 #[derive(Clone, Debug, Serialize)]
 pub struct Scenario {
-    /// Its name.
     pub name: String,
-    /// What happens in it.
     pub about: String,
-    /// The networks that it is made for.
+    /// The networks that it supports.
     pub networks: Vec<Network>,
-    /// Its file, from the root of the repository; none for those written in Rust.
+    /// Path relative to the repository root; `None` for scenarios written in Rust.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<PathBuf>,
 }
 
-/// What happens in those that are written in Rust.
+/// Descriptions of the scenarios written in Rust.
 const TOLD: [(&str, &str); 9] = [
-    ("link", "Three companions link from three regions; nothing fails."),
-    ("abroad", "Account, phone and browser are in three regions; nothing fails."),
-    ("crash", "Companions link while each node crashes once, losing what it had not synced."),
-    ("lag", "A node is away while the log that it needs is purged."),
-    ("wipe", "A node loses its directory."),
-    ("rot", "A record of one replica is damaged."),
-    ("two-wiped", "Two of three nodes lose their directories at once."),
-    ("recovered", "Two of three nodes are gone for good, and the third is made the whole cluster."),
-    ("code", "A companion links by a typed code; the leader that counts wrong ones crashes in between."),
+    ("link", "Three companions link from three regions, without faults."),
+    ("abroad", "The account, primary and companion are in three different regions, without faults."),
+    ("crash", "Companions link while each node crashes once and loses its unsynced writes."),
+    ("lag", "A node is down while the log entries that it needs are purged."),
+    ("wipe", "A node loses its data directory."),
+    ("rot", "A record in one replica is corrupted."),
+    ("two-wiped", "Two of three nodes lose their data directories at once."),
+    ("recovered", "Two of three nodes are destroyed, and the cluster is recovered from the third."),
+    ("code", "A companion links with a typed code; the leader that counts wrong codes crashes in between."),
 ];
 
-/// All scenarios, by name: files first.
+/// All built-in scenarios, with the TOML files first.
 pub fn scenarios() -> anyhow::Result<Vec<Scenario>> {
     let files = BUILT_IN.iter().map(|(name, text)| {
         let networks = file::Scenario::parse(text)?.networks().to_vec();
@@ -56,12 +54,12 @@ pub fn scenarios() -> anyhow::Result<Vec<Scenario>> {
     Ok(all)
 }
 
-/// Whether it is one of those that are written in Rust, which judge themselves and record nothing.
+/// Whether the scenario is written in Rust. Those check their own results and record no history.
 pub fn is_told(scenario: &str) -> bool {
     scenarios::told(scenario).is_some()
 }
 
-/// Whether a scenario can be played in that network. What is not known here is for the run to say.
+/// Whether the scenario supports `network`. True for an unknown scenario, so that the run reports the error.
 pub fn can_run(scenario: &str, network: Network) -> bool {
     if is_told(scenario) {
         return network == Network::Tonic;
@@ -69,24 +67,23 @@ pub fn can_run(scenario: &str, network: Network) -> bool {
     file::Scenario::find(scenario).map_or(true, |scenario| scenario.networks().contains(&network))
 }
 
-/// The network in which a scenario is played where nobody asks for one: the faster one, if it is made for it.
+/// The faster network, if the scenario supports it.
 pub fn network_of(scenario: &str) -> Network {
     if can_run(scenario, Network::Messages) { Network::Messages } else { Network::Tonic }
 }
 
-/// Kinds of faults that a sweep in that network must see fire.
+/// The fault kinds that a sweep on `network` must trigger.
 pub fn fault_kinds(network: Network) -> Vec<&'static str> {
     let possible = |fault: &&Fault| network == Network::Messages || !NOT_OVER_TONIC.contains(*fault);
     Fault::ALL.iter().filter(possible).map(|fault| fault.word()).collect()
 }
 
-/// Prints the list.
 pub fn run(output: Output) -> anyhow::Result<u8> {
     let scenarios = scenarios()?;
     match output {
         Output::Json => output::json(&scenarios)?,
         Output::Table => {
-            let mut table = table(&["scenario", "networks", "what happens"]);
+            let mut table = table(&["scenario", "networks", "description"]);
             for scenario in &scenarios {
                 let networks: Vec<_> = scenario.networks.iter().map(|network| network.word()).collect();
                 table.add_row([scenario.name.clone(), networks.join(", "), in_a_line(&scenario.about)]);
@@ -97,17 +94,17 @@ pub fn run(output: Output) -> anyhow::Result<u8> {
     Ok(exit::OK)
 }
 
-/// The first sentence, or as much of it as a line takes.
+/// The first sentence, truncated to fit a line.
 fn in_a_line(text: &str) -> String {
     let end = text.find(". ").map_or(text.len(), |end| end + 1);
-    let first = text[..end].trim_start_matches("domain.md §7, ");
+    let first = &text[..end];
     match first.char_indices().nth(LINE_CHARS) {
         Some((cut, _)) => format!("{}…", &first[..cut]),
         None => first.to_owned(),
     }
 }
 
-/// Characters of a description in the table; all of it is in the JSON.
+/// Maximum length of a description in the table. The JSON output has the full text.
 const LINE_CHARS: usize = 110;
 
 #[cfg(test)]

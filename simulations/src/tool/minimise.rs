@@ -1,7 +1,7 @@
-//! The least that still fails: delta debugging (Zeller and Hildebrandt, 2002) over the faults that a seed drew.
+//! Shrinks a failing seed's faults by delta debugging (Zeller and Hildebrandt, 2002).
 //!
-//! Leaving faults out changes no other draw of the seed, but it changes what follows, so a smaller run may fail in
-//! another way. It counts only if it breaks one of the rules that the whole run broke.
+//! Omitting a fault does not change the seed's other draws, but it changes later events, so a smaller run may fail
+//! differently. It counts only if it violates a rule that the original run violated.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,38 +13,36 @@ use serde::Serialize;
 use super::child::{self, Ended, Job, Ran};
 use super::summary::{Planned, Summary};
 
-/// What minimising one seed may cost.
+/// Limits for minimising one seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
-    /// Runs.
     pub runs: usize,
-    /// Real time for each of them.
+    /// Wall-clock limit per run.
     pub limit: Duration,
-    /// Processes at a time.
+    /// Parallel processes.
     pub jobs: usize,
 }
 
-/// What is left of a failing run.
+/// A reduced set of faults that still fails.
 #[derive(Debug, Serialize)]
 pub struct Minimised {
-    /// The command that runs it.
+    /// The command that replays it.
     pub replay: String,
-    /// Its faults, in the order of time.
+    /// The remaining faults, in time order.
     pub faults: Vec<Planned>,
-    /// Faults of the whole run.
+    /// Number of faults in the original run.
     pub faults_before: usize,
-    /// Runs that it took to find.
+    /// Runs spent on the search.
     pub runs: usize,
-    /// Whether leaving out any one of these faults makes the failure go away; false if the budget ended before.
+    /// Whether every remaining fault is needed. False if the budget ran out first.
     pub is_least: bool,
 }
 
 impl Minimised {
-    /// For people.
     pub fn text(&self) -> String {
-        let least = if self.is_least { "" } else { ", and maybe fewer would do" };
+        let least = if self.is_least { "" } else { ", may not be minimal" };
         let (left, before, runs) = (self.faults.len(), self.faults_before, self.runs);
-        let mut text = format!("{left} of {before} faults are enough ({runs} runs{least}): {}", self.replay);
+        let mut text = format!("fails with {left} of {before} faults ({runs} runs{least}): {}", self.replay);
         for fault in &self.faults {
             let at = fault.at_ms as f64 / 1000.0;
             let detail = fault.detail.as_deref().unwrap_or_default();
@@ -55,21 +53,18 @@ impl Minimised {
     }
 }
 
-/// Runs the job once for its plan, then ever smaller parts of the plan.
-///
-/// # Errors
-/// If processes cannot be started, or if the job does not fail.
+/// Runs the job once to get its fault plan, then with ever smaller subsets. Fails if the job passes.
 pub async fn minimise(program: &Path, job: &Job, dir: &Path, budget: Budget) -> anyhow::Result<Minimised> {
     let whole = child::run(program, job.clone(), dir.join("whole"), budget.limit).await?;
     let (Ended::Violated, Some(summary)) = (whole.ended, &whole.summary) else {
-        return Err(anyhow::anyhow!("it does not fail again, so it cannot be minimised: {}", job.command()));
+        return Err(anyhow::anyhow!("cannot minimise: the failure does not reproduce: {}", job.command()));
     };
     let mut plan = plan(summary);
     let faults_before = plan.len();
     let rules = summary.violations.iter().map(|violation| violation.rule.clone()).collect();
     let mut search = Search { program, dir, budget, rules, job: job.clone(), runs: 1 };
 
-    // What struck after the failure cannot have caused it.
+    // Faults after the first violation cannot have caused it.
     if let Some(at_us) = summary.violations.iter().filter_map(|violation| violation.at_us).min() {
         let until = at_us / 1000 + 1;
         let earlier: Vec<_> = plan.iter().filter(|fault| fault.at_ms < until).cloned().collect();
@@ -90,8 +85,7 @@ pub async fn minimise(program: &Path, job: &Job, dir: &Path, budget: Budget) -> 
     Ok(Minimised { replay: search.job_of(&plan).command(), faults: plan, faults_before, runs: search.runs, is_least })
 }
 
-/// The events of the plan, and the kinds that fired without being an event of it (knobs, or all of them in a run without a
-/// plan).
+/// The planned faults, plus the kinds that fired without a plan entry (knobs, or every kind in a run without a plan).
 fn plan(summary: &Summary) -> Vec<Planned> {
     let is_planned = |kind: &String| summary.plan.iter().any(|planned| planned.fault == *kind);
     let others = summary.faults.iter().filter(|(kind, times)| **times > 0 && !is_planned(kind));
@@ -113,7 +107,7 @@ impl Search<'_> {
         Job { only_faults: Some(faults.iter().map(Planned::word).collect()), ..self.job.clone() }
     }
 
-    /// The first of these sets of faults with which the run still fails.
+    /// Returns the index of the first candidate with which the run still fails.
     async fn first_failing(&mut self, candidates: &[Vec<Planned>]) -> anyhow::Result<Option<usize>> {
         let left = self.budget.runs.saturating_sub(self.runs);
         let jobs: Vec<(Job, PathBuf)> = candidates
@@ -143,8 +137,7 @@ impl Search<'_> {
     }
 }
 
-/// The smallest part of `items` that still fails, as far as halving and leaving out find it. `first_failing` gets lists of
-/// candidates and says which is the first that fails.
+/// Finds a minimal failing subset of `items`. `first_failing` returns the index of the first candidate that fails.
 async fn ddmin<T: Clone>(
     mut items: Vec<T>,
     mut first_failing: impl AsyncFnMut(&[Vec<T>]) -> anyhow::Result<Option<usize>>,
@@ -156,7 +149,7 @@ async fn ddmin<T: Clone>(
             let rest = chunks.iter().enumerate().filter(|(index, _)| *index != left_out);
             rest.flat_map(|(_, chunk)| chunk.iter().cloned()).collect::<Vec<T>>()
         };
-        // Of two parts, each is what is left without the other.
+        // With two chunks, each is the other's complement.
         let complements = if chunks.len() > 2 { chunks.len() } else { 0 };
         let candidates: Vec<Vec<T>> = chunks.iter().cloned().chain((0..complements).map(without)).collect();
         match first_failing(&candidates).await? {
@@ -211,7 +204,7 @@ mod tests {
 
     #[test]
     fn what_does_not_fail_again_cannot_be_minimised() {
-        assert!(minimised("mixed", 100).unwrap_err().to_string().contains("does not fail again"));
+        assert!(minimised("mixed", 100).unwrap_err().to_string().contains("does not reproduce"));
     }
 
     fn least(items: Vec<u32>, fails: impl Fn(&[u32]) -> bool) -> (Vec<u32>, usize) {

@@ -1,4 +1,4 @@
-//! The command line `sim`: runs seeds, many seeds, the same seed twice; explains a run; tests the checkers.
+//! The `sim` command line: runs and sweeps seeds, checks determinism, explains a run and tests the checkers.
 //!
 //! ```text
 //!   sim run      one seed, in this process ──────────────► run::run
@@ -8,10 +8,10 @@
 //!   sim explain  DIR ─► table, page          sim judge  FILE ─► kindred_check
 //! ```
 //!
-//! Owns: child processes, totals over many runs, what people read. Must not know: how a run works. It reads what a run
-//! leaves behind, so it can never change what a seed does.
+//! This module owns child processes, aggregation and reports. It must not know how a run works: it only reads a run's
+//! output, so it cannot change what a seed does.
 //!
-//! Reading order: [`child`], [`sweep`], [`totals`], [`minimise`], [`explain`].
+//! Start with [`child`], then [`sweep`] and [`explain`].
 
 pub mod child;
 pub mod explain;
@@ -36,17 +36,17 @@ use clap::{Parser, Subcommand};
 
 pub use output::{Exit, Output, exit};
 
-/// Plays whole Kindred clusters in virtual time: the production node, a simulated network, disks that lie, clocks that
-/// jump. Everything random follows from the seed, so what went wrong once can be run again.
+/// Deterministic simulation of Kindred clusters: the production node code runs in simulated time with network, disk and
+/// clock faults. All randomness comes from the seed, so every failure can be replayed.
 ///
-/// Exit codes: 0 all is well · 1 a promise was broken (a violation, two runs that differ, a mutant that survived) ·
-/// 2 wrong command line or file · 3 a run broke (panic, no end in its time) · 4 a sweep that proves nothing.
+/// Exit codes: 0 success · 1 invariant violation, non-determinism or surviving mutant · 2 invalid arguments or file · 3
+/// a run panicked or timed out · 4 a sweep failed a coverage gate.
 #[derive(Parser)]
 #[command(name = "sim", version, max_term_width = 110)]
 pub struct Cli {
     #[command(subcommand)]
     command: Command,
-    /// For people (table) or programs (json: one document on standard output).
+    /// Output format: a table, or one JSON document on standard output.
     #[arg(long, global = true, value_enum, default_value_t)]
     output: Output,
 }
@@ -55,21 +55,20 @@ pub struct Cli {
 enum Command {
     /// Run one seed of a scenario in this process.
     Run(run::Args),
-    /// Run many seeds, each in a process of its own, and add up what happened.
+    /// Run many seeds, each in its own process, and aggregate the results.
     Sweep(sweep::Args),
-    /// Run each seed in two processes and compare every byte.
+    /// Check determinism: run each seed in two processes and compare the output byte for byte.
     Twice(twice::Args),
-    /// Show what happened in a run: a table of events, and a timeline as an HTML page.
+    /// Show a run as a table of events and an HTML timeline.
     Explain(explain::Args),
-    /// Put known bugs back, one at a time, and see that each is found.
+    /// Activate deliberate bugs one at a time and check that each is detected.
     Mutants(mutants::Args),
     /// List the scenarios.
     Scenarios,
-    /// Judge a recorded history (docs/history.md), whoever recorded it.
+    /// Run the checkers on a recorded history (docs/testing/history-format.md).
     Judge(judge::Args),
 }
 
-/// Does what the command line asks for.
 pub fn main() -> ExitCode {
     let Cli { command, output } = Cli::parse();
     let done = match command {
@@ -84,7 +83,7 @@ pub fn main() -> ExitCode {
     output::finish(done)
 }
 
-/// Runs a command that waits for child processes. Never used by `sim run`, whose world has runtimes of its own.
+/// Runs a subcommand that waits for child processes. `sim run` does not use it, because a world has its own runtimes.
 fn tokio(command: impl Future<Output = anyhow::Result<u8>>) -> anyhow::Result<u8> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
 }

@@ -1,13 +1,12 @@
-//! Where a long command is: a bar on a terminal, now and then a line where standard error is a file.
+//! Progress reporting on standard error: a bar on a terminal, otherwise an occasional line.
 
 use std::io::IsTerminal as _;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// Lines that a log gets over a whole command.
+/// Number of progress lines per command when standard error is not a terminal.
 const LINES: u64 = 20;
 
-/// The bar or its stand-in.
 pub struct Progress {
     bar: ProgressBar,
     total: u64,
@@ -16,7 +15,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Of so many steps, each a `what`.
+    /// `unit` names what is counted, such as "seeds".
     pub fn new(total: u64, what: &str) -> Self {
         let on_terminal = std::io::stderr().is_terminal();
         let bar = if on_terminal { ProgressBar::new(total) } else { ProgressBar::hidden() };
@@ -27,7 +26,7 @@ impl Progress {
         Self { bar, total, done: 0, on_terminal }
     }
 
-    /// One step is done; `message` says what it all came to so far.
+    /// Counts one finished step. `message` describes the results so far.
     pub fn step(&mut self, message: String) {
         self.done += 1;
         if !self.on_terminal && self.done * LINES / self.total.max(1) != (self.done - 1) * LINES / self.total.max(1) {
@@ -37,12 +36,12 @@ impl Progress {
         self.bar.inc(1);
     }
 
-    /// Something that cannot wait for the end, on standard error, above the bar.
+    /// Prints a message above the bar.
     pub fn say(&self, text: &str) {
         self.bar.suspend(|| eprintln!("{text}"));
     }
 
-    /// Takes the bar away.
+    /// Removes the bar.
     pub fn end(&self) {
         self.bar.finish_and_clear();
     }

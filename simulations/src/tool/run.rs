@@ -1,4 +1,4 @@
-//! `sim run`: one seed in this process.
+//! `sim run`: runs one seed in this process.
 
 use std::path::PathBuf;
 
@@ -10,52 +10,52 @@ use super::list;
 use super::output::{self, Exit, Output, exit, fields, print, span, thousands};
 use super::summary::Summary;
 
-/// What `--trace` prints where its filter is not given.
+/// The filter for `--trace` without a value.
 pub const TRACE_DEFAULT: &str =
     "off,kindred_node=debug,kindred_replica=debug,kindred_frontend=debug,kindred_simulations=trace";
 
 /// Arguments of `sim run`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// A name (`sim scenarios`) or a file; `default` draws everything from the seed.
+    /// Scenario name (see `sim scenarios`) or file; `default` is generated entirely from the seed.
     #[arg(default_value = "default")]
     scenario: String,
-    /// Everything random follows from it.
+    /// Seed for all randomness in the run.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How messages travel: gRPC over HTTP/2 and simulated TCP, or whole messages, several times as fast [default: messages,
-    /// if the scenario is made for it].
+    /// Simulated network: `tonic` is gRPC over HTTP/2 and simulated TCP; `messages` skips those layers and is several
+    /// times faster [default: messages, if the scenario supports it].
     #[arg(long, value_enum)]
     network: Option<Network>,
-    /// Where to put the history and the summary; what is there is replaced.
+    /// Write the history and summary to this directory, replacing earlier ones.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Put a known bug back (`sim mutants --list`); needs a build with `--cfg kindred_mutants`.
+    /// Activate a mutant (see `sim mutants --list`); needs a build with `--cfg kindred_mutants`.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     #[command(flatten)]
     faults: Faults,
-    /// Print events while they happen, those that pass the filter (syntax of `tracing`), with virtual time.
+    /// Print events that match this `tracing` filter, with simulated time.
     #[arg(long, value_name = "FILTER", num_args = 0..=1, default_missing_value = TRACE_DEFAULT)]
     trace: Option<String>,
 }
 
-/// Which of the faults that a seed draws are let loose.
+/// Selects which of a seed's faults are injected.
 #[derive(clap::Args, Clone, Default)]
 pub struct Faults {
-    /// Only these faults, by kind or by number in the plan (`pause,#12`), or `none`; the draws stay the same.
+    /// Inject only these faults, by kind or plan index (`pause,#12`), or `none`. Random draws are unaffected.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     only_faults: Option<Vec<String>>,
-    /// All but these faults.
+    /// Do not inject these faults.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub without_faults: Vec<String>,
-    /// No faults after that much simulated time.
+    /// Inject no faults after this simulated time.
     #[arg(long, value_name = "MS")]
     pub until_ms: Option<u64>,
 }
 
 impl Faults {
-    /// The only ones; an empty list is none at all.
+    /// The `--only-faults` list. An empty list disables all faults.
     pub fn only(&self) -> Option<Vec<String>> {
         let chosen =
             |list: &Vec<String>| list.iter().filter(|word| !word.is_empty() && *word != NONE).cloned().collect();
@@ -63,10 +63,9 @@ impl Faults {
     }
 }
 
-/// Runs one seed.
 pub fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     if args.trace.is_some() && output == Output::Json {
-        return Err(Exit::usage("--trace prints lines and --output json one document; choose one of them"));
+        return Err(Exit::usage("--trace and --output json both write to standard output; choose one"));
     }
     let network = args.network.unwrap_or_else(|| list::network_of(&args.scenario));
     let job = Job {
@@ -92,9 +91,9 @@ pub fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         without_faults: args.faults.without_faults,
         until_ms: args.faults.until_ms,
     };
-    // A panic is no verdict: it has said its piece on standard error, and the exit code tells it from a violation.
+    // The panic message is already on standard error. The exit code distinguishes a panic from a violation.
     let Ok(summary) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run::run(&asked))) else {
-        return Err(Exit::broken(format!("the run panicked; repeat it: {}", job.command())));
+        return Err(Exit::broken(format!("the run panicked; replay: {}", job.command())));
     };
     if let Some(misuse) = summary.misuse {
         return Err(Exit::usage(misuse));
@@ -104,12 +103,12 @@ pub fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         Output::Table => print(text(&summary, &job)),
     }
     if let (Some(broken), true) = (&summary.broken, summary.violations.is_empty()) {
-        return Err(Exit::broken(format!("{broken}; repeat it: {}", job.command())));
+        return Err(Exit::broken(format!("{broken}; replay: {}", job.command())));
     }
     Ok(if summary.ok { exit::OK } else { exit::VIOLATION })
 }
 
-/// A run for people. Holds nothing that depends on the machine; the last line begins with `ok` or `failed`.
+/// Formats a run for the terminal. The text is machine-independent, and its last line starts with `ok` or `failed`.
 fn text(summary: &Summary, job: &Job) -> String {
     let total = summary.operations_total();
     let faults: u64 = summary.faults.values().sum();
@@ -138,7 +137,7 @@ fn text(summary: &Summary, job: &Job) -> String {
         ("digest", summary.digest.clone()),
     ]);
     if summary.vacuous {
-        text.push_str("\nvacuous: under half of the operations succeeded, so this run proves little\n");
+        text.push_str("\nvacuous: fewer than half of the operations succeeded, so this run tests little\n");
     }
     for violation in &summary.violations {
         let at = violation.at_us.map(|us| format!(" at {:.3} s", us as f64 / 1e6)).unwrap_or_default();
@@ -151,9 +150,9 @@ fn text(summary: &Summary, job: &Job) -> String {
     let command = job.command();
     let smaller = command.replacen("sim run", "sim sweep", 1).replacen("--seed ", "--seeds ", 1);
     let look = command.replacen("sim run", "sim explain", 1);
-    text.push_str(&format!("\nreplay   {command}\nsmaller  {smaller}\nlook     {look}\n"));
+    text.push_str(&format!("\nreplay    {command}\nminimise  {smaller}\nexplain   {look}\n"));
     text.push_str(&match &summary.broken {
-        Some(broken) => format!("failed: {} violations, and the run broke: {broken}\n", summary.violations.len()),
+        Some(broken) => format!("failed: {} violations, and the run did not complete: {broken}\n", summary.violations.len()),
         None => format!("failed: {} violations\n", summary.violations.len()),
     });
     text

@@ -1,26 +1,21 @@
-//! Which seeds: `7`, or `1..50`, both ends included.
+//! Parses a seed (`7`) or an inclusive range of seeds (`1..50`).
 
 use std::str::FromStr;
 
-/// Most seeds of one command.
 pub const SEEDS_MAX: u64 = 10_000_000;
 
-/// A range of seeds, both ends included.
+/// An inclusive range of seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seeds {
-    /// The first.
     pub first: u64,
-    /// The last.
     pub last: u64,
 }
 
 impl Seeds {
-    /// How many there are.
     pub fn count(self) -> u64 {
         self.last - self.first + 1
     }
 
-    /// One after the other.
     pub fn iter(self) -> impl Iterator<Item = u64> {
         self.first..=self.last
     }
@@ -39,17 +34,17 @@ impl FromStr for Seeds {
         let number = |part: &str| {
             part.trim()
                 .parse::<u64>()
-                .map_err(|_| format!("`{text}` is no range of seeds: write 7, or 1..50 (both ends run)"))
+                .map_err(|_| format!("invalid seed range `{text}`: expected a number such as 7 or an inclusive range such as 1..50"))
         };
         let (first, last) = match text.split_once("..") {
             Some((first, last)) => (number(first)?, number(last.trim_start_matches('='))?),
             None => (number(text)?, number(text)?),
         };
         if last < first {
-            return Err(format!("`{text}` ends before it begins"));
+            return Err(format!("seed range `{text}` ends before it begins"));
         }
         if last - first >= SEEDS_MAX {
-            return Err(format!("`{text}` has more than {SEEDS_MAX} seeds"));
+            return Err(format!("seed range `{text}` has more than {SEEDS_MAX} seeds"));
         }
         Ok(Self { first, last })
     }

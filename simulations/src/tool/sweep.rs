@@ -1,4 +1,4 @@
-//! `sim sweep`: many seeds on all cores, added up.
+//! `sim sweep`: runs many seeds in parallel and aggregates the results.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -20,113 +20,103 @@ use super::summary::Violation;
 use super::totals::{Gate, Totals};
 use crate::scenarios::file::Scenario;
 
-/// Violations of one failing seed that the summary tells in full.
+/// Maximum number of violations reported per failing seed.
 const VIOLATIONS_TOLD_MAX: usize = 5;
-/// Why a sweep stopped that a person stopped.
+/// The stop reason after Ctrl-C.
 const INTERRUPTED: &str = "interrupted";
-/// File in `--out` with the summary.
+/// Name of the report in the `--out` directory.
 const REPORT_FILE: &str = "sweep.json";
 
 /// Arguments of `sim sweep`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// A name (`sim scenarios`) or a file; `default` draws everything from the seed.
+    /// Scenario name (see `sim scenarios`) or file; `default` is generated entirely from the seed.
     #[arg(default_value = "default")]
     scenario: String,
-    /// Which seeds, both ends included.
+    /// Inclusive range of seeds.
     #[arg(long, value_name = "A..B", default_value = "1..100")]
     seeds: Seeds,
-    /// How messages travel [default: as whole messages, if the scenario is made for it].
+    /// Simulated network [default: messages, if the scenario supports it].
     #[arg(long, value_enum)]
     network: Option<Network>,
-    /// Processes at a time; one per core if not given.
+    /// Parallel processes [default: one per core].
     #[arg(long)]
     jobs: Option<usize>,
-    /// Put the summary there as sweep.json, and what failing seeds left behind under failures/.
+    /// Write the report to DIR/sweep.json and the output of failing seeds to DIR/failures/.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Put what failing seeds left behind there (histories, summaries).
+    /// Save the histories and summaries of failing seeds in this directory.
     #[arg(long, value_name = "DIR")]
     keep_failures: Option<PathBuf>,
-    /// Real time that one seed may take, in seconds.
+    /// Wall-clock limit per seed, in seconds.
     #[arg(long, value_name = "S", default_value_t = 600)]
     seed_limit: u64,
-    /// Begin no seed after so many seconds of real time.
+    /// Start no new seed after this many seconds.
     #[arg(long, value_name = "S")]
     time_limit: Option<u64>,
-    /// Begin no seed once so many have failed.
+    /// Start no new seed after this many have failed.
     #[arg(long, value_name = "N", default_value_t = 20)]
     failures_max: u64,
-    /// Minimise so many of the failing seeds.
+    /// Number of failing seeds to minimise.
     #[arg(long, value_name = "N", default_value_t = 2)]
     minimise: usize,
-    /// Runs spent on minimising one seed.
+    /// Maximum runs for minimising one seed.
     #[arg(long, value_name = "N", default_value_t = 80)]
     minimise_runs: usize,
-    /// What must have happened for the sweep to count; all of it for a swarm, `operations` for
-    /// other files, nothing for a story and for what records nothing. `none` for nothing.
+    /// Coverage gates that the sweep must pass: faults, points, operations, leaders, snapshots, or `none` [default: all
+    /// for a swarm scenario, none for a scripted or Rust scenario, otherwise operations].
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     gates: Option<Vec<String>>,
-    /// Put a known bug back (`sim mutants --list`); needs a build with `--cfg kindred_mutants`.
+    /// Activate a mutant (see `sim mutants --list`); needs a build with `--cfg kindred_mutants`.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     #[command(flatten)]
     faults: Faults,
 }
 
-/// What a sweep found, as in the JSON summary.
+/// The result of a sweep, as written to the JSON report.
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// The command line.
     pub command: String,
-    /// The commit of the checkout in which it ran, `+` behind it if files differed; none outside of one.
+    /// The checkout's commit, followed by `+` if it had local changes; `None` outside a checkout.
     pub commit: Option<String>,
-    /// What was played.
     pub scenario: String,
-    /// In which network.
     pub network: String,
-    /// The bug that was put back, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mutant: Option<String>,
-    /// The seeds that were asked for.
+    /// The requested range.
     pub seeds: String,
-    /// Whether no seed failed or broke and all gates are passed.
+    /// Whether every seed and every gate passed.
     pub passed: bool,
-    /// Why not all seeds ran, if not all did.
+    /// Why the sweep stopped early, if it did.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stopped: Option<String>,
-    /// Sums.
     #[serde(flatten)]
     pub totals: Totals,
-    /// Processes at a time.
+    /// Parallel processes.
     pub jobs: usize,
-    /// Real time, seconds.
     pub wall_s: f64,
-    /// Simulated seconds per second of real time, all processes together.
+    /// Simulated seconds per wall-clock second, over all processes.
     pub simulated_s_per_s: f64,
-    /// Gates that are not passed, with the reason.
+    /// Each failed gate with its reason.
     pub gates_failed: Vec<String>,
-    /// Seeds with a violation, and runs that broke, by seed.
+    /// Runs that had a violation or did not complete, sorted by seed.
     pub failures: Vec<Failure>,
 }
 
-/// A seed that failed.
 #[derive(Debug, Serialize)]
 pub struct Failure {
-    /// Which.
     pub seed: u64,
-    /// How it ended.
     pub ended: Ended,
-    /// What went wrong, in one line.
+    /// One-line description.
     pub what: String,
-    /// The first violations in full.
+    /// The first few violations.
     pub violations: Vec<Violation>,
-    /// The command that repeats it.
+    /// The command that replays it.
     pub replay: String,
-    /// Where its history and summary are kept.
+    /// Where its history and summary were saved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept: Option<PathBuf>,
-    /// The least that still fails.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub minimised: Option<Minimised>,
     #[serde(skip)]
@@ -172,7 +162,7 @@ fn gates(asked: Option<&[String]>, scenario: &str) -> anyhow::Result<Vec<Gate>> 
         return Ok(match Scenario::find(scenario) {
             _ if list::is_told(scenario) => Vec::new(),
             Ok(file) if file.is_swarm() => Gate::value_variants().to_vec(),
-            // Each of its steps says what it must come to.
+            // Each step has its own expected result.
             Ok(file) if file.is_story() => Vec::new(),
             _ => vec![Gate::Operations],
         });
@@ -180,7 +170,7 @@ fn gates(asked: Option<&[String]>, scenario: &str) -> anyhow::Result<Vec<Gate>> 
     let named = asked.iter().filter(|word| !word.is_empty() && *word != "none");
     let gate = |word: &String| {
         Gate::from_str(word, true).map_err(|_| {
-            Exit::usage(format!("no gate `{word}`: there are faults, points, operations, leaders, snapshots, none"))
+            Exit::usage(format!("unknown gate `{word}`: expected faults, points, operations, leaders, snapshots or none"))
         })
     };
     named.map(gate).collect()
@@ -250,13 +240,13 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
     })
 }
 
-/// Why no further seed is to begin.
+/// Returns the reason to start no more seeds, if there is one.
 fn enough(args: &Args, failures: u64, elapsed: Duration) -> Option<String> {
     if failures >= args.failures_max {
         return Some(format!("{failures} seeds failed (--failures-max)"));
     }
     let limit = args.time_limit.filter(|limit| elapsed.as_secs() >= *limit)?;
-    Some(format!("{limit} s of real time are over (--time-limit)"))
+    Some(format!("reached the limit of {limit} s (--time-limit)"))
 }
 
 fn network(args: &Args) -> Network {
@@ -298,7 +288,7 @@ fn failed(ran: &Ran, keep: Option<&Path>) -> anyhow::Result<Failure> {
     })
 }
 
-/// Copies the files of a directory, which has no further directories that matter here.
+/// Copies the files in a directory, skipping subdirectories.
 pub fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
@@ -312,25 +302,25 @@ pub fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
 
 fn status(totals: &Totals, elapsed: Duration) -> String {
     let rate = totals.simulated_ms as f64 / 1000.0 / elapsed.as_secs_f64().max(0.001);
-    let broken = if totals.broken > 0 { format!(", {} broken", totals.broken) } else { String::new() };
+    let broken = if totals.broken > 0 { format!(", {} incomplete", totals.broken) } else { String::new() };
     let (simulated, faults) = (span(totals.simulated_ms), thousands(totals.faults_total()));
     format!("{} failed{broken} · {simulated} simulated, {rate:.0} s/s · {faults} faults", totals.violated)
 }
 
 fn said(ended: Ended) -> &'static str {
     match ended {
-        Ended::Ok => "is fine",
-        Ended::Violated => "breaks a promise",
-        Ended::Refused => "was refused",
-        Ended::Broken => "broke",
-        Ended::TimedOut => "was stopped",
+        Ended::Ok => "passed",
+        Ended::Violated => "violated an invariant",
+        Ended::Refused => "was rejected",
+        Ended::Broken => "crashed",
+        Ended::TimedOut => "timed out",
     }
 }
 
 fn text(report: &Report) -> String {
     let mut text = format!("{} over {}, seeds {}", report.scenario, report.network, report.seeds);
     if let Some(mutant) = &report.mutant {
-        text.push_str(&format!(", with the bug {mutant}"));
+        text.push_str(&format!(", with mutant {mutant}"));
     }
     text.push_str(&format!("\n\n{}\n", report.totals.text(report.simulated_s_per_s)));
     for failure in &report.failures {
@@ -345,21 +335,21 @@ fn text(report: &Report) -> String {
             text.push_str(&format!("  {}\n", found.text().replace('\n', "\n  ")));
         }
         if let Some(kept) = &failure.kept {
-            text.push_str(&format!("  kept in {}; look: sim explain --dir {}\n", kept.display(), kept.display()));
+            text.push_str(&format!("  saved in {}; inspect with: sim explain --dir {}\n", kept.display(), kept.display()));
         }
     }
     if let Some(stopped) = &report.stopped {
-        text.push_str(&format!("not all seeds ran: {stopped}\n"));
+        text.push_str(&format!("stopped early: {stopped}\n"));
     }
     for gate in &report.gates_failed {
-        text.push_str(&format!("proves nothing: {gate}\n"));
+        text.push_str(&format!("gate failed: {gate}\n"));
     }
     let wall = span((report.wall_s * 1000.0) as u64);
     text.push_str(&format!("{} in {wall}, {} processes\n", if report.passed { "ok" } else { "failed" }, report.jobs));
     text
 }
 
-/// A violation says most, then a run that is no verdict, then a sweep that proves nothing.
+/// A violation takes precedence over an incomplete run, and that over a failed gate.
 fn code(report: &Report) -> u8 {
     if report.totals.violated > 0 {
         exit::VIOLATION
@@ -417,7 +407,7 @@ mod tests {
         report.totals.faults.insert("wipe".to_owned(), 0);
         report.gates_failed = report.totals.fails(&[Gate::Faults]);
         assert_eq!(code(&report), exit::VACUOUS);
-        assert!(text(&report).contains("proves nothing: faults: these kinds never fired:"), "{}", text(&report));
+        assert!(text(&report).contains("gate failed: faults: these kinds never fired:"), "{}", text(&report));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What many runs add up to, and whether it proves anything.
+//! Totals over the runs of a sweep, and the coverage gates that they must pass.
 
 use std::collections::BTreeMap;
 
@@ -11,60 +11,53 @@ use super::output::{fields, lines, span, table, thousands};
 use super::summary::Counts;
 use crate::faults::POINTS;
 
-/// Sums over runs. Figures of runs that are no verdict (broken, stopped), or in which little succeeded, do not count.
+/// Sums over runs. Incomplete and vacuous runs are counted but add nothing to the other figures.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Totals {
-    /// Runs that began.
     pub runs: u64,
-    /// Of those, the ones in which nothing contradicts a promise.
+    /// Runs without a violation, excluding vacuous ones.
     pub ok: u64,
-    /// The ones with a violation.
     pub violated: u64,
-    /// The ones that panicked, were killed, or did not end in time.
+    /// Runs that panicked, were killed or timed out.
     pub broken: u64,
-    /// The ones without a violation in which under half of the operations succeeded: they say nothing.
+    /// Runs without a violation in which fewer than half of the operations succeeded.
     pub vacuous: u64,
-    /// Simulated time, ms.
     pub simulated_ms: u64,
-    /// Faults by kind; kinds that never fired are here with 0.
+    /// Faults by kind, including kinds that never fired.
     pub faults: BTreeMap<String, u64>,
-    /// How often a process died at each named point; those where none did are here with 0.
+    /// Crashes by failpoint, including failpoints that never fired.
     pub points: BTreeMap<String, u64>,
     /// Operations by name and outcome.
     pub operations: BTreeMap<String, Counts>,
-    /// Times that a shard got another leader.
     pub leader_changes: u64,
-    /// Snapshots that a replica took from another.
     pub snapshots_installed: u64,
-    /// Starts of a node after its first.
     pub restarts: u64,
     /// Log entries applied, over all replicas.
     pub entries_applied: u64,
 }
 
-/// What must have happened in a sweep for it to count.
+/// A coverage condition that a sweep must meet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Gate {
-    /// Every kind of fault fired.
+    /// Every fault kind fired.
     Faults,
-    /// A process died at every named point.
+    /// A node crashed at every failpoint.
     Points,
-    /// At least half of all operations succeeded, in the whole and in most runs.
+    /// At least half of the operations succeeded, both overall and in at least half of the runs.
     Operations,
-    /// A shard changed its leader.
+    /// A shard changed leader.
     Leaders,
     /// A replica installed a snapshot.
     Snapshots,
 }
 
 impl Totals {
-    /// Nothing yet, of these kinds of faults.
+    /// Starts with a zero count for each of these fault kinds.
     pub fn new(kinds: &[&str]) -> Self {
         let none = |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), 0)).collect();
         Self { faults: none(kinds), points: none(&POINTS), ..Self::default() }
     }
 
-    /// Adds a run.
     pub fn add(&mut self, ran: &Ran) {
         self.runs += 1;
         match ran.ended {
@@ -96,12 +89,11 @@ impl Totals {
         }
     }
 
-    /// All faults.
     pub fn faults_total(&self) -> u64 {
         self.faults.values().sum()
     }
 
-    /// All operations that nodes were asked for; what gateways say by themselves is answered whatever is down.
+    /// Sums the operations sent to nodes. Gateway-local checks are excluded, because they succeed during any outage.
     pub fn operations_total(&self) -> Counts {
         let mut total = Counts::default();
         let of_nodes = self.operations.iter().filter(|(op, _)| !Operation::AT_GATEWAYS.contains(&op.as_str()));
@@ -109,7 +101,7 @@ impl Totals {
         total
     }
 
-    /// Which of these gates the sweep did not pass, each with the reason.
+    /// Returns a message for each gate that failed.
     pub fn fails(&self, gates: &[Gate]) -> Vec<String> {
         let mut fails = Vec::new();
         let silent = |all: &BTreeMap<String, u64>| -> String {
@@ -120,31 +112,31 @@ impl Totals {
             fails.push(format!("faults: these kinds never fired: {kinds}"));
         }
         if gates.contains(&Gate::Points) && !points.is_empty() {
-            fails.push(format!("points: no process died at {points}"));
+            fails.push(format!("points: these failpoints never fired: {points}"));
         }
         let total = self.operations_total();
         if gates.contains(&Gate::Operations) && total.ok * 2 < total.total().max(1) {
-            fails.push(format!("operations: {} of {} succeeded, under half", total.ok, total.total()));
+            fails.push(format!("operations: only {} of {} succeeded, fewer than half", total.ok, total.total()));
         }
         if gates.contains(&Gate::Operations) && 2 * self.vacuous > self.runs {
-            fails.push(format!("operations: in {} of {} runs too little succeeded", self.vacuous, self.runs));
+            fails.push(format!("operations: {} of {} runs were vacuous (fewer than half of their operations succeeded)", self.vacuous, self.runs));
         }
         if gates.contains(&Gate::Leaders) && self.leader_changes == 0 {
-            fails.push("leaders: no shard ever changed its leader".to_owned());
+            fails.push("leaders: no shard changed leader".to_owned());
         }
         if gates.contains(&Gate::Snapshots) && self.snapshots_installed == 0 {
-            fails.push("snapshots: no replica ever installed one".to_owned());
+            fails.push("snapshots: no replica installed a snapshot".to_owned());
         }
         fails
     }
 
-    /// For people: sums, faults, operations.
+    /// Formats the totals and the tables of operations and faults.
     pub fn text(&self, rate: f64) -> String {
         let mut text = fields(&[
             (
                 "runs",
                 format!(
-                    "{} ({} ok, {} with violations, {} broken, {} in which too little succeeded to count)",
+                    "{} ({} ok, {} with violations, {} incomplete, {} vacuous)",
                     thousands(self.runs),
                     thousands(self.ok),
                     thousands(self.violated),
@@ -159,7 +151,7 @@ impl Totals {
             ("entries applied", thousands(self.entries_applied)),
         ]);
         let mut operations = table(&["operation", ">ok", ">refused", ">unknown"]);
-        let all = ("all of nodes".to_owned(), self.operations_total());
+        let all = ("all sent to nodes".to_owned(), self.operations_total());
         for (op, counts) in self.operations.iter().map(|(op, counts)| (op, *counts)).chain([(&all.0, all.1)]) {
             operations.add_row([
                 op.clone(),
@@ -174,7 +166,7 @@ impl Totals {
         }
         faults.add_row(["all".to_owned(), thousands(self.faults_total())]);
         for (point, times) in &self.points {
-            faults.add_row([format!("died at {point}"), thousands(*times)]);
+            faults.add_row([format!("crash at {point}"), thousands(*times)]);
         }
         text.push_str(&format!("\n{}\n{}", lines(&operations), lines(&faults)));
         text

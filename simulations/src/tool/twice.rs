@@ -1,5 +1,5 @@
-//! `sim twice`: the same seed in two processes must give the same bytes. A run that cannot be repeated proves nothing, so
-//! this comes before everything else.
+//! `sim twice`: checks determinism. The same seed must produce identical output in two processes, or failures cannot be
+//! replayed.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
@@ -20,45 +20,44 @@ use super::seeds::Seeds;
 use super::summary::{FILE, HISTORY};
 use super::{list, sweep};
 
-/// Lines shown above the first that differs.
+/// Lines shown before the first difference.
 const CONTEXT_LINES: usize = 3;
-/// Bytes of a line that are shown.
+/// Longer lines are truncated for display.
 const LINE_BYTES_MAX: usize = 300;
 
 /// Arguments of `sim twice`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Names (`sim scenarios`) or files; `all` for every scenario that there is.
+    /// Scenario names (see `sim scenarios`) or files, or `all`.
     #[arg(default_value = "default")]
     scenarios: Vec<String>,
-    /// Which seeds, both ends included.
+    /// Inclusive range of seeds.
     #[arg(long, value_name = "A..B", default_value = "1..3")]
     seeds: Seeds,
-    /// How messages travel; `both` plays each seed in each network.
+    /// Simulated network; `both` runs each seed on each.
     #[arg(long, value_enum, default_value_t = Networks::Both)]
     network: Networks,
-    /// Processes at a time; one per core if not given.
+    /// Parallel processes [default: one per core].
     #[arg(long)]
     jobs: Option<usize>,
-    /// Which events are printed and so compared.
+    /// `tracing` filter for the events to compare.
     #[arg(long, value_name = "FILTER", default_value = TRACE_DEFAULT)]
     trace: String,
-    /// Real time that one run may take, in seconds.
+    /// Wall-clock limit per run, in seconds.
     #[arg(long, value_name = "S", default_value_t = 600)]
     seed_limit: u64,
-    /// Put both traces, histories and summaries of a seed that differs there.
+    /// Save both traces, histories and summaries of each differing seed in this directory.
     #[arg(long, value_name = "DIR")]
     keep_failures: Option<PathBuf>,
 }
 
-/// One network or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Networks {
     /// gRPC over HTTP/2 over simulated TCP.
     Tonic,
-    /// Whole messages.
+    /// Whole messages, without HTTP/2.
     Messages,
-    /// First one, then the other.
+    /// Each network in turn.
     Both,
 }
 
@@ -72,43 +71,40 @@ impl Networks {
     }
 }
 
-/// What two processes said of one seed.
+/// The comparison of two runs of one seed.
 #[derive(Debug, Serialize)]
 struct Pair {
     scenario: String,
     seed: u64,
     network: String,
-    /// Whether every byte was the same.
     identical: bool,
-    /// How both ended, if they ended alike.
+    /// The worse status of the two runs.
     ended: Ended,
     /// Lines compared.
     lines: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     difference: Option<Difference>,
-    /// The command that repeats one of them.
+    /// The command that replays one run.
     replay: String,
-    /// What went wrong where the runs agree and are no good.
+    /// The failure message, if a run failed.
     #[serde(skip_serializing_if = "String::is_empty")]
     trouble: String,
 }
 
-/// Where two files part.
+/// The first difference between two files.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Difference {
-    /// Which of the files.
     file: String,
-    /// The line, counted from 1.
+    /// 1-based line number.
     line: u64,
-    /// The lines above it, the same in both.
+    /// The preceding lines, which are identical.
     above: Vec<String>,
-    /// The line in the first process; none if the file ends before it.
+    /// The line from the first process; `None` if its file ends earlier.
     first: Option<String>,
-    /// And in the second.
+    /// The same for the second process.
     second: Option<String>,
 }
 
-/// Runs every seed twice.
 pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     let program = child::this_program()?;
     let scratch = tempfile::tempdir()?;
@@ -130,7 +126,7 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
             progress.say(&pair.text());
         }
         pairs.push(pair);
-        progress.step(if bad == 0 { "all the same so far".to_owned() } else { format!("{bad} bad") });
+        progress.step(if bad == 0 { "all identical so far".to_owned() } else { format!("{bad} failed") });
     }
     progress.end();
     match output {
@@ -171,7 +167,7 @@ fn jobs(args: &Args) -> anyhow::Result<Vec<Job>> {
         }
     }
     if jobs.is_empty() {
-        return Err(Exit::usage("none of these scenarios is made for that network; leave out --network"));
+        return Err(Exit::usage("none of these scenarios supports that network; leave out --network"));
     }
     Ok(jobs)
 }
@@ -182,7 +178,7 @@ async fn pair(program: &Path, job: Job, dir: PathBuf, limit: Duration, keep: Opt
         return Err(Exit::usage(first.trouble().trim_start_matches("sim: ").to_owned()));
     }
     let second = child::run(program, job.clone(), dir.join("second"), limit).await?;
-    // Where a process was stopped depends on the machine.
+    // The output of a timed-out run depends on the machine's speed, so it is not compared.
     let stopped = [&first, &second].into_iter().find(|ran| ran.ended == Ended::TimedOut);
     let (lines, difference) = if stopped.is_some() { (0, None) } else { compare(&first, &second)? };
     let replay = Job { trace: None, ..job.clone() }.command();
@@ -199,7 +195,7 @@ async fn pair(program: &Path, job: Job, dir: PathBuf, limit: Duration, keep: Opt
     Ok(Pair { scenario, seed, network, identical, ended, lines, difference, replay, trouble })
 }
 
-/// Trace, history and summary, line by line.
+/// Compares trace, history and summary line by line.
 fn compare(first: &Ran, second: &Ran) -> anyhow::Result<(u64, Option<Difference>)> {
     let mut lines = 0;
     for file in [TRACE_FILE, HISTORY, FILE] {
@@ -212,7 +208,7 @@ fn compare(first: &Ran, second: &Ran) -> anyhow::Result<(u64, Option<Difference>
     Ok((lines, None))
 }
 
-/// Files that are absent are empty.
+/// A missing file counts as empty.
 fn compare_files(first: &Path, second: &Path, file: &str) -> std::io::Result<(u64, Option<Difference>)> {
     let open = |path: &Path| match File::open(path) {
         Ok(file) => Ok(Some(BufReader::new(file))),
@@ -246,7 +242,7 @@ fn compare_files(first: &Path, second: &Path, file: &str) -> std::io::Result<(u6
     Ok((0, None))
 }
 
-/// A line for people; none at the end of the file.
+/// Truncates a line for display. Returns `None` at the end of the file.
 fn shown(line: &[u8]) -> Option<String> {
     let cut = &line[..line.len().min(LINE_BYTES_MAX)];
     let more = if cut.len() < line.len() { "…" } else { "" };
@@ -263,24 +259,24 @@ impl Pair {
         let Some(difference) = &self.difference else {
             let said = match (self.ended, self.identical) {
                 (Ended::TimedOut, _) => "not compared",
-                (_, true) => "the same twice, and no good",
-                (_, false) => "two processes ended differently",
+                (_, true) => "identical, but both runs failed",
+                (_, false) => "the two runs ended differently",
             };
             return format!("{replay}\n  {said}: {trouble}");
         };
-        let mut text = format!("{replay}\n  two processes part at line {} of {}\n", difference.line, difference.file);
+        let mut text = format!("{replay}\n  the two runs differ at line {} of {}\n", difference.line, difference.file);
         for line in &difference.above {
             text.push_str(&format!("      {line}\n"));
         }
         for (mark, line) in [("1st", &difference.first), ("2nd", &difference.second)] {
-            text.push_str(&format!("  {mark} {}\n", line.as_deref().unwrap_or("(ends here)")));
+            text.push_str(&format!("  {mark} {}\n", line.as_deref().unwrap_or("(end of file)")));
         }
         text.trim_end().to_owned()
     }
 }
 
 fn text(pairs: &[Pair]) -> String {
-    let mut table = output::table(&["scenario", "network", ">seeds", ">the same", ">lines"]);
+    let mut table = output::table(&["scenario", "network", ">seeds", ">identical", ">lines"]);
     let mut groups: Vec<(&str, &str, u64, u64, u64)> = Vec::new();
     for pair in pairs {
         let (same, lines) = (u64::from(pair.identical), pair.lines);
@@ -294,7 +290,7 @@ fn text(pairs: &[Pair]) -> String {
         table.add_row([[scenario.to_owned(), network.to_owned()].as_slice(), &figures].concat());
     }
     let bad = pairs.iter().filter(|pair| !pair.is_good()).count();
-    let last = if bad == 0 { "ok: every byte was the same".to_owned() } else { format!("failed: {bad} seeds") };
+    let last = if bad == 0 { "ok: all output was identical".to_owned() } else { format!("failed: {bad} seeds") };
     format!("{}\n{last}\n", output::lines(&table))
 }
 
@@ -355,7 +351,7 @@ mod tests {
         assert_eq!(found.unwrap().second, None);
         let (_, found) = compared("1\n", None);
         assert_eq!(found.unwrap().line, 1);
-        // Without its line end, a last line is another one.
+        // A missing final newline is a difference.
         assert!(compared("1\n", Some("1")).1.is_some());
     }
 }

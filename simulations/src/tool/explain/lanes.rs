@@ -1,4 +1,4 @@
-//! What nodes went through, as spans of time: down, paused, leading, under a fault. Follows from the notes of the history.
+//! Derives each node's time spans (down, paused, leading, under a fault) from the notes in a history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,47 +7,41 @@ use serde_json::Value;
 
 use super::story::{Kind, Row, Story};
 
-/// A stretch of time; without `to_us` it lasts for ever.
+/// A time span. It is open-ended if `to_us` is `None`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Span {
-    /// From when, µs.
     pub from_us: u64,
-    /// Until when, µs.
     pub to_us: Option<u64>,
-    /// What it is: `down`, `paused`, a kind of fault, or a shard's number.
+    /// `down`, `paused`, a fault kind or a shard number.
     pub is: String,
-    /// More, for people.
     pub detail: String,
-    /// Id of the note that began it.
+    /// Id of the note that started the span.
     pub event: u64,
 }
 
-/// One node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Node {
-    /// Its name.
     pub name: String,
     /// When it was down or paused.
     pub status: Vec<Span>,
-    /// Which shards it led; `is` is the shard.
+    /// When it led which shard.
     pub leads: Vec<Span>,
-    /// Faults that struck it. A fault that is no state has the same end as beginning.
+    /// Faults injected into it. An instantaneous fault has zero length.
     pub faults: Vec<Span>,
-    /// Snapshots that it installed; `is` is the shard.
+    /// When it installed a snapshot of which shard.
     pub installed: Vec<Span>,
 }
 
-/// All nodes, by name, and the faults of the whole world.
+/// The spans of all nodes and of cluster-wide faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Lanes {
-    /// By name.
+    /// Sorted by name.
     pub nodes: Vec<Node>,
-    /// Faults that strike no single node.
+    /// Faults that do not target one node.
     pub world: Vec<Span>,
 }
 
 impl Lanes {
-    /// Reads the notes.
     pub fn new(story: &Story) -> Self {
         let names: BTreeSet<&str> =
             notes(story).flat_map(|row| [text(row, "node"), text(row, "peer")]).flatten().collect();
@@ -81,9 +75,9 @@ fn number(row: &Row, field: &str) -> Option<u64> {
 struct Building {
     nodes: BTreeMap<String, Node>,
     world: Vec<Span>,
-    /// Who leads a shard: the node, and the place of its span.
+    /// Each shard's current leader and the index of its span.
     leaders: BTreeMap<u64, (String, usize)>,
-    /// Faults that may still be healed: (fault, node, peer), and the place of the span.
+    /// Span index of each unhealed fault, keyed by (fault, node, peer).
     open: BTreeMap<(String, String, String), usize>,
 }
 
@@ -109,7 +103,7 @@ impl Building {
         }
     }
 
-    /// Ends what a node was and begins what it is from now on: `down`, `paused`, or up.
+    /// Ends the node's current status span and starts a `down` or `paused` one. `None` means that the node is up.
     fn status(&mut self, name: &str, at_us: u64, is: Option<&str>, row: &Row) {
         let Some(node) = self.nodes.get_mut(name) else { return };
         if let Some(last) = node.status.last_mut().filter(|span| span.to_us.is_none()) {
@@ -153,7 +147,7 @@ impl Building {
     fn healed(&mut self, name: &str, row: &Row) {
         let kind = text(row, "fault").unwrap_or_default();
         let peer = text(row, "peer").unwrap_or_default();
-        // Healed for all is healed for each.
+        // A note without a node heals the fault on every node.
         let is_healed = |key: &(String, String, String)| {
             key.0 == kind && (name.is_empty() || (key.1 == name && (peer.is_empty() || key.2 == peer)))
         };
@@ -170,7 +164,7 @@ impl Building {
         }
     }
 
-    /// What nobody healed was a blow, not a state.
+    /// Treats every fault that was never healed as instantaneous.
     fn end(mut self) -> Lanes {
         let blows = self.nodes.values_mut().flat_map(|node| &mut node.faults).chain(&mut self.world);
         for span in blows.filter(|span| span.to_us.is_none()) {

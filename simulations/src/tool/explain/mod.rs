@@ -1,13 +1,13 @@
-//! `sim explain`: what happened in a run, as a table of events and as a page with a timeline.
+//! `sim explain`: shows a run as a table of events and as an HTML timeline.
 //!
 //! ```text
 //!   DIR/history.jsonl ─┐           ┌─► table   for a terminal
-//!   DIR/summary.json  ─┴─► story ──┼─► JSON
-//!                          lanes ──┴─► page    one HTML file, nothing loaded from elsewhere
+//!   DIR/summary.json  ─┴─► rows  ──┼─► JSON
+//!                          lanes ──┴─► page    one self-contained HTML file
 //! ```
 //!
-//! It knows the history format only by its JSON (docs/history.md), so operations and notes that are added there are
-//! shown without a change here.
+//! It treats history events as generic JSON (docs/testing/history-format.md), so new operations and notes need no
+//! change here.
 
 pub mod lanes;
 pub mod page;
@@ -32,32 +32,32 @@ use table::Filter;
 /// Arguments of `sim explain`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// A name (`sim scenarios`) or a file; `default` draws everything from the seed.
+    /// Scenario name (see `sim scenarios`) or file; `default` is generated entirely from the seed.
     #[arg(default_value = "default")]
     scenario: String,
     /// The seed to run and explain.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// How messages travel [default: as whole messages, if the scenario is made for it].
+    /// Simulated network [default: messages, if the scenario supports it].
     #[arg(long, value_enum)]
     network: Option<Network>,
-    /// Put a known bug back (`sim mutants --list`); needs a build with `--cfg kindred_mutants`.
+    /// Activate a mutant (see `sim mutants --list`); needs a build with `--cfg kindred_mutants`.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     #[command(flatten)]
     faults: Faults,
-    /// Explain what lies there instead of running: a directory that `--out` made, or a history by itself.
+    /// Explain an earlier run: a directory written by `--out`, or a history file.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["seed", "network", "mutant", "only_faults", "without_faults", "until_ms"])]
     dir: Option<PathBuf>,
-    /// Keep history and summary of the run there.
+    /// Save the run's history and summary in this directory.
     #[arg(long, value_name = "DIR", conflicts_with = "dir")]
     out: Option<PathBuf>,
-    /// Write the page there; `none` for no page [default: explain-SCENARIO-SEED.html].
+    /// Where to write the timeline, or `none` [default: explain-SCENARIO-SEED.html].
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
     #[command(flatten)]
     filter: Filter,
-    /// Real time that the run may take, in seconds.
+    /// Wall-clock limit for the run, in seconds.
     #[arg(long, value_name = "S", default_value_t = 600)]
     seed_limit: u64,
 }
@@ -72,7 +72,7 @@ struct Document<'a> {
     page: Option<&'a Path>,
 }
 
-/// Explains a run; its exit code says what the run was, as `sim run` would.
+/// Explains a run. The exit code is the one that `sim run` would return.
 pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     let scratch = tempfile::tempdir()?;
     let (from, broken) = match (&args.dir, &args.out) {
@@ -105,12 +105,12 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     }
     match &story.summary.broken {
         _ if !story.violations.is_empty() => Ok(exit::VIOLATION),
-        Some(why) => Err(Exit::broken(format!("the run broke, so this is what it recorded until then: {why}"))),
+        Some(why) => Err(Exit::broken(format!("the run did not complete, so the events shown are partial: {why}"))),
         None => Ok(exit::OK),
     }
 }
 
-/// Why the run broke, if it did.
+/// Runs the seed. Returns the reason if the run did not complete.
 async fn play(args: &Args, dir: PathBuf) -> anyhow::Result<Option<String>> {
     let job = Job {
         scenario: args.scenario.clone(),
@@ -126,9 +126,9 @@ async fn play(args: &Args, dir: PathBuf) -> anyhow::Result<Option<String>> {
     match ran.ended {
         Ended::Ok | Ended::Violated => Ok(None),
         Ended::Refused => Err(Exit::usage(ran.trouble().trim_start_matches("sim: ").to_owned())),
-        // Its history up to there says most about why.
+        // The partial history is the best clue to the cause.
         _ if ran.dir.join(super::summary::HISTORY).exists() => Ok(Some(ran.trouble())),
-        _ => Err(Exit::broken(format!("the run broke: {}\n  {}", ran.trouble(), ran.job.command()))),
+        _ => Err(Exit::broken(format!("the run did not complete: {}\n  {}", ran.trouble(), ran.job.command()))),
     }
 }
 
@@ -139,7 +139,7 @@ fn write_page(args: &Args, story: &Story) -> anyhow::Result<Option<PathBuf>> {
         None => PathBuf::from(format!("explain-{}.html", story.name())),
     };
     std::fs::write(&path, page::html(story)?).map_err(|error| {
-        Exit::usage(format!("{}: {error}; choose another place with --html FILE, or --html none", path.display()))
+        Exit::usage(format!("cannot write {}: {error}; pass --html FILE or --html none", path.display()))
     })?;
     Ok(Some(path))
 }

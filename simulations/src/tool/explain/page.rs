@@ -1,4 +1,4 @@
-//! The story as one HTML file: style, script and data are in it, so that it can be kept, mailed and opened offline.
+//! Renders a run as one HTML file with inline style, script and data, so that it works offline.
 
 use serde::Serialize;
 
@@ -8,7 +8,7 @@ use super::story::{Row, Story};
 
 const TEMPLATE: &str = include_str!("timeline/page.html");
 const STYLE: &str = include_str!("timeline/style.css");
-/// One script in four files: what stands where, how it is drawn, what is told beside it, what a person does.
+/// One script in four files: layout, drawing, side panels and user input.
 const SCRIPT: &str = concat!(
     include_str!("timeline/lanes.js"),
     include_str!("timeline/draw.js"),
@@ -29,7 +29,6 @@ struct Data<'a> {
     facts: Vec<(&'static str, String)>,
 }
 
-/// The page.
 pub fn html(story: &Story) -> anyhow::Result<String> {
     let summary = &story.summary;
     let total = summary.operations_total();
@@ -59,7 +58,7 @@ pub fn html(story: &Story) -> anyhow::Result<String> {
             ("restarts", summary.restarts.to_string()),
         ],
     };
-    // Nothing in the data may end the script element that holds it.
+    // Escape `<` so that the data cannot close its script element.
     let json = serde_json::to_string(&data)?.replace('<', "\\u003c");
     let title = title.replace('&', "&amp;").replace('<', "&lt;");
     let parts = [("{{title}}", title.as_str()), ("{{style}}", STYLE), ("{{script}}", SCRIPT), ("{{data}}", &json)];

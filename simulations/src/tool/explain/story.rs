@@ -1,4 +1,4 @@
-//! A run as rows: operations with their answers, and notes, in the order of time.
+//! Turns a history into rows in time order: one per operation with its reply, and one per note.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -11,90 +11,85 @@ use super::super::output::Exit;
 use super::super::summary::{HISTORY, Summary, Violation};
 use super::words;
 
-/// Most violations that are shown; a broken build may have one per operation.
+/// Maximum number of violations kept. A buggy build may produce one per operation.
 const VIOLATIONS_MAX: usize = 200;
 
-/// A run.
+/// A recorded run, prepared for display.
 #[derive(Debug)]
 pub struct Story {
-    /// What it left in summary.json; of a history by itself, only what follows from that.
+    /// The contents of summary.json, or the default for a bare history file.
     pub summary: Summary,
-    /// What was said and done.
     pub rows: Vec<Row>,
-    /// What contradicts a promise, the earliest first: as the run said, and as the checkers say of the history now.
+    /// Violations from the summary and from checking the history again, earliest first.
     pub violations: Vec<Violation>,
-    /// The last event, µs.
+    /// Time of the last event.
     pub end_us: u64,
 }
 
-/// What a row is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// A client asked for something.
+    /// A client call.
     Operation,
-    /// The world was made worse, or well again.
+    /// A fault was injected or healed.
     Fault,
-    /// A node went, came, froze, thawed.
+    /// A node was killed, restarted, frozen, thawed or recovered.
     Node,
-    /// A shard has a leader.
+    /// A shard elected a leader.
     Leader,
     /// A replica installed a snapshot.
     Snapshot,
-    /// Anything else.
+    /// Any other note.
     Step,
 }
 
-/// One line of the table.
+/// One operation or note.
 #[derive(Clone, Debug, Serialize)]
 pub struct Row {
-    /// Id in the history.
+    /// Event id in the history.
     pub id: u64,
-    /// When it began, µs.
     pub at_us: u64,
-    /// When its answer was seen, µs; none for notes and for what was never answered.
+    /// When the reply arrived; `None` for notes and unanswered calls.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub done_us: Option<u64>,
-    /// Who acted, or the node concerned.
+    /// The client, or the affected node.
     pub who: String,
-    /// The operation or the note.
+    /// Name of the operation or note.
     pub what: String,
-    /// What it was about, in words.
+    /// The arguments as text.
     pub about: String,
-    /// What it is.
     pub kind: Kind,
     /// `ok`, `refused`, `unknown`; empty for notes.
     pub outcome: String,
-    /// What the answer said, in words.
+    /// The reply as text.
     pub answer: String,
-    /// The account concerned.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
-    /// Sessions that it speaks of.
+    /// Sessions mentioned in the call or reply.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sessions: Vec<String>,
-    /// The violations that it helps to prove, by place in [`Story::violations`].
+    /// Indexes of the violations for which this row is evidence.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub proves: Vec<usize>,
-    /// The call, or the note, as in the history.
+    /// The call or note as recorded.
     pub call: Map<String, Value>,
-    /// The answer as in the history.
+    /// The reply as recorded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reply: Option<Map<String, Value>>,
 }
 
 impl Story {
-    /// Reads a run's directory, or a history by itself.
+    /// Reads a run directory or a history file.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let is_dir = path.is_dir();
         let history = if is_dir { path.join(HISTORY) } else { path.to_owned() };
-        let hint = "give the directory that `sim run --out DIR` made, or a history as in docs/history.md";
+        let hint = "pass a directory written by `sim run --out DIR`, or a history file (docs/testing/history-format.md)";
         let events = kindred_check::read_file(&history).map_err(|error| Exit::usage(format!("{error}; {hint}")))?;
         let summary = if is_dir { Summary::read(path).unwrap_or_default() } else { Summary::default() };
         Self::new(summary, &events)
     }
 
-    /// Puts calls and answers together and judges the history.
+    /// Pairs calls with replies and runs the checkers on the history.
     pub fn new(summary: Summary, events: &[Event]) -> anyhow::Result<Self> {
         let violations = violations(&summary, events);
         let mut rows: Vec<Row> = Vec::new();
@@ -127,7 +122,7 @@ impl Story {
         Ok(Self { summary, rows, violations, end_us })
     }
 
-    /// For file names: scenario and seed.
+    /// Scenario and seed, for use in file names.
     pub fn name(&self) -> String {
         if self.summary.scenario.is_empty() {
             return "history".to_owned();
@@ -213,8 +208,8 @@ fn note(event: &Event, json: Map<String, Value>) -> Row {
     }
 }
 
-/// An operation that names no account belongs to the one that scanned or approved its ticket, or, for a ticket that nobody
-/// scanned, to the one that the client is called after (`a7/web 31`).
+/// Assigns an account to operations that name none: the account that scanned or approved the ticket, or else the one in
+/// the client's name (`a7/web 31`).
 fn accounts_of_tickets(rows: &mut [Row]) {
     let ticket = |row: &Row| {
         let in_reply = row.reply.as_ref().and_then(|reply| reply.get("ticket"));
@@ -230,9 +225,9 @@ fn accounts_of_tickets(rows: &mut [Row]) {
     }
 }
 
-/// What the run said, with the events that prove it where the checkers know them, then what only the checkers say.
+/// Merges the summary's violations with those that the checkers find, which also supply the evidence.
 fn violations(summary: &Summary, events: &[Event]) -> Vec<Violation> {
-    // Of what is seen again and again, the first time, with the events that show it then.
+    // Keep only the first occurrence of a repeated violation.
     let (mut all, mut told) = (summary.violations.clone(), BTreeSet::new());
     all.sort_by_key(|violation| violation.at_us.unwrap_or(u64::MAX));
     all.retain(|one| told.insert((one.rule.clone(), one.detail.clone(), one.account.clone())));
@@ -255,7 +250,7 @@ fn violations(summary: &Summary, events: &[Event]) -> Vec<Violation> {
     for violation in all.iter_mut().filter(|violation| violation.at_us.is_none()) {
         violation.at_us = violation.events.iter().filter_map(|id| times.get(id)).max().copied();
     }
-    // The first is nearest to its cause.
+    // The earliest violation is closest to the cause.
     all.sort_by_key(|violation| violation.at_us.unwrap_or(u64::MAX));
     all.truncate(VIOLATIONS_MAX);
     all

@@ -1,44 +1,44 @@
-//! The story for a terminal.
+//! Renders a run as a text table.
 
 use super::super::output::{lines, span, table};
 use super::story::{Kind, Row, Story};
 use super::words::short;
 
-/// Violations that the table tells; one cause often has many.
+/// Maximum number of violations printed. One cause often produces many.
 const VIOLATIONS_TOLD_MAX: usize = 12;
 
 /// Which rows to show.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Filter {
-    /// Only operations on this account (faults and leaders stay).
+    /// Show only operations on this account; faults and leader changes are still shown.
     #[arg(long)]
     account: Option<String>,
-    /// Only operations that speak of this session; the beginning of its id is enough.
+    /// Show only operations that mention this session; an id prefix is enough.
     #[arg(long)]
     session: Option<String>,
-    /// Nothing before that, in seconds of simulated time.
+    /// Hide events before this simulated time, in seconds.
     #[arg(long, value_name = "S")]
     from: Option<f64>,
-    /// Nothing after that, in seconds of simulated time.
+    /// Hide events after this simulated time, in seconds.
     #[arg(long, value_name = "S")]
     to: Option<f64>,
-    /// Only what clients did and were told, no faults, no leaders.
+    /// Show only client operations, without faults or leader changes.
     #[arg(long)]
     clients_only: bool,
-    /// Most rows to show, 0 for all. What is left out lies before the first violation, or else at the end.
+    /// Maximum number of rows, or 0 for all. Shows the rows around the first violation, or else the first rows.
     #[arg(long, value_name = "N", default_value_t = 400)]
     limit: usize,
 }
 
 impl Filter {
-    /// The rows to show, and how many that pass are left out by the limit.
+    /// Returns the rows to show and the number of matching rows that the limit omits.
     pub fn choose<'s>(&self, story: &'s Story) -> (Vec<&'s Row>, usize) {
         let rows: Vec<&Row> = story.rows.iter().filter(|row| self.passes(row)).collect();
         if self.limit == 0 || rows.len() <= self.limit {
             return (rows, 0);
         }
         let left_out = rows.len() - self.limit;
-        // The last row that proves the first violation is to stand at nine tenths of what is shown.
+        // Place the first violation nine tenths of the way down the output.
         let first = story.violations.iter().filter_map(|violation| violation.at_us).min();
         let shown_from = first.map_or(0, |at_us| {
             let proof = rows.partition_point(|row| row.at_us <= at_us);
@@ -60,7 +60,7 @@ impl Filter {
     }
 }
 
-/// Violations, then the rows. A row that helps to prove violation 2 begins with `!2`.
+/// Lists the violations, then the rows. A row that is evidence for violation 2 starts with `!2`.
 pub fn text(story: &Story, rows: &[&Row], left_out: usize) -> String {
     let mut text = String::new();
     for (index, violation) in story.violations.iter().enumerate().take(VIOLATIONS_TOLD_MAX) {
@@ -69,12 +69,12 @@ pub fn text(story: &Story, rows: &[&Row], left_out: usize) -> String {
     }
     let more = story.violations.len().saturating_sub(VIOLATIONS_TOLD_MAX);
     if more > 0 {
-        text.push_str(&format!("and {more} more, later ones (--output json has them)\n"));
+        text.push_str(&format!("and {more} later violations (see --output json)\n"));
     }
     if !story.violations.is_empty() {
         text.push('\n');
     }
-    let mut table = table(&["", ">time s", "who", "what", "account", "about", "outcome", ">took ms", "answer"]);
+    let mut table = table(&["", ">time s", "actor", "event", "account", "details", "outcome", ">took ms", "response"]);
     for row in rows {
         let marks: Vec<_> = row.proves.iter().map(|index| format!("!{}", index + 1)).collect();
         let took = row.done_us.map(|done| format!("{:.1}", done.saturating_sub(row.at_us) as f64 / 1e3));
@@ -94,12 +94,12 @@ pub fn text(story: &Story, rows: &[&Row], left_out: usize) -> String {
     text.push_str(&lines(&table));
     if left_out > 0 {
         text.push_str(&format!(
-            "\n{left_out} rows are not shown (--limit 0 shows all; --account, --session, --from, --to choose)\n"
+            "\n{left_out} rows omitted (use --limit 0, or filter with --account, --session, --from, --to)\n"
         ));
     }
     let verdict = match story.violations.len() {
         0 if story.summary.broken.is_some() => "no verdict".to_owned(),
-        0 => "no violation".to_owned(),
+        0 => "no violations".to_owned(),
         1 => "1 violation".to_owned(),
         more => format!("{more} violations"),
     };

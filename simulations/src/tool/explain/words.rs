@@ -1,25 +1,25 @@
-//! JSON of the history format in few words.
+//! Formats history JSON as short one-line text.
 
 use std::fmt::Write as _;
 
 use serde_json::{Map, Value};
 
-/// Characters that are left of an id. Ids begin with random ones, so that many tell them apart within one account.
+/// Length of an abbreviated id. Ids start with random characters, so this distinguishes them within an account.
 const ID_CHARS: usize = 8;
-/// Members of a set that are named.
+/// Maximum number of sessions listed per set.
 const MEMBERS_MAX: usize = 8;
-/// Fields that are told before all others, which follow by name.
+/// Fields that are printed first. The others follow in name order.
 const FIRST: [&str; 9] = ["what", "verdict", "reason", "session", "keep", "replaces", "ticket", "set_version", "seq"];
-/// Fields that hold a session's id.
+/// Fields that hold a session id.
 const SESSION_FIELDS: [&str; 5] = ["session", "keep", "replaces", "victim", "id"];
 
-/// An id, short enough for a line.
+/// Abbreviates an id. Other text is returned unchanged.
 pub fn short(id: &str) -> &str {
     let is_id = id.len() > ID_CHARS + 4 && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     if is_id && id.bytes().any(|byte| byte.is_ascii_digit()) { &id[..ID_CHARS] } else { id }
 }
 
-/// `field value` pairs of an object, but for the fields named.
+/// Formats an object as `field value` pairs, skipping the given fields.
 pub fn fields(object: &Map<String, Value>, but: &[&str]) -> String {
     let mut text = String::new();
     let mut all: Vec<_> = object.iter().filter(|(field, _)| !but.contains(&field.as_str())).collect();
@@ -55,7 +55,7 @@ pub fn fields(object: &Map<String, Value>, but: &[&str]) -> String {
     text
 }
 
-/// How much of a fault there is: an injection as JSON, but for the fields named, or words.
+/// Formats a fault's parameters, skipping the given fields. Text that is not a JSON object is returned unchanged.
 pub fn detail(text: &str, but: &[&str]) -> String {
     match serde_json::from_str(text) {
         Ok(Value::Object(injection)) => fields(&injection, but),
@@ -77,7 +77,7 @@ fn tombstone(one: &Value) -> String {
     format!("†{} {} by {}", word("session"), word("reason"), word("command"))
 }
 
-/// Ids of all sessions that stand anywhere in a value, in order, each once.
+/// Collects the distinct session ids anywhere in `value`, in order.
 pub fn sessions(value: &Value, found: &mut Vec<String>) {
     match value {
         Value::Array(all) => all.iter().for_each(|one| sessions(one, found)),

@@ -1,20 +1,16 @@
-//! Builds the simulator with the known bugs in it. This graph has no RocksDB, so it takes a minute or two.
+//! Builds the simulator with mutants. It does not depend on RocksDB, so this takes a minute or two.
 
 use std::path::{Path, PathBuf};
 
 use super::super::output::Exit;
 
-/// The flags of the ordinary build (.cargo/config.toml, which an exported RUSTFLAGS overrides) and the one that lets the
-/// bugs in.
+/// Repeats the flags of .cargo/config.toml, which `RUSTFLAGS` overrides, and enables the mutants.
 const FLAGS: &str = "--cfg tokio_unstable --cfg kindred_mutants";
 
-/// Builds, and says where the binary lies.
-///
-/// # Errors
-/// If cargo is not there or the build fails; what it said is on standard error.
+/// Builds the binary and returns its path. Cargo's diagnostics go to standard error.
 pub async fn build(repository: &Path) -> anyhow::Result<PathBuf> {
     let target = target_dir();
-    eprintln!("building the simulator with the bugs in it, in {}", target.display());
+    eprintln!("building the simulator with mutants in {}", target.display());
     let status = tokio::process::Command::new("cargo")
         .args(["build", "--quiet", "-p", "kindred-simulations", "--bin", "sim"])
         .current_dir(repository)
@@ -25,11 +21,11 @@ pub async fn build(repository: &Path) -> anyhow::Result<PathBuf> {
         .kill_on_drop(true)
         .status()
         .await
-        .map_err(|error| Exit::usage(format!("cargo does not run: {error}")))?;
+        .map_err(|error| Exit::usage(format!("cannot run cargo: {error}")))?;
     if !status.success() {
         return Err(Exit::broken(format!(
-            "the build with bugs failed; repeat it: cd {} && CARGO_TARGET_DIR={} RUSTFLAGS='{FLAGS}' cargo build -p \
-             kindred-simulations --bin sim",
+            "the mutant build failed; to repeat it: cd {} && CARGO_TARGET_DIR={} RUSTFLAGS='{FLAGS}' cargo build \
+             -p kindred-simulations --bin sim",
             repository.display(),
             target.display()
         )));
@@ -37,7 +33,7 @@ pub async fn build(repository: &Path) -> anyhow::Result<PathBuf> {
     Ok(target.join("debug/sim"))
 }
 
-/// A target directory of its own, for other flags would compile everything anew again and again.
+/// A separate target directory, because switching `RUSTFLAGS` in a shared one would rebuild everything each time.
 fn target_dir() -> PathBuf {
     let named = std::env::var_os("KINDRED_MUTANTS_TARGET_DIR").map(PathBuf::from);
     let home = || std::env::var_os("HOME").map(PathBuf::from).unwrap_or_else(std::env::temp_dir);

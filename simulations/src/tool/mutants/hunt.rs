@@ -1,4 +1,4 @@
-//! Runs seeds with a bug until one is killed by it, from several starts, and the same seeds without it.
+//! Runs seeds with a mutant until a checker kills it, from several starting seeds. Then reruns them without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -15,31 +15,29 @@ use super::super::output::Exit;
 use super::super::progress::Progress;
 use super::report::{Kill, Report, Trial};
 
-/// Distance between the starts: no hunt reaches the next one's seeds.
+/// Distance between starting seeds, large enough that searches do not overlap.
 const START_STRIDE: u64 = 100_000;
 
-/// How to hunt.
 #[derive(Debug)]
 pub struct Plan {
-    /// The binary with the bugs.
+    /// The binary built with mutants.
     pub mutated: PathBuf,
-    /// The ordinary one.
+    /// The binary built without mutants.
     pub clean: PathBuf,
-    /// The network.
     pub network: Network,
-    /// Seeds from each start.
+    /// Maximum seeds per search.
     pub seeds_max: u64,
-    /// Starts.
+    /// Searches per mutant.
     pub starts: u64,
-    /// Processes at a time.
+    /// Parallel processes.
     pub jobs: usize,
-    /// Real time of one run.
+    /// Wall-clock limit per run.
     pub limit: Duration,
-    /// For what runs leave behind.
+    /// Directory for the runs' output.
     pub scratch: PathBuf,
 }
 
-/// One hunt: what it found, and which seeds it ran.
+/// The result of one search and the seeds that it ran.
 struct Hunted {
     mutant: usize,
     kill: Option<Kill>,
@@ -47,9 +45,9 @@ struct Hunted {
     broken: u64,
 }
 
-/// Hunts all of them, then runs every seed that was run once more without a bug.
+/// Searches for every mutant, then reruns all those seeds without a mutant to detect false alarms.
 pub async fn hunt(plan: &Plan, mutants: Vec<Mutant>) -> anyhow::Result<Report> {
-    let mut progress = Progress::new(mutants.len() as u64 * plan.starts, "hunts");
+    let mut progress = Progress::new(mutants.len() as u64 * plan.starts, "searches");
     let hunts = mutants
         .iter()
         .enumerate()
@@ -88,10 +86,10 @@ pub async fn hunt(plan: &Plan, mutants: Vec<Mutant>) -> anyhow::Result<Report> {
     Ok(Report::new(plan.seeds_max, plan.starts, trials.into_values().collect(), clean_runs, alarms, clean_broken))
 }
 
-/// What a scenario file says of its own steps. It may know of the very bug, so it kills none.
+/// The rule for a scenario's own step expectations. They may be written for the mutant, so they do not count as a kill.
 const OWN_WORDS: &str = "scenario";
 
-/// Seeds of one start, one after the other, until one fails. A run that breaks is no kill: only checkers may kill.
+/// Runs consecutive seeds until one has a violation. Only a checker can kill a mutant; a panic or timeout does not.
 async fn one(plan: &Plan, index: usize, mutant: &Mutant, start: u64) -> anyhow::Result<Hunted> {
     let first = start * START_STRIDE + 1;
     let mut hunted = Hunted { mutant: index, kill: None, seeds: Vec::new(), broken: 0 };
@@ -117,7 +115,7 @@ async fn one(plan: &Plan, index: usize, mutant: &Mutant, start: u64) -> anyhow::
                 }
             }
             Ended::Refused => {
-                return Err(Exit::usage(format!("{} was refused by {}", ran.job.command(), plan.mutated.display())));
+                return Err(Exit::usage(format!("`{}` was rejected by {}", ran.job.command(), plan.mutated.display())));
             }
             Ended::Broken | Ended::TimedOut => hunted.broken += 1,
         }
@@ -125,7 +123,7 @@ async fn one(plan: &Plan, index: usize, mutant: &Mutant, start: u64) -> anyhow::
     Ok(hunted)
 }
 
-/// The other network, for a scenario that cannot be played in this one.
+/// The requested network, or the other one if the scenario does not support it.
 fn network_of(scenario: &str, asked: Network) -> Network {
     match asked {
         Network::Messages if !list::can_run(scenario, asked) => Network::Tonic,
@@ -140,9 +138,9 @@ fn rules(ran: &Ran) -> Vec<String> {
     rules.into_iter().collect()
 }
 
-/// Runs seeds without a bug: how many, the commands that raise an alarm, how many broke.
+/// Runs seeds without a mutant. Returns the run count, the commands with violations and the count of incomplete runs.
 async fn clean(plan: &Plan, seeds: BTreeSet<Job>) -> anyhow::Result<(u64, Vec<String>, u64)> {
-    let mut progress = Progress::new(seeds.len() as u64, "seeds without a bug");
+    let mut progress = Progress::new(seeds.len() as u64, "seeds without a mutant");
     let (mut alarms, mut broken, runs) = (Vec::new(), 0, seeds.len() as u64);
     let jobs = seeds.into_iter().enumerate();
     let jobs =
@@ -153,11 +151,11 @@ async fn clean(plan: &Plan, seeds: BTreeSet<Job>) -> anyhow::Result<(u64, Vec<St
         match ran.ended {
             Ended::Ok => {}
             Ended::Violated => {
-                progress.say(&format!("false alarm, or a real bug: {}\n  {}", ran.job.command(), ran.trouble()));
+                progress.say(&format!("false alarm or real bug: {}\n  {}", ran.job.command(), ran.trouble()));
                 alarms.push(ran.job.command());
             }
             _ => {
-                progress.say(&format!("broke without a bug: {}\n  {}", ran.job.command(), ran.trouble()));
+                progress.say(&format!("run without a mutant did not complete: {}\n  {}", ran.job.command(), ran.trouble()));
                 broken += 1;
             }
         }

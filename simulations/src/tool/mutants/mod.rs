@@ -1,7 +1,7 @@
-//! `sim mutants`: known bugs are put back, one at a time, and each must be found. A suite that finds none of them is broken.
+//! `sim mutants`: mutation testing for the checkers. Activates deliberate bugs one at a time; each must be detected.
 //!
-//! The bugs are compiled in only under `--cfg kindred_mutants`, in a target directory of their own; this program itself
-//! holds none, and not even their names: they are read from `simulations/mutants/*.toml`.
+//! Mutants are compiled only under `--cfg kindred_mutants`, in a separate target directory. The normal binary contains
+//! neither their code nor their names, and reads the list from `simulations/mutants/*.toml`.
 
 pub mod build;
 pub mod hunt;
@@ -20,40 +20,40 @@ use crate::mutants::{Mutant, Registry, Waiting};
 
 use report::Report;
 
-/// Where the lists of bugs lie, from the root of the repository.
+/// Location of the registry, relative to the repository root.
 const LISTS: &str = "simulations/mutants";
 
 /// Arguments of `sim mutants`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Name the bugs, run nothing.
+    /// List the mutants without running them.
     #[arg(long)]
     list: bool,
-    /// Only these.
+    /// Test only these mutants.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     only: Vec<String>,
-    /// Network to hunt in.
+    /// Simulated network.
     #[arg(long, value_enum, default_value_t = Network::Messages)]
     network: Network,
-    /// Seeds tried from each start before the bug counts as survived.
+    /// Seeds to try in each search before the mutant counts as surviving.
     #[arg(long, value_name = "N", default_value_t = 200)]
     seeds_max: u64,
-    /// Hunts for each bug, from seeds far apart: the figures are the median and the maximum of them.
+    /// Searches per mutant, from widely spaced seeds; the report gives their median and maximum.
     #[arg(long, value_name = "N", default_value_t = 5)]
     starts: u64,
-    /// Processes at a time; one per core if not given.
+    /// Parallel processes [default: one per core].
     #[arg(long)]
     jobs: Option<usize>,
-    /// Real time that one seed may take, in seconds.
+    /// Wall-clock limit per seed, in seconds.
     #[arg(long, value_name = "S", default_value_t = 600)]
     seed_limit: u64,
     /// Use this binary, built with `--cfg kindred_mutants`, instead of building one.
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// The repository; found from the current directory, or where this program was built.
+    /// Repository root [default: found from the current directory, or where this program was built].
     #[arg(long, value_name = "DIR")]
     repository: Option<PathBuf>,
-    /// Write the table there [default: simulations/mutants.md of the repository, if all bugs are hunted]; `none` for nowhere.
+    /// Where to write the Markdown report, or `none` [default: simulations/mutants.md, unless --only is given].
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 }
@@ -64,7 +64,6 @@ struct List<'a> {
     waiting: &'a [Waiting],
 }
 
-/// Lists or hunts.
 pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     let repository = repository(args.repository.as_deref())?;
     let lists = repository.join(LISTS);
@@ -72,7 +71,7 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         Registry::load(&lists).map_err(|error| Exit::usage(format!("{error:#}; see {}/README.md", lists.display())))?;
     if !args.only.is_empty() {
         if let Some(unknown) = args.only.iter().find(|name| mutants.iter().all(|mutant| mutant.name != **name)) {
-            return Err(Exit::usage(format!("no mutant `{unknown}`: see sim mutants --list")));
+            return Err(Exit::usage(format!("unknown mutant `{unknown}`; see `sim mutants --list`")));
         }
         mutants.retain(|mutant| args.only.contains(&mutant.name));
     }
@@ -106,7 +105,7 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     };
     if let Some(file) = file {
         std::fs::write(&file, report.markdown())
-            .map_err(|error| Exit::usage(format!("{}: {error}", file.display())))?;
+            .map_err(|error| Exit::usage(format!("cannot write {}: {error}", file.display())))?;
     }
     match output {
         Output::Json => output::json(&report)?,
@@ -132,17 +131,17 @@ fn listing(mutants: &[Mutant], waiting: &[Waiting]) -> String {
     }
     let mut text = lines(&all);
     if !waiting.is_empty() {
-        let mut all = table(&["listed in testing.md, not yet possible", "waits for"]);
+        let mut all = table(&["planned mutant", "missing feature"]);
         for entry in waiting {
             all.add_row([entry.listed.clone(), entry.feature.clone()]);
         }
         text.push_str(&format!("\n{}", lines(&all)));
     }
-    text.push_str(&format!("\n{} mutants, {} wait for features\n", mutants.len(), waiting.len()));
+    text.push_str(&format!("\n{} mutants, {} waiting for features\n", mutants.len(), waiting.len()));
     text
 }
 
-/// The repository: as asked for, above the current directory, or where this program was built.
+/// Finds the repository root: the given path, or else an ancestor of the current directory or the build location.
 pub fn repository(asked: Option<&Path>) -> anyhow::Result<PathBuf> {
     let is_it = |dir: &Path| dir.join("simulations/Cargo.toml").is_file();
     let candidates: Vec<PathBuf> = match asked {
@@ -155,7 +154,7 @@ pub fn repository(asked: Option<&Path>) -> anyhow::Result<PathBuf> {
     };
     candidates.into_iter().find(|dir| is_it(dir)).ok_or_else(|| {
         Exit::usage(
-            "Kindred's sources are not here: run this in a checkout of the repository, or give --repository DIR",
+            "cannot find the Kindred sources: run this in a checkout of the repository, or pass --repository DIR",
         )
     })
 }

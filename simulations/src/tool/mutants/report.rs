@@ -1,4 +1,4 @@
-//! How many seeds it takes to find each bug.
+//! Reports how many seeds it takes to kill each mutant.
 
 use std::collections::BTreeSet;
 
@@ -8,44 +8,40 @@ use crate::mutants::Mutant;
 
 use super::super::output::{lines, table};
 
-/// Where the table lies, from the root of the repository.
+/// Location of the generated report, relative to the repository root.
 pub const FILE: &str = "simulations/mutants.md";
 
-/// One hunt that found its bug.
+/// A search that detected its mutant.
 #[derive(Clone, Debug, Serialize)]
 pub struct Kill {
-    /// Seeds run, the last one included.
+    /// Seeds run, including the failing one.
     pub seeds: u64,
-    /// The rules that were seen broken.
+    /// The violated rules.
     pub rules: Vec<String>,
-    /// The command that repeats the last run; with the binary that has the bugs.
+    /// The command that replays the failing run. It needs the binary built with mutants.
     pub replay: String,
 }
 
-/// All hunts for one bug.
+/// All searches for one mutant.
 #[derive(Clone, Debug, Serialize)]
 pub struct Trial {
-    /// The bug.
     #[serde(flatten)]
     pub mutant: Mutant,
-    /// Hunts that found it.
     pub kills: Vec<Kill>,
-    /// Hunts that did not.
+    /// Number of searches without a kill.
     pub survived: u64,
-    /// Median of the seeds to a kill; a hunt without a kill counts as longer than all others.
+    /// Median number of seeds to a kill. A search without a kill counts as infinite.
     pub seeds_median: Option<u64>,
-    /// Maximum; none if a hunt found nothing.
+    /// `None` if any search ended without a kill.
     pub seeds_max: Option<u64>,
-    /// Rules that were seen broken in any of the kills.
+    /// Rules violated in any kill.
     pub rules: Vec<String>,
-    /// Runs.
     pub seeds_run: u64,
-    /// Of those, the ones that panicked or did not end; they kill nothing.
+    /// Runs that panicked or timed out. They do not count as kills.
     pub broken: u64,
 }
 
 impl Trial {
-    /// Before its hunts.
     pub fn new(mutant: Mutant) -> Self {
         let (kills, rules) = (Vec::new(), Vec::new());
         Self { mutant, kills, survived: 0, seeds_median: None, seeds_max: None, rules, seeds_run: 0, broken: 0 }
@@ -62,33 +58,30 @@ impl Trial {
     }
 }
 
-/// What a whole hunt found.
+/// The results for all mutants.
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// Seeds tried from each start at most.
+    /// Maximum seeds per search.
     pub seeds_max: u64,
-    /// Starts.
+    /// Searches per mutant.
     pub starts: u64,
-    /// Bugs hunted.
     pub mutants: usize,
-    /// Bugs that every hunt found.
+    /// Mutants killed in every search.
     pub killed: usize,
-    /// Bugs that no hunt found.
+    /// Mutants killed in no search.
     pub survivors: Vec<String>,
-    /// Bugs that some hunts found and others did not.
+    /// Mutants killed in only some searches.
     pub elusive: Vec<String>,
-    /// Seeds run without a bug.
+    /// Seeds rerun without a mutant.
     pub clean_runs: u64,
-    /// Of those, the ones that raised an alarm.
+    /// Commands of the reruns that reported a violation.
     pub false_alarms: Vec<String>,
-    /// Of those, the ones that broke.
+    /// Reruns that panicked or timed out.
     pub clean_broken: u64,
-    /// Each bug.
     pub trials: Vec<Trial>,
 }
 
 impl Report {
-    /// Sums up.
     pub fn new(
         seeds_max: u64,
         starts: u64,
@@ -108,11 +101,10 @@ impl Report {
         Self { seeds_max, starts, mutants, killed, survivors, elusive, clean_runs, false_alarms, clean_broken, trials }
     }
 
-    /// The verdict in one paragraph.
     fn verdict(&self) -> String {
         let mut text = format!(
-            "{} mutants: {} killed in all of {} hunts each, {} in some, {} survived {} seeds from each start. {} seeds ran \
-             without a bug: {} raised an alarm, {} broke.",
+            "{} mutants: {} killed in all {} searches, {} killed in some, {} survived {} seeds in every search.\n\
+             {} seeds rerun without a mutant: {} reported a violation, {} did not complete.",
             self.mutants,
             self.killed,
             self.starts,
@@ -123,7 +115,7 @@ impl Report {
             self.false_alarms.len(),
             self.clean_broken
         );
-        for (what, names) in [("survived", &self.survivors), ("alarm without a bug", &self.false_alarms)] {
+        for (what, names) in [("survived", &self.survivors), ("false alarms", &self.false_alarms)] {
             if !names.is_empty() {
                 text.push_str(&format!("\n{what}: {}", names.join(", ")));
             }
@@ -137,22 +129,24 @@ impl Report {
         [trial.mutant.name.clone(), figure(trial.seeds_median), figure(trial.seeds_max), hunts, trial.rules.join(", ")]
     }
 
-    /// For a terminal.
     pub fn text(&self) -> String {
-        let mut all = table(&["mutant", ">median", ">maximum", ">hunts", "rules broken"]);
+        let mut all = table(&["mutant", ">median", ">maximum", ">kills", "violated rules"]);
         for trial in &self.trials {
             all.add_row(Self::cells(trial));
         }
         format!("{}\n{}\n", lines(&all), self.verdict())
     }
 
-    /// For the repository.
+    /// The contents of [`FILE`].
     pub fn markdown(&self) -> String {
         let mut text = format!(
-            "# Seeds to kill\n\nGenerated by `sim mutants` (`make sim-mutants`); do not edit. Each bug of \
-             [mutants/](mutants/) was put back alone and hunted from {} starts far apart, {} seeds each at most. Median and \
-             maximum are seeds until a checker raised an alarm, the last one included.\n\n{}\n\n\
-             | mutant | bug | median | maximum | hunts | rules broken | broken runs |\n|---|---|---|---|---|---|---|\n",
+            "# Seeds needed to detect each mutant\n\n\
+             Generated by `sim mutants` (`make sim-mutants`); do not edit.\n\n\
+             Each deliberate bug in [mutants/](mutants/) is activated alone and searched for {} times, from widely\n\
+             spaced seeds. A search runs up to {} seeds and kills the mutant when a checker reports a violation.\n\
+             Median and maximum count the seeds run, including the failing one.\n\n{}\n\n\
+             | mutant | bug | median | maximum | kills | violated rules | incomplete runs |\n\
+             |---|---|---|---|---|---|---|\n",
             self.starts,
             self.seeds_max,
             self.verdict().replace('\n', "\n\n")

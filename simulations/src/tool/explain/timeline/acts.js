@@ -1,4 +1,4 @@
-// ---- what a person does
+// ---- user input
 let pending = false,
   listDue = 0;
 function draw() {
@@ -44,7 +44,7 @@ function setAccount(account) {
   layOut();
   draw();
 }
-// Scrolls as little as will show the row's lane.
+// Scrolls just enough to show the row's lane.
 function scrollTo(row) {
   const lane = state.lanes.find(l => l.kind === 'ops' && l.items.includes(row)),
     s = $('scroll');
@@ -141,7 +141,7 @@ function tip(event, row) {
   t.style.left = Math.min(event.clientX + 14, innerWidth - t.offsetWidth - 8) + 'px';
   t.style.top = Math.min(event.clientY + 14, innerHeight - t.offsetHeight - 8) + 'px';
 }
-// Calls `move` with the distance dragged until the button is let go; `click` if it never moved.
+// Calls `move` with the drag distance until the button is released, or `click` if the pointer never moved.
 function drag(target, begin, move, click) {
   target.addEventListener('pointerdown', e => {
     if (e.button) return;
@@ -272,7 +272,7 @@ function legend() {
     ['ok', 'ok'],
     ['refused', 'refused'],
     ['unknown', 'unknown'],
-    ['bad', 'proves a violation'],
+    ['bad', 'evidence of a violation'],
     ['down', 'node down'],
     ['paused', 'paused'],
     ['snapshot', 'snapshot installed'],
@@ -323,7 +323,7 @@ function start() {
             v.detail
           )
         )
-      : [D.broken ? el('b', { textContent: `No verdict, the run broke: ${D.broken}` }) : el('p', { textContent: '✓ no violation' })])
+      : [D.broken ? el('b', { textContent: `No verdict; the run did not complete: ${D.broken}` }) : el('p', { textContent: '✓ no violations' })])
   );
   legend();
   layOut();

@@ -19,7 +19,7 @@ function fitCanvas(id, height) {
 }
 const x = us => GUTTER + ((us - state.t0) / (state.t1 - state.t0)) * (canvases.lanes.w - GUTTER);
 const time = px => state.t0 + ((px - GUTTER) / (canvases.lanes.w - GUTTER)) * (state.t1 - state.t0);
-// First item that ends after `us`, of items that do not overlap.
+// Index of the first item that ends at or after `us`. The items must be sorted and must not overlap.
 function from(items, us, end) {
   let a = 0,
     b = items.length;
@@ -169,7 +169,7 @@ function drawOps(g, lane, y, w) {
   for (let i = from(items, state.t0, until); i < items.length && items[i].at_us <= state.t1; i++) {
     const r = items[i],
       a = Math.max(x(r.at_us), GUTTER - 1);
-    // An operation that was never answered has no end; it fades.
+    // An unanswered operation has no end time, so its bar is drawn open-ended.
     const b =
       r.done_us == null ? Math.max(a + 14, Math.min(x(items[i + 1] ? items[i + 1].at_us : END), a + 60)) : x(r.done_us);
     const width = Math.max(Math.min(b, w) - a, 2.5),
@@ -223,7 +223,7 @@ function drawLanes() {
   g.fillStyle = C.line;
   g.fillRect(GUTTER - 1, 0, 1, h);
 }
-// Lanes that are scrolled by so much, between two heights of the canvas.
+// Paints `lanes` at the scroll offset `scrolled`, clipped to y0..y1.
 function paint(g, lanes, scrolled, y0, y1, w) {
   g.save();
   g.beginPath();
@@ -266,7 +266,7 @@ function paint(g, lanes, scrolled, y0, y1, w) {
 const DRAW = { node: drawNode, leads: drawLeads, faults: drawFaults, ops: drawOps };
 const steps = D.rows.filter(r => r.kind === 'step');
 
-// The chosen violation: where it was seen, and lines between the events that contradict each other.
+// Marks the time of the selected violation and connects the events that are its evidence.
 function drawProof(g, w, h) {
   const v = D.violations[state.violation];
   if (!v) return;
@@ -315,7 +315,7 @@ function drawProof(g, w, h) {
   });
   g.restore();
 }
-// How many operations, by outcome, per pixel of the whole run; faults as ticks below; the window shown.
+// Draws the whole run: a histogram of operations by outcome, faults below it, and the visible window.
 function drawOverview() {
   const { g, w, h } = fitCanvas('overview'),
     bins = Math.max(1, Math.floor(w / 2)),

@@ -1,5 +1,5 @@
 'use strict';
-// One run on a time axis. All data is in #data (page.rs); times are microseconds of simulated time.
+// Timeline of one run. page.rs puts the data in #data. Times are simulated microseconds.
 const D = JSON.parse(document.getElementById('data').textContent);
 const $ = id => document.getElementById(id);
 const END = Math.max(D.end_us, 1),
@@ -90,8 +90,8 @@ const shown = row =>
     ? (!state.account || row.account === state.account) && !state.off.has(row.outcome)
     : !state.off.has('world');
 
-// ---- lanes: what stands where
-// Puts spans into as few rows as they need; each row holds spans that do not overlap.
+// ---- lane layout
+// Packs spans into as few rows as possible without overlap.
 function pack(items, from, to) {
   const rows = [],
     ends = [];
@@ -119,13 +119,13 @@ function faultLanes(spans, label) {
 function layOut() {
   const head = [],
     body = [];
-  if (D.lanes.world.length) head.push(...faultLanes(D.lanes.world, 'world'));
+  if (D.lanes.world.length) head.push(...faultLanes(D.lanes.world, 'cluster'));
   for (const node of D.lanes.nodes) {
     head.push({ kind: 'gap', h: 6 }, { kind: 'node', label: node.name, strong: true, h: 16, node });
     if (shards.length)
       head.push({
         kind: 'leads',
-        label: shards.length < 9 ? 'leads' : '',
+        label: shards.length < 9 ? 'leader of' : '',
         h: 4 + shards.length * (shards.length < 9 ? 8 : 3),
         node,
       });
@@ -140,7 +140,7 @@ function layOut() {
   }
   const names = [...groups.keys()].sort((a, b) => a.localeCompare(b, 'en', { numeric: true }));
   for (const name of names) {
-    // What was never answered has no end; it takes the room that it is drawn in.
+    // An unanswered operation has no end time, so reserve a fixed width.
     const rows = pack(
       groups.get(name),
       r => r.at_us,
@@ -160,6 +160,6 @@ function layOut() {
   state.headHeight = top;
   $('height').style.height = y + 8 + 'px';
 }
-// Nodes and faults stay in sight while clients scroll below them, unless they would fill the room.
+// Node and fault lanes stay pinned while client lanes scroll, unless they would fill most of the view.
 const isFixed = () => state.headHeight < $('scroll').clientHeight * 0.7;
 const above = lane => (isFixed() && lane.y < state.headHeight ? 0 : $('scroll').scrollTop);

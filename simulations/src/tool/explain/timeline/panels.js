@@ -1,11 +1,11 @@
-// ---- the list below: what begins within the window
+// ---- event list for the visible window
 function fillList() {
   const rows = D.rows.filter(
     r =>
       shown(r) && found(r) && r.at_us <= state.t1 && until(r) >= state.t0 && (r.done_us != null || r.at_us >= state.t0)
   );
   const proof = r => state.violation >= 0 && r.proves.includes(state.violation);
-  let first = 0; // What proves the violation, or what is chosen, must be among those shown.
+  let first = 0; // Keep the selected row or the violation's evidence in the listed range.
   if (rows.length > ROWS_MAX) {
     const at = rows.findIndex(r => r === state.row || (!state.row && proof(r)));
     if (at > ROWS_MAX / 2) first = Math.min(at - ROWS_MAX / 2, rows.length - ROWS_MAX);
@@ -41,8 +41,8 @@ function fillList() {
   if (on) on.scrollIntoView({ block: 'nearest' });
 }
 
-// ---- the panel on the right
-// An object of the history, a field a line, with every id as a link that follows it.
+// ---- details panel
+// Renders a history object with one field per line. Each id links to a search for it.
 function linked(value) {
   const lines = Object.entries(value).map(
     ([field, v]) =>
@@ -82,9 +82,9 @@ function fillDetails() {
           'account',
           r.account ? el('a', { className: 'id', textContent: r.account, onclick: () => setAccount(r.account) }) : '',
         ],
-        ['begins', seconds(r.at_us) + ' s'],
-        ['ends', r.done_us != null ? seconds(r.done_us) + ' s' : isOp(r) ? 'never answered' : ''],
-        ['took', r.done_us != null ? ((r.done_us - r.at_us) / 1e3).toFixed(3) + ' ms' : ''],
+        ['start', seconds(r.at_us) + ' s'],
+        ['end', r.done_us != null ? seconds(r.done_us) + ' s' : isOp(r) ? 'no reply' : ''],
+        ['duration', r.done_us != null ? ((r.done_us - r.at_us) / 1e3).toFixed(3) + ' ms' : ''],
         ['outcome', r.outcome],
         ['event', '' + r.id],
       ])
@@ -96,14 +96,14 @@ function fillDetails() {
           {},
           el('a', {
             className: 'id',
-            textContent: `helps to prove !${i + 1} ${D.violations[i].rule}`,
+            textContent: `evidence for !${i + 1} ${D.violations[i].rule}`,
             onclick: () => showViolation(i),
           })
         )
       )
     );
-    parts.push(el('h2', { textContent: isOp(r) ? 'asked' : 'what' }), linked(r.call));
-    if (r.reply) parts.push(el('h2', { textContent: 'told' }), linked(r.reply));
+    parts.push(el('h2', { textContent: isOp(r) ? 'request' : 'note' }), linked(r.call));
+    if (r.reply) parts.push(el('h2', { textContent: 'response' }), linked(r.reply));
     for (const s of r.sessions.slice(0, 3)) {
       const life = D.rows.filter(o => o.sessions.includes(s));
       parts.push(
@@ -123,7 +123,7 @@ function fillDetails() {
     parts.push(el('h2', { textContent: `!${state.violation + 1} ${v.rule}` }), el('p', { textContent: v.detail }));
     parts.push(
       pairs([
-        ['seen at', v.at_us != null ? seconds(v.at_us) + ' s' : ''],
+        ['detected at', v.at_us != null ? seconds(v.at_us) + ' s' : ''],
         [
           'account',
           v.account ? el('a', { className: 'id', textContent: v.account, onclick: () => setAccount(v.account) }) : '',
@@ -136,15 +136,15 @@ function fillDetails() {
     );
     const proof = D.rows.filter(o => o.proves.includes(state.violation));
     if (proof.length)
-      parts.push(el('h2', { textContent: 'events that contradict each other' }), el('ol', {}, ...proof.map(entry)));
+      parts.push(el('h2', { textContent: 'conflicting events' }), el('ol', {}, ...proof.map(entry)));
     const near =
       v.at_us == null ? [] : D.rows.filter(o => !isOp(o) && o.kind !== 'step' && o.at_us <= v.at_us).slice(-12);
-    if (near.length) parts.push(el('h2', { textContent: 'what had just struck' }), el('ol', {}, ...near.map(entry)));
+    if (near.length) parts.push(el('h2', { textContent: 'preceding faults and cluster events' }), el('ol', {}, ...near.map(entry)));
   } else {
     parts.push(el('h2', { textContent: 'this run' }), pairs(D.facts));
     if (D.plan.length)
       parts.push(
-        el('h2', { textContent: 'faults that the seed drew' }),
+        el('h2', { textContent: 'fault plan' }),
         el(
           'ol',
           {},
@@ -167,7 +167,7 @@ function fillDetails() {
           ['n p', 'violations'],
           ['f', 'whole run'],
           ['/', 'find'],
-          ['Esc', 'let go'],
+          ['Esc', 'clear selection'],
         ].map(([k, what]) => [el('kbd', { textContent: k }).textContent, what])
       )
     );
