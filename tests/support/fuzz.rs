@@ -1,8 +1,8 @@
-//! Mangled bytes for the decoders of every crate. Included by path, so that it takes no arrow between crates. It draws from
-//! a fixed seed: a failure repeats. `FUZZ_ROUNDS=50 FUZZ_SEED=7` makes a run longer and another one (`make fuzz`).
+//! Mutation fuzzer for decoders. Seeds are fixed, so failures are reproducible. `FUZZ_ROUNDS` multiplies the number of
+//! iterations and `FUZZ_SEED` selects a different run (see `make fuzz`).
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
-/// splitmix64.
+/// The splitmix64 generator.
 pub struct Random(u64);
 
 impl Random {
@@ -19,7 +19,7 @@ impl Random {
     }
 }
 
-/// `base`, times FUZZ_ROUNDS.
+/// Returns `base` multiplied by `FUZZ_ROUNDS`.
 pub fn rounds(base: usize) -> usize {
     base * number("FUZZ_ROUNDS").unwrap_or(1)
 }
@@ -28,12 +28,12 @@ fn number(variable: &str) -> Option<usize> {
     std::env::var(variable).ok().map(|text| text.parse().unwrap())
 }
 
-/// Lengths and numbers at which decoders have been wrong elsewhere.
+/// Boundary values that commonly break decoders.
 const EDGES: [u64; 9] = [0, 1, 0x7F, 0x80, 0xFF, 0xFFFF, 0x7FFF_FFFF, 0xFFFF_FFFF, u64::MAX];
-/// Nothing grows beyond this.
+/// Maximum length of a mutated input.
 const BYTES_MAX: usize = 64 * 1024;
 
-/// Makes bad bytes of good ones.
+/// Generates malformed inputs from valid samples.
 pub struct Mutator {
     random: Random,
     samples: Vec<Vec<u8>>,
@@ -46,7 +46,7 @@ impl Mutator {
         Self { random: Random(seed ^ run.wrapping_mul(0x2545_F491_4F6C_DD1D)), samples }
     }
 
-    /// One of the samples with one to four changes.
+    /// Returns a random sample with one to four mutations.
     pub fn mutated(&mut self) -> Vec<u8> {
         let mut bytes = self.sample();
         for _ in 0..=self.random.below(4) {
@@ -91,7 +91,7 @@ impl Mutator {
         }
     }
 
-    /// Writes an edge over what is there, in 1, 2, 4 or 8 bytes, in either order.
+    /// Overwrites 1, 2, 4 or 8 bytes at `at` with a boundary value, in either byte order.
     fn edge(&mut self, bytes: &mut [u8], at: usize) {
         let width = 1 << self.random.below(4);
         let edge = EDGES[self.random.below(EDGES.len())].to_be_bytes();
@@ -102,7 +102,7 @@ impl Mutator {
     }
 }
 
-/// As protobuf writes a number.
+/// Encodes a protobuf varint.
 fn varint(mut number: u64) -> Vec<u8> {
     let mut out = Vec::new();
     while number >= 0x80 {
@@ -113,7 +113,7 @@ fn varint(mut number: u64) -> Vec<u8> {
     out
 }
 
-/// Gives `check` so many mutations of `samples`.
+/// Calls `check` on `rounds(base)` mutations of `samples`.
 pub fn run(seed: u64, samples: Vec<Vec<u8>>, base: usize, mut check: impl FnMut(&[u8])) {
     let mut mutator = Mutator::new(seed, samples);
     for _ in 0..rounds(base) {
@@ -121,7 +121,7 @@ pub fn run(seed: u64, samples: Vec<Vec<u8>>, base: usize, mut check: impl FnMut(
     }
 }
 
-/// The same for text: what is not UTF-8 is replaced.
+/// Like [`run`], for text. Invalid UTF-8 becomes U+FFFD.
 pub fn run_text(seed: u64, samples: &[&str], base: usize, mut check: impl FnMut(&str)) {
     let samples = samples.iter().map(|text| text.as_bytes().to_vec()).collect();
     run(seed, samples, base, |bytes| check(&String::from_utf8_lossy(bytes)));

@@ -1,4 +1,4 @@
-//! Flags of `kindred bench`.
+//! Command-line arguments of `kindred bench`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -9,131 +9,129 @@ use super::drive::Pace;
 use super::schedule::{Arrivals, Schedule};
 use super::{compare, edge, idle, outage};
 
-/// Benchmark links, validations, pairings and watches on a local cluster; `compare` adds other systems.
+/// Benchmark links, validations, pairings and watches on a local cluster. `compare` adds other systems.
 #[derive(Debug, clap::Parser)]
 #[command(name = "bench", bin_name = "kindred bench", max_term_width = 110)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct Args {
     #[command(subcommand)]
     pub(super) what: Option<What>,
-    /// What to measure, comma separated.
+    /// Operations to measure, comma separated.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = ALL)]
     pub(super) operations: Vec<Operation>,
-    /// Closed loop: calls in flight; several make a sweep.
+    /// Closed loop: number of concurrent calls. Give several values for a sweep.
     #[arg(long, value_delimiter = ',', default_values_t = [64], value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(super) in_flight: Vec<u32>,
-    /// Open loop instead: calls per second, whether the cluster keeps up or not; latency counts from the intended start.
+    /// Use an open loop at this many calls per second. Latency is measured from each call's scheduled start.
     #[arg(long, value_delimiter = ',', value_name = "PER_SECOND", conflicts_with = "in_flight",
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(super) rate: Vec<u32>,
-    /// How calls of an open loop follow each other.
+    /// Arrival process of the open loop.
     #[arg(long, value_enum, default_value_t)]
     pub(super) arrivals: Arrivals,
-    /// Links to make at each point.
+    /// Links per measurement.
     #[arg(long, default_value_t = 9_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(super) links: u32,
-    /// How long validations and mixed calls last at each point.
+    /// Duration of each validation or mixed measurement.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub(super) seconds: u32,
-    /// Popularity of sessions in validations and mixed calls: session k in proportion to 1 / k^ZIPF; 0 = all equal.
+    /// Key skew of validations and mixed calls: session k is picked in proportion to 1 / k^ZIPF. 0 is uniform.
     #[arg(long, default_value_t = 0.99, value_parser = zipf)]
     pub(super) zipf: f64,
-    /// Mixed calls: per cent of validations, links and lists.
+    /// Mixed workload: percentages of validations, links and session listings.
     #[arg(long, default_value = "90,5,5", value_parser = mix)]
     pub(super) mix: Mix,
-    /// Watch fan-out: watches on each account, spread over the nodes.
+    /// Watch fan-out: watches per account, spread over the nodes.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(super) watchers: u32,
-    /// Watch fan-out: accounts that change at the same time.
+    /// Watch fan-out: accounts changed concurrently.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(super) watched: u32,
-    /// Revocations: gateways that follow them.
+    /// Revocation: number of subscribed gateways.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(super) gateways: u32,
-    /// Watch fan-out: changes of each account. Revocations: sessions that are ended.
+    /// Watch fan-out: changes per account. Revocation: sessions to unlink.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(10..=10_000))]
     pub(super) changes: u32,
-    /// Seed of arrivals and keys.
+    /// Random seed for arrival times and key selection.
     #[arg(long, default_value_t = 1)]
     pub(super) seed: u64,
     #[command(flatten)]
     pub(super) local: Local,
-    /// Regions that are home to accounts; with 1 and one shard per region all links meet in one Raft group.
+    /// Number of home regions. With 1, and one shard per region, all links go to one Raft group.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=3))]
     pub(super) homes: u32,
     /// Shards per region.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(super) shards: u32,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     pub(super) output: Output,
 }
 
-/// Flags about the local cluster and how it is called, for `bench` and `bench compare`.
+/// Options of the local cluster, shared by all commands that start one.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct Local {
-    /// Links that are prepared and then measured in one go: a ticket lives only 160 s.
+    /// Links to prepare and then measure per batch. Batches are needed because a ticket expires after 160 s.
     #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub(super) round: u32,
-    /// Connections to each node.
+    /// Connections per node.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(super) connections: u32,
-    /// Keep data and logs of what is started here.
+    /// Keep the servers' data and logs in this directory.
     #[arg(long, value_name = "DIR")]
     pub(super) data: Option<PathBuf>,
     /// Log filter of the nodes.
     #[arg(long, default_value = "warn,openraft=error")]
     pub(super) log: String,
-    /// Worker threads of each node.
+    /// Worker threads per node.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(super) threads: u32,
-    /// No TLS between the nodes, nor to them.
+    /// Disable TLS, both between nodes and for clients.
     #[arg(long)]
     pub(super) plaintext: bool,
 }
 
-/// Instead of measuring Kindred alone.
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum What {
-    /// Measure etcd, PostgreSQL and Redis with the same work in the same run, and print the ratios.
+    /// Run the same workload against Kindred, etcd, PostgreSQL and Redis, and print the ratios.
     ///
-    /// Exit codes: 0 every point counts, whatever its ratio · 1 a point was rejected or a system failed · 2 wrong command
-    /// line, or a program is not installed.
+    /// Exit codes: 0 all measurements are valid, even if targets are missed · 1 a measurement was rejected or a system
+    /// failed · 2 usage error, or a required program is not installed.
     Compare(compare::Args),
-    /// Measure what checking tokens costs a gateway that does so by itself; starts no cluster.
+    /// Measure the cost of local token checks in a gateway. Starts no cluster.
     Edge(edge::Args),
-    /// Kill all nodes, and have gateways check every session all the same; measures the sidecar's checks, too.
+    /// Kill all nodes and verify that gateways still accept every session. Also measures sidecar throughput.
     ///
-    /// Exit codes: 0 every verdict was right · 1 one was wrong, or something failed.
+    /// Exit codes: 0 all verdicts were correct · 1 a verdict was wrong, or the run failed.
     Outage(outage::Args),
-    /// Measure CPU and memory of nodes at rest, by the number of Raft groups.
+    /// Measure CPU and memory use of idle nodes for different numbers of Raft groups.
     Idle(idle::Args),
 }
 
-/// Operations that can be measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Operation {
-    /// ApproveTicket to receipt, tickets opened in the account's home region.
+    /// ApproveTicket until the receipt, with tickets opened in the account's home region.
     Link,
-    /// The same by phones whose gateways use the client crate: it packs approvals that meet into messages of ApproveStream.
+    /// Like link, through the Rust client, which batches concurrent approvals on ApproveStream.
     LinkStream,
-    /// ApproveTicket with tickets opened in other regions: two shards take part.
+    /// ApproveTicket with tickets opened in another region, so each link involves two shards.
     LinkAbroad,
-    /// The command of a link at home, submitted to the leader of its shard as a frontend does, without the public rpc.
+    /// The link command submitted directly to the shard's leader, bypassing the public RPC.
     LinkShard,
-    /// Validate, linearizable.
+    /// Linearizable Validate.
     Validate,
-    /// ValidateStream, linearizable: messages of 512 questions, each counted; latencies are those of messages.
+    /// Linearizable ValidateStream with 512 validations per message. Throughput is per validation, latency per message.
     ValidateStream,
-    /// Validate, whatever the nearest replica has.
+    /// Validate against the nearest replica, which may be stale.
     ValidateLocal,
-    /// Validations, links and lists of sessions together, see --mix.
+    /// A mix of validations, links and session listings; see --mix.
     Mixed,
-    /// Whole pairings: open, scan, approve, and the companion's watch tells LINKED.
+    /// Complete pairings: open, scan and approve, until the companion's watch reports LINKED.
     Pairing,
-    /// From the start of a link or unlink until the last of many watches on the account has told it.
+    /// Time from the start of a link or unlink until every watch on the account has reported it.
     Watch,
-    /// From the answer to an Unlink until a gateway refuses the session; each of --gateways counts.
+    /// Time from the Unlink reply until a gateway receives the revocation; one sample per gateway.
     Revocation,
 }
 
@@ -158,14 +156,11 @@ impl std::fmt::Display for Operation {
     }
 }
 
-/// Parts of the mixed calls, in per cent of all.
+/// Composition of the mixed workload, in percent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mix {
-    /// Linearizable validations.
     pub(super) validate: u32,
-    /// Links at home.
     pub(super) link: u32,
-    /// Lists of an account's sessions.
     pub(super) list: u32,
 }
 
@@ -175,19 +170,19 @@ fn mix(text: &str) -> Result<Mix, String> {
         [validate, link, list] if [link, list].iter().fold(validate, |sum, part| sum.saturating_add(*part)) == 100 => {
             Ok(Mix { validate, link, list })
         }
-        _ => Err("give three whole numbers that add up to 100: validations, links, lists".to_owned()),
+        _ => Err("expected three integers that add up to 100: validations, links, listings".to_owned()),
     }
 }
 
 fn zipf(text: &str) -> Result<f64, String> {
     match text.parse() {
         Ok(exponent) if (0.0..=10.0).contains(&exponent) => Ok(exponent),
-        _ => Err("give a number from 0 to 10".to_owned()),
+        _ => Err("expected a number from 0 to 10".to_owned()),
     }
 }
 
 impl Args {
-    /// Points of the sweep.
+    /// The load levels to sweep over.
     pub(super) fn paces(&self) -> Vec<Pace> {
         if self.rate.is_empty() {
             return self.in_flight.iter().map(|n| Pace::Closed(*n as usize)).collect();
@@ -195,7 +190,7 @@ impl Args {
         self.rate.iter().map(|rate| Pace::Open(Schedule::new(self.arrivals, f64::from(*rate), self.seed))).collect()
     }
 
-    /// How long validations last.
+    /// Duration of each timed measurement.
     pub(super) fn span(&self) -> Duration {
         Duration::from_secs(u64::from(self.seconds))
     }

@@ -1,41 +1,38 @@
-//! CPU time of processes, from /proc: what a figure cost, and how much of it the generator took for itself.
+//! Reads the CPU time and memory of the servers and the load generator from `/proc`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// What a stretch of time cost.
+/// CPU use during one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Cpu {
-    /// Time that passed.
     pub(super) wall: Duration,
-    /// CPU seconds of the servers that were measured, with all their child processes.
+    /// CPU seconds of the servers, including their child processes.
     pub(super) servers_s: f64,
     /// CPU seconds of this process.
     pub(super) generator_s: f64,
 }
 
 impl Cpu {
-    /// Another stretch as well.
     pub(super) fn add(&mut self, other: Self) {
         self.wall += other.wall;
         self.servers_s += other.servers_s;
         self.generator_s += other.generator_s;
     }
 
-    /// Cores that the servers kept busy, on average.
+    /// Average cores used by the servers.
     pub(super) fn server_cores(&self) -> f64 {
         self.servers_s / self.wall.as_secs_f64().max(f64::EPSILON)
     }
 
-    /// Cores that this process kept busy, on average; it has one thread that works, so 1.0 means that it was the limit.
+    /// Average cores used by this process. It has one worker thread, so 1.0 means that it was the bottleneck.
     pub(super) fn generator_cores(&self) -> f64 {
         self.generator_s / self.wall.as_secs_f64().max(f64::EPSILON)
     }
 }
 
-/// Measures a stretch of time.
 pub(super) struct Stopwatch {
     pids: Vec<u32>,
     started: Instant,
@@ -43,13 +40,12 @@ pub(super) struct Stopwatch {
 }
 
 impl Stopwatch {
-    /// Starts now; `pids` are the servers.
+    /// `pids` are the server processes.
     pub(super) fn start(pids: Vec<u32>) -> Self {
         let before = (servers_s(&pids), own_s());
         Self { pids, started: Instant::now(), before }
     }
 
-    /// What it cost until now.
     pub(super) fn stop(self) -> Cpu {
         Cpu {
             wall: self.started.elapsed(),
@@ -59,17 +55,17 @@ impl Stopwatch {
     }
 }
 
-/// One process in /proc.
+/// Fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stat {
     parent: u32,
-    /// Its own clock ticks.
+    /// User and system time in clock ticks.
     own: u64,
-    /// Ticks of its children that have ended.
+    /// Clock ticks of reaped children.
     reaped: u64,
 }
 
-/// Reads `/proc/PID/stat` (proc_pid_stat(5)). The name in parentheses may hold anything, so fields count from its end.
+/// Parses proc_pid_stat(5). The process name may contain any character, so fields are counted from the last `)`.
 fn parse(text: &str) -> Option<Stat> {
     let fields: Vec<_> = text.rsplit_once(')')?.1.split_whitespace().collect();
     let ticks = |at: usize| fields.get(at)?.parse::<u64>().ok();
@@ -80,12 +76,12 @@ fn seconds(ticks: u64) -> f64 {
     ticks as f64 / rustix::param::clock_ticks_per_second() as f64
 }
 
-/// Memory of a process that is not swapped out; none if it has ended.
+/// Resident set size of a process, or `None` if it has exited.
 pub(super) fn resident_bytes(pid: u32) -> Option<u64> {
     resident_in(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?)
 }
 
-/// Reads `VmRSS:    1234 kB` (proc_pid_status(5)), where kB is 1,024 bytes.
+/// Parses `VmRSS:    1234 kB` from proc_pid_status(5), where kB is 1,024 bytes.
 fn resident_in(status: &str) -> Option<u64> {
     let size = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(size.trim().strip_suffix("kB")?.trim_end().parse::<u64>().ok()? << 10)
@@ -101,8 +97,8 @@ fn servers_s(pids: &[u32]) -> f64 {
     pids.iter().map(|pid| tree(&all, *pid, &|pid, stat| seconds(stat.own).max(scheduled_s(pid)))).sum()
 }
 
-/// CPU seconds of a process's threads that are alive, from schedstat. Exact where clock ticks are not: hundreds of
-/// processes that each ran for less than a tick have used nothing by their ticks.
+/// CPU seconds of a process's live threads, from schedstat. Clock ticks are too coarse: they report zero for hundreds
+/// of processes that each ran for less than a tick.
 fn scheduled_s(pid: u32) -> f64 {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let ns = |thread: std::fs::DirEntry| {
@@ -121,7 +117,7 @@ fn processes() -> BTreeMap<u32, Stat> {
     entries.filter_map(read).collect()
 }
 
-/// CPU seconds of a process and all that descend from it, the ended ones included; `own` tells those of one process.
+/// CPU seconds of a process and all its descendants, including reaped ones. `own` returns those of one process.
 fn tree(all: &BTreeMap<u32, Stat>, pid: u32, own: &dyn Fn(u32, &Stat) -> f64) -> f64 {
     let Some(stat) = all.get(&pid) else { return 0.0 };
     let children = all.iter().filter(|(child, stat)| stat.parent == pid && **child != pid);

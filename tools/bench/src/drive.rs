@@ -1,8 +1,7 @@
-//! Makes calls, closed or open loop, and decides which of them count.
+//! Closed-loop and open-loop load drivers.
 //!
-//! Closed: so many calls are in flight, and the next one starts when one is answered. Open: calls start when a schedule
-//! says so, whether the system keeps up or not, and each latency counts from that moment, so a stall is felt by every call
-//! that it held up and not by one.
+//! A closed loop keeps a fixed number of calls in flight. An open loop starts calls on a schedule even if the system
+//! falls behind, and measures latency from the scheduled start, which avoids coordinated omission.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -15,34 +14,31 @@ use tokio::time::Instant;
 use super::load::Load;
 use super::schedule::Schedule;
 
-/// One part in so many of every run is warm-up: called, but not measured.
+/// The first 1/N of each run is an unmeasured warm-up.
 pub(super) const WARMUP_PART: u32 = 10;
-/// Calls of an open loop that may be under way at once; the rest wait, and their wait is part of their latency.
+/// Concurrency limit of an open loop. Further calls wait, and the wait counts toward their latency.
 pub(super) const OPEN_IN_FLIGHT_MAX: usize = 4_096;
 
-/// How long a run lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Span {
-    /// So many calls.
     Calls(u64),
-    /// Calls are started for so long.
+    /// Start calls for this long.
     Time(Duration),
 }
 
-/// What makes a call start.
 #[derive(Clone, Debug)]
 pub(super) enum Pace {
-    /// So many in flight.
+    /// Closed loop with this many calls in flight.
     Closed(usize),
-    /// A schedule.
+    /// Open loop on this schedule.
     Open(Schedule),
 }
 
-/// A good answer, by kind where a run mixes kinds; or why there is none.
+/// On success, the kind of call if the run mixes several. On failure, the label under which the error is counted.
 pub(super) type Answer = Result<Option<&'static str>, String>;
 
-/// Calls until the span is over or `next` has nothing more. A call that fails is counted, not repeated. The worker's
-/// number tells calls apart that may be under way at once.
+/// Makes calls until the run is over or `next` returns `None`. Failed calls are counted and not retried. `call`
+/// receives a worker number that is unique among the calls in flight.
 pub(super) async fn drive<T>(
     pace: &Pace,
     span: Span,
@@ -119,7 +115,7 @@ async fn open_loop<T>(
         }
         let Some(item) = next() else { break };
         flying.push(one(number, item, at));
-        // Sends it; and a schedule that is behind must not keep answers from being read.
+        // Poll the new call so that it is sent, and keep reading replies even when behind schedule.
         while let Some(Some(())) = flying.next().now_or_never() {}
         tokio::task::yield_now().await;
     }
@@ -130,8 +126,8 @@ async fn open_loop<T>(
     Ok(load)
 }
 
-/// Decides which calls of a closed loop count: those that are answered between the end of the warm-up and the moment when
-/// no further call is started. So neither the filling nor the draining of the pipe is measured.
+/// The measurement window of a closed loop: from the end of the warm-up until calls stop being started. Only calls that
+/// complete within it are measured, which excludes ramp-up and drain.
 struct Meter {
     span: Span,
     begun: Instant,
@@ -146,7 +142,7 @@ impl Meter {
         Ok(Self { span, begun, started: 0, from: None, until: None, load: Load::new()? })
     }
 
-    /// Whether one more call may start now.
+    /// Returns whether another call may start, and counts it if so.
     fn may_start(&mut self, now: Instant) -> bool {
         if self.until.is_some() {
             return false;
@@ -174,7 +170,7 @@ impl Meter {
         true
     }
 
-    /// No further call is started.
+    /// Ends the window; no further call starts.
     fn close(&mut self, now: Instant) {
         self.until.get_or_insert(now);
     }
@@ -218,14 +214,14 @@ mod tests {
         };
         let load = drive(&Pace::Closed(8), Span::Calls(1_000), items, call).await.unwrap();
         assert_eq!((load.errors["BUSY"], load.failed(), most.get(), flying.get()), (10, 10, 8, 0));
-        assert!(next.get() > 100, "it asked until there was nothing more");
+        assert!(next.get() > 100, "the driver exhausts the items");
     }
 
     #[test]
     fn warm_up_and_drain_are_not_measured_but_their_errors_are_told() {
         let begun = Instant::now();
         let mut meter = Meter::new(Span::Calls(10), begun).unwrap();
-        assert!(meter.may_start(begun), "the warm-up");
+        assert!(meter.may_start(begun), "warm-up call");
         meter.ended(begun + MS, begun, Ok(None));
         meter.ended(begun + MS, begun, Err("EARLY".into()));
         for _ in 1..10 {
@@ -234,7 +230,7 @@ mod tests {
         for _ in 0..8 {
             meter.ended(begun + 4 * MS, begun + 2 * MS, Ok(None));
         }
-        assert!(!meter.may_start(begun + 6 * MS), "ten were started");
+        assert!(!meter.may_start(begun + 6 * MS), "all ten calls have started");
         meter.ended(begun + 9 * MS, begun + 2 * MS, Ok(None));
         let load = meter.finish(begun + 9 * MS);
         assert_eq!((load.answered(), load.failed(), load.elapsed), (8, 1, 4 * MS));
@@ -258,7 +254,7 @@ mod tests {
         let number = Cell::new(0_u32);
         let next = || Some(number.replace(number.get() + 1));
         let until = Cell::new(None);
-        // Nothing is answered within 60 ms of the first call, although the calls are due at 1 ms, 2 ms, ….
+        // Nothing completes until 60 ms after the first call, although calls are due every millisecond.
         let call = async |_: usize, _: u32| {
             if until.get().is_none() {
                 until.set(Some(Instant::now() + 60 * MS));
@@ -269,6 +265,6 @@ mod tests {
         let load = drive(&Pace::Open(schedule), Span::Calls(40), next, call).await.unwrap();
         assert_eq!((number.get(), load.answered()), (40, 37));
         assert!(load.quantile_ms(0.0) >= 18.0, "the last call was due at 40 ms: {} ms", load.quantile_ms(0.0));
-        assert!(load.quantile_ms(0.5) >= 35.0, "half of them waited longer: {} ms", load.quantile_ms(0.5));
+        assert!(load.quantile_ms(0.5) >= 35.0, "the median call waited longer: {} ms", load.quantile_ms(0.5));
     }
 }

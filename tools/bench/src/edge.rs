@@ -1,5 +1,4 @@
-//! `kindred bench edge`: what checks cost a gateway that makes them by itself. One node that is none tells it of keys and ended
-//! sessions; the checks are those that any gateway makes.
+//! `kindred bench edge`: measures local token checks in a real `Gateway`, fed with keys and revocations by a fake node.
 
 use std::hint::black_box;
 use std::pin::Pin;
@@ -32,31 +31,30 @@ use super::lab::tell;
 const REGION: &str = "home";
 const ISSUER: &str = "https://kindred.invalid";
 const SHARD: u32 = 100;
-/// Revocations in one part of the snapshot.
+/// Revocations per snapshot part.
 const PART: u32 = 2_000;
-/// Tokens in the small memory.
+/// Number of tokens in the small-cache measurement.
 const FEW: usize = 30_000;
-/// Texts that are near at the same time: half of the 32 KiB that a core has at hand.
+/// Tokens per timed batch. They fill half of a 32 KiB L1 cache.
 const READ: usize = 26;
 
-/// Flags of `bench edge`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Tokens of as many sessions; their texts take some 600 bytes each.
+    /// Number of tokens, one per session. Each takes about 600 bytes.
     #[arg(long, default_value_t = 300_000, value_parser = clap::value_parser!(u32).range(30_000..=10_000_000))]
     tokens: u32,
-    /// Other sessions that have ended.
+    /// Number of revoked sessions, in addition to those with tokens.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     revoked: u32,
-    /// Checks of each kind of remembered tokens.
+    /// Checks per measurement of cached tokens.
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u32).range(1_000..))]
     checks: u32,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// One thread checks, as one core of a gateway would.
+/// Runs the benchmark. All timed checks use one thread.
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let env = kindred_client::env::real();
     let signer = Signer::new(&env.random());
@@ -84,11 +82,12 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let before = resident_bytes()?;
     let new = check(&gateway, few, few.len())?;
     let among_few = check(&gateway, few, args.checks as usize)?;
-    tell("showing it the others");
+    tell("caching the remaining tokens");
     on_all_cores(args.tokens - FEW as u32, |number| _ = black_box(gateway.check(&others[number as usize])));
     let per_token = (resident_bytes()?.saturating_sub(before)) / tokens.len() as u64;
     let among_all = check(&gateway, &tokens, args.checks as usize)?;
-    // Of those that come while its memory grows it may forget one in a thousand; they cost a signature check each time.
+    // The cache may drop about one token in a thousand while it grows. Each check of such a token verifies its
+    // signature.
     ensure!(gateway.status().tokens * 100 >= tokens.len() * 99, "{:?}", gateway.status());
 
     let figures = [("remembered, among 30000", among_few), ("remembered, among all", among_all), ("new", new)];
@@ -99,18 +98,18 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
             "bytes_per_token": per_token, "bytes_per_revocation": per_revocation,
         }));
     }
-    let mut shown = table(&["token", "checks/s on one core", "ns each"]);
+    let mut shown = table(&["token", "checks/s on one core", "ns per check"]);
     for (what, per_s) in figures {
         shown.add_row([what.to_owned(), format!("{per_s:.0}"), format!("{:.0}", 1e9 / per_s)]);
     }
-    println!("{shown}\nmemory: {per_token} bytes for a token, {per_revocation} for an ended session");
+    println!("{shown}\nmemory: {per_token} bytes per token, {per_revocation} per revoked session");
     Ok(())
 }
 
-/// Checks so many, all over the list; how many per second. A gateway has just read what it checks, so texts are brought near before
-/// the clock runs.
+/// Runs `count` checks spread over `tokens` and returns checks per second. A real gateway has just read the token that
+/// it checks, so each batch is copied into the CPU cache before timing starts.
 fn check(gateway: &Gateway, tokens: &[String], count: usize) -> anyhow::Result<f64> {
-    // Far from one to the next, so that no cache helps where a gateway's would not.
+    // A large stride avoids locality that a real gateway would not have.
     const STEP: usize = 7_368_787;
     let (mut at, mut valid, mut checking) = (0, 0, Duration::ZERO);
     let mut texts = vec![String::new(); READ];
@@ -126,11 +125,11 @@ fn check(gateway: &Gateway, tokens: &[String], count: usize) -> anyhow::Result<f
         checking += began.elapsed();
     }
     let checked = rounds * READ;
-    ensure!(valid == checked, "{valid} of {checked} are valid");
+    ensure!(valid == checked, "only {valid} of {checked} tokens were accepted");
     Ok(checked as f64 / checking.as_secs_f64())
 }
 
-/// What `make` makes of each number below `count`, on all cores.
+/// Maps `make` over `0..count` on all cores.
 fn on_all_cores<T: Send>(count: u32, make: impl Fn(u32) -> T + Sync) -> Vec<T> {
     let cores = std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
     let part = count.div_ceil(cores).max(1);
@@ -152,7 +151,7 @@ fn token(number: u32, now_s: u64, signer: &Signer) -> String {
         audience: Audience::Edge,
         client: "web".to_owned(),
         id,
-        account: AccountId::new(format!("account-{number}").as_bytes()).unwrap_or_else(|| unreachable!("it is short")),
+        account: AccountId::new(format!("account-{number}").as_bytes()).unwrap_or_else(|| unreachable!("the account id is within the length limit")),
         session: SessionId(id),
         region: REGION.to_owned(),
         set_version: 2,
@@ -178,7 +177,7 @@ fn keys(signer: &Signer) -> pb::GetKeysReply {
     pb::GetKeysReply { version: 1, keys: vec![key], issuer: ISSUER.to_owned() }
 }
 
-/// Tells one gateway what it has to know.
+/// Serves signing keys and a revocation snapshot.
 #[derive(Clone)]
 struct Node {
     keys: pb::GetKeysReply,
@@ -212,11 +211,11 @@ impl Revocations for Node {
     }
 
     async fn r#await(&self, _: Request<pb::AwaitRequest>) -> Result<Response<pb::AwaitReply>, Status> {
-        Err(Status::unimplemented("nobody waits here"))
+        Err(Status::unimplemented("the fake node does not implement Await"))
     }
 
     async fn remind(&self, _: Request<pb::RemindRequest>) -> Result<Response<pb::RemindReply>, Status> {
-        Err(Status::unimplemented("nothing is forgotten here"))
+        Err(Status::unimplemented("the fake node does not implement Remind"))
     }
 }
 
@@ -235,10 +234,10 @@ fn revocation(number: u32) -> pb::Revocation {
     }
 }
 
-/// Memory of this process.
+/// Resident set size of this process.
 fn resident_bytes() -> anyhow::Result<u64> {
     let status = std::fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("/proc/self/status has no VmRSS")?;
     let kib: u64 = line.trim().trim_end_matches(" kB").parse()?;
     Ok(kib * 1024)
 }

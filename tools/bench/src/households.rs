@@ -1,4 +1,4 @@
-//! Accounts with all their companions, many at once: an import brings them, as from another cluster.
+//! Creates many accounts with full session sets quickly, through the import API.
 
 use anyhow::{Context as _, ensure};
 use futures::StreamExt as _;
@@ -16,25 +16,24 @@ use kindred_wire::pb::session::v1 as session;
 use super::lab::{Lab, progress};
 use super::prepare::about;
 
-/// Sessions of an account: its phone, and as many companions as it may have.
+/// The primary plus the default limit of companions.
 const EACH: usize = 1 + COMPANION_LIMIT_DEFAULT as usize;
-/// Accounts in one request.
+/// Accounts per import request.
 const PAGE: usize = 64;
-/// Requests that are under way at the same time.
 const AT_ONCE: usize = 6;
-/// Imported accounts are in their second one.
+/// Import increments the bundle's `auth_epoch`, which is 1.
 const AUTH_EPOCH: u64 = 2;
 
-/// An account, and its devices with their keys.
+/// An account's devices and their keys.
 pub(super) struct Household {
-    /// Index of its home region.
+    /// Index of the account's home region.
     pub(super) home: usize,
     pub(super) phone: Member,
     pub(super) companions: Vec<Member>,
 }
 
 impl Lab<'_> {
-    /// So many sessions, the regions in turn.
+    /// Imports accounts with `sessions` sessions in total, assigning home regions round-robin.
     pub(super) async fn households(&self, sessions: usize) -> anyhow::Result<Vec<Household>> {
         let net = kindred_cli::connect::net(self.cluster.tls.as_deref(), Role::Operator.name())?;
         let operator = Client::connect(net, &self.cluster.gateways())?;
@@ -44,7 +43,7 @@ impl Lab<'_> {
             let made = sizes.iter().enumerate().map(|(at, size)| self.household(page * PAGE + at, *size));
             let (bundles, households): (Vec<_>, Vec<_>) = made.collect::<anyhow::Result<Vec<_>>>()?.into_iter().unzip();
             for (_, told) in install(&operator, "", &export_id, Ok(bundles)).await? {
-                ensure!(matches!(told, Told::Installed(_)), "an account was not imported: {told:?}");
+                ensure!(matches!(told, Told::Installed(_)), "account import failed: {told:?}");
             }
             bar.inc(sizes.iter().sum::<usize>() as u64);
             Ok::<_, anyhow::Error>(households)
@@ -54,7 +53,7 @@ impl Lab<'_> {
         Ok(pages.into_iter().collect::<anyhow::Result<Vec<_>>>()?.into_iter().flatten().collect())
     }
 
-    /// One that is nowhere yet.
+    /// Generates an account and its import bundle.
     fn household(&self, number: usize, sessions: usize) -> anyhow::Result<(AccountBundle, Household)> {
         let (env, home) = (self.workshop.env, number % self.workshop.homes);
         let (account, home_region) = (AccountId::new(&env.random::<16>()), self.workshop.regions[home].clone());
@@ -97,7 +96,7 @@ impl Lab<'_> {
             ..AccountBundle::default()
         };
         let companions = members.split_off(1);
-        let phone = members.pop().context("an account has a phone")?;
+        let phone = members.pop().context("the account has no primary")?;
         Ok((bundle, Household { home, phone, companions }))
     }
 }

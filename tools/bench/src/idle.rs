@@ -1,4 +1,4 @@
-//! `kindred bench idle`: what a cluster costs in which nothing happens, by the number of its Raft groups.
+//! `kindred bench idle`: measures CPU and memory use of an idle cluster for different numbers of Raft groups.
 
 use std::time::Duration;
 
@@ -13,44 +13,42 @@ use super::args::Local;
 use super::cpu::{Stopwatch, resident_bytes};
 use super::lab::{Lab, busy, tell, terms_begun};
 
-/// Between the start of a cluster and the measurement: first leaders go home, and what was written at the start is tidied up.
+/// Delay before measuring, so that leaders move to their home regions and startup writes are cleaned up.
 const CALM_AFTER: Duration = Duration::from_secs(10);
 
-/// Flags of `bench idle`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Shards in each of the three regions, comma separated; each number on a cluster of its own. The directory is one more group.
+    /// Shards in each of the three regions, comma separated. Each value gets its own cluster. The directory shard adds
+    /// one Raft group.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 21, 85], value_parser = clap::value_parser!(u32).range(1..=100))]
     shards: Vec<u32>,
-    /// How long each cluster is measured.
+    /// Measurement duration per cluster.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(5..=3600))]
     seconds: u32,
     #[command(flatten)]
     local: Local,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// A cluster at rest.
 struct Rest {
     groups: usize,
-    /// Cores that each node keeps busy.
+    /// Average cores used by each node.
     cores: Vec<f64>,
-    /// Resident memory of each node, bytes.
+    /// Resident memory of each node, in bytes.
     memory: Vec<u64>,
-    /// Entries that every replica applied, on each node: an idle group writes one now and then.
+    /// Log entries applied per node. An idle group still writes one occasionally.
     entries: u64,
     terms_begun: u64,
 }
 
-/// Measures one cluster after the other.
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let env = kindred_client::env::real();
     let mut rests = Vec::new();
     for shards in &args.shards {
         let rest = rest(args, &env, *shards).await?;
-        tell(&format!("{} groups: {:.1} % of a core for the busiest node", rest.groups, 100.0 * rest.busiest()));
+        tell(&format!("{} groups: the busiest node uses {:.1} % of a core", rest.groups, 100.0 * rest.busiest()));
         rests.push(rest);
     }
     match args.output {
@@ -65,13 +63,13 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
 async fn rest(args: &Args, env: &Env, shards: u32) -> anyhow::Result<Rest> {
     let mut lab = Lab::start(env, &args.local, &format!("idle-{shards}"), 3, shards).await?;
     let groups = lab.map().shards().len();
-    let bar = busy(&format!("nothing happens in {groups} groups"));
+    let bar = busy(&format!("measuring {groups} idle groups"));
     sleep(CALM_AFTER).await;
     let (before, terms) = (lab.level().await?, lab.terms().await);
     let watches: Vec<_> = lab.pids().into_iter().map(|pid| Stopwatch::start(vec![pid])).collect();
     sleep(Duration::from_secs(args.seconds.into())).await;
     let cores = watches.into_iter().map(|watch| watch.stop().server_cores()).collect();
-    let memory = lab.pids().into_iter().map(resident_bytes).collect::<Option<_>>().context("a node has ended")?;
+    let memory = lab.pids().into_iter().map(resident_bytes).collect::<Option<_>>().context("a node has exited")?;
     let terms_begun = terms_begun(&terms, &lab.terms().await);
     let entries = lab.all_applied(&before).await?;
     bar.finish_and_clear();
@@ -84,12 +82,12 @@ impl Rest {
         self.cores.iter().copied().fold(0.0, f64::max)
     }
 
-    /// Of one node, on average.
+    /// Mean resident memory per node.
     fn memory(&self) -> u64 {
         self.memory.iter().sum::<u64>() / self.memory.len().max(1) as u64
     }
 
-    /// Memory of a node for each group more than there are in `least`; none if there are no more.
+    /// Extra memory per node for each group beyond those of `baseline`, or `None` if there are no extra groups.
     fn memory_of_a_group(&self, least: &Self) -> Option<u64> {
         let more = self.groups.checked_sub(least.groups).filter(|more| *more > 0)?;
         Some(self.memory().saturating_sub(least.memory()) / more as u64)
@@ -102,7 +100,7 @@ fn least(rests: &[Rest]) -> Option<&Rest> {
 
 fn print(args: &Args, rests: &[Rest]) {
     let mut shown =
-        table(&["groups", "% of a core, each node", "memory, MiB", "for each group, KiB", "entries", "elections"]);
+        table(&["groups", "% of a core, per node", "memory, MiB", "per group, KiB", "entries", "elections"]);
     for rest in rests {
         let cores: Vec<_> = rest.cores.iter().map(|cores| format!("{:.1}", 100.0 * cores)).collect();
         let of_a_group = least(rests).and_then(|least| rest.memory_of_a_group(least));
@@ -117,7 +115,7 @@ fn print(args: &Args, rests: &[Rest]) {
     }
     println!("{shown}");
     println!(
-        "{} nodes at rest for {} s each; memory is that of a node, for each group compared with the smallest cluster here",
+        "{} idle nodes, {} s per cluster; memory is per node, and memory per group is relative to the smallest cluster",
         REGIONS.len(),
         args.seconds
     );

@@ -1,4 +1,4 @@
-//! The cluster that is measured, and the ways to it.
+//! The cluster under test, its clients and its test data.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,43 +23,40 @@ use super::load::Load;
 use super::prepare::{Live, Workshop};
 use super::replicas;
 
-/// The replicas are level within this time.
 const LEVEL_WITHIN: Duration = Duration::from_secs(30);
 
-/// Leaders are in their home regions within this time.
+/// Time allowed for leaders to move to their home regions.
 const SETTLED_WITHIN: Duration = Duration::from_secs(30);
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A running cluster.
+/// A running cluster and the connections to it.
 pub(super) struct Lab<'a> {
     pub(super) cluster: Cluster,
     pub(super) doors: Doors,
     pub(super) workshop: Workshop<'a>,
-    /// Raw connections to the gateways' port: connection, then node.
+    /// Raw channels to the gateway port, indexed by connection number, then node.
     pub(super) channels: Vec<Vec<Channel>>,
-    /// Sessions that can be validated.
+    /// Sessions available for validation.
     pub(super) live: RefCell<Vec<Live>>,
-    /// Links that are prepared in one go.
+    /// Links prepared per batch.
     pub(super) round: usize,
     pub(super) shards_per_region: u32,
-    /// Sockets of a gateway.
+    /// Network transport with a gateway's credentials.
     pub(super) net: Arc<dyn Net>,
 }
 
-/// A figure, and what it cost.
+/// Call statistics and CPU use of one run.
 pub(super) struct Measured {
     pub(super) load: Load,
     pub(super) cpu: Cpu,
 }
 
 impl Measured {
-    /// Nothing yet.
     pub(super) fn new() -> anyhow::Result<Self> {
         Ok(Self { load: Load::new()?, cpu: Cpu::default() })
     }
 
-    /// Adds another run of the same work.
+    /// Merges another run of the same workload.
     pub(super) fn add(&mut self, other: &Self) -> anyhow::Result<()> {
         self.cpu.add(other.cpu);
         self.load.add(&other.load)
@@ -67,7 +64,7 @@ impl Measured {
 }
 
 impl<'a> Lab<'a> {
-    /// Starts the nodes. `name` is a directory for them below `--data`.
+    /// Starts the cluster. `name` is its subdirectory of `--data`.
     pub(super) async fn start(
         env: &'a Env,
         local: &Local,
@@ -100,48 +97,45 @@ impl<'a> Lab<'a> {
         Ok(lab)
     }
 
-    /// Shards of this cluster.
     pub(super) fn map(&self) -> ShardMap {
         ShardMap::fixed(&self.workshop.regions, self.shards_per_region)
     }
 
-    /// Waits until every shard is led from its home region. Leaders go there after a start, and a hand-over while
-    /// something is measured would cost it errors.
+    /// Waits until every shard's leader is in its home region. Leadership moves there after startup, and a transfer
+    /// during a measurement would cause errors.
     pub(super) async fn settle(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + SETTLED_WITHIN;
         for (shard, home) in self.map().shards() {
             while let Some(home) = home.map(|home| usize::from(home.0))
                 && self.doors.leader(shard, SETTLED_WITHIN).await? != home
             {
-                anyhow::ensure!(Instant::now() < deadline, "shard {shard} is not led from its home region");
+                anyhow::ensure!(Instant::now() < deadline, "the leader of shard {shard} did not move to its home region in time");
                 tokio::time::sleep(PAUSE).await;
             }
         }
         Ok(())
     }
 
-    /// The connection of a worker to a node.
     pub(super) fn channel(&self, worker: usize, node: usize) -> &Channel {
         &self.channels[worker % self.channels.len()][node]
     }
 
-    /// Process ids of the nodes.
     pub(super) fn pids(&self) -> Vec<u32> {
         self.cluster.nodes.iter().filter_map(NodeProcess::pid).collect()
     }
 
-    /// Where all replicas are, once they are level.
+    /// Waits for all replicas to catch up and returns their applied positions.
     pub(super) async fn level(&self) -> anyhow::Result<Replicas> {
         self.doors.level(LEVEL_WITHIN).await
     }
 
-    /// Fails unless every replica of every shard has applied every entry since `before`; tells how many, for each node.
+    /// Returns the entries applied per node since `before`. Fails unless every replica applied all of them.
     pub(super) async fn all_applied(&self, before: &Replicas) -> anyhow::Result<u64> {
         let after = self.level().await?;
         Ok(replicas::same_work(before, &after)?.values().sum())
     }
 
-    /// The highest term of each shard that a node knows of.
+    /// The highest term of each shard on any node.
     pub(super) async fn terms(&self) -> BTreeMap<u32, u64> {
         let mut terms = BTreeMap::new();
         for status in self.doors.status().await.into_iter().flatten().flatten() {
@@ -151,18 +145,18 @@ impl<'a> Lab<'a> {
         terms
     }
 
-    /// Measures what `run` does, and what it costs.
+    /// Runs `run` and records the CPU use of the nodes.
     pub(super) async fn measure(&self, run: impl Future<Output = anyhow::Result<Load>>) -> anyhow::Result<Measured> {
         measure(self.pids(), run).await
     }
 }
 
-/// Terms that began between two looks: elections, false ones too, and hand-overs.
+/// Counts the Raft terms started between two readings: elections, including failed ones, and leadership transfers.
 pub(super) fn terms_begun(before: &BTreeMap<u32, u64>, after: &BTreeMap<u32, u64>) -> u64 {
     after.iter().map(|(shard, term)| term.saturating_sub(before.get(shard).copied().unwrap_or(*term))).sum()
 }
 
-/// Measures what `run` does, and what it costs the servers `pids`.
+/// Runs `run` and records the CPU use of the processes `pids`.
 pub(super) async fn measure(
     pids: Vec<u32>,
     run: impl Future<Output = anyhow::Result<Load>>,
@@ -172,12 +166,11 @@ pub(super) async fn measure(
     Ok(Measured { load, cpu: watch.stop() })
 }
 
-/// A raw connection.
 pub(super) fn to(net: &Arc<dyn Net>, address: &str) -> anyhow::Result<Channel> {
     Ok(channel(net.clone(), address)?)
 }
 
-/// One client for each node, which calls no other.
+/// Returns one client per node, each pinned to its node.
 pub(super) fn clients(net: &Arc<dyn Net>, gateways: &[String], patience: Patience) -> anyhow::Result<Vec<Client>> {
     let client = |gateway: &String| {
         let client = Client::connect(net.clone(), std::slice::from_ref(gateway))?;
@@ -186,7 +179,7 @@ pub(super) fn clients(net: &Arc<dyn Net>, gateways: &[String], patience: Patienc
     gateways.iter().map(client).collect()
 }
 
-/// On standard error, and only if that is a terminal: standard output is for the figures.
+/// A progress bar on stderr, drawn only on a terminal. Stdout is reserved for results.
 pub(super) fn progress(length: usize, what: &str) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(Some(length as u64), ProgressDrawTarget::stderr());
     if let Ok(style) = ProgressStyle::with_template("{spinner:.cyan} {bar:32.cyan/white.dim} {pos}/{len} {msg}") {
@@ -197,7 +190,7 @@ pub(super) fn progress(length: usize, what: &str) -> ProgressBar {
     bar
 }
 
-/// A spinner where nobody can tell how much is left.
+/// A spinner for work of unknown length.
 pub(super) fn busy(what: &str) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
     if let Ok(style) = ProgressStyle::with_template("{spinner:.cyan} {elapsed} {msg}") {
@@ -208,7 +201,7 @@ pub(super) fn busy(what: &str) -> ProgressBar {
     bar
 }
 
-/// Tells where the run is, in a line of its own.
+/// Prints a status line to stderr.
 pub(super) fn tell(line: &str) {
     let dim = if std::io::stderr().is_terminal() { ("\x1b[2m", "\x1b[0m") } else { ("", "") };
     eprintln!("{}{line}{}", dim.0, dim.1);

@@ -1,13 +1,13 @@
-//! `kindred bench`: what a local cluster of three processes does per second, and how long it takes. `bench compare` puts
-//! etcd, PostgreSQL and Redis beside it; `bench outage` kills all of it and looks at what gateways say; `bench idle` does nothing.
+//! `kindred bench`: measures throughput and latency of a local three-node cluster. The subcommands compare it with
+//! etcd, PostgreSQL and Redis (`compare`), and measure gateway token checks (`edge`), gateways during a total outage
+//! (`outage`) and idle cost (`idle`). Server crates must not depend on this crate. Start reading at `bench` below.
 //!
 //! ```text
-//!   args ─► lab (cluster, connections) ─► link · validate · people · watch ─► drive (closed or open loop) ─► report
-//!                                          prepared and encoded beforehand    load, cpu
+//!   args ─► harness (cluster, test data) ─► workloads ─► loadgen (closed or open loop, statistics) ─► report
 //! ```
 //!
-//! Nothing is tried twice: in a measurement a failure is a figure. No figure counts unless every replica of every shard
-//! applied every entry.
+//! Measured calls are not retried: a failure is counted as an error. A result is valid only if every replica of every
+//! shard applied every entry.
 
 mod args;
 mod compare;
@@ -49,7 +49,6 @@ pub fn main() -> std::process::ExitCode {
     kindred_cli::process::run_tool(run(clap::Parser::parse()))
 }
 
-/// Runs it on a cluster of its own.
 async fn run(args: Args) -> anyhow::Result<()> {
     let work = async {
         match &args.what {
@@ -62,7 +61,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     };
     tokio::select! {
         biased;
-        () = interrupted() => Err(Exit::error(exit::FAILED, "interrupted; what was started is stopped")),
+        () = interrupted() => Err(Exit::error(exit::FAILED, "interrupted; all started servers were stopped")),
         done = work => done,
     }
 }
@@ -79,7 +78,7 @@ async fn bench(args: &Args) -> anyhow::Result<()> {
             tell(&point.line());
             points.push(point);
             if matches!(operation, Operation::Watch | Operation::Revocation) {
-                // Its pace is that of its changes.
+                // These workloads ignore the pace, so one run is enough.
                 break;
             }
         }
@@ -93,7 +92,7 @@ async fn bench(args: &Args) -> anyhow::Result<()> {
     }
     match points.iter().map(|point| point.measured.load.failed()).sum() {
         0_u64 => Ok(()),
-        failed => Err(Exit::error(exit::FAILED, format!("{failed} calls got no good answer; the errors are above"))),
+        failed => Err(Exit::error(exit::FAILED, format!("{failed} calls failed; see the errors above"))),
     }
 }
 
@@ -123,7 +122,7 @@ async fn operate(args: &Args, lab: &Lab<'_>, operation: Operation, pace: &Pace) 
 }
 
 impl Lab<'_> {
-    /// Makes sure that there are sessions to validate, companions among them.
+    /// Ensures that there are primary and companion sessions to validate.
     async fn populate(&self) -> anyhow::Result<()> {
         if self.live.borrow().len() < self.round {
             self.links(Opened::AtHome, self.round, &Pace::Closed(64)).await?;

@@ -1,5 +1,5 @@
-//! Links, through the public rpc or straight to the shard, in rounds: what is not measured (making accounts, opening and
-//! scanning tickets, signing, encoding) is done before each round.
+//! Link workloads, through the public RPC or directly to the shard. Links run in batches. Registering accounts, opening
+//! and scanning tickets, signing and encoding happen before each batch and are not measured.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -25,10 +25,9 @@ use super::raw::{ANSWER_WITHIN, unary};
 use super::shard::ShardDoor;
 
 pub(super) const APPROVE: &str = "/kindred.pairing.v1.Pairing/ApproveTicket";
-/// As patient at the shard as the frontend is.
+/// Same as the frontend's proposal timeout.
 const PROPOSE_WITHIN_MS: u64 = 5_000;
 
-/// An encoded approval.
 pub(super) struct Approval {
     pub(super) home: usize,
     pub(super) account: AccountId,
@@ -36,15 +35,15 @@ pub(super) struct Approval {
 }
 
 impl Lab<'_> {
-    /// So many links in all. Phones are connected to the node of their account's home region.
+    /// Measures links through `ApproveTicket` on the node in each account's home region.
     pub(super) async fn links(&self, opened: Opened, count: usize, pace: &Pace) -> anyhow::Result<Measured> {
         let approve = async |worker: usize, item: &Approval| self.approve(worker, item).await;
         self.in_rounds((opened, count, pace), encoded, approve).await
     }
 
-    /// So many links at home by phones whose gateways use the client crate, which sends approvals that meet in one message.
+    /// Measures home-region links through the Rust client, which batches concurrent approvals.
     pub(super) async fn links_together(&self, count: usize, pace: &Pace) -> anyhow::Result<Measured> {
-        // In a measurement a failure is a figure, so nothing is tried twice.
+        // No retries: a failure must show up in the results.
         let patience = Patience { attempts: 1, attempt: ANSWER_WITHIN, ..Patience::default() };
         let gateways = (0..self.channels.len()).map(|_| clients(&self.net, &self.cluster.gateways(), patience));
         let gateways = gateways.collect::<anyhow::Result<Vec<_>>>()?;
@@ -84,7 +83,7 @@ impl Lab<'_> {
         Ok(total)
     }
 
-    /// Approvals that are ready to be sent; their phones can be validated from now on.
+    /// Prepares `count` approvals and adds their primaries to the sessions available for validation.
     pub(super) async fn prepared(&self, opened: Opened, count: usize) -> anyhow::Result<Vec<Ready>> {
         let bar = progress(count, "tickets opened and scanned");
         let (ready, owners) = self.workshop.prepare(opened, count, COMPANION_LIMIT_DEFAULT as usize, &bar).await?;
@@ -93,7 +92,7 @@ impl Lab<'_> {
         Ok(ready)
     }
 
-    /// Approves through the public rpc, and looks for the session in the receipt.
+    /// Calls `ApproveTicket` and records the new session.
     pub(super) async fn approve(&self, worker: usize, item: &Approval) -> Answer {
         let channel = self.channel(worker, item.home);
         let reply: ApproveTicketReply =
@@ -104,8 +103,8 @@ impl Lab<'_> {
         Ok(None)
     }
 
-    /// So many links at home, each submitted to the leader of its shard over one stream, as a frontend's node does.
-    /// Tickets whose shard is not their account's (possible with several shards in a region) are left out.
+    /// Measures home-region links submitted to each shard's leader over the peer protocol, as a frontend submits them.
+    /// Skips tickets that are not in their account's shard, which happens when a region has several shards.
     pub(super) async fn links_at_shard(&self, count: usize, pace: &Pace) -> anyhow::Result<Measured> {
         let map = self.map();
         let mut doors = BTreeMap::new();
@@ -118,7 +117,7 @@ impl Lab<'_> {
                     doors.insert(*shard, ShardDoor::open(self, *shard).await?);
                 }
             }
-            let bar = progress(work.len(), "links at the shard");
+            let bar = progress(work.len(), "shard-level links");
             let at = Cell::new(0);
             let next = || work.get(at.replace(at.get() + 1));
             let call = async |_: usize, (shard, payload): &(ShardId, Bytes)| {
@@ -134,7 +133,8 @@ impl Lab<'_> {
     }
 }
 
-/// Sizes of rounds. Few calls in flight need fewer links for the same time, and many need some to be in steady state.
+/// Splits the links into batches. Low concurrency needs fewer links for the same duration; high concurrency needs
+/// larger batches to reach steady state.
 fn rounds(count: usize, round: usize, pace: &Pace) -> Vec<usize> {
     let (count, round) = match pace {
         Pace::Closed(in_flight) if *in_flight < 16 => (count * in_flight / 16, round),
@@ -145,14 +145,13 @@ fn rounds(count: usize, round: usize, pace: &Pace) -> Vec<usize> {
     (0..count).step_by(round).map(|start| round.min(count - start)).filter(|size| *size >= 100).collect()
 }
 
-/// Encodes it once, so that sending is cheap.
 pub(super) fn encoded(item: Ready) -> Approval {
     Approval { home: item.home, account: item.account, message: item.message.encode_to_vec().into() }
 }
 
-/// What a frontend would submit for this approval, and where.
+/// Builds the submission that a frontend would send for this approval. `None` if the link would span two shards.
 fn submission(map: &ShardMap, item: Ready) -> Option<(ShardId, Bytes)> {
-    // Tickets opened as QR codes ask for no number.
+    // QR tickets need no confirmation number.
     let ApproveTicketRequest { proof, approval, envelope, .. } = item.message;
     let (proof, key) = convert::proof_in(proof).ok()?;
     let approval = convert::approval_in(approval).ok()?;
@@ -187,8 +186,8 @@ mod tests {
     fn rounds_suit_what_is_in_flight() {
         assert_eq!(rounds(9_000, 3_000, &Pace::Closed(64)), [3_000; 3]);
         assert_eq!(rounds(16_000, 3_000, &Pace::Closed(1)), [1_000]);
-        assert_eq!(rounds(9_000, 1_000, &Pace::Closed(1_024)), [8_192, 808], "a pipe of 1,024 must fill first");
-        assert_eq!(rounds(3_050, 3_000, &Pace::Closed(64)), [3_000], "a tail too short to measure");
+        assert_eq!(rounds(9_000, 1_000, &Pace::Closed(1_024)), [8_192, 808], "1,024 in flight need a larger batch");
+        assert_eq!(rounds(3_050, 3_000, &Pace::Closed(64)), [3_000], "a remainder too small to measure is dropped");
         assert_eq!(rounds(10, 3_000, &Pace::Closed(64)), [100]);
     }
 }

@@ -1,4 +1,4 @@
-//! What calls of one kind did.
+//! Latency histograms and error counts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,37 +8,35 @@ use kindred_wire::reason::Reason;
 use serde_json::{Value, json};
 use tonic::Status;
 
-/// Longest latency that is told apart, in µs.
+/// Upper bound of the histogram. Longer latencies are clamped to it.
 const LATENCY_US_MAX: u64 = 120_000_000;
 
-/// Quantiles that are printed.
+/// Reported quantiles.
 pub(super) const QUANTILES: [(&str, f64); 5] =
     [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("max", 1.0)];
 
-/// Latencies and errors of calls.
 #[derive(Clone)]
 pub(super) struct Load {
-    /// Time in which the measured calls were answered.
+    /// Length of the measurement window.
     pub(super) elapsed: Duration,
-    /// Answers that each call brings: 1, but for messages of many questions.
+    /// 1, or the batch size for batched calls.
     pub(super) answers_per_call: u64,
-    /// Latency of the calls that were answered well, in µs.
+    /// Latencies of successful calls.
     latency_us: Histogram<u64>,
-    /// The same by kind, where a run mixes kinds.
+    /// Latencies by kind of call, for mixed workloads.
     pub(super) kinds: BTreeMap<&'static str, Histogram<u64>>,
-    /// Failed calls by what they were told; those of the warm-up too.
+    /// Failed calls by error label, including those during warm-up.
     pub(super) errors: BTreeMap<String, u64>,
 }
 
 impl Load {
-    /// Nothing yet.
     pub(super) fn new() -> anyhow::Result<Self> {
         let latency_us = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3)?;
         let (elapsed, answers_per_call) = (Duration::ZERO, 1);
         Ok(Self { elapsed, answers_per_call, latency_us, kinds: BTreeMap::new(), errors: BTreeMap::new() })
     }
 
-    /// A good answer after this long.
+    /// Records a successful call.
     pub(super) fn record(&mut self, latency: Duration, kind: Option<&'static str>) {
         let us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.latency_us.saturating_record(us);
@@ -48,12 +46,11 @@ impl Load {
         }
     }
 
-    /// A call that failed.
     pub(super) fn fail(&mut self, name: String) {
         *self.errors.entry(name).or_default() += 1;
     }
 
-    /// Adds another run of the same work.
+    /// Merges another run of the same workload.
     pub(super) fn add(&mut self, other: &Self) -> anyhow::Result<()> {
         self.elapsed += other.elapsed;
         self.answers_per_call = other.answers_per_call;
@@ -70,35 +67,31 @@ impl Load {
         Ok(())
     }
 
-    /// The calls of one kind alone; they share time and errors with the rest.
+    /// Statistics for one entry of `kinds`, with the whole run's duration and no errors.
     pub(super) fn of_kind(&self, histogram: &Histogram<u64>) -> Self {
         let (latency_us, kinds, errors) = (histogram.clone(), BTreeMap::new(), BTreeMap::new());
         Self { latency_us, kinds, errors, ..*self }
     }
 
-    /// Measured good answers.
+    /// Number of successful operations in the measurement window.
     pub(super) fn answered(&self) -> u64 {
         self.latency_us.len() * self.answers_per_call
     }
 
-    /// Measured good answers per second.
     pub(super) fn per_second(&self) -> f64 {
         let seconds = self.elapsed.as_secs_f64();
-        // A count of calls is far below what a double holds exactly.
+        // The count is small enough to convert to `f64` exactly.
         if seconds > 0.0 { self.answered() as f64 / seconds } else { 0.0 }
     }
 
-    /// A quantile in ms.
     pub(super) fn quantile_ms(&self, quantile: f64) -> f64 {
         self.latency_us.value_at_quantile(quantile) as f64 / 1000.0
     }
 
-    /// All that were not answered well.
     pub(super) fn failed(&self) -> u64 {
         self.errors.values().sum()
     }
 
-    /// For programs.
     pub(super) fn to_json(&self) -> Value {
         let quantile = |(name, quantile): &(&str, f64)| (format!("{name}_ms"), json!(self.quantile_ms(*quantile)));
         json!({
@@ -111,7 +104,7 @@ impl Load {
     }
 }
 
-/// What a failed call is counted as: the reason that it was given, else the bare code.
+/// The label under which a failed call is counted: its `Reason`, or else its gRPC code.
 pub(super) fn name_of(status: &Status) -> String {
     Reason::of(status).map_or_else(|| format!("{:?}", status.code()), |reason| reason.name().to_owned())
 }

@@ -1,5 +1,6 @@
-//! `kindred bench outage`: all nodes die, and gateways go on. Every session is checked at a gateway in this process and at
-//! `kindred edge` beside it; then nodes come back, some sessions end, and exactly those are refused. The first answer counts.
+//! `kindred bench outage`: verifies fail-static behaviour. It kills all nodes and checks every session at an in-process
+//! gateway and at a `kindred edge` sidecar. It then restarts the nodes, unlinks some sessions and verifies that exactly
+//! those are refused. Checks are not retried.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -30,70 +31,68 @@ use super::households::Household;
 use super::lab::{Lab, progress, tell};
 use super::load::Load;
 
-/// Devices that renew at the same time.
+/// Concurrent token renewals.
 const AT_ONCE: usize = 32;
-/// Connections to the sidecar, with a request under way on each.
+/// Connections to the sidecar, each with one request in flight.
 const LINES: usize = 32;
-/// Both gateways know of all sessions after this; and nodes serve again.
+/// Time allowed for the gateways to accept tokens, and for restarted nodes to become ready.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// An end is heard after this, or never.
+/// Time allowed for a revocation to reach a gateway.
 const REFUSED_WITHIN: Duration = Duration::from_secs(30);
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Flags of `bench outage`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Sessions, each with a device of its own.
+    /// Number of sessions, each with its own device key.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(10..=10_000_000))]
     sessions: u32,
-    /// Companions among them that are unlinked once the nodes are back, one after the other.
+    /// Number of companions to unlink, one at a time, after the nodes restart.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(2..=10_000))]
     unlinked: u32,
-    /// The example gateway (`cargo build --workspace --example gateway`): it checks every session too, while the nodes are dead.
+    /// Also check every session with this example gateway while the nodes are down. Build it with `cargo build
+    /// --workspace --example gateway`.
     #[arg(long, value_name = "PROGRAM", conflicts_with = "plaintext")]
     example: Option<PathBuf>,
     #[command(flatten)]
     local: Local,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// What a device shows, and what must be said of it.
+/// A token and its expected verdict.
 struct Shown {
     token: String,
     expected: &'static str,
 }
 
-/// All sessions checked once.
+/// The result of checking every session once.
 struct Pass {
     at: &'static str,
     when: &'static str,
     load: Load,
 }
 
-/// Does all of it on a cluster of its own.
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let (count, unlinked) = (args.sessions as usize, args.unlinked as usize);
     if unlinked > count / 2 {
-        return Err(Exit::error(exit::USAGE, "--unlinked: at most half of the sessions are companions"));
+        return Err(Exit::error(exit::USAGE, "--unlinked must be at most half of --sessions"));
     }
     let env = kindred_client::env::real();
     let mut lab = Lab::start(&env, &args.local, "kindred", 3, 1).await?;
     let households = lab.households(count).await?;
     let companions = households.iter().flat_map(|household| household.companions.iter().map(move |c| (household, c)));
     let companions: Vec<_> = companions.collect();
-    let (ending, staying) = companions.split_at_checked(unlinked).context("there are fewer companions")?;
+    let (ending, staying) = companions.split_at_checked(unlinked).context("--unlinked exceeds the number of companions")?;
     let phones = households.iter().map(|household| (household.home, &household.phone));
-    // Whoever is unlinked comes last.
+    // The companions to unlink come last.
     let members = phones.chain(staying.iter().chain(ending).map(|(household, companion)| (household.home, *companion)));
     let mut shown = lab.renewed(members.collect()).await?;
     let edges = Edges::start(&lab, &env, &shown).await?;
     let example = args.example.as_deref().map(|program| Example::start(program, &lab, &shown[0])).transpose()?;
 
     lab.cluster.kill_all();
-    tell("all nodes are dead");
+    tell("killed all nodes");
     let mut passes = vec![
         edges.gateway("no node", &shown).await?,
         edges.sidecar("no node, first check", &shown).await?,
@@ -108,7 +107,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     }
     lab.cluster.ready(READY_WITHIN).await?;
     lab.settle().await?;
-    tell("all nodes are back");
+    tell("restarted all nodes");
     let refused = edges.end(&lab, ending, &mut shown[count - unlinked..]).await?;
     passes.push(edges.gateway("nodes are back", &shown).await?);
     passes.push(edges.sidecar("nodes are back", &shown).await?);
@@ -117,14 +116,14 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 impl Lab<'_> {
-    /// A token of each of them, in this order.
+    /// Renews a token for each device, preserving order.
     async fn renewed(&self, members: Vec<(usize, &Member)>) -> anyhow::Result<Vec<Shown>> {
         let bar = progress(members.len(), "tokens");
         let renewed = futures::stream::iter(members).map(async |(home, member)| {
             let (client, request) = (&self.workshop.clients[home], request_id(self.workshop.env));
             let reply = client.renew_token(member, Audience::Edge, || 0, request).await;
             bar.inc(1);
-            let token = reply.map_err(|error| failed("renew", &error))?.token.context("renew: no token")?.jwt;
+            let token = reply.map_err(|error| failed("renew", &error))?.token.context("the renewal reply has no token")?.jwt;
             Ok::<_, anyhow::Error>(Shown { token, expected: "VALID" })
         });
         let shown: Vec<_> = renewed.buffered(AT_ONCE).collect().await;
@@ -133,21 +132,21 @@ impl Lab<'_> {
     }
 }
 
-/// The gateway in this process, and the sidecar.
+/// The in-process gateway and the sidecar.
 struct Edges {
     gateway: Gateway,
     sidecar: Sidecar,
 }
 
 impl Edges {
-    /// Both, once they take tokens.
+    /// Starts both and waits until they accept tokens.
     async fn start(lab: &Lab<'_>, env: &Env, shown: &[Shown]) -> anyhow::Result<Self> {
         let client = Client::connect(lab.net.clone(), &lab.cluster.gateways())?;
         let tokens_max = (2 * shown.len()).max(1_000);
         let gateway = Gateway::start(&client, env, Options { tokens_max, ..Options::default() })?;
         let sidecar = Sidecar::start(lab, tokens_max)?;
         let edges = Self { gateway, sidecar };
-        // Some of every region, so that the keys of all are there.
+        // These tokens cover all regions, so every region's keys must be loaded.
         let ready = async {
             for shown in shown.iter().take(LINES) {
                 while says(&edges.gateway.check(&shown.token)) != "VALID" {
@@ -158,7 +157,7 @@ impl Edges {
                 }
             }
         };
-        timeout(READY_WITHIN, ready).await.context("the gateways do not take good tokens")?;
+        timeout(READY_WITHIN, ready).await.context("the gateways did not accept valid tokens in time")?;
         Ok(edges)
     }
 
@@ -175,14 +174,14 @@ impl Edges {
         Ok(Pass { at: "sidecar", when, load: each(shown, LINES, check).await? })
     }
 
-    /// Unlinks companions; how long after the answer the sidecar refuses each.
+    /// Unlinks the companions and measures the time from each reply until the sidecar refuses the token.
     async fn end(
         &self,
         lab: &Lab<'_>,
         companions: &[(&Household, &Member)],
         shown: &mut [Shown],
     ) -> anyhow::Result<Load> {
-        let (mut load, bar) = (Load::new()?, progress(shown.len(), "sessions ended"));
+        let (mut load, bar) = (Load::new()?, progress(shown.len(), "sessions unlinked"));
         for (number, ((household, companion), shown)) in companions.iter().zip(shown).enumerate() {
             let (client, request) = (&lab.workshop.clients[household.home], request_id(lab.workshop.env));
             let ended = client.unlink(&household.phone, &companion.session, request).await;
@@ -193,7 +192,7 @@ impl Edges {
             let took = answered.elapsed();
             let at_gateway = refusal(async || Ok(says(&self.gateway.check(&shown.token)))).await?;
             match judged(at_sidecar, shown).and(judged(at_gateway, shown)) {
-                // Before the first one, gateways may not have found a node again.
+                // Skip the first sample: the gateways may still be reconnecting.
                 Ok(_) if number == 0 => {}
                 Ok(_) => load.record(took, None),
                 Err(wrong) => load.fail(wrong),
@@ -205,14 +204,13 @@ impl Edges {
     }
 }
 
-/// Checks every token once.
 async fn each(shown: &[Shown], in_flight: usize, check: impl AsyncFn(usize, &Shown) -> Answer) -> anyhow::Result<Load> {
     let at = Cell::new(0);
     let next = || shown.get(at.replace(at.get() + 1));
     drive(&Pace::Closed(in_flight), Span::Calls(shown.len() as u64), next, check).await
 }
 
-/// The first answer that is not VALID.
+/// Polls until the verdict is not VALID or the timeout expires, and returns the last verdict.
 async fn refusal(mut ask: impl AsyncFnMut() -> io::Result<String>) -> anyhow::Result<String> {
     let deadline = Instant::now() + REFUSED_WITHIN;
     loop {
@@ -236,7 +234,7 @@ fn says(verdict: &Verdict) -> String {
     }
 }
 
-/// The example gateway of the client crate, as long as it is held: a token in, a line out.
+/// The client crate's example gateway, killed on drop. It prints one line for each token on stdin.
 struct Example {
     child: Child,
     tokens: ChildStdin,
@@ -244,13 +242,13 @@ struct Example {
 }
 
 impl Example {
-    /// Once it has let this one in.
+    /// Starts the example and waits until it accepts `first`.
     fn start(program: &Path, lab: &Lab<'_>, first: &Shown) -> anyhow::Result<Self> {
         let mut command = Command::new(program);
         command.env("KINDRED_ADDRESS", lab.cluster.gateways().join(","));
         command.envs(lab.cluster.tls.iter().map(|dir| ("KINDRED_TLS", dir)));
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start the example")?;
-        let (tokens, lines) = child.stdin.take().zip(child.stdout.take()).context("the example has no pipes")?;
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start the example gateway")?;
+        let (tokens, lines) = child.stdin.take().zip(child.stdout.take()).context("open the pipes of the example gateway")?;
         let mut example = Self { child, tokens, lines: io::BufReader::new(lines).lines() };
         example.lets_in(first).map_err(anyhow::Error::msg)?;
         Ok(example)
@@ -259,7 +257,7 @@ impl Example {
     fn lets_in(&mut self, shown: &Shown) -> Answer {
         writeln!(self.tokens, "{}", shown.token).map_err(|error| error.to_string())?;
         let said = self.lines.next().and_then(Result::ok).ok_or("the example has ended")?;
-        if said.starts_with("let in") { Ok(None) } else { Err(said) }
+        if said.starts_with("accepted:") { Ok(None) } else { Err(said) }
     }
 }
 
@@ -270,7 +268,7 @@ impl Drop for Example {
     }
 }
 
-/// `kindred edge`, as long as it is held.
+/// A `kindred edge` process, killed on drop.
 struct Sidecar {
     child: Child,
     address: String,
@@ -291,7 +289,7 @@ impl Sidecar {
         Ok(Self { child, address, lines: (0..LINES).map(|_| Mutex::default()).collect() })
     }
 
-    /// The verdict on a token, asked for as NGINX does, on this one of the connections.
+    /// Requests a token's verdict on the given connection, as NGINX would.
     async fn says(&self, line: usize, token: &str) -> io::Result<String> {
         let mut kept = self.lines[line % LINES].lock().await;
         if let Some(mut stream) = kept.take()
@@ -300,7 +298,7 @@ impl Sidecar {
             *kept = (!is_last).then_some(stream);
             return Ok(said);
         }
-        // None, or one that was too old: the sidecar has closed it.
+        // There is no connection yet, or the sidecar closed it at its maximum age.
         let stream = TcpStream::connect(&self.address).await?;
         stream.set_nodelay(true)?;
         let mut stream = BufReader::new(stream);
@@ -317,7 +315,7 @@ impl Drop for Sidecar {
     }
 }
 
-/// The verdict, and whether the connection is over.
+/// Returns the verdict and whether the sidecar is closing the connection.
 async fn ask(stream: &mut BufReader<TcpStream>, token: &str) -> io::Result<(String, bool)> {
     let request = format!("GET / HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {token}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
@@ -352,14 +350,14 @@ fn report(args: &Args, passes: &[Pass], refused: &Load) -> anyhow::Result<()> {
             "wrong": wrong,
         }))?;
     } else {
-        let mut shown = table(&["checked at", "while", "sessions", "wrong", "checks/s"]);
+        let mut shown = table(&["checked by", "while", "sessions", "wrong", "checks/s"]);
         for Pass { at, when, load } in passes {
             let (failed, per_s) = (load.failed().to_string(), format!("{:.0}", load.per_second()));
             shown.add_row([(*at).to_owned(), (*when).to_owned(), args.sessions.to_string(), failed, per_s]);
         }
         println!("{shown}");
         println!(
-            "{} unlinked: the sidecar refuses them {:.0} ms after the answer to Unlink, {:.0} ms at most",
+            "{} sessions unlinked: the sidecar refused them {:.0} ms (median) and {:.0} ms (max) after the Unlink reply",
             args.unlinked,
             refused.quantile_ms(0.5),
             refused.quantile_ms(1.0)

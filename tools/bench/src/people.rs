@@ -1,4 +1,4 @@
-//! Whole pairings, and phones that can act: what needs more than a prepared message.
+//! The end-to-end pairing workload, and registration of primaries for workloads that sign requests as they run.
 
 use std::cell::Cell;
 
@@ -18,18 +18,18 @@ use super::load::name_of;
 use super::prepare::about;
 use super::raw::ANSWER_WITHIN;
 
-/// Accounts that are made at the same time.
+/// Concurrent registrations.
 const AT_ONCE: usize = 32;
 
-/// A phone, and where its account is at home.
+/// A primary and the index of its home region.
 pub(super) struct Owner {
     pub(super) home: usize,
     pub(super) phone: Member,
 }
 
 impl Lab<'_> {
-    /// So many whole pairings: the companion opens a ticket in its phone's home region and watches it, the phone scans and
-    /// approves. A pairing is over once the phone has its receipt and the companion was told LINKED. Signing is part of it.
+    /// Measures complete pairings, including signing. The companion opens and watches a ticket in the home region; the
+    /// primary scans and approves it. A pairing ends when the primary has its receipt and the companion sees LINKED.
     pub(super) async fn pairings(&self, count: usize, pace: &Pace) -> anyhow::Result<Measured> {
         let per_account = COMPANION_LIMIT_DEFAULT as usize;
         let count = match pace {
@@ -37,14 +37,14 @@ impl Lab<'_> {
             Pace::Open(_) => count.max(100),
         };
         let owners = self.owners(count.div_ceil(per_account)).await?;
-        // In a measurement a failure is a figure, so nothing is tried twice.
+        // No retries: a failure must show up in the results.
         let patience = Patience { attempts: 1, attempt: ANSWER_WITHIN, ..Patience::default() };
         let clients = clients(&self.net, &self.cluster.gateways(), patience)?;
         let bar = progress(count, "pairings");
         let at = Cell::new(0);
         let next = || {
             let number = at.replace(at.get() + 1);
-            // One after the other, so that pairings of one account are far apart.
+            // Round-robin keeps the pairings of one account far apart.
             (number < count).then(|| &owners[number % owners.len()])
         };
         let call = async |_: usize, owner: &Owner| {
@@ -88,7 +88,7 @@ impl Lab<'_> {
         }
     }
 
-    /// Accounts with no companion, at home in the regions in turn.
+    /// Registers accounts without companions, assigning home regions round-robin.
     pub(super) async fn owners(&self, count: usize) -> anyhow::Result<Vec<Owner>> {
         let bar = progress(count, "accounts");
         let made = futures::stream::iter(0..count).map(async |number| {
@@ -112,7 +112,7 @@ impl Lab<'_> {
     }
 }
 
-/// What an error is counted as.
+/// The label under which a client error is counted.
 pub(super) fn name(error: Error) -> String {
     error.status().map_or_else(|| "malformed answer".to_owned(), name_of)
 }

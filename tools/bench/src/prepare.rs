@@ -1,4 +1,4 @@
-//! What is done before the measurement: accounts, and tickets that are opened, scanned and ready to be approved.
+//! Unmeasured setup: registers accounts, opens and scans tickets, and signs approvals.
 
 use std::cell::Cell;
 
@@ -12,56 +12,54 @@ use kindred_core::id::{AccountId, ClusterId, SessionId};
 use kindred_core::model::{Device as About, Requester};
 use kindred_wire::pb::pairing::v1::ApproveTicketRequest;
 
-/// Accounts that are prepared at the same time.
+/// Accounts prepared concurrently.
 const AT_ONCE: usize = 32;
 
 /// Where tickets are opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Opened {
-    /// In the account's home region: approval and link meet in one shard.
+    /// In the account's home region.
     AtHome,
-    /// In the other regions in turn: the saga spans two shards.
+    /// In the other regions, round-robin. The link is then a saga over two shards.
     Elsewhere,
 }
 
-/// A signed approval, ready to be sent.
 pub(super) struct Ready {
-    /// Index of the account's home region: phones are connected there.
+    /// Index of the account's home region, whose node the primary calls.
     pub(super) home: usize,
     pub(super) account: AccountId,
     pub(super) message: ApproveTicketRequest,
 }
 
-/// A live session.
 pub(super) struct Live {
     pub(super) home: usize,
     pub(super) account: AccountId,
     pub(super) session: SessionId,
 }
 
-/// Makes them.
+/// Creates accounts and approvals.
 pub(super) struct Workshop<'a> {
     pub(super) env: &'a Env,
-    /// Clients of each node, by index of its region.
+    /// One client per node, indexed by region.
     pub(super) clients: Vec<Client>,
     pub(super) cluster: ClusterId,
     pub(super) regions: Vec<String>,
-    /// Regions that are home to accounts, from the first on.
+    /// Accounts are spread over the first `homes` regions.
     pub(super) homes: usize,
     made: Cell<usize>,
 }
 
 impl<'a> Workshop<'a> {
-    /// `clients`: one for each node, as patient as work needs that must succeed.
+    /// `clients` has one client per node. They should retry, because setup must succeed.
     pub(super) async fn new(env: &'a Env, clients: Vec<Client>, homes: usize) -> anyhow::Result<Self> {
-        anyhow::ensure!(clients.len() > 1, "a benchmark needs two regions");
+        anyhow::ensure!(clients.len() > 1, "the benchmark needs at least two regions");
         let first = &clients[0];
-        let (cluster, reply) = first.cluster().await.map_err(|error| failed("ask for the cluster", &error))?;
+        let (cluster, reply) = first.cluster().await.map_err(|error| failed("get cluster information", &error))?;
         let homes = homes.clamp(1, clients.len());
         Ok(Self { env, clients, cluster, regions: reply.regions, homes, made: Cell::new(0) })
     }
 
-    /// `count` approvals, over as many accounts as `per_account` companions each ask for.
+    /// Prepares `count` approvals, at most `per_account` for each new account. Also returns the primaries' sessions.
     pub(super) async fn prepare(
         &self,
         opened: Opened,
@@ -85,7 +83,7 @@ impl<'a> Workshop<'a> {
         Ok((ready, live))
     }
 
-    /// One account, and tickets that its phone has scanned. Homes go round, and so do the regions of tickets.
+    /// Registers an account and prepares its approvals. Home regions are assigned round-robin.
     async fn account(&self, opened: Opened, companions: usize) -> anyhow::Result<(Vec<Ready>, Live)> {
         let number = self.made.replace(self.made.get() + 1);
         let home = number % self.homes;
@@ -106,7 +104,7 @@ impl<'a> Workshop<'a> {
         Ok((ready, Live { home, account, session: member.session }))
     }
 
-    /// A ticket that `phone` has scanned, and its approval.
+    /// Opens a ticket, scans it with the primary and returns the signed approval.
     pub(super) async fn ticket(
         &self,
         mut phone: Member,
@@ -117,11 +115,11 @@ impl<'a> Workshop<'a> {
         let companion = Device::new(&self.env.random(), self.cluster);
         let opened = self.clients[opened_in].open(&companion, &requester, request_id(self.env)).await;
         let opened = opened.map_err(|error| failed("open a ticket", &error))?;
-        let qr = Qr::parse(&opened.qr_payload).context("the QR code cannot be read")?;
+        let qr = Qr::parse(&opened.qr_payload).context("malformed QR payload")?;
         let client = &self.clients[home];
         let scanned = client.scan(&mut phone, &qr.reference, request_id(self.env)).await;
         scanned.map_err(|error| failed("scan", &error))?;
-        let ticket = qr.ticket().context("the QR code names no ticket")?;
+        let ticket = qr.ticket().context("the QR payload has no ticket id")?;
         let what = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: Vec::new() };
         Ok(client.approval(&phone, &what, request_id(self.env)))
     }

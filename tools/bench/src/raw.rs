@@ -1,4 +1,4 @@
-//! Calls whose requests were encoded beforehand: the generator shares the cores with what it measures.
+//! gRPC calls with pre-encoded requests. The load generator shares the CPU with the servers, so it must be cheap.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -13,10 +13,9 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
-/// A call may take this long; then it has failed.
 pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
-/// Calls `path` (`/package.Service/Method`) once.
+/// Calls `path` (`/package.Service/Method`) without retries.
 pub(super) async fn unary<R: Message + Default + 'static>(
     channel: &Channel,
     path: &'static str,
@@ -33,7 +32,7 @@ pub(super) async fn unary<R: Message + Default + 'static>(
     }
 }
 
-/// A stream on which one message is asked and answered after the other.
+/// A bidirectional stream with one request in flight at a time.
 pub(super) struct Conversation<R> {
     say: mpsc::Sender<Bytes>,
     hear: BoxFuture<'static, Result<Streaming<R>, Status>>,
@@ -41,7 +40,7 @@ pub(super) struct Conversation<R> {
 }
 
 impl<R: Message + Default + 'static> Conversation<R> {
-    /// Begins with the first message.
+    /// The stream opens with the first request.
     pub(super) fn begin(channel: &Channel, path: &'static str) -> Self {
         let (say, said) = mpsc::channel(1);
         let channel = channel.clone();
@@ -55,7 +54,7 @@ impl<R: Message + Default + 'static> Conversation<R> {
         Self { say, hear: Box::pin(hear), begun: None }
     }
 
-    /// Sends this one and waits for its answer.
+    /// Sends a request and waits for its reply.
     pub(super) async fn ask(&mut self, message: Bytes) -> Result<R, Status> {
         let ended = || Status::unavailable("the stream has ended");
         let answer = async {
@@ -75,7 +74,7 @@ impl<R: Message + Default + 'static> Conversation<R> {
     }
 }
 
-/// Requests are bytes already, replies are decoded.
+/// Codec that passes request bytes through and decodes replies.
 struct Encoded<R>(PhantomData<fn() -> R>);
 
 impl<R: Message + Default + 'static> Codec for Encoded<R> {

@@ -1,4 +1,4 @@
-//! The figures, for people and for programs.
+//! Prints the results of `kindred bench` as a table or JSON.
 
 use kindred_cli::cluster::REGIONS;
 use kindred_cli::output::table;
@@ -9,24 +9,24 @@ use super::drive::Pace;
 use super::lab::Measured;
 use super::load::{Load, QUANTILES};
 
-/// One operation at one point of the sweep.
+/// The result of one operation at one load level.
 pub(super) struct Point {
     pub(super) operation: Operation,
     pub(super) pace: Pace,
     pub(super) measured: Measured,
 }
 
-/// What shows that the cluster was well while it was measured.
+/// Evidence that the cluster was healthy during the run.
 #[derive(Clone, Copy)]
 pub(super) struct Proof {
-    /// Entries that every replica applied, on each node.
+    /// Log entries applied per node.
     pub(super) entries: u64,
-    /// Terms that began meanwhile; 0 if no leader lost its place.
+    /// Raft terms started during the run; 0 if no leader changed.
     pub(super) terms_begun: u64,
 }
 
 impl Point {
-    /// `64` in flight, or `500/s` in an open loop.
+    /// Formats the pace: `64` for calls in flight, `500/s` for an open loop.
     pub(super) fn pace(&self) -> String {
         match (&self.pace, self.operation) {
             (_, Operation::Watch | Operation::Revocation) => "-".to_owned(),
@@ -35,7 +35,7 @@ impl Point {
         }
     }
 
-    /// In one line, as it goes by.
+    /// A one-line summary for progress output.
     pub(super) fn line(&self) -> String {
         let load = &self.measured.load;
         format!(
@@ -92,7 +92,6 @@ fn row(name: &str, pace: &str, load: &Load) -> Vec<String> {
     row
 }
 
-/// For people, on standard output.
 pub(super) fn print(args: &Args, points: &[Point], proof: Proof) {
     let mut header = vec!["", "at", "per second", "answered", "errors"];
     let names: Vec<_> = QUANTILES.iter().map(|(name, _)| format!("{name} ms")).collect();
@@ -108,12 +107,12 @@ pub(super) fn print(args: &Args, points: &[Point], proof: Proof) {
     println!("{shown}");
     let Mix { validate, link, list } = args.mix;
     println!(
-        "at: calls in flight, or calls per second of an open loop, over {} connections; the first tenth is not measured;\n\
-             \x20   an open loop lasts until its last answer, and its latencies count from the intended starts\n\
-         cores: those of the three nodes, and of the generator, which has one thread\n\
+        "at: calls in flight, or open-loop calls per second, over {} connections; the first tenth is warm-up;\n\
+         \x20   an open loop runs until its last reply, and its latencies are measured from the scheduled starts\n\
+         cores: CPU use of the three nodes + the single-threaded load generator\n\
          mixed: {validate} % validate (linearizable), {link} % link, {list} % list sessions; Zipf exponent {}\n\
-         watch: until the last of {} watches on an account told a link or unlink; {} accounts at the same time\n\
-         every replica of every shard applied every entry: {} on each node; elections and hand-overs meanwhile: {}",
+         watch: time until all {} watches on an account report a link or unlink; {} accounts concurrently\n\
+         all replicas applied all entries: {} per node; elections and leadership transfers during the run: {}",
         args.local.connections as usize * REGIONS.len(),
         args.zipf,
         args.watchers,
@@ -128,7 +127,6 @@ pub(super) fn print(args: &Args, points: &[Point], proof: Proof) {
     }
 }
 
-/// For programs.
 pub(super) fn to_json(args: &Args, points: &[Point], proof: Proof) -> Value {
     json!({
         "nodes": REGIONS.len(),

@@ -1,4 +1,4 @@
-//! Revocations: from the answer to an Unlink until a gateway has it, with many gateways that follow all shards.
+//! Revocation latency: the time from an Unlink reply until each of many subscribed gateways receives the revocation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,22 +15,19 @@ use super::lab::{Lab, Measured, busy, progress};
 use super::load::Load;
 use super::people::{Owner, name};
 
-/// Feeds that share the connections of one client.
 const FEEDS_PER_CLIENT: usize = 50;
-/// All feeds are complete, or have told an end, within this time.
+/// Time allowed for all feeds to catch up, or to deliver a revocation.
 const TOLD_WITHIN: Duration = Duration::from_secs(30);
 
-/// What a gateway says.
 enum Heard {
-    /// It has heard of every shard.
+    /// The gateway has caught up with every shard.
     All,
-    /// This session has ended.
+    /// The gateway received this session's revocation at this time.
     Ended(SessionId, Instant),
 }
 
 impl Lab<'_> {
-    /// Latency from the answer to an Unlink until each of so many gateways would refuse the session. One end after the other;
-    /// nodes are followed through in turn.
+    /// Unlinks sessions one at a time and records one latency per gateway for each. Gateways are spread over the nodes.
     pub(super) async fn revocations(&self, gateways: usize, ends: usize) -> anyhow::Result<Measured> {
         let (tell, mut heard) = mpsc::unbounded_channel();
         let mut feeds = JoinSet::new();
@@ -42,16 +39,16 @@ impl Lab<'_> {
                 feeds.spawn(follow(Feed::follow(&client, BTreeMap::new()), tell.clone()));
             }
         }
-        let bar = busy("gateways hear of all shards");
+        let bar = busy("waiting for gateways to catch up");
         let mut ready = 0;
         while ready < gateways {
-            let next = timeout(TOLD_WITHIN, heard.recv()).await.context("not all gateways were told in time")?;
+            let next = timeout(TOLD_WITHIN, heard.recv()).await.context("timed out waiting for the gateways to catch up")?;
             ready += usize::from(matches!(next, Some(Heard::All)));
         }
         bar.finish_and_clear();
 
         let owners = self.owners(self.workshop.homes).await?;
-        let bar = progress(ends, "sessions ended");
+        let bar = progress(ends, "sessions unlinked");
         let ended = async {
             let (mut load, started) = (Load::new()?, Instant::now());
             for owner in owners.iter().cycle().take(ends) {
@@ -66,11 +63,10 @@ impl Lab<'_> {
         };
         let measured = self.measure(ended).await?;
         bar.finish_and_clear();
-        ensure!(feeds.len() == gateways, "a feed ended");
+        ensure!(feeds.len() == gateways, "a revocation feed ended unexpectedly");
         Ok(measured)
     }
 
-    /// Links a companion and unlinks it.
     async fn end_one(&self, owner: &Owner) -> Result<SessionId, String> {
         let (workshop, client) = (&self.workshop, &self.workshop.clients[owner.home]);
         let message = workshop.ticket(owner.phone.clone(), owner.home, owner.home).await;
@@ -81,7 +77,7 @@ impl Lab<'_> {
     }
 }
 
-/// How long after the answer each gateway heard of it; those that heard of it before count as 0.
+/// Records the time from the reply until each gateway received the revocation; 0 if it arrived before the reply.
 async fn tell_late(
     load: &mut Load,
     heard: &mut mpsc::UnboundedReceiver<Heard>,
@@ -90,7 +86,7 @@ async fn tell_late(
 ) -> anyhow::Result<()> {
     let (answered, mut told) = (Instant::now(), 0);
     while told < gateways {
-        let next = timeout(TOLD_WITHIN, heard.recv()).await.context("not all gateways were told in time")?;
+        let next = timeout(TOLD_WITHIN, heard.recv()).await.context("timed out waiting for the revocation to reach all gateways")?;
         if let Some(Heard::Ended(session, at)) = next
             && session == ended
         {
@@ -101,7 +97,7 @@ async fn tell_late(
     Ok(())
 }
 
-/// Says what one gateway hears, for as long as anybody listens.
+/// Forwards the events of one gateway's feed until the task is aborted.
 async fn follow(mut feed: Feed, tell: mpsc::UnboundedSender<Heard>) {
     let (mut complete, mut is_ready) = (BTreeSet::new(), false);
     loop {

@@ -1,4 +1,4 @@
-//! When calls of an open loop start, and which key a call takes. Repeatable: the same seed gives the same.
+//! Open-loop arrival times and key selection. Both are deterministic for a given seed.
 
 use std::time::Duration;
 
@@ -7,17 +7,16 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_distr::{Distribution as _, Exp1, Zipf};
 
-/// How calls of an open loop follow each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Default)]
 pub(super) enum Arrivals {
-    /// Independent of each other, as calls of many strangers are.
+    /// Independent arrivals, as from many unrelated clients.
     #[default]
     Poisson,
-    /// All equally far apart.
+    /// Evenly spaced arrivals.
     Constant,
 }
 
-/// When calls of an open loop start.
+/// Start times of the calls in an open loop.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Schedule {
     arrivals: Arrivals,
@@ -26,12 +25,12 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Starts per second must be above 0.
+    /// `per_second` must be positive.
     pub(super) fn new(arrivals: Arrivals, per_second: f64, seed: u64) -> Self {
         Self { arrivals, per_second, seed }
     }
 
-    /// The starts, counted from the start of the run; without end.
+    /// An endless sequence of start times, relative to the start of the run.
     pub(super) fn starts(self) -> impl Iterator<Item = Duration> {
         let mut rng = StdRng::seed_from_u64(self.seed);
         let mut at_seconds = 0.0;
@@ -45,18 +44,17 @@ impl Schedule {
         })
     }
 
-    /// When so many calls will have started, on average.
+    /// Expected time until `calls` calls have started.
     pub(super) fn expected(&self, calls: u64) -> Duration {
         Duration::try_from_secs_f64(calls as f64 / self.per_second).unwrap_or(Duration::MAX)
     }
 
-    /// Starts per second.
     pub(super) fn per_second(&self) -> f64 {
         self.per_second
     }
 }
 
-/// Which of so many keys a call takes.
+/// Picks key indexes from a Zipf or uniform distribution.
 pub(super) struct Keys {
     count: usize,
     zipf: Option<Zipf<f64>>,
@@ -64,24 +62,23 @@ pub(super) struct Keys {
 }
 
 impl Keys {
-    /// Over `count` keys, the first being the most popular: key k is taken in proportion to 1 / k^exponent. With exponent
-    /// 0 all are equally popular.
+    /// Key k of `count` is picked in proportion to 1 / k^exponent. Exponent 0 is uniform.
     pub(super) fn new(count: usize, exponent: f64, seed: u64) -> anyhow::Result<Self> {
         anyhow::ensure!(count > 0, "there are no keys to choose from");
         let zipf = (exponent > 0.0).then(|| Zipf::new(count as f64, exponent)).transpose();
-        Ok(Self { count, zipf: zipf.context("Zipf exponent")?, rng: StdRng::seed_from_u64(seed) })
+        Ok(Self { count, zipf: zipf.context("invalid Zipf exponent")?, rng: StdRng::seed_from_u64(seed) })
     }
 
-    /// The next key, below the count.
+    /// Returns an index in `0..count`.
     pub(super) fn pick(&mut self) -> usize {
         match &self.zipf {
-            // A sample is a whole number from 1 to the count.
+            // Zipf samples are integers in `1..=count`.
             Some(zipf) => (zipf.sample(&mut self.rng) as usize).clamp(1, self.count) - 1,
             None => self.rng.random_range(0..self.count),
         }
     }
 
-    /// A number from 0 to 99, each equally likely: which part of a mix comes next.
+    /// A uniform number in `0..100`, which selects the next call of a mixed workload.
     pub(super) fn percent(&mut self) -> u32 {
         self.rng.random_range(0..100)
     }
@@ -105,7 +102,7 @@ mod tests {
         assert!(starts.is_sorted());
         let seconds = starts[starts.len() - 1].as_secs_f64();
         assert!((19.5..20.5).contains(&seconds), "20,000 at 1,000 per second took {seconds} s");
-        // Of exponential gaps, 1/e are longer than the mean; of equal ones, none.
+        // With exponential gaps, a fraction 1/e is longer than the mean; with constant gaps, none is.
         let long = starts.windows(2).filter(|pair| pair[1] - pair[0] > Duration::from_millis(1)).count();
         assert!((7_000..7_700).contains(&long), "{long} of 20,000 gaps are longer than the mean");
     }
@@ -117,7 +114,7 @@ mod tests {
         for _ in 0..100_000 {
             taken[keys.pick()] += 1;
         }
-        // The sum of 1/k up to 1,000 is 7.485, so the first gets 13.4 % and the tenth a tenth of that.
+        // The sum of 1/k up to 1,000 is 7.485, so the first key gets 13.4 % and the tenth 1.34 %.
         assert!((12_900..13_900).contains(&taken[0]), "first: {}", taken[0]);
         assert!((1_200..1_480).contains(&taken[9]), "tenth: {}", taken[9]);
     }

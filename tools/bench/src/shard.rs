@@ -1,4 +1,4 @@
-//! The leader of a shard, reached as another node reaches it: one stream, many submissions in one message.
+//! Submits commands to a shard's leader over the peer protocol, batched on one stream as another node would.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,18 +25,15 @@ use kindred_cli::config::{Config, Overrides};
 use proto::peer_client::PeerClient;
 use proto::{Failure, Frame, Frames, Kind};
 
-/// Submissions that wait for the stream.
 const QUEUED_MAX: usize = 4_096;
-/// Submissions in one message.
+/// Submissions per message.
 const PACKED_MAX: usize = 256;
-/// Largest message taken: many answers come packed in one.
+/// Decoding limit. One message can carry many replies.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// A leader is known within this time.
 const LEADER_WITHIN: Duration = Duration::from_secs(10);
 
 type Waiting = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Frame>>>>;
 
-/// A way to the leader of one shard.
 pub(super) struct ShardDoor {
     shard: ShardId,
     queue: mpsc::Sender<Frame>,
@@ -45,8 +42,8 @@ pub(super) struct ShardDoor {
 }
 
 impl ShardDoor {
-    /// Finds the leader and greets it, in the name of another node of the cluster: a leader answers no strangers. It asks
-    /// for nothing but submissions, so that node is none the wiser.
+    /// Connects to the leader under another node's name, because a leader accepts only cluster members. The stream
+    /// carries only submissions, so that node is unaffected.
     pub(super) async fn open(lab: &Lab<'_>, shard: ShardId) -> anyhow::Result<Self> {
         let nodes = &lab.cluster.nodes;
         let leader = lab.doors.leader(shard, LEADER_WITHIN).await?;
@@ -55,7 +52,7 @@ impl ShardDoor {
         let net = kindred_cli::connect::net(lab.cluster.tls.as_deref(), name)?;
         let (queue, frames) = mpsc::channel(QUEUED_MAX);
         let mut hello = BytesMut::new();
-        // As replica's `Hello`: format, cluster, node id, name.
+        // Must match `Hello` in `kindred-replica`: format, cluster, node id, name.
         kindred_replica::FORMAT.put(&mut hello);
         true.put(&mut hello);
         hello.extend_from_slice(lab.workshop.cluster.as_bytes());
@@ -63,18 +60,18 @@ impl ShardDoor {
         name.clone().put(&mut hello);
         queue.send(frame(0, 0, Kind::Hello, hello.freeze())).await.context("greet")?;
         let mut client = PeerClient::new(to(&net, &config.listen.node)?).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let mut answers = client.exchange(packed(frames)).await.context("reach the leader")?.into_inner();
-        let first = answers.message().await.context("greet the leader")?;
+        let mut answers = client.exchange(packed(frames)).await.context("connect to the leader")?.into_inner();
+        let first = answers.message().await.context("read the leader's handshake reply")?;
         let Some(welcome) = first.and_then(|frames| frames.frames.into_iter().next()) else {
-            bail!("the leader of shard {shard} did not answer the greeting");
+            bail!("the leader of shard {shard} did not reply to the handshake");
         };
-        ensure!(welcome.failure() == Failure::None, "the leader of shard {shard} takes no submissions from us");
+        ensure!(welcome.failure() == Failure::None, "the leader of shard {shard} rejected the handshake");
         let waiting = Waiting::default();
         tokio::spawn(receive(answers, waiting.clone()));
         Ok(Self { shard, queue, waiting, correlation: AtomicU64::new(1) })
     }
 
-    /// Submits an encoded command, and waits for its answer.
+    /// Submits an encoded command and waits for the reply.
     pub(super) async fn submit(&self, payload: Bytes) -> Result<Bytes, String> {
         let correlation = self.correlation.fetch_add(1, Ordering::Relaxed);
         let (answer, answered) = oneshot::channel();
@@ -102,7 +99,7 @@ fn frame(shard: u32, correlation: u64, kind: Kind, payload: Bytes) -> Frame {
     Frame { shard, replica: 0, correlation, kind: kind.into(), payload, failure: Failure::None.into() }
 }
 
-/// What has queued, in one message.
+/// Batches queued frames into messages.
 fn packed(queue: mpsc::Receiver<Frame>) -> impl futures::Stream<Item = Frames> + Send + 'static {
     futures::stream::unfold(queue, |mut queue| async move {
         let mut frames = Vec::new();
@@ -111,7 +108,7 @@ fn packed(queue: mpsc::Receiver<Frame>) -> impl futures::Stream<Item = Frames> +
     })
 }
 
-/// Hands answers to whoever waits, until the stream ends; then nobody waits any longer.
+/// Dispatches replies by correlation id. When the stream ends, all pending submissions fail.
 async fn receive(mut answers: Streaming<Frames>, waiting: Waiting) {
     while let Ok(Some(frames)) = answers.message().await {
         let mut waiting = lock(&waiting);

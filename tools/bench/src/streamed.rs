@@ -1,4 +1,4 @@
-//! Validations in messages of many questions, on streams.
+//! Batched validations on `ValidateStream`.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -19,24 +19,24 @@ use super::schedule::Keys;
 use super::validate::Popularity;
 
 const VALIDATE_STREAM: &str = "/kindred.session.v1.Session/ValidateStream";
-/// Questions of one message: as many as it may have.
+/// Validations per message: the protocol's maximum.
 pub(super) const QUESTIONS: usize = SESSIONS_ASKED_MAX;
-/// Messages that are encoded beforehand, for each region in which accounts live; then they are sent again.
+/// Pre-encoded messages per home region. The workload cycles through them.
 const MESSAGES: usize = 64;
-/// Streams; each has one message under way at a time.
+/// Each stream has one message in flight at a time.
 const STREAMS_MAX: usize = 256;
 
-/// An encoded message, and the region in which its accounts live.
+/// An encoded message and the home region of its accounts.
 struct Batch {
     home: usize,
     message: Bytes,
 }
 
-/// A stream to one node, once it is open.
+/// A lazily opened stream and the index of its node.
 type Line = Mutex<Option<(usize, Conversation<session::ValidateStreamReply>)>>;
 
 impl Lab<'_> {
-    /// Validates live sessions linearizably, many in a message.
+    /// Measures batched linearizable validations of live sessions.
     pub(super) async fn streamed(
         &self,
         span: Duration,
@@ -46,7 +46,7 @@ impl Lab<'_> {
         let batches = self.batches(popularity)?;
         let streams = if let Pace::Closed(in_flight) = pace { *in_flight } else { STREAMS_MAX };
         let lines: Vec<Line> = (0..streams.clamp(1, STREAMS_MAX)).map(|_| Mutex::default()).collect();
-        let bar = busy("validations on streams");
+        let bar = busy("streamed validations");
         let at = Cell::new(0);
         let next = || batches.get(at.replace(at.get() + 1) % batches.len().max(1));
         let call = async |worker: usize, item: &Batch| self.ask(&lines[worker % lines.len()], worker, item).await;
@@ -79,7 +79,7 @@ impl Lab<'_> {
         Ok(None)
     }
 
-    /// Messages about live sessions, the regions in turn.
+    /// Encodes messages about live sessions, alternating between home regions.
     fn batches(&self, popularity: Popularity) -> anyhow::Result<Vec<Batch>> {
         let live = self.live.borrow();
         let mut by_home = vec![Vec::new(); self.workshop.regions.len()];

@@ -1,4 +1,4 @@
-//! Validations alone, and mixed with links and lists.
+//! Unary validation and the mixed workload.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -22,22 +22,22 @@ use super::schedule::Keys;
 const VALIDATE: &str = "/kindred.session.v1.Session/Validate";
 const LIST: &str = "/kindred.session.v1.Session/ListSessions";
 
-/// Which keys are asked for.
+/// The distribution from which sessions are picked.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Popularity {
-    /// Zipf exponent; 0 = all equal.
+    /// Zipf exponent; 0 is uniform.
     pub(super) zipf: f64,
     pub(super) seed: u64,
 }
 
-/// An encoded question about one session.
+/// Encoded `Validate` and `ListSessions` requests for one session.
 struct Question {
     home: usize,
     validate: Bytes,
     list: Bytes,
 }
 
-/// One of the mixed calls.
+/// One call of the mixed workload.
 enum Call<'a> {
     Validate(&'a Question),
     List(&'a Question),
@@ -45,7 +45,7 @@ enum Call<'a> {
 }
 
 impl Lab<'_> {
-    /// Validates live sessions, each through the node of its account's home region.
+    /// Measures validations of live sessions on the node in each account's home region.
     pub(super) async fn validations(
         &self,
         level: session::Level,
@@ -63,7 +63,7 @@ impl Lab<'_> {
         Ok(measured)
     }
 
-    /// Validations, links and lists by chance, in these parts. Stops and prepares links whenever there are none left.
+    /// Measures a random mix of validations, links and listings. Pauses to prepare more approvals when they run out.
     pub(super) async fn mixed(
         &self,
         mix: Mix,
@@ -86,7 +86,7 @@ impl Lab<'_> {
         Ok(measured)
     }
 
-    /// The same for so long, or until there is no link left.
+    /// Runs the mix until the time is up or the approvals run out.
     async fn mixed_for(
         &self,
         (mix, span): (Mix, Duration),

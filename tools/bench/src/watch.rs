@@ -1,4 +1,4 @@
-//! Watch fan-out: from the start of a link or unlink until the last of many watches on the account has told it.
+//! Watch fan-out: the time from the start of a link or unlink until every watch on the account has reported it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,29 +17,27 @@ use super::load::Load;
 use super::people::{Owner, name};
 use super::prepare::Ready;
 
-/// All watches have started, or have told a change, within this time.
+/// Time allowed for all watches to start, or to report a change.
 const TOLD_WITHIN: Duration = Duration::from_secs(20);
 
-/// How much is watched and changed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FanOut {
-    /// Watches on each account.
+    /// Watches per account.
     pub(super) watchers: usize,
-    /// Accounts.
     pub(super) accounts: usize,
-    /// Changes of each account: links and unlinks in turn.
+    /// Changes per account, alternating between link and unlink.
     pub(super) changes: usize,
 }
 
-/// What the watches on one account have told.
+/// The set versions reported by the watches on one account.
 struct Told {
-    /// Watches that told a version, and when the last of them did.
+    /// Per version: how many watches reported it, and when the last one did.
     versions: RefCell<BTreeMap<u64, (usize, Instant)>>,
     progress: Notify,
 }
 
 impl Lab<'_> {
-    /// Latency until the last watch on the account has told it. Nodes are watched through in turn.
+    /// Measures the latency until the last watch reports each change. Watches are spread over the nodes.
     pub(super) async fn fan_out(&self, shape: FanOut) -> anyhow::Result<Measured> {
         let owners = self.owners(shape.accounts).await?;
         let told: Vec<_> =
@@ -52,13 +50,13 @@ impl Lab<'_> {
             })
         });
         let changes = async {
-            let bar = busy("watches start");
+            let bar = busy("starting watches");
             for told in &told {
-                // Everybody is told of the registration first.
-                told.wait_for(1, shape.watchers).await.context("not all watches started in time")?;
+                // Every watch first reports the registration, which is version 1.
+                told.wait_for(1, shape.watchers).await.context("timed out waiting for the watches to start")?;
             }
             bar.finish_and_clear();
-            let bar = progress(shape.accounts * shape.changes, "changes told");
+            let bar = progress(shape.accounts * shape.changes, "changes delivered");
             let load = RefCell::new(Load::new()?);
             let started = Instant::now();
             let all = owners.iter().zip(&told).map(async |(owner, told)| {
@@ -76,7 +74,7 @@ impl Lab<'_> {
         };
         let watching = async {
             let first_error = futures::future::select_all(watches.map(Box::pin)).await.0;
-            Err(anyhow::anyhow!("a watch ended: {first_error}"))
+            Err(anyhow::anyhow!("a watch ended unexpectedly: {first_error}"))
         };
         self.measure(async {
             tokio::select! {
@@ -88,7 +86,7 @@ impl Lab<'_> {
         .await
     }
 
-    /// One link (with a ticket that is prepared first) or the unlink of its session, told to all.
+    /// Links a companion or unlinks it, and waits for all watches. Preparing the ticket is not timed.
     async fn change(
         &self,
         owner: &Owner,
@@ -112,10 +110,10 @@ impl Lab<'_> {
             let sessions = workshop.clients[home].sessions(&phone.account, &workshop.regions[home]).await;
             let sessions = sessions.map_err(|error| anyhow::anyhow!("list sessions: {}", name(error)))?.sessions;
             let companion = sessions.iter().find(|s| s.session.as_ref() != phone.session.as_bytes());
-            // The link before it failed, and was counted.
+            // The preceding link failed and was already counted as an error.
             let Some(companion) = companion else { return Ok(()) };
             let target = kindred_wire::convert::session_id(&companion.session, "session")?;
-            // Nobody is to validate it from here on.
+            // Later workloads must not validate this session.
             self.live.borrow_mut().retain(|live| live.session != target);
             let started = Instant::now();
             if let Err(error) = workshop.clients[home].unlink(phone, &target, request_id(workshop.env)).await {
@@ -129,13 +127,13 @@ impl Lab<'_> {
             return Ok(());
         };
         load.borrow_mut().record(last.saturating_duration_since(started), None);
-        ensure!(told.last() == version, "a watch told version {}, and {version} was the last", told.last());
+        ensure!(told.last() == version, "a watch reported version {}, but the latest is {version}", told.last());
         Ok(())
     }
 }
 
 impl Told {
-    /// Follows one watch for ever; why it ended.
+    /// Records the changes from one watch until it fails, and returns the error label.
     async fn follow(&self, mut watch: AccountWatch) -> String {
         loop {
             let version = match watch.next().await {
@@ -149,7 +147,7 @@ impl Told {
         }
     }
 
-    /// When the last of so many watches told that version; none if one of them did not in time.
+    /// Returns when the last of `watchers` watches reported `version`, or `None` on timeout.
     async fn wait_for(&self, version: u64, watchers: usize) -> Option<Instant> {
         let all = async {
             loop {
@@ -165,7 +163,7 @@ impl Told {
         tokio::time::timeout(TOLD_WITHIN, all).await.ok()
     }
 
-    /// The highest version of which all that are waited for were told.
+    /// The highest version that any watch has reported.
     fn last(&self) -> u64 {
         self.versions.borrow().last_key_value().map_or(0, |(version, _)| *version)
     }

@@ -1,4 +1,5 @@
-//! etcd: three members, gRPC. Called through its leader, as Kindred is through the node of the account's home region.
+//! A three-member etcd cluster. Calls go to its leader over gRPC, just as Kindred's go to the node in the account's
+//! home region.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use super::super::raw::ANSWER_WITHIN;
 use super::process::{Server, until};
 use super::store::{Store, key, record};
 
-/// Generated from tools/bench/proto/etcd.proto.
+/// Generated from `tools/bench/proto/etcd.proto`.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used)]
 mod proto {
     tonic::include_proto!("etcdserverpb");
@@ -28,22 +29,20 @@ use proto::{compare, request_op};
 const MEMBERS: usize = 3;
 const READY_WITHIN: Duration = Duration::from_secs(30);
 const STOP_WITHIN: Duration = Duration::from_secs(10);
-/// Room for a long run; the default of 2 GiB would stop it.
+/// Backend quota. A long run would exceed the default of 2 GiB.
 const QUOTA_BYTES: u64 = 8 << 30;
 
-/// A running cluster.
 pub(super) struct Etcd {
     pub(super) servers: Vec<Server>,
     addresses: Vec<String>,
-    /// Connections: number, then member.
+    /// Indexed by connection number, then member.
     channels: Vec<Vec<Channel>>,
-    /// Whom calls go to.
+    /// Index of the member that receives calls.
     leader: usize,
     record: Bytes,
 }
 
 impl Etcd {
-    /// Starts three members.
     pub(super) async fn start(program: &Path, dir: &Path, connections: usize) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir)?;
         let ports = free_ports(2 * MEMBERS)?;
@@ -82,7 +81,6 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// Fresh connections.
     fn connect(&mut self, connections: usize) -> anyhow::Result<()> {
         let net: Arc<dyn Net> = Arc::new(Tcp);
         let to_all = || self.addresses.iter().map(|address| to(&net, address)).collect::<anyhow::Result<Vec<_>>>();
@@ -90,8 +88,8 @@ impl Etcd {
         Ok(())
     }
 
-    /// Stops and starts all members: reads right after loading are several times slower than those of a member that has
-    /// been restarted, and the comparison is with etcd at its best.
+    /// Restarts all members. Reads are several times slower right after loading than after a restart, and the
+    /// comparison should show etcd at its best.
     pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
         for server in &mut self.servers {
             server.stop(STOP_WITHIN).await;
@@ -102,32 +100,31 @@ impl Etcd {
         self.settle().await
     }
 
-    /// Waits until all members follow the same leader and have applied the same log, and calls that leader from then on.
+    /// Waits until all members agree on the leader and the applied index, then directs calls to that leader.
     pub(super) async fn settle(&mut self) -> anyhow::Result<()> {
         let (channels, servers) = (&self.channels[0], &mut self.servers);
-        self.leader = until("etcd's members to agree", READY_WITHIN, async || {
+        self.leader = until("the etcd members to converge", READY_WITHIN, async || {
             servers.iter_mut().try_for_each(Server::check)?;
             let mut members = Vec::new();
             for channel in channels {
                 let asked = MaintenanceClient::new(channel.clone()).status(proto::StatusRequest {}).await;
-                members.push(asked.context("ask a member")?.into_inner());
+                members.push(asked.context("request etcd member status")?.into_inner());
             }
             let first = &members[0];
-            ensure!(first.leader != 0, "nobody leads");
-            ensure!(members.iter().all(|member| member.leader == first.leader), "members follow different leaders");
+            ensure!(first.leader != 0, "no leader");
+            ensure!(members.iter().all(|member| member.leader == first.leader), "members disagree on the leader");
             let applied = |member: &proto::StatusResponse| member.raft_applied_index;
             let reach: Vec<_> = members.iter().map(applied).collect();
-            ensure!(reach.iter().all(|index| *index == reach[0]), "members have applied up to {reach:?}");
+            ensure!(reach.iter().all(|index| *index == reach[0]), "applied indexes differ: {reach:?}");
             let is_leader = |member: &proto::StatusResponse| {
                 member.header.as_ref().is_some_and(|header| header.member_id == member.leader)
             };
-            members.iter().position(is_leader).context("the leader does not answer")
+            members.iter().position(is_leader).context("the leader did not respond")
         })
         .await?;
         Ok(())
     }
 
-    /// The member that calls go to.
     pub(super) fn leader(&self) -> usize {
         self.leader
     }
@@ -136,7 +133,7 @@ impl Etcd {
         self.channels[worker % self.channels.len()][member % MEMBERS].clone()
     }
 
-    /// [`Store::link`] through a certain member. False if the version was another one.
+    /// [`Store::link`] through the given member. Returns false on a version mismatch.
     pub(super) async fn link_through(
         &self,
         worker: usize,
@@ -157,7 +154,7 @@ impl Etcd {
         Ok(in_time(client.txn(request)).await?.succeeded)
     }
 
-    /// The version of an account's record, linearizably, through a certain member.
+    /// Reads the version of an account's record linearizably through the given member.
     pub(super) async fn version(&self, worker: usize, member: usize, account: usize) -> Result<u64, String> {
         let mut client = KvClient::new(self.channel(worker, member));
         let reply = in_time(client.range(proto::RangeRequest { key: key(account).into() })).await?;
@@ -176,7 +173,7 @@ async fn in_time<T>(call: impl Future<Output = Result<tonic::Response<T>, tonic:
     match tokio::time::timeout(ANSWER_WITHIN, call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
         Ok(Err(status)) => Err(format!("{:?}", status.code())),
-        Err(_) => Err("no answer in time".to_owned()),
+        Err(_) => Err("timed out".to_owned()),
     }
 }
 
@@ -192,7 +189,7 @@ impl Store for Etcd {
     async fn link(&self, worker: usize, account: usize, version: u64) -> Result<(), String> {
         match self.link_through(worker, self.leader, account, version).await? {
             true => Ok(()),
-            false => Err("the version was another".to_owned()),
+            false => Err("version mismatch".to_owned()),
         }
     }
 

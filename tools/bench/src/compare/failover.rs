@@ -1,5 +1,5 @@
-//! The gap in successful writes after SIGKILL of the leader, Kindred's beside etcd's. Writes go on all the time from many
-//! callers, through any node that answers, so both cores are busy; each caller repeats its write until it is done.
+//! Measures the gap in successful writes after SIGKILL of the leader, for Kindred and etcd. Concurrent writers keep the
+//! machine busy; each retries its write on any node until it succeeds.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -16,21 +16,21 @@ use super::figures::median;
 use super::store::{Peer, own_account};
 use super::targets::ratio;
 
-/// Writers.
+/// Number of concurrent writers.
 const IN_FLIGHT: usize = 64;
-/// The leader is killed after this part of the writes.
+/// The leader is killed after 1/N of the writes.
 const KILL_AFTER_PART: usize = 4;
-/// A write that is not done by then has failed.
+/// Deadline for one write, including retries.
 const DONE_WITHIN: Duration = Duration::from_secs(30);
-/// The shortest attempt of a writer; each next writer is a little more patient, so that attempts do not fall together.
-/// What a dead leader has swallowed is never answered, so longer attempts would measure themselves.
+/// Attempt timeout of the first writer. Each further writer adds `ATTEMPT_STEP`, which staggers retries. A request lost
+/// with the leader gets no reply, so a longer timeout would dominate the measured gap.
 const ATTEMPT_MIN: Duration = Duration::from_millis(200);
 const ATTEMPT_STEP: Duration = Duration::from_millis(4);
 const PAUSE: Duration = Duration::from_millis(20);
 const LEADER_WITHIN: Duration = Duration::from_secs(20);
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
-/// Gaps of both, in ms, one for each kill. What made a kill worthless is kept too.
+/// The write gap of each kill, and the errors of rejected kills.
 #[derive(Default)]
 pub(super) struct Gaps {
     pub(super) ours_ms: Vec<f64>,
@@ -39,17 +39,17 @@ pub(super) struct Gaps {
 }
 
 impl Gaps {
-    /// Our median by etcd's.
+    /// Kindred's median gap divided by etcd's.
     pub(super) fn ratio(&self) -> Result<f64, String> {
         if let Some(why) = self.rejected.first() {
             return Err(why.clone());
         }
         let medians = median(self.ours_ms.clone()).zip(median(self.etcd_ms.clone()));
         let (ours, theirs) = medians.ok_or("not measured")?;
-        ratio(ours, theirs).ok_or_else(|| "no ratio to zero".to_owned())
+        ratio(ours, theirs).ok_or_else(|| "the baseline is zero".to_owned())
     }
 
-    /// Keeps one kill, or why it is worth nothing.
+    /// Records the gap of one kill, or the error that invalidated it.
     pub(super) fn keep(gaps: &mut Vec<f64>, rejected: &mut Vec<String>, kill: anyhow::Result<f64>) {
         match kill {
             Ok(gap_ms) => gaps.push(gap_ms),
@@ -58,19 +58,19 @@ impl Gaps {
     }
 }
 
-/// How long a writer waits before it asks the next node.
+/// How long a writer waits before it tries the next node.
 fn attempt(worker: usize) -> Duration {
     ATTEMPT_MIN + ATTEMPT_STEP * u32::try_from(worker).unwrap_or(u32::MAX)
 }
 
-/// The longest time without a write that was done, ending after the kill. None if none was done after it.
+/// The longest interval between successful writes that ends after the kill, if any write succeeded after it.
 fn longest_gap(mut done: Vec<Instant>, killed: Instant) -> Option<Duration> {
     done.sort();
     let pairs = done.windows(2).filter(|pair| pair[1] > killed);
     pairs.map(|pair| pair[1].duration_since(pair[0])).max()
 }
 
-/// Keeps many writes going until all are done, and kills in the middle.
+/// Runs `writes` writes, calls `kill` partway through, and returns the longest gap in ms.
 async fn gap(
     writes: usize,
     write: impl AsyncFn(usize, usize) -> Result<(), String>,
@@ -88,7 +88,7 @@ async fn gap(
             match tokio::time::timeout(DONE_WITHIN, write(worker, number)).await {
                 Ok(Ok(())) => done.borrow_mut().push(Instant::now()),
                 Ok(Err(error)) => drop(failed.borrow_mut().replace(error)),
-                Err(_) => drop(failed.borrow_mut().replace("a write was not done in time".to_owned())),
+                Err(_) => drop(failed.borrow_mut().replace("timed out".to_owned())),
             }
             if done.borrow().len() >= writes / KILL_AFTER_PART {
                 enough.notify_one();
@@ -104,18 +104,18 @@ async fn gap(
     if let Some(error) = failed.into_inner() {
         anyhow::bail!("a write failed: {error}");
     }
-    let gap = longest_gap(done.into_inner(), killed).context("no write was done after the kill")?;
+    let gap = longest_gap(done.into_inner(), killed).context("no write succeeded after the kill")?;
     Ok(gap.as_secs_f64() * 1000.0)
 }
 
-/// Kills the node that leads the accounts' shard while links go on; starts it again and waits until all is level.
+/// Kills the leader of the accounts' shard under link load, then restarts it and waits for it to catch up.
 pub(super) async fn kill_ours(lab: &mut Lab<'_>, writes: usize) -> anyhow::Result<f64> {
     let ready = lab.prepared(Opened::AtHome, writes).await?;
     let any = AccountId::new(b"any").context("account id")?;
-    let shard = lab.map().account(RegionIndex(0), &any).context("the accounts' shard")?;
+    let shard = lab.map().account(RegionIndex(0), &any).context("find the accounts' shard")?;
     let leader = lab.doors.leader(shard, LEADER_WITHIN).await?;
     let mut gateways = lab.cluster.gateways();
-    // Callers reach the node of their home region first, as everywhere else.
+    // As in the other workloads, clients try the node in the home region first.
     gateways.rotate_left(leader);
     let attempts = u32::try_from(DONE_WITHIN.as_millis() / PAUSE.as_millis()).unwrap_or(u32::MAX);
     let connections = (0..lab.channels.len())
@@ -144,13 +144,14 @@ pub(super) async fn kill_ours(lab: &mut Lab<'_>, writes: usize) -> anyhow::Resul
     gap_ms
 }
 
-/// The same for etcd's leader. A write whose outcome is unknown is looked up before it is repeated.
+/// Like `kill_ours`, for etcd. After a version mismatch, a writer reads the record to see whether an earlier attempt
+/// succeeded.
 pub(super) async fn kill_etcd(peer: &mut Peer<Etcd>, writes: usize) -> anyhow::Result<f64> {
     peer.store.settle().await?;
     let (leader, versions) = (peer.store.leader(), &peer.versions);
     let mut servers = std::mem::take(&mut peer.store.servers);
     let etcd = &peer.store;
-    // Which member each worker prefers, and how many accounts it has had.
+    // Per worker: the member it currently calls, and its position in its own accounts.
     let at = RefCell::new(vec![leader; IN_FLIGHT]);
     let turns = RefCell::new(vec![0_usize; IN_FLIGHT]);
     let write = async |worker: usize, _: usize| {
@@ -172,7 +173,7 @@ pub(super) async fn kill_etcd(peer: &mut Peer<Etcd>, writes: usize) -> anyhow::R
             tokio::time::sleep(PAUSE).await;
         }
     };
-    let bar = busy("etcd's writes while its leader is killed");
+    let bar = busy("etcd writes while the leader is killed");
     let gap_ms = gap(writes, write, || servers[leader].kill()).await;
     bar.finish_and_clear();
     peer.store.servers = servers;
@@ -192,7 +193,7 @@ mod tests {
         let start = Instant::now();
         let at = |ms: &[u64]| ms.iter().map(|ms| start + Duration::from_millis(*ms)).collect::<Vec<_>>();
         let killed = start + Duration::from_millis(1_000);
-        // A pause before the kill does not count, and answers may have been noted out of order.
+        // A gap before the kill is ignored, and completions may be recorded out of order.
         let done = at(&[0, 900, 1_850, 990, 1_010, 1_900]);
         assert_eq!(longest_gap(done, killed), Some(Duration::from_millis(840)));
         assert_eq!(longest_gap(at(&[0, 900]), killed), None);
@@ -219,7 +220,7 @@ mod tests {
         let mut gaps = Gaps { ours_ms: vec![500.0, 700.0, 900.0], etcd_ms: vec![1_400.0], rejected: vec![] };
         assert_eq!(gaps.ratio(), Ok(0.5));
         let Gaps { ours_ms, rejected, .. } = &mut gaps;
-        Gaps::keep(ours_ms, rejected, Err(anyhow::anyhow!("no write was done after the kill")));
+        Gaps::keep(ours_ms, rejected, Err(anyhow::anyhow!("no write succeeded after the kill")));
         assert!(gaps.ratio().is_err());
         assert!(Gaps::default().ratio().is_err());
     }

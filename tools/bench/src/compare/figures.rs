@@ -1,10 +1,9 @@
-//! What was measured of whom, and which of it counts.
+//! Benchmark samples, their validation and their medians.
 
 use std::collections::BTreeMap;
 
 use super::super::lab::Measured;
 
-/// A system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum System {
     Kindred,
@@ -24,30 +23,29 @@ impl System {
     }
 }
 
-/// What is done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Work {
-    /// A link; a compare-and-set of a record elsewhere.
+    /// A link; for the other systems, a compare-and-set of one record.
     Link,
-    /// Links that the client crate sends in messages of many.
+    /// Links batched by the Rust client.
     LinkStream,
-    /// Below the public rpc, in one group.
+    /// Links submitted directly to the leader of one Raft group.
     LinkShard,
-    /// A linearizable validation; a read elsewhere.
+    /// A linearizable validation; for the other systems, a read.
     Read,
-    /// Linearizable validations in messages of many.
+    /// Batched linearizable validations.
     ReadStream,
-    /// Validations, links and lists, some sessions more popular than others.
+    /// Validations, links and listings with Zipf-distributed sessions.
     Mixed,
-    /// From a companion's ticket until both sides are told.
+    /// From opening a ticket until both devices have the result.
     Pairing,
-    /// A change until the last of many watches has told it.
+    /// From a change until every watch has reported it.
     Watch,
-    /// Links that start when a schedule says so.
+    /// Links in an open loop.
     LinkOpen,
-    /// A link on a cluster of many groups.
+    /// `Link` on a cluster with 16 Raft groups.
     LinkManyGroups,
-    /// Below the public rpc, spread over many groups.
+    /// `LinkShard` on a cluster with 16 Raft groups.
     LinkShardManyGroups,
 }
 
@@ -72,7 +70,7 @@ impl Work {
     }
 }
 
-/// A point: who did what, with how many calls in flight.
+/// One combination of workload, concurrency and system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Point {
     pub(super) work: Work,
@@ -86,24 +84,24 @@ pub(super) struct Sample {
     pub(super) per_second: f64,
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
-    /// Cores that the system kept busy.
+    /// Average cores used by the servers.
     pub(super) server_cores: f64,
-    /// Cores that the generator kept busy.
+    /// Average cores used by the load generator.
     pub(super) generator_cores: f64,
-    /// Why it does not count.
+    /// The reason, if the sample is invalid.
     pub(super) rejected: Option<String>,
 }
 
 impl Sample {
-    /// `check`: whether all processes of the system are alive and took part. One error is enough to reject a sample: a
-    /// system that refuses work is fast.
+    /// `check` is the result of the system's health check after the run. A single failed call also rejects the sample,
+    /// because a system that refuses requests looks fast.
     pub(super) fn new(measured: &Measured, check: &anyhow::Result<()>) -> Self {
         let Measured { load, cpu } = measured;
         let errors: Vec<_> = load.errors.iter().map(|(name, count)| format!("{count} × {name}")).collect();
         let rejected = match check {
             Err(error) => Some(format!("{error:#}")),
             Ok(()) if !errors.is_empty() => Some(errors.join(", ")),
-            Ok(()) if load.answered() == 0 => Some("nothing was answered".to_owned()),
+            Ok(()) if load.answered() == 0 => Some("no call succeeded".to_owned()),
             Ok(()) => None,
         };
         Self {
@@ -117,20 +115,18 @@ impl Sample {
     }
 }
 
-/// All measurements of a point in one.
+/// The medians of a point's samples.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Summary {
-    /// Median, and the lowest and highest.
     pub(super) per_second: f64,
     pub(super) spread: (f64, f64),
-    /// Medians.
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
     pub(super) server_cores: f64,
     pub(super) generator_cores: f64,
 }
 
-/// Every measurement, by point.
+/// All samples, by point.
 #[derive(Default)]
 pub(super) struct Figures(pub(super) BTreeMap<Point, Vec<Sample>>);
 
@@ -139,7 +135,7 @@ impl Figures {
         self.0.entry(point).or_default().push(sample);
     }
 
-    /// The point as a whole; why it does not count if one of its measurements does not, or if there is none.
+    /// Summarizes a point. Fails if it has no samples or any of them was rejected.
     pub(super) fn summary(&self, point: Point) -> Result<Summary, String> {
         let samples = self.0.get(&point).ok_or("not measured")?;
         if let Some(why) = samples.iter().find_map(|sample| sample.rejected.clone()) {
@@ -159,13 +155,12 @@ impl Figures {
         })
     }
 
-    /// Points with a measurement that does not count, and why.
+    /// Points that have a rejected sample, with the reason.
     pub(super) fn rejected(&self) -> Vec<(Point, String)> {
         self.0.keys().filter_map(|point| Some((*point, self.summary(*point).err()?))).collect()
     }
 }
 
-/// The middle one; of two, their mean. None of none.
 pub(super) fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     let middle = values.len() / 2;
@@ -218,11 +213,11 @@ pub(super) mod tests {
     fn one_error_a_dead_process_or_no_answer_rejects_the_point() {
         let good = Sample::new(&measured(5, &[]), &Ok(()));
         assert_eq!((good.rejected.clone(), good.per_second), (None, 5.0));
-        let dead = Err(anyhow::anyhow!("etcd e1 is dead"));
+        let dead = Err(anyhow::anyhow!("etcd e1 has exited"));
         for (bad, why) in [
             (Sample::new(&measured(5, &["BUSY", "BUSY"]), &Ok(())), "2 × BUSY"),
-            (Sample::new(&measured(5, &[]), &dead), "etcd e1 is dead"),
-            (Sample::new(&measured(0, &[]), &Ok(())), "nothing was answered"),
+            (Sample::new(&measured(5, &[]), &dead), "etcd e1 has exited"),
+            (Sample::new(&measured(0, &[]), &Ok(())), "no call succeeded"),
         ] {
             let mut figures = Figures::default();
             figures.add(POINT, good.clone());

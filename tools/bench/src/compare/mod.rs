@@ -1,9 +1,10 @@
-//! `kindred bench compare`: the same work by Kindred, etcd, PostgreSQL and Redis, in turn and in the same run, so that what
-//! else the machine does hits all of them. Every system has three processes on loopback, and syncs what it acknowledges.
+//! `kindred bench compare`: runs the same workload against Kindred, etcd, PostgreSQL and Redis. The systems alternate
+//! within one run, so background load affects all of them. Each has three processes on loopback and syncs a write
+//! before acknowledging it.
 //!
 //! ```text
-//!   start all ─► load, restart etcd ─► rounds × in flight × (link, read) × each system ─► what only we do
-//!             ─► kills ─► 16 groups ─► ratios
+//!   start all ─► load data, restart etcd ─► rounds × concurrency × (link, read) × system ─► Kindred-only workloads
+//!             ─► leader kills ─► 16 Raft groups ─► ratios
 //! ```
 
 mod etcd;
@@ -41,55 +42,52 @@ use super::schedule::{Arrivals, Schedule};
 use super::validate::Popularity;
 use super::watch::FanOut;
 
-/// Sixteen groups: five in each region, and the directory.
+/// Gives 16 Raft groups: five in each of three regions, plus the directory shard.
 const MANY_SHARDS_PER_REGION: u32 = 5;
-/// Of that many tickets, one in five has the shard of its account.
+/// Batch size multiplier with 16 groups, where only one ticket in five is in its account's shard.
 const MANY_GROUPS_ROUND: u32 = 5;
 
-/// Mixed calls, as `bench` has them: some sessions are asked about far more often than others.
+/// The default mix of `kindred bench`.
 const MIX: Mix = Mix { validate: 90, link: 5, list: 5 };
 const ZIPF: f64 = 0.99;
-/// Whole pairings in one measurement.
+/// Pairings per measurement.
 const PAIRINGS: usize = 1_000;
-/// Accounts that change while they are watched, by how many, how often.
 const FAN_OUT: FanOut = FanOut { watchers: 100, accounts: 4, changes: 50 };
 
-/// Flags of `bench compare`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// Systems to compare with, comma separated.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Other::Etcd, Other::Postgres, Other::Redis])]
     peers: Vec<Other>,
-    /// Calls in flight; several make a sweep.
+    /// Number of concurrent calls. Give several values for a sweep.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256],
           value_parser = clap::value_parser!(u32).range(1..=1024))]
     in_flight: Vec<u32>,
-    /// Measurements of each point, the systems in turn.
+    /// Samples per measurement point. The systems alternate.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// How long each measurement lasts, but for our links, of which --round are made.
+    /// Duration of each measurement. Kindred's link measurements instead make --round links.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=600))]
     seconds: u32,
-    /// Kills of the leader, of Kindred and of etcd in turn; 0 leaves them out.
+    /// Number of leader kills for each of Kindred and etcd. 0 skips the failover test.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(0..=1000))]
     kills: u32,
-    /// Writes around each kill.
+    /// Writes per leader kill.
     #[arg(long, default_value_t = 4_000, value_parser = clap::value_parser!(u32).range(1000..=20_000))]
     kill_writes: u32,
-    /// Leave out the cluster of 16 groups.
+    /// Skip the cluster with 16 Raft groups.
     #[arg(long)]
     one_group: bool,
-    /// Write the figures to this file too, as Markdown.
+    /// Also write the results to this file as Markdown.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
     #[command(flatten)]
     local: Local,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// Another system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Other {
     /// Three members.
@@ -100,35 +98,35 @@ enum Other {
     Redis,
 }
 
-/// Programs that were found.
+/// Executable of each selected system.
 struct Programs {
     etcd: Option<PathBuf>,
     postgres: Option<PathBuf>,
     redis: Option<PathBuf>,
 }
 
-/// Systems that run.
+/// The running systems other than Kindred.
 struct Peers {
     etcd: Option<Peer<Etcd>>,
     postgres: Option<Peer<Postgres>>,
     redis: Option<Peer<Redis>>,
 }
 
-/// Compares, prints, and fails if a point had to be rejected.
+/// Runs the comparison and prints the report. Fails if any measurement was rejected.
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let programs = Programs::find(&args.peers)?;
     let env = kindred_client::env::real();
     let (mut figures, mut gaps) = (Figures::default(), Gaps::default());
     let calm = {
-        // Outlives the servers, which are declared after it.
+        // Declared before the servers so that it is dropped after them.
         let temporary = tempfile::Builder::new().prefix("kindred-peers-").tempdir()?;
         let dir = args.local.data.clone().map_or_else(|| temporary.path().to_owned(), |dir| dir.join("peers"));
         let is_used = std::fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some());
         if is_used {
-            return Err(Exit::error(exit::USAGE, format!("{} is not empty; give another --data", dir.display())));
+            return Err(Exit::error(exit::USAGE, format!("{} is not empty; pass a different --data directory", dir.display())));
         }
         std::fs::create_dir_all(&dir)?;
-        // PostgreSQL runs as another user, who must get through.
+        // PostgreSQL may run as another user, which must be able to traverse this directory.
         std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
         let mut lab = Lab::start(&env, &args.local, "one-group", 1, 1).await?;
         let mut peers = Peers::start(&programs, &dir, args.local.connections as usize).await?;
@@ -139,10 +137,10 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
                 tell(&format!("round {round} of {}, {in_flight} in flight", args.rounds));
                 take_turns(args, &lab, &mut peers, &mut figures, *in_flight as usize).await?;
             }
-            tell(&format!("round {round} of {}, what only we do", args.rounds));
+            tell(&format!("round {round} of {}, Kindred-only workloads", args.rounds));
             ours_alone(args, &lab, &mut figures).await?;
         }
-        // Nothing has failed so far, and the machine was busy all the time: no leader may have changed.
+        // The run so far had constant load and no faults, so no leader should have changed.
         let calm = Calm { lasted: began.elapsed(), terms_begun: terms_begun(&terms, &lab.terms().await) };
         kills(args, &mut lab, &mut peers, &mut gaps).await?;
         lab.cluster.kill_all();
@@ -155,15 +153,15 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     report.print(args.output)?;
     if let Some(file) = &args.report {
         std::fs::write(file, markdown::text(&report))?;
-        tell(&format!("written to {}", file.display()));
+        tell(&format!("wrote {}", file.display()));
     }
     match report.rejected() {
         0 => Ok(()),
-        rejected => Err(Exit::error(exit::FAILED, format!("{rejected} points were rejected; the reasons are above"))),
+        rejected => Err(Exit::error(exit::FAILED, format!("{rejected} measurements were rejected; see the reasons above"))),
     }
 }
 
-/// Each system once, for links and for reads, one after the other.
+/// Measures links and reads once on each system.
 async fn take_turns(
     args: &Args,
     lab: &Lab<'_>,
@@ -192,7 +190,7 @@ async fn take_turns(
     Ok(())
 }
 
-/// Whole pairings, watches, mixed calls with popular sessions, and links that come whether we keep up or not.
+/// Measures the mixed workload, pairings, watch fan-out and open-loop links.
 async fn ours_alone(args: &Args, lab: &Lab<'_>, figures: &mut Figures) -> anyhow::Result<()> {
     let (span, pace) = (Duration::from_secs(u64::from(args.seconds)), Pace::Closed(USUAL_IN_FLIGHT));
     let at = |work| Point { work, in_flight: USUAL_IN_FLIGHT, system: System::Kindred };
@@ -227,7 +225,7 @@ fn note(figures: &mut Figures, point: Point, measured: &Measured, check: &anyhow
     figures.add(point, sample);
 }
 
-/// Kills of the leader, ours and etcd's in turn.
+/// Kills Kindred's leader and etcd's leader alternately.
 async fn kills(args: &Args, lab: &mut Lab<'_>, peers: &mut Peers, gaps: &mut Gaps) -> anyhow::Result<()> {
     let Some(etcd) = &mut peers.etcd else { return Ok(()) };
     let writes = args.kill_writes as usize;
@@ -237,14 +235,14 @@ async fn kills(args: &Args, lab: &mut Lab<'_>, peers: &mut Peers, gaps: &mut Gap
         Gaps::keep(etcd_ms, rejected, failover::kill_etcd(etcd, writes).await);
         let last = |gaps: &[f64]| gaps.last().copied().unwrap_or(f64::NAN);
         let (ours, theirs) = (last(ours_ms), last(etcd_ms));
-        tell(&format!("kill {number} of {}: gap {ours:.0} ms, etcd {theirs:.0} ms", args.kills));
+        tell(&format!("kill {number} of {}: write gap {ours:.0} ms for Kindred, {theirs:.0} ms for etcd", args.kills));
     }
     Ok(())
 }
 
-/// The same links on a cluster of 16 groups, when nothing else runs.
+/// Measures links on a cluster with 16 Raft groups. The other systems must be stopped.
 async fn many_groups(args: &Args, env: &Env, figures: &mut Figures) -> anyhow::Result<()> {
-    tell("16 groups");
+    tell("16 Raft groups");
     let mut lab = Lab::start(env, &args.local, "many-groups", 3, MANY_SHARDS_PER_REGION).await?;
     let pace = Pace::Closed(USUAL_IN_FLIGHT);
     for _ in 0..args.rounds {
@@ -266,7 +264,8 @@ async fn many_groups(args: &Args, env: &Env, figures: &mut Figures) -> anyhow::R
 }
 
 impl Lab<'_> {
-    /// Fails unless all nodes run and every replica did the same work. Reads alone write nothing but ticks.
+    /// Fails unless all nodes are running and all replicas applied the same entries. Read workloads write only ticks,
+    /// so for them the replicas need only converge.
     async fn all_took_part(&self, before: &kindred_cli::points::Replicas, work: Work) -> anyhow::Result<()> {
         match work {
             Work::Read | Work::ReadStream => self.level().await.map(drop),
@@ -276,7 +275,7 @@ impl Lab<'_> {
 }
 
 impl Programs {
-    /// Finds what is asked for, or says what to install.
+    /// Locates the selected systems. The error names the packages to install.
     fn find(peers: &[Other]) -> anyhow::Result<Self> {
         let mut missing = Vec::new();
         let mut wanted = |other: Other, name: &'static str, package: &'static str, more: &[PathBuf]| {
@@ -289,14 +288,14 @@ impl Programs {
         let etcd = wanted(Other::Etcd, "etcd", "etcd-server", &[]);
         let postgres = wanted(Other::Postgres, "initdb", "postgresql", &postgres::directories());
         let redis = wanted(Other::Redis, "redis-server", "redis-server", &[]);
-        // A link to it may stand alone in its directory, and PostgreSQL's programs are needed together.
+        // Resolve symlinks: the other PostgreSQL programs are beside the real `initdb`.
         let postgres = postgres.map(|program| std::fs::canonicalize(&program).unwrap_or(program));
         if missing.is_empty() { Ok(Self { etcd, postgres, redis }) } else { Err(process::missing(&missing)) }
     }
 }
 
 impl Peers {
-    /// Starts and loads what was found, etcd last of all restarted.
+    /// Starts each system and loads its records. etcd is restarted after loading.
     async fn start(programs: &Programs, dir: &Path, connections: usize) -> anyhow::Result<Self> {
         let mut peers = Self { etcd: None, postgres: None, redis: None };
         if let Some(program) = &programs.etcd {
@@ -318,7 +317,7 @@ impl Peers {
         Ok(peers)
     }
 
-    /// Each of them once.
+    /// Measures the workload once on each system.
     async fn take_turns(
         &mut self,
         figures: &mut Figures,
@@ -333,7 +332,8 @@ impl Peers {
     }
 }
 
-/// One system once. One that is broken afterwards is left out from then on; its point is rejected, and stays so.
+/// Measures one system once. If its health check then fails, the point is rejected and the system is dropped from the
+/// rest of the run.
 async fn turn(
     peer: &mut Option<Peer<impl Store>>,
     figures: &mut Figures,

@@ -1,5 +1,5 @@
-//! PostgreSQL: one primary and two standbys over streaming replication. A commit waits until it is on the primary's disk
-//! and on that of one standby (`synchronous_standby_names = 'ANY 1 (*)'`). One connection for each call in flight.
+//! A PostgreSQL primary with two streaming standbys. A commit waits for a flush on the primary and one standby
+//! (`synchronous_standby_names = 'ANY 1 (*)'`). Each concurrent call has its own connection.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,9 +16,8 @@ const CONNECTIONS_MAX: usize = 1_100;
 const READY_WITHIN: Duration = Duration::from_secs(30);
 const ROLE: &str = "bench";
 
-/// Primary and standbys.
 pub(super) struct Postgres {
-    // Before the servers: they end when their connections have.
+    // Dropped before `servers`, which exit only once their connections are closed.
     connections: Vec<Connection>,
     servers: Vec<Server>,
     port: u16,
@@ -33,7 +32,7 @@ struct Connection {
 }
 
 impl Postgres {
-    /// Makes a database in `dir`, and two copies of it that follow. `bin` holds PostgreSQL's programs.
+    /// Creates and starts the primary and standbys in `dir`. `bin` contains the PostgreSQL programs.
     pub(super) async fn start(bin: &Path, dir: &Path, user: Option<User>) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir)?;
         if let Some(User { uid, gid }) = user {
@@ -43,7 +42,7 @@ impl Postgres {
         let data = |number: usize| dir.join(format!("p{number}"));
         let mut initdb = as_user(&bin.join("initdb"), user);
         initdb.arg("-D").arg(data(0)).args(["-A", "trust", "-U", ROLE, "-E", "UTF8", "--locale=C", "--no-sync"]);
-        run(&mut initdb, "make a PostgreSQL database")?;
+        run(&mut initdb, "initialize the PostgreSQL database")?;
 
         let start = |number: usize, settings: &[String]| {
             let mut arguments = vec!["-D".to_owned(), data(number).display().to_string()];
@@ -51,7 +50,7 @@ impl Postgres {
                 arguments.extend(["-c".to_owned(), setting.clone()]);
             }
             let (name, log) = (format!("postgres p{number}"), dir.join(format!("p{number}.log")));
-            // At once, but it takes its shared memory with it.
+            // SIGQUIT stops the server immediately and, unlike SIGKILL, releases its shared memory.
             Ok::<_, anyhow::Error>(
                 Server::start(&name, &bin.join("postgres"), arguments, log, user)?.with_last_word("QUIT"),
             )
@@ -59,7 +58,7 @@ impl Postgres {
         let settings = ["synchronous_commit=on".to_owned(), "synchronous_standby_names=ANY 1 (*)".to_owned()];
         let mut postgres = Self { connections: Vec::new(), servers: Vec::new(), port: ports[0], record: record() };
         postgres.servers.push(start(0, &settings)?);
-        until("PostgreSQL's primary", READY_WITHIN, async || Ok(connect(ports[0]).await.map(drop)?)).await?;
+        until("the PostgreSQL primary", READY_WITHIN, async || Ok(connect(ports[0]).await.map(drop)?)).await?;
         for number in 1..ports.len() {
             let mut copy = as_user(&bin.join("pg_basebackup"), user);
             copy.arg("-D").arg(data(number)).args(["-h", "127.0.0.1", "-p", &ports[0].to_string()]);
@@ -70,7 +69,7 @@ impl Postgres {
         postgres.check().await?;
         let client = connect(ports[0]).await?;
         let table = "CREATE TABLE account (id text PRIMARY KEY, version bigint NOT NULL, record bytea NOT NULL)";
-        client.batch_execute(table).await.context("make the table")?;
+        client.batch_execute(table).await.context("create the account table")?;
         Ok(postgres)
     }
 
@@ -79,12 +78,12 @@ impl Postgres {
     }
 }
 
-/// Settings of all three.
+/// Settings shared by all three servers.
 fn common(port: u16) -> [String; 6] {
     [
         format!("port={port}"),
         "listen_addresses=127.0.0.1".to_owned(),
-        // Debian's default directory belongs to another user.
+        // Debian's default socket directory belongs to another user.
         "unix_socket_directories=".to_owned(),
         format!("max_connections={CONNECTIONS_MAX}"),
         "hot_standby=on".to_owned(),
@@ -95,7 +94,7 @@ fn common(port: u16) -> [String; 6] {
 async fn connect(port: u16) -> anyhow::Result<Client> {
     let address = format!("host=127.0.0.1 port={port} user={ROLE} dbname=postgres");
     let (client, connection) = tokio_postgres::connect(&address, NoTls).await?;
-    // It ends with the client.
+    // The task ends when the client is dropped.
     tokio::spawn(async move { connection.await.unwrap_or_default() });
     Ok(client)
 }
@@ -109,13 +108,12 @@ async fn prepared(port: u16) -> anyhow::Result<Connection> {
     Ok(Connection { client, create, link, read })
 }
 
-/// What an error is counted as.
 fn name(error: &tokio_postgres::Error) -> String {
-    error.code().map_or_else(|| "connection broken".to_owned(), |state| format!("SQLSTATE {}", state.code()))
+    error.code().map_or_else(|| "connection lost".to_owned(), |state| format!("SQLSTATE {}", state.code()))
 }
 
 fn one_row(rows: u64) -> Result<(), String> {
-    if rows == 1 { Ok(()) } else { Err("the version was another".to_owned()) }
+    if rows == 1 { Ok(()) } else { Err("version mismatch".to_owned()) }
 }
 
 impl Store for Postgres {
@@ -123,7 +121,7 @@ impl Store for Postgres {
         while self.connections.len() < in_flight {
             self.connections.push(prepared(self.port).await?);
         }
-        // Idle connections cost a process each.
+        // Each idle connection holds a server process.
         self.connections.truncate(in_flight);
         Ok(())
     }
@@ -149,13 +147,13 @@ impl Store for Postgres {
 
     async fn check(&mut self) -> anyhow::Result<()> {
         let (port, servers) = (self.port, &mut self.servers);
-        until("PostgreSQL's standbys", READY_WITHIN, async || {
+        until("the PostgreSQL standbys", READY_WITHIN, async || {
             servers.iter_mut().try_for_each(Server::check)?;
             let client = connect(port).await?;
             let following = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' \
                              AND sync_state = 'quorum' AND flush_lsn >= pg_current_wal_flush_lsn()";
             let count: i64 = client.query_one(following, &[]).await?.get(0);
-            ensure!(count == STANDBYS, "{count} of {STANDBYS} standbys have all that was written");
+            ensure!(count == STANDBYS, "{count} of {STANDBYS} standbys have caught up");
             Ok(())
         })
         .await
@@ -166,17 +164,17 @@ impl Store for Postgres {
     }
 }
 
-/// Whom to run it as: ourselves, unless we are root, whom PostgreSQL refuses.
+/// The user to run PostgreSQL as. `None` unless this process is root, which PostgreSQL refuses.
 pub(super) fn user() -> anyhow::Result<Option<User>> {
     if !rustix::process::geteuid().is_root() {
         return Ok(None);
     }
     let passwd = std::fs::read_to_string("/etc/passwd").context("read /etc/passwd")?;
     let found = process::user(&passwd, "postgres").or_else(|| process::user(&passwd, "nobody"));
-    found.map(Some).context("PostgreSQL refuses to run as root, and there is neither a user postgres nor nobody")
+    found.map(Some).context("PostgreSQL cannot run as root, and neither user `postgres` nor `nobody` exists; run as another user")
 }
 
-/// Directories of PostgreSQL's programs on Debian, the newest version first.
+/// Debian's PostgreSQL program directories, newest version first.
 pub(super) fn directories() -> Vec<PathBuf> {
     let entries = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let version = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()?.parse::<u32>().ok());

@@ -1,5 +1,4 @@
-//! Server processes of other systems: started here, on loopback, in directories of their own, and killed by process id at
-//! the end, however that comes.
+//! Runs the other systems' servers as child processes, which are killed however the benchmark ends.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -9,20 +8,19 @@ use anyhow::Context as _;
 use kindred_cli::output::{Exit, exit};
 use tokio::time::Instant;
 
-/// Between two looks at something that takes time.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// A server that was told to end is killed after so many looks: two seconds.
+/// Polls between the shutdown signal and SIGKILL: two seconds in total.
 const LAST_LOOKS_MAX: u32 = 40;
 
-/// Who a server runs as, if not as we do: PostgreSQL refuses to run as root.
+/// The user that a server runs as. PostgreSQL refuses to run as root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) uid: u32,
     pub(super) gid: u32,
 }
 
-/// One server process.
+/// A server process, killed on drop.
 pub(super) struct Server {
     name: String,
     log: PathBuf,
@@ -34,7 +32,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Starts `program`; what it says goes to `log`.
+    /// Starts `program` with its output appended to `log`.
     pub(super) fn start(
         name: &str,
         program: &Path,
@@ -48,13 +46,13 @@ impl Server {
         Ok(server)
     }
 
-    /// Sends it this signal first where it is ended for good, because it keeps something outside its directory.
+    /// Sets a signal to send on drop before SIGKILL, so that the server can release resources outside its directory.
     pub(super) fn with_last_word(mut self, signal: &'static str) -> Self {
         self.last_word = Some(signal);
         self
     }
 
-    /// Starts it again, over the same data.
+    /// Starts or restarts the process, keeping its data.
     pub(super) fn spawn(&mut self) -> anyhow::Result<()> {
         let log = std::fs::OpenOptions::new().create(true).append(true).open(&self.log)?;
         let mut command = as_user(&self.program, self.user);
@@ -63,7 +61,7 @@ impl Server {
         Ok(())
     }
 
-    /// SIGKILL, and waits for the end.
+    /// Sends SIGKILL and waits for the process to exit.
     pub(super) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -71,7 +69,7 @@ impl Server {
         }
     }
 
-    /// SIGTERM; SIGKILL to what has not ended in time.
+    /// Sends SIGTERM, then SIGKILL after the timeout.
     pub(super) async fn stop(&mut self, within: Duration) {
         self.signal("TERM");
         let deadline = Instant::now() + within;
@@ -95,9 +93,9 @@ impl Server {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// Fails if the process has ended.
+    /// Fails if the process has exited.
     pub(super) fn check(&mut self) -> anyhow::Result<()> {
-        anyhow::ensure!(self.is_running(), "{} is dead; see {}", self.name, self.log.display());
+        anyhow::ensure!(self.is_running(), "{} has exited; see {}", self.name, self.log.display());
         Ok(())
     }
 }
@@ -117,7 +115,7 @@ impl Drop for Server {
     }
 }
 
-/// A command that dies with us even if we are killed, and runs as `user`. setpriv is part of util-linux.
+/// Builds a command that runs as `user` and dies with this process, even on SIGKILL. Needs util-linux's `setpriv`.
 pub(super) fn as_user(program: &Path, user: Option<User>) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL"]);
@@ -128,15 +126,15 @@ pub(super) fn as_user(program: &Path, user: Option<User>) -> Command {
     command
 }
 
-/// Runs a command to its end.
+/// Runs a command to completion. The error includes the last line of its stderr.
 pub(super) fn run(command: &mut Command, what: &str) -> anyhow::Result<()> {
     let output = command.stdin(Stdio::null()).output().with_context(|| what.to_owned())?;
     let said = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "{what}: {}", said.lines().last().unwrap_or("it failed"));
+    anyhow::ensure!(output.status.success(), "{what}: {}", said.lines().last().unwrap_or("command failed"));
     Ok(())
 }
 
-/// Asks until the answer is good. The last answer is told if that takes too long.
+/// Polls until the probe succeeds. On timeout, returns its last error.
 pub(super) async fn until<T>(
     what: &str,
     within: Duration,
@@ -147,37 +145,37 @@ pub(super) async fn until<T>(
         let error = match tokio::time::timeout_at(deadline, ask()).await {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(error)) => error,
-            Err(_) => anyhow::anyhow!("no answer"),
+            Err(_) => anyhow::anyhow!("no response"),
         };
         if Instant::now() >= deadline {
-            return Err(error.context(format!("waited {} s for {what}", within.as_secs())));
+            return Err(error.context(format!("timed out after {} s waiting for {what}", within.as_secs())));
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-/// Finds programs in the directories of PATH and in some more.
+/// Looks for `program` on `PATH`, then in the given directories.
 pub(super) fn find(program: &str, more: &[PathBuf]) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs: Vec<_> = std::env::split_paths(&path).chain(more.iter().cloned()).collect();
     dirs.into_iter().map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
-/// What to say when programs are missing: one line, with what to install.
+/// A one-line usage error that names the packages to install.
 pub(super) fn missing(programs: &[(&str, &str)]) -> anyhow::Error {
     let names: Vec<_> = programs.iter().map(|(program, _)| *program).collect();
     let packages: Vec<_> = programs.iter().map(|(_, package)| *package).collect();
     Exit::error(
         exit::USAGE,
         format!(
-            "{} not found; install with: apt-get install {} (or scripts/bench-peers), or leave out with --peers",
+            "{} not found; run `apt-get install {}` or scripts/bench-peers, or select fewer systems with --peers",
             names.join(", "),
             packages.join(" ")
         ),
     )
 }
 
-/// A user from passwd(5).
+/// Looks up a user in passwd(5) text.
 pub(super) fn user(passwd: &str, name: &str) -> Option<User> {
     let line = passwd.lines().find(|line| line.split(':').next() == Some(name))?;
     let mut numbers = line.split(':').skip(2).map(str::parse);
@@ -211,11 +209,11 @@ mod tests {
             Server::start(program, Path::new(program), arguments, dir.path().join("log"), None).unwrap()
         };
         let mut short = start("true", &[]);
-        let ended = until("its end", Duration::from_secs(10), async || match short.check() {
+        let ended = until("the process to exit", Duration::from_secs(10), async || match short.check() {
             Ok(()) => anyhow::bail!("runs"),
             Err(error) => Ok(error),
         });
-        assert!(ended.await.unwrap().to_string().starts_with("true is dead"));
+        assert!(ended.await.unwrap().to_string().starts_with("true has exited"));
         let mut long = start("sleep", &["600"]);
         long.check().unwrap();
         long.kill();

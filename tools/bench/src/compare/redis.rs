@@ -1,6 +1,7 @@
-//! Redis: one master and two replicas, append-only files that are synced before each answer, and WAIT for one replica after
-//! each write. WAIT counts replicas that have received the write, which is less than having synced it; and a read at the
-//! master is linearizable only as long as nobody fails over. One connection for each call in flight, because WAIT blocks it.
+//! A Redis master with two replicas. Append-only files are synced before each reply, and each write is followed by
+//! `WAIT 1`. This is weaker than Raft: `WAIT` counts replicas that received the write, not those that synced it, and
+//! reads at the master are linearizable only without failover. Each concurrent call has its own connection, because
+//! `WAIT` blocks it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,24 +14,22 @@ use super::process::{Server, until};
 use super::store::{Store, key, record};
 
 const READY_WITHIN: Duration = Duration::from_secs(30);
-/// WAIT gives up after this long, and the write counts as failed.
+/// Timeout of `WAIT`, after which the write counts as failed.
 const REPLICATED_WITHIN_MS: u64 = 5_000;
-/// Replaces the record if its version is still the one given.
+/// Lua script that replaces the record if its version matches.
 const LINK: &str = "if (redis.call('HGET', KEYS[1], 'v') or '0') ~= ARGV[1] then return 0 end
 redis.call('HSET', KEYS[1], 'v', ARGV[1] + 1, 'r', ARGV[2]) return 1";
 
-/// Master and replicas.
 pub(super) struct Redis {
     servers: Vec<Server>,
     client: redis::Client,
     connections: Vec<MultiplexedConnection>,
-    /// The script's name.
+    /// SHA-1 of the loaded `LINK` script.
     link: String,
     record: Vec<u8>,
 }
 
 impl Redis {
-    /// Starts a master and two replicas.
     pub(super) async fn start(program: &Path, dir: &Path) -> anyhow::Result<Self> {
         let ports = free_ports(3)?;
         let mut servers = Vec::new();
@@ -60,7 +59,7 @@ impl Redis {
         }
         let client = redis::Client::open(format!("redis://127.0.0.1:{}/", ports[0]))?;
         let mut connection =
-            until("Redis's master", READY_WITHIN, async || Ok(client.get_multiplexed_async_connection().await?))
+            until("the Redis master", READY_WITHIN, async || Ok(client.get_multiplexed_async_connection().await?))
                 .await?;
         let link: String = redis::cmd("SCRIPT").arg("LOAD").arg(LINK).query_async(&mut connection).await?;
         let mut redis = Self { servers, client, connections: Vec::new(), link, record: record() };
@@ -73,21 +72,20 @@ impl Redis {
     }
 }
 
-/// Whether both replicas follow and have all that was written, by INFO replication.
+/// Fails unless the `INFO replication` output shows both replicas online and caught up.
 fn level(info: &str) -> anyhow::Result<()> {
     let fields: std::collections::BTreeMap<_, _> =
         info.lines().filter_map(|line| line.trim().split_once(':')).collect();
-    let written = fields.get("master_repl_offset").context("no offset of the master")?;
+    let written = fields.get("master_repl_offset").context("INFO replication has no master_repl_offset")?;
     for name in ["slave0", "slave1"] {
         let replica = fields.get(name).with_context(|| format!("{name} is not connected"))?;
-        ensure!(replica.contains("state=online"), "{name} does not follow: {replica}");
+        ensure!(replica.contains("state=online"), "{name} is not online: {replica}");
         let has_all = replica.split(',').any(|field| field.strip_prefix("offset=") == Some(written));
-        ensure!(has_all, "{name} has not all that was written: {replica}, master {written}");
+        ensure!(has_all, "{name} is lagging: {replica}, master offset {written}");
     }
     Ok(())
 }
 
-/// What an error is counted as.
 fn name(error: &redis::RedisError) -> String {
     error.code().map_or_else(|| error.category().to_owned(), str::to_owned)
 }
@@ -95,7 +93,7 @@ fn name(error: &redis::RedisError) -> String {
 impl Store for Redis {
     async fn prepare(&mut self, in_flight: usize) -> anyhow::Result<()> {
         while self.connections.len() < in_flight {
-            // The library gives up after half a second by default, which is sooner than a busy machine answers.
+            // The library's default timeout of 500 ms is too short for a loaded machine.
             let patient = redis::AsyncConnectionConfig::new()
                 .set_response_timeout(Some(super::super::raw::ANSWER_WITHIN))
                 .set_connection_timeout(Some(READY_WITHIN));
@@ -116,8 +114,8 @@ impl Store for Redis {
         let (done, replicas): (u64, u64) = pipe.query_async(&mut connection).await.map_err(|error| name(&error))?;
         match (done, replicas) {
             (1, 1..) => Ok(()),
-            (1, 0) => Err("no replica has it".to_owned()),
-            _ => Err("the version was another".to_owned()),
+            (1, 0) => Err("not replicated".to_owned()),
+            _ => Err("version mismatch".to_owned()),
         }
     }
 
@@ -130,7 +128,7 @@ impl Store for Redis {
 
     async fn check(&mut self) -> anyhow::Result<()> {
         let (client, servers) = (&self.client, &mut self.servers);
-        until("Redis's replicas", READY_WITHIN, async || {
+        until("the Redis replicas", READY_WITHIN, async || {
             servers.iter_mut().try_for_each(Server::check)?;
             let mut connection = client.get_multiplexed_async_connection().await?;
             let info: String = redis::cmd("INFO").arg("replication").query_async(&mut connection).await?;

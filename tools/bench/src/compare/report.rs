@@ -1,4 +1,4 @@
-//! The comparison, for people and for programs.
+//! Prints the comparison as tables or JSON.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,27 +13,26 @@ use super::figures::{Figures, Point, System, Work, median};
 use super::targets::{Calm, Judged, Verdict, judge, ratio};
 use super::{Args, Programs};
 
-/// Everything that is told at the end.
 pub(super) struct Report {
     pub(super) figures: Figures,
     pub(super) gaps: Gaps,
     pub(super) calm: Calm,
-    /// Name and value: where, when and how this was measured.
+    /// Name-value pairs that describe the machine, build and command.
     pub(super) facts: Vec<(&'static str, String)>,
 }
 
-/// One line of the table of points.
+/// One row of the results table.
 pub(super) struct Row {
     pub(super) point: Point,
-    /// Cells after system, work and calls in flight; or why there are none.
+    /// The cells after workload, system and concurrency, or the reason for rejection.
     pub(super) cells: Result<[String; 6], String>,
 }
 
-/// Headings of [`Row::cells`].
+/// Column headers of [`Row::cells`].
 pub(super) const CELLS: [&str; 6] = ["per second", "lowest to highest", "Kindred ÷ it", "p50 ms", "p99 ms", "cores"];
 
 impl Report {
-    /// Puts it together, with what is known of this machine.
+    /// Combines the results with a description of the environment.
     pub(super) fn new(
         args: &Args,
         programs: &Programs,
@@ -61,17 +60,16 @@ impl Report {
         Self { figures, gaps, calm, facts }
     }
 
-    /// Points and kills that do not count.
+    /// Number of rejected points and leader kills.
     pub(super) fn rejected(&self) -> usize {
         self.figures.rejected().len() + self.gaps.rejected.len()
     }
 
-    /// Targets of issue 3.
     pub(super) fn judged(&self) -> Vec<Judged> {
         judge(&self.figures, &self.gaps, self.calm)
     }
 
-    /// Points in order: by work, calls in flight, system.
+    /// Rows sorted by workload, concurrency and system.
     pub(super) fn rows(&self) -> Vec<Row> {
         let ours = |point: Point| self.figures.summary(Point { system: System::Kindred, ..point }).ok();
         let row = |point: &Point| {
@@ -94,7 +92,6 @@ impl Report {
         self.figures.0.keys().map(row).collect()
     }
 
-    /// On standard output.
     pub(super) fn print(&self, how: Output) -> anyhow::Result<()> {
         if how == Output::Json {
             return output::json(&self.to_json());
@@ -124,23 +121,23 @@ impl Report {
         println!("{shown}\n");
         let facts: Vec<_> = self.facts.iter().map(|(name, value)| (*name, value.clone())).collect();
         print!("{}", output::fields(&facts));
-        println!("cores: those of the servers, and of the generator, which has one thread; {SILENT}");
+        println!("cores: CPU use of the servers + the single-threaded load generator; {SILENT}");
         Ok(())
     }
 
-    /// Gaps after kills in one line; none if nobody was killed.
+    /// Summarizes the write gaps, or returns `None` if no leader was killed.
     pub(super) fn gap_line(&self) -> Option<String> {
         let side = |name: &str, gaps: &[f64]| {
             let worst = gaps.iter().copied().fold(0.0, f64::max);
             let middle = median(gaps.to_vec()).unwrap_or_default();
-            format!("{name} median {middle:.0} ms, worst {worst:.0} ms of {}", gaps.len())
+            format!("{name} median {middle:.0} ms, worst {worst:.0} ms over {} kills", gaps.len())
         };
         if self.gaps.ours_ms.is_empty() && self.gaps.rejected.is_empty() {
             return None;
         }
         let rejected = self.gaps.rejected.iter().map(|why| format!("; REJECTED: {why}")).collect::<String>();
         Some(format!(
-            "gap in writes after SIGKILL of the leader, 64 writers: {}; {}{rejected}",
+            "Gap in writes after SIGKILL of the leader, with 64 writers:\n{}; {}{rejected}",
             side("Kindred", &self.gaps.ours_ms),
             side("etcd", &self.gaps.etcd_ms)
         ))
@@ -177,10 +174,9 @@ impl Report {
     }
 }
 
-/// What all the figures share.
-pub(super) const SILENT: &str = "the other systems run idle meanwhile";
+pub(super) const SILENT: &str = "the systems not being measured run idle";
 
-/// Ratio and word of a verdict.
+/// The ratio and verdict cells of a target.
 pub(super) fn verdict(verdict: &Verdict) -> (String, String) {
     match verdict {
         Verdict::Pass(ratio) => (format!("{ratio:.2}"), "PASS".to_owned()),
@@ -189,7 +185,7 @@ pub(super) fn verdict(verdict: &Verdict) -> (String, String) {
     }
 }
 
-/// True for work that only some systems do.
+/// True for workloads that run only against Kindred.
 pub(super) fn is_ours_alone(work: Work) -> bool {
     !matches!(work, Work::Link | Work::Read)
 }
@@ -198,12 +194,12 @@ pub(super) fn is_ours_alone(work: Work) -> bool {
 fn optimisation() -> String {
     let level = server_binary().map(|binary| said(Command::new(binary).arg("opt-level")));
     match level.as_deref().unwrap_or("unknown") {
-        "0" | "1" => "opt-level 0 or 1: our figures say NOTHING, build with opt-level 2".to_owned(),
+        "0" | "1" => "opt-level 0 or 1: Kindred's results are NOT meaningful; build with opt-level 2 or higher".to_owned(),
         level => format!("opt-level {level}"),
     }
 }
 
-/// First line that a command prints.
+/// Runs a command and returns the first line of its stdout.
 fn said(command: &mut Command) -> String {
     let output = command.output().map(|output| output.stdout).unwrap_or_default();
     String::from_utf8_lossy(&output).lines().next().unwrap_or("unknown").to_owned()

@@ -1,4 +1,4 @@
-//! What every compared system is asked to do: keep records of about 700 bytes and replace one if nobody else has.
+//! The workload of the compared systems: read and compare-and-set records of 700 bytes.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -6,39 +6,37 @@ use std::time::Duration;
 use super::super::drive::{Pace, Span, drive};
 use super::super::lab::{Measured, measure};
 
-/// Size of a record: about that of a session set with a few companions.
+/// About the size of a session set with a few companions.
 pub(super) const RECORD_BYTES: usize = 700;
-/// Records, one for an account.
+/// Number of records, one per account.
 pub(super) const ACCOUNTS: usize = 3_000;
-/// Writes in flight while records are loaded.
 const LOADING: usize = 64;
 
-/// A system that keeps records.
+/// A replicated system under comparison.
 pub(super) trait Store {
-    /// Makes ready for so many calls at a time; not measured.
+    /// Opens connections for `in_flight` concurrent calls. Not measured.
     async fn prepare(&mut self, in_flight: usize) -> anyhow::Result<()>;
-    /// Writes the record of an account for the first time: its version is 1 from then on.
+    /// Creates an account's record with version 1.
     async fn create(&self, worker: usize, account: usize) -> Result<(), String>;
-    /// Replaces the record if its version is still `version`; it becomes one higher. Durable on a majority, or whatever
-    /// comes nearest, once it returns.
+    /// Replaces the record and increments its version, if that is still `version`. Returns once the write is durable on
+    /// a majority, or the system's nearest equivalent.
     async fn link(&self, worker: usize, account: usize, version: u64) -> Result<(), String>;
-    /// Reads the record, as strictly as the system can.
+    /// Reads the record with the strongest consistency that the system offers.
     async fn read(&self, worker: usize, account: usize) -> Result<(), String>;
-    /// Fails unless all its processes run and have taken part in what was written.
+    /// Fails unless all servers are running and have replicated every write.
     async fn check(&mut self) -> anyhow::Result<()>;
-    /// Process ids of its servers.
     fn pids(&self) -> Vec<u32>;
 }
 
-/// A store with its records.
+/// A store loaded with records.
 pub(super) struct Peer<S> {
     pub(super) store: S,
-    /// Version of each account's record.
+    /// Current version of each account's record.
     pub(super) versions: Vec<Cell<u64>>,
 }
 
 impl<S: Store> Peer<S> {
-    /// Writes all records once.
+    /// Creates all records.
     pub(super) async fn load(mut store: S) -> anyhow::Result<Self> {
         store.prepare(LOADING).await?;
         let next = Cell::new(0);
@@ -50,7 +48,7 @@ impl<S: Store> Peer<S> {
         Ok(Self { store, versions: vec![Cell::new(1); ACCOUNTS] })
     }
 
-    /// Compare-and-set links for so long. Each worker has accounts of its own, so none ever loses a race.
+    /// Measures compare-and-set writes. Workers use disjoint accounts, so writes never conflict.
     pub(super) async fn links(&mut self, in_flight: usize, span: Duration) -> anyhow::Result<Measured> {
         self.store.prepare(in_flight).await?;
         let (store, versions) = (&self.store, &self.versions);
@@ -65,7 +63,6 @@ impl<S: Store> Peer<S> {
         measure(store.pids(), drive(&Pace::Closed(in_flight), Span::Time(span), || Some(()), call)).await
     }
 
-    /// Reads for so long.
     pub(super) async fn reads(&mut self, in_flight: usize, span: Duration) -> anyhow::Result<Measured> {
         self.store.prepare(in_flight).await?;
         let store = &self.store;
@@ -76,7 +73,7 @@ impl<S: Store> Peer<S> {
     }
 }
 
-/// The next account of a worker among those that are its own.
+/// Cycles through the accounts assigned to `worker`.
 pub(super) fn own_account(worker: usize, workers: usize, turn: &mut usize) -> usize {
     let account = worker + *turn * workers;
     if account < ACCOUNTS {
@@ -87,12 +84,10 @@ pub(super) fn own_account(worker: usize, workers: usize, turn: &mut usize) -> us
     worker % ACCOUNTS
 }
 
-/// Key of an account's record.
 pub(super) fn key(account: usize) -> String {
     format!("account/{account:08}")
 }
 
-/// A record.
 pub(super) fn record() -> Vec<u8> {
     vec![b'r'; RECORD_BYTES]
 }
@@ -109,8 +104,8 @@ mod tests {
             for _ in 0..ACCOUNTS.div_ceil(7) - usize::from(worker >= ACCOUNTS % 7) {
                 seen[own_account(worker, 7, &mut turn)] += 1;
             }
-            assert_eq!(own_account(worker, 7, &mut turn), worker, "round again");
+            assert_eq!(own_account(worker, 7, &mut turn), worker, "wraps around");
         }
-        assert!(seen.iter().all(|count| *count == 1), "every account is some worker's");
+        assert!(seen.iter().all(|count| *count == 1), "each account belongs to exactly one worker");
     }
 }

@@ -1,29 +1,29 @@
-//! What Kindred must reach (issue 3), and whether it does.
+//! Kindred's performance targets and their evaluation.
 
 use std::time::Duration;
 
 use super::failover::Gaps;
 use super::figures::{Figures, Point, System, Work};
 
-/// How many calls are in flight where that is not what is compared.
+/// Concurrency of the measurements that do not sweep it.
 pub(super) const USUAL_IN_FLIGHT: usize = 64;
 
-/// A busy time in which nothing failed.
+/// Leader stability during a period of load without faults.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Calm {
     pub(super) lasted: Duration,
-    /// Terms that began in it: elections that had no reason.
+    /// Raft terms started in the period. Each is a spurious election.
     pub(super) terms_begun: u64,
 }
 
-/// The calm must last so long to say anything.
+/// Minimum duration for a period without elections to pass.
 const CALM_MIN: Duration = Duration::from_secs(600);
 
 impl Calm {
     fn judge(self) -> Judged {
         let minutes = self.lasted.as_secs_f64() / 60.0;
         let verdict = match self.terms_begun {
-            0 if self.lasted < CALM_MIN => Verdict::Open(format!("none in {minutes:.0} minutes, which is too short")),
+            0 if self.lasted < CALM_MIN => Verdict::Open(format!("none in {minutes:.0} minutes; the run is too short")),
             0 => Verdict::Pass(0.0),
             begun => Verdict::Miss(begun as f64),
         };
@@ -35,14 +35,13 @@ impl Calm {
     }
 }
 
-/// Which number of a point counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Number {
     PerSecond,
     P99,
 }
 
-/// A ratio that must not be below, or above, a bound.
+/// A bound on the ratio between two points.
 struct Target {
     what: &'static str,
     number: Number,
@@ -57,16 +56,15 @@ enum Bound {
     AtMost(f64),
 }
 
-/// What became of a target.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Verdict {
     Pass(f64),
     Miss(f64),
-    /// One of the two points does not count, or was not measured.
+    /// The target could not be evaluated, for the given reason.
     Open(String),
 }
 
-/// A line of the table of targets.
+/// One row of the targets table.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Judged {
     pub(super) what: String,
@@ -179,7 +177,7 @@ const TARGETS: [Target; 11] = [
     },
 ];
 
-/// Every target, in order.
+/// Evaluates all targets in report order.
 pub(super) fn judge(figures: &Figures, gaps: &Gaps, calm: Calm) -> Vec<Judged> {
     let measured = TARGETS.iter().map(|target| {
         let verdict = target.ratio(figures).map_or_else(Verdict::Open, |ratio| target.bound.judge(ratio));
@@ -200,11 +198,10 @@ impl Target {
             let summary = figures.summary(point).map_err(|why| format!("{}: {why}", point.system.name()))?;
             Ok::<_, String>(if self.number == Number::P99 { summary.p99_ms } else { summary.per_second })
         };
-        ratio(number(self.ours)?, number(self.theirs)?).ok_or_else(|| "no ratio to zero".to_owned())
+        ratio(number(self.ours)?, number(self.theirs)?).ok_or_else(|| "the baseline is zero".to_owned())
     }
 }
 
-/// Ours by theirs.
 pub(super) fn ratio(ours: f64, theirs: f64) -> Option<f64> {
     (theirs > 0.0).then(|| ours / theirs)
 }
@@ -229,18 +226,18 @@ mod tests {
         figures.add(kindred(Work::Link, 64), sample(5_000.0, 21.0));
         figures.add(etcd(Work::Link, 64), sample(2_000.0, 100.0));
         assert_eq!(verdict(&figures, TARGETS[0].what), Verdict::Pass(2.5));
-        assert_eq!(verdict(&figures, TARGETS[2].what), Verdict::Miss(0.21), "latency must be low, not high");
+        assert_eq!(verdict(&figures, TARGETS[2].what), Verdict::Miss(0.21), "a latency target is an upper bound");
         figures.add(kindred(Work::Link, 64), sample(4_000.0, 1.0));
-        assert_eq!(verdict(&figures, TARGETS[0].what), Verdict::Miss(2.25), "the median of two");
+        assert_eq!(verdict(&figures, TARGETS[0].what), Verdict::Miss(2.25), "uses the median of both samples");
     }
 
     #[test]
     fn a_rejected_point_makes_no_ratio_however_good_it_looks() {
         let mut figures = Figures::default();
         figures.add(kindred(Work::Read, 64), sample(90_000.0, 1.0));
-        let dead = Sample { rejected: Some("etcd e2 is dead".to_owned()), ..sample(1.0, 1.0) };
+        let dead = Sample { rejected: Some("etcd e2 has exited".to_owned()), ..sample(1.0, 1.0) };
         figures.add(etcd(Work::Read, 64), dead);
-        assert_eq!(verdict(&figures, TARGETS[5].what), Verdict::Open("etcd: etcd e2 is dead".to_owned()));
+        assert_eq!(verdict(&figures, TARGETS[5].what), Verdict::Open("etcd: etcd e2 has exited".to_owned()));
     }
 
     #[test]
