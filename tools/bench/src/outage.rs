@@ -357,7 +357,7 @@ fn report(args: &Args, passes: &[Pass], refused: &Load) -> anyhow::Result<()> {
         }
         println!("{shown}");
         println!(
-            "{} sessions unlinked: the sidecar refused them {:.0} ms (median) and {:.0} ms (max) after the Unlink reply",
+            "{} unlinked: the sidecar refused them {:.0} ms (median), {:.0} ms (max) after the Unlink reply",
             args.unlinked,
             refused.quantile_ms(0.5),
             refused.quantile_ms(1.0)
