@@ -1,5 +1,5 @@
-//! A certificate authority for development and tests: one directory with the authority, a certificate for every node, one
-//! for a gateway and one for an operator. Production brings its own certificates; nothing here is needed there.
+//! A certificate authority (CA) for development and tests. One directory holds the CA and a certificate for each node,
+//! a gateway and an operator. Production deployments supply their own certificates.
 
 use std::path::{Path, PathBuf};
 
@@ -22,7 +22,7 @@ const AUTHORITY: &str = "ca";
 const AUTHORITY_DAYS: i64 = 3_650;
 const CERTIFICATE_DAYS: i64 = 365;
 
-/// The files of one holder in such a directory: of a node by its name, else of `gateway` or `operator`.
+/// Returns the TLS file paths of `holder`: a node name, `gateway` or `operator`.
 pub fn files(dir: &Path, holder: &str) -> Files {
     Files { certificate: pem(dir, holder), key: key(dir, holder), trust: pem(dir, AUTHORITY) }
 }
@@ -35,39 +35,41 @@ fn key(dir: &Path, holder: &str) -> PathBuf {
     dir.join(format!("{holder}.key"))
 }
 
-/// `kindred certificates`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Directory to write to; an authority that is there is used again, certificates are made anew.
+    /// Output directory. An existing CA is reused; all other certificates are reissued.
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Names of the nodes.
+    /// Node names, comma-separated.
     #[arg(long, value_delimiter = ',', required = true)]
     nodes: Vec<String>,
-    /// Trust domain of the identities.
+    /// Trust domain of the certificate identities.
     #[arg(long, default_value = TRUST_DOMAIN)]
     trust_domain: String,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// Runs `kindred certificates`.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     make(&args.out, &args.trust_domain, &args.nodes, &kindred_client::env::real())?;
     if args.output == Output::Json {
         let holders: Vec<_> = args.nodes.iter().map(String::as_str).chain(["gateway", "operator"]).collect();
         return output::json(&json!({ "out": args.out, "trust_domain": args.trust_domain, "holders": holders }));
     }
-    println!("{}: an authority, and certificates for {}, gateway, operator", args.out.display(), args.nodes.join(", "));
-    println!("For development and tests: the authority's key lies beside them.");
+    println!(
+        "{}: wrote certificates for {}, gateway, operator; the CA certificate is ca.pem",
+        args.out.display(),
+        args.nodes.join(", ")
+    );
+    println!("Use these for development and tests only: the CA's private key is in the same directory.");
     Ok(())
 }
 
-/// Makes what is missing of the authority, and everybody's certificates anew.
+/// Creates the CA if it is missing and reissues all other certificates.
 pub fn make(dir: &Path, trust_domain: &str, nodes: &[String], env: &Env) -> anyhow::Result<()> {
     if let Some(name) = nodes.iter().find(|name| [AUTHORITY, "gateway", "operator"].contains(&name.as_str())) {
-        bail!("a node cannot be called `{name}` here: that is the name of another certificate");
+        bail!("node name `{name}` is reserved for another certificate; choose a different name");
     }
     std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
     let now = i64::try_from(env.clock.wall_ms() / 1_000)?;
@@ -76,7 +78,7 @@ pub fn make(dir: &Path, trust_domain: &str, nodes: &[String], env: &Env) -> anyh
     let nodes = nodes.iter().map(|name| (Role::Node, name.as_str()));
     for (role, name) in nodes.chain([(Role::Gateway, "gateway"), (Role::Operator, "operator")]) {
         let identity = Identity::new(trust_domain, role, name);
-        let identity = identity.with_context(|| format!("`{trust_domain}` or `{name}` is no name"))?;
+        let identity = identity.with_context(|| format!("invalid trust domain `{trust_domain}` or name `{name}`"))?;
         issue(dir, &identity, &issuer, now)?;
     }
     Ok(())
@@ -90,7 +92,7 @@ fn authority(dir: &Path, now: OffsetDateTime) -> anyhow::Result<Issuer<'static, 
     (params.not_before, params.not_after) = (now - Duration::days(1), now + Duration::days(AUTHORITY_DAYS));
     let path = key(dir, AUTHORITY);
     if path.exists() && pem(dir, AUTHORITY).exists() {
-        // Name and key make an issuer, and both are the same as when its certificate was made.
+        // An issuer is defined by its name and key, and both match the existing CA certificate.
         let pair = KeyPair::from_pem(&std::fs::read_to_string(&path)?).with_context(|| path.display().to_string())?;
         return Ok(Issuer::new(params, pair));
     }
@@ -114,7 +116,7 @@ fn issue(
     params.use_authority_key_identifier_extension = true;
     if identity.role == Role::Node {
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-        // Kindred itself knows nodes by their identity; other gRPC clients look for the host that they dialled.
+        // Kindred verifies nodes by their identity URI, but other gRPC clients verify the host name.
         params.subject_alt_names.push(SanType::DnsName("localhost".to_owned().try_into()?));
         params.subject_alt_names.push(SanType::IpAddress([127, 0, 0, 1].into()));
         params.subject_alt_names.push(SanType::IpAddress(std::net::Ipv6Addr::LOCALHOST.into()));
@@ -133,11 +135,11 @@ fn name(common: &str) -> DistinguishedName {
     name
 }
 
-/// Writes a file in one step; nobody reads half of it.
+/// Writes a file atomically.
 fn replace(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::PermissionsExt as _;
-    let dir = path.parent().context("a file lies in a directory")?;
+    let dir = path.parent().context("certificate path has no parent directory")?;
     let mut file = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(mode)).tempfile_in(dir)?;
     file.write_all(text.as_bytes())?;
     file.persist(path).with_context(|| path.display().to_string())?;

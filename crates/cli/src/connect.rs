@@ -1,4 +1,4 @@
-//! What the device commands share: which nodes to ask, how patient to be, and how an answer becomes an exit code.
+//! Connection flags, client setup and the mapping from RPC errors to exit codes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use kindred_wire::tls::Tls;
 use crate::keys::KeyFile;
 use crate::output::{Exit, exit};
 
-/// Between two looks at the files of certificate, key and trust.
+/// How often the TLS files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Which nodes to ask.
+/// Flags that select the cluster.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Nodes {
-    /// Gateway addresses of the cluster, comma separated; the next one is tried where one does not answer.
+    /// Gateway addresses of the nodes, comma-separated. If one does not respond, the next is tried.
     #[arg(
         long,
         value_name = "HOST:PORT",
@@ -35,22 +35,25 @@ pub struct Nodes {
     access: Access,
 }
 
-/// By what this program is known to the nodes.
+/// Flags that select the client's credentials.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Access {
-    /// Directory with ca.pem and the role's files, gateway.pem and gateway.key (`ctl`: operator.pem and operator.key), as `kindred dev` and `kindred certificates` make it.
+    /// Directory with the TLS files, as written by `kindred dev` or `kindred certificates`.
+    ///
+    /// It must contain ca.pem, gateway.pem and gateway.key. `kindred ctl` uses operator.pem and operator.key instead of
+    /// the gateway files.
     #[arg(long, value_name = "DIR", env = "KINDRED_TLS", global = true)]
     tls: Option<PathBuf>,
-    /// No TLS, whatever else says so: for nodes whose configuration says tls.mode = "plaintext".
+    /// Connect without TLS, to nodes that have tls.mode = "plaintext". Overrides --tls.
     #[arg(long, global = true)]
     plaintext: bool,
 }
 
 impl Access {
-    /// Sockets for somebody of this role, `gateway` or `operator`.
+    /// Returns a transport that authenticates as `role`.
     pub fn net(&self, role: Role) -> anyhow::Result<Arc<dyn Net>> {
         match &self.tls {
-            // Said by name on this command line, and KINDRED_TLS may be there for other commands.
+            // The explicit flag wins, because KINDRED_TLS may be exported for other commands.
             _ if self.plaintext => Ok(Arc::new(Tcp)),
             Some(dir) => {
                 net(Some(dir), role.name()).map_err(|error| Exit::error(exit::USAGE, format!("--tls: {error:#}")))
@@ -58,8 +61,8 @@ impl Access {
             None => Err(Exit::error(
                 exit::USAGE,
                 format!(
-                    "give --tls DIR or KINDRED_TLS, the directory with {0}.pem, {0}.key and ca.pem (`kindred dev` \
-                     prints it); or --plaintext, if the nodes are so",
+                    "no TLS directory given; pass --tls DIR or set KINDRED_TLS to the directory with {0}.pem, {0}.key \
+                     and ca.pem (`kindred dev` prints it), or pass --plaintext if the nodes run without TLS",
                     role.name()
                 ),
             )),
@@ -67,24 +70,24 @@ impl Access {
     }
 }
 
-/// Sockets with the certificate of this holder (a node by its name, else `gateway` or `operator`) from a directory, or plain
-/// ones. Within a runtime only.
+/// Returns a TLS transport with the certificate of `holder` (a node name, `gateway` or `operator`) from `dir`, or plain
+/// TCP without `dir`. Must be called inside a Tokio runtime.
 pub fn net(dir: Option<&Path>, holder: &str) -> anyhow::Result<Arc<dyn Net>> {
     let tcp: Arc<dyn Net> = Arc::new(Tcp);
     let Some(dir) = dir else { return Ok(tcp) };
     let tls = Arc::new(Tls::new(tcp, crate::certificates::files(dir, holder))?);
-    // What runs for longer than its certificate lives takes the next one.
+    // A long-running command may outlive its certificate.
     tokio::spawn(tls.clone().follow(RELOAD_INTERVAL, Arc::default()));
     Ok(tls)
 }
 
 impl Nodes {
-    /// A client of them, as a gateway. Gives up after about ten seconds without any answer.
+    /// Returns a client with the gateway role. Its calls give up after about ten seconds if no node is reachable.
     pub fn client(&self) -> anyhow::Result<Client> {
         self.client_as(Role::Gateway)
     }
 
-    /// The same as somebody of this role, `gateway` or `operator`.
+    /// Like [`Self::client`], with the given role.
     pub fn client_as(&self, role: Role) -> anyhow::Result<Client> {
         let patience = Patience {
             attempts: 12,
@@ -94,15 +97,15 @@ impl Nodes {
         };
         let client = Client::connect(self.access.net(role)?, &self.address);
         let client = client.map_err(|error| {
-            Exit::error(exit::USAGE, format!("--address {}: {error}; give host:port", self.address.join(",")))
+            Exit::error(exit::USAGE, format!("--address {}: {error}; expected host:port", self.address.join(",")))
         })?;
         Ok(client.with_patience(patience))
     }
 }
 
-/// The device of a key file. The first time it is used, the file keeps the cluster's id and trusts no other later.
+/// Returns the device of a key file. The first use pins the cluster id in the file; other clusters are then rejected.
 pub async fn device(client: &Client, file: &mut KeyFile) -> anyhow::Result<Device> {
-    let (cluster, _) = client.cluster().await.map_err(|error| failed("ask for the cluster", &error))?;
+    let (cluster, _) = client.cluster().await.map_err(|error| failed("get cluster info", &error))?;
     match &file.cluster {
         None => {
             file.cluster = Some(cluster.to_string());
@@ -113,8 +116,8 @@ pub async fn device(client: &Client, file: &mut KeyFile) -> anyhow::Result<Devic
             return Err(Exit::error(
                 exit::USAGE,
                 format!(
-                    "{} belongs to cluster {trusted}, and this is cluster {cluster}; give that cluster's --address, \
-                     or another --keys file",
+                    "{} belongs to cluster {trusted}, but --address points to cluster {cluster}; change --address or \
+                     use another --keys file",
                     file.path().display()
                 ),
             ));
@@ -123,7 +126,7 @@ pub async fn device(client: &Client, file: &mut KeyFile) -> anyhow::Result<Devic
     Ok(Device::new(&file.secret()?, cluster))
 }
 
-/// What a device made by this program says of itself.
+/// Returns the self-reported description of a device created by the CLI.
 pub fn about(platform: &str, name: Option<&str>, keys: &Path) -> model::Device {
     let stem = keys.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default();
     model::Device {
@@ -133,35 +136,35 @@ pub fn about(platform: &str, name: Option<&str>, keys: &Path) -> model::Device {
     }
 }
 
-/// A failed call as the end of the program: which code, and what to do next.
+/// Converts a failed call into an exit code and a message with the next step.
 pub fn failed(doing: &str, error: &Error) -> anyhow::Error {
     let Some(reason) = error.reason() else {
         return match error {
             Error::Status(status) => Exit::error(
                 exit::UNAVAILABLE,
                 format!(
-                    "{doing}: no answer from the cluster ({}); check that it runs and that --address (or \
-                     KINDRED_ADDRESS) and --tls (or KINDRED_TLS) are right, then try the same again",
+                    "{doing}: no response from the cluster ({}); check that it is running and that --address (or \
+                     KINDRED_ADDRESS) and --tls (or KINDRED_TLS) are correct, then retry",
                     cause(status)
                 ),
             ),
             Error::Malformed(_) => Exit::error(
                 exit::FAILED,
-                format!("{doing}: the answer makes no sense ({error}); is this node of another version?"),
+                format!("{doing}: malformed reply ({error}); the node may run a different version"),
             ),
             Error::Address(_) | Error::NoAddress => Exit::error(exit::USAGE, format!("{doing}: {error}")),
         };
     };
     let waits = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
     let code = if waits { exit::UNAVAILABLE } else { exit::REFUSED };
-    // What the node says of this very case is better than the advice for all of its kind.
+    // Prefer the node's specific explanation to the generic advice for the reason.
     if let Some(why) = error.status().and_then(|status| metadata(status).remove("why")) {
         return Exit::error(code, format!("{doing}: {}: {why}", reason.name()));
     }
     Exit::error(code, format!("{doing}: {}{}: {}", reason.name(), details(error), reason.advice()))
 }
 
-/// The innermost reason that a connection gives: of TLS, say.
+/// Returns the innermost error message, such as a TLS failure.
 fn cause(status: &tonic::Status) -> String {
     let mut cause = std::error::Error::source(status);
     let mut told = status.message().to_owned();
@@ -172,12 +175,12 @@ fn cause(status: &tonic::Status) -> String {
     told
 }
 
-/// A refusal that came as data.
+/// Converts a refusal that arrived in a reply body.
 pub fn refused(doing: &str, refusal: &kindred_wire::pb::error::v1::Refusal) -> anyhow::Error {
     Exit::error(exit::REFUSED, format!("{doing}: {}: {}", refusal.reason().as_str_name(), refusal.advice))
 }
 
-/// True if the answer says for certain what became of the call, so that the next one is another act.
+/// Whether the call's outcome is definite, so that the next attempt needs a new request id.
 pub fn is_final(error: &Error) -> bool {
     error.reason().is_some_and(|reason| !matches!(reason.retry(), Retry::After | Retry::SameRequestId))
 }

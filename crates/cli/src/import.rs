@@ -37,10 +37,15 @@ pub async fn install(
     let mut answered = Vec::with_capacity(left.len());
     for attempt in 1.. {
         let reply = client.import_accounts(left.clone()).await.map_err(|error| failed("import", &error))?;
-        anyhow::ensure!(reply.results.len() == left.len(), "import: {} answers to {}", reply.results.len(), left.len());
+        anyhow::ensure!(
+            reply.results.len() == left.len(),
+            "import: received {} results for {} accounts",
+            reply.results.len(),
+            left.len()
+        );
         let mut again = Vec::new();
         for (item, result) in left.into_iter().zip(reply.results) {
-            let outcome = result.result.context("import: an answer says nothing; is this node of another version?")?;
+            let outcome = result.result.context("import: empty result; the node may run a different version")?;
             if is_retryable(&outcome) {
                 again.push(item);
             } else {
@@ -52,7 +57,10 @@ pub async fn install(
             break;
         }
         if attempt >= ATTEMPTS {
-            let message = format!("import: {} accounts of a page got no answer; run it again", left.len());
+            let message = format!(
+                "import: {} accounts in a page have no final result; run the command again to resume",
+                left.len()
+            );
             return Err(Exit::error(exit::UNAVAILABLE, message));
         }
         tokio::time::sleep(RETRY_DELAY).await;

@@ -1,4 +1,4 @@
-//! The key file of a phone or a companion: JSON, readable by its owner only.
+//! The key file of a primary or companion device: JSON, readable only by its owner.
 
 use std::path::{Path, PathBuf};
 
@@ -6,28 +6,28 @@ use anyhow::{Context as _, bail};
 use kindred_core::id::{AccountId, RequestId, SessionId, hex, unhex};
 use serde::{Deserialize, Serialize};
 
-/// What a device keeps. No Debug: it holds a secret.
+/// A device's persistent state. It holds a secret, so it does not implement `Debug`.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyFile {
-    /// Ed25519 secret key, hex of 32 bytes.
+    /// Ed25519 secret key; 32 bytes in hex.
     secret: String,
-    /// The key that is to come after it, while a rotation is under way.
+    /// The replacement key, while a rotation is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     next_secret: Option<String>,
-    /// Id of the cluster that the device trusts; hex of 16 bytes.
+    /// Id of the cluster that the device trusts; 16 bytes in hex.
     pub cluster: Option<String>,
-    /// The account, once there is one (text, or 0x and hex).
+    /// Account id once registered or linked: text, or hex with a 0x prefix.
     pub account: Option<String>,
-    /// The session, once there is one; hex of 16 bytes.
+    /// Session id once registered or linked; 16 bytes in hex.
     pub session: Option<String>,
-    /// An act whose answer was not seen.
+    /// An operation whose outcome is still unknown.
     pending: Option<Pending>,
     #[serde(skip)]
     path: PathBuf,
 }
 
-/// Doing the same again must use the same request id: it tells what became of the first attempt.
+/// A repeated operation reuses its request id, so that it gets the result of the first attempt.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Pending {
@@ -36,7 +36,7 @@ struct Pending {
 }
 
 impl KeyFile {
-    /// Opens the file, or makes it with a fresh key.
+    /// Opens the file, or creates it with a new key.
     pub fn open_or_create(path: &Path) -> anyhow::Result<Self> {
         if path.exists() {
             return Self::open(path);
@@ -55,22 +55,23 @@ impl KeyFile {
         Ok(file)
     }
 
-    /// Opens an existing file.
     pub fn open(path: &Path) -> anyhow::Result<Self> {
         let text = std::fs::read_to_string(path).with_context(|| {
-            format!("key file {}: make one with `kindred phone --keys FILE register ACCOUNT`", path.display())
+            format!(
+                "cannot read key file {} (create one with `kindred phone --keys FILE register ACCOUNT`)",
+                path.display()
+            )
         })?;
         let mut file: Self = serde_json::from_str(&text).with_context(|| format!("key file {}", path.display()))?;
         file.path = path.to_owned();
         Ok(file)
     }
 
-    /// Where it is.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Replaces the file, atomically.
+    /// Replaces the file atomically.
     pub fn save(&self) -> anyhow::Result<()> {
         let next = self.path.with_extension("new");
         if next.exists() {
@@ -80,11 +81,14 @@ impl KeyFile {
         std::fs::rename(&next, &self.path).with_context(|| format!("write {}", self.path.display()))
     }
 
-    /// The request id for `act`, on the disk before it is used; the one of last time if that answer was not seen.
+    /// Returns the request id for an operation, persisting it before use. Reuses the previous id if the same operation
+    /// is still pending.
     pub fn begin(&mut self, act: &str) -> anyhow::Result<RequestId> {
         if let Some(pending) = self.pending.as_ref().filter(|pending| pending.act == act) {
             let request = unhex(&pending.request).and_then(|bytes| RequestId::from_slice(&bytes));
-            return request.with_context(|| format!("key file {}: `pending.request` is no id", self.path.display()));
+            return request.with_context(|| {
+                format!("key file {}: `pending.request` is not a valid request id", self.path.display())
+            });
         }
         let request = kindred_client::request_id(&kindred_client::env::real());
         self.pending = Some(Pending { act: act.to_owned(), request: request.to_string() });
@@ -92,13 +96,12 @@ impl KeyFile {
         Ok(request)
     }
 
-    /// The act was answered. Keeps everything else that changed as well.
+    /// Clears the pending operation and saves the file.
     pub fn answered(&mut self) -> anyhow::Result<()> {
         self.pending = None;
         self.save()
     }
 
-    /// The secret key.
     pub fn secret(&self) -> anyhow::Result<[u8; 32]> {
         match unhex(&self.secret).and_then(|bytes| bytes.try_into().ok()) {
             Some(secret) => Ok(secret),
@@ -106,7 +109,7 @@ impl KeyFile {
         }
     }
 
-    /// The key of a rotation that is under way: on the disk before anybody hears of it.
+    /// Returns the replacement key for a rotation, generating and persisting it before it is sent anywhere.
     pub fn next_secret(&mut self) -> anyhow::Result<[u8; 32]> {
         if let Some(text) = &self.next_secret {
             return match unhex(text).and_then(|bytes| bytes.try_into().ok()) {
@@ -120,7 +123,7 @@ impl KeyFile {
         Ok(secret)
     }
 
-    /// The rotation is done: the next key is the key.
+    /// Completes a rotation by making the replacement key current.
     pub fn take_next_secret(&mut self) -> anyhow::Result<()> {
         if let Some(next) = self.next_secret.take() {
             self.secret = next;
@@ -128,33 +131,30 @@ impl KeyFile {
         self.answered()
     }
 
-    /// The account that the device belongs to.
     pub fn account(&self) -> anyhow::Result<AccountId> {
         let text = self.account.as_deref().with_context(|| {
-            format!("{} has no account yet: `kindred phone --keys FILE register ACCOUNT`", self.path.display())
+            format!("{} has no account yet; run `kindred phone --keys FILE register ACCOUNT`", self.path.display())
         })?;
         account_id(text)
     }
 
-    /// The device's session.
     pub fn session(&self) -> anyhow::Result<SessionId> {
         let text = self.session.as_deref();
         session_id(text.with_context(|| format!("{} has no session yet", self.path.display()))?)
     }
 }
 
-/// Reads an account id as printed: text, or 0x and hex.
+/// Parses an account id: text, or hex with a 0x prefix.
 pub fn account_id(text: &str) -> anyhow::Result<AccountId> {
     let bytes = match text.strip_prefix("0x").and_then(unhex) {
         Some(bytes) => bytes,
         None => text.as_bytes().to_vec(),
     };
-    AccountId::new(&bytes).context("an account id has 1 to 64 bytes")
+    AccountId::new(&bytes).context("an account id must be 1 to 64 bytes")
 }
 
-/// Reads a session id as printed.
 pub fn session_id(text: &str) -> anyhow::Result<SessionId> {
-    unhex(text).and_then(|b| SessionId::from_slice(&b)).context("a session id is 32 hex digits")
+    unhex(text).and_then(|b| SessionId::from_slice(&b)).context("a session id must be 32 hex digits")
 }
 
 /// Creates a file that only its owner can read, and syncs it.

@@ -1,4 +1,4 @@
-//! The test service of a local cluster's nodes: who leads which shard, and holding the saga at a named point.
+//! Clients of the nodes' test service, which reports shard status and pauses the saga at failpoints.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,12 +12,10 @@ use kindred_wire::net::{Net, channel};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-/// One answer about the replicas of a node may take this long.
 const STATUS_WITHIN: Duration = Duration::from_millis(500);
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(25);
 
-/// One replica: the highest log index applied, and how many entries this process applied to get there.
+/// Apply progress of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applied {
     /// Highest log index applied.
@@ -29,7 +27,7 @@ pub struct Applied {
 /// Replicas by shard, for each node.
 pub type Replicas = Vec<BTreeMap<u32, Applied>>;
 
-/// Doors to the test service of each node.
+/// One test-service client per node.
 #[derive(Clone)]
 pub struct Doors {
     names: Vec<String>,
@@ -37,7 +35,7 @@ pub struct Doors {
 }
 
 impl Doors {
-    /// Connects when first used. `nodes` are names and gateway addresses.
+    /// Connects lazily. `nodes` yields names and gateway addresses.
     pub fn new<'a>(net: &Arc<dyn Net>, nodes: impl IntoIterator<Item = (&'a str, &'a str)>) -> anyhow::Result<Self> {
         let (mut names, mut channels) = (Vec::new(), Vec::new());
         for (name, gateway) in nodes {
@@ -47,12 +45,12 @@ impl Doors {
         Ok(Self { names, channels })
     }
 
-    /// What each node says of its replicas; none where it does not answer.
+    /// Returns each node's replica status, or `None` for a node that does not respond.
     pub async fn status(&self) -> Vec<Option<Vec<pb::ShardStatus>>> {
         futures::future::join_all(self.channels.iter().map(status_of)).await
     }
 
-    /// The node that leads `shard`, by index: it says so itself, and a majority of the nodes agrees.
+    /// Waits for a leader of `shard` and returns its node index. The leader and a majority of the nodes must agree.
     pub async fn leader(&self, shard: ShardId, within: Duration) -> anyhow::Result<usize> {
         let deadline = Instant::now() + within;
         loop {
@@ -61,7 +59,10 @@ impl Doors {
                 return Ok(leader);
             }
             if Instant::now() >= deadline {
-                bail!("waited {} s for the nodes to agree on a leader of shard {shard}", within.as_secs());
+                bail!(
+                    "timed out after {} s waiting for the nodes to agree on a leader of shard {shard}",
+                    within.as_secs()
+                );
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -78,16 +79,16 @@ impl Doors {
             }
             if Instant::now() >= deadline {
                 bail!(
-                    "waited {} s for all replicas to apply the same entries; this is where they are: {}",
+                    "timed out after {} s waiting for all replicas to apply the same entries; current state: {}",
                     within.as_secs(),
-                    seen.map_or_else(|| "a node does not answer".to_owned(), |seen| format!("{seen:?}"))
+                    seen.map_or_else(|| "a node is not responding".to_owned(), |seen| format!("{seen:?}"))
                 );
             }
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Shards that this node says it leads. Asks nobody else.
+    /// Returns the shards that `node` claims to lead, without asking other nodes.
     pub async fn led_by(&self, node: usize) -> Vec<ShardId> {
         let said = status_of(&self.channels[node]).await.unwrap_or_default();
         said.iter().filter(|s| s.leader == self.names[node]).map(|s| ShardId(s.shard)).collect()
@@ -104,7 +105,7 @@ impl Doors {
         (2 * voters.len() > self.names.len() && voters.contains(&index)).then_some(index)
     }
 
-    /// Arms `point` for `account` on a node; returns once it is armed.
+    /// Arms the failpoint `point` for `account` on a node and waits for the confirmation.
     pub async fn hold(&self, node: usize, point: &str, account: &AccountId, within: Duration) -> anyhow::Result<Hold> {
         let request = pb::HoldRequest { point: point.to_owned(), account: account.as_bytes().to_vec().into() };
         let armed = tokio::time::timeout(within, async {
@@ -114,8 +115,12 @@ impl Doors {
         });
         match armed.await {
             Ok(Ok(stream)) => Ok(Hold { node, stream }),
-            Ok(Err(status)) => bail!("arm {point} on {}: {}", self.names[node], status.message()),
-            Err(_) => bail!("waited {} s for {} to arm {point}", within.as_secs(), self.names[node]),
+            Ok(Err(status)) => bail!("cannot arm failpoint {point} on {}: {}", self.names[node], status.message()),
+            Err(_) => bail!(
+                "timed out after {} s waiting for {} to arm failpoint {point}",
+                within.as_secs(),
+                self.names[node]
+            ),
         }
     }
 }
@@ -135,20 +140,20 @@ async fn status_of(channel: &Channel) -> Option<Vec<pb::ShardStatus>> {
     answer.ok()?.ok().map(|reply| reply.into_inner().shards)
 }
 
-/// An armed point; dropping it lets everybody go on.
+/// An armed failpoint. Dropping it resumes all paused requests.
 pub struct Hold {
-    /// On which node.
+    /// Node index.
     pub node: usize,
     stream: tonic::Streaming<pb::Reached>,
 }
 
 impl Hold {
-    /// Waits until somebody arrives on this node; the log index of the step before the point.
+    /// Waits until a request reaches the failpoint, and returns the log index of the preceding step.
     pub async fn reached(&mut self) -> anyhow::Result<u64> {
         match self.stream.message().await {
             Ok(Some(reached)) => Ok(reached.log_index),
-            Ok(None) => bail!("the hold ended early"),
-            Err(status) => bail!("the hold broke: {}", status.message()),
+            Ok(None) => bail!("failpoint stream ended early"),
+            Err(status) => bail!("failpoint stream failed: {}", status.message()),
         }
     }
 }
@@ -175,7 +180,7 @@ mod tests {
         let agreed = |status: &[_]| doors.agreed(ShardId(100), status);
         assert_eq!(agreed(&[says("a", 2), says("a", 2), says("a", 2)]), Some(0));
         assert_eq!(agreed(&[None, says("b", 3), says("b", 3)]), Some(1));
-        // An old leader that has not heard of the new term does not count.
+        // A former leader that has not seen the new term does not count.
         assert_eq!(agreed(&[says("a", 2), says("b", 3), says("b", 3)]), Some(1));
         assert_eq!(agreed(&[says("a", 2), says("a", 2), says("b", 3)]), None);
         assert_eq!(agreed(&[None, says("a", 3), says("a", 3)]), None);

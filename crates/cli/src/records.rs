@@ -1,4 +1,4 @@
-//! Sessions and tombstones as a person or a program reads them.
+//! Text and JSON rendering of sessions, tombstones and suspensions.
 
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
@@ -6,24 +6,23 @@ use serde_json::{Value, json};
 
 use crate::output::{fields, wall};
 
-/// A tombstone in one line.
+/// Describes a tombstone in one line.
 pub fn why(tombstone: &pb::Tombstone) -> String {
     if tombstone.stub {
-        return format!("{} (no more is kept of it)", tombstone.reason().as_str_name());
+        return format!("{} (details are no longer retained)", tombstone.reason().as_str_name());
     }
     format!("{} by {} at {}", tombstone.reason().as_str_name(), actor(tombstone), wall(tombstone.wall_ms))
 }
 
-/// Who ended it.
+/// Describes who ended the session.
 pub fn actor(tombstone: &pb::Tombstone) -> String {
     match &tombstone.actor {
         Some(pb::tombstone::Actor::ActorSession(id)) => format!("session {}", hex(id)),
         Some(pb::tombstone::Actor::ActorOperator(name)) => format!("operator {}", printable(name)),
-        None => "nobody named".to_owned(),
+        None => "an unknown actor".to_owned(),
     }
 }
 
-/// Prints a tombstone.
 pub fn print_tombstone(tombstone: &pb::Tombstone) {
     let session = tombstone.session.clone().unwrap_or_default();
     if tombstone.stub {
@@ -45,7 +44,6 @@ pub fn print_tombstone(tombstone: &pb::Tombstone) {
     );
 }
 
-/// Its role in one word.
 pub fn role(session: &pb::SessionRecord) -> &'static str {
     match session.role() {
         pb::Role::Primary => "primary",
@@ -54,18 +52,17 @@ pub fn role(session: &pb::SessionRecord) -> &'static str {
     }
 }
 
-/// `Ann's laptop (web 1.2.3)`. The name is whatever the device says, so nothing in it may steer the terminal.
+/// Formats a device as `Ann's laptop (web 1.2.3)`. The fields are untrusted, so control characters are removed.
 pub fn describe(device: &pb::Device) -> String {
     let name = printable(&String::from_utf8_lossy(&device.display_name));
     format!("{name} ({} {})", printable(&device.platform), printable(&device.app_version))
 }
 
-/// `text` without control characters.
+/// Returns `text` without control characters.
 pub fn printable(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).collect()
 }
 
-/// A device for programs.
 pub fn device_json(device: &pb::Device) -> Value {
     json!({
         "platform": device.platform,
@@ -74,7 +71,6 @@ pub fn device_json(device: &pb::Device) -> Value {
     })
 }
 
-/// A session for programs.
 pub fn session_json(session: &pb::SessionRecord) -> Value {
     json!({
         "session": hex(&session.session),
@@ -93,7 +89,6 @@ pub fn session_json(session: &pb::SessionRecord) -> Value {
     })
 }
 
-/// A suspended session for programs.
 pub fn suspension_json(suspension: &pb::Suspension) -> Value {
     json!({
         "session": hex(&suspension.session),
@@ -103,13 +98,17 @@ pub fn suspension_json(suspension: &pb::Suspension) -> Value {
     })
 }
 
-/// The same for a person: which, since when, and where that is held.
+/// Describes a suspension in one line.
 pub fn suspended(suspension: &pb::Suspension) -> String {
     let pb::Suspension { session, since_ms, region, .. } = suspension;
-    format!("{} is suspended in {} for {} s, and has not ended", hex(session), printable(region), since_ms / 1000)
+    format!(
+        "session {} is suspended in {} (for {} s so far) but has not ended",
+        hex(session),
+        printable(region),
+        since_ms / 1000
+    )
 }
 
-/// A tombstone for programs.
 pub fn tombstone_json(tombstone: &pb::Tombstone) -> Value {
     use pb::tombstone::Actor;
     let actor = match &tombstone.actor {

@@ -1,7 +1,7 @@
-//! The key-encryption keys of the regions, in the file of each node that may have them. Layout in docs/region-keys.md.
+//! The file of per-region key-encryption keys (docs/reference/file-formats.md), and `kindred keys`.
 //!
-//! They are made once for a cluster, just before it is founded, and outlive its nodes' data. So the file says until when a cluster may
-//! be founded with it.
+//! The keys are generated once, just before a cluster bootstraps, and outlive the nodes' data. The file therefore also
+//! records the end of the bootstrap window.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,33 +15,33 @@ use serde_json::json;
 use crate::config::check_name;
 use crate::output::{self, Output};
 
-/// First line of every such file; the number is the version of its layout.
+/// First line of the file; the number is the format version.
 const HEAD: &str = "kindred-key-encryption-keys 1";
-/// What the line begins with, whatever the version.
 const HEAD_OF_ALL: &str = "kindred-key-encryption-keys ";
 const FILE_BYTES_MAX: u64 = 64 << 10;
-/// One that seals, and those that what was sealed lately still needs.
+/// Per region: one key that encrypts, plus older ones that are still needed to decrypt.
 const KEYS_MAX: usize = 4;
-/// So long after its keys were made a cluster may be founded. docs/nodes.md and `kindred_replica` call it a day.
+/// How long after key generation a cluster may bootstrap. docs/how-to/manage-nodes.md and `kindred_replica` state this
+/// value.
 const FOUNDS_FOR: Duration = Duration::from_secs(24 * 3_600);
-/// What the line of that begins with, before the seconds since the Unix epoch.
+/// Keywords of the line that holds the end of the bootstrap window.
 const FOUNDS_UNTIL: [&str; 2] = ["founds", "until"];
 
 fn a_day_from_now(env: &Env) -> u64 {
     env.clock.wall_ms() / 1_000 + FOUNDS_FOR.as_secs()
 }
 
-/// What is in a file. No Debug: it has secrets.
+/// Contents of a key file. It holds secrets, so it does not implement `Debug`.
 #[derive(Clone, Default)]
 pub struct KekFile {
-    /// In the order of the file: the first one of a region seals, all of them open.
+    /// In file order. A region's first key encrypts; all of its keys decrypt.
     keys: Vec<(String, [u8; 32])>,
-    /// Until then a cluster may be founded, in seconds since the Unix epoch; 0 if the file does not say so.
+    /// End of the bootstrap window in Unix seconds; 0 if the file has none.
     founds_until: u64,
 }
 
 impl KekFile {
-    /// A fresh key for each of these regions of a cluster that is to be founded.
+    /// Generates a key for each region of a new cluster and opens the bootstrap window.
     pub fn fresh(regions: &[String], env: &Env) -> Self {
         Self {
             keys: regions.iter().map(|region| (region.clone(), env.random())).collect(),
@@ -49,7 +49,7 @@ impl KekFile {
         }
     }
 
-    /// Has the keys in this file found a cluster for another day, and leaves them what they are.
+    /// Opens a new bootstrap window in the file at `path`. The keys do not change.
     pub fn extend(path: &Path, env: &Env) -> anyhow::Result<Self> {
         use std::os::unix::fs::{MetadataExt as _, chown};
         let file = Self { founds_until: a_day_from_now(env), ..Self::read(path)? };
@@ -58,7 +58,7 @@ impl KekFile {
         beside.push(".new");
         let beside = PathBuf::from(beside);
         file.write(&beside)?;
-        // The node may run as somebody else than who does this.
+        // The node may run as a different user than this command.
         let replaced = chown(&beside, Some(before.uid()), Some(before.gid()))
             .and_then(|()| std::fs::set_permissions(&beside, before.permissions()))
             .and_then(|()| std::fs::rename(&beside, path));
@@ -69,43 +69,42 @@ impl KekFile {
         Ok(file)
     }
 
-    /// For how long from now on a cluster may be founded with it. A clock that is behind cannot make it more than a day.
+    /// Returns the remaining bootstrap window, capped so that a slow clock cannot stretch it.
     pub fn founds_for(&self, env: &Env) -> Duration {
         let left_s = self.founds_until.saturating_sub(env.clock.wall_ms() / 1_000);
         Duration::from_secs(left_s).min(FOUNDS_FOR)
     }
 
-    /// Reads a file that nobody but its owner may read.
+    /// Reads a key file. Fails if other users can access it.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
         let shown = path.display();
         let metadata = std::fs::metadata(path)
-            .with_context(|| format!("{shown}; `kindred keys new` makes one, once for a cluster"))?;
+            .with_context(|| format!("cannot read {shown} (`kindred keys new` creates this file, once per cluster)"))?;
         let mode = metadata.permissions().mode() & 0o777;
-        // Kubernetes gives a secret to a process that is not root as a file of root's that its group may read.
+        // Kubernetes mounts secrets for non-root processes as root-owned and group-readable.
         let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
         if mode & forbidden != 0 {
-            bail!("{shown} may be read by others (mode {mode:04o}); do: chmod 600 {shown}");
+            bail!("{shown} is accessible to other users (mode {mode:04o}); run: chmod 600 {shown}");
         }
         if metadata.len() > FILE_BYTES_MAX {
-            bail!("{shown} is no file of keys: it has more than {FILE_BYTES_MAX} bytes");
+            bail!("{shown} is not a key file: it is larger than {FILE_BYTES_MAX} bytes");
         }
         let text = std::fs::read_to_string(path).with_context(|| shown.to_string())?;
         Self::parse(&text).with_context(|| shown.to_string())
     }
 
-    /// Reads the text of such a file.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let mut lines = text.lines();
         match lines.next() {
             Some(HEAD) => {}
             Some(other) if other.starts_with(HEAD_OF_ALL) => {
-                bail!("it has the layout `{other}`, and this program reads `{HEAD}`")
+                bail!("unsupported format `{other}`; this version reads `{HEAD}`")
             }
-            // The line itself may be a secret.
+            // Do not quote the line: it may be a secret.
             _ => bail!(
-                "its first line is not `{HEAD}`; a file with one key for all regions becomes one of these by that line and, \
-                 for each region, a line of its name and the key"
+                "the first line must be `{HEAD}`; to convert a file with one key for all regions, add that line and \
+                 then a `region key` line for each region"
             ),
         }
         let mut file = Self::default();
@@ -113,15 +112,15 @@ impl KekFile {
             if let [first, second, until] = line.split_whitespace().collect::<Vec<_>>()[..]
                 && [first, second] == FOUNDS_UNTIL
             {
-                file.founds_until = until.parse().context("a line is not `founds until SECONDS`")?;
+                file.founds_until = until.parse().context("malformed line; expected `founds until SECONDS`")?;
                 continue;
             }
             let mut words = line.split_whitespace();
             let key = |word: &str| unhex(word).and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
             let (Some(region), Some(Some(key)), None) = (words.next(), words.next().map(key), words.next()) else {
-                bail!("a line is not `region key`, the key in 64 hex digits");
+                bail!("malformed line; expected `region key`, with a key of 64 hex digits");
             };
-            check_name("a region", region)?;
+            check_name("region", region)?;
             if file.of(region).any(|known| *known == key) {
                 bail!("region `{region}` has the same key twice");
             }
@@ -134,7 +133,7 @@ impl KekFile {
     }
 
     fn text(&self) -> String {
-        let mut text = format!("{HEAD}\n# For nodes that may lead shards of these regions, and for nobody else.\n");
+        let mut text = format!("{HEAD}\n# Secret. Copy only to nodes that may lead shards of these regions.\n");
         if self.founds_until > 0 {
             text.push_str(&format!("{} {}\n", FOUNDS_UNTIL.join(" "), self.founds_until));
         }
@@ -142,12 +141,12 @@ impl KekFile {
         text
     }
 
-    /// Writes them to a file that only its owner may read, and that is not there yet.
+    /// Writes a new, owner-only file. Fails if `path` exists.
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
         crate::keys::write_secret(path, &self.text()).with_context(|| path.display().to_string())
     }
 
-    /// Names of the regions, each once.
+    /// Returns the distinct region names, sorted.
     pub fn regions(&self) -> Vec<&str> {
         let mut regions: Vec<_> = self.keys.iter().map(|(region, _)| region.as_str()).collect();
         regions.sort_unstable();
@@ -155,7 +154,6 @@ impl KekFile {
         regions
     }
 
-    /// For a node.
     pub fn keks(&self) -> Keks {
         Keks::new(self.keys.iter().map(|(region, key)| (region.as_str(), key)))
     }
@@ -164,68 +162,71 @@ impl KekFile {
         self.keys.iter().filter(move |(of, _)| of == region).map(|(_, key)| key)
     }
 
-    /// With a fresh key for this region, which seals from now on; those that it has still open.
+    /// Adds a new encryption key for `region`. Its existing keys still decrypt.
     fn change(&mut self, region: &str, env: &Env) -> anyhow::Result<()> {
         if self.of(region).count() == KEYS_MAX {
-            bail!("region `{region}` has {KEYS_MAX} keys; remove old ones first: `kindred keys remove --old`");
+            bail!("region `{region}` already has {KEYS_MAX} keys; run `kindred keys remove --old` first");
         }
         let first = self.keys.iter().position(|(of, _)| of == region);
-        let first = first.with_context(|| format!("there is no key of region `{region}`"))?;
+        let first = first.with_context(|| format!("the file has no key for region `{region}`"))?;
         self.keys.insert(first, (region.to_owned(), env.random()));
         Ok(())
     }
 
-    /// Without the keys of this region, or without those that only open.
+    /// Removes all keys of `region`, or only its decrypt-only keys.
     fn remove(&mut self, region: &str, is_old_only: bool) -> anyhow::Result<()> {
         let kept = self.of(region).next().filter(|_| is_old_only).copied();
         let before = self.keys.len();
         self.keys.retain(|(of, key)| of != region || Some(*key) == kept);
         if self.keys.len() == before {
-            bail!("there is no {}key of region `{region}`", if is_old_only { "old " } else { "" });
+            bail!("the file has no {}key for region `{region}`", if is_old_only { "old " } else { "" });
         }
         Ok(())
     }
 }
 
-/// `kindred keys`.
 #[derive(clap::Subcommand)]
 enum Command {
-    /// Make fresh keys for the regions of a new cluster.
+    /// Generate keys for the regions of a new cluster.
+    ///
+    /// Nodes can bootstrap a cluster with these keys for the next 24 hours.
     New {
-        /// Region names.
+        /// Region names, comma-separated.
         #[arg(long, value_delimiter = ',', required = true)]
         regions: Vec<String>,
         /// File to write; must not exist.
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Have keys that are more than a day old found a cluster, if none has come to be with them. The file says so from then on, for a day.
+    /// Allow a cluster to bootstrap with existing keys for another 24 hours.
+    ///
+    /// Use this only if no cluster was ever bootstrapped with the keys. The file is updated in place.
     Extend {
-        /// File of keys on the node that founds the cluster, the one with the lowest name.
+        /// Key file of the bootstrap node, which is the node with the lowest name.
         #[arg(long, value_name = "FILE")]
         file: PathBuf,
     },
-    /// Give regions a fresh key; what is sealed under the one before still opens.
+    /// Add a new key for some regions; their previous keys can still decrypt.
     Change {
-        /// Region names.
+        /// Region names, comma-separated.
         #[arg(long, value_delimiter = ',', required = true)]
         regions: Vec<String>,
-        /// File of keys as it is.
+        /// Key file to read.
         #[arg(long, value_name = "FILE")]
         from: PathBuf,
         /// File to write; must not exist.
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Take the keys of regions out, for nodes that are not to lead there.
+    /// Remove the keys of some regions, for nodes that must not lead their shards.
     Remove {
-        /// Region names.
+        /// Region names, comma-separated.
         #[arg(long, value_delimiter = ',', required = true)]
         regions: Vec<String>,
-        /// Only those that `change` has put out of use.
+        /// Remove only the keys that `change` has superseded.
         #[arg(long)]
         old: bool,
-        /// File of keys as it is.
+        /// Key file to read.
         #[arg(long, value_name = "FILE")]
         from: PathBuf,
         /// File to write; must not exist.
@@ -234,17 +235,15 @@ enum Command {
     },
 }
 
-/// Flags of `keys`.
 #[derive(clap::Args)]
 pub struct Args {
     #[command(subcommand)]
     command: Command,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t, global = true)]
     output: Output,
 }
 
-/// Runs `kindred keys`.
 pub fn run(Args { command, output }: Args) -> anyhow::Result<()> {
     let env = kindred_client::env::real();
     let (file, out) = match command {
@@ -252,7 +251,7 @@ pub fn run(Args { command, output }: Args) -> anyhow::Result<()> {
             for (at, region) in regions.iter().enumerate() {
                 check_name("--regions", region)?;
                 if regions[..at].contains(region) {
-                    bail!("--regions names `{region}` twice");
+                    bail!("--regions lists `{region}` twice");
                 }
             }
             (KekFile::fresh(&regions, &env), out)
@@ -277,7 +276,7 @@ fn told(file: &KekFile, out: &Path, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
         return output::json(&json!({ "out": out, "regions": file.regions() }));
     }
-    println!("{}: keys of {}", out.display(), file.regions().join(", "));
+    println!("{}: saved with keys for {}", out.display(), file.regions().join(", "));
     Ok(())
 }
 
@@ -300,7 +299,7 @@ mod tests {
         assert_eq!(KekFile::parse(&written.text()).unwrap().keys, written.keys);
         assert_eq!(written.regions(), ["eu", "us"]);
         let bare = format!("{HEAD}\n");
-        assert!(KekFile::parse(&bare).unwrap().keys.is_empty(), "a node that leads nothing");
+        assert!(KekFile::parse(&bare).unwrap().keys.is_empty(), "a node that leads no shard needs no key");
     }
 
     #[test]
@@ -350,7 +349,7 @@ mod tests {
         assert_eq!((read.founds_until, read.keys.len()), (until, 1));
         let left = read.founds_for(&env);
         assert!(left <= FOUNDS_FOR && left > FOUNDS_FOR / 2, "{left:?}");
-        // A clock that stands long before the keys were made.
+        // Simulates a clock that is far behind.
         read.founds_until = u64::MAX;
         assert_eq!(read.founds_for(&env), FOUNDS_FOR);
         read.founds_until = until - 2 * FOUNDS_FOR.as_secs();
@@ -370,7 +369,7 @@ mod tests {
             let now = KekFile::read(&path).unwrap();
             assert!(now.keys == old.keys && now.founds_for(&env) > FOUNDS_FOR / 2);
         }
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "a copy is left");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "a temporary file was left behind");
     }
 
     #[test]

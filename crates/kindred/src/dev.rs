@@ -1,4 +1,4 @@
-//! `kindred dev`: a whole cluster on this machine, three processes in three regions.
+//! `kindred dev`: a local cluster of three processes in three regions.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,27 +7,26 @@ use kindred_cli::cluster::{Cluster, Ground, Options};
 use kindred_cli::output::{Output, json, table};
 use kindred_cli::process::interrupted;
 
-/// Flags of `dev`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Keep data here; without it everything is gone afterwards.
+    /// Keep the cluster's data in this directory. By default it is deleted on exit.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Log filter of the nodes.
+    /// Log filter for the nodes.
     #[arg(long, default_value = "info,openraft=error")]
     log: String,
     /// Shards per region.
     #[arg(long, default_value_t = 1)]
     shards: u32,
-    /// No TLS: whoever reaches a port may use it.
+    /// Disable TLS. Anyone who can reach a port can use it.
     #[arg(long)]
     plaintext: bool,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// Runs the cluster until it is told to stop.
+/// Runs the cluster until interrupted.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     let is_kept = args.data.is_some();
     let options = Options {
@@ -57,14 +56,14 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             json(&serde_json::json!({ "nodes": nodes, "tls": cluster.tls }))?;
         }
         Output::Table => {
-            let mut shown = table(&["node", "region", "gRPC for gateways", "operations", "pid", "directory"]);
+            let mut shown = table(&["node", "region", "gateway (gRPC)", "operations", "pid", "data directory"]);
             for n in &cluster.nodes {
                 let pid = n.pid().map_or_else(String::new, |p| p.to_string());
                 shown.add_row([&n.name, &n.region, &n.gateway, &n.operations, &pid, &n.dir.display().to_string()]);
             }
             println!("{shown}");
             let addresses = cluster.gateways().join(",");
-            println!("Try, in another terminal:");
+            println!("Try this in another terminal:");
             println!("  export KINDRED_ADDRESS={addresses}");
             let plainly = match &cluster.tls {
                 Some(dir) => {
@@ -78,11 +77,11 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             println!("  kindred phone{plainly} --keys phone.json pair '<text>'   # scans and approves it");
             if let Some(node) = cluster.nodes.first() {
                 println!("  curl http://{}/readyz                 # also /livez, /startupz, /metrics", node.operations);
-                println!("  curl http://{}/.well-known/jwks.json  # what tokens are verified with", node.web);
+                println!("  curl http://{}/.well-known/jwks.json  # public keys for verifying tokens", node.web);
             }
             println!(
                 "Ctrl-C stops the cluster{}.",
-                if is_kept { "; the same --data goes on" } else { " and removes its data" }
+                if is_kept { "; restart it with the same --data to continue" } else { " and removes its data" }
             );
         }
     }
@@ -90,6 +89,6 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     if is_kept {
         cluster.stop(Duration::from_secs(15)).await;
     }
-    // Without it nothing is left to be stopped gently: dropping the cluster kills the nodes and removes their data.
+    // Temporary data needs no graceful shutdown: dropping the cluster kills the nodes and removes it.
     Ok(())
 }

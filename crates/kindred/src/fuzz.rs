@@ -1,4 +1,4 @@
-//! Mangled files and arguments: an error that says what is wrong, or a value; never a panic.
+//! Fuzz tests for files and arguments: each parser must return a value or a descriptive error, and never panic.
 
 use std::path::Path;
 
@@ -43,7 +43,7 @@ const CONFIG: &str = r#"
     log = "info"
 "#;
 
-/// Writes each mutation of `whole` to a file and has it read.
+/// Writes each mutation of a valid input to a file and passes the file to `read`.
 fn files(seed: u64, whole: &[u8], rounds: usize, read: impl Fn(&Path) -> anyhow::Result<()>) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("file");
@@ -103,7 +103,7 @@ fn export_files() {
         let is_whole = std::fs::read(path)? == whole;
         let extent = Reader::open(path)?.read_all()?;
         // The trailer's checksum covers every byte before it.
-        assert!(is_whole || !extent.is_complete, "a mangled export passed for whole");
+        assert!(is_whole || !extent.is_complete, "a corrupt export was accepted as complete");
         Ok(())
     });
 }

@@ -25,10 +25,12 @@ use kindred_cli::{certificates, output, region_keys};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Session coordination for multi-device accounts: linking a device never ends another session.
+/// A replicated session store for multi-device accounts. Linking a device never ends another session.
 ///
-/// Exit codes: 0 it worked · 1 it failed, or a check found a violation · 2 wrong command line or configuration ·
-/// 3 refused for good · 4 no answer or unknown outcome, try the same again.
+/// To get started, run `kindred dev`.
+///
+/// Exit codes: 0 success; 1 failure, or a check found a violation; 2 invalid arguments or configuration; 3 refused, do
+/// not retry; 4 unavailable or outcome unknown, retry the same command.
 #[derive(Parser)]
 #[command(version, max_term_width = 110)]
 struct Cli {
@@ -38,9 +40,9 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run one node.
+    /// Run a cluster node.
     Serve(serve::Args),
-    /// Run a three-region cluster on this machine.
+    /// Run a local three-region cluster for development.
     Dev(dev::Args),
     /// Link devices on a local cluster while nodes are killed, and verify that no other session ends.
     #[command(disable_help_flag = true)]
@@ -48,15 +50,15 @@ enum Command {
     /// Kill the nodes of a local cluster repeatedly under load, then check the client history.
     #[command(disable_help_flag = true)]
     Chaos(tools::Args),
-    /// Act as the phone that owns an account.
+    /// Act as an account's primary device: register, approve links and manage sessions.
     Phone(phone::Args),
-    /// Act as a device that wants to be linked.
+    /// Act as a companion device: show a QR code or typed code and wait to be linked.
     Companion(companion::Args),
-    /// Renew a device's token and show it.
+    /// Renew a device's token and print it.
     Token(token::Args),
-    /// Check tokens for NGINX, Envoy and whoever speaks HTTP, beside them.
+    /// Run the sidecar that checks tokens for NGINX, Envoy and other gateways.
     Edge(edge::Args),
-    /// Do what operators do: look at accounts and act upon them, export and import, turn the keys of regions.
+    /// Administer accounts, keys, nodes, shards and regions.
     Ctl(ctl::Args),
     /// Benchmark links, validations, pairings and watches on a local cluster; `compare` adds other systems.
     #[command(disable_help_flag = true)]
@@ -64,11 +66,13 @@ enum Command {
     /// Run deterministic simulations of whole clusters in virtual time.
     #[command(disable_help_flag = true)]
     Sim(tools::Args),
-    /// Make a stopped node the whole cluster, when majorities are gone for good. Without --accept-loss it only looks.
+    /// Rebuild the cluster from a stopped node after a majority is permanently lost.
+    ///
+    /// Without --accept-loss, this only reports what would be lost.
     Recover(recover::Args),
-    /// Make and change the key-encryption keys of a cluster's regions.
+    /// Create and change the regions' key-encryption keys.
     Keys(region_keys::Args),
-    /// Make a certificate authority and certificates for development.
+    /// Generate a certificate authority and certificates for development.
     Certificates(certificates::Args),
     /// Print the optimization level of this build, for benchmark reports.
     #[command(hide = true)]

@@ -1,5 +1,5 @@
-//! `kindred recover`: for a cluster of which majorities are gone for good, a stopped node becomes the whole of it. Without an explicit
-//! acknowledgement it only says what it found, and what would be lost (docs/recovery.md).
+//! `kindred recover`: turns a stopped node into the whole cluster after a permanent loss of quorum. Without
+//! `--accept-loss` it only reports what would be lost (docs/how-to/disaster-recovery.md).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,37 +14,38 @@ use kindred_rocks::RocksEngine;
 use kindred_store::engine::Engine;
 use serde_json::{Value, json};
 
-/// Flags of `recover`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     what: What,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// From what to recover, and whether to.
+/// Flags shared with `kindred ctl recover`.
 #[derive(Debug, clap::Args)]
 pub struct What {
-    /// Configuration file of the node that survived. It must be stopped.
+    /// Configuration file of the surviving node, which must be stopped.
     #[arg(long, value_name = "FILE", env = "KINDRED_CONFIG")]
     config: PathBuf,
-    /// Data directory of another node that is left and stopped: each shard is taken from whoever has most of it. Only read.
+    /// Data directory of another surviving, stopped node; may be repeated.
+    ///
+    /// Each shard is taken from the data directory with the most recent log. These directories are only read.
     #[arg(long, value_name = "DIR")]
     also: Vec<PathBuf>,
-    /// Do it. Names the cluster, as it is printed without this flag: what only the lost nodes had is lost from then on, and their data
-    /// directories are shut out.
+    /// Perform the recovery. CLUSTER is the cluster id that is printed without this flag.
+    ///
+    /// Writes that only the lost nodes had are lost permanently, and their data directories can no longer rejoin.
     #[arg(long, value_name = "CLUSTER")]
     accept_loss: Option<String>,
 }
 
-/// Does it, or says what there is.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     recover(&args.what, args.output)
 }
 
-/// The same for `kindred ctl recover`.
+/// Performs the recovery if the loss was accepted; otherwise prints the plan.
 pub fn recover(what: &What, output: Output) -> anyhow::Result<()> {
     let config = Config::load(&what.config, Overrides::default());
     let config = config.map_err(|error| Exit::error(exit::USAGE, format!("{error:#}")))?;
@@ -62,7 +63,10 @@ pub fn recover(what: &What, output: Output) -> anyhow::Result<()> {
     let cluster = plan.cluster.to_string();
     let Some(accepted) = &what.accept_loss else { return report.print(what, output) };
     if *accepted != cluster {
-        return Err(Exit::error(exit::USAGE, format!("--accept-loss {accepted}: this is the cluster {cluster}")));
+        return Err(Exit::error(
+            exit::USAGE,
+            format!("--accept-loss {accepted} does not match the cluster id {cluster}"),
+        ));
     }
     let progress = crate::ctl::spinner("records");
     let done =
@@ -71,15 +75,15 @@ pub fn recover(what: &What, output: Output) -> anyhow::Result<()> {
     report.done(&done.map_err(told)?, output)
 }
 
-/// Opens the store of a stopped node, and makes none.
+/// Opens the store of a stopped node, without creating one.
 fn open(directory: &Path) -> anyhow::Result<Arc<RocksEngine>> {
     if !directory.join("CURRENT").exists() {
-        return Err(Exit::error(exit::USAGE, format!("{}: there is no node's data", directory.display())));
+        return Err(Exit::error(exit::USAGE, format!("{} is not a Kindred data directory", directory.display())));
     }
-    RocksEngine::open(directory).with_context(|| format!("open {}; is the node stopped?", directory.display()))
+    RocksEngine::open(directory).with_context(|| format!("cannot open {} (is the node stopped?)", directory.display()))
 }
 
-/// What the directories are not fit for is refused for good; anything else has failed.
+/// Maps unsuitable data directories to `exit::REFUSED` and other errors to a plain failure.
 fn told(error: Error) -> anyhow::Error {
     match error {
         Error::Unrecoverable(why) => Exit::error(exit::REFUSED, why),
@@ -87,7 +91,7 @@ fn told(error: Error) -> anyhow::Error {
     }
 }
 
-/// What was found, for people and programs.
+/// Renders the recovery plan and result.
 struct Report<'a> {
     config: &'a Config,
     found: &'a [Found],
@@ -124,13 +128,13 @@ impl Report<'_> {
         })
     }
 
-    /// What there is, and what would be lost. Nothing has changed.
+    /// Prints what was found and what would be lost.
     fn print(&self, what: &What, output: Output) -> anyhow::Result<()> {
         if output == Output::Json {
             return output::json(&self.json());
         }
         let mut shown =
-            table(&["shard", "of", "found at", "last entry", "term", "applied", "its time", "votes", "taken"]);
+            table(&["shard", "region", "node", "last index", "term", "applied", "time", "voters", "selected"]);
         for source in &self.plan.shards {
             for (at, found) in self.found.iter().enumerate() {
                 let Some(kept) = found.shards.get(&source.shard) else { continue };
@@ -150,8 +154,8 @@ impl Report<'_> {
         println!("{shown}\n\n{}", self.verdict());
         let also: String = what.also.iter().map(|directory| format!(" --also {}", directory.display())).collect();
         println!(
-            "\nNothing was changed. To make {} the whole cluster, whatever the others have:\n\
-             kindred recover --config {}{also} --accept-loss {}",
+            "\nNothing was changed. To make {} the whole cluster and accept any loss, run:\nkindred recover --config \
+             {}{also} --accept-loss {}",
             self.survivor(),
             what.config.display(),
             self.plan.cluster
@@ -162,14 +166,15 @@ impl Report<'_> {
     fn verdict(&self) -> String {
         if let Some(instead_of) = self.plan.instead_of {
             return format!(
-                "The cluster was recovered without these directories, and goes on in incarnation {instead_of}. If that was a mistake, it \
-                 can be taken back: what these have counts again, and all that was done there since is lost. Stop its nodes first."
+                "The cluster was already recovered without these data directories and is now in incarnation \
+                 {instead_of}. If that was a mistake, recovering again restores the state found here and discards all \
+                 writes since the earlier recovery. Stop all nodes first."
             );
         }
         let lost: Vec<_> = self.plan.shards.iter().filter(|source| !source.is_whole).collect();
         if self.plan.is_whole() {
-            return "A majority of every shard is here, so nothing that was acknowledged is missing. You probably need no recovery: \
-                    start these nodes again, and the cluster goes on."
+            return "These data directories hold a majority of every shard, so no acknowledged write is missing. You \
+                 probably do not need a recovery: restart these nodes and the cluster will resume."
                 .into();
         }
         let shards: Vec<_> =
@@ -177,10 +182,10 @@ impl Report<'_> {
         let times = lost.iter().filter_map(|source| self.found[source.from].shards.get(&source.shard));
         let since = times.map(|kept| kept.wall_ms).min().unwrap_or_default();
         format!(
-            "Of shards {} no majority is here. Whatever only the lost nodes had is lost for good: links, sign-outs and other changes \
-             since {}, or since whenever {} fell behind. Sessions that are known here stay, and nobody is signed out.\n\
-             If any of the lost nodes can run again, or its disk can be read, do not do this: start it, or give its data directory \
-             with --also.",
+            "These data directories hold no majority of shards {}. Writes that only the lost nodes had will be lost \
+             permanently: links, sign-outs and other changes since {}, or since {} began to lag. Sessions found here \
+             are kept, and no device is signed out.\nDo not continue if a lost node can be restarted or its disk can \
+             be read: start it, or pass its data directory with --also.",
             shards.join(", "),
             wall(since),
             self.survivor()
@@ -198,13 +203,13 @@ impl Report<'_> {
             }));
         }
         println!(
-            "{} is the whole cluster now, in incarnation {incarnation}, with {accounts} accounts.",
+            "{} is now the whole cluster, in incarnation {incarnation}, with {accounts} accounts.",
             self.survivor()
         );
         for (count, what) in [
-            (found_again, "accounts that the directory had forgotten are in it again"),
-            (deleted_again, "accounts whose deletion was forgotten were deleted again"),
-            (missing, "ids in the directory have no account; whoever registers one gets it"),
+            (found_again, "accounts missing from the directory shard were added to it again"),
+            (deleted_again, "accounts whose deletion had been lost were deleted again"),
+            (missing, "ids in the directory shard have no account and can be registered again"),
         ] {
             if *count > 0 {
                 println!("{count} {what}");
@@ -214,8 +219,8 @@ impl Report<'_> {
             println!("  {account}");
         }
         println!(
-            "Start it. Then start the other nodes with empty data directories: they join it, and get their votes back.\n\
-             Never start one with the directory that it had: it would be shut out."
+            "Start this node. Then start the other nodes with empty data directories; they will join and become \
+             voters again.\nDo not start a node with its old data directory: the cluster will reject it."
         );
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! `kindred serve`: one node.
+//! `kindred serve`: runs one node.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,37 +14,36 @@ use kindred_node::{NamedPoints, Node, Options};
 use kindred_wire::net::{Net, Tcp};
 use kindred_wire::tls::Tls;
 
-/// Looks for others that still hold the store, and the pause between two: three seconds in all.
+/// Shutdown polls for up to three seconds until all other references to the store are dropped.
 const CLOSE_LOOKS_MAX: u32 = 300;
 const CLOSE_PAUSE: Duration = Duration::from_millis(10);
-/// Between two clearings of what was counted.
+/// How often the metrics recorder drains its buffers.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Flags of `serve`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Configuration file (TOML).
     #[arg(long, value_name = "FILE", env = "KINDRED_CONFIG")]
     config: PathBuf,
-    /// Overrides node.name.
+    /// Override node.name.
     #[arg(long)]
     name: Option<String>,
-    /// Overrides node.data_dir.
+    /// Override node.data_dir.
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// Overrides listen.gateway.
+    /// Override listen.gateway.
     #[arg(long, value_name = "HOST:PORT")]
     listen_gateway: Option<String>,
-    /// Overrides listen.node.
+    /// Override listen.node.
     #[arg(long, value_name = "HOST:PORT")]
     listen_node: Option<String>,
-    /// Stops when standard input closes: for a parent that must not leave nodes behind.
+    /// Exit when standard input closes, so that the node does not outlive its parent.
     #[arg(long, hide = true)]
     lifeline: bool,
-    /// Checks the configuration and exits.
+    /// Validate the configuration and exit.
     #[arg(long)]
     check: bool,
-    /// How to print what --check has found.
+    /// Output format for --check.
     #[arg(long, value_enum, default_value_t, requires = "check")]
     output: Output,
 }
@@ -58,7 +57,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     if args.check {
         match args.output {
             Output::Json => kindred_cli::output::json(&serde_json::json!({ "config": args.config, "good": true }))?,
-            Output::Table => println!("{}: the configuration is good", args.config.display()),
+            Output::Table => println!("{}: the configuration is valid", args.config.display()),
         }
         return Ok(());
     }
@@ -68,13 +67,13 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     crate::telemetry::init(&config.telemetry)?;
     let runtime = runtime(config.node.worker_threads)?;
     let engine = runtime.block_on(serve(config, &keks, wires))?;
-    // Every task goes, and with the last of them the log writer's thread.
+    // Dropping the runtime drops all tasks, which also stops the log writer's thread.
     drop(runtime);
     close(engine);
     Ok(())
 }
 
-/// Everything that can be wrong before anything is touched.
+/// Loads and validates everything that startup needs, without changing anything.
 fn prepare(file: &std::path::Path, overrides: Overrides) -> anyhow::Result<(Config, KekFile, Wires)> {
     let config = Config::load(file, overrides)?;
     let keks = config.keks()?;
@@ -83,7 +82,7 @@ fn prepare(file: &std::path::Path, overrides: Overrides) -> anyhow::Result<(Conf
     Ok((config, keks, wires))
 }
 
-/// How this node is reached and reaches others.
+/// The node's network and TLS setup.
 struct Wires {
     net: Arc<dyn Net>,
     tls: Option<Arc<Tls>>,
@@ -92,7 +91,7 @@ struct Wires {
 
 impl Wires {
     fn new(config: &Config) -> anyhow::Result<Self> {
-        let section = config.tls.as_ref().context("no section [tls]")?;
+        let section = config.tls.as_ref().context("missing [tls] section")?;
         if section.mode == Mode::Plaintext {
             let granted = Some(kindred_node::Plaintext { gateway: section.granted()? });
             return Ok(Self { net: Arc::new(Tcp), tls: None, granted });
@@ -103,15 +102,15 @@ impl Wires {
         Ok(Self { net: tls.clone(), tls: Some(tls), granted: None })
     }
 
-    /// Takes new certificates as they come, and on SIGHUP at once. SIGHUP never ends the process, TLS or not.
+    /// Reloads certificates periodically and on SIGHUP. SIGHUP never terminates the process, even in plaintext mode.
     fn follow(&self, every: Duration) -> anyhow::Result<()> {
         let mut hangup = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())?;
         let nudge = Arc::new(tokio::sync::Notify::new());
         if let Some(tls) = &self.tls {
-            tracing::info!(identity = %tls.identity(), "mutual TLS");
+            tracing::info!(identity = %tls.identity(), "mutual TLS enabled");
             tokio::spawn(tls.clone().follow(every, nudge.clone()));
         } else {
-            tracing::warn!("plaintext: whoever reaches a listener has its role");
+            tracing::warn!("TLS is disabled: every client that reaches a listener is granted its role");
         }
         tokio::spawn(async move {
             while hangup.recv().await.is_some() {
@@ -122,8 +121,7 @@ impl Wires {
     }
 }
 
-/// Closes the store here, before the process ends: RocksDB must not be at work in another thread while the C library
-/// takes its statics down.
+/// Closes the store before exit. RocksDB must not be running on another thread while static destructors run.
 fn close(engine: Arc<kindred_rocks::RocksEngine>) {
     for _ in 0..CLOSE_LOOKS_MAX {
         if Arc::strong_count(&engine) == 1 {
@@ -146,7 +144,7 @@ async fn serve(config: Config, keks: &KekFile, wires: Wires) -> anyhow::Result<A
     let log_writer = kindred_store::log_writer::LogWriter::run_thread(
         engine.clone(),
         Box::new(|error| {
-            eprintln!("kindred: {error}; this node stops");
+            eprintln!("kindred: {error}; stopping this node");
             std::process::exit(i32::from(exit::FAILED));
         }),
     )?;
@@ -186,7 +184,7 @@ async fn serve(config: Config, keks: &KekFile, wires: Wires) -> anyhow::Result<A
         "node started"
     );
     stop_signal().await?;
-    tracing::info!("stopping: handing leadership over");
+    tracing::info!("shutting down: transferring leadership");
     node.shutdown(Duration::from_secs(10)).await;
     Ok(engine)
 }
@@ -198,7 +196,8 @@ fn tokens(config: &Config) -> kindred_node::Tokens {
     kindred_node::Tokens { issuer, status_lists, web }
 }
 
-/// The operations port, and the counting that it shows. Without a port nothing is counted.
+/// Installs the metrics recorder and returns the options of the operations port. Without that port no metrics are
+/// recorded.
 fn operations(listen: &str) -> anyhow::Result<Option<kindred_node::operations::Options>> {
     if listen == OFF {
         return Ok(None);
@@ -206,7 +205,7 @@ fn operations(listen: &str) -> anyhow::Result<Option<kindred_node::operations::O
     let handle = crate::telemetry::metrics()?;
     let kept = handle.clone();
     tokio::spawn(async move {
-        // What histograms were told waits in buffers until somebody looks.
+        // Histogram samples accumulate in buffers until a scrape or upkeep drains them.
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
             kept.run_upkeep();

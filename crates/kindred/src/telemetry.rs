@@ -1,15 +1,14 @@
-//! Logs, to standard error; metrics, for the operations port.
+//! Sets up logging to standard error and the Prometheus metrics recorder.
 
 use std::sync::Arc;
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
-/// Upper bounds of histograms in seconds: half a millisecond to half a minute.
+/// Bucket bounds of duration histograms.
 const SECONDS: [f64; 15] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
-/// Upper bounds of histograms of commands.
+/// Bucket bounds of histograms that count commands.
 const COMMANDS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
 
-/// Starts logging as configured.
 pub fn init(config: &kindred_cli::config::Telemetry) -> anyhow::Result<()> {
     let logs = tracing_subscriber::fmt().with_env_filter(config.filter()?);
     let logs = logs.with_writer(std::io::stderr).with_ansi(false);
@@ -17,7 +16,7 @@ pub fn init(config: &kindred_cli::config::Telemetry) -> anyhow::Result<()> {
     started.map_err(|error| anyhow::anyhow!("logging: {error}"))
 }
 
-/// Starts counting. Simulations do not, and there the facade costs nothing.
+/// Installs the global recorder. Simulations install none, which makes the metrics macros no-ops.
 pub fn metrics() -> anyhow::Result<PrometheusHandle> {
     let recorder = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &SECONDS)?
@@ -29,7 +28,7 @@ pub fn metrics() -> anyhow::Result<PrometheusHandle> {
     Ok(handle)
 }
 
-/// What /metrics answers.
+/// Returns the renderer for `/metrics`.
 pub fn render(handle: PrometheusHandle) -> kindred_node::operations::Render {
     Arc::new(move || handle.render())
 }
@@ -53,7 +52,7 @@ mod tests {
 
     #[test]
     fn every_metric_is_documented_and_nothing_else_is() {
-        let text = include_str!("../../../docs/metrics.md");
+        let text = include_str!("../../../docs/reference/metrics.md");
         let rows = text.lines().filter(|line| line.starts_with("| `kindred_"));
         let written: BTreeSet<_> = rows.map(str::to_owned).collect();
         let meant: BTreeSet<_> = all()

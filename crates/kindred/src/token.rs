@@ -1,4 +1,4 @@
-//! `kindred token`: what a device shows to gateways.
+//! `kindred token`: renews and prints the token that a device presents to gateways.
 
 use std::path::PathBuf;
 
@@ -11,30 +11,29 @@ use kindred_client::Member;
 use kindred_wire::token::Audience;
 use serde_json::json;
 
-/// Flags of `token`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     nodes: Nodes,
-    /// Key file of the device, phone or companion.
+    /// Key file of a phone or companion.
     #[arg(long, value_name = "FILE")]
     keys: PathBuf,
-    /// For gateways that check a JWT and nothing else: lives for 5 minutes.
+    /// Issue a 5-minute token, for gateways that verify the JWT but do not check revocations.
     #[arg(long)]
     jwt_only: bool,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// Renews the device's token and prints it: alone on standard output, what is to be known of it on standard error.
+/// Prints only the token to standard output, and its lifetime to standard error.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     let client = args.nodes.client()?;
     let usage = |error: anyhow::Error| Exit::error(exit::USAGE, format!("{error:#}"));
     let mut file = KeyFile::open(&args.keys).map_err(usage)?;
     let (account, session) = (file.account().map_err(usage)?, file.session().map_err(usage)?);
     let device = connect::device(&client, &mut file).await?;
-    // A renewal asks for no epoch, and any node finds the home.
+    // Renewal does not check the auth epoch, and any node can find the home region.
     let member = Member { device, account, session, auth_epoch: 0, home_region: String::new() };
     let audience = if args.jwt_only { Audience::JwtOnly } else { Audience::Edge };
     let env = kindred_client::env::real();
@@ -55,7 +54,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     println!("{}", token.jwt);
     let ahead_ms = reply.clock_ahead_ms.unwrap_or_default();
     eprintln!(
-        "session {}: renew in {} s, expires in {} s; this clock is {} ms {} the node's",
+        "session {}: renew in {} s, expires in {} s; the local clock is {} ms {} the node's",
         member.session,
         token.renew_after_ms / 1_000,
         token.expires_after_ms / 1_000,

@@ -1,4 +1,4 @@
-//! openraft's own storage suite over RocksDB (the simulated engine's run is in crates/replica/tests).
+//! Runs openraft's storage test suite on RocksDB. `kindred-replica` runs it on the simulated engine.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 #[path = "../../replica/tests/support/mod.rs"]

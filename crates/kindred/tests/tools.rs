@@ -1,10 +1,10 @@
-//! `kindred sim` becomes the simulator that lies beside it.
+//! `kindred sim` executes the simulator binary in the same directory.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// The program in a directory of its own, and beside it, as the simulator, whatever is given.
+/// Links `kindred` into a new directory, with `simulator` as the `sim` binary beside it.
 fn installed(name: &str, simulator: Option<&str>) -> PathBuf {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("sim-{name}-{}", std::process::id()));
     std::fs::create_dir_all(&dir).unwrap();
@@ -23,8 +23,8 @@ fn run(dir: &Path, arguments: &[&str]) -> Output {
 
 #[test]
 fn the_simulator_gets_every_argument_and_its_exit_code_is_what_the_caller_sees() {
-    let ran = run(&installed("there", Some("/bin/sh")), &["-c", "echo told $1 $2; exit 7", "sim", "--seed", "4"]);
-    assert_eq!(String::from_utf8_lossy(&ran.stdout), "told --seed 4\n");
+    let ran = run(&installed("there", Some("/bin/sh")), &["-c", "echo args $1 $2; exit 7", "sim", "--seed", "4"]);
+    assert_eq!(String::from_utf8_lossy(&ran.stdout), "args --seed 4\n");
     assert_eq!(ran.status.code(), Some(7));
 }
 

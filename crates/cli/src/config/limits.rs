@@ -1,4 +1,4 @@
-//! `[limits]`: what the listeners take from whoever connects.
+//! The `[limits]` section: connection and request limits of the listeners.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::whole;
 
-/// The section; defaults and meanings are those of [`kindred_node::Limits`].
+/// See [`kindred_node::Limits`] for meanings and defaults.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[expect(missing_docs, reason = "documented on kindred_node::Limits")]
@@ -61,7 +61,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Every limit: its key, its value and its bounds.
+    /// Returns the key, value and allowed range of every limit.
     pub fn bounds(&self) -> [(&'static str, u64, RangeInclusive<u64>); 12] {
         [
             ("connections_max", self.connections_max, 1..=1_000_000),
@@ -79,17 +79,17 @@ impl Limits {
         ]
     }
 
-    /// Names the first limit that is out of its bounds.
+    /// Reports the first limit that is out of range.
     pub fn check(&self) -> anyhow::Result<()> {
         for (key, value, bounds) in self.bounds() {
             if !bounds.contains(&value) {
-                bail!("limits.{key} is {value}, and must be {} to {}", bounds.start(), bounds.end());
+                bail!("limits.{key} is {value}, but must be between {} and {}", bounds.start(), bounds.end());
             }
         }
         Ok(())
     }
 
-    /// As the node takes them. Within the bounds nothing is cut off.
+    /// Converts to the node's type. Values that pass [`Self::check`] convert without loss.
     pub fn for_node(&self) -> kindred_node::Limits {
         let count = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
         let small = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);

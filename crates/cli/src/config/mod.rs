@@ -1,5 +1,5 @@
-//! Configuration of `kindred serve`: a TOML file, then environment variables (`KINDRED_NODE__NAME`), then flags. Unknown
-//! keys are errors, so that a misspelt limit is never silently the default.
+//! Configuration of `kindred serve`. Flags override environment variables (`KINDRED_NODE__NAME`), which override the
+//! TOML file. Unknown keys are errors, so a misspelled limit never silently falls back to its default.
 
 mod check;
 mod limits;
@@ -17,77 +17,65 @@ pub use self::check::check_name;
 pub use self::limits::Limits;
 pub use self::tls::{Mode, Tls};
 
-/// In place of an address: no such port.
+/// Address value that disables a listener.
 pub const OFF: &str = "off";
 
-/// Everything one node needs to know.
+/// The complete configuration of one node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// This node.
     pub node: Node,
-    /// Where it listens.
     pub listen: Listen,
-    /// The cluster that it belongs to.
     pub cluster: Cluster,
-    /// Who may connect. Must be there, and is checked rather than defaulted so that the message can say what to write.
+    /// Required. It is an `Option` so that [`Config::check`] can explain what to write when it is missing.
     #[serde(default)]
     pub tls: Option<Tls>,
-    /// Tokens that it signs.
     #[serde(default)]
     pub tokens: Tokens,
-    /// What listeners take.
     #[serde(default)]
     pub limits: Limits,
-    /// Raft timings.
     #[serde(default)]
     pub raft: Raft,
-    /// Who votes.
     #[serde(default)]
     pub placement: Placement,
-    /// Logs.
     #[serde(default)]
     pub telemetry: Telemetry,
-    /// For tests only.
     #[serde(default)]
     pub testing: Testing,
 }
 
-/// This node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Node {
-    /// Its name.
     pub name: String,
-    /// Where other nodes reach it, `host:port`; without it, as `cluster.peers` says.
+    /// The `host:port` that other nodes dial. Defaults to this node's entry in `cluster.peers`.
     #[serde(default)]
     pub address: Option<String>,
-    /// Its region, as in `cluster.regions`.
+    /// Must be one of `cluster.regions`.
     pub region: String,
-    /// Its zone within the region; empty for none.
+    /// Zone within the region; empty for none.
     #[serde(default)]
     pub zone: String,
-    /// Where it keeps its data.
     pub data_dir: PathBuf,
-    /// Worker threads; 0 = one per core.
+    /// 0 means one per core.
     #[serde(default, deserialize_with = "whole")]
     pub worker_threads: usize,
 }
 
-/// Addresses, `host:port`.
+/// Listen addresses, as `host:port`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listen {
-    /// gRPC for gateways.
+    /// Public gRPC API.
     #[serde(default = "default_gateway")]
     pub gateway: String,
-    /// Between nodes.
+    /// Node-to-node traffic.
     #[serde(default = "default_node")]
     pub node: String,
-    /// Operations: plain HTTP; `off` for none.
+    /// Health checks and metrics over plain HTTP; `off` disables the listener.
     #[serde(default = "default_operations")]
     pub operations: String,
-    /// Public keys of tokens: plain HTTP; `off` for none.
+    /// Public keys and status lists over plain HTTP; `off` disables the listener.
     #[serde(default = "default_web")]
     pub web: String,
 }
@@ -108,19 +96,18 @@ fn default_node() -> String {
     "127.0.0.1:7401".into()
 }
 
-/// The cluster.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
-    /// Region names; their order gives the region indexes and never changes.
+    /// Region names. The order defines the region indexes and must never change.
     pub regions: Vec<String>,
-    /// Name = node-to-node address. A new cluster has just these nodes; one that is not among them joins theirs, and needs one that runs.
+    /// Node-to-node addresses by node name. A new cluster consists of exactly these nodes. A node that is not listed
+    /// joins their cluster, and needs at least one of them to be running.
     pub peers: BTreeMap<String, String>,
-    /// Shards in each region.
     #[serde(default = "default_shards", deserialize_with = "whole")]
     pub shards_per_region: u32,
-    /// The key-encryption keys of the regions whose shards this node may lead, in a file that only its owner may read; `kindred keys
-    /// new` makes one (docs/region-keys.md).
+    /// Owner-only file with the key-encryption keys of the regions whose shards this node may lead. `kindred keys new`
+    /// creates it (docs/how-to/rotate-keys.md).
     pub key_encryption_key: PathBuf,
 }
 
@@ -128,30 +115,25 @@ fn default_shards() -> u32 {
     1
 }
 
-/// Tokens.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Tokens {
-    /// What they name as their issuer, an https URL without a path; without one it follows from the cluster's id.
+    /// The `iss` claim: an https URL without a path. By default it is derived from the cluster id.
     pub issuer: Option<String>,
-    /// Whether they name their status lists, which then must be found under the issuer.
+    /// Whether tokens reference their status lists, which must then be served under the issuer URL.
     pub status_lists: bool,
 }
 
-/// Raft timings, ms.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Raft {
-    /// Between heartbeats.
     #[serde(deserialize_with = "whole")]
     pub heartbeat_ms: u64,
     /// Shortest election timeout; also bounds the leader lease.
     #[serde(deserialize_with = "whole")]
     pub election_min_ms: u64,
-    /// Longest election timeout.
     #[serde(deserialize_with = "whole")]
     pub election_max_ms: u64,
-    /// Entries between snapshots.
     #[serde(deserialize_with = "whole")]
     pub snapshot_every_entries: u64,
 }
@@ -163,17 +145,16 @@ impl Default for Raft {
 }
 
 impl Raft {
-    /// For nodes in distant regions, as the example in docs/configuration.md has it.
+    /// Timings for nodes in distant regions, as in docs/reference/configuration.md.
     pub fn across_regions() -> Self {
         Self { heartbeat_ms: 300, election_min_ms: 1_500, election_max_ms: 2_500, ..Self::default() }
     }
 }
 
-/// Who votes.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Placement {
-    /// A node of which nothing is heard for so long loses its votes to others, ms.
+    /// A voter that is unreachable for this long is replaced by another node.
     #[serde(deserialize_with = "whole")]
     pub replace_after_ms: u64,
 }
@@ -184,11 +165,10 @@ impl Default for Placement {
     }
 }
 
-/// Logs.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Telemetry {
-    /// Filter, as in `info,kindred_replica=debug`.
+    /// Log filter, such as `info,kindred_replica=debug`.
     pub log: String,
     /// `text` or `json`.
     pub log_format: String,
@@ -204,7 +184,7 @@ impl Default for Telemetry {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Testing {
-    /// Serve kindred.testing.v1.Points on the gateway port, so that a test can hold the saga.
+    /// Serves the failpoint service `kindred.testing.v1.Points` on the gateway port, so that tests can pause the saga.
     pub points: bool,
 }
 
@@ -212,8 +192,9 @@ impl Telemetry {
     /// Parses `telemetry.log`.
     pub fn filter(&self) -> anyhow::Result<tracing_subscriber::EnvFilter> {
         let text = &self.log;
-        tracing_subscriber::EnvFilter::try_new(text)
-            .with_context(|| format!("telemetry.log `{text}` is no filter; write, say, `info,kindred_replica=debug`"))
+        tracing_subscriber::EnvFilter::try_new(text).with_context(|| {
+            format!("telemetry.log `{text}` is not a valid log filter; example: `info,kindred_replica=debug`")
+        })
     }
 }
 
@@ -231,7 +212,7 @@ pub struct Overrides {
 }
 
 impl Config {
-    /// Reads and checks the configuration.
+    /// Reads and validates the configuration.
     pub fn load(file: &Path, overrides: Overrides) -> anyhow::Result<Self> {
         let mut builder = config::Config::builder()
             .add_source(config::File::from(file).format(config::FileFormat::Toml))
@@ -253,50 +234,52 @@ impl Config {
         Ok(config)
     }
 
-    /// Where other nodes reach this one. Checked to be there.
+    /// The address that other nodes dial. Always `Some` in a validated configuration.
     pub fn address(&self) -> Option<&String> {
         self.node.address.as_ref().or_else(|| self.cluster.peers.get(&self.node.name))
     }
 
-    /// The key-encryption keys that this node has. One for a region that there is not would be of a misspelt one.
+    /// Reads this node's key-encryption keys. A key for an unknown region is rejected as a probable typo.
     pub fn keks(&self) -> anyhow::Result<KekFile> {
         let path = &self.cluster.key_encryption_key;
         let file = KekFile::read(path).context("cluster.key_encryption_key")?;
         if let Some(region) = file.regions().iter().find(|region| !self.cluster.regions.iter().any(|r| r == *region)) {
             let path = path.display();
             anyhow::bail!(
-                "cluster.key_encryption_key: {path} has a key of `{region}`, which is not in cluster.regions"
+                "cluster.key_encryption_key: {path} has a key for region `{region}`, which is not in cluster.regions"
             );
         }
         Ok(file)
     }
 }
 
-/// Says what became of a key that there was in versions before the first release.
+/// Adds a hint to the error for the obsolete key `ticket_keys`.
 fn explained(error: config::ConfigError) -> anyhow::Error {
     let told = error.to_string();
     match told.contains("`ticket_keys`") {
         true => {
-            anyhow::anyhow!("{told}: take it out, the cluster makes its ticket keys by itself (docs/region-keys.md)")
+            anyhow::anyhow!(
+                "{told}: remove this key; the cluster generates its own ticket keys (docs/how-to/rotate-keys.md)"
+            )
         }
         false => error.into(),
     }
 }
 
-/// `KINDRED_SECTION__KEY` and nothing else: KINDRED_ADDRESS and KINDRED_CONFIG are flags of commands, and no keys.
+/// Selects only `KINDRED_SECTION__KEY` variables. Others, such as `KINDRED_ADDRESS` and `KINDRED_CONFIG`, set flags.
 fn environment(variables: impl Iterator<Item = (String, String)>) -> config::Environment {
     let keys = variables.filter(|(name, _)| name.starts_with("KINDRED_") && name.contains("__"));
     config::Environment::with_prefix("KINDRED").prefix_separator("_").separator("__").source(Some(keys.collect()))
 }
 
-/// A whole number, or the text of one (the environment has only texts). The configuration library would round fractions
-/// and take `true` for 1.
+/// Deserializes an integer, also from a string as environment variables supply it. The `config` crate would round
+/// fractions and read `true` as 1.
 fn whole<'de, D: Deserializer<'de>, T: TryFrom<i128>>(deserializer: D) -> Result<T, D::Error> {
     struct Whole;
     impl serde::de::Visitor<'_> for Whole {
         type Value = i128;
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            f.write_str("a whole number")
+            f.write_str("an integer")
         }
         fn visit_i64<E: serde::de::Error>(self, value: i64) -> Result<i128, E> {
             Ok(value.into())
@@ -312,7 +295,7 @@ fn whole<'de, D: Deserializer<'de>, T: TryFrom<i128>>(deserializer: D) -> Result
         }
     }
     let value = deserializer.deserialize_any(Whole)?;
-    T::try_from(value).map_err(|_| serde::de::Error::custom(format!("{value} is out of bounds")))
+    T::try_from(value).map_err(|_| serde::de::Error::custom(format!("{value} is out of range")))
 }
 
 #[cfg(test)]
@@ -370,7 +353,7 @@ mod tests {
     #[test]
     fn a_file_of_ticket_keys_is_a_thing_of_the_past_and_the_message_says_so() {
         let error = load(&FILE.replace("[tls]", "ticket_keys = \"/tmp/keys\"\n[tls]")).unwrap_err();
-        assert!(format!("{error:#}").contains("makes its ticket keys by itself"), "{error:#}");
+        assert!(format!("{error:#}").contains("generates its own ticket keys"), "{error:#}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `[tls]`: who may connect, and by what they are known.
+//! The `[tls]` section: how peers are authenticated.
 
 use std::path::PathBuf;
 
@@ -9,39 +9,39 @@ use serde::{Deserialize, Serialize};
 
 use super::whole;
 
-/// What is to be written where there is no such section.
-pub const WHAT_TO_WRITE: &str = "write a section [tls] with mode = \"mutual\", certificate, key and trust (PEM files; \
-     `kindred certificates` makes some for development), or, on a closed network only, mode = \"plaintext\"";
+/// Hint shown when the section is missing.
+pub const WHAT_TO_WRITE: &str = "add [tls] with mode = \"mutual\" and the PEM files certificate, key and trust \
+     (`kindred certificates` generates them for development), or, on a private \
+     network only, with mode = \"plaintext\"";
 
 /// Whether connections are authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// Mutual TLS 1.3 on both listeners and on everything that is dialled.
+    /// Mutual TLS 1.3 on both gRPC listeners and on all outgoing connections.
     Mutual,
-    /// None: each listener grants a role to whoever reaches it.
+    /// No authentication: each listener grants a fixed role to every client.
     Plaintext,
 }
 
-/// The section.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
-    /// Must be said.
+    /// Has no default.
     pub mode: Mode,
-    /// PEM: this node's certificate, then intermediates.
+    /// PEM file with this node's certificate, followed by intermediates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate: Option<PathBuf>,
-    /// PEM: its private key.
+    /// PEM file with the private key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
-    /// PEM: the authorities that are believed.
+    /// PEM file with the trusted CA certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trust: Option<PathBuf>,
-    /// Between two looks at the files, ms; SIGHUP looks at once.
+    /// How often the files are checked for changes. SIGHUP triggers an immediate check.
     #[serde(default = "default_reload", deserialize_with = "whole")]
     pub reload_interval_ms: u64,
-    /// Mode plaintext only: the role of whoever reaches `listen.gateway`; `gateway` or `operator`.
+    /// Plaintext mode only: the role of every client of `listen.gateway`, `gateway` or `operator`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plaintext_role: Option<String>,
 }
@@ -51,14 +51,14 @@ fn default_reload() -> u64 {
 }
 
 impl Tls {
-    /// No authentication; whoever reaches `listen.gateway` has this role.
+    /// No authentication; every client of `listen.gateway` gets `role`.
     pub fn plaintext(role: Role) -> Self {
         let plaintext_role = Some(role.name().to_owned());
         let (certificate, key, trust) = (None, None, None);
         Self { mode: Mode::Plaintext, certificate, key, trust, reload_interval_ms: default_reload(), plaintext_role }
     }
 
-    /// Mutual authentication with these files.
+    /// Mutual TLS with these files.
     pub fn mutual(files: Files) -> Self {
         Self {
             mode: Mode::Mutual,
@@ -70,15 +70,15 @@ impl Tls {
         }
     }
 
-    /// The files of mode mutual.
+    /// Returns the files required in mutual mode.
     pub fn files(&self) -> anyhow::Result<Files> {
         let (Some(certificate), Some(key), Some(trust)) = (&self.certificate, &self.key, &self.trust) else {
-            bail!("tls.mode `mutual` needs tls.certificate, tls.key and tls.trust; write the paths of PEM files");
+            bail!("tls.mode `mutual` requires tls.certificate, tls.key and tls.trust; set each to a PEM file");
         };
         Ok(Files { certificate: certificate.clone(), key: key.clone(), trust: trust.clone() })
     }
 
-    /// The role of whoever reaches `listen.gateway` in mode plaintext.
+    /// Returns the role of every client of `listen.gateway` in plaintext mode.
     pub fn granted(&self) -> anyhow::Result<Role> {
         match self.plaintext_role.as_deref() {
             None | Some("gateway") => Ok(Role::Gateway),
@@ -87,18 +87,18 @@ impl Tls {
         }
     }
 
-    /// Says what is wrong, the files' contents aside.
+    /// Validates the section without reading the files.
     pub fn check(&self) -> anyhow::Result<()> {
         if !(100..=3_600_000).contains(&self.reload_interval_ms) {
-            bail!("tls.reload_interval_ms must be 100 to 3600000");
+            bail!("tls.reload_interval_ms must be between 100 and 3600000");
         }
         match self.mode {
             Mode::Mutual if self.plaintext_role.is_some() => {
-                bail!("tls.plaintext_role has no meaning in tls.mode `mutual`; remove it")
+                bail!("tls.plaintext_role is not allowed with tls.mode `mutual`; remove it")
             }
             Mode::Mutual => self.files().map(drop),
             Mode::Plaintext if self.certificate.is_some() || self.key.is_some() || self.trust.is_some() => {
-                bail!("tls.certificate, tls.key and tls.trust have no meaning in tls.mode `plaintext`; remove them")
+                bail!("tls.certificate, tls.key and tls.trust are not allowed with tls.mode `plaintext`; remove them")
             }
             Mode::Plaintext => self.granted().map(drop),
         }

@@ -1,9 +1,8 @@
-//! Codes and numbers in letters that can be read from across a table.
+//! Renders pairing codes and match numbers in large letters.
 
-/// Rows of a glyph.
 const HEIGHT: usize = 5;
 
-/// Five rows of five pixels each, the leftmost in the highest bit.
+/// 5×5 bitmaps; the highest bit is the leftmost pixel.
 const GLYPHS: &[(char, [u8; HEIGHT])] = &[
     ('B', [0b11110, 0b10001, 0b11110, 0b10001, 0b11110]),
     ('C', [0b01111, 0b10000, 0b10000, 0b10000, 0b01111]),
@@ -38,7 +37,7 @@ const GLYPHS: &[(char, [u8; HEIGHT])] = &[
     ('-', [0b00000, 0b00000, 0b01110, 0b00000, 0b00000]),
 ];
 
-/// Draws letters of codes, digits and dashes; anything else is left out. Each row ends with a line break.
+/// Renders code letters, digits and dashes, and skips other characters. Each row ends with a newline.
 pub fn draw(text: &str) -> String {
     let glyphs: Vec<_> = text.chars().filter_map(|c| GLYPHS.iter().find(|(glyph, _)| *glyph == c)).collect();
     let row = |at: usize| {

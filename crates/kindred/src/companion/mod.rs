@@ -1,4 +1,4 @@
-//! `kindred companion`: a device that wants to be linked.
+//! `kindred companion`: acts as a device that requests to be linked.
 
 mod big;
 mod qr;
@@ -27,34 +27,33 @@ use tokio::time::Instant;
 
 use self::screen::Screen;
 
-/// Flags of `companion`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     nodes: Nodes,
-    /// Key file of this device; made if it is not there.
+    /// Key file of this device; created if missing.
     #[arg(long, value_name = "FILE", default_value = "companion.json")]
     keys: PathBuf,
-    /// Name that the owner sees; the key file's name if not given.
+    /// Device name shown to the account owner. Defaults to the key file's name.
     #[arg(long)]
     name: Option<String>,
-    /// Coarse location that the owner sees.
+    /// Approximate location shown to the account owner.
     #[arg(long, default_value = "")]
     location: String,
-    /// Show a code to type on the phone instead of a QR code; needs --account.
+    /// Show a code to type on the phone instead of a QR code. Requires --account.
     #[arg(long, requires = "account")]
     code: bool,
-    /// Id of the account to be linked to, for --code: text, or 0x and hex.
+    /// Account to link to with --code: text, or hex with a 0x prefix.
     #[arg(long, value_name = "ID", requires = "code")]
     account: Option<String>,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// Links this device, or tells that it is linked already.
+/// Links this device, or prints its session if it is already linked.
 pub async fn run(args: Args) -> anyhow::Result<()> {
-    // A companion waits for a person, and shall outlast an election or a restart meanwhile.
+    // Waiting for the owner takes long enough that the client must outlast an election or a restart.
     let patience = Patience { attempts: 60, ..Patience::default() };
     let wrong_account = |error: anyhow::Error| Exit::error(exit::USAGE, format!("--account: {error:#}"));
     let account = args.account.as_deref().map(account_id).transpose().map_err(wrong_account)?;
@@ -69,7 +68,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     companion.link(Requester { device: about, location: args.location }, account).await
 }
 
-/// Account and session, where this key was linked through an earlier ticket whose end the device never heard.
+/// Returns the account and session if an earlier ticket linked this key but the device missed the result.
 fn linked_before(refusal: &kindred_wire::pb::error::v1::Refusal) -> Option<(Vec<u8>, Vec<u8>)> {
     let told = |key: &str| kindred_core::id::unhex(refusal.metadata.get(key)?);
     told("account").zip(told("session"))
@@ -83,7 +82,7 @@ struct Companion {
 }
 
 impl Companion {
-    /// Shows the session if there is a live one. One that has ended is told and forgotten; a doubt ends nothing.
+    /// Prints the stored session if it is live. Discards it only if it has definitely ended.
     async fn is_linked(&mut self) -> anyhow::Result<bool> {
         if self.file.session.is_none() {
             return Ok(false);
@@ -102,7 +101,7 @@ impl Companion {
             }
             Some(Verdict::SignedOut(out)) => {
                 let tombstone = out.tombstone.unwrap_or_default();
-                eprintln!("signed out: {}; linking anew", why(&tombstone));
+                eprintln!("signed out: {}; starting a new pairing", why(&tombstone));
                 (self.file.account, self.file.session) = (None, None);
                 self.file.save()?;
                 Ok(false)
@@ -110,25 +109,26 @@ impl Companion {
             Some(Verdict::Suspended(suspended)) => {
                 let why = match suspended.unlinked {
                     true => {
-                        "its owner has unlinked this device while the account's home did not answer, and home has yet to decide"
+                        "the owner unlinked this device while the home region was unreachable, and the decision is \
+                         still pending"
                     }
-                    false => "it is locked",
+                    false => "the account is locked",
                 };
                 Err(Exit::error(
                     exit::REFUSED,
-                    format!("account {account}: {why}; session {session} has not ended, its credentials are kept"),
+                    format!("account {account}: {why}; session {session} has not ended, so its credentials are kept"),
                 ))
             }
             _ => Err(Exit::error(
                 exit::UNAVAILABLE,
                 format!(
-                    "nobody can say just now whether session {session} is live; its credentials are kept, try again"
+                    "cannot determine whether session {session} is live; its credentials are kept, so try again later"
                 ),
             )),
         }
     }
 
-    /// With an account, by a code that is typed on its phone; else by QR code.
+    /// Pairs by typed code if `account` is given, otherwise by QR code.
     async fn link(&mut self, requester: Requester, account: Option<AccountId>) -> anyhow::Result<()> {
         let env = kindred_client::env::real();
         let opened = match &account {
@@ -137,7 +137,7 @@ impl Companion {
         };
         let opened = opened.map_err(|error| failed("open a ticket", &error))?;
         let ticket = TicketId::from_slice(&opened.ticket)
-            .ok_or_else(|| Exit::error(exit::FAILED, "open a ticket: the answer names none"))?;
+            .ok_or_else(|| Exit::error(exit::FAILED, "open a ticket: the reply has no ticket id"))?;
         let mut watch = self.client.watch_ticket_as(&self.device, &ticket, request_id(&env));
         let number = account.map(|_| MatchNumber::of(&self.device.key(), &ticket));
         let mut offer = Offer::new(self.output, number);
@@ -156,12 +156,15 @@ impl Companion {
                 self.linked(&pb::Linked { account: account.into(), session: session.into(), ..Default::default() })
                     .await
             }
-            Some(_) => Err(Exit::error(exit::FAILED, "the watch ended without telling how; ask the phone with `list`")),
+            Some(_) => Err(Exit::error(
+                exit::FAILED,
+                "the ticket watch ended without an outcome; check with `kindred phone list`",
+            )),
             None => self.cancel(&ticket).await,
         }
     }
 
-    /// The owner may have approved at this very moment: the reply tells which came first.
+    /// Cancels the ticket. A concurrent approval may win; the reply reports which did.
     async fn cancel(&mut self, ticket: &TicketId) -> anyhow::Result<()> {
         let request = request_id(&kindred_client::env::real());
         let reply = self.client.cancel(&self.device, ticket, request).await;
@@ -184,9 +187,7 @@ impl Companion {
             Some(record) => self.show(record, linked.receipt.as_ref()),
             None => Err(Exit::error(
                 exit::FAILED,
-                format!(
-                    "linked as session {session}, and it is not among the live ones: ask `kindred phone why {session}`"
-                ),
+                format!("linked as session {session}, but it is no longer live; run `kindred phone why {session}`"),
             )),
         }
     }
@@ -211,7 +212,7 @@ impl Companion {
         if let Some(receipt) = receipt {
             let kept = receipt.sessions_before.iter().filter(|id| receipt.sessions_after.contains(id)).count();
             let replaced = receipt.sessions_before.len() - kept;
-            let note = if replaced > 0 { " (the owner named the other to be replaced)" } else { "" };
+            let note = if replaced > 0 { " (one was replaced at the owner's request)" } else { "" };
             rows.insert(3, ("siblings kept", format!("{kept} of {}{note}", receipt.sessions_before.len())));
         }
         print!("{}", fields(&rows));
@@ -233,7 +234,7 @@ async fn follow(watch: &mut TicketWatch, offer: &mut Offer) -> anyhow::Result<Ev
         };
         let reply = reply.map_err(|error| failed("watch the ticket", &error))?;
         let Some(reply) = reply else {
-            return Err(Exit::error(exit::UNAVAILABLE, "the watch ended early; run the same again"));
+            return Err(Exit::error(exit::UNAVAILABLE, "the ticket watch ended early; run the command again"));
         };
         let Some(event) = reply.event else { continue };
         match &event {
@@ -246,17 +247,17 @@ async fn follow(watch: &mut TicketWatch, offer: &mut Offer) -> anyhow::Result<Ev
     }
 }
 
-const CONTESTED: &str = "two accounts have scanned this; if the first was not yours, Ctrl-C and open a new one";
+const CONTESTED: &str = "two accounts scanned this code; if the first was not yours, press Ctrl-C and start again";
 
-/// What the companion shows while it waits.
+/// The display while the companion waits for approval.
 struct Offer {
     output: Output,
-    // With a code: what the phone must show as well.
+    // Typed-code pairing only: the match number that the phone must also show.
     number: Option<MatchNumber>,
     screen: Option<Screen>,
-    // Text and picture of what is to be scanned.
+    // The QR payload and its rendering.
     qr: Option<(String, String)>,
-    // The picture did not fit the window.
+    // The QR code did not fit in the terminal.
     is_cramped: bool,
     status: String,
     ends: Instant,
@@ -290,7 +291,7 @@ impl Offer {
         }
     }
 
-    /// A phone has it. With a code, now both screens show the number.
+    /// Reports a scan. With a typed code, both devices now show the match number.
     fn scanned(&mut self) -> anyhow::Result<()> {
         let Some(number) = self.number else {
             return self.tell("scanned", "scanned; waiting for the owner to approve");
@@ -298,11 +299,11 @@ impl Offer {
         if self.output == Output::Json {
             return output::json(&json!({ "event": "scanned", "number": number.to_string() }));
         }
-        self.tell("scanned", &format!("the phone must show {number}, too; waiting for the owner to approve"))?;
+        self.tell("scanned", &format!("check that the phone also shows {number}; waiting for the owner to approve"))?;
         let line = self.line();
         if let Some(screen) = &mut self.screen {
             screen.draw(&format!(
-                "The phone must show this number, too:\n\n{}\n{line}\n",
+                "Check that the phone shows the same number:\n\n{}\n{line}\n",
                 big::draw(&number.to_string())
             ));
         }
@@ -335,17 +336,17 @@ impl Offer {
         }
     }
 
-    /// Half a QR code cannot be scanned: in a window that is too low its text stands alone, until there is room.
+    /// A partial QR code cannot be scanned, so only the payload is shown while the terminal is too short.
     fn draw_qr(&mut self) {
         let line = self.line();
         let (Some(screen), Some((text, code))) = (&mut self.screen, &self.qr) else { return };
-        let whole = format!("Scan this, or on the phone: kindred phone pair '{text}'\n{code}{line}\n");
+        let whole = format!("Scan this code, or run: kindred phone pair '{text}'\n{code}{line}\n");
         let lacking = screen.lacks(&whole);
         self.is_cramped = lacking.is_some();
         match lacking {
             None => screen.draw(&whole),
             Some(rows) => screen.draw(&format!(
-                "On the phone: kindred phone pair '{text}'\nFor the QR code make this window {rows} rows higher.\n{line}\n"
+                "Run: kindred phone pair '{text}'\nTo see the QR code, make this window {rows} rows taller.\n{line}\n"
             )),
         }
     }
@@ -357,7 +358,7 @@ impl Offer {
         match self.output {
             Output::Json => output::json(&json!({ "event": event }))?,
             Output::Table if self.screen.is_some() => {
-                // A code that was scanned is spent: it leaves the screen.
+                // A scanned code cannot be used again, so remove it from the screen.
                 let line = self.line();
                 if let Some(screen) = &mut self.screen {
                     screen.draw(&format!("{line}\n"));

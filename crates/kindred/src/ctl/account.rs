@@ -16,12 +16,11 @@ use crate::phone::life::{Companions, deleted, newcomer, replaced};
 use crate::session::wait::Wait;
 use crate::session::why::{self, Named};
 
-/// Flags of `ctl account`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Id of the account: text, or 0x and hex.
+    /// Account id: text, or hex with a 0x prefix.
     account: String,
-    /// Idempotency key, 32 hex digits: to ask once more what became of an act whose answer was not seen.
+    /// Idempotency key (32 hex digits). Reuse it to retry an operation whose outcome is unknown.
     #[arg(long, value_name = "ID", global = true)]
     request: Option<String>,
     #[command(subcommand)]
@@ -30,63 +29,65 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Act {
-    /// The account as it stands.
+    /// Show the account's current state.
     Show,
-    /// Every change with its cause: who was linked and who was signed out (the latest 1,024 such changes), locks, limits, pins, other
-    /// keys, idle warnings, an import (the latest 64). Checks that the chain of digests holds.
+    /// Show the account's history and verify its digest chain.
+    ///
+    /// Lists the latest 1,024 links and sign-outs, and the latest 64 other changes (locks, limits, pins, key rotations,
+    /// idle warnings and imports), each with its cause.
     Timeline,
-    /// How and why a session ended: by whom, when, through which command, and what its owner can do now.
+    /// Explain why a session ended: who ended it, when, with which command, and what the user can do.
     Why(Named),
-    /// Suspend it: nothing ends, links and changes are refused.
+    /// Lock the account: refuse links and other changes, without ending any session.
     Lock,
-    /// Let it go on.
+    /// Unlock the account.
     Unlock,
-    /// Change how many companions it may have.
+    /// Set the maximum number of companions.
     Limit {
-        /// 1 to 64. Ends nobody if there are more.
+        /// New limit, 1 to 64. Lowering it ends no session.
         limit: u32,
     },
-    /// Pin a companion: no sibling can end it.
+    /// Pin a companion so that other companions cannot unlink it.
     Pin {
-        /// The session.
+        /// Session id.
         session: String,
     },
-    /// Let a pinned companion go.
+    /// Unpin a companion.
     Unpin {
-        /// The session.
+        /// Session id.
         session: String,
     },
-    /// End one session, by name.
+    /// End one session.
     Unlink {
-        /// The session.
+        /// Session id.
         session: String,
-        /// Its device key is in other hands; the sign-out is called so.
+        /// Record a compromised device key as the sign-out reason.
         #[arg(long)]
         compromised: bool,
-        /// Then wait until so many gateways refuse it, or all that follow the revocations.
+        /// Wait up to 10 seconds until COUNT gateways, or all subscribed gateways, reject the session.
         #[arg(long, value_name = "COUNT|all")]
         wait: Option<Wait>,
     },
-    /// End all sessions but the primary's and one.
+    /// End all companion sessions except one.
     UnlinkOthers {
-        /// The session that stays.
+        /// Id of the session to keep.
         #[arg(long, value_name = "SESSION")]
         keep: String,
     },
-    /// Put another phone in the primary's place.
+    /// Replace the primary device with a new phone.
     ReplacePrimary {
-        /// Key file of the new phone; made if it is not there.
+        /// Key file of the new phone; created if missing.
         #[arg(value_name = "FILE")]
         new_keys: PathBuf,
-        /// What becomes of the companions.
+        /// Whether to keep or end the companions' sessions.
         #[arg(long, value_enum)]
         companions: Companions,
     },
-    /// Have it live in another region. Nobody is signed out.
+    /// Move the account to another home region, without ending any session.
     Move(moving::Where),
-    /// Delete it, for good. Its id is never free again.
+    /// Delete the account permanently. Its id can never be reused.
     Delete {
-        /// Without this nothing is deleted.
+        /// Confirm the deletion (required).
         #[arg(long)]
         yes: bool,
     },
@@ -106,20 +107,21 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
         }
         Act::Timeline => timeline::run(client, &account, output).await,
         Act::Why(named) => {
-            let nobody = || Exit::error(exit::USAGE, "name a session, or give --token or --device-key");
+            let nobody =
+                || Exit::error(exit::USAGE, "no session specified; pass a session id, --token or --device-key");
             why::ask(client, &account, "", named.which()?.ok_or_else(nobody)?, output).await
         }
         Act::Lock => {
             let epoch = ops.answered("lock", ops.operator.lock().await)?.auth_epoch;
-            ops.done("locked; nothing has ended", &json!({ "locked": true, "auth_epoch": epoch }))
+            ops.done("locked; no session was ended", &json!({ "locked": true, "auth_epoch": epoch }))
         }
         Act::Unlock => {
             let epoch = ops.answered("unlock", ops.operator.unlock().await)?.auth_epoch;
-            ops.done("not locked", &json!({ "locked": false, "auth_epoch": epoch }))
+            ops.done("unlocked", &json!({ "locked": false, "auth_epoch": epoch }))
         }
         Act::Limit { limit } => {
             ops.answered("limit", ops.operator.set_limit(limit).await)?;
-            ops.done(&format!("{limit} companions at most"), &json!({ "companion_limit": limit }))
+            ops.done(&format!("companion limit set to {limit}"), &json!({ "companion_limit": limit }))
         }
         Act::Pin { session } => ops.pin(&session, true).await,
         Act::Unpin { session } => ops.pin(&session, false).await,
@@ -142,7 +144,7 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
             ops.answered("move", ops.operator.move_to(&wanted.to).await)?;
             moving::run(&ops.operator, &wanted, output).await
         }
-        Act::Delete { yes: false } => Err(Exit::error(exit::USAGE, "nothing was deleted; add --yes")),
+        Act::Delete { yes: false } => Err(Exit::error(exit::USAGE, "account not deleted; add --yes to confirm")),
         Act::Delete { yes: true } => {
             let reply = ops.answered("delete", ops.operator.delete_account().await)?;
             deleted(&account.to_string(), &reply, output)
@@ -156,11 +158,11 @@ struct Ops<'a> {
 }
 
 impl Ops<'_> {
-    /// The answer; without one, how to ask for it again.
+    /// Maps a call's error. If the outcome is unknown, adds how to retry with the same request id.
     fn answered<T>(&self, doing: &str, result: Result<T, Error>) -> anyhow::Result<T> {
         result.map_err(|error| match is_final(&error) {
             true => failed(doing, &error),
-            false => failed(doing, &error).context(format!("ask again with --request {}", self.operator.request)),
+            false => failed(doing, &error).context(format!("retry with --request {}", self.operator.request)),
         })
     }
 
@@ -187,7 +189,7 @@ impl Ops<'_> {
             let tombstones: Vec<_> = tombstones.iter().map(tombstone_json).collect();
             return output::json(&json!({ "tombstones": tombstones }));
         }
-        println!("{} ended", tombstones.len());
+        println!("sessions ended: {}", tombstones.len());
         tombstones.iter().for_each(print_tombstone);
         Ok(())
     }
@@ -236,14 +238,14 @@ fn show(account: &AccountId, found: &GetAccountReply, output: Output) -> anyhow:
         ])
     );
     for held in &found.suspensions {
-        println!("{}: unlinked while home did not answer; home decides within moments", suspended(held));
+        println!("{}: it was unlinked while the home region was unreachable; a decision is pending", suspended(held));
     }
     Ok(())
 }
 
 fn request_id(text: &str) -> anyhow::Result<RequestId> {
     let id = unhex(text).and_then(|bytes| RequestId::from_slice(&bytes));
-    id.ok_or_else(|| anyhow::anyhow!("--request is 32 hex digits"))
+    id.ok_or_else(|| anyhow::anyhow!("--request must be 32 hex digits"))
 }
 
 fn usage<T>(result: anyhow::Result<T>) -> anyhow::Result<T> {

@@ -1,4 +1,4 @@
-//! `kindred ctl export`: all accounts into a file.
+//! `kindred ctl export`: writes all accounts to a file.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,33 +13,35 @@ use tokio::time::Instant;
 
 use super::file::{Error, Extent, FORMAT, Reader, Writer};
 
-/// Where nobody looks at a bar, a line is told so often.
+/// Interval between progress lines when no progress bar is shown.
 pub(super) const TOLD_EVERY: Duration = Duration::from_secs(5);
 
-/// Flags of `export`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// File to write; it must not be there, unless --resume is given.
+    /// File to write; must not exist unless --resume is given.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
-    /// Go on where an export into this file broke off.
+    /// Continue an interrupted export to the same file.
     #[arg(long)]
     resume: bool,
 }
 
-/// Writes the file.
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
     let started = Instant::now();
-    let (cluster, known) = client.cluster().await.map_err(|error| failed("ask for the cluster", &error))?;
+    let (cluster, known) = client.cluster().await.map_err(|error| failed("get cluster info", &error))?;
     let is_begun = args.out.exists();
     if is_begun && !args.resume {
-        let message = format!("{} is there already; --resume goes on with it", args.out.display());
+        let message = format!(
+            "{} already exists; add --resume to continue that export, or choose another file",
+            args.out.display()
+        );
         return Err(Exit::error(exit::USAGE, message));
     }
     let mut writer = if is_begun {
         let reader = Reader::open(&args.out).map_err(unusable)?;
         if reader.header.cluster != cluster.as_bytes() {
-            let message = format!("{} is an export of another cluster than {cluster}", args.out.display());
+            let message =
+                format!("cannot resume {}: it was not exported from this cluster ({cluster})", args.out.display());
             return Err(Exit::error(exit::USAGE, message));
         }
         Writer::resume(&args.out).map_err(unusable)?
@@ -66,7 +68,7 @@ async fn write(client: &Client, writer: &mut Writer) -> anyhow::Result<()> {
     let mut export = client.export_accounts(writer.extent.cursor.clone());
     while let Some(reply) = export.next().await.map_err(|error| failed("export", &error))? {
         for account in &reply.too_large {
-            bar.suspend(|| eprintln!("left out, too many ended sessions: {}", shown(account)));
+            bar.suspend(|| eprintln!("skipped account {}: too many ended sessions", shown(account)));
         }
         writer.add(reply)?;
         bar.set_position(writer.extent.accounts);
@@ -74,7 +76,7 @@ async fn write(client: &Client, writer: &mut Writer) -> anyhow::Result<()> {
             told = Instant::now();
             eprintln!("{} accounts exported", writer.extent.accounts);
         }
-        // What was told as written must be there when this process is killed.
+        // Reported progress must be in the file even if this process is killed.
         writer.flush()?;
     }
     bar.finish_and_clear();
@@ -98,20 +100,22 @@ fn told(args: &Args, extent: &Extent, before: u64, took: Duration, output: Outpu
             fields(&[
                 ("file", args.out.display().to_string()),
                 ("accounts", extent.accounts.to_string()),
-                ("left out", extent.too_large.to_string()),
+                ("skipped", extent.too_large.to_string()),
                 ("bytes", extent.offset.to_string()),
                 ("rate", format!("{per_s:.0} accounts/s")),
             ])
         ),
     }
     if extent.too_large > 0 {
-        let message = format!("{} accounts were left out; the file is good for all others", extent.too_large);
+        let message = format!(
+            "{} accounts were too large and were skipped; the file is valid and contains all others",
+            extent.too_large
+        );
         return Err(Exit::error(exit::FAILED, message));
     }
     Ok(())
 }
 
-/// An account id for people.
 pub(super) fn shown(account: &[u8]) -> String {
     kindred_core::id::AccountId::new(account).map_or_else(|| format!("0x{}", hex(account)), |id| id.to_string())
 }

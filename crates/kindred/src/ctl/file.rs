@@ -1,5 +1,5 @@
-//! Export files (docs/export.md): length-delimited `kindred.admin.v1.ExportFrame`, a header first, a trailer with counts and
-//! checksum last. Read and written frame by frame, so that their size does not matter.
+//! Export files (docs/reference/file-formats.md): length-delimited `kindred.admin.v1.ExportFrame` messages, starting
+//! with a header and ending with a trailer of counts and a checksum. Files are streamed frame by frame.
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
@@ -11,55 +11,44 @@ use kindred_wire::pb::admin::v1::export_frame::Frame;
 use prost::Message as _;
 use ring::digest::{Context, SHA256};
 
-/// The format that this version writes and reads.
+/// The format version that this build reads and writes.
 pub const FORMAT: u32 = 1;
-/// Largest frame; a page of accounts is far smaller.
+/// Far larger than a page of accounts.
 const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// A length below that takes so many bytes, at most.
+/// Maximum size of a frame's varint length prefix.
 const LENGTH_BYTES_MAX: usize = 4;
 
-/// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// It cannot be read or written.
     #[error("{path}: {error}")]
     Io {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         error: std::io::Error,
     },
-    /// Its bytes are not those of an export.
-    #[error("{path}: no export file, or damaged: {what} at byte {offset}")]
+    #[error("{path}: corrupt or not an export file: {what} at byte {offset}")]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What is wrong.
         what: &'static str,
-        /// Where the frame begins.
+        /// Start of the frame.
         offset: u64,
     },
-    /// It ends before its trailer.
-    #[error("{path}: not complete; go on with `kindred ctl export --out FILE --resume`")]
-    Incomplete {
-        /// The file.
-        path: PathBuf,
-    },
+    /// The file ends before its trailer.
+    #[error("{path}: incomplete export; finish it with `kindred ctl export --out FILE --resume`")]
+    Incomplete { path: PathBuf },
 }
 
-/// How far a file goes.
+/// How much of a file has been read or written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extent {
-    /// Accounts in it.
     pub accounts: u64,
-    /// Accounts that were left out.
+    /// Accounts skipped because of their size.
     pub too_large: u64,
-    /// The last place of the export.
+    /// Where the export resumes.
     pub cursor: Option<pb::Cursor>,
-    /// Behind the last whole frame.
+    /// End of the last complete frame.
     pub offset: u64,
-    /// Whether the trailer is there.
+    /// Whether the trailer is present.
     pub is_complete: bool,
 }
 
@@ -71,24 +60,20 @@ impl Extent {
     }
 }
 
-/// Reads a file from its beginning.
 pub struct Reader {
     path: PathBuf,
     input: BufReader<File>,
     hash: Context,
-    /// What was read so far.
     pub extent: Extent,
-    /// What the file says of itself.
     pub header: pb::ExportHeader,
 }
 
-/// What comes next.
+/// Result of [`Reader::next`].
 pub enum Next {
-    /// Accounts.
     Accounts(pb::ExportAccountsReply),
-    /// The file is over, and whole.
+    /// The end of a complete file.
     End,
-    /// The file is over in the middle of something.
+    /// The file ends before its trailer.
     CutOff,
 }
 
@@ -105,12 +90,12 @@ impl Reader {
                 reader.header = header;
                 Ok(reader)
             }
-            Some((Frame::Header(_), _)) => Err(reader.damaged("a format that this version does not know")),
-            _ => Err(reader.damaged("no header")),
+            Some((Frame::Header(_), _)) => Err(reader.damaged("unsupported format version")),
+            _ => Err(reader.damaged("missing header")),
         }
     }
 
-    /// The next accounts.
+    /// Reads the next page of accounts.
     pub fn next(&mut self) -> Result<Next, Error> {
         if self.extent.is_complete {
             return Ok(Next::End);
@@ -126,20 +111,19 @@ impl Reader {
                 let sha256 = self.hash.clone().finish();
                 let told = (trailer.accounts, trailer.too_large, &trailer.sha256[..]);
                 if told != (self.extent.accounts, self.extent.too_large, sha256.as_ref()) {
-                    return Err(self.damaged("another checksum or count than its trailer has"));
+                    return Err(self.damaged("checksum or count mismatch in the trailer"));
                 }
                 self.extent.offset += bytes.len() as u64;
                 self.extent.is_complete = true;
                 match self.frame()? {
                     None if self.extent.offset == self.len()? => Ok(Next::End),
-                    _ => Err(self.damaged("something behind the trailer")),
+                    _ => Err(self.damaged("data after the trailer")),
                 }
             }
-            Some((Frame::Header(_), _)) => Err(self.damaged("a second header")),
+            Some((Frame::Header(_), _)) => Err(self.damaged("duplicate header")),
         }
     }
 
-    /// Reads to the end.
     pub fn read_all(mut self) -> Result<Extent, Error> {
         while let Next::Accounts(_) = self.next()? {}
         Ok(self.extent)
@@ -160,12 +144,12 @@ impl Reader {
         Error::Damaged { path: self.path.clone(), what, offset: self.extent.offset }
     }
 
-    /// The next frame with its bytes, length included; `None` if the file ends before the frame does.
+    /// Returns the next frame and its raw bytes including the length prefix, or `None` if the file ends first.
     fn frame(&mut self) -> Result<Option<(Frame, Vec<u8>)>, Error> {
         let mut bytes = Vec::new();
         while bytes.last().is_none_or(|last| last & 0x80 != 0) {
             if bytes.len() == LENGTH_BYTES_MAX {
-                return Err(self.damaged("the length of a frame"));
+                return Err(self.damaged("invalid frame length"));
             }
             let mut byte = [0];
             if !self.fill(&mut byte)? {
@@ -174,9 +158,9 @@ impl Reader {
             bytes.push(byte[0]);
         }
         let head = bytes.len();
-        let length = prost::decode_length_delimiter(&bytes[..]).map_err(|_| self.damaged("the length of a frame"))?;
+        let length = prost::decode_length_delimiter(&bytes[..]).map_err(|_| self.damaged("invalid frame length"))?;
         if length > FRAME_BYTES_MAX {
-            return Err(self.damaged("the length of a frame"));
+            return Err(self.damaged("invalid frame length"));
         }
         bytes.resize(head + length, 0);
         let (_, body) = bytes.split_at_mut(head);
@@ -184,10 +168,10 @@ impl Reader {
             return Ok(None);
         }
         let frame = pb::ExportFrame::decode(&bytes[head..]).ok().and_then(|frame| frame.frame);
-        frame.map(|frame| Some((frame, bytes))).ok_or_else(|| self.damaged("a frame"))
+        frame.map(|frame| Some((frame, bytes))).ok_or_else(|| self.damaged("invalid frame"))
     }
 
-    /// False if the file ends before.
+    /// Returns false if the file ends before `buffer` is full.
     fn fill(&mut self, buffer: &mut [u8]) -> Result<bool, Error> {
         match self.input.read_exact(buffer) {
             Ok(()) => Ok(true),
@@ -197,17 +181,15 @@ impl Reader {
     }
 }
 
-/// Writes a file to its end.
 pub struct Writer {
     path: PathBuf,
     output: BufWriter<File>,
     hash: Context,
-    /// What was written so far.
     pub extent: Extent,
 }
 
 impl Writer {
-    /// Begins a file that must not be there yet.
+    /// Creates a file and writes its header. Fails if `path` exists.
     pub fn create(path: &Path, header: pb::ExportHeader) -> Result<Self, Error> {
         let options = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
         let file = options.map_err(|error| Error::Io { path: path.to_owned(), error })?;
@@ -222,7 +204,7 @@ impl Writer {
         Ok(writer)
     }
 
-    /// Goes on behind the last whole frame of a file that was begun.
+    /// Reopens a file and truncates it after the last complete frame.
     pub fn resume(path: &Path) -> Result<Self, Error> {
         let mut reader = Reader::open(path)?;
         while let Next::Accounts(_) = reader.next()? {}
@@ -234,7 +216,6 @@ impl Writer {
         Ok(Self { path: path.to_owned(), output: BufWriter::with_capacity(1 << 20, file), hash, extent })
     }
 
-    /// Adds accounts.
     pub fn add(&mut self, reply: pb::ExportAccountsReply) -> Result<(), Error> {
         self.extent.add(&reply);
         self.write(Frame::Accounts(reply))
@@ -250,7 +231,7 @@ impl Writer {
         self.output.get_ref().sync_all().map_err(|error| self.io(error))
     }
 
-    /// Gives everything to the operating system.
+    /// Flushes to the operating system without syncing.
     pub fn flush(&mut self) -> Result<(), Error> {
         self.output.flush().map_err(|error| Error::Io { path: self.path.clone(), error })
     }

@@ -12,7 +12,7 @@ fn page(n: u8) -> pb::ExportAccountsReply {
     pb::ExportAccountsReply { accounts: vec![bundle], cursor, ..pb::ExportAccountsReply::default() }
 }
 
-/// A whole file of three pages.
+/// Writes a complete file of three pages.
 fn whole(dir: &Path) -> PathBuf {
     let path = dir.join("accounts.kindred");
     let mut writer = Writer::create(&path, header()).unwrap();
@@ -49,7 +49,7 @@ fn an_export_that_was_cut_off_anywhere_goes_on_and_becomes_the_same_file() {
     for cut in 1..bytes.len() {
         std::fs::write(&path, &bytes[..cut]).unwrap();
         let Ok(mut writer) = Writer::resume(&path) else {
-            continue; // Not even the header was whole.
+            continue; // The header itself is truncated.
         };
         cuts += 1;
         assert!(!writer.extent.is_complete && writer.extent.offset <= cut as u64);
@@ -70,11 +70,11 @@ fn a_byte_that_was_changed_is_noticed_wherever_it_is() {
         let mut spoiled = bytes.clone();
         spoiled[at] ^= 0x11;
         std::fs::write(&path, &spoiled).unwrap();
-        // Damaged, or, where a length was made longer, cut off; but never whole.
+        // The file reads as corrupt, or as truncated if a length grew, but never as complete.
         assert!(!matches!(pages(&path), Ok((_, true))), "byte {at}");
     }
     std::fs::write(&path, [&bytes[..], &[1]].concat()).unwrap();
-    assert!(pages(&path).is_err(), "something behind the trailer");
+    assert!(pages(&path).is_err(), "data after the trailer must be rejected");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! `kindred ctl idle`: sessions of which nobody has heard for long. Looks at all accounts, and does nothing unless it is told to.
+//! `kindred ctl idle`: scans all accounts for idle sessions. It changes nothing without `--apply`.
 
 use kindred_cli::connect::failed;
 use kindred_cli::output::{self, Exit, Output, exit, table, wall};
@@ -16,19 +16,18 @@ use serde_json::{Value, json};
 
 use super::export::shown;
 
-/// Sessions that are dealt with in one go; there is always another day.
+/// The scan stops after finding this many sessions; later runs handle the rest.
 const FOUND_MAX: usize = 100_000;
-/// Rows that people are shown.
+/// Rows shown in table output.
 const ROWS_MAX: usize = 40;
 const DAY_MS: u64 = 24 * 3_600_000;
 
-/// Flags of `idle`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Warn their owners, and end the companions that were warned of twice. Once a day is often enough.
+    /// Warn the owners, and end companion sessions after two warnings. Running this daily is enough.
     #[arg(long)]
     apply: bool,
-    /// Do nothing at all if more sessions than this would end.
+    /// With --apply, change nothing if more than this many sessions would end.
     #[arg(long, value_name = "SESSIONS", default_value_t = 100)]
     max: usize,
 }
@@ -46,8 +45,8 @@ impl Idle {
 
     fn step(&self) -> String {
         match self.due {
-            // A phone never ends.
-            Due::Warning { .. } if self.record.role() == Role::Primary => "ask for the phone".to_owned(),
+            // A primary's session never expires.
+            Due::Warning { .. } if self.record.role() == Role::Primary => "warn: primary is idle".to_owned(),
             Due::Warning { ends_in_ms } => format!("warn: ends in {} days", ends_in_ms / DAY_MS),
             Due::End => "end".to_owned(),
             Due::Nothing => String::new(),
@@ -55,17 +54,16 @@ impl Idle {
     }
 }
 
-/// What a sweep came to.
+/// Outcome counts of a sweep.
 #[derive(Debug, Default, serde::Serialize)]
 struct Done {
     warned: usize,
     ended: usize,
-    /// Heard of since, or gone.
+    /// Active since the scan, or already ended.
     spared: usize,
     refused: usize,
 }
 
-/// Looks, tells, and acts if it may.
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
     let (accounts, found) = look(client).await?;
     let ending = found.iter().filter(|idle| idle.ends()).count();
@@ -81,26 +79,27 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
         Output::Table => print(accounts, &found, done.as_ref()),
     }
     if is_too_many {
-        let message = format!("{ending} sessions would end, more than --max {}; nothing was done", args.max);
+        let message = format!("{ending} sessions would end, which exceeds --max {}; nothing was changed", args.max);
         return Err(Exit::error(exit::FAILED, message));
     }
     match done {
-        Some(Done { refused, .. }) if refused > 0 => {
-            Err(Exit::error(exit::UNAVAILABLE, format!("of {refused} sessions nobody could say; run it again")))
-        }
+        Some(Done { refused, .. }) if refused > 0 => Err(Exit::error(
+            exit::UNAVAILABLE,
+            format!("{refused} sessions could not be processed; run the command again"),
+        )),
         _ => Ok(()),
     }
 }
 
-/// How many accounts there are, and for whom something is due.
+/// Returns the number of accounts scanned and the sessions that are due for a warning or expiry.
 async fn look(client: &Client) -> anyhow::Result<(u64, Vec<Idle>)> {
     let (bar, mut accounts, mut found) = (super::spinner("accounts"), 0, Vec::new());
     let mut export = client.export_accounts(None);
-    while let Some(page) = export.next().await.map_err(|error| failed("look at the accounts", &error))? {
+    while let Some(page) = export.next().await.map_err(|error| failed("scan accounts", &error))? {
         for told in page.accounts {
             accounts += 1;
             let account = told.account.clone();
-            // The home is of no account here.
+            // The home region is irrelevant here.
             let Ok(bundle) = bundle_in(told, RegionIndex(0)) else { continue };
             for session in &bundle.account.sessions {
                 let due = due(session, bundle.idle_ms);
@@ -148,7 +147,7 @@ fn told(idle: &Idle) -> Value {
 
 fn print(accounts: u64, found: &[Idle], done: Option<&Done>) {
     if !found.is_empty() {
-        let mut rows = table(&["account", "session", "device", "last seen", "due"]);
+        let mut rows = table(&["account", "session", "device", "last seen", "action"]);
         for idle in found.iter().take(ROWS_MAX) {
             rows.add_row([
                 shown(&idle.account),
@@ -160,19 +159,16 @@ fn print(accounts: u64, found: &[Idle], done: Option<&Done>) {
         }
         println!("{rows}");
         if found.len() > ROWS_MAX {
-            println!("and {} more; --output json shows all", found.len() - ROWS_MAX);
+            println!("... and {} more; use --output json to list all", found.len() - ROWS_MAX);
         }
     }
     let ending = found.iter().filter(|idle| idle.ends()).count();
-    println!(
-        "accounts: {accounts}; sessions for which something is due: {}, of which would end: {ending}",
-        found.len()
-    );
+    println!("accounts scanned: {accounts}, idle sessions due for action: {}, due to end: {ending}", found.len());
     match done {
         Some(Done { warned, ended, spared, refused }) => {
-            println!("warned of: {warned}, ended: {ended}, heard of since: {spared}, no answer for: {refused}");
+            println!("warned: {warned}, ended: {ended}, no longer due: {spared}, failed: {refused}");
         }
         None if found.is_empty() => {}
-        None => println!("nothing was done; --apply does it"),
+        None => println!("nothing was changed; add --apply to warn and end these sessions"),
     }
 }

@@ -1,4 +1,4 @@
-//! `kindred ctl import`: the accounts of a file into a cluster that does not have them.
+//! `kindred ctl import`: installs the accounts of an export file.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -22,44 +22,42 @@ use tokio::time::Instant;
 use super::export::{TOLD_EVERY, shown, unusable};
 use super::file::{Error, Next, Reader};
 
-/// Refusals that are told one by one on a terminal.
+/// Maximum number of refusals printed individually in table output.
 const TOLD_MAX: u64 = 20;
 
-/// Flags of `import`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// File that `kindred ctl export` has written. How far the import came is kept beside it, in FILE.import.
+    /// File written by `kindred ctl export`. Progress is saved beside it in FILE.import.
     file: PathBuf,
-    /// Home region for all accounts; that of the same name as in the file if not given.
+    /// Home region for all accounts. By default each account keeps the region name from the file.
     #[arg(long, value_name = "REGION", default_value = "")]
     home: String,
-    /// Pages of up to 64 accounts that are under way at the same time.
+    /// Number of pages (up to 64 accounts each) to import concurrently.
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..=64))]
     jobs: u16,
 }
 
-/// How far an import into one cluster and home came. Whole pages only.
+/// Checkpoint of an import into one cluster and home region, in whole pages.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Progress {
     export_id: String,
     cluster: String,
-    /// As it was asked for: whoever was refused for it comes with another one.
+    /// The `--home` value. A rerun with another value starts over, which retries the refused accounts.
     #[serde(default)]
     home: String,
-    /// Pages that are done.
+    /// Completed pages.
     pages: u64,
     installed: u64,
     again: u64,
-    /// By reason.
+    /// Counts by reason.
     refused: BTreeMap<String, u64>,
     #[serde(skip)]
     path: PathBuf,
 }
 
-/// Installs the accounts.
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
-    let (cluster, _) = client.cluster().await.map_err(|error| failed("ask for the cluster", &error))?;
+    let (cluster, _) = client.cluster().await.map_err(|error| failed("get cluster info", &error))?;
     let checked = Reader::open(&args.file).and_then(Reader::read_all).map_err(unusable)?;
     if !checked.is_complete {
         return Err(unusable(Error::Incomplete { path: args.file.clone() }));
@@ -76,7 +74,9 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     result?;
     match progress.refused.values().sum::<u64>() {
         0 => Ok(()),
-        refused => Err(Exit::error(exit::REFUSED, format!("{refused} accounts were refused; all others are there"))),
+        refused => {
+            Err(Exit::error(exit::REFUSED, format!("{refused} accounts were refused; all others were imported")))
+        }
     }
 }
 
@@ -91,7 +91,7 @@ async fn send(
     let pages = std::iter::from_fn(move || match reader.next() {
         Ok(Next::Accounts(page)) => Some(Ok(page.accounts)),
         Ok(Next::End) => None,
-        Ok(Next::CutOff) => Some(Err(anyhow::anyhow!("the file has become shorter"))),
+        Ok(Next::CutOff) => Some(Err(anyhow::anyhow!("the export file was truncated during the import"))),
         Err(error) => Some(Err(error.into())),
     });
     let pages = pages.zip(0u64..).filter(|(_, number)| *number >= done).map(|(page, _)| page);
@@ -108,7 +108,7 @@ async fn send(
         if bar.is_hidden() && lines.elapsed() >= TOLD_EVERY {
             lines = Instant::now();
             let refused: u64 = progress.refused.values().sum();
-            eprintln!("{} accounts done, {refused} of them refused", progress.total());
+            eprintln!("{} accounts processed, {refused} refused", progress.total());
         }
     }
     Ok(())
@@ -122,19 +122,22 @@ impl Progress {
         let fresh = Self { export_id, cluster, home: args.home.clone(), path, ..Self::default() };
         let Ok(text) = std::fs::read_to_string(&fresh.path) else { return Ok(fresh) };
         let kept = Self::read(&text).map_err(|error| {
-            Exit::error(exit::USAGE, format!("{}: {error:#}; remove it to begin again", fresh.path.display()))
+            Exit::error(
+                exit::USAGE,
+                format!("{}: {error:#}; delete this file to restart the import", fresh.path.display()),
+            )
         })?;
-        // Of another file, another cluster or another home: it says nothing about this import.
+        // Ignore a checkpoint of another export, cluster or home region.
         let same = (&kept.export_id, &kept.cluster, &kept.home) == (&fresh.export_id, &fresh.cluster, &fresh.home);
         Ok(if same { Self { path: fresh.path, ..kept } } else { fresh })
     }
 
-    /// What was saved. Nobody imports more accounts than there are numbers for.
+    /// Parses a checkpoint, rejecting counts that could overflow.
     pub(crate) fn read(text: &str) -> anyhow::Result<Self> {
         let kept: Self = serde_json::from_str(text)?;
         let counts = [kept.pages, kept.installed, kept.again].into_iter().chain(kept.refused.values().copied());
         let sum = counts.fold(0, u64::saturating_add);
-        anyhow::ensure!(sum < u64::MAX / 2, "so many accounts there are not");
+        anyhow::ensure!(sum < u64::MAX / 2, "account counts are implausibly large");
         Ok(kept)
     }
 
@@ -194,9 +197,9 @@ fn told(progress: &Progress, before: u64, all: u64, took: Duration, output: Outp
         }));
     }
     let mut rows = vec![
-        ("accounts", format!("{} of {all} done", progress.total())),
+        ("accounts", format!("{} of {all} processed", progress.total())),
         ("installed", progress.installed.to_string()),
-        ("there by an earlier attempt", progress.again.to_string()),
+        ("installed by an earlier run", progress.again.to_string()),
     ];
     let refused = progress.refused.iter().map(|(reason, count)| format!("{count} {reason}")).collect::<Vec<_>>();
     rows.push(("refused", if refused.is_empty() { "0".to_owned() } else { refused.join(", ") }));

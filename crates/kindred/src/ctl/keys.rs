@@ -1,4 +1,4 @@
-//! `kindred ctl keys`: what the regions sign with.
+//! `kindred ctl keys`: lists, rotates and retires the regions' token and ticket keys.
 
 use kindred_cli::connect::failed;
 use kindred_cli::output::{self, Exit, Output, exit, table};
@@ -9,35 +9,36 @@ use serde_json::json;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Act {
-    /// All keys, and what becomes of them next.
+    /// List all keys with their state and next transition.
     List,
-    /// Have the next keys of a region sign before their time. Costs nobody anything.
+    /// Rotate keys ahead of schedule, without disrupting clients.
     Rotate {
-        /// The region; all of them if not given.
+        /// Region whose keys to rotate. Defaults to all regions.
         #[arg(long)]
         region: Option<String>,
-        /// What the keys are for; both if not given.
+        /// Kind of key to rotate. Defaults to both.
         #[arg(long = "for", value_enum, value_name = "PURPOSE")]
         purpose: Option<Purpose>,
-        /// Now, and not once the next key has been published for an hour: whoever caches the public keys of tokens refuses new ones
-        /// until it has fetched them again.
+        /// Activate the next key immediately, instead of one hour after it was published.
+        ///
+        /// Verifiers that cache public keys reject new tokens until they fetch the keys again.
         #[arg(long)]
         now: bool,
     },
-    /// Take a key that is in other hands away, at once. Its tokens are renewed, QR codes that are shown just then are made anew;
-    /// no session ends.
+    /// Withdraw a compromised key immediately.
+    ///
+    /// Devices renew the tokens that it signed, and QR codes currently on screen are replaced. No session ends.
     Retire {
-        /// The key, as `list` prints it.
+        /// Key name, as printed by `list`.
         key: String,
     },
 }
 
-/// What a key is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Purpose {
-    /// Tokens are signed with it.
+    /// Keys that sign tokens.
     Tokens,
-    /// QR codes and typed codes follow from it.
+    /// Keys from which QR codes and typed codes are derived.
     Tickets,
 }
 
@@ -63,8 +64,8 @@ pub(super) async fn run(client: &Client, act: Act, output: Output) -> anyhow::Re
             let signing = keys.iter().filter(|key| key.state() == KeyState::Active).filter(is_meant);
             let signing: Vec<_> = signing.map(|key| key.name.clone()).collect();
             if signing.is_empty() {
-                let of = region.map_or_else(String::new, |region| format!(" of region `{region}`"));
-                return Err(Exit::error(exit::FAILED, format!("no key{of} signs; try `kindred ctl keys list`")));
+                let of = region.map_or_else(String::new, |region| format!(" in region `{region}`"));
+                return Err(Exit::error(exit::FAILED, format!("no active key{of}; see `kindred ctl keys list`")));
             }
             for name in signing {
                 keys = client.rotate_region_key(&name, now).await.map_err(told("rotate"))?;
@@ -72,7 +73,7 @@ pub(super) async fn run(client: &Client, act: Act, output: Output) -> anyhow::Re
         }
         Act::Retire { key } => {
             if !keys.iter().any(|known| known.name == key) {
-                return Err(Exit::error(exit::USAGE, format!("there is no key `{key}`; see `kindred ctl keys list`")));
+                return Err(Exit::error(exit::USAGE, format!("unknown key `{key}`; see `kindred ctl keys list`")));
             }
             keys = client.retire_region_key(&key).await.map_err(told("retire"))?;
         }
@@ -90,14 +91,14 @@ fn show(keys: &[RegionKey], output: Output) -> anyhow::Result<()> {
         });
         return output::json(&json!({ "keys": keys.collect::<Vec<_>>() }));
     }
-    let mut shown = table(&["key", "region", "for", "state", "next"]);
+    let mut shown = table(&["key", "region", "purpose", "state", "next"]);
     for key in keys {
         let minutes = key.changes_after_ms.div_ceil(60_000);
         let after = format!("in {} h {} min", minutes / 60, minutes % 60);
         let next = match key.state() {
-            KeyState::Published => format!("signs {after}"),
-            KeyState::Passive => format!("gone {after}"),
-            KeyState::Active | KeyState::Unspecified => "signs until the next one does".to_owned(),
+            KeyState::Published => format!("becomes active {after}"),
+            KeyState::Passive => format!("removed {after}"),
+            KeyState::Active | KeyState::Unspecified => "active until the next rotation".to_owned(),
         };
         shown.add_row([&key.name, &key.region, &purpose(key).to_owned(), &state(key).to_owned(), &next]);
     }

@@ -1,4 +1,4 @@
-//! `kindred ctl`: what operators ask for. Who calls is proved by the certificate of the connection.
+//! `kindred ctl`: operator commands, authenticated by the client certificate.
 
 mod account;
 mod export;
@@ -16,12 +16,11 @@ use kindred_cli::connect::Nodes;
 use kindred_cli::output::Output;
 use kindred_wire::caller::Role;
 
-/// Flags of `ctl`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     nodes: Nodes,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t, global = true)]
     output: Output,
     #[command(subcommand)]
@@ -30,31 +29,32 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Subject {
-    /// Look at an account, or act upon it.
+    /// Inspect or manage an account.
     Account(account::Args),
-    /// Write all accounts to a file; where one was begun, --resume goes on.
+    /// Export all accounts to a file.
     Export(export::Args),
-    /// Install the accounts of a file; those that are there already are left alone. Run again, it goes on.
+    /// Import accounts from an export file.
+    ///
+    /// Existing accounts are left unchanged. Run the command again to resume an interrupted import.
     Import(import::Args),
-    /// Find sessions that nobody uses any more; with --apply, warn their owners and end them in the end.
+    /// Find idle sessions; with --apply, warn their owners and eventually end them.
     Idle(idle::Args),
-    /// Look at the keys that the regions sign with, and turn them.
+    /// List, rotate or retire the regions' token and ticket keys.
     #[command(subcommand)]
     Keys(keys::Act),
-    /// Look at the nodes, drain them, and have them leave.
+    /// List, drain or decommission nodes.
     #[command(subcommand)]
     Node(nodes::Act),
-    /// Look at the shards, and place them by hand.
+    /// List, move, split or merge shards, or transfer their leadership.
     #[command(subcommand)]
     Shard(shards::Act),
-    /// Say what the shards of a region survive.
+    /// Show or set each region's replica placement policy.
     #[command(subcommand)]
     Region(shards::RegionAct),
-    /// The same as `kindred recover`: works on the data directory of a stopped node, and asks no other.
+    /// Same as `kindred recover`: works offline on the data directory of a stopped node.
     Recover(crate::recover::What),
 }
 
-/// Does one thing.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     if let Subject::Recover(what) = &args.subject {
         return crate::recover::recover(what, args.output);
@@ -69,12 +69,12 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Subject::Node(act) => nodes::run(&client, act, args.output).await,
         Subject::Shard(act) => shards::run(&client, act, args.output).await,
         Subject::Region(act) => shards::run_region(&client, act, args.output).await,
-        // Above, before anybody was to be asked.
+        // Handled above, before connecting.
         Subject::Recover(_) => Ok(()),
     }
 }
 
-/// A bar on standard error, for work of a known size.
+/// Returns a progress bar on standard error.
 fn bar(length: u64, what: &'static str) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr());
     let style = ProgressStyle::with_template("{bar:40} {human_pos} of {human_len} {msg}, {per_sec}, {eta} left");
@@ -82,7 +82,7 @@ fn bar(length: u64, what: &'static str) -> ProgressBar {
     bar.with_message(what)
 }
 
-/// A count on standard error, for work of a size that nobody knows.
+/// Returns a progress counter on standard error, for work of unknown size.
 pub(crate) fn spinner(what: &'static str) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
     let style = ProgressStyle::with_template("{spinner} {human_pos} {msg}, {per_sec}");

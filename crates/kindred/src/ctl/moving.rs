@@ -1,4 +1,4 @@
-//! `kindred ctl account ID move`: has an account live in another region, and looks on until it does.
+//! `kindred ctl account ID move`: moves an account to another home region and waits for the result.
 
 use std::time::Duration;
 
@@ -11,25 +11,24 @@ use kindred_wire::pb::account::v1::{GetAccountReply, MoveDone, MoveUnderWay};
 use kindred_wire::reason::Reason;
 use serde_json::{Value, json};
 
-/// Between two looks at how far it has come. Most moves are done within one.
+/// Most moves finish within one interval.
 const LOOK_EVERY: Duration = Duration::from_millis(300);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Where {
-    /// Name of the region. That where the account lives takes back a move that has just begun.
+    /// Destination region. Naming the current home region cancels a move that has just started.
     #[arg(long, value_name = "REGION")]
     pub(super) to: String,
-    /// Do not wait until it is there: it goes on without this program.
+    /// Return immediately; the move continues in the background.
     #[arg(long)]
     no_wait: bool,
 }
 
-/// How a move stands.
 #[derive(Debug, PartialEq, Eq)]
 enum Standing {
     There,
     OnItsWay,
-    /// It lives elsewhere and is not on its way.
+    /// The account is in another region and no move is in progress.
     Stayed,
 }
 
@@ -43,7 +42,7 @@ impl Standing {
     }
 }
 
-/// Waits for the move that `operator` has just asked for.
+/// Waits for the move that `operator` has just requested.
 pub(super) async fn run(operator: &Operator<'_>, wanted: &Where, output: Output) -> anyhow::Result<()> {
     let (client, account, to) = (operator.client, operator.account, wanted.to.as_str());
     let mut is_told = false;
@@ -55,28 +54,28 @@ pub(super) async fn run(operator: &Operator<'_>, wanted: &Where, output: Output)
             Standing::Stayed => {
                 let home = found.map(|found| found.home_region).unwrap_or_default();
                 let message = format!(
-                    "move: {account} stays in {home}: {to} did not answer, or somebody took the move back; nothing has \
-                     ended, and it can be asked for again"
+                    "move: {account} remains in {home}: {to} did not respond, or the move was cancelled; no session \
+                     ended, and you can retry the move"
                 );
                 return Err(Exit::error(exit::REFUSED, message));
             }
             Standing::OnItsWay => {}
         }
         if !is_told {
-            eprintln!("{account} is on its way to {to}; what is asked of it meanwhile waits, or is to be tried again");
+            eprintln!("moving {account} to {to}; until then its requests are delayed or must be retried");
             is_told = true;
         }
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
-/// The account; none while it is between two homes.
+/// Returns the account, or `None` while it is between home regions.
 async fn look(client: &Client, account: &AccountId) -> anyhow::Result<Option<GetAccountReply>> {
     match client.account(account, "").await {
         Ok(found) => Ok(Some(found)),
         Err(error) if error.reason() == Some(Reason::AccountMoving) => Ok(None),
         Err(error) => {
-            let doubt = "it was asked to move, and does; `kindred ctl account ID show` tells how far it has come";
+            let doubt = "the move was accepted and continues; check its progress with `kindred ctl account ID show`";
             Err(failed("move", &error).context(doubt))
         }
     }
@@ -92,8 +91,8 @@ fn told(account: &AccountId, found: Option<&GetAccountReply>, to: &str, output: 
         }));
     }
     match found.filter(|found| under_way(found).is_none()) {
-        Some(found) => println!("{account}: lives in {}; nothing has ended", found.home_region),
-        None => println!("{account}: on its way to {to}"),
+        Some(found) => println!("{account}: home region is {}; no session was ended", found.home_region),
+        None => println!("{account}: moving to {to}"),
     }
     Ok(())
 }
@@ -102,12 +101,11 @@ fn under_way(found: &GetAccountReply) -> Option<&MoveUnderWay> {
     found.moves.as_ref()?.under_way.as_ref()
 }
 
-/// How the account has come to where it lives; none if it was always there.
+/// Returns the last completed move, if any.
 pub(super) fn latest(found: &GetAccountReply) -> Option<&MoveDone> {
     found.moves.as_ref()?.latest.as_ref()
 }
 
-/// For programs.
 pub(super) fn moves_json(found: &GetAccountReply) -> Value {
     json!({
         "under_way": under_way(found).map(|now| {
@@ -117,7 +115,6 @@ pub(super) fn moves_json(found: &GetAccountReply) -> Value {
     })
 }
 
-/// The same of one that is done.
 pub(super) fn latest_json(latest: &MoveDone) -> Value {
     json!({
         "from_region": latest.from_region,
@@ -127,17 +124,22 @@ pub(super) fn latest_json(latest: &MoveDone) -> Value {
     })
 }
 
-/// For people: where it goes, or where it came from.
+/// Describes the move in progress, or else the last completed one.
 pub(super) fn described(found: &GetAccountReply) -> String {
     if let Some(now) = under_way(found) {
-        return format!("to {} for {} s, by operator {}", now.to_region, now.for_ms / 1000, printable(&now.operator));
+        return format!(
+            "moving to {} for {} s, requested by operator {}",
+            now.to_region,
+            now.for_ms / 1000,
+            printable(&now.operator)
+        );
     }
     match latest(found) {
         Some(came) => {
             let (when, by) = (wall(came.wall_ms), printable(&came.operator));
-            format!("no; from {} at {when}, by operator {by}", came.from_region)
+            format!("moved from {} at {when} by operator {by}", came.from_region)
         }
-        None => "no".to_owned(),
+        None => "none".to_owned(),
     }
 }
 
@@ -155,8 +157,8 @@ mod tests {
         let under_way = Some(MoveUnderWay { to_region: "us".into(), for_ms: 2_000, operator: "ops".into() });
         found.moves = Some(Moves { under_way, latest: None });
         assert_eq!(Standing::of(&found, "us"), Standing::OnItsWay);
-        // Taken back, or so it was meant: it may be too late for that.
+        // A cancellation may arrive too late, so the move still counts as in progress.
         assert_eq!(Standing::of(&found, "eu"), Standing::OnItsWay);
-        assert_eq!(described(&found), "to us for 2 s, by operator ops");
+        assert_eq!(described(&found), "moving to us for 2 s, requested by operator ops");
     }
 }

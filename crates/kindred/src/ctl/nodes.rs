@@ -1,4 +1,4 @@
-//! `kindred ctl node`: the nodes of the cluster, and what is to become of them.
+//! `kindred ctl node`: lists nodes and sets their desired state.
 
 use std::time::Duration;
 
@@ -8,39 +8,40 @@ use kindred_client::Client;
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeStanding, NodeState, ShardStanding};
 use serde_json::{Value, json};
 
-/// Between two looks at what becomes of a change.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Act {
-    /// All nodes: where they are, what becomes of them, and in how many shards they vote and lead.
+    /// List all nodes with their location, state and shard counts.
     List,
-    /// Take its votes and its leadership from a node. It keeps its replicas, and can be stopped without a shard noticing.
+    /// Move leadership and votes off a node, so that stopping it affects no shard.
+    ///
+    /// The node keeps its replicas as learners.
     Drain(Named),
-    /// Let a node that was drained, or is leaving, take part again; of one that has left, free the name.
+    /// Return a drained or leaving node to service, or free the name of a decommissioned node.
     Undrain(Named),
-    /// Have a node leave the cluster for good: its votes go first, then its replicas.
+    /// Remove a node permanently: first its votes, then its replicas.
     Decommission(Named),
 }
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Named {
-    /// The node.
+    /// Node name.
     node: String,
     #[command(flatten)]
     patience: Patience,
 }
 
-/// Whether to wait for the end of what goes on by itself.
+/// Flags of commands that start a background change.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(super) struct Patience {
-    /// Do not wait until it is done: it goes on without this program.
+    /// Return immediately; the change continues in the background.
     #[arg(long)]
     no_wait: bool,
 }
 
 impl Patience {
-    /// Looks until `left` says that nothing is left to do, and tells what is.
+    /// Polls the topology until the callback returns `None`, printing the remaining work whenever it changes.
     pub(super) async fn wait(
         self,
         client: &Client,
@@ -68,7 +69,7 @@ pub(super) async fn run(client: &Client, act: Act, output: Output) -> anyhow::Re
     };
     let Named { node, patience } = named;
     if find(&topology(client).await?, &node).is_none() {
-        return Err(Exit::error(exit::USAGE, format!("there is no node `{node}`; see `kindred ctl node list`")));
+        return Err(Exit::error(exit::USAGE, format!("unknown node `{node}`; see `kindred ctl node list`")));
     }
     client.set_node_state(&node, state).await.map_err(|error| failed(doing, &error))?;
     let topology = patience.wait(client, |topology| left(topology, &node, state)).await?;
@@ -82,17 +83,17 @@ pub(super) async fn run(client: &Client, act: Act, output: Output) -> anyhow::Re
 }
 
 pub(super) async fn topology(client: &Client) -> anyhow::Result<GetTopologyReply> {
-    client.topology().await.map_err(|error| failed("look at the cluster", &error))
+    client.topology().await.map_err(|error| failed("get cluster topology", &error))
 }
 
 fn find<'a>(topology: &'a GetTopologyReply, node: &str) -> Option<&'a NodeStanding> {
     topology.nodes.iter().find(|known| known.name == node)
 }
 
-/// What is left to do until the node is as it was asked for.
+/// Describes what remains until the node reaches the requested state; `None` when done.
 fn left(topology: &GetTopologyReply, node: &str, asked: NodeState) -> Option<String> {
     let now = find(topology, node)?;
-    // Whoever asked for something else meanwhile is who waits.
+    // Stop waiting if another operator has requested a different state.
     let is_over = match asked {
         NodeState::Draining => now.state() != asked || (now.votes == 0 && topology.shards.iter().all(is_told)),
         NodeState::Leaving => now.state() != asked,
@@ -101,12 +102,12 @@ fn left(topology: &GetTopologyReply, node: &str, asked: NodeState) -> Option<Str
     if is_over {
         return None;
     }
-    let silent = topology.shards.iter().find(|shard| !is_told(shard)).map(|shard| (shard, "nobody says who leads it"));
+    let silent = topology.shards.iter().find(|shard| !is_told(shard)).map(|shard| (shard, "no known leader"));
     let has_part = |shard: &&ShardStanding| shard.members.iter().any(|member| member.node == node);
     let waiting = topology.shards.iter().filter(has_part).find(|shard| !shard.waits.is_empty());
     let why = silent.or(waiting.map(|shard| (shard, shard.waits.as_str())));
     let why = why.map(|(shard, why)| format!("; shard {}: {why}", shard.shard)).unwrap_or_default();
-    Some(format!("{node}: {} replicas, {} vote, {} lead{why}", now.replicas, now.votes, now.leads))
+    Some(format!("{node}: {} replicas, {} voting, {} leading{why}", now.replicas, now.votes, now.leads))
 }
 
 pub(super) fn is_told(shard: &ShardStanding) -> bool {
@@ -117,10 +118,10 @@ fn said(node: &NodeStanding) -> String {
     match node.state() {
         NodeState::Draining if node.votes == 0 => "drained; it neither leads nor votes".to_owned(),
         NodeState::Gone => {
-            "it has left; stop it. Before a node of this name comes again: `kindred ctl node undrain`".to_owned()
+            "decommissioned; you can stop it now. To reuse its name, run `kindred ctl node undrain`".to_owned()
         }
-        NodeState::Unspecified => "it had left, and is forgotten; whoever comes under this name is let in".to_owned(),
-        _ => format!("{}; it votes in {} shards and leads {}", state(node), node.votes, node.leads),
+        NodeState::Unspecified => "removed from the registry; a new node can join under this name".to_owned(),
+        _ => format!("{}; voter in {} shards, leader of {}", state(node), node.votes, node.leads),
     }
 }
 
@@ -153,7 +154,8 @@ fn list(topology: &GetTopologyReply, output: Output) -> anyhow::Result<()> {
         let nodes: Vec<_> = topology.nodes.iter().map(node_json).collect();
         return output::json(&json!({ "nodes": nodes }));
     }
-    let mut shown = table(&["node", "region", "zone", "address", "state", "replicas", "votes", "leads", "heard"]);
+    let mut shown =
+        table(&["node", "region", "zone", "address", "state", "replicas", "voting", "leading", "reachable"]);
     for node in &topology.nodes {
         let zone = if node.zone.is_empty() { "-" } else { &node.zone };
         shown.add_row([
@@ -181,7 +183,7 @@ mod tests {
     fn topology(state: NodeState, votes: bool) -> GetTopologyReply {
         let node = NodeStanding { name: "a".into(), state: state.into(), votes: votes.into(), ..Default::default() };
         let member = MemberStanding { node: "a".into(), votes, ..Default::default() };
-        let waits = "nothing is heard of d".into();
+        let waits = "d is unreachable".into();
         let shard =
             ShardStanding { shard: 100, leader: "b".into(), members: vec![member], waits, ..Default::default() };
         GetTopologyReply { nodes: vec![node], shards: vec![shard], ..Default::default() }
@@ -190,11 +192,11 @@ mod tests {
     #[test]
     fn a_node_is_drained_once_every_leader_says_that_it_votes_no_more() {
         let told = left(&topology(NodeState::Draining, true), "a", NodeState::Draining).unwrap();
-        assert!(told.contains("shard 100: nothing is heard of d"), "{told}");
+        assert!(told.contains("shard 100: d is unreachable"), "{told}");
         let mut done = topology(NodeState::Draining, false);
         assert_eq!(left(&done, "a", NodeState::Draining), None);
         done.shards[0].leader.clear();
-        assert!(left(&done, "a", NodeState::Draining).unwrap().contains("nobody says who leads it"));
+        assert!(left(&done, "a", NodeState::Draining).unwrap().contains("no known leader"));
     }
 
     #[test]

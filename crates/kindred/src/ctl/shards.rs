@@ -1,4 +1,4 @@
-//! `kindred ctl shard` and `kindred ctl region`: which nodes vote in which shard, and why.
+//! `kindred ctl shard` and `kindred ctl region`: shard placement, splits and merges.
 
 use std::collections::BTreeSet;
 
@@ -12,43 +12,45 @@ use super::nodes::{Patience, is_told, topology};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Act {
-    /// All shards: who leads, who votes, who follows, and what is still to move.
+    /// List all shards with their leader, voters, learners and pending changes.
     List,
-    /// Place a shard by hand.
+    /// Choose a shard's voters manually, overriding the region's policy.
     Move {
-        /// The shard.
+        /// Shard id.
         shard: u32,
-        /// Nodes that are to vote in it, comma separated; the cluster fills up what lacks.
+        /// Nodes that should be voters, comma-separated. The cluster adds more if these are too few.
         #[arg(long, value_name = "NODES", value_delimiter = ',', required_unless_present = "auto")]
         to: Vec<String>,
-        /// Let the cluster decide again.
+        /// Return to automatic placement.
         #[arg(long, conflicts_with = "to")]
         auto: bool,
         #[command(flatten)]
         patience: Patience,
     },
-    /// Give half of a shard's slots to a new shard, while it serves.
+    /// Move half of a shard's slots to a new shard, online.
     Split {
-        /// The shard.
+        /// Shard id.
         shard: u32,
         #[command(flatten)]
         patience: Patience,
     },
-    /// Give all of a shard's slots to another one of its region, while both serve. It goes by itself two days later.
+    /// Move all of a shard's slots to another shard of the same region, online.
+    ///
+    /// The empty shard is removed automatically two days later.
     Merge {
-        /// The shard.
+        /// Id of the source shard.
         shard: u32,
-        /// The one that takes them.
+        /// Id of the destination shard.
         #[arg(long, value_name = "SHARD", value_parser = clap::value_parser!(u32).range(1..))]
         into: u32,
         #[command(flatten)]
         patience: Patience,
     },
-    /// Have another node lead a shard: one that votes there and has the region's keys.
+    /// Transfer a shard's leadership to another voter.
     TransferLeader {
-        /// The shard.
+        /// Shard id.
         shard: u32,
-        /// One that votes in it; of its home region, if one is there.
+        /// New leader: a voter that has the region's keys, in the shard's home region if a voter is there.
         #[arg(long, value_name = "NODE")]
         to: String,
     },
@@ -56,16 +58,16 @@ pub(super) enum Act {
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum RegionAct {
-    /// All regions, and how their shards are placed.
+    /// List all regions with their placement policy.
     List,
-    /// Say how the shards of a region are placed.
+    /// Change a region's placement policy.
     Set {
-        /// The region.
+        /// Region name.
         region: String,
-        /// What they survive; as it was if not given.
+        /// Failure domain whose loss the shards must survive. Unchanged if omitted.
         #[arg(long, value_enum)]
         survives: Option<Loss>,
-        /// Replicas of each that vote, 3 or 5; as it was if not given.
+        /// Voters per shard, 3 or 5. Unchanged if omitted.
         #[arg(long)]
         voters: Option<u32>,
         #[command(flatten)]
@@ -73,12 +75,11 @@ pub(super) enum RegionAct {
     },
 }
 
-/// What may be lost.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 pub(super) enum Loss {
-    /// A whole region: votes are spread over as many as possible.
+    /// Spread voters over as many regions as possible.
     Region,
-    /// A zone: votes stay in the home region.
+    /// Keep voters in the home region, spread over its zones.
     Zone,
 }
 
@@ -116,11 +117,11 @@ async fn move_slots(
 
 fn progress(SlotTransfer { from, to, slots, moved, is_founding }: SlotTransfer) -> String {
     if is_founding {
-        format!("shard {to} is founded, and waits for as many votes as shard {from} has")
+        format!("shard {to} was created and is waiting for as many voters as shard {from} has")
     } else if moved < slots {
-        format!("{moved} of {slots} slots have gone from shard {from} to shard {to}")
+        format!("moved {moved} of {slots} slots from shard {from} to shard {to}")
     } else {
-        format!("shard {to} has all {slots} slots; shard {from} removes its copy once every node has heard of them")
+        format!("shard {to} has all {slots} slots; shard {from} deletes its copy once every node has seen the change")
     }
 }
 
@@ -130,7 +131,7 @@ pub(super) async fn run_region(client: &Client, act: RegionAct, output: Output) 
         return list_regions(&before.regions, output);
     };
     let Some(known) = before.regions.iter().find(|known| known.region == region) else {
-        let message = format!("there is no region `{region}`; see `kindred ctl region list`");
+        let message = format!("unknown region `{region}`; see `kindred ctl region list`");
         return Err(Exit::error(exit::USAGE, message));
     };
     let survives = match survives {
@@ -140,39 +141,39 @@ pub(super) async fn run_region(client: &Client, act: RegionAct, output: Output) 
     };
     let set = client.set_region_policy(&region, survives, voters.unwrap_or(known.voters)).await;
     set.map_err(|error| failed("set", &error))?;
-    // The directory has as many votes as any shard.
+    // Also wait for the directory shard, which has as many voters as the largest shard.
     let is_meant = |shard: &ShardStanding| shard.region == region || shard.region.is_empty();
     let after = patience.wait(client, |topology| left(topology, is_meant)).await?;
     let now: Vec<_> = after.regions.into_iter().filter(|known| known.region == region).collect();
     list_regions(&now, output)
 }
 
-/// What is left to do until these shards are as they should be.
+/// Describes what remains until the selected shards match their placement; `None` when done.
 fn left(topology: &GetTopologyReply, is_meant: impl Fn(&ShardStanding) -> bool) -> Option<String> {
     let meant = topology.shards.iter().filter(|shard| is_meant(shard));
     let moving = |shard: &&ShardStanding| shard.version < topology.version || what_moves(shard).is_some();
     let mut moving = meant.filter(moving);
     let first = moving.next()?;
-    let what = what_moves(first).unwrap_or_else(|| "its leader has not heard of it yet".to_owned());
+    let what = what_moves(first).unwrap_or_else(|| "its leader has not seen the change yet".to_owned());
     let others = moving.count();
-    let more = if others > 0 { format!("; {others} more shards move") } else { String::new() };
+    let more = if others > 0 { format!("; {others} more shards pending") } else { String::new() };
     Some(format!("shard {}: {what}{more}", first.shard))
 }
 
-/// Nodes that vote, or those that do not.
+/// Returns the voters if `votes` is true, otherwise the learners.
 fn members(shard: &ShardStanding, votes: bool) -> BTreeSet<&str> {
     shard.members.iter().filter(|member| member.votes == votes).map(|member| member.node.as_str()).collect()
 }
 
-/// Why the shard is not as it should be; none if it is.
+/// Describes why the shard does not match its placement, if it does not.
 fn what_moves(shard: &ShardStanding) -> Option<String> {
     let wanted: BTreeSet<_> = shard.wanted.iter().map(String::as_str).collect();
     if !is_told(shard) {
-        Some("nobody says who leads it".to_owned())
+        Some("no known leader".to_owned())
     } else if !shard.waits.is_empty() {
         Some(shard.waits.clone())
     } else if members(shard, true) != wanted {
-        Some(format!("votes go to {}", joined(&wanted)))
+        Some(format!("changing voters to {}", joined(&wanted)))
     } else {
         None
     }
@@ -182,7 +183,7 @@ fn joined(names: &BTreeSet<&str>) -> String {
     if names.is_empty() { "-".to_owned() } else { names.iter().copied().collect::<Vec<_>>().join(", ") }
 }
 
-/// Nodes that vote, and which of them could not lead.
+/// Lists the voters, marking those that cannot lead because they lack the region's keys.
 fn voters(shard: &ShardStanding) -> String {
     let told = shard.members.iter().filter(|member| member.votes).map(|member| match member.lacks_keys {
         true => format!("{} (no keys)", member.node),
@@ -215,7 +216,7 @@ fn list(topology: &GetTopologyReply, is_meant: impl Fn(&ShardStanding) -> bool, 
         let shards: Vec<_> = shards.map(shard_json).collect();
         return output::json(&json!({ "shards": shards, "map_epoch": topology.map_epoch, "transfer": transfer }));
     }
-    let mut shown = table(&["shard", "home", "slots", "leader", "votes", "follow", "placed by", "moves"]);
+    let mut shown = table(&["shard", "region", "slots", "leader", "voters", "learners", "placement", "pending"]);
     for shard in shards {
         shown.add_row([
             shard.shard.to_string(),
@@ -224,7 +225,7 @@ fn list(topology: &GetTopologyReply, is_meant: impl Fn(&ShardStanding) -> bool, 
             if is_told(shard) { shard.leader.clone() } else { "-".to_owned() },
             voters(shard),
             joined(&members(shard, false)),
-            if shard.placed.is_empty() { "policy" } else { "hand" }.to_owned(),
+            if shard.placed.is_empty() { "policy" } else { "manual" }.to_owned(),
             what_moves(shard).unwrap_or_else(|| "-".to_owned()),
         ]);
     }
@@ -241,7 +242,7 @@ fn list_regions(regions: &[RegionStanding], output: Output) -> anyhow::Result<()
         let told = |region: &RegionStanding| json!({ "region": region.region, "survives": survives(region), "voters": region.voters });
         return output::json(&json!({ "regions": regions.iter().map(told).collect::<Vec<_>>() }));
     }
-    let mut shown = table(&["region", "survives the loss of a", "votes in each shard"]);
+    let mut shown = table(&["region", "survives loss of", "voters per shard"]);
     for region in regions {
         shown.add_row([region.region.clone(), survives(region).to_owned(), region.voters.to_string()]);
     }
@@ -267,11 +268,11 @@ mod tests {
             ..Default::default()
         };
         let mut topology = GetTopologyReply { shards: vec![shard], version: 4, ..Default::default() };
-        assert!(left(&topology, |_| true).unwrap().contains("has not heard of it"));
+        assert!(left(&topology, |_| true).unwrap().contains("has not seen the change"));
         topology.version = 3;
         assert_eq!(left(&topology, |_| true), None);
         topology.shards[0].wanted[0] = "c".into();
-        assert_eq!(left(&topology, |_| true).unwrap(), "shard 100: votes go to a, c");
+        assert_eq!(left(&topology, |_| true).unwrap(), "shard 100: changing voters to a, c");
         assert_eq!(left(&topology, |shard| shard.shard == 1), None);
         topology.shards[0].members[0].lacks_keys = true;
         assert_eq!(voters(&topology.shards[0]), "a (no keys), b");

@@ -1,4 +1,4 @@
-//! `kindred ctl account ID timeline`: every change of an account that is kept, its cause, and whether the chain of digests holds.
+//! `kindred ctl account ID timeline`: prints an account's retained changes and verifies their digest chain.
 
 use kindred_cli::connect::failed;
 use kindred_cli::output::{self, Exit, Output, exit, table, wall};
@@ -16,16 +16,16 @@ use serde_json::{Value, json};
 
 use super::moving;
 
-/// What is kept of an account's past.
+/// The retained history of an account.
 struct Timeline {
-    /// Version and digest behind the last change.
+    /// Version and digest after the last change.
     end: (u64, Digest),
-    /// True if the chain was followed from the account's beginning; else from the first change that is kept.
+    /// Whether the chain was verified from the account's creation, rather than from the oldest retained change.
     is_whole: bool,
     changes: Vec<pb::SetChange>,
-    /// What was changed beside links and sign-outs.
+    /// Audit events other than links and sign-outs.
     others: Vec<pb::RecordChange>,
-    /// How it came to where it lives; none if it was always there.
+    /// The last completed move, if any.
     moved: Option<MoveDone>,
 }
 
@@ -56,7 +56,7 @@ pub(super) async fn run(client: &Client, account: &AccountId, output: Output) ->
     }
 }
 
-/// Follows the account from as far back as changes are kept up to what it is `now`.
+/// Reads and verifies the changes from the oldest retained one up to the listed version.
 async fn read(client: &Client, account: &AccountId, now: &pb::ListSessionsReply) -> anyhow::Result<Timeline> {
     let from = now.set_version.saturating_sub(CHANGES_KEPT);
     let mut at = (from == 0).then(|| (0, digest::empty(account)));
@@ -73,12 +73,14 @@ async fn read(client: &Client, account: &AccountId, now: &pb::ListSessionsReply)
                 .map_err(|error| broken(&error))?;
                 changes.push(change);
             }
-            // What came before it is no longer kept: the account was imported, or changes faster than this reads.
+            // Earlier changes are gone: the account was imported, or it changes faster than this loop reads.
             Event::Snapshot(all) => {
                 (is_whole, changes) = (false, Vec::new());
                 at = Some((all.set_version, digest_of(&all.set_digest).map_err(|error| broken(&error))?));
             }
-            Event::Deleted(_) => return Err(Exit::error(exit::REFUSED, "timeline: the account was deleted just now")),
+            Event::Deleted(_) => {
+                return Err(Exit::error(exit::REFUSED, "timeline: the account was deleted while it was being read"));
+            }
             Event::Heartbeat(_) | Event::Records(_) | Event::LinkRequested(_) | Event::LinkRequestOver(_) => {}
         }
     }
@@ -91,8 +93,7 @@ fn digest_of(bytes: &[u8]) -> Result<Digest, Broken> {
 }
 
 fn broken(broken: &Broken) -> anyhow::Error {
-    let message =
-        format!("timeline: {broken}; ask another node with --address, and keep both answers: one of them is wrong");
+    let message = format!("timeline: {broken}; query another node with --address and keep both outputs for comparison");
     Exit::error(exit::FAILED, message)
 }
 
@@ -127,11 +128,10 @@ fn other_json(change: &pb::RecordChange) -> Value {
     })
 }
 
-/// One line of the table.
 type Row = [String; 9];
 
-/// All that is kept, in the order in which it happened. What is of one kind stays in its own order; between kinds the log says who
-/// was first, or the leaders' clocks if the account has moved: each home has a log of its own.
+/// Merges both kinds of change in chronological order, keeping the order within each kind. They are compared by log
+/// index, or by wall clock if the account has moved, because each home region has its own log.
 fn rows(timeline: &Timeline) -> Vec<Row> {
     let moment = |log_index: u64, wall_ms: u64| (timeline.moved.as_ref().map(|_| wall_ms), log_index);
     let changes = timeline.changes.iter().map(|change| (moment(change.log_index, change.wall_ms), memberships(change)));
@@ -152,18 +152,18 @@ fn rows(timeline: &Timeline) -> Vec<Row> {
 }
 
 fn print(timeline: &Timeline) {
-    let mut shown = table(&["version", "when", "what", "session", "device", "by", "policy", "command", "log index"]);
+    let mut shown = table(&["version", "time", "event", "session", "device", "by", "policy", "command", "log index"]);
     shown.add_rows(rows(timeline));
     println!("{shown}");
     let (version, digest) = &timeline.end;
-    let since = if timeline.is_whole { "from the beginning" } else { "from the first change that is kept" };
-    println!("digests follow from one another {since} to set version {version}: {digest}");
+    let since = if timeline.is_whole { "from the account's creation" } else { "from the oldest retained change" };
+    println!("digest chain verified {since} to set version {version}: {digest}");
     if timeline.others.len() >= RECORD_CHANGES_KEPT {
-        println!("of changes without a version only the latest {RECORD_CHANGES_KEPT} are kept");
+        println!("only the latest {RECORD_CHANGES_KEPT} changes without a set version are retained");
     }
 }
 
-/// Who left and who came.
+/// Returns a row for each ended or added session.
 fn memberships(change: &pb::SetChange) -> Vec<Row> {
     let row = |what: &str, session: &pb::SessionRecord, by: String, policy: u64| {
         [
@@ -192,24 +192,24 @@ fn memberships(change: &pb::SetChange) -> Vec<Row> {
     ended.chain(added).collect()
 }
 
-/// What has no version of the set, for it leaves the set as it is.
+/// Formats an audit event. It has no set version because it does not change the session set.
 fn other(change: &pb::RecordChange) -> Row {
     let value = change.value;
     let what = match change.what() {
         pb::Changed::Locked => "locked".to_owned(),
         pb::Changed::Unlocked => "unlocked".to_owned(),
-        pb::Changed::Limit => format!("limit is {value}"),
+        pb::Changed::Limit => format!("limit set to {value}"),
         pb::Changed::Pinned => "pinned".to_owned(),
         pb::Changed::Unpinned => "unpinned".to_owned(),
-        pb::Changed::KeyRotated => format!("device key {value}"),
+        pb::Changed::KeyRotated => format!("key rotated (generation {value})"),
         pb::Changed::IdleWarned => format!("idle warning {value}"),
         pb::Changed::Imported => "imported".to_owned(),
-        pb::Changed::Unspecified => "unknown to this program".to_owned(),
+        pb::Changed::Unspecified => "unknown change".to_owned(),
     };
     let by = match &change.actor {
         Some(Actor::ActorSession(id)) => format!("session {}", hex(id)),
         Some(Actor::ActorOperator(name)) => format!("operator {}", printable(name)),
-        None => "nobody named".to_owned(),
+        None => "an unknown actor".to_owned(),
     };
     [
         String::new(),
@@ -224,9 +224,9 @@ fn other(change: &pb::RecordChange) -> Row {
     ]
 }
 
-/// From another home, in a log that is not this one's.
+/// Formats a move. It has no log index because it spans two logs.
 fn came(moved: &MoveDone) -> Row {
-    let [what, by] = [format!("came from {}", moved.from_region), format!("operator {}", printable(&moved.operator))];
+    let [what, by] = [format!("moved from {}", moved.from_region), format!("operator {}", printable(&moved.operator))];
     let none = String::new;
     [moved.set_version.to_string(), wall(moved.wall_ms), what, none(), none(), by, none(), none(), none()]
 }
@@ -271,7 +271,7 @@ mod tests {
             Some(MoveDone { from_region: "eu".into(), set_version: 2, wall_ms: 4_000, operator: "ops".into() });
         timeline.changes.push(change(3, 20, 6_000));
         timeline.others.push(lock(3, 10, 5_000));
-        let behind = [row("2", "came from eu", ""), row("", "locked", "10"), row("3", "registered", "20")];
+        let behind = [row("2", "moved from eu", ""), row("", "locked", "10"), row("3", "registered", "20")];
         assert_eq!(told(&timeline), [&before[..], &behind[..]].concat());
     }
 }

@@ -1,6 +1,6 @@
-//! A verdict as HTTP has it (docs/edge.md).
+//! Maps a token verdict to an HTTP response (docs/reference/sidecar.md).
 //!
-//! **Invariant:** 401 says `SIGNED_OUT` for that verdict only, and a doubt is 503.
+//! **Invariant:** a 401 reports `SIGNED_OUT` only for that verdict, and `UNDETERMINED` is always 503.
 
 use std::borrow::Cow;
 
@@ -12,19 +12,19 @@ use serde_json::json;
 
 use super::metrics;
 
-/// How bearer tokens are asked for (RFC 6750 §3).
+/// Bearer token challenge (RFC 6750 §3).
 const CHALLENGE: &str = "Bearer realm=\"kindred\"";
 
-/// What a gateway is told about a request.
+/// The response to a gateway's authorization request.
 pub(super) struct Answer {
     pub(super) code: StatusCode,
-    /// The names are in lower case.
+    /// Header names are lowercase.
     pub(super) headers: Vec<(&'static str, String)>,
-    /// JSON; empty for whoever may pass.
+    /// JSON; empty if the request is allowed.
     pub(super) body: String,
 }
 
-/// The answer to a request with this Authorization header.
+/// Checks the value of an `Authorization` header.
 pub(super) fn answer(gateway: &Gateway, authorization: Option<&str>) -> Answer {
     let Some(token) = authorization.and_then(bearer) else {
         metrics::checked(NO_TOKEN.verdict);
@@ -38,17 +38,17 @@ fn bearer(authorization: &str) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim()).filter(|token| !token.is_empty())
 }
 
-/// A verdict as every protocol spells it.
+/// The strings that describe a verdict in all protocols.
 pub(super) struct Words {
     pub(super) verdict: &'static str,
-    /// Why; empty where there is nothing to be told.
+    /// Empty if the verdict has no reason.
     pub(super) reason: &'static str,
-    /// What to do now; empty for whoever may pass.
+    /// The client's next step; empty if the request is allowed.
     pub(super) advice: Cow<'static, str>,
 }
 
 const NO_TOKEN: Words =
-    Words { verdict: "NO_TOKEN", reason: "", advice: Cow::Borrowed("show a token: Authorization: Bearer TOKEN") };
+    Words { verdict: "NO_TOKEN", reason: "", advice: Cow::Borrowed("send a token: Authorization: Bearer TOKEN") };
 
 impl Words {
     pub(super) fn of(verdict: &Verdict) -> Self {
@@ -61,14 +61,14 @@ impl Words {
         match verdict {
             Verdict::Valid(_) => words("VALID", "", ""),
             Verdict::SignedOut(ended) => {
-                let advice = "the session has ended; the device has to be linked again";
+                let advice = "the session has ended; link the device again";
                 words("SIGNED_OUT", ended.reason.as_str_name(), advice)
             }
             Verdict::Stale(problem) => token("STALE", problem),
             Verdict::Malformed(problem) => token("MALFORMED", problem),
-            Verdict::Suspended { .. } => words("SUSPENDED", "", "the device is denied for now; keep the credentials"),
+            Verdict::Suspended { .. } => words("SUSPENDED", "", "the session is suspended; keep the credentials"),
             Verdict::Undetermined { .. } => {
-                words("UNDETERMINED", "", "nobody can say just now; keep the credentials and ask again")
+                words("UNDETERMINED", "", "the session cannot be checked right now; keep the credentials and retry")
             }
         }
     }

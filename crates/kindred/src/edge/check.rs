@@ -1,4 +1,4 @@
-//! The plain check over gRPC (proto/check.proto): for gateways that speak gRPC and have no Envoy.
+//! The `Checks` service (proto/check.proto), for gRPC gateways that do not use Envoy.
 
 use kindred_client::Verdict;
 use kindred_client::gateway::Gateway;
@@ -16,12 +16,11 @@ mod pb {
     tonic::include_proto!("kindred.sidecar.v1");
 }
 
-/// A token, a key, and room for what later versions add. What is longer is refused unread.
+/// Room for a token, a device key and future fields. Larger requests are rejected before decoding.
 const REQUEST_BYTES_MAX: usize = 2 * TOKEN_BYTES_MAX;
 
 pub(super) struct Plain(Gateway);
 
-/// What gateways ask by themselves.
 pub(super) fn service(gateway: Gateway) -> ChecksServer<Plain> {
     ChecksServer::new(Plain(gateway)).max_decoding_message_size(REQUEST_BYTES_MAX)
 }
@@ -34,7 +33,10 @@ impl Checks for Plain {
             self.0.check(&token)
         } else {
             let holder = DeviceKey::from_slice(&holder);
-            self.0.check_held(&token, &holder.ok_or_else(|| Status::invalid_argument("holder: 32 bytes, or none"))?)
+            self.0.check_held(
+                &token,
+                &holder.ok_or_else(|| Status::invalid_argument("holder must be 32 bytes or empty"))?,
+            )
         };
         Ok(Response::new(told(&verdict)))
     }

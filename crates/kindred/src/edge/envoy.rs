@@ -14,12 +14,11 @@ mod pb {
     tonic::include_proto!("envoy.service.auth.v3");
 }
 
-/// One request: the headers of a client's request, which Envoy bounds by 60 KiB unless told otherwise, and what it adds.
+/// Room for the client's headers, which Envoy limits to 60 KiB by default, and Envoy's own attributes.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;
 
 pub(super) struct Filter(Gateway);
 
-/// What Envoy asks.
 pub(super) fn service(gateway: Gateway) -> AuthorizationServer<Filter> {
     AuthorizationServer::new(Filter(gateway)).max_decoding_message_size(REQUEST_BYTES_MAX)
 }
@@ -32,7 +31,7 @@ impl Authorization for Filter {
     }
 }
 
-/// The one such header of the client's request.
+/// Returns the client's `Authorization` header if there is exactly one.
 fn authorization(request: pb::CheckRequest) -> Option<String> {
     let mut http = request.attributes?.request?.http?;
     if let Some(only) = http.headers.remove(AUTHORIZATION.as_str()) {
@@ -40,7 +39,7 @@ fn authorization(request: pb::CheckRequest) -> Option<String> {
     }
     let headers = http.header_map?.headers.into_iter();
     let mut shown = headers.filter(|header| header.key.eq_ignore_ascii_case(AUTHORIZATION.as_str()));
-    // Of two, nobody knows which one others would believe.
+    // Reject duplicates: upstream services might use a different one.
     let only = shown.next().filter(|_| shown.next().is_none())?;
     String::from_utf8(only.raw_value.into()).ok()
 }
@@ -48,7 +47,7 @@ fn authorization(request: pb::CheckRequest) -> Option<String> {
 fn told(answer: Answer) -> pb::CheckResponse {
     let headers = answer.headers.into_iter().map(|(key, value)| pb::HeaderValueOption {
         header: Some(pb::HeaderValue { key: key.to_owned(), value, ..Default::default() }),
-        // What the client itself has sent under such a name must not get through.
+        // Overwrite any header of this name that the client sent.
         append: Some(false),
     });
     let headers = headers.collect();

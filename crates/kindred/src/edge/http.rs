@@ -1,4 +1,4 @@
-//! Checks over HTTP, and the operations port.
+//! Token checks over HTTP, and the health and metrics port.
 
 use axum::Router;
 use axum::extract::State;
@@ -15,19 +15,20 @@ use kindred_wire::net::Listener;
 use super::answer::answer;
 use super::metrics;
 
-/// Connections of gateways at a time.
+/// Concurrent connections from gateways.
 const CONNECTIONS_MAX: usize = 4_096;
-/// Connections to the operations port.
+/// Concurrent connections to the operations port.
 const OPERATIONS_MAX: usize = 64;
 
-/// Answers every request, whatever its method and path: those are its client's, not ours. So nothing else may be served here.
+/// Treats every request as a token check. Proxies forward their client's method and path, so this listener must serve
+/// nothing else.
 pub(super) async fn checks(listener: Box<dyn Listener>, gateway: Gateway, env: Env) {
     plain::serve(listener, Router::new().fallback(check).with_state(gateway), CONNECTIONS_MAX, &env).await;
 }
 
 async fn check(State(gateway): State<Gateway>, headers: HeaderMap) -> Response {
     let mut shown = headers.get_all(AUTHORIZATION).iter();
-    // Of two, nobody knows which one others would believe.
+    // Reject duplicates: upstream services might use a different one.
     let only = shown.next().filter(|_| shown.next().is_none());
     let answer = answer(&gateway, only.and_then(|value| value.to_str().ok()));
     let headers = answer
@@ -52,10 +53,10 @@ pub(super) async fn operations(listener: Box<dyn Listener>, (gateway, render): (
     plain::serve(listener, router, OPERATIONS_MAX, &env).await;
 }
 
-/// Ready is who can tell a session that goes on from one that has ended.
+/// The sidecar is ready when it can distinguish live sessions from ended ones.
 async fn readyz(State(told): State<Told>) -> impl IntoResponse {
     let is_ready = told.gateway.status().is_ready;
-    let why = "no node has told the keys and the ended sessions, or none has been heard for longer than --failstatic";
+    let why = "keys and revocations are not loaded yet, or no node has been reachable for longer than --failstatic";
     verdict("ready", if is_ready { &[] } else { std::slice::from_ref(&why) })
 }
 

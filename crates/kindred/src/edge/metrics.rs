@@ -3,17 +3,11 @@
 use kindred_client::gateway::Status;
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 
-/// Answers, by verdict.
 pub const CHECKS: &str = "kindred_edge_checks_total";
-/// 1 once there are keys and revocations.
 pub const READY: &str = "kindred_edge_ready";
-/// For how long revocations may have been missed.
 pub const AGE: &str = "kindred_edge_age_seconds";
-/// Sessions that have ended.
 pub const REVOKED: &str = "kindred_edge_revoked_sessions";
-/// Tokens that are remembered.
 pub const TOKENS: &str = "kindred_edge_remembered_tokens";
-/// How far this clock is ahead of the nodes'.
 pub const CLOCK_AHEAD: &str = "kindred_edge_clock_ahead_seconds";
 
 /// Every metric of the sidecar: name, type, labels, help.
@@ -22,13 +16,13 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
         CHECKS,
         "counter",
         "verdict: VALID, SIGNED_OUT, STALE, MALFORMED, UNDETERMINED, SUSPENDED, NO_TOKEN",
-        "Requests that were checked, by verdict",
+        "Token checks, by verdict",
     ),
-    (READY, "gauge", "", "1 once the sidecar knows the keys and the sessions that have ended"),
-    (AGE, "gauge", "", "For how long ends of sessions may have been missed"),
-    (REVOKED, "gauge", "", "Ended sessions that are known"),
-    (TOKENS, "gauge", "", "Verified tokens that are remembered"),
-    (CLOCK_AHEAD, "gauge", "", "How far the sidecar's clock is ahead of the nodes', to the second"),
+    (READY, "gauge", "", "1 if the sidecar has loaded the signing keys and revocations"),
+    (AGE, "gauge", "", "Time for which revocations may have been missed"),
+    (REVOKED, "gauge", "", "Revoked sessions known to the sidecar"),
+    (TOKENS, "gauge", "", "Verified tokens in the cache"),
+    (CLOCK_AHEAD, "gauge", "", "Offset of the sidecar's clock from the nodes' clock, to the second; positive if ahead"),
 ];
 
 /// Registers the help texts.
@@ -42,12 +36,11 @@ pub(super) fn describe() {
     }
 }
 
-/// One more check came to this verdict.
 pub(super) fn checked(verdict: &'static str) {
     counter!(CHECKS, "verdict" => verdict).increment(1);
 }
 
-/// What is looked up at the moment of asking.
+/// Updates the gauges; called on each scrape.
 #[allow(clippy::cast_precision_loss)]
 pub(super) fn sample(status: &Status) {
     gauge!(READY).set(f64::from(u8::from(status.is_ready)));

@@ -1,9 +1,9 @@
-//! `kindred edge`: checks tokens for gateways in any language, on the same machine (docs/edge.md).
+//! `kindred edge`: a sidecar that checks tokens for gateways written in any language (docs/reference/sidecar.md).
 //!
 //! ```text
 //!   NGINX auth_request, Envoy ext_authz over HTTP ─► http  ─┐
-//!   Envoy ext_authz over gRPC ─────────────────────► envoy ─┼─► answer ◄─ kindred_client::Gateway ◄─ nodes
-//!   gateways that speak gRPC themselves ───────────► check ─┘
+//!   Envoy ext_authz over gRPC ─────────────────────► envoy ─┼─► response ◄─ kindred_client::Gateway ◄─ nodes
+//!   other gRPC gateways ───────────────────────────► check ─┘
 //! ```
 
 mod answer;
@@ -30,46 +30,48 @@ use tonic::service::Routes;
 
 use crate::telemetry;
 
-/// Connections to the port for gRPC; each carries many checks at a time.
+/// Each connection multiplexes many checks.
 const GRPC_CONNECTIONS_MAX: usize = 1_024;
-/// What is served there, for reflection.
+/// Descriptors for gRPC reflection.
 const SERVED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/served_descriptor.bin"));
 
-/// Flags of `edge`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     nodes: Nodes,
-    /// Answers every HTTP request here, by its Authorization header. Whoever reaches it may ask: keep it on loopback.
+    /// Address for HTTP token checks.
+    ///
+    /// Every request is answered according to its Authorization header. Callers are not authenticated, so keep this
+    /// address on loopback.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7403")]
     listen: String,
-    /// Answers over gRPC here: Envoy's ext_authz, and plain checks (kindred.sidecar.v1.Checks).
+    /// Address for gRPC token checks: Envoy ext_authz and kindred.sidecar.v1.Checks.
     #[arg(long, value_name = "HOST:PORT")]
     listen_grpc: Option<String>,
-    /// Answers token introspection (RFC 7662) and revocation (RFC 7009) here: POST /introspect and /revoke.
+    /// Address for OAuth token introspection (POST /introspect, RFC 7662) and revocation (POST /revoke, RFC 7009).
     #[arg(long, value_name = "HOST:PORT")]
     listen_oauth: Option<String>,
-    /// /livez, /readyz and /metrics, in plain HTTP.
+    /// Address for /livez, /readyz and /metrics, over plain HTTP.
     #[arg(long, value_name = "HOST:PORT")]
     listen_operations: Option<String>,
-    /// Keeps keys and ended sessions here, so that it can start while no node answers.
+    /// State file for keys and revocations, so that the sidecar can start while no node is reachable.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// For how long sessions go on while no node answers, in seconds.
+    /// Fail-static window: how long to keep accepting sessions while no node is reachable.
     #[arg(long, value_name = "SECONDS", default_value_t = 86_400, value_parser = clap::value_parser!(u64).range(60..=86_400))]
     failstatic: u64,
-    /// Sessions whose tokens are remembered once they are verified; each takes 128 bytes at most.
+    /// Capacity of the verified-token cache, in sessions. Each takes at most 128 bytes.
     #[arg(long, value_name = "COUNT", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
     tokens: u64,
     /// Log filter.
     #[arg(long, default_value = "info")]
     log: String,
-    /// Stops when standard input closes: for a parent that must not leave it behind.
+    /// Exit when standard input closes, so that the process does not outlive its parent.
     #[arg(long, hide = true)]
     lifeline: bool,
 }
 
-/// Answers until SIGTERM or SIGINT.
+/// Serves until SIGTERM or SIGINT.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     telemetry::init(&kindred_cli::config::Telemetry { log: args.log, ..Default::default() })
         .map_err(|error| Exit::error(exit::USAGE, format!("--log: {error:#}")))?;
@@ -86,7 +88,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let gateway = Gateway::start(&nodes, &env, options).context("--file")?;
     let mut serving = JoinSet::new();
     let checks = listen_nearby(&args.listen).await?;
-    tracing::info!(listen = %checks.local_addr()?, "checks tokens");
+    tracing::info!(listen = %checks.local_addr()?, "serving token checks");
     serving.spawn(http::checks(checks, gateway.clone(), env.clone()));
     if let Some(address) = &args.listen_grpc {
         serving.spawn(grpc(listen_nearby(address).await?, gateway.clone(), env.clone()));
@@ -115,23 +117,26 @@ async fn grpc(listener: Box<dyn Listener>, gateway: Gateway, env: Env) {
     let routes = match reflection.build_v1() {
         Ok(reflection) => routes.add_service(reflection),
         Err(error) => {
-            tracing::error!(%error, "reflection is off: the descriptors cannot be read");
+            tracing::error!(%error, "gRPC reflection disabled: cannot read the descriptors");
             routes
         }
     };
     plain::serve_grpc(listener, routes, GRPC_CONNECTIONS_MAX, &env).await;
 }
 
-/// For what asks no caller who it is.
+/// Binds a listener that does not authenticate callers, and warns unless it is on loopback.
 async fn listen_nearby(address: &str) -> anyhow::Result<Box<dyn Listener>> {
     let listener = listen(address).await?;
     if !listener.local_addr()?.parse::<std::net::SocketAddr>()?.ip().is_loopback() {
-        tracing::warn!(address, "this is not loopback: tokens come here in the clear, and whoever reaches it may ask");
+        tracing::warn!(
+            address,
+            "listener is not on loopback: tokens are sent unencrypted and callers are not authenticated"
+        );
     }
     Ok(listener)
 }
 
 async fn listen(address: &str) -> anyhow::Result<Box<dyn Listener>> {
     let listener = Arc::new(Tcp).listen(address.to_owned()).await;
-    listener.map_err(|error| Exit::error(exit::USAGE, format!("listen on {address}: {error}")))
+    listener.map_err(|error| Exit::error(exit::USAGE, format!("cannot listen on {address}: {error}")))
 }

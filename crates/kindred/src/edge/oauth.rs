@@ -1,7 +1,7 @@
-//! Token introspection (RFC 7662) and revocation (RFC 7009), for whoever speaks OAuth and nothing else.
+//! Token introspection (RFC 7662) and revocation (RFC 7009), for standard OAuth clients.
 //!
-//! **Invariant:** `active: false` is a verdict on the token. Where nobody can say, the answer is 503 and no verdict.
-//! A token revokes the session that it is of, and no other.
+//! **Invariant:** `active: false` is a definite verdict on the token; an undetermined check returns 503. A token can
+//! revoke only its own session.
 
 use std::borrow::Cow;
 
@@ -20,12 +20,11 @@ use kindred_wire::reason::Reason;
 use kindred_wire::token::{TOKEN_BYTES_MAX, subject};
 use serde_json::{Value, json};
 
-/// Connections at a time.
 const CONNECTIONS_MAX: usize = 256;
-/// A form with a token, its hint, and the client's credentials, which are not looked at.
+/// Room for a token, a type hint and client credentials.
 const BODY_BYTES_MAX: usize = 4 * TOKEN_BYTES_MAX;
 
-/// What nodes say of tokens that end nobody; the last two where the account is gone.
+/// Reasons that mean the token has no session to revoke. The last two occur when the account is gone.
 const NOT_GOOD: [Reason; 4] =
     [Reason::ProofInvalid, Reason::InvalidRequest, Reason::AccountNotFound, Reason::SignedOut];
 
@@ -43,21 +42,21 @@ pub(super) async fn serve(listener: Box<dyn Listener>, gateway: Gateway, nodes: 
     plain::serve(listener, router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)), CONNECTIONS_MAX, &env).await;
 }
 
-/// The one token of a form. What else is in it, a hint or a client's credentials, is of no account.
+/// Returns the form's `token` parameter if there is exactly one. Other parameters are ignored.
 fn token(form: &[u8]) -> Option<Cow<'_, str>> {
     let mut tokens = form_urlencoded::parse(form).filter(|(name, _)| name == "token");
     let (_, token) = tokens.next()?;
     tokens.next().is_none().then_some(token)
 }
 
-/// The caller's mistake, as OAuth names it.
+/// Builds an OAuth error response with status 400.
 fn refused(error: &str, description: &str) -> Response {
     let told = json!({ "error": error, "error_description": description });
     (StatusCode::BAD_REQUEST, JSON, told.to_string()).into_response()
 }
 
 fn no_token() -> Response {
-    refused("invalid_request", "one parameter `token`")
+    refused("invalid_request", "exactly one `token` parameter is required")
 }
 
 fn later() -> Response {
@@ -72,24 +71,24 @@ async fn introspect(State(asked): State<Asked>, form: Bytes) -> Response {
     }
 }
 
-/// A token that is not good revokes nothing, and that is no error (RFC 7009 §2.2).
+/// An invalid token revokes nothing and is not an error (RFC 7009 §2.2).
 async fn revoke(State(asked): State<Asked>, form: Bytes) -> Response {
     let Some(token) = token(&form) else { return no_token() };
     match asked.nodes.unlink_by_token(&token).await {
         Ok(_) => StatusCode::OK.into_response(),
         Err(error) if error.reason().is_some_and(|reason| NOT_GOOD.contains(&reason)) => StatusCode::OK.into_response(),
-        // A phone does not sign itself out: its account would be nobody's.
+        // A primary cannot unlink itself: the account would have no owner.
         Err(error) if error.reason() == Some(Reason::CallerNotAllowed) => {
-            refused("unsupported_token_type", "the token of an account's phone")
+            refused("unsupported_token_type", "the token of a primary device cannot be revoked")
         }
         Err(error) => {
-            tracing::info!(%error, "a token was not revoked");
+            tracing::info!(%error, "token revocation failed");
             later()
         }
     }
 }
 
-/// None where there is nothing to be told.
+/// Returns the introspection response, or `None` if the verdict is undetermined.
 fn told(verdict: &Verdict) -> Option<Value> {
     match verdict {
         Verdict::Valid(session) => Some(json!({
@@ -98,7 +97,7 @@ fn told(verdict: &Verdict) -> Option<Value> {
             "sid": session.id.to_string(),
             "exp": session.expires_s,
         })),
-        // The standard wants no reason here; whoever needs one asks as gateways do.
+        // RFC 7662 advises against giving a reason. The other check endpoints report one.
         Verdict::SignedOut(_) | Verdict::Stale(_) | Verdict::Malformed(_) | Verdict::Suspended { .. } => {
             Some(json!({ "active": false }))
         }
@@ -122,7 +121,7 @@ mod tests {
     #[test]
     fn mangled_forms_have_no_token_or_one_that_is_no_longer_than_they_are() {
         mangled::run(9, vec![b"client_id=x&token=a%2Eb.c&token_type_hint=y".to_vec()], 3_000, |form| {
-            // What is not UTF-8 is replaced, and takes three bytes.
+            // Each invalid UTF-8 byte becomes a three-byte replacement character.
             assert!(token(form).is_none_or(|token| token.len() <= 3 * form.len()));
         });
     }

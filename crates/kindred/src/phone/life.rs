@@ -1,4 +1,4 @@
-//! What the owner does to the account and its devices beside pairing: limit, pin, another key, another phone, the end.
+//! Account management by the primary: set the limit, pin, rotate the key, replace the primary, delete.
 
 use std::path::Path;
 
@@ -13,12 +13,12 @@ use serde_json::json;
 
 use super::{Phone, ask, settle, usage};
 
-/// Whether the companions stay when the primary changes. There is no default.
+/// What happens to the companions when the primary is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Companions {
-    /// They all stay linked.
+    /// Keep all companions linked.
     Keep,
-    /// They all end, each with its own tombstone.
+    /// End all companion sessions.
     End,
 }
 
@@ -30,7 +30,7 @@ impl Phone {
         match self.output {
             Output::Json => output::json(&json!({ "companion_limit": limit, "log_index": reply.log_index })),
             Output::Table => {
-                println!("{} may have {limit} companions", self.member.account);
+                println!("{}: companion limit set to {limit}", self.member.account);
                 Ok(())
             }
         }
@@ -47,20 +47,20 @@ impl Phone {
             Output::Table => {
                 println!(
                     "{target} {}",
-                    if session.pinned { "is pinned: no sibling can end it" } else { "is not pinned" }
+                    if session.pinned { "is pinned: other companions cannot unlink it" } else { "is not pinned" }
                 );
                 Ok(())
             }
         }
     }
 
-    /// The new key is on the disk before anybody hears of it; a lost answer is asked for again with the same one.
+    /// Persists the new key before sending it, so that a retry after a lost reply uses the same key.
     pub(super) async fn rotate(&mut self) -> anyhow::Result<()> {
         let device = Device::new(&self.file.next_secret()?, self.member.device.cluster());
         let listed = self.client.sessions(&self.member.account, &self.member.home_region).await;
         let listed = listed.map_err(|error| failed("rotate-key", &error))?;
         let own = listed.sessions.iter().find(|s| s.session == self.member.session.as_bytes());
-        // An earlier attempt may have come through, and its answer may be gone.
+        // An earlier attempt may have succeeded even though its reply was lost.
         let is_done = own.and_then(|s| DeviceKey::from_slice(&s.device_key)) == Some(device.key());
         if !is_done {
             let request = self.file.begin(&format!("rotate-key {}", device.key()))?;
@@ -71,7 +71,7 @@ impl Phone {
         match self.output {
             Output::Json => output::json(&json!({ "device_key": device.key().to_string() })),
             Output::Table => {
-                println!("this phone has another key, {}; the old one proves nothing any more", device.key());
+                println!("device key rotated to {}; the old key is no longer valid", device.key());
                 Ok(())
             }
         }
@@ -96,8 +96,12 @@ impl Phone {
 
     pub(super) async fn delete(&mut self, yes: bool) -> anyhow::Result<()> {
         let account = &self.member.account;
-        if !yes && !ask(&format!("Delete {account} for good? All its sessions end, and the id is never free again."))? {
-            return Err(Exit::error(exit::FAILED, "nothing was deleted"));
+        if !yes
+            && !ask(&format!(
+                "Permanently delete {account}? All its sessions will end, and its id can never be reused."
+            ))?
+        {
+            return Err(Exit::error(exit::FAILED, "account not deleted"));
         }
         let request = self.file.begin("delete")?;
         let result = self.client.delete_account(&self.member, request).await;
@@ -106,18 +110,18 @@ impl Phone {
     }
 }
 
-/// The key file of a phone that is to become the primary, made if it is not there.
+/// Opens or creates the key file of a new primary. Fails if the file already has a session.
 pub async fn newcomer(client: &kindred_client::Client, keys: &Path) -> anyhow::Result<(KeyFile, Device)> {
     let mut file = usage(KeyFile::open_or_create(keys))?;
     if let (Some(account), Some(session)) = (&file.account, &file.session) {
-        let message = format!("{} has session {session} of account {account}; take another file", keys.display());
+        let message =
+            format!("{} already holds session {session} of account {account}; use a new key file", keys.display());
         return Err(Exit::error(exit::USAGE, message));
     }
     let device = connect::device(client, &mut file).await?;
     Ok((file, device))
 }
 
-/// Prints what a replacement did.
 pub fn replaced(
     member: &kindred_client::Member,
     reply: &kindred_wire::pb::account::v1::ReplacePrimaryReply,
@@ -133,7 +137,7 @@ pub fn replaced(
             "tombstones": reply.tombstones.iter().map(tombstone_json).collect::<Vec<_>>(),
         }));
     }
-    println!("{} is the phone of {} now, as session {}", keys.display(), member.account, member.session);
+    println!("{} is now the primary of account {}, with session {}", keys.display(), member.account, member.session);
     for tombstone in &reply.tombstones {
         println!("ended:");
         print_tombstone(tombstone);
@@ -141,7 +145,6 @@ pub fn replaced(
     Ok(())
 }
 
-/// Prints what a deletion left.
 pub fn deleted(
     account: &str,
     reply: &kindred_wire::pb::account::v1::DeleteReply,
@@ -155,7 +158,7 @@ pub fn deleted(
             "stubs": reply.stubs.iter().map(tombstone_json).collect::<Vec<_>>(),
         }));
     }
-    println!("{account} is deleted; {} sessions have ended", reply.stubs.len());
+    println!("deleted account {account}; sessions ended: {}", reply.stubs.len());
     for stub in &reply.stubs {
         let session = stub.session.clone().unwrap_or_default();
         println!("  {}  {}", kindred_core::id::hex(&session.session), records::why(stub));

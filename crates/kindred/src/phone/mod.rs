@@ -1,4 +1,4 @@
-//! `kindred phone`: the device that owns an account.
+//! `kindred phone`: acts as an account's primary device.
 
 mod code;
 pub mod life;
@@ -25,18 +25,19 @@ use self::code::Typed;
 use crate::session::wait::Wait;
 use crate::session::why::{self, Named};
 
-/// Flags of `phone`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     nodes: Nodes,
-    /// Key file of this phone; `register` makes it.
+    /// Key file of this phone; created by `register`.
     #[arg(long, value_name = "FILE", default_value = "phone.json", global = true)]
     keys: PathBuf,
-    /// What this phone knows of its account's sessions, to notice a cluster that forgets; beside the key file if not given.
+    /// File that stores the last verified session set, to detect data loss in the cluster.
+    ///
+    /// Defaults to the key file's path with the extension .view.json.
     #[arg(long, value_name = "FILE", global = true)]
     view: Option<PathBuf>,
-    /// How to print.
+    /// Output format.
     #[arg(long, value_enum, default_value_t, global = true)]
     output: Output,
     #[command(subcommand)]
@@ -45,127 +46,130 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Act {
-    /// Make an account, with this phone as its primary.
+    /// Create an account with this phone as its primary device.
     Register {
-        /// Id of the account: text, or 0x and hex.
+        /// Account id: text, or hex with a 0x prefix.
         account: String,
-        /// Home region; the answering node's if not given.
+        /// Home region. Defaults to the region of the node that handles the request.
         #[arg(long, default_value = "")]
         home: String,
-        /// Name of this phone; the key file's name if not given.
+        /// Device name. Defaults to the key file's name.
         #[arg(long)]
         name: Option<String>,
     },
-    /// Scan a QR code or type a code, look at who asks, approve.
+    /// Link a companion: scan its code, review the request and approve it.
     Pair {
-        /// The text of the QR code.
+        /// Text of the QR code, as printed by `kindred companion`.
         #[arg(required_unless_present = "code")]
         qr: Option<String>,
-        /// The code on the companion's screen, instead of a QR code.
+        /// Code shown on the companion, instead of a QR code.
         #[arg(long, value_name = "XXXX-XXXX", conflicts_with = "qr")]
         code: Option<String>,
-        /// The number on the companion's screen, for --yes with --code.
+        /// Match number shown on the companion. Required when --code is used with --yes.
         #[arg(long, value_name = "NNNN", requires = "code")]
         number: Option<String>,
-        /// Approve without asking.
+        /// Approve without prompting.
         #[arg(long)]
         yes: bool,
-        /// End this session in the same step; the new one takes its place.
+        /// Atomically end this session and link the new device in its place.
         #[arg(long, value_name = "SESSION")]
         replacing: Option<String>,
     },
-    /// Scan a QR code or type a code, and look at who asks.
+    /// Scan a code and show the link request without approving it.
     Scan {
-        /// The text of the QR code.
+        /// Text of the QR code, as printed by `kindred companion`.
         #[arg(required_unless_present = "code")]
         qr: Option<String>,
-        /// The code on the companion's screen, instead of a QR code.
+        /// Code shown on the companion, instead of a QR code.
         #[arg(long, value_name = "XXXX-XXXX", conflicts_with = "qr")]
         code: Option<String>,
     },
-    /// Approve what was scanned.
+    /// Approve a scanned link request.
     Approve {
-        /// The text of the QR code that was scanned.
+        /// Text of the scanned QR code.
         #[arg(required_unless_present = "code")]
         qr: Option<String>,
-        /// The code that was typed, instead of a QR code.
+        /// Code that was passed to `scan`, instead of a QR code.
         #[arg(long, value_name = "XXXX-XXXX", conflicts_with = "qr", requires = "number")]
         code: Option<String>,
-        /// The number on the companion's screen.
+        /// Match number shown on the companion.
         #[arg(long, value_name = "NNNN", requires = "code")]
         number: Option<String>,
-        /// End this session in the same step; the new one takes its place.
+        /// Atomically end this session and link the new device in its place.
         #[arg(long, value_name = "SESSION")]
         replacing: Option<String>,
     },
-    /// Deny what was scanned.
+    /// Deny a scanned link request.
     Deny {
-        /// The text of the QR code that was scanned, or the ticket's id.
+        /// Ticket id, or the text of the scanned QR code.
         ticket: String,
     },
-    /// Tell what happens to the account, requests to be linked by code included, until Ctrl-C.
+    /// Print account changes and typed-code link requests as they happen, until Ctrl-C.
     Watch,
-    /// All live sessions of the account, checked against what this phone knows.
+    /// List the account's live sessions and verify them against the local view.
     List,
-    /// Compare what this phone knows with the cluster: IN_SYNC, BEHIND or DIVERGED. Changes nothing in the cluster.
+    /// Compare the local view with the cluster: IN_SYNC, BEHIND or DIVERGED.
+    ///
+    /// This never changes anything in the cluster.
     Reconcile {
-        /// Send the sessions as a list that this phone signs; one that lacks a live session is refused.
+        /// Send a signed session list instead of a digest. A list that omits a live session is refused.
         #[arg(long)]
         list: bool,
-        /// Where it has diverged, take over what the cluster says.
+        /// If the local view has diverged, replace it with the cluster's state.
         #[arg(long)]
         adopt: bool,
     },
-    /// End one session, by name.
+    /// End one session.
     Unlink {
-        /// The session, as `list` prints it.
+        /// Session id, as printed by `list`.
         session: String,
-        /// Then wait until so many gateways refuse it, or all that follow the revocations.
+        /// Wait up to 10 seconds until COUNT gateways, or all subscribed gateways, reject the session.
         #[arg(long, value_name = "COUNT|all")]
         wait: Option<Wait>,
     },
-    /// End all sessions but this phone's.
+    /// End all sessions except this phone's.
     UnlinkOthers,
-    /// Change how many companions the account may have.
+    /// Set the maximum number of companions.
     Limit {
-        /// 1 to 64. Ends nobody if there are more.
+        /// New limit, 1 to 64. Lowering it ends no session.
         limit: u32,
     },
-    /// Pin a companion: no sibling can end it, only itself, this phone or an operator.
+    /// Pin a companion so that other companions cannot unlink it.
+    ///
+    /// The companion itself, this phone and operators can still end its session.
     Pin {
-        /// The session, as `list` prints it.
+        /// Session id, as printed by `list`.
         session: String,
     },
-    /// Let a pinned companion go.
+    /// Unpin a companion.
     Unpin {
-        /// The session, as `list` prints it.
+        /// Session id, as printed by `list`.
         session: String,
     },
-    /// Give this phone another key. The old one proves nothing from then on; nothing is unlinked.
+    /// Replace this phone's device key. The old key stops working; no session ends.
     RotateKey,
-    /// Put another phone in this one's place.
+    /// Make another phone the account's primary device.
     Replace {
-        /// Key file of the new phone; made if it is not there.
+        /// Key file of the new phone; created if missing.
         #[arg(value_name = "FILE")]
         new_keys: PathBuf,
-        /// What becomes of the companions. There is no default.
+        /// Whether to keep or end the companions' sessions.
         #[arg(long, value_enum)]
         companions: life::Companions,
-        /// Name of the new phone; its key file's name if not given.
+        /// Device name of the new phone. Defaults to its key file's name.
         #[arg(long)]
         name: Option<String>,
     },
-    /// Delete the account, for good: all sessions end, and the id is never free again.
+    /// Delete the account permanently. All sessions end, and its id can never be reused.
     Delete {
-        /// Do not ask.
+        /// Delete without prompting.
         #[arg(long)]
         yes: bool,
     },
-    /// How and why a session ended, and what to do now; of this device's own if nothing is named.
+    /// Explain why a session ended and what to do next. Defaults to this device's session.
     Why(Named),
 }
 
-/// Does one thing.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     let client = args.nodes.client()?;
     let output = args.output;
@@ -187,7 +191,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             let reply = phone.scan(&parse_qr(&qr)?).await?;
             show::scanned(&phone.member, &reply, output)?;
             if output == Output::Table {
-                println!("Approve it: kindred phone --keys {} approve '{qr}'", phone.file.path().display());
+                println!("To approve, run: kindred phone --keys {} approve '{qr}'", phone.file.path().display());
             }
             Ok(())
         }
@@ -224,7 +228,8 @@ async fn register(client: &Client, args: &Args, account: &str, home: &str, name:
         return Err(Exit::error(
             exit::USAGE,
             format!(
-                "{} is the phone of account {known} already (session {session}); another account needs another --keys",
+                "{} is already registered to account {known} (session {session}); use a different --keys file for \
+                 another account",
                 args.keys.display()
             ),
         ));
@@ -250,16 +255,16 @@ struct Phone {
 }
 
 impl Phone {
-    /// The phone of the key file, with the account's present epoch and home.
+    /// Loads the key file and fetches the account's current auth epoch and home region.
     async fn open(client: Client, args: &Args) -> anyhow::Result<Self> {
         let mut file = KeyFile::open(&args.keys).map_err(|error| Exit::error(exit::USAGE, format!("{error:#}")))?;
         let (account, session) = (usage(file.account())?, usage(file.session())?);
         let device = connect::device(&client, &mut file).await?;
         let (auth_epoch, home_region) = match client.account(&account, "").await {
             Ok(found) => (found.auth_epoch, found.home_region),
-            // Deleted, perhaps: what became of its sessions, and of the deletion itself, is told all the same.
+            // The account may be deleted. Its sessions and the deletion's outcome can still be queried.
             Err(error) if error.reason() == Some(Reason::AccountNotFound) => (0, String::new()),
-            Err(error) => return Err(failed("ask for the account", &error)),
+            Err(error) => return Err(failed("get account", &error)),
         };
         let member = Member { device, account, session, auth_epoch, home_region };
         let view = args.view.clone().unwrap_or_else(|| args.keys.with_extension("view.json"));
@@ -270,11 +275,11 @@ impl Phone {
         let reply = self.scan(qr).await?;
         match self.output {
             Output::Table => print!("{}", show::question(&self.member, &reply)),
-            // For a person; a program reads only what came of it.
+            // The prompt goes to standard error, so that standard output holds only JSON.
             Output::Json if !yes => eprint!("{}", show::question(&self.member, &reply)),
             Output::Json => {}
         }
-        if !yes && !ask("Link it?")? {
+        if !yes && !ask("Link this device?")? {
             let ticket = ticket_in(&reply)?;
             return self.deny(&ticket).await;
         }
@@ -288,14 +293,14 @@ impl Phone {
         if DeviceKey::from_slice(&reply.device_key) != Some(qr.device_key) {
             return Err(Exit::error(
                 exit::REFUSED,
-                "scan: the cluster knows this ticket under another device key than the QR code shows; do not approve it",
+                "scan: the ticket's device key does not match the one in the QR code; do not approve it",
             ));
         }
         Ok(reply)
     }
 
     async fn approve(&mut self, qr: &Qr, replaces: Option<SessionId>) -> anyhow::Result<()> {
-        let ticket = usage(qr.ticket().ok_or_else(|| anyhow::anyhow!("the QR code names no ticket")))?;
+        let ticket = usage(qr.ticket().ok_or_else(|| anyhow::anyhow!("the QR code has no ticket id")))?;
         let what = Approve { ticket, device_key: qr.device_key, replaces, envelope: Vec::new() };
         let victim = replaces.map_or_else(String::new, |session| format!(" replacing {session}"));
         let request = self.file.begin(&format!("approve {ticket}{victim}"))?;
@@ -320,7 +325,7 @@ impl Phone {
         let request = self.file.begin(&format!("unlink {target}"))?;
         let result = self.client.unlink(&self.member, target, request).await;
         if let Ok(UnlinkReply { suspension: Some(held), retry_after_ms, .. }) = &result {
-            // Not forgotten: the same request id tells what home has decided.
+            // Keep the request id pending: a retry with it returns the home region's decision.
             return show::suspended(held, *retry_after_ms, self.output);
         }
         let reply = settle(&mut self.file, "unlink", result)?;
@@ -339,7 +344,7 @@ impl Phone {
     }
 }
 
-/// Forgets the request id once the answer is certain; until then, doing the same again asks with the same one.
+/// Clears the pending request id once the outcome is definite. Until then, repeating the command reuses it.
 fn settle<T>(file: &mut KeyFile, doing: &str, result: Result<T, kindred_client::Error>) -> anyhow::Result<T> {
     if result.as_ref().err().is_none_or(is_final) {
         file.answered()?;
@@ -349,7 +354,7 @@ fn settle<T>(file: &mut KeyFile, doing: &str, result: Result<T, kindred_client::
 
 fn parse_qr(text: &str) -> anyhow::Result<Qr> {
     usage(Qr::parse(text).ok_or_else(|| {
-        anyhow::anyhow!("that is not the text of a Kindred QR code; quote it, it starts with kindred://link/1?")
+        anyhow::anyhow!("not a Kindred QR code; its text starts with kindred://link/1? and must be quoted in the shell")
     }))
 }
 
@@ -358,11 +363,11 @@ fn ticket_of(text: &str) -> anyhow::Result<TicketId> {
         Some(ticket) => Some(ticket),
         None => parse_qr(text)?.ticket(),
     };
-    usage(ticket.ok_or_else(|| anyhow::anyhow!("a ticket id is 32 hex digits")))
+    usage(ticket.ok_or_else(|| anyhow::anyhow!("a ticket id must be 32 hex digits")))
 }
 
 fn ticket_in(reply: &ScanTicketReply) -> anyhow::Result<TicketId> {
-    TicketId::from_slice(&reply.ticket).ok_or_else(|| Exit::error(exit::FAILED, "scan: the answer names no ticket"))
+    TicketId::from_slice(&reply.ticket).ok_or_else(|| Exit::error(exit::FAILED, "scan: the reply has no ticket id"))
 }
 
 fn victim(replacing: Option<String>) -> anyhow::Result<Option<SessionId>> {
@@ -373,10 +378,13 @@ fn usage<T>(result: anyhow::Result<T>) -> anyhow::Result<T> {
     result.map_err(|error| Exit::error(exit::USAGE, format!("{error:#}")))
 }
 
-/// Asks a person. Without one, the answer must be on the command line.
+/// Prompts for confirmation. Fails if standard input is not a terminal.
 fn ask(question: &str) -> anyhow::Result<bool> {
     if !std::io::stdin().is_terminal() {
-        return Err(Exit::error(exit::USAGE, "nobody can be asked here; look at it with `scan`, or add --yes"));
+        return Err(Exit::error(
+            exit::USAGE,
+            "cannot prompt because standard input is not a terminal; add --yes (`scan` previews a link request)",
+        ));
     }
     eprint!("{question} [y/N] ");
     std::io::stderr().flush()?;

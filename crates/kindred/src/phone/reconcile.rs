@@ -1,4 +1,4 @@
-//! `kindred phone reconcile`: what the phone knows, compared with the cluster.
+//! `kindred phone reconcile`: compares the local view with the cluster.
 
 use kindred_cli::connect::failed;
 use kindred_cli::output::{self, Exit, Output, exit, table};
@@ -17,7 +17,7 @@ impl Phone {
         let mut view = self.held_view()?;
         let from = view.version();
         let reply = if list {
-            // Nothing happens by it, so there is no request to be remembered.
+            // The call changes nothing, so its request id need not be persisted.
             let request = request_id(&kindred_client::env::real());
             let reply = self.client.reconcile_signed(&self.member, &view.by_list(), request).await;
             reply.map_err(|error| failed("reconcile", &error))?
@@ -38,7 +38,8 @@ impl Phone {
             Output::Table => lines(from, &view, &reply).iter().for_each(|line| println!("{line}")),
         }
         if diverged.is_some() && !adopt {
-            let message = format!("{} stays as it is; --adopt takes over what the cluster says", self.view.display());
+            let message =
+                format!("{} was not changed; add --adopt to replace it with the cluster's state", self.view.display());
             return Err(Exit::error(exit::FAILED, message));
         }
         self.save_view(&view)
@@ -100,25 +101,28 @@ fn lines(from: u64, view: &View, reply: &pb::ReconcileReply) -> Vec<String> {
         }
         Some(Reconciled::Behind(pb::Behind { snapshot: Some(_), .. })) => {
             vec![format!(
-                "BEHIND: from set version {from} to {}, as a whole: the changes between are no longer kept",
+                "BEHIND: updated from set version {from} to {} by snapshot, because the changes in between are no \
+                 longer retained",
                 reply.set_version
             )]
         }
         Some(Reconciled::Behind(behind)) => {
             let count = behind.changes.len();
-            let mut lines = vec![format!("BEHIND {count}: from set version {from} to {}", reply.set_version)];
+            let mut lines =
+                vec![format!("BEHIND by {count} changes: updated from set version {from} to {}", reply.set_version)];
             lines.extend(behind.changes.iter().flat_map(change_lines));
             lines
         }
         Some(Reconciled::Diverged(diverged)) => {
-            let mut lines = vec![format!("DIVERGED at set version {from}; the set is at {}", reply.set_version)];
+            let mut lines =
+                vec![format!("DIVERGED at set version {from}; the cluster is at version {}", reply.set_version)];
             if let Some(digest) = &diverged.digest {
                 lines.push(format!("digest of set version {} is {}", digest.set_version, hex(&digest.set_digest)));
             }
             lines.push(difference_table(diverged));
             lines
         }
-        None => vec!["the answer says nothing; is this node of another version?".to_owned()],
+        None => vec!["empty reply; the node may run a different version".to_owned()],
     }
 }
 
@@ -133,17 +137,21 @@ fn change_lines(change: &pb::SetChange) -> Vec<String> {
 }
 
 fn difference_table(diverged: &pb::Diverged) -> String {
-    let mut shown = table(&["session", "seq", "differs"]);
+    let mut shown = table(&["session", "seq", "difference"]);
     for unexpected in &diverged.unexpected {
         let standing = match &unexpected.standing {
             Some(Standing::Ended(tombstone)) => format!("has ended: {}", why(tombstone)),
-            Some(Standing::OtherSeq(seq)) => format!("is live as number {seq}"),
+            Some(Standing::OtherSeq(seq)) => format!("is live with seq {seq}"),
             Some(Standing::Unknown(_)) | None => "was never a session of the account".to_owned(),
         };
         shown.add_row([hex(&unexpected.session), unexpected.seq.to_string(), standing]);
     }
     for session in &diverged.missing {
-        shown.add_row([hex(&session.session), session.seq.to_string(), "is live and not known here".to_owned()]);
+        shown.add_row([
+            hex(&session.session),
+            session.seq.to_string(),
+            "is live but missing from the local view".to_owned(),
+        ]);
     }
     shown.to_string()
 }

@@ -1,4 +1,4 @@
-//! What the phone prints.
+//! Output of the `phone` commands.
 
 use std::path::Path;
 
@@ -58,16 +58,17 @@ pub(super) fn scanned(member: &Member, reply: &ScanTicketReply, output: Output) 
     }))
 }
 
-/// The number that both screens must show, where the approval has to carry one.
+/// Returns the match number, if the approval requires one.
 fn number(reply: &ScanTicketReply) -> Option<MatchNumber> {
     let (key, ticket) = (DeviceKey::from_slice(&reply.device_key)?, TicketId::from_slice(&reply.ticket)?);
     reply.number_match.then(|| MatchNumber::of(&key, &ticket))
 }
 
-/// Who asks, for the person who decides.
+/// Describes a link request to the owner who decides on it.
 pub(super) fn question(member: &Member, reply: &ScanTicketReply) -> String {
     let requester = reply.requester.clone().unwrap_or_default();
-    let location = if requester.location.is_empty() { "not told".to_owned() } else { printable(&requester.location) };
+    let location =
+        if requester.location.is_empty() { "not provided".to_owned() } else { printable(&requester.location) };
     let mut rows = vec![
         ("  device", describe(&requester.device.unwrap_or_default())),
         ("  location", location),
@@ -77,9 +78,9 @@ pub(super) fn question(member: &Member, reply: &ScanTicketReply) -> String {
         ("  companions", format!("{} of {} linked now", reply.companions, reply.companion_limit)),
     ];
     if let Some(number) = number(reply) {
-        rows.push(("  number", format!("{number}, and the other device must show the same")));
+        rows.push(("  number", format!("{number} (must match the other device)")));
     }
-    format!("A device asks to be linked to {}:\n{}", member.account, fields(&rows))
+    format!("A device is requesting to link to {}:\n{}", member.account, fields(&rows))
 }
 
 pub(super) fn linked(
@@ -120,7 +121,7 @@ pub(super) fn denied(ticket: &TicketId, output: Output) -> anyhow::Result<()> {
     match output {
         Output::Json => output::json(&json!({ "denied": ticket.to_string() })),
         Output::Table => {
-            println!("denied; ticket {ticket} will never be linked");
+            println!("denied ticket {ticket}; it can no longer be linked");
             Ok(())
         }
     }
@@ -141,7 +142,7 @@ pub(super) fn sessions(member: &Member, reply: &pb::ListSessionsReply, output: O
     for session in &reply.sessions {
         let own = match session.pinned {
             _ if session.session == member.session.as_bytes() => "this phone",
-            _ if session.idle_warnings > 0 => "not used for long: will be signed out",
+            _ if session.idle_warnings > 0 => "idle: will be signed out",
             true => "pinned",
             false => "",
         };
@@ -157,7 +158,7 @@ pub(super) fn sessions(member: &Member, reply: &pb::ListSessionsReply, output: O
     }
     println!("{shown}");
     println!(
-        "account {} at {}, set version {}, at most {} companions{}",
+        "account {}, home region {}, set version {}, companion limit {}{}",
         member.account,
         reply.home_region,
         reply.set_version,
@@ -167,29 +168,30 @@ pub(super) fn sessions(member: &Member, reply: &pb::ListSessionsReply, output: O
     Ok(())
 }
 
-/// Nobody notes more of it than the day.
+/// Returns only the date, because last-seen times are not tracked more precisely.
 fn day(wall_ms: u64) -> String {
     wall(wall_ms).split(' ').next().unwrap_or_default().to_owned()
 }
 
 pub(super) fn ended(tombstone: Option<&pb::Tombstone>, already: bool, output: Output) -> anyhow::Result<()> {
-    let Some(tombstone) = tombstone else { anyhow::bail!("unlink: the answer shows no tombstone") };
+    let Some(tombstone) = tombstone else { anyhow::bail!("unlink: the reply has no tombstone") };
     if output == Output::Json {
         return output::json(&json!({ "already_ended": already, "tombstone": tombstone_json(tombstone) }));
     }
-    println!("{}", if already { "it had ended before:" } else { "ended:" });
+    println!("{}", if already { "already ended:" } else { "ended:" });
     print_tombstone(tombstone);
     Ok(())
 }
 
-/// An unlink that home has not taken yet. Not as if it had worked: whoever waits for the end has to ask again.
+/// Reports an unlink that the home region has not committed yet. Returns an error, because the caller must retry to
+/// learn the outcome.
 pub(super) fn suspended(suspension: &pb::Suspension, retry_after_ms: u64, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
         output::json(&json!({ "suspended": suspension_json(suspension), "retry_after_ms": retry_after_ms }))?;
     }
     let text = format!(
-        "{}: the account's home gives no answer. It is denied there until home decides, which hears of it as soon as it is back; the \
-         same command tells what came of it, in {} s or later",
+        "{}: the account's home region is unreachable. The session stays denied in that region until the home region \
+         is back and decides; run the same command in {} s or later to get the result",
         records::suspended(suspension),
         retry_after_ms.div_ceil(1000)
     );
@@ -204,7 +206,7 @@ pub(super) fn ended_others(reply: &pb::UnlinkOthersReply, output: Output) -> any
             "tombstones": reply.tombstones.iter().map(tombstone_json).collect::<Vec<_>>(),
         }));
     }
-    println!("{} ended; this phone stays", reply.tombstones.len());
+    println!("sessions ended: {}; this phone's session is unaffected", reply.tombstones.len());
     for tombstone in &reply.tombstones {
         let session = tombstone.session.clone().unwrap_or_default();
         println!("  {}  {}", hex(&session.session), describe(&session.device.unwrap_or_default()));

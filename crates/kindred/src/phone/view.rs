@@ -1,5 +1,5 @@
-//! What the phone knows of its account's sessions, in a file of its own: `watch` may write it while other commands use the
-//! key file.
+//! The phone's local view of its session set. It has its own file, because `watch` writes it while other commands use
+//! the key file.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Phone;
 
-/// A list and the answer before it belong to one version, or are asked for again so often.
+/// Attempts to get a reconcile reply and a session list for the same set version.
 const LOOKS_MAX: u32 = 5;
 
 #[derive(Serialize, Deserialize)]
@@ -24,12 +24,12 @@ struct Saved {
     account: String,
     set_version: u64,
     set_digest: String,
-    /// Number of each session by its id.
+    /// Sequence numbers by session id.
     sessions: BTreeMap<String, u64>,
 }
 
 impl Phone {
-    /// What was kept; where nothing was, the account before its first change, from which everything can be checked.
+    /// Loads the view. Without a file, returns the empty view at version 0, from which the whole chain can be verified.
     pub(super) fn held_view(&self) -> anyhow::Result<View> {
         let text = match std::fs::read_to_string(&self.view) {
             Ok(text) => text,
@@ -37,15 +37,18 @@ impl Phone {
             Err(error) => return Err(error).with_context(|| format!("view file {}", self.view.display())),
         };
         let parsed = parse(&text).and_then(|(account, view)| {
-            anyhow::ensure!(account == self.member.account.to_string(), "it is of account {account}");
+            anyhow::ensure!(account == self.member.account.to_string(), "it belongs to account {account}");
             Ok(View::held(&self.member.account, view.0, view.1, view.2))
         });
         parsed.map_err(|error| {
-            Exit::error(exit::USAGE, format!("view file {}: {error:#}; give another --view", self.view.display()))
+            Exit::error(
+                exit::USAGE,
+                format!("view file {}: {error:#}; use a different --view file", self.view.display()),
+            )
         })
     }
 
-    /// Keeps it, atomically.
+    /// Saves the view atomically.
     pub(super) fn save_view(&self, view: &View) -> anyhow::Result<()> {
         let saved = Saved {
             account: self.member.account.to_string(),
@@ -59,7 +62,7 @@ impl Phone {
         std::fs::rename(&next, &self.view).with_context(|| format!("write {}", self.view.display()))
     }
 
-    /// The sessions now, with every change since the phone last looked checked; kept if all follows.
+    /// Lists the sessions, verifies every change since the stored view, and saves the new view if all are consistent.
     pub(super) async fn checked_list(&self) -> anyhow::Result<(View, pb::ListSessionsReply)> {
         let mut view = self.held_view()?;
         for _ in 0..LOOKS_MAX {
@@ -77,15 +80,18 @@ impl Phone {
                 return Ok((view, list));
             }
         }
-        Err(Exit::error(exit::UNAVAILABLE, "list: the sessions change faster than they can be looked at; try again"))
+        Err(Exit::error(
+            exit::UNAVAILABLE,
+            "list: the session set changed during every attempt to verify it; try again",
+        ))
     }
 
-    /// An answer that does not follow from what the phone knows.
+    /// Builds the error for a reply that is inconsistent with the local view.
     pub(super) fn broken(&self, doing: &str, broken: &Broken) -> anyhow::Error {
         Exit::error(
             exit::FAILED,
             format!(
-                "{doing}: {broken}; what {} holds stays, `kindred phone reconcile` tells what differs",
+                "{doing}: {broken}; {} was not changed; run `kindred phone reconcile` to see the differences",
                 self.view.display()
             ),
         )
@@ -95,18 +101,17 @@ impl Phone {
         Exit::error(
             exit::FAILED,
             format!(
-                "the cluster's set of sessions does not go on from the one in {}; `kindred phone reconcile` tells what \
-                 differs",
+                "the cluster's session set has diverged from {}; run `kindred phone reconcile` to see the differences",
                 self.view.display()
             ),
         )
     }
 }
 
-/// Version, digest, and the number of each session.
+/// Set version, digest, and sequence numbers by session id.
 pub(crate) type Parts = (u64, Digest, BTreeMap<kindred_core::id::SessionId, u64>);
 
-/// The account, and what was known of it.
+/// Parses a view file into its account id and contents.
 pub(crate) fn parse(text: &str) -> anyhow::Result<(String, Parts)> {
     let saved: Saved = serde_json::from_str(text)?;
     let digest = unhex(&saved.set_digest).and_then(|bytes| Digest::from_slice(&bytes)).context("set_digest")?;

@@ -1,4 +1,4 @@
-//! `kindred phone watch`: what happens to the account, as it happens.
+//! `kindred phone watch`: streams account events.
 
 use kindred_cli::connect::failed;
 use kindred_cli::output::{self, Output};
@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 use super::Phone;
 
 impl Phone {
-    /// Tells every change and every request, until Ctrl-C or the end of the account. What does not follow from what this
-    /// phone knows ends it.
+    /// Prints changes and link requests until Ctrl-C or account deletion. Fails on an event that is inconsistent with
+    /// the local view.
     pub(super) async fn watch(&self) -> anyhow::Result<()> {
         let (mut view, _) = self.checked_list().await?;
         let from = view.version();
         if self.output == Output::Table {
-            eprintln!("watching {} from set version {from} on; Ctrl-C ends", self.member.account);
+            eprintln!("watching {} from set version {from}; press Ctrl-C to stop", self.member.account);
         }
         let found = self.client.account(&self.member.account, &self.member.home_region).await;
-        let found = found.map_err(|error| failed("ask for the account", &error))?;
+        let found = found.map_err(|error| failed("get account", &error))?;
         let watch = self.client.watch_account(&self.member.account, from, &self.member.home_region);
         let mut watch = watch.after_records(found.record_version);
         loop {
@@ -103,25 +103,27 @@ fn lines(event: &Event) -> Vec<String> {
         Event::Deleted(_) => vec!["the account was deleted".into()],
         Event::LinkRequested(request) => {
             let from =
-                if request.location.is_empty() { "a place not told".into() } else { printable(&request.location) };
+                if request.location.is_empty() { "an unknown location".into() } else { printable(&request.location) };
             vec![
                 format!(
-                    "asks to be linked: {} from {from}, {} s ago; for {} s its code can be typed here",
+                    "link request: {} from {from}, {} s ago; its code is valid for another {} s",
                     describe(&request.device.clone().unwrap_or_default()),
                     request.age_ms / 1000,
                     request.ttl_ms / 1000
                 ),
-                "  is it yours? kindred phone pair --code XXXX-XXXX (as its screen shows); if not, do nothing".into(),
+                "  if it is yours, run `kindred phone pair --code XXXX-XXXX` with the code it shows; otherwise ignore \
+                 it"
+                .into(),
             ]
         }
-        Event::LinkRequestOver(over) => vec![format!("that request is over (ticket {})", hex(&over.ticket))],
+        Event::LinkRequestOver(over) => vec![format!("link request closed (ticket {})", hex(&over.ticket))],
     }
 }
 
 fn records(now: &pb::Records) -> String {
     let pinned = now.sessions.iter().filter(|s| s.pinned).count();
     format!(
-        "records {}: {}, {} companions at most, {pinned} pinned, auth epoch {}",
+        "record version {}: {}, companion limit {}, {pinned} pinned, auth epoch {}",
         now.record_version,
         if now.locked { "locked" } else { "not locked" },
         now.companion_limit,

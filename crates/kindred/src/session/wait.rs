@@ -1,4 +1,4 @@
-//! `--wait`: a command that ends a session stays until gateways refuse it.
+//! `--wait`: after ending a session, waits until gateways reject it.
 
 use std::num::NonZeroU32;
 use std::str::FromStr;
@@ -11,9 +11,9 @@ use kindred_wire::pb::edge::v1::AwaitReply;
 use kindred_wire::pb::session::v1::ShardPosition;
 use serde_json::json;
 
-/// As long as a node waits for anybody.
+/// The longest wait that a node allows.
 const WAIT_MS: u64 = 10_000;
-/// A node that waits so long answers a moment later.
+/// The per-attempt timeout must exceed `WAIT_MS`.
 const PATIENCE: Patience = Patience {
     attempts: 3,
     attempt: Duration::from_secs(15),
@@ -21,12 +21,11 @@ const PATIENCE: Patience = Patience {
     pause_max: Duration::from_secs(1),
 };
 
-/// How many gateways.
+/// How many gateways to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// Whoever follows the revocations.
+    /// All gateways that subscribe to revocations.
     All,
-    /// So many of them.
     For(NonZeroU32),
 }
 
@@ -36,23 +35,24 @@ impl FromStr for Wait {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "all" => Ok(Self::All),
-            count => count.parse().map(Self::For).map_err(|_| "give a number from 1 on, or `all`"),
+            count => count.parse().map(Self::For).map_err(|_| "expected a positive number or `all`"),
         }
     }
 }
 
 impl Wait {
-    /// Waits for ten seconds, and tells what was reached by then. `position` is what the answer to the end of a session has.
+    /// Waits up to ten seconds and reports the result. `position` comes from the unlink reply.
     pub async fn until_refused(
         self,
         client: &Client,
         position: Option<ShardPosition>,
         output: Output,
     ) -> anyhow::Result<()> {
-        let position = position.ok_or_else(|| anyhow::anyhow!("--wait: this node does not say what to wait for"))?;
+        let position =
+            position.ok_or_else(|| anyhow::anyhow!("--wait: the node returned no log position to wait for"))?;
         let gateways = if let Self::For(count) = self { count.get() } else { 0 };
         let reply = client.clone().with_patience(PATIENCE).await_applied(position, gateways, WAIT_MS).await;
-        let reply = reply.map_err(|error| failed("the session has ended; wait for gateways", &error))?;
+        let reply = reply.map_err(|error| failed("the session has ended, but waiting for gateways failed", &error))?;
         let told = self.told(&reply);
         match output {
             Output::Json => output::json(&json!({
@@ -72,20 +72,20 @@ impl Wait {
         if *reached {
             return match self {
                 Self::All if *watching == 0 => {
-                    "no gateway follows the revocations: there is nobody to wait for".to_owned()
+                    "no gateway is subscribed to revocations; nothing to wait for".to_owned()
                 }
-                Self::All => format!("refused at all gateways that follow the revocations: {applied}"),
-                Self::For(_) => format!("refused at {applied} of {watching} gateways"),
+                Self::All => format!("rejected by all subscribed gateways: {applied}"),
+                Self::For(_) => format!("rejected by {applied} of {watching} gateways"),
             };
         }
         let silent = match silent_nodes {
             0 => String::new(),
-            nodes => format!("; silent nodes: {nodes}, and who follows them is not known"),
+            nodes => format!("; unreachable nodes: {nodes} (their gateways are not counted)"),
         };
-        let wanted = if let Self::For(count) = self { format!(", not yet at {count}") } else { String::new() };
+        let wanted = if let Self::For(count) = self { format!(" (waiting for {count})") } else { String::new() };
         format!(
-            "the session has ended, and is refused at {applied} of {watching} gateways{wanted}{silent}; the same command \
-             again waits on"
+            "the session has ended, but so far is rejected by only {applied} of {watching} gateways{wanted}{silent}; \
+             run the same command to keep waiting"
         )
     }
 }
@@ -105,10 +105,10 @@ mod tests {
     fn what_was_reached_is_told_and_what_was_not_as_well() {
         let reply = |applied, watching, reached, silent_nodes| AwaitReply { applied, watching, reached, silent_nodes };
         let three = Wait::For(NonZeroU32::MIN.saturating_add(2));
-        assert!(Wait::All.told(&reply(2, 2, true, 0)).ends_with("revocations: 2"));
-        assert!(Wait::All.told(&reply(0, 0, true, 0)).contains("nobody to wait for"));
-        assert_eq!(three.told(&reply(3, 5, true, 1)), "refused at 3 of 5 gateways");
+        assert!(Wait::All.told(&reply(2, 2, true, 0)).ends_with("gateways: 2"));
+        assert!(Wait::All.told(&reply(0, 0, true, 0)).contains("nothing to wait for"));
+        assert_eq!(three.told(&reply(3, 5, true, 1)), "rejected by 3 of 5 gateways");
         let short = three.told(&reply(1, 2, false, 1));
-        assert!(short.contains("at 1 of 2 gateways, not yet at 3; silent nodes: 1"), "{short}");
+        assert!(short.contains("1 of 2 gateways (waiting for 3); unreachable nodes: 1"), "{short}");
     }
 }

@@ -1,4 +1,4 @@
-//! "Why was I signed out?", asked from a phone or by an operator.
+//! The `why` command, which explains a sign-out to a device or an operator.
 
 use kindred_cli::connect::failed;
 use kindred_cli::keys::session_id;
@@ -12,29 +12,29 @@ use kindred_wire::pb::session::v1::why_signed_out_reply::Answer;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use serde_json::json;
 
-/// Which session is asked about.
+/// Flags that identify a session.
 #[derive(Debug, clap::Args)]
 pub struct Named {
-    /// The session, as `list` and `timeline` print it.
+    /// Session id, as printed by `list` or `timeline`.
     #[arg(conflicts_with_all = ["token", "device_key"])]
     session: Option<String>,
-    /// Any token of it instead, however old.
+    /// Identify the session by one of its tokens, even an expired one.
     #[arg(long, value_name = "TOKEN", conflicts_with = "device_key")]
     token: Option<String>,
-    /// Its device key instead, 64 hex digits; the latest session of that key counts.
+    /// Identify the session by its device key (64 hex digits). Selects the key's latest session.
     #[arg(long, value_name = "KEY")]
     device_key: Option<String>,
 }
 
 impl Named {
-    /// None if nothing is named.
+    /// Returns `None` if no session was specified.
     pub fn which(&self) -> anyhow::Result<Option<Which>> {
         let usage = |error: anyhow::Error| Exit::error(exit::USAGE, format!("{error:#}"));
         Ok(Some(match self {
             Self { token: Some(token), .. } => Which::Token(token.clone()),
             Self { device_key: Some(key), .. } => {
                 let key = unhex(key).and_then(|bytes| DeviceKey::from_slice(&bytes));
-                let key = key.ok_or_else(|| Exit::error(exit::USAGE, "a device key is 64 hex digits"))?;
+                let key = key.ok_or_else(|| Exit::error(exit::USAGE, "--device-key must be 64 hex digits"))?;
                 Which::DeviceKey(raw(key.as_bytes()))
             }
             Self { session: Some(session), .. } => Which::Session(raw(session_id(session).map_err(usage)?.as_bytes())),
@@ -43,7 +43,7 @@ impl Named {
     }
 }
 
-/// Asks, and prints the answer.
+/// Queries the session's status and prints it.
 pub async fn ask(
     client: &Client,
     account: &AccountId,
@@ -51,12 +51,11 @@ pub async fn ask(
     which: Which,
     output: Output,
 ) -> anyhow::Result<()> {
-    // A token may be of another account.
+    // The token may belong to an account with a different home region.
     let home_region = if matches!(which, Which::Token(_)) { "" } else { home_region };
     let reply = client.why(account, which, home_region).await.map_err(|error| failed("why", &error))?;
     let answer = reply.answer.as_ref();
-    let answer =
-        answer.ok_or_else(|| anyhow::anyhow!("why: the answer says nothing; is this node of another version?"))?;
+    let answer = answer.ok_or_else(|| anyhow::anyhow!("why: empty reply; the node may run a different version"))?;
     if output == Output::Json {
         return output::json(&match answer {
             Answer::Ended(tombstone) => json!({ "ended": tombstone_json(tombstone), "advice": reply.advice }),
@@ -74,5 +73,5 @@ pub async fn ask(
 }
 
 fn live(session: &pb::SessionRecord) {
-    println!("{} has not ended; it was linked at {}", hex(&session.session), wall(session.linked_wall_ms));
+    println!("session {} has not ended; it was linked at {}", hex(&session.session), wall(session.linked_wall_ms));
 }
