@@ -1,5 +1,4 @@
-//! Generates clients of the testing service and of what `kindred edge` serves: `kindred-tests` runs programs and links none of what
-//! they are made of.
+//! Generates clients for the failpoint service and for the services of `kindred edge`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let spoken = [

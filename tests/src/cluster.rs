@@ -1,27 +1,25 @@
 //! A cluster of three `kindred serve` processes in three regions, from generated TOML, on free loopback ports, under a
 //! directory of its own.
 
+use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::ExitStatus;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
+pub use kindred_cli::certificates::files;
+pub use kindred_cli::cluster::REGIONS;
+use kindred_cli::config::Listen;
+use kindred_cli::launcher::{self, NodeProcess, free_ports};
 use kindred_client::{Client, Patience};
 use kindred_core::map::ShardMap;
-use kindred_wire::net::{Net, Tcp, channel};
+use kindred_wire::net::{Net, Tcp};
 use kindred_wire::tls::{Files, Tls};
 use tokio::sync::{Semaphore, SemaphorePermit};
-use tonic_health::pb::HealthCheckRequest;
-use tonic_health::pb::health_check_response::ServingStatus;
-use tonic_health::pb::health_client::HealthClient;
 
 use crate::points::{self, Replicas};
 use crate::{SOON, eventually, trace};
-
-/// Regions in order of index. Node `n` is `<region n>-0`; the first founds the cluster.
-pub const REGIONS: [&str; 3] = ["amsterdam", "boston", "chennai"];
 
 /// The node that [`Cluster::add`] starts; there is a certificate for it.
 pub const NEWCOMER: &str = "amsterdam-1";
@@ -66,22 +64,24 @@ pub struct Cluster {
     _turn: SemaphorePermit<'static>,
 }
 
-/// One node and its process, if it runs.
+/// A [`NodeProcess`] with the probes that tests need.
 pub struct Node {
-    /// Its name.
-    pub name: String,
-    /// Its address for gateways.
-    pub gateway: String,
-    /// Its operations port, plain HTTP.
-    pub operations: String,
-    /// Where it publishes the keys of tokens, plain HTTP.
-    pub web: String,
-    /// Its address for nodes.
-    pub peer: String,
+    process: NodeProcess,
     net: Arc<dyn Net>,
-    dir: PathBuf,
-    is_traced: bool,
-    child: Option<Child>,
+}
+
+impl Deref for Node {
+    type Target = NodeProcess;
+
+    fn deref(&self) -> &NodeProcess {
+        &self.process
+    }
+}
+
+impl DerefMut for Node {
+    fn deref_mut(&mut self) -> &mut NodeProcess {
+        &mut self.process
+    }
 }
 
 impl Cluster {
@@ -102,7 +102,7 @@ impl Cluster {
             cluster.nodes.push(node);
         }
         for node in &mut cluster.nodes {
-            node.start()?;
+            node.spawn()?;
         }
         cluster.rests().await?;
         Ok(cluster)
@@ -115,7 +115,7 @@ impl Cluster {
         let book = [(&*known.name, known.peer.clone())];
         let place = Place { name: NEWCOMER, home: NEWCOMER, region, peer: &peer, book: &book };
         let mut node = self.make(place, &ports[..3])?;
-        node.start()?;
+        node.spawn()?;
         self.nodes.push(node);
         Ok(())
     }
@@ -127,24 +127,30 @@ impl Cluster {
         let book = [(&*known.name, known.peer.clone())];
         let place = Place { name, home: "imitation", region: REGIONS[node], peer: &peer, book: &book };
         let mut imitation = self.make(place, &ports[..3])?;
-        imitation.start()?;
+        imitation.spawn()?;
         self.nodes.push(imitation);
         Ok(())
     }
 
     /// Writes the node's configuration. Of `mine`, the first port is for gateways, then come operations and keys.
     fn make(&self, place: Place<'_>, mine: &[u16]) -> anyhow::Result<Node> {
-        let (name, peer, dir) = (place.name.to_owned(), place.peer.to_owned(), self.root.path().join(place.home));
+        let dir = self.root.path().join(place.home);
         std::fs::create_dir_all(&dir)?;
         std::fs::write(dir.join("kindred.toml"), configuration(self.root.path(), &place, mine, self.options))?;
         let [gateway, operations, web] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", mine[at]));
-        let (net, is_traced) = (self.net.clone(), self.options.is_traced);
-        Ok(Node { name, gateway, operations, web, peer, net, dir, is_traced, child: None })
+        let listen = Listen { gateway, node: place.peer.to_owned(), operations, web };
+        let mut command = crate::kindred()?;
+        if self.options.is_traced {
+            command = trace::under_strace(&command, &dir);
+        }
+        let mut process = NodeProcess::new(place.name, place.region, listen, dir, command);
+        process.is_wrapped = self.options.is_traced;
+        Ok(Node { process, net: self.net.clone() })
     }
 
     /// Waits until every process that was started serves.
     pub async fn serves(&mut self) -> anyhow::Result<()> {
-        for node in self.nodes.iter_mut().filter(|node| node.child.is_some()) {
+        for node in self.nodes.iter_mut().filter(|node| node.pid().is_some()) {
             eventually(&format!("{} to serve", node.name), SOON, async || node.check_health().await).await?;
         }
         Ok(())
@@ -182,12 +188,7 @@ impl Cluster {
 
     /// SIGKILL to all before any of them is waited for, as when the power fails.
     pub fn kill_all(&mut self) {
-        for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
-            let _ = child.kill();
-        }
-        for node in &mut self.nodes {
-            node.kill();
-        }
+        launcher::kill_all(self.nodes.iter_mut().map(|node| &mut node.process));
     }
 
     /// Waits until these nodes agree, for every shard, on its leader, on all nodes of the cluster, which are three, as its
@@ -263,82 +264,17 @@ impl Drop for Cluster {
 }
 
 impl Node {
-    /// Starts the process.
-    pub fn start(&mut self) -> anyhow::Result<()> {
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.dir.join("node.log"))?;
-        let mut command = crate::kindred()?;
-        // The lifeline: it ends when this process does, however that ends.
-        command.arg("serve").arg("--config").arg(self.config()).arg("--lifeline");
-        if self.is_traced {
-            command = trace::under_strace(&command, &self.dir);
-        }
-        let child = command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn();
-        self.child = Some(child.with_context(|| format!("start {}", self.name))?);
-        Ok(())
-    }
-
-    /// Its configuration file.
-    pub fn config(&self) -> PathBuf {
-        self.dir.join("kindred.toml")
-    }
-
-    /// SIGKILL, and waits for the end of the process.
-    pub fn kill(&mut self) {
-        let Some(mut child) = self.child.take() else { return };
-        // A killed strace would leave its node behind; the closed lifeline ends both.
-        if !self.is_traced {
-            let _ = child.kill();
-        }
-        let _ = child.wait();
-    }
-
-    /// SIGTERM.
-    pub fn terminate(&self) -> anyhow::Result<()> {
-        self.signal("TERM")
-    }
-
-    /// SIGSTOP: it keeps its connections, and does nothing.
-    pub fn freeze(&self) -> anyhow::Result<()> {
-        self.signal("STOP")
-    }
-
-    /// SIGCONT.
-    pub fn thaw(&self) -> anyhow::Result<()> {
-        self.signal("CONT")
-    }
-
-    /// SIGHUP: look at the certificates now.
-    pub fn hang_up(&self) -> anyhow::Result<()> {
-        self.signal("HUP")
-    }
-
-    fn signal(&self, name: &str) -> anyhow::Result<()> {
-        let pid = self.child.as_ref().context("it does not run")?.id();
-        // The shell's own: a slim image has no program of that name.
-        let sent = Command::new("sh").arg("-c").arg(format!("kill -{name} {pid}")).status()?;
-        anyhow::ensure!(sent.success(), "kill -{name} {pid}: {sent}");
-        Ok(())
-    }
-
-    /// Waits for the process to end by itself.
+    /// Waits for the process to exit by itself.
     pub async fn ended(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
-        let child = self.child.as_mut().context("it does not run")?;
-        let status = eventually(&format!("{} to end", self.name), within, async || {
-            child.try_wait().map_err(|error| error.to_string())?.ok_or_else(|| "it runs".to_owned())
+        eventually(&format!("{} to exit", self.name), within, async || {
+            self.try_wait().map_err(|error| error.to_string())?.ok_or_else(|| "it is still running".to_owned())
         })
-        .await?;
-        self.child = None;
-        Ok(status)
-    }
-
-    /// Whether the process runs.
-    pub fn runs(&mut self) -> bool {
-        self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+        .await
     }
 
     /// Removes everything that the node has on its disk.
     pub fn wipe(&mut self) -> anyhow::Result<()> {
-        anyhow::ensure!(!self.runs(), "{} still runs", self.name);
+        anyhow::ensure!(!self.running(), "{} still runs", self.name);
         std::fs::remove_dir_all(self.dir.join("data")).with_context(|| format!("wipe {}", self.name))
     }
 
@@ -349,46 +285,17 @@ impl Node {
 
     /// Ok once it says SERVING.
     pub async fn check_health(&mut self) -> Result<(), String> {
-        if !self.runs() {
+        if !self.running() {
             return Err(format!("the process has ended\n{}", self.log_end(20)));
         }
-        let channel = channel(self.net.clone(), &self.gateway).map_err(|error| error.to_string())?;
-        let check = async { HealthClient::new(channel).check(HealthCheckRequest { service: String::new() }).await };
-        match tokio::time::timeout(Duration::from_secs(2), check).await {
-            Ok(Ok(reply)) if reply.get_ref().status == ServingStatus::Serving as i32 => Ok(()),
-            Ok(Ok(_)) => Err("it does not serve yet".to_owned()),
-            Ok(Err(status)) => Err(status.to_string()),
-            Err(_) => Err("health does not answer".to_owned()),
-        }
+        self.health(self.net.clone()).await.map_err(|error| format!("{error:#}"))
     }
 
     fn log_end(&self, lines: usize) -> String {
-        let text = std::fs::read_to_string(self.dir.join("node.log")).unwrap_or_default();
+        let text = std::fs::read_to_string(self.log()).unwrap_or_default();
         let all: Vec<_> = text.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
     }
-}
-
-/// Ports on which nobody listens. They lie outside the range from which the kernel takes the ports of outgoing
-/// connections: in it a node that comes back may find its port in use, by a peer's attempt to reach it even.
-pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
-    const FIRST: u16 = 12_000;
-    const COUNT: u16 = 20_000;
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    // Test processes that run at the same time begin far from each other.
-    let start = u16::try_from(std::process::id() * 97 % u32::from(COUNT))?;
-    let mut free = Vec::new();
-    for _ in 0..COUNT {
-        let offset = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = FIRST + (start.wrapping_add(offset)) % COUNT;
-        if std::net::TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            free.push(port);
-        }
-        if free.len() == count {
-            return Ok(free);
-        }
-    }
-    bail!("no {count} ports are free")
 }
 
 /// An authority of its own in `dir`, with certificates for everybody.
@@ -414,12 +321,6 @@ fn gateway_net(root: &Path, options: Options) -> anyhow::Result<Arc<dyn Net>> {
         return Ok(Arc::new(Tcp));
     }
     Ok(Arc::new(Tls::new(Arc::new(Tcp), files(&root.join("tls"), "gateway"))?))
-}
-
-/// The files of a holder in a directory that `kindred certificates` made.
-pub fn files(dir: &Path, holder: &str) -> Files {
-    let of = |name: String| dir.join(name);
-    Files { certificate: of(format!("{holder}.pem")), key: of(format!("{holder}.key")), trust: of("ca.pem".into()) }
 }
 
 /// Who a node is, and which nodes its configuration names.

@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use cluster::{Cluster, Options, REGIONS};
@@ -29,6 +30,10 @@ pub use people::{People, Told};
 
 /// Whatever has to come about on a busy machine of two cores comes about within this time, or never.
 pub const SOON: Duration = Duration::from_secs(45);
+
+/// Lets a timing-sensitive test run alone by taking the write lock. [`story`] holds the read lock, so it must not be
+/// nested.
+pub static MACHINE: RwLock<()> = RwLock::const_new(());
 
 /// Between two looks.
 const LOOK_AGAIN: Duration = Duration::from_millis(25);
@@ -43,6 +48,8 @@ pub async fn story<T>(story: impl Future<Output = T>) -> T {
 
 /// The same for one that does as much as so many.
 pub async fn long_story<T>(times: u32, story: impl Future<Output = T>) -> T {
+    // Taken before the timeout starts.
+    let _shared = MACHINE.read().await;
     let within = STORY_WITHIN * times;
     let mut story = std::pin::pin!(story);
     tokio::select! {
@@ -115,9 +122,5 @@ fn newer_than(binary: &Path) -> anyhow::Result<Option<PathBuf>> {
 
 /// A command of the binary, untouched by what the environment sets for nodes.
 pub fn kindred() -> anyhow::Result<std::process::Command> {
-    let mut command = std::process::Command::new(binary()?);
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("KINDRED_")) {
-        command.env_remove(name);
-    }
-    Ok(command)
+    Ok(kindred_cli::launcher::command(&binary()?, None))
 }

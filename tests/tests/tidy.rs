@@ -27,7 +27,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("check", "core wire"),
     ("recorder", "core wire check client"),
     ("tests", "core wire client cli check"),
-    ("simulations", "core wire store replica frontend node check client recorder machine"),
+    ("simulations", "core wire store replica frontend node client cli check recorder machine"),
     // Replaces a libc function, so no shipped crate may link it.
     ("machine", ""),
 ];

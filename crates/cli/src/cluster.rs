@@ -1,20 +1,16 @@
-//! A local cluster of real processes: three `kindred serve` children on free loopback ports. For `dev`, `demo` and
-//! `bench`. Children die with it.
+//! A local cluster of three `kindred serve` processes, one per region, for `dev`, `demo`, `chaos` and `bench`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use kindred_core::env::Env;
 use kindred_wire::caller::Role;
-use kindred_wire::net::{Net, channel};
-use tonic_health::pb::HealthCheckRequest;
-use tonic_health::pb::health_check_response::ServingStatus;
-use tonic_health::pb::health_client::HealthClient;
+use kindred_wire::net::Net;
 
+use crate::launcher::{self, NodeProcess, Signal, free_ports};
 use crate::region_keys::KekFile;
 use crate::{certificates, config};
 
@@ -61,10 +57,10 @@ impl Ground {
         Ok(hosts.into_iter().map(listen).collect())
     }
 
-    fn namespace(&self, node: usize) -> Option<String> {
+    fn namespace(&self, node: usize) -> Option<&str> {
         match self {
             Self::Here => None,
-            Self::Apart(sites) => sites.get(node).map(|site| site.namespace.clone()),
+            Self::Apart(sites) => sites.get(node).map(|site| &*site.namespace),
         }
     }
 }
@@ -91,25 +87,6 @@ pub struct Options {
     pub ground: Ground,
 }
 
-/// One node process.
-pub struct NodeProcess {
-    /// Its name.
-    pub name: String,
-    /// Its region.
-    pub region: String,
-    /// gRPC for gateways, `host:port`.
-    pub gateway: String,
-    /// Operations: plain HTTP, `host:port`.
-    pub operations: String,
-    /// Public keys of tokens: plain HTTP, `host:port`.
-    pub web: String,
-    /// Its directory: configuration, data, log.
-    pub dir: PathBuf,
-    binary: PathBuf,
-    namespace: Option<String>,
-    child: Option<Child>,
-}
-
 /// The running cluster.
 pub struct Cluster {
     /// Its nodes, in order of region.
@@ -118,7 +95,7 @@ pub struct Cluster {
     pub tls: Option<PathBuf>,
     /// Sockets of a gateway of this cluster.
     pub net: Arc<dyn Net>,
-    // Removed when dropped.
+    // Removed on drop. Declared after `nodes`, so that the processes are killed first.
     _temporary: Option<tempfile::TempDir>,
 }
 
@@ -172,10 +149,8 @@ impl Cluster {
                 testing: config::Testing { points: options.points },
             };
             std::fs::write(dir.join("kindred.toml"), toml_text(&config))?;
-            let config::Listen { gateway, operations, web, .. } = config.listen;
-            let (region, namespace) = ((*region).into(), options.ground.namespace(index));
-            let binary = options.binary.clone();
-            nodes.push(NodeProcess { name, region, gateway, operations, web, dir, binary, namespace, child: None });
+            let command = launcher::command(&options.binary, options.ground.namespace(index));
+            nodes.push(NodeProcess::new(&name, region, config.listen, dir, command));
         }
         let mut cluster = Self { nodes, tls: secrets.tls, net, _temporary: temporary };
         for index in 0..cluster.nodes.len() {
@@ -193,15 +168,12 @@ impl Cluster {
     /// Waits until every running node says, over gRPC health, that it serves.
     pub async fn ready(&mut self, within: Duration) -> anyhow::Result<()> {
         let deadline = tokio::time::Instant::now() + within;
-        for node in self.nodes.iter_mut().filter(|node| node.child.is_some()) {
-            match tokio::time::timeout_at(deadline, node.serving(self.net.clone())).await {
+        for node in self.nodes.iter_mut().filter(|node| node.pid().is_some()) {
+            match tokio::time::timeout_at(deadline, serving(node, &self.net)).await {
                 Ok(serving) => serving?,
-                Err(_) => bail!(
-                    "waited {} s for node {} to serve; see {}",
-                    within.as_secs(),
-                    node.name,
-                    node.dir.join("node.log").display()
-                ),
+                Err(_) => {
+                    bail!("waited {} s for node {} to serve; see {}", within.as_secs(), node.name, node.log().display())
+                }
             }
         }
         Ok(())
@@ -209,18 +181,13 @@ impl Cluster {
 
     /// SIGKILL to all of them at once, as when the power fails.
     pub fn kill_all(&mut self) {
-        for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
-            let _ = child.kill();
-        }
-        for node in &mut self.nodes {
-            node.kill();
-        }
+        launcher::kill_all(&mut self.nodes);
     }
 
     /// SIGTERM to all, then waits for each, at most `within` for all together; what is left is killed.
     pub async fn stop(&mut self, within: Duration) {
-        for node in &self.nodes {
-            node.signal("TERM");
+        for node in &mut self.nodes {
+            let _ = node.signal(Signal::TERM);
         }
         let nodes = &mut self.nodes;
         let _ = tokio::time::timeout(within, async {
@@ -231,87 +198,20 @@ impl Cluster {
             }
         })
         .await;
-        for node in &mut self.nodes {
-            node.kill();
-        }
+        self.kill_all();
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        for node in &mut self.nodes {
-            node.kill();
+/// Polls a node's health until it is serving. Fails if the process exits.
+async fn serving(node: &mut NodeProcess, net: &Arc<dyn Net>) -> anyhow::Result<()> {
+    loop {
+        if !node.running() {
+            bail!("node {} ended while starting; see {}", node.name, node.log().display());
         }
-    }
-}
-
-impl NodeProcess {
-    /// Starts the process.
-    pub fn spawn(&mut self) -> anyhow::Result<()> {
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.dir.join("node.log"))?;
-        let child = command(&self.binary, self.namespace.as_deref())
-            .arg("serve")
-            .arg("--config")
-            .arg(self.dir.join("kindred.toml"))
-            .arg("--lifeline")
-            .stdin(Stdio::piped())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .with_context(|| format!("start node {}", self.name))?;
-        self.child = Some(child);
-        Ok(())
-    }
-
-    /// SIGKILL, and waits for the end of the process.
-    pub fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
+        if node.health(net.clone()).await.is_ok() {
+            return Ok(());
         }
-    }
-
-    /// Whether the process still runs.
-    pub fn running(&mut self) -> bool {
-        self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
-    }
-
-    /// Process id.
-    pub fn pid(&self) -> Option<u32> {
-        self.child.as_ref().map(Child::id)
-    }
-
-    /// SIGSTOP: it keeps its connections, and does nothing.
-    pub fn freeze(&self) {
-        self.signal("STOP");
-    }
-
-    /// SIGCONT.
-    pub fn thaw(&self) {
-        self.signal("CONT");
-    }
-
-    fn signal(&self, name: &str) {
-        if let Some(pid) = self.pid() {
-            let _ = Command::new("kill").arg(format!("-{name}")).arg(pid.to_string()).status();
-        }
-    }
-
-    /// Asks for health until it serves; fails if the process has ended.
-    async fn serving(&mut self, net: Arc<dyn Net>) -> anyhow::Result<()> {
-        loop {
-            if !self.running() {
-                bail!("node {} ended while starting; see {}", self.name, self.dir.join("node.log").display());
-            }
-            let mut health = HealthClient::new(channel(net.clone(), &self.gateway)?);
-            let check = health.check(HealthCheckRequest { service: String::new() });
-            if let Ok(Ok(reply)) = tokio::time::timeout(Duration::from_secs(1), check).await
-                && reply.get_ref().status == ServingStatus::Serving as i32
-            {
-                return Ok(());
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
@@ -350,29 +250,6 @@ fn raft(options: &Options) -> config::Raft {
         snapshot_every_entries: options.snapshot_every_entries.unwrap_or(usual.snapshot_every_entries),
         ..usual
     }
-}
-
-/// Builds a command for `program` without the caller's `KINDRED_*` variables, optionally in a network namespace.
-/// `ip netns exec` replaces itself with the program, so the child's process id is the program's.
-pub fn command(program: &Path, namespace: Option<&str>) -> Command {
-    let mut command = match namespace {
-        None => Command::new(program),
-        Some(namespace) => {
-            let mut command = Command::new("ip");
-            command.args(["netns", "exec", namespace]).arg(program);
-            command
-        }
-    };
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("KINDRED_")) {
-        command.env_remove(name);
-    }
-    command
-}
-
-/// Free loopback ports: bound together, then let go, so that no two are the same.
-pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
-    let held: Vec<_> = (0..count).map(|_| std::net::TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
-    held.iter().map(|l| Ok(l.local_addr()?.port())).collect()
 }
 
 fn toml_text(config: &config::Config) -> String {

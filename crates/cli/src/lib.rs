@@ -9,6 +9,7 @@ pub mod config;
 pub mod connect;
 pub mod import;
 pub mod keys;
+pub mod launcher;
 pub mod output;
 pub mod points;
 pub mod process;

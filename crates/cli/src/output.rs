@@ -1,9 +1,9 @@
-//! What a person or a program reads: aligned tables, or one JSON value per line. Exit codes.
+//! Table and JSON output for every binary, and the exit codes of `kindred`.
 
 use std::process::ExitCode;
 
 use clap::ValueEnum;
-use comfy_table::{ContentArrangement, Table, TableComponent, presets};
+use comfy_table::{CellAlignment, ContentArrangement, Table, TableComponent, presets};
 use serde::Serialize;
 
 /// How to print.
@@ -59,13 +59,48 @@ pub fn finish(result: anyhow::Result<()>) -> ExitCode {
     }
 }
 
-/// An aligned table without borders that get in the way of copying.
+/// Creates a borderless table. A header that starts with `>` marks a right-aligned column.
 pub fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_style(TableComponent::HeaderLines, '─');
-    table.set_header(header.to_vec());
+    table.set_header(header.iter().map(|name| name.trim_start_matches('>')).collect::<Vec<_>>());
+    for (index, name) in header.iter().enumerate() {
+        if let Some(column) = table.column_mut(index)
+            && name.starts_with('>')
+        {
+            column.set_cell_alignment(CellAlignment::Right);
+        }
+    }
     table
+}
+
+/// Renders a table without trailing spaces.
+pub fn lines(table: &Table) -> String {
+    table.to_string().lines().map(|line| format!("{}\n", line.trim_end())).collect()
+}
+
+/// Formats a number with thousands separators: `1,234,567`.
+pub fn thousands(figure: u64) -> String {
+    let digits = figure.to_string();
+    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
+    for (index, digit) in digits.chars().enumerate() {
+        if index > 0 && (digits.len() - index).is_multiple_of(3) {
+            text.push(',');
+        }
+        text.push(digit);
+    }
+    text
+}
+
+/// Formats a duration: `3.2 s`, `4 min 20 s`, `2 h 5 min`.
+pub fn span(ms: u64) -> String {
+    let s = ms / 1000;
+    match s {
+        0..60 => format!("{}.{} s", s, ms % 1000 / 100),
+        60..3600 => format!("{} min {} s", s / 60, s % 60),
+        _ => format!("{} h {} min", s / 3600, s / 60 % 60),
+    }
 }
 
 /// Aligned `name  value` lines, for one thing with many sides.
@@ -114,5 +149,26 @@ mod tests {
     #[test]
     fn fields_are_aligned() {
         assert_eq!(fields(&[("a", "1".into()), ("long", "2".into())]), "a     1\nlong  2\n");
+    }
+
+    #[test]
+    fn formats_numbers_and_durations() {
+        assert_eq!(
+            ["0", "999", "1,000", "1,234,567"],
+            [0, 999, 1_000, 1_234_567].map(thousands).each_ref().map(|s| &**s)
+        );
+        assert_eq!(span(3_250), "3.2 s");
+        assert_eq!(span(260_000), "4 min 20 s");
+        assert_eq!(span(7_500_000), "2 h 5 min");
+    }
+
+    #[test]
+    fn right_aligns_marked_columns_and_trims_lines() {
+        let mut table = table(&["fault", ">times"]);
+        table.add_row(vec!["pause", "7"]).add_row(vec!["message_loss", "1,000"]);
+        let text = lines(&table);
+        assert!(text.lines().all(|line| !line.ends_with(' ')), "{text}");
+        let ends: Vec<_> = text.lines().filter(|line| !line.contains('─')).map(|line| line.chars().count()).collect();
+        assert!(ends.windows(2).all(|pair| pair[0] == pair[1]), "{text}");
     }
 }

@@ -1,21 +1,10 @@
-//! What a person or a program reads, and exit codes.
+//! The simulator's exit codes and output. Formatting comes from [`kindred_cli::output`].
 
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use clap::ValueEnum;
-use comfy_table::{CellAlignment, ContentArrangement, Table, TableComponent, presets};
+pub use kindred_cli::output::{Output, fields, lines, span, table, thousands};
 use serde::Serialize;
-
-/// How to print.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Default)]
-pub enum Output {
-    /// Aligned text.
-    #[default]
-    Table,
-    /// One JSON document.
-    Json,
-}
 
 /// Exit codes of every command.
 pub mod exit {
@@ -32,21 +21,14 @@ pub mod exit {
 }
 
 /// A failure that carries its exit code.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct Exit {
     /// One of [`exit`].
     pub code: u8,
     /// What happened and what to do next.
     pub message: String,
 }
-
-impl std::fmt::Display for Exit {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Exit {}
 
 impl Exit {
     /// The caller's mistake; the message says what to do instead.
@@ -83,56 +65,6 @@ pub fn json(value: &impl Serialize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An aligned table without borders; columns whose header begins with `>` hold figures, to the right.
-pub fn table(header: &[&str]) -> Table {
-    let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
-    table.set_style(TableComponent::HeaderLines, '─');
-    table.set_header(header.iter().map(|name| name.trim_start_matches('>')).collect::<Vec<_>>());
-    for (index, name) in header.iter().enumerate() {
-        if let Some(column) = table.column_mut(index)
-            && name.starts_with('>')
-        {
-            column.set_cell_alignment(CellAlignment::Right);
-        }
-    }
-    table
-}
-
-/// The table as lines without blanks at their ends.
-pub fn lines(table: &Table) -> String {
-    table.to_string().lines().map(|line| format!("{}\n", line.trim_end())).collect()
-}
-
-/// Aligned `name  value` lines.
-pub fn fields(rows: &[(&str, String)]) -> String {
-    let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
-    rows.iter().map(|(name, value)| format!("{name:width$}  {value}\n")).collect()
-}
-
-/// A figure with its thousands apart: `1,234,567`.
-pub fn thousands(figure: u64) -> String {
-    let digits = figure.to_string();
-    let mut text = String::with_capacity(digits.len() + digits.len() / 3);
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
-}
-
-/// A length of time for people: `3.2 s`, `4 min 20 s`, `2 h 5 min`.
-pub fn span(ms: u64) -> String {
-    let s = ms / 1000;
-    match s {
-        0..60 => format!("{}.{} s", s, ms % 1000 / 100),
-        60..3600 => format!("{} min {} s", s / 60, s % 60),
-        _ => format!("{} h {} min", s / 3600, s / 60 % 60),
-    }
-}
-
 /// How this program was called, its directory left out.
 pub fn command_line() -> String {
     let mut words = std::env::args();
@@ -150,30 +82,4 @@ pub fn commit() -> Option<String> {
     let commit = git(&["rev-parse", "--short", "HEAD"])?;
     let differs = !git(&["status", "--porcelain", "--untracked-files=no"])?.is_empty();
     Some(commit + if differs { "+" } else { "" })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn figures_read_easily() {
-        assert_eq!(
-            ["0", "999", "1,000", "1,234,567"],
-            [0, 999, 1_000, 1_234_567].map(thousands).each_ref().map(|s| &**s)
-        );
-        assert_eq!(span(3_250), "3.2 s");
-        assert_eq!(span(260_000), "4 min 20 s");
-        assert_eq!(span(7_500_000), "2 h 5 min");
-    }
-
-    #[test]
-    fn figures_stand_to_the_right_and_lines_end_where_text_ends() {
-        let mut table = table(&["fault", ">times"]);
-        table.add_row(vec!["pause", "7"]).add_row(vec!["message_loss", "1,000"]);
-        let text = lines(&table);
-        assert!(text.lines().all(|line| !line.ends_with(' ')), "{text}");
-        let ends: Vec<_> = text.lines().filter(|line| !line.contains('─')).map(|line| line.chars().count()).collect();
-        assert!(ends.windows(2).all(|pair| pair[0] == pair[1]), "{text}");
-    }
 }

@@ -127,7 +127,7 @@ async fn import_with_kills(cluster: &mut Cluster, file: &Path, count: u64) -> Va
     .await
     .unwrap();
     cluster.nodes[0].kill();
-    cluster.nodes[0].start().unwrap();
+    cluster.nodes[0].spawn().unwrap();
     let ran = tokio::task::spawn_blocking(move || rest.wait_with_output().unwrap()).await.unwrap();
     let (exit, told) = (ran.status.code().unwrap(), String::from_utf8_lossy(&ran.stdout).into_owned());
     let told: Value = serde_json::from_str(told.lines().last().unwrap()).unwrap();

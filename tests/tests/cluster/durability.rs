@@ -69,7 +69,7 @@ async fn kill_all_and_restart_keeps_every_session() {
 
         cluster.kill_all();
         for node in &mut cluster.nodes {
-            node.start().unwrap();
+            node.spawn().unwrap();
         }
         cluster.serves().await.unwrap();
 

@@ -6,9 +6,9 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::sync::Arc;
 
+use kindred_cli::launcher::free_ports;
 use kindred_client::gateway::{Gateway, Lost, Options as Checks, Verdict};
 use kindred_client::{Client, Member, env};
-use kindred_tests::cluster::free_ports;
 use kindred_tests::http::{ask, get};
 use kindred_tests::{Cluster, Options, People, REGIONS, SOON, eventually, kindred, story};
 use kindred_wire::convert::raw;
@@ -193,7 +193,7 @@ async fn sessions_outlive_all_nodes_at_the_edge_and_an_unlink_gets_there() {
         assert!(matches!(nobody, Verdict::Undetermined { .. }), "{nobody:?}");
 
         for node in &mut cluster.nodes {
-            node.start().unwrap();
+            node.spawn().unwrap();
         }
         cluster.serves().await.unwrap();
         client.unlink(&phone, &laptop.session, people.request()).await.unwrap();

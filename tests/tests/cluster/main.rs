@@ -1,4 +1,4 @@
-//! Real processes, RocksDB and sockets. Tests that need the machine to themselves are programs of their own, beside this one.
+//! End-to-end tests with real processes, RocksDB and sockets.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod accounts;
@@ -6,11 +6,14 @@ mod by_hand;
 mod calls;
 mod codes;
 mod configuration;
+mod deployment;
 mod durability;
 mod edge;
 mod foreign;
 mod homes;
 mod membership;
+#[cfg(not(kindred_mutants))]
+mod mutants;
 mod nodes;
 mod operations;
 mod operators;
@@ -21,6 +24,7 @@ mod shards;
 mod stopping;
 mod tls;
 mod tokens;
+mod tools;
 mod watching;
 
 use kindred_tests::{Cluster, kindred};

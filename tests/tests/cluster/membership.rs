@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use kindred_cli::launcher::Signal;
 use kindred_client::Member;
 use kindred_core::id::SessionId;
 use kindred_tests::people::{Level, validate};
@@ -53,7 +54,7 @@ async fn a_wiped_directory_comes_back_under_new_ids_and_is_made_a_voter_again() 
             cluster.nodes[wiped].kill();
             cluster.nodes[wiped].wipe().unwrap();
             link(&people, &cluster, &mut household, &up(&[wiped])).await;
-            cluster.nodes[wiped].start().unwrap();
+            cluster.nodes[wiped].spawn().unwrap();
             let after = cluster.level(&[0, 1, 2]).await.unwrap();
             assert_new_ids(&before[wiped], &after[wiped]);
             assert!(
@@ -69,7 +70,7 @@ async fn a_wiped_directory_comes_back_under_new_ids_and_is_made_a_voter_again() 
             cluster.nodes[other].kill();
             link(&people, &cluster, &mut household, &up(&[other])).await;
             assert_valid(&cluster, &up(&[other]), &household).await;
-            cluster.nodes[other].start().unwrap();
+            cluster.nodes[other].spawn().unwrap();
             cluster.serves().await.unwrap();
         }
         cluster.level(&[0, 1, 2]).await.unwrap();
@@ -114,13 +115,13 @@ async fn with_two_of_three_directories_wiped_the_survivor_refuses_and_nothing_is
             listens(&cluster, wiped).await;
         }
         assert_nothing_is_invented(&cluster, &people, &household, &up(&[survivor])).await;
-        cluster.nodes[survivor].start().unwrap();
+        cluster.nodes[survivor].spawn().unwrap();
         for node in 0..REGIONS.len() {
             has_replicas(&cluster, node).await;
         }
         assert_nothing_is_invented(&cluster, &people, &household, &[0, 1, 2]).await;
         for node in &mut cluster.nodes {
-            assert!(node.runs(), "{} gave up", node.name);
+            assert!(node.running(), "{} gave up", node.name);
         }
         for wiped in up(&[survivor]) {
             let node = &mut cluster.nodes[wiped];
@@ -137,7 +138,7 @@ fn wipe_all_but(cluster: &mut Cluster, survivor: usize) {
     }
     for node in up(&[survivor]) {
         cluster.nodes[node].wipe().unwrap();
-        cluster.nodes[node].start().unwrap();
+        cluster.nodes[node].spawn().unwrap();
     }
 }
 
@@ -160,7 +161,7 @@ async fn link(people: &People, cluster: &Cluster, household: &mut Household, nod
 async fn takes_part(cluster: &Cluster, people: &People, wiped: usize, frozen: usize) {
     let client = cluster.once(wiped).unwrap();
     eventually(&format!("{} to be a voter", cluster.nodes[wiped].name), SOON, async || {
-        cluster.nodes[frozen].freeze().unwrap();
+        cluster.nodes[frozen].signal(Signal::STOP).unwrap();
         // A registration is decided in the directory's shard and in its region's.
         let decided = REGIONS.iter().map(async |region| {
             eventually(region, DECIDED_WITHIN, async || {
@@ -170,7 +171,7 @@ async fn takes_part(cluster: &Cluster, people: &People, wiped: usize, frozen: us
             .await
         });
         let decided = futures::future::try_join_all(decided).await;
-        cluster.nodes[frozen].thaw().unwrap();
+        cluster.nodes[frozen].signal(Signal::CONT).unwrap();
         if decided.is_err() {
             // A node that is frozen nearly all the time would itself be in the way.
             tokio::time::sleep(THAWED_FOR).await;

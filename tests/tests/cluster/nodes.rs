@@ -85,7 +85,7 @@ async fn two_processes_of_one_name_do_not_take_the_place_from_each_other() {
         // It has the place once the first one is gone, and keeps it when that comes back.
         cluster.nodes[2].kill();
         serves(&mut cluster, 3).await;
-        cluster.nodes[2].start().unwrap();
+        cluster.nodes[2].spawn().unwrap();
         says(&cluster, 2, "another process has taken this node's name").await;
         serves(&mut cluster, 3).await;
         assert_eq!(states(&cluster).len(), 3);

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kindred_cli::launcher::Signal;
 use kindred_tests::http::{get, metric};
 use kindred_tests::{Cluster, Options, People, REGIONS, SOON, eventually, story};
 
@@ -58,7 +59,7 @@ async fn without_a_quorum_a_node_is_live_and_not_ready_and_says_why() {
         // A restart would bring no quorum back.
         assert_eq!(get(&port, "/livez").await.unwrap().0, 200);
         assert_eq!(get(&port, "/startupz").await.unwrap().0, 200);
-        cluster.nodes[1].start().unwrap();
+        cluster.nodes[1].spawn().unwrap();
         eventually("the node to be ready", SOON, async || match get(&port, "/readyz").await? {
             (200, _) => Ok(()),
             (code, body) => Err(format!("{code} {body}")),
@@ -75,10 +76,10 @@ async fn a_node_that_is_told_to_stop_is_unready_before_it_hands_leadership_over(
         let mut cluster = Cluster::start(Options::default()).await.unwrap();
         cluster.leads_at_home(0).await.unwrap();
         // Nobody can take anything over, so what is led stays led until the node gives up.
-        cluster.nodes[1].freeze().unwrap();
-        cluster.nodes[2].freeze().unwrap();
+        cluster.nodes[1].signal(Signal::STOP).unwrap();
+        cluster.nodes[2].signal(Signal::STOP).unwrap();
         let port = cluster.nodes[0].operations.clone();
-        cluster.nodes[0].terminate().unwrap();
+        cluster.nodes[0].signal(Signal::TERM).unwrap();
         eventually("the node to say that it stops", SOON, async || match get(&port, "/readyz").await? {
             (503, body) if body.contains("this node is stopping") => Ok(()),
             (code, body) => Err(format!("{code} {body}")),
@@ -90,7 +91,7 @@ async fn a_node_that_is_told_to_stop_is_unready_before_it_hands_leadership_over(
         let status = cluster.nodes[0].ended(STOPS_WITHIN).await.unwrap();
         assert_eq!(status.code(), Some(0), "{status}");
         for node in [1, 2] {
-            cluster.nodes[node].thaw().unwrap();
+            cluster.nodes[node].signal(Signal::CONT).unwrap();
         }
     })
     .await;

@@ -99,13 +99,13 @@ async fn the_survivor_of_three_becomes_the_cluster_and_nobody_is_signed_out() {
 
         let done = value(&recover(&cluster, &["--accept-loss", &name]));
         assert_eq!((&done["incarnation"], &done["accounts"], &done["missing"]), (&1.into(), &1.into(), &0.into()));
-        cluster.nodes[SURVIVOR].start().unwrap();
+        cluster.nodes[SURVIVOR].spawn().unwrap();
         household.is_valid(&cluster, &[SURVIVOR]).await;
         household.link(&people, &cluster, &[SURVIVOR]).await;
 
         // New machines under the old names.
         for node in [0, 2] {
-            cluster.nodes[node].start().unwrap();
+            cluster.nodes[node].spawn().unwrap();
         }
         cluster.serves().await.unwrap();
         cluster.level(&[0, 1, 2]).await.unwrap();
@@ -116,7 +116,7 @@ async fn the_survivor_of_three_becomes_the_cluster_and_nobody_is_signed_out() {
         cluster.nodes[2].kill();
         cluster.nodes[2].wipe().unwrap();
         std::fs::rename(&kept, data(&cluster, 2)).unwrap();
-        cluster.nodes[2].start().unwrap();
+        cluster.nodes[2].spawn().unwrap();
         let port = cluster.nodes[2].operations.clone();
         eventually("the old directory to be shut out", SOON, async || match get(&port, "/readyz").await? {
             (503, body) if body.contains("recovered without this data directory") => Ok(()),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kindred_cli::launcher::Signal;
 use kindred_client::revocations::{EndReason, Feed, News};
 use kindred_client::{Approve, Client, Member, Operator};
 use kindred_core::id::SessionId;
@@ -155,11 +156,11 @@ async fn a_node_that_is_cut_off_tells_how_old_its_knowledge_is() {
             .unwrap();
         };
         age(|age_ms| age_ms < 1_000).await;
-        cluster.nodes[0].freeze().unwrap();
-        cluster.nodes[1].freeze().unwrap();
+        cluster.nodes[0].signal(Signal::STOP).unwrap();
+        cluster.nodes[1].signal(Signal::STOP).unwrap();
         age(|age_ms| age_ms > 4_000).await;
-        cluster.nodes[0].thaw().unwrap();
-        cluster.nodes[1].thaw().unwrap();
+        cluster.nodes[0].signal(Signal::CONT).unwrap();
+        cluster.nodes[1].signal(Signal::CONT).unwrap();
         age(|age_ms| age_ms < 1_000).await;
     })
     .await;

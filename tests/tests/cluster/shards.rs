@@ -44,7 +44,7 @@ async fn a_shard_is_split_and_merged_while_it_serves_and_the_map_outlives_all_pr
             let shards = beside(&cluster, (&people, &mut all), args).await;
             assert_eq!(shards, [(100.into(), (1_024 - slots).into()), (10_000.into(), slots.into())]);
             cluster.kill_all();
-            cluster.nodes.iter_mut().for_each(|node| node.start().unwrap());
+            cluster.nodes.iter_mut().for_each(|node| node.spawn().unwrap());
             cluster.serves().await.unwrap();
             for (phone, session) in
                 all.iter().flat_map(|(phone, sessions)| sessions.iter().map(move |one| (phone, one)))

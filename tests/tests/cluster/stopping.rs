@@ -5,6 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use kindred_cli::launcher::Signal;
 use kindred_core::id::{AccountId, SessionId};
 use kindred_tests::people::{Level, validate};
 use kindred_tests::{Cluster, Options, People, REGIONS, Told, story};
@@ -35,7 +36,7 @@ async fn sigterm_hands_leadership_over_and_exits_cleanly() {
         };
         let stopping = async {
             watch.wait_for_more(10).await;
-            cluster.nodes[leader].terminate().unwrap();
+            cluster.nodes[leader].signal(Signal::TERM).unwrap();
             let status = cluster.nodes[leader].ended(STOPS_WITHIN).await.unwrap();
             assert_eq!(status.code(), Some(0), "{status}");
             // Handed over, not lost: at the moment of its end others lead whatever it led, and know it.
@@ -51,12 +52,12 @@ async fn sigterm_hands_leadership_over_and_exits_cleanly() {
         cluster.level(&others).await.unwrap();
         let rest = cluster.client(&others).unwrap();
         people.link(&mut phone, &rest, &rest).await.unwrap();
-        cluster.nodes[leader].start().unwrap();
+        cluster.nodes[leader].spawn().unwrap();
         cluster.serves().await.unwrap();
 
         // All at once there is nobody to hand over to; they end all the same.
         for node in &cluster.nodes {
-            node.terminate().unwrap();
+            node.signal(Signal::TERM).unwrap();
         }
         for node in &mut cluster.nodes {
             let status = node.ended(ALL_STOP_WITHIN).await.unwrap();

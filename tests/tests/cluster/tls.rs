@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kindred_cli::launcher::Signal;
 use kindred_tests::cluster::{files, make_certificates};
 use kindred_tests::http::{get, metric};
 use kindred_tests::{Cluster, Options, People, REGIONS, SOON, eventually, story};
@@ -123,7 +124,7 @@ async fn the_authority_is_replaced_while_a_watch_goes_on() {
         // The nodes reach each other anew, a restarted one too, and the watch of before has missed nothing.
         cluster.set_net(&new);
         cluster.nodes[1].kill();
-        cluster.nodes[1].start().unwrap();
+        cluster.nodes[1].spawn().unwrap();
         cluster.serves().await.unwrap();
         cluster.level(&[0, 1, 2]).await.unwrap();
         let client = cluster.client(&[0, 1, 2]).unwrap();
@@ -148,7 +149,7 @@ async fn certificates_that_do_not_fit_are_refused_and_sighup_looks_at_once() {
         let key = dir.join(format!("{}.key", node.name));
         let good = std::fs::read(&key).unwrap();
         std::fs::copy(dir.join("gateway.key"), &key).unwrap();
-        node.hang_up().unwrap();
+        node.signal(Signal::HUP).unwrap();
         let refused = || counted(&node.operations, "refused");
         eventually("the refusal", SOON, async || match refused().await? {
             Some(count) if count >= 1.0 => Ok(()),

@@ -43,7 +43,7 @@ async fn keys_are_published_for_caches_and_outlive_the_loss_of_all_nodes() {
 
         cluster.kill_all();
         for node in &mut cluster.nodes {
-            node.start().unwrap();
+            node.spawn().unwrap();
         }
         cluster.serves().await.unwrap();
         assert_eq!(get(&web, JWKS).await.unwrap(), (200, keys));

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use kindred_cli::cluster::{Cluster, Ground, NodeProcess, Options};
+use kindred_cli::cluster::{Cluster, Ground, Options};
+use kindred_cli::launcher::NodeProcess;
 use kindred_cli::points::{Doors, Replicas};
 use kindred_client::{Client, Patience};
 use kindred_core::env::Env;

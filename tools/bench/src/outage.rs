@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::StreamExt as _;
-use kindred_cli::cluster::{self, free_ports};
 use kindred_cli::connect::failed;
+use kindred_cli::launcher::{self, free_ports};
 use kindred_cli::output::{self, Exit, Output, exit, table};
 use kindred_cli::process::server_binary;
 use kindred_client::gateway::{Gateway, Options, Verdict};
@@ -278,7 +278,7 @@ struct Sidecar {
 impl Sidecar {
     fn start(lab: &Lab<'_>, tokens_max: usize) -> anyhow::Result<Self> {
         let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
-        let mut command = cluster::command(&server_binary()?, None);
+        let mut command = launcher::command(&server_binary()?, None);
         command.args(["edge", "--lifeline", "--log", "error", "--listen", &address]);
         command.args(["--address", &lab.cluster.gateways().join(","), "--tokens", &tokens_max.to_string()]);
         match &lab.cluster.tls {

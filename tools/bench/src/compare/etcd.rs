@@ -21,7 +21,7 @@ mod proto {
     tonic::include_proto!("etcdserverpb");
 }
 
-use kindred_cli::cluster::free_ports;
+use kindred_cli::launcher::free_ports;
 use proto::kv_client::KvClient;
 use proto::maintenance_client::MaintenanceClient;
 use proto::{compare, request_op};

@@ -1,5 +1,4 @@
 //! The manifests in deploy/: what they give to a node is a configuration that a node takes.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::path::Path;
 

@@ -1,11 +1,11 @@
 //! `kindred bench` over real processes: every operation is done and told, whatever the figures are on this machine.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::process::Output;
 
 use serde_json::Value;
 
 fn bench(arguments: &[&str], path: Option<&str>) -> Output {
+    let _exclusive = kindred_tests::MACHINE.blocking_write();
     let mut command = kindred_tests::kindred().unwrap();
     command.arg("bench").args(arguments).stdin(std::process::Stdio::null());
     if let Some(path) = path {

@@ -1,11 +1,9 @@
 //! The binary that is shipped holds none of the bugs that are seeded for simulations.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::fs;
 use std::path::Path;
 
 #[test]
-#[cfg(not(kindred_mutants))]
 fn the_shipped_binary_holds_no_mutant() {
     let list = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("crates/core/src/mutants.rs");
     let list = fs::read_to_string(list).unwrap();
@@ -19,7 +17,6 @@ fn the_shipped_binary_holds_no_mutant() {
 }
 
 /// Looks at dashes only: every name has one, and a binary has few.
-#[cfg(not(kindred_mutants))]
 fn holds(binary: &[u8], name: &[u8]) -> bool {
     let dash = name.iter().position(|byte| *byte == b'-').expect("kebab case");
     let is_at = |at: usize| at.checked_sub(dash).and_then(|from| binary.get(from..from + name.len())) == Some(name);

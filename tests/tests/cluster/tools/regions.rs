@@ -1,7 +1,5 @@
 //! A region is lost, on real processes: `make region-loss` does it at length.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -13,17 +11,7 @@ const TAKES_AT_MOST: Duration = Duration::from_secs(300);
 #[tokio::test]
 async fn who_lives_elsewhere_goes_on_when_a_region_is_lost_and_nobody_is_found_signed_out() {
     let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
-    let mut command = tokio::process::Command::from(kindred_tests::kindred().unwrap());
-    command.args(["chaos", "regions", "--losses", "2", "--output", "json"]);
-    // Whatever it leaves behind goes away with the test; its nodes and namespaces end with it.
-    command.env("TMPDIR", dir.path()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let child = command.kill_on_drop(true).spawn().unwrap();
-    let namespaces = format!("kindred-{}-", child.id().unwrap());
-    let ran = tokio::time::timeout(TAKES_AT_MOST, child.wait_with_output()).await.expect("it hangs").unwrap();
-    let (told, aside) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    assert!(ran.status.success(), "{}\n{told}\n{aside}", ran.status);
-
-    let line: Value = serde_json::from_str(told.lines().last().unwrap()).unwrap();
+    let (pid, line) = super::run(&["chaos", "regions", "--losses", "2"], dir.path(), TAKES_AT_MOST).await;
     assert_eq!((&line["ok"], &line["violations"]), (&Value::from(true), &Value::from(Vec::<Value>::new())), "{line}");
     let losses = line["losses"].as_array().unwrap().iter();
     let losses: Vec<_> = losses.map(|lost| (lost["region"].as_str().unwrap(), lost["how"].as_str().unwrap())).collect();
@@ -37,5 +25,5 @@ async fn who_lives_elsewhere_goes_on_when_a_region_is_lost_and_nobody_is_found_s
 
     let left = std::process::Command::new("ip").args(["netns", "list"]).output().unwrap();
     let left = String::from_utf8_lossy(&left.stdout);
-    assert!(!left.contains(&namespaces), "network namespaces are left: {left}");
+    assert!(!left.contains(&format!("kindred-{pid}-")), "network namespaces are left: {left}");
 }

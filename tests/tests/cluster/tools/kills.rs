@@ -1,8 +1,6 @@
 //! A short kill loop on real processes, as `make kill-loops` runs it at length: every kind of fault once, and a history that
 //! the checkers pass, and would not pass if it told something else.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::process::Stdio;
 use std::time::Duration;
 
 use kindred_check::{Answer, Body, Event, Level, Operation, Outcome, Report, Verdict, judge};
@@ -31,16 +29,8 @@ const FAULTS: [&str; 13] = [
 async fn thirty_kills_of_every_kind_lose_nothing_and_their_history_could_tell() {
     let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
     let history = dir.path().join("history.jsonl");
-    let mut command = tokio::process::Command::from(kindred_tests::kindred().unwrap());
-    command.args(["chaos", "--kills", "30", "--accounts", "4", "--output", "json", "--history"]).arg(&history);
-    // Whatever it leaves behind goes away with the test; its nodes end with it.
-    command.env("TMPDIR", dir.path()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let child = command.kill_on_drop(true).spawn().unwrap();
-    let ran = tokio::time::timeout(TAKES_AT_MOST, child.wait_with_output()).await.expect("it hangs").unwrap();
-    let (told, aside) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    assert!(ran.status.success(), "{}\n{told}\n{aside}", ran.status);
-
-    let line: Value = serde_json::from_str(told.lines().last().unwrap()).unwrap();
+    let arguments = ["chaos", "--kills", "30", "--accounts", "4", "--history", history.to_str().unwrap()];
+    let (_, line) = super::run(&arguments, dir.path(), TAKES_AT_MOST).await;
     assert_eq!((&line["ok"], &line["violations"]), (&Value::from(true), &Value::from(Vec::<Value>::new())), "{line}");
     assert!(line["kills"].as_u64().unwrap() >= 30, "{line}");
     let faults = line["faults"].as_array().unwrap();

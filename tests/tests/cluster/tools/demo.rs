@@ -1,7 +1,5 @@
 //! The main job, as anybody would run it.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -13,16 +11,7 @@ const TAKES_AT_MOST: Duration = Duration::from_secs(180);
 async fn the_demo_holds_and_its_history_says_so() {
     let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
     let history = dir.path().join("history.jsonl");
-    let mut command = tokio::process::Command::from(kindred_tests::kindred().unwrap());
-    command.args(["demo", "--output", "json", "--history"]).arg(&history);
-    // Whatever it leaves behind goes away with the test; its nodes end with it.
-    command.env("TMPDIR", dir.path()).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let child = command.kill_on_drop(true).spawn().unwrap();
-    let ran = tokio::time::timeout(TAKES_AT_MOST, child.wait_with_output()).await.expect("the demo hangs").unwrap();
-    let (told, aside) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    assert!(ran.status.success(), "{}\n{told}\n{aside}", ran.status);
-
-    let line: Value = serde_json::from_str(told.lines().last().unwrap()).unwrap();
+    let (_, line) = super::run(&["demo", "--history", history.to_str().unwrap()], dir.path(), TAKES_AT_MOST).await;
     for zero in ["siblings_lost", "duplicate_sessions", "signed_out_without_tombstone"] {
         assert_eq!(line[zero], 0, "{zero} in {line}");
     }

@@ -1,0 +1,171 @@
+//! Starts, signals and kills `kindred serve` processes. Callers write the configuration files.
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use kindred_wire::net::{Net, channel};
+pub use rustix::process::Signal;
+use rustix::process::{Pid, kill_process};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+
+use crate::config::Listen;
+
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A node and its process, if it is running. The process is killed on drop, and exits by itself if the parent dies.
+pub struct NodeProcess {
+    /// Node name.
+    pub name: String,
+    /// Region name.
+    pub region: String,
+    /// gRPC address for gateways.
+    pub gateway: String,
+    /// gRPC address for other nodes.
+    pub peer: String,
+    /// HTTP address for health and metrics.
+    pub operations: String,
+    /// HTTP address for public keys and status lists.
+    pub web: String,
+    /// Holds `kindred.toml`, `node.log` and the data directory.
+    pub dir: PathBuf,
+    /// Set if the node is a child of the launched program, as under strace. SIGKILL would reach only the wrapper, so
+    /// [`Self::kill`] closes the node's standard input instead.
+    pub is_wrapped: bool,
+    command: Command,
+    child: Option<Child>,
+}
+
+impl NodeProcess {
+    /// Prepares a node without starting it. `command` runs the `kindred` binary; the `serve` arguments are added here.
+    pub fn new(name: &str, region: &str, listen: Listen, dir: PathBuf, mut command: Command) -> Self {
+        command.arg("serve").arg("--config").arg(dir.join("kindred.toml")).arg("--lifeline").stdin(Stdio::piped());
+        let Listen { gateway, node: peer, operations, web } = listen;
+        let (name, region) = (name.to_owned(), region.to_owned());
+        Self { name, region, gateway, peer, operations, web, dir, is_wrapped: false, command, child: None }
+    }
+
+    /// Path of the configuration file.
+    pub fn config(&self) -> PathBuf {
+        self.dir.join("kindred.toml")
+    }
+
+    /// Path of the file that receives the process's output.
+    pub fn log(&self) -> PathBuf {
+        self.dir.join("node.log")
+    }
+
+    /// Starts the process, or restarts it after a kill.
+    pub fn spawn(&mut self) -> anyhow::Result<()> {
+        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log())?;
+        let child = self.command.stdout(log.try_clone()?).stderr(log).spawn();
+        self.child = Some(child.with_context(|| format!("start node {}", self.name))?);
+        Ok(())
+    }
+
+    /// Sends SIGKILL and waits for the process to exit.
+    pub fn kill(&mut self) {
+        let Some(mut child) = self.child.take() else { return };
+        if !self.is_wrapped {
+            let _ = child.kill();
+        }
+        // `wait` closes standard input first.
+        let _ = child.wait();
+    }
+
+    /// Whether the process was started and has not exited.
+    pub fn running(&mut self) -> bool {
+        self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+    }
+
+    /// Returns the exit status and forgets the process if it has exited; `None` while it is running.
+    pub fn try_wait(&mut self) -> anyhow::Result<Option<ExitStatus>> {
+        let status = self.child.as_mut().context("the node was not started")?.try_wait()?;
+        self.child.take_if(|_| status.is_some());
+        Ok(status)
+    }
+
+    /// The process id, from [`Self::spawn`] until the process is killed or waited for.
+    pub fn pid(&self) -> Option<u32> {
+        self.child.as_ref().map(Child::id)
+    }
+
+    /// Sends a signal. Fails if the process is not running.
+    pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        let pid = self.child.as_ref().map(Pid::from_child).context("the node is not running")?;
+        kill_process(pid, signal).with_context(|| format!("send {signal:?} to node {}", self.name))
+    }
+
+    /// Sends SIGSTOP, if the process is running. Its connections stay open.
+    pub fn freeze(&self) {
+        let _ = self.signal(Signal::STOP);
+    }
+
+    /// Sends SIGCONT, if the process is running.
+    pub fn thaw(&self) {
+        let _ = self.signal(Signal::CONT);
+    }
+
+    /// Makes one gRPC health check on a new connection. Fails unless the node reports `SERVING`.
+    pub async fn health(&self, net: Arc<dyn Net>) -> anyhow::Result<()> {
+        let mut client = HealthClient::new(channel(net, &self.gateway)?);
+        let check = client.check(HealthCheckRequest { service: String::new() });
+        let reply = tokio::time::timeout(HEALTH_TIMEOUT, check).await.context("the health check timed out")??;
+        ensure!(reply.get_ref().status == ServingStatus::Serving as i32, "the node is not serving yet");
+        Ok(())
+    }
+}
+
+impl Drop for NodeProcess {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
+
+/// Simulates a power failure: sends SIGKILL to every node before waiting for any.
+pub fn kill_all<'a>(nodes: impl IntoIterator<Item = &'a mut NodeProcess>) {
+    let mut nodes: Vec<_> = nodes.into_iter().collect();
+    for child in nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
+        let _ = child.kill();
+    }
+    nodes.into_iter().for_each(NodeProcess::kill);
+}
+
+/// Builds a command for `program` without the caller's `KINDRED_*` variables, optionally in a network namespace.
+/// `ip netns exec` replaces itself with the program, so the child's process id is the program's.
+pub fn command(program: &Path, namespace: Option<&str>) -> Command {
+    let mut command = match namespace {
+        None => Command::new(program),
+        Some(namespace) => {
+            let mut command = Command::new("ip");
+            command.args(["netns", "exec", namespace]).arg(program);
+            command
+        }
+    };
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("KINDRED_")) {
+        command.env_remove(name);
+    }
+    command
+}
+
+/// Finds unused loopback ports. Successive calls return different ports.
+///
+/// They lie below the kernel's ephemeral range. Otherwise an outgoing connection could take the port of a killed node
+/// and prevent its restart.
+pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
+    const FIRST: u32 = 12_000;
+    const RANGE: u32 = 20_000;
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    // Concurrent processes start at different offsets.
+    let start = std::process::id() % RANGE * 97;
+    let candidates = (0..RANGE).map(|_| FIRST + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % RANGE);
+    let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    let ports: Vec<_> = candidates.flat_map(u16::try_from).filter(is_free).take(count).collect();
+    ensure!(ports.len() == count, "fewer than {count} loopback ports are free");
+    Ok(ports)
+}
