@@ -1,37 +1,44 @@
-//! `kindred sim` executes the simulator binary in the same directory.
+//! Dispatch from `kindred` to the tools, which are separate programs.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-/// Links `kindred` into a new directory, with `simulator` as the `sim` binary beside it.
-fn installed(name: &str, simulator: Option<&str>) -> PathBuf {
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("sim-{name}-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).unwrap();
-    std::fs::hard_link(env!("CARGO_BIN_EXE_kindred"), dir.join("kindred")).unwrap();
-    if let Some(simulator) = simulator {
-        std::os::unix::fs::symlink(simulator, dir.join("sim")).unwrap();
+const KINDRED: &str = env!("CARGO_BIN_EXE_kindred");
+
+/// Runs `kindred` from a directory of its own, with `bin` in it as the `PATH` and a shell installed at `tool`.
+fn run(tool: &str, arguments: &[&str]) -> Output {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (kindred, bin) = (dir.path().join("kindred"), dir.path().join("bin"));
+    std::fs::create_dir(&bin).unwrap();
+    std::fs::hard_link(KINDRED, &kindred).unwrap();
+    std::os::unix::fs::symlink("/bin/sh", dir.path().join(tool)).unwrap();
+    Command::new(kindred).args(arguments).env("PATH", bin).output().unwrap()
+}
+
+#[test]
+fn a_tool_receives_the_arguments_and_the_server_path_and_sets_the_exit_code() {
+    for (command, tool) in [("sim", "sim"), ("demo", "kindred-demo"), ("bench", "bin/kindred-bench")] {
+        let output = run(tool, &[command, "-c", "echo ${KINDRED_BIN##*/} $1 $2; exit 7", "sh", "--seed", "4"]);
+        assert_eq!(String::from_utf8_lossy(&output.stdout), "kindred --seed 4\n", "{tool}");
+        assert_eq!(output.status.code(), Some(7));
     }
-    dir
-}
-
-fn run(dir: &Path, arguments: &[&str]) -> Output {
-    let ran = Command::new(dir.join("kindred")).arg("sim").args(arguments).output().unwrap();
-    std::fs::remove_dir_all(dir).unwrap();
-    ran
 }
 
 #[test]
-fn the_simulator_gets_every_argument_and_its_exit_code_is_what_the_caller_sees() {
-    let ran = run(&installed("there", Some("/bin/sh")), &["-c", "echo args $1 $2; exit 7", "sim", "--seed", "4"]);
-    assert_eq!(String::from_utf8_lossy(&ran.stdout), "args --seed 4\n");
-    assert_eq!(ran.status.code(), Some(7));
-}
-
-#[test]
-fn without_a_simulator_the_message_says_how_to_get_one() {
-    let ran = run(&installed("missing", None), &["run"]);
-    let error = String::from_utf8_lossy(&ran.stderr);
-    assert_eq!(ran.status.code(), Some(2), "{error}");
+fn a_missing_tool_is_a_usage_error_that_says_how_to_build_it() {
+    let output = run("kindred-demo", &["sim", "run"]);
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{error}");
     assert!(error.contains("make build"), "{error}");
+}
+
+#[test]
+#[cfg(feature = "tools")]
+fn help_comes_from_the_tool_and_shows_it_as_a_subcommand() {
+    for tool in ["demo", "chaos", "bench"] {
+        for arguments in [[tool, "--help"], ["help", tool]] {
+            let help = String::from_utf8(Command::new(KINDRED).args(arguments).output().unwrap().stdout).unwrap();
+            assert!(help.contains(&format!("Usage: kindred {tool} [OPTIONS]")), "{help}");
+        }
+    }
 }
