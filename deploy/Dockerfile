@@ -1,16 +1,33 @@
 # syntax=docker/dockerfile:1
-# One binary, `kindred`, for nodes and for everything else. From the top of the repository:
-#   docker build -f deploy/Dockerfile -t kindred .
+# Build from the repository root:
+#   docker build -f deploy/Dockerfile -t kindred .                        the server
+#   docker build -f deploy/Dockerfile -t kindred-tools --target tools .   also demo, chaos, bench and sim
 FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev && rm -rf /var/lib/apt/lists/*
 WORKDIR /kindred
 COPY . .
-# Compiles RocksDB, 16 minutes on two cores; the cache mounts keep it for the next time.
+ENV CARGO_TARGET_DIR=/target
+# The first build compiles RocksDB (16 minutes on two cores); the cache mounts keep it.
+# With --workspace, Cargo would give the server the simulator's features, such as tokio's test-util.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/target \
-    CARGO_TARGET_DIR=/target cargo build --release --locked --workspace --bin kindred \
-    && cp /target/release/kindred /usr/local/bin/kindred
+    cargo build --release --locked -p kindred --no-default-features \
+    && install -D -t /out /target/release/kindred
 
-FROM gcr.io/distroless/cc-debian12:nonroot
-COPY --from=build /usr/local/bin/kindred /usr/local/bin/kindred
+FROM build AS build-tools
+RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/target \
+    cargo build --release --locked -p kindred --bin kindred-bench --bin kindred-chaos --bin kindred-demo \
+    && cargo build --release --locked -p kindred-simulations --bin sim \
+    && cd /target/release && cp kindred-bench kindred-chaos kindred-demo sim /out
+
+# `kindred chaos` needs a shell, and `kindred chaos regions` also needs `ip`.
+FROM debian:bookworm-slim AS tools
+RUN apt-get update && apt-get install -y --no-install-recommends iproute2 && rm -rf /var/lib/apt/lists/*
+COPY --from=build-tools /out/ /usr/local/bin/
+ENTRYPOINT ["/usr/local/bin/kindred"]
+CMD ["demo"]
+
+# The last stage is the default target.
+FROM gcr.io/distroless/cc-debian12:nonroot AS server
+COPY --from=build /out/kindred /usr/local/bin/kindred
 ENTRYPOINT ["/usr/local/bin/kindred"]
 CMD ["serve", "--config", "/etc/kindred/kindred.toml"]

@@ -129,10 +129,7 @@ pub enum Error {
     #[error("region `{0}` is not in the shard map")]
     UnknownRegion(String),
     #[error("cannot listen on {address}: {source}")]
-    Listen {
-        address: String,
-        source: std::io::Error,
-    },
+    Listen { address: String, source: std::io::Error },
     #[error(transparent)]
     Replica(#[from] kindred_replica::Error),
 }

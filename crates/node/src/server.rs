@@ -231,7 +231,10 @@ impl AsyncRead for Prompt {
             if self.read_bytes >= PREFACE_BYTES {
                 self.deadline = None;
             } else if late {
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "timed out waiting for the HTTP/2 preface")));
+                return Poll::Ready(Err(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "timed out waiting for the HTTP/2 preface",
+                )));
             }
         }
         polled

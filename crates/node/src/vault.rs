@@ -131,7 +131,10 @@ mod tests {
         for (purpose, another) in [(Purpose::Token, Purpose::Ticket), (Purpose::Ticket, Purpose::Token)] {
             let ((id, sealed), (other, _)) = (vault.make(purpose, "eu").unwrap(), vault.make(purpose, "eu").unwrap());
             assert_eq!(vault.open(purpose, "eu", &id, &sealed).map(|secret| secret.id(purpose)), Some(id));
-            assert!(vault.open(purpose, "us", &id, &sealed).is_none(), "a key is bound to its region even if the KEK is shared");
+            assert!(
+                vault.open(purpose, "us", &id, &sealed).is_none(),
+                "a key is bound to its region even if the KEK is shared"
+            );
             assert!(vault.open(another, "eu", &id, &sealed).is_none());
             assert!(vault.open(purpose, "eu", &other, &sealed).is_none());
             let cut = [&sealed[1..], &[]];
