@@ -245,7 +245,7 @@ async fn sessions_outlive_all_nodes_at_the_edge_and_an_unlink_gets_there() {
     .await;
 }
 
-/// Debian's NGINX with the configuration of docs/edge.md, as long as it is held.
+/// Debian's NGINX with the configuration of docs/how-to/integrate-a-gateway.md, as long as it is held.
 struct Nginx {
     address: String,
     child: Child,
@@ -253,7 +253,7 @@ struct Nginx {
 
 impl Nginx {
     fn start(dir: &Path, sidecar: &Sidecar, service: &str) -> Self {
-        let page = include_str!("../../../docs/edge.md");
+        let page = include_str!("../../../docs/how-to/integrate-a-gateway.md");
         let server = page.split("```nginx\n").nth(1).and_then(|rest| rest.split("```").next()).expect("it is there");
         let address = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
         let mut server = server.to_owned();
@@ -262,7 +262,7 @@ impl Nginx {
             ("127.0.0.1:9000", service),
             ("listen 8080", &format!("listen {address}")),
         ] {
-            assert!(server.contains(written), "docs/edge.md has no {written}");
+            assert!(server.contains(written), "docs/how-to/integrate-a-gateway.md has no {written}");
             server = server.replace(written, here);
         }
         std::fs::create_dir_all(dir).unwrap();

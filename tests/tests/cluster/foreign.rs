@@ -38,7 +38,7 @@ fn told(output: &Output) -> String {
 }
 
 async fn lives_with(cluster: &Cluster, tls: Option<&Path>) {
-    let (page, protos) = (root().join("docs/encoding.md"), root().join("proto"));
+    let (page, protos) = (root().join("docs/reference/encoding.md"), root().join("proto"));
     let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.gateway.as_str()).collect();
     let nodes = nodes.join(",");
     let web = OsStr::new(&cluster.nodes[0].web);
@@ -51,7 +51,7 @@ async fn lives_with(cluster: &Cluster, tls: Option<&Path>) {
 #[tokio::test]
 async fn the_foreign_client_makes_every_vector_of_the_page_and_notices_a_wrong_digit() {
     story(async {
-        let page = root().join("docs/encoding.md");
+        let page = root().join("docs/reference/encoding.md");
         let right = foreign(&[OsStr::new("vectors"), page.as_os_str()]).await;
         assert!(right.status.success(), "{}", told(&right));
 
