@@ -1,7 +1,7 @@
-//! Everything that can be done to a world, by name, and how often it was.
+//! The catalogue of faults: their names, parameters and counters.
 //!
-//! An [`Injection`] is data: swarms draw it, scenario files spell it, a minimiser leaves it out. [`crate::world::World::inject`]
-//! carries it out, or refuses and says why; only what was carried out is counted.
+//! An [`Injection`] is plain data, generated from the seed or read from a scenario file, and the minimiser can drop it.
+//! [`crate::world::World::inject`] applies or rejects it. Only applied faults are counted.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 macro_rules! faults {
     ($($(#[$doc:meta])* $name:ident = $word:literal,)*) => {
-        /// A kind of fault. Its word stands in histories, summaries and on the command line.
+        /// A kind of fault. The declaration order matters: code compares variants to select groups of them.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
         #[serde(rename_all = "snake_case")]
         pub enum Fault {
@@ -18,10 +18,9 @@ macro_rules! faults {
         }
 
         impl Fault {
-            /// Every kind.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
-            /// Its word.
+            /// The name used in histories, summaries and on the command line.
             pub fn word(self) -> &'static str {
                 match self {
                     $(Self::$name => $word,)*
@@ -32,107 +31,94 @@ macro_rules! faults {
 }
 
 faults! {
-    /// Messages vanish.
     MessageLoss = "message_loss",
-    /// Messages take longer than they should.
     MessageDelay = "message_delay",
-    /// A message between nodes comes twice.
+    /// A message between nodes is delivered twice.
     MessageDuplicate = "message_duplicate",
-    /// A message between nodes overtakes others.
+    /// A message between nodes overtakes earlier ones.
     MessageReorder = "message_reorder",
-    /// What a gateway was told of ended sessions comes again.
+    /// A revocation feed message is delivered again.
     FeedReplay = "feed_replay",
-    /// What a gateway is told of ended sessions overtakes what came before.
+    /// A revocation feed message overtakes earlier ones.
     FeedReorder = "feed_reorder",
-    /// Some nodes and the others do not hear each other.
     Partition = "partition",
-    /// Some nodes are not heard by the others, but hear them.
+    /// Some nodes can receive but not send.
     OneWayPartition = "one_way_partition",
-    /// Two nodes do not hear each other; both hear the rest.
+    /// Two nodes cannot reach each other, but both reach the rest.
     PartialPartition = "partial_partition",
-    /// Connections break, and both ends know.
+    /// Connections break, and both ends notice.
     ConnectionReset = "connection_reset",
-    /// Connections go dead, and no end knows.
+    /// Connections stop delivering, and neither end notices.
     HalfOpen = "half_open",
-    /// A node finds nobody by name: it keeps the connections that it has, and makes no new ones.
+    /// DNS lookups fail on a node. Existing connections keep working.
     NamesGone = "names_gone",
-    /// A process dies; what it had written is there.
+    /// A process is killed. Its writes survive, synced or not.
     Crash = "crash",
-    /// A process dies at a named point.
+    /// A process is killed at a failpoint.
     CrashAtPoint = "crash_at_point",
-    /// A machine, or all of them, lose power.
     PowerLoss = "power_loss",
-    /// A loss of power took writes that were not synced.
+    /// A power loss discarded unsynced writes.
     UnsyncedLost = "unsynced_lost",
-    /// A loss of power took a write in the middle of its sync.
+    /// A power loss interrupted a sync.
     TornWrite = "torn_write",
-    /// A sync fails; the node must stop.
+    /// A sync fails, which must stop the node.
     SyncError = "sync_error",
-    /// Reads fail, and nothing is damaged.
+    /// Reads fail although the data is intact.
     ReadError = "read_error",
-    /// The disk is full.
     DiskFull = "disk_full",
-    /// Syncs take long.
+    /// Syncs are slow.
     SlowDisk = "slow_disk",
-    /// Bits of the log, or of a vote, flip.
+    /// Bits flip in the Raft log or the stored vote.
     BitRotLog = "bit_rot_log",
-    /// Bits of the state flip.
+    /// Bits flip in state machine records.
     BitRotState = "bit_rot_state",
-    /// A node loses its directory.
+    /// A node loses its data directory.
     Wipe = "wipe",
-    /// A process is stopped and goes on later, unaware.
+    /// A process is frozen and later resumed.
     Pause = "pause",
-    /// A wall clock is off.
     ClockSkew = "clock_skew",
-    /// A clock runs too fast or too slow.
     ClockDrift = "clock_drift",
-    /// A clock jumps.
     ClockJump = "clock_jump",
-    /// Processes die again and again.
+    /// Processes crash repeatedly.
     RestartStorm = "restart_storm",
-    /// A call is carried out and its answer vanishes.
+    /// A request takes effect, but its reply is dropped.
     ReplyLost = "reply_lost",
-    /// Leadership is handed to another node under load.
     LeaderTransfer = "leader_transfer",
-    /// A node is restarted with a wrong configuration, and later with the right one.
+    /// A node restarts with a wrong configuration, and later with the correct one.
     BadConfig = "bad_config",
-    /// A node runs with unusual settings.
+    /// Nodes run with unusual Raft settings.
     Knobs = "knobs",
     /// Many devices pair at once.
     Stampede = "stampede",
-    /// Clients repeat at once whatever fails.
+    /// Clients retry without backoff.
     RetryStorm = "retry_storm",
     /// A recorded request is sent again.
     Replay = "replay",
-    /// Somebody else's phone scans.
+    /// Another account's primary scans the code.
     WrongPhone = "wrong_phone",
-    /// A watch is cut and resumed elsewhere.
+    /// A watch is interrupted and resumed on another node.
     BrokenWatch = "broken_watch",
-    /// A ticket is left alone.
     AbandonedTicket = "abandoned_ticket",
-    /// Most of the load is on one account.
+    /// Most of the load goes to one account.
     HotAccount = "hot_account",
     /// The approved key is not the companion's.
     SwappedKey = "swapped_key",
-    /// Requests that make no sense.
     Malformed = "malformed",
-    /// Requests that are too large.
     Oversized = "oversized",
-    /// A token under the name of another region's key.
+    /// A token names another region's signing key.
     ForeignToken = "foreign_token",
-    /// Somebody who watches takes one message in a while.
+    /// A watcher reads its stream slowly.
     SlowReader = "slow_reader",
-    /// Very many watches begin at once, and end at once.
+    /// Many watches open and close at the same time.
     StreamFlood = "stream_flood",
 }
 
 impl Fault {
-    /// The fault of that word.
     pub fn from_word(word: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|fault| fault.word() == word)
     }
 
-    /// True if clients do it, and not the world.
+    /// Whether the workload injects this fault, as opposed to the world.
     pub fn is_clients(self) -> bool {
         self >= Self::Stampede
     }
@@ -144,73 +130,73 @@ impl fmt::Display for Fault {
     }
 }
 
-/// Something to do to a world. Nodes are numbers from 0; times are simulated ms; rates are per 1,000 messages. A `for_ms`
-/// says when it heals by itself; 0: not before [`crate::world::World::heal`].
+/// A fault with its parameters. Nodes are zero-based indexes, times are simulated milliseconds, and rates are per 1,000
+/// messages. The fault heals after `for_ms`; 0 means that it lasts until [`crate::world::World::heal`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "snake_case")]
-#[expect(missing_docs, reason = "fields are the words of the line above")]
+#[expect(missing_docs, reason = "each variant's comment describes its fields")]
 pub enum Injection {
-    /// Of all messages, so many vanish.
+    /// Drops messages.
     MessageLoss { per_mille: u32, for_ms: u64 },
-    /// So many messages take up to `extra_ms` longer.
+    /// Delays messages by up to `extra_ms`.
     MessageDelay { per_mille: u32, extra_ms: u64, for_ms: u64 },
-    /// So many messages between nodes come twice.
+    /// Duplicates messages between nodes.
     MessageDuplicate { per_mille: u32, for_ms: u64 },
-    /// So many messages between nodes overtake others.
+    /// Reorders messages between nodes.
     MessageReorder { per_mille: u32, for_ms: u64 },
-    /// So many messages that tell gateways of ended sessions come again, much later.
+    /// Delivers revocation feed messages again, much later.
     FeedReplay { per_mille: u32, for_ms: u64 },
-    /// So many of them overtake others.
+    /// Reorders revocation feed messages.
     FeedReorder { per_mille: u32, for_ms: u64 },
-    /// `nodes` and the others do not hear each other. With `clients`, the clients are cut from `nodes` as well.
+    /// Isolates `nodes` from the other nodes and, if `clients` is set, from the clients.
     Partition { nodes: Vec<usize>, clients: bool, for_ms: u64 },
-    /// Nobody else hears `nodes`, which hear everybody.
+    /// Drops outbound traffic of `nodes`. They still receive.
     OneWayPartition { nodes: Vec<usize>, clients: bool, for_ms: u64 },
-    /// These two do not hear each other.
+    /// Blocks traffic between `a` and `b`.
     PartialPartition { a: usize, b: usize, for_ms: u64 },
-    /// All connections of the node break.
+    /// Resets all connections of the node.
     ConnectionReset { node: usize },
-    /// All connections of the node that there are go dead.
+    /// Makes the node's existing connections half-open.
     HalfOpen { node: usize },
-    /// The node finds nobody by name.
+    /// Fails the node's DNS lookups.
     NamesGone { node: usize, for_ms: u64 },
-    /// The process dies and comes back after `down_ms`; 0: when it is started.
+    /// Kills the process and restarts it after `down_ms`. With 0 it stays down until started explicitly.
     Crash { node: usize, down_ms: u64 },
-    /// The process dies when it reaches the point, for the `skip`-th time after now.
+    /// Kills the process at a failpoint, after letting it pass `skip` times.
     CrashAtPoint { node: usize, point: String, skip: u32, down_ms: u64 },
-    /// The machines lose power, with the last `lose_per_mille` of what each had not synced.
+    /// Cuts the power. Each machine loses the last `lose_per_mille` of its unsynced writes.
     PowerLoss { nodes: Vec<usize>, lose_per_mille: u32, down_ms: u64 },
-    /// The machine loses power in the middle of its next sync, of which nothing is left.
+    /// Cuts the power during the next sync, whose data is lost.
     TornWrite { node: usize, down_ms: u64 },
-    /// The next sync fails.
+    /// Fails the next sync.
     SyncError { node: usize, down_ms: u64 },
-    /// So many reads of the node fail, from now on.
+    /// Fails the node's next `reads` reads.
     ReadError { node: usize, reads: u32 },
-    /// The disk has so many bytes left.
+    /// Limits the disk's free space.
     DiskFull { node: usize, free_bytes: u64, for_ms: u64 },
-    /// Each sync takes up to so long.
+    /// Delays each sync by up to `sync_ms_max`.
     SlowDisk { node: usize, sync_ms_max: u64, for_ms: u64 },
-    /// One bit of each of so many log records, or of a vote, flips.
+    /// Flips one bit in each of `records` log records, which may include the vote.
     BitRotLog { node: usize, records: u32 },
-    /// One bit of each of so many records of the state flips.
+    /// Flips one bit in each of `records` state machine records.
     BitRotState { node: usize, records: u32 },
-    /// The node loses its directory and comes back after `down_ms`.
+    /// Erases the data directory and restarts the node after `down_ms`.
     Wipe { node: usize, down_ms: u64 },
-    /// The process stands still.
+    /// Freezes the process.
     Pause { node: usize, for_ms: u64 },
-    /// The wall clock is off by so much.
+    /// Offsets the wall clock.
     ClockSkew { node: usize, skew_ms: i64 },
-    /// Both clocks run too fast by so many millionths.
+    /// Speeds up the wall and monotonic clocks by `ppm` parts per million.
     ClockDrift { node: usize, ppm: i64 },
-    /// The wall clock jumps, and with `monotonic` the other one too, if it is forwards.
+    /// Steps the wall clock. With `monotonic`, a forward step also moves the monotonic clock.
     ClockJump { node: usize, by_ms: i64, monotonic: bool },
-    /// Each of `nodes` dies `times` times, `every_ms` apart, and is up again `down_ms` later.
+    /// Kills each of `nodes` `times` times, `every_ms` apart, and restarts it `down_ms` after each kill.
     RestartStorm { nodes: Vec<usize>, times: u32, every_ms: u64, down_ms: u64 },
-    /// The node's next answers to calls of clients that change something vanish.
+    /// Drops the node's next `answers` replies to client mutations.
     ReplyLost { node: usize, answers: u32 },
-    /// Leaders on the node hand over to another one, all of them.
+    /// Transfers leadership of every shard that `node` leads to `to`.
     LeaderTransfer { node: usize, to: usize },
-    /// The process is restarted without the keys of its region, and once more with them when it is over.
+    /// Restarts the process without its region's keys, and again with them when the fault heals.
     BadConfig { node: usize, for_ms: u64 },
 }
 
@@ -240,7 +226,6 @@ macro_rules! single_node {
 }
 
 impl Injection {
-    /// What kind it is.
     pub fn fault(&self) -> Fault {
         match self {
             Self::MessageLoss { .. } => Fault::MessageLoss,
@@ -277,7 +262,7 @@ impl Injection {
         }
     }
 
-    /// After how many ms it heals by itself; 0 if it does not, or if there is nothing to heal.
+    /// Milliseconds until the fault heals; 0 if it does not heal by itself or has no duration.
     pub fn for_ms(&self) -> u64 {
         match self {
             Self::MessageLoss { for_ms, .. }
@@ -298,7 +283,8 @@ impl Injection {
         }
     }
 
-    /// Makes it strike nodes of the cluster as it is now, whichever were drawn. Of several, those that are not there are left out.
+    /// Retargets the fault at current cluster members. A single target that is not a member is mapped to one. A list
+    /// drops its non-members but keeps at least one node.
     pub fn among(&mut self, serving: &[usize]) {
         let there =
             |node: &mut usize| *node = if serving.contains(node) { *node } else { serving[*node % serving.len()] };
@@ -320,7 +306,7 @@ impl Injection {
         }
     }
 
-    /// The node that it strikes, where it is one.
+    /// The target node, if there is exactly one. For a pair of nodes, the first.
     pub fn node(&self) -> Option<usize> {
         match self {
             single_node!(node) | Self::LeaderTransfer { node, .. } => Some(*node),
@@ -334,9 +320,12 @@ impl Injection {
     }
 }
 
-/// Points at which [`Injection::CrashAtPoint`] can strike. The first six are of a Link, in the order in which it passes them;
-/// then those of the saga; then three that only the disk sees: an entry is committed and decided, and nothing of it is
-/// written; part of a snapshot has come; the log is about to be purged; then those of an account that moves, each before the next step.
+/// Failpoints for [`Injection::CrashAtPoint`]:
+/// - `link.*`: the stages of a Link command, in order.
+/// - `ticket.*`: the steps of the pairing saga.
+/// - `*.mid`: detected by the disk tap. A committed entry's result is not written yet; a snapshot is partly received;
+///   the log is about to be purged.
+/// - `move.*`: between the steps of an account migration.
 pub const POINTS: [&str; 16] = [
     "link.proposed",
     "link.appended",
@@ -356,43 +345,39 @@ pub const POINTS: [&str; 16] = [
     "move.entered",
 ];
 
-/// Why nothing was done.
+/// Why a fault was not injected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// This network cannot do it; see ARCHITECTURE of the simulations, "What each network can do".
-    #[error("{0} is not possible on this network")]
+    /// The network does not support the fault. See `docs/testing/simulation.md`.
+    #[error("{0} is not supported on this network")]
     Network(Fault),
-    /// There is no such node, or it is not up (or not down).
-    #[error("{0}: no such node, or it is not in the state for that")]
+    #[error("{0}: the node does not exist or is in the wrong state for this fault")]
     Node(Fault),
-    /// It would take the last copy of something: at most a minority may lose or garble what it has.
-    #[error("{0}: a majority must keep what it has")]
+    /// At most a minority of nodes may have lost or corrupted data.
+    #[error("{0}: a majority of nodes must keep their data")]
     Majority(Fault),
 }
 
-/// How often each kind has struck.
+/// How often each kind of fault has fired.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Counts(BTreeMap<Fault, u64>);
 
 impl Counts {
-    /// One more.
     pub fn add(&mut self, fault: Fault) {
         self.add_many(fault, 1);
     }
 
-    /// So many more.
     pub fn add_many(&mut self, fault: Fault, times: u64) {
         if times > 0 {
             *self.0.entry(fault).or_default() += times;
         }
     }
 
-    /// How often.
     pub fn of(&self, fault: Fault) -> u64 {
         self.0.get(&fault).copied().unwrap_or(0)
     }
 
-    /// Every kind that has struck, in order.
+    /// The kinds that have fired, in declaration order.
     pub fn all(&self) -> impl Iterator<Item = (Fault, u64)> {
         self.0.iter().map(|(fault, times)| (*fault, *times))
     }

@@ -1,15 +1,25 @@
-//! Deterministic runs of the real cluster: production nodes, with only wire, disk, clock and entropy swapped.
+//! Deterministic simulation of a Kindred cluster. It runs the production nodes and replaces only the network, disk,
+//! clock and entropy. It must not use RocksDB, real sockets or real time.
 //!
-//! ```text
-//!   turmoil ─┬─ host per node: kindred_node::Node over SimNet, SimEngine, simulated Env
-//!            └─ client: devices with real keys over kindred_client
-//! ```
+//! **Invariant:** a seed produces the same bytes in every process. One process runs one seed.
 //!
-//! Owns: simulated worlds and what happens in them. Must not know: RocksDB, real sockets, real time.
+//! Start with [`run`], which builds a [`world`] (nodes, disks and a network), drives a [`workload`] in it and
+//! checks the history. [`scenarios`] describes what to run, and [`tool`] is the `sim` command line.
 //!
-//! **Invariant:** the same seed gives the same bytes, in every process; one process runs one seed.
+//! # Where a fault is injected
 //!
-//! Reading order: [`world`], [`workload`], [`run`].
+//! [`faults`] lists every fault, and [`workload::plan`] schedules them. The workload injects client faults itself. All
+//! others go through [`world::World::inject`] in `world/fault_injection.rs`, and take effect here:
+//!
+//! | Fault | File |
+//! |---|---|
+//! | Message loss, delay, partitions, resets | `world/network.rs`, then `net/` |
+//! | Crashes, failpoints, slow syncs | `world/node.rs`; disk failpoints in `world/observer.rs` |
+//! | Power loss, torn writes, full disk, bit rot | [`kindred_store::simulated::SimEngine`] |
+//! | Read errors | `world/read_faults.rs` |
+//! | DNS failures | `world/dns_faults.rs` |
+//! | Clock skew, drift and jumps | `world/clock.rs` |
+//! | Permanent loss of a majority | `world/disaster_recovery.rs` |
 
 #[cfg(not(tokio_unstable))]
 compile_error!(

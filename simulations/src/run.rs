@@ -1,5 +1,5 @@
-//! One run of one seed: builds the world, plays the workload in it, lets the checkers judge what clients saw and what the
-//! replicas applied, and writes both down.
+//! Runs one seed: builds the world, drives the workload, checks the client history and the applied entries, and writes
+//! the history and the summary.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use kindred_check::{Body, Event, Note, Operation, Outcome as Told};
+use kindred_check::{Body, Event, Note, Operation, Outcome};
 use kindred_machine::Simulated;
 
 use crate::scenarios;
@@ -23,24 +23,21 @@ use crate::world::{Failed, World};
 
 pub use crate::world::Network;
 
-/// What is to be run.
 #[derive(Clone, Debug)]
 pub struct Args {
-    /// Name of a scenario, or path of a scenario file; `default` is the swarm.
+    /// A scenario name or file path. `default` is generated entirely from the seed.
     pub scenario: String,
-    /// Everything random follows from it.
     pub seed: u64,
-    /// The network.
     pub network: Network,
-    /// Where `history.jsonl` and `summary.json` go, if anywhere.
+    /// Directory for `history.jsonl` and `summary.json`.
     pub out: Option<PathBuf>,
-    /// A known bug to put back; only in a build that has them.
+    /// The mutant to activate. Needs a build with mutants.
     pub mutant: Option<String>,
-    /// Only these faults of the plan: words, or `#12` for the event of that index.
+    /// Inject only these planned faults, given by name or by plan index, such as `#12`.
     pub only_faults: Option<Vec<String>>,
-    /// Not these.
+    /// Skip these planned faults.
     pub without_faults: Vec<String>,
-    /// No fault from this simulated moment on, ms.
+    /// Inject no fault at or after this simulated time.
     pub until_ms: Option<u64>,
 }
 
@@ -55,9 +52,9 @@ fn summarize(planned: &Planned) -> summary::Planned {
     summary::Planned { index: Some(planned.index as u64), at_ms: planned.at_ms, fault, detail: Some(detail) }
 }
 
-/// Plays it in this process, which must not have played another.
+/// Runs the seed in this process. Call it at most once per process.
 pub fn run(args: &Args) -> Summary {
-    // Libraries ask the machine for the time (h2 forgets streams by it), and must not learn how fast the run is.
+    // Libraries read the system clock (h2 expires streams by it), which must not reveal the machine's speed.
     let _clocks = Simulated::begin();
     let (played, panic) = crate::panics::during(|| begin(args));
     let mut outcome = match played {
@@ -79,7 +76,7 @@ fn write_down(args: &Args, outcome: &Summary) -> anyhow::Result<()> {
     let Some(out) = args.out.as_ref().filter(|_| outcome.misuse.is_none()) else { return Ok(()) };
     let path = out.join("summary.json");
     let text = serde_json::to_string_pretty(outcome)?;
-    std::fs::write(&path, text + "\n").with_context(|| format!("write {}", path.display()))
+    std::fs::write(&path, text + "\n").with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn begin(args: &Args) -> anyhow::Result<Summary> {
@@ -87,10 +84,10 @@ fn begin(args: &Args) -> anyhow::Result<Summary> {
     let filter =
         Filter { only: args.only_faults.clone(), without: args.without_faults.clone(), until_ms: args.until_ms };
     if let Some(word) = filter.unknown().first() {
-        anyhow::bail!("`{word}` is neither a kind of fault nor the index of one, like #12");
+        anyhow::bail!("`{word}` is not a fault name or a plan index such as #12");
     }
     if let Some(out) = &args.out {
-        std::fs::create_dir_all(out).with_context(|| format!("make {}", out.display()))?;
+        std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     }
     let history = args.out.as_ref().map(|out| out.join("history.jsonl"));
     match scenarios::told(&args.scenario) {
@@ -109,13 +106,13 @@ fn choose_mutant(args: &Args) -> anyhow::Result<()> {
 
 #[cfg(not(kindred_mutants))]
 fn choose_mutant(args: &Args) -> anyhow::Result<()> {
-    anyhow::ensure!(args.mutant.is_none(), "this build holds no known bugs; `sim mutants` builds one that does");
+    anyhow::ensure!(args.mutant.is_none(), "this build has no mutants; `sim mutants` builds one that has");
     Ok(())
 }
 
-/// A scenario that is a function: it says itself whether it holds, and records nothing.
+/// Runs a scenario written in Rust. It checks its own results and records no history.
 fn by_itself(told: scenarios::Told, args: &Args, history: Option<&Path>) -> anyhow::Result<Summary> {
-    anyhow::ensure!(args.network == Network::Tonic, "scenario {} is for the network tonic", args.scenario);
+    anyhow::ensure!(args.network == Network::Tonic, "scenario {} needs --network tonic", args.scenario);
     if let Some(path) = history {
         std::fs::write(path, "")?;
     }
@@ -138,12 +135,12 @@ fn played(args: &Args, filter: &Filter, history: Option<&Path>) -> anyhow::Resul
     stage.recorder.finish()?;
     let plan = design.plan.iter().map(summarize).collect();
     let judged = judged(&world, &stage, &design);
-    // A story has said of each step what it must come to, however long nobody answered in between.
+    // A scripted scenario checks the result of each step, so it is not vacuous however many calls failed.
     let vacuous = judged.vacuous && design.story.is_empty();
     Ok(Summary { broken: played.err().map(|failed| failed.to_string()), plan, vacuous, ..judged })
 }
 
-/// Starts the nodes, and puts everybody else onto a host of their own.
+/// Starts the nodes, and the workload on its own host.
 fn settle(world: &mut World, stage: &Arc<Stage>, design: &Rc<Design>) -> Result<(), Failed> {
     let all: Vec<usize> = (0..world.setup().nodes).collect();
     let nodes = all.iter().map(|node| world.entrance(DEVICES, &[*node])).collect();
@@ -155,9 +152,9 @@ fn settle(world: &mut World, stage: &Arc<Stage>, design: &Rc<Design>) -> Result<
     Ok(())
 }
 
-/// The clients' host.
+/// Host name of the clients.
 const DEVICES: &str = "devices";
-/// Their entropy is no node's.
+/// The clients' random stream, distinct from every node's.
 const CLIENTS: u64 = 100;
 
 fn judged(world: &World, stage: &Stage, design: &Design) -> Summary {
@@ -166,7 +163,7 @@ fn judged(world: &World, stage: &Stage, design: &Design) -> Summary {
     let mut violations = stage.found();
     violations.extend(report.violations.iter().map(|violation| described(violation, &events)));
     let operations = tally(&events);
-    // What gateways say by themselves is answered whatever is down.
+    // Checks that a gateway answers locally succeed during any outage, so they do not count.
     let of_nodes = || operations.iter().filter(|(op, _)| !Operation::AT_GATEWAYS.contains(&op.as_str()));
     let asked: u64 = of_nodes().map(|(_, tally)| tally.total()).sum();
     let answered: u64 = of_nodes().map(|(_, tally)| tally.ok).sum();
@@ -195,7 +192,7 @@ fn judged(world: &World, stage: &Stage, design: &Design) -> Summary {
     }
 }
 
-/// A checker's finding with the moment of the last event that shows it.
+/// Converts a checker's violation, dating it by the last event that it cites.
 fn described(found: &kindred_check::Violation, events: &[Event]) -> Violation {
     let last = found.events.iter().max();
     let at_us = last.and_then(|id| events.iter().rev().find(|event| event.id == *id)).map(|event| event.at_us);
@@ -209,14 +206,14 @@ fn tally(events: &[Event]) -> BTreeMap<String, Counts> {
     let mut operations: BTreeMap<String, Counts> = BTreeMap::new();
     for event in events {
         match &event.body {
-            // Unknown until it returns.
+            // A call counts as unknown until it returns.
             Body::Call(op) => operations.entry(op.name().to_owned()).or_default().unknown += 1,
             Body::Return { op, outcome } => {
                 let tally = operations.entry(op.clone()).or_default();
                 match outcome {
-                    Told::Ok(_) => tally.ok += 1,
-                    Told::Refused(_) => tally.refused += 1,
-                    Told::Unknown => continue,
+                    Outcome::Ok(_) => tally.ok += 1,
+                    Outcome::Refused(_) => tally.refused += 1,
+                    Outcome::Unknown => continue,
                 }
                 tally.unknown = tally.unknown.saturating_sub(1);
             }
@@ -229,7 +226,7 @@ fn tally(events: &[Event]) -> BTreeMap<String, Counts> {
 fn digest(world: &str, events: &[Event]) -> String {
     let mut lines = Vec::new();
     for event in events {
-        // An event that cannot be written would have been told by the recorder.
+        // The recorder has already reported any serialization error.
         lines.extend(serde_json::to_vec(event).unwrap_or_default());
     }
     kindred_core::canonical::sha256(&[&lines, world.as_bytes()]).to_string()
@@ -253,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_violation_outweighs_a_run_that_broke() {
-        let broken = Summary { broken: Some("no end".into()), ..Summary::default() };
+        let broken = Summary { broken: Some("timed out".into()), ..Summary::default() };
         assert_eq!(broken.exit_code(), 3);
         let both = Summary { violations: vec![Violation::new("x", "y")], ..broken };
         assert_eq!(both.exit_code(), 1);

@@ -22,15 +22,14 @@ use crate::world::{Entrance, Failed, Network, Setup, What, World};
 
 /// The scripts run on three nodes, one per region.
 const NODES: [usize; 3] = [0, 1, 2];
-/// Each region leads its shards after this time.
+/// Time after which each shard is led from its own region.
 const AT_HOME_AFTER: Duration = Duration::from_secs(5);
-/// The clients' entropy is no node's.
+/// The clients' random stream, distinct from every node's.
 const CLIENT: u64 = 100;
 
-/// A scenario that is a function of the seed.
+/// A scenario written in Rust. It takes the seed.
 pub type Told = fn(u64) -> Result<(), Failed>;
 
-/// Those that are, by name.
 pub const TOLD: [(&str, Told); 9] = [
     ("link", link),
     ("abroad", abroad),
@@ -43,12 +42,11 @@ pub const TOLD: [(&str, Told); 9] = [
     ("code", code),
 ];
 
-/// The one of this name.
 pub fn told(name: &str) -> Option<Told> {
     TOLD.iter().find(|(known, _)| *known == name).map(|(_, told)| *told)
 }
 
-/// What the devices have reached and what the world has done, each told to the other.
+/// A step counter that synchronizes the devices with the fault injector.
 #[derive(Clone, Default)]
 struct Stage(Rc<Cell<u32>>);
 
@@ -103,7 +101,7 @@ fn play(
     Ok(world)
 }
 
-/// Three companions link, each opened in another region; then all are valid everywhere.
+/// Links three companions, each through a different region, and validates them on every node.
 fn link(seed: u64) -> Result<(), Failed> {
     play(setup(seed), async |owner, nodes, _| link_and_check(owner, nodes, 3).await, |_, _| Ok(())).map(drop)
 }
@@ -121,7 +119,7 @@ fn abroad(seed: u64) -> Result<(), Failed> {
     play(setup(seed), devices, |_, _| Ok(())).map(drop)
 }
 
-/// Companions link while the nodes crash one after the other.
+/// Links companions while the nodes crash one after another.
 fn crash(seed: u64) -> Result<(), Failed> {
     let devices = async |owner: &mut Owner, nodes: &Entrance, stage: &Stage| {
         for round in 1..=3 {
@@ -149,12 +147,12 @@ fn stop(world: &mut World, node: usize) -> Result<(), Failed> {
     world.power_loss(node, 500)
 }
 
-/// A client of all nodes that tries `first` first.
+/// A client of all nodes that starts with node `first`.
 fn client(nodes: &Entrance, first: usize) -> Result<Client, Failed> {
     Ok(nodes.connect_via(&NODES.map(|node| (first + node) % NODES.len()))?)
 }
 
-/// Links this many companions, then validates every session of the account through every node.
+/// Links `companions` companions, then validates every session of the account through every node.
 async fn link_and_check(owner: &mut Owner, nodes: &Entrance, companions: usize) -> Result<(), Failed> {
     for number in 0..companions {
         let receipt = owner.link(&client(nodes, number)?, &client(nodes, number + 2)?).await?;
@@ -163,7 +161,7 @@ async fn link_and_check(owner: &mut Owner, nodes: &Entrance, companions: usize) 
     check(owner, nodes).await
 }
 
-/// Checks that every session ever linked is valid, whichever node is asked first.
+/// Checks that every linked session is valid, whichever node the client contacts first.
 async fn check(owner: &Owner, nodes: &Entrance) -> Result<(), Failed> {
     for node in NODES {
         let client = client(nodes, node)?;
@@ -175,7 +173,8 @@ async fn check(owner: &Owner, nodes: &Entrance) -> Result<(), Failed> {
     Ok(())
 }
 
-/// Asks until the verdict is one: a doubt may last as long as an election, anything but VALID after it is a violation.
+/// Validates until the verdict is definite. UNDETERMINED may last for an election; any other verdict except VALID is a
+/// violation.
 async fn settled(owner: &Owner, client: &Client, session: SessionId, node: usize) -> Result<(), Failed> {
     for _ in 0..100 {
         let verdict = owner.verdict(client, session).await?;

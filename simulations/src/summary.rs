@@ -5,71 +5,59 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// One run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Summary {
-    /// What was played.
     pub scenario: String,
-    /// What everything random followed from.
     pub seed: u64,
     /// `tonic` or `messages`.
     pub network: String,
-    /// The bug that was put back, if any.
+    /// The active mutant.
     pub mutant: Option<String>,
-    /// Whether nothing contradicts a promise.
+    /// Whether the run completed without a violation.
     pub ok: bool,
-    /// Whether so little succeeded that the run proves nothing.
+    /// Whether too few operations succeeded for the run to prove anything.
     pub vacuous: bool,
-    /// Why there was no run: what it was asked for does not exist.
+    /// A usage error that prevented the run, such as an unknown scenario.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub misuse: Option<String>,
-    /// Why the run itself is no verdict, if it is none.
+    /// Why the run failed to complete, such as a panic or a timeout.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub broken: Option<String>,
-    /// What contradicts a promise.
     pub violations: Vec<Violation>,
-    /// Simulated time, ms.
     pub simulated_ms: u64,
-    /// Per operation what came of it.
+    /// Outcomes by operation name.
     pub operations: BTreeMap<String, Counts>,
-    /// How often each kind of fault struck.
+    /// How often each kind of fault fired.
     pub faults: BTreeMap<String, u64>,
-    /// How often a process died at each named point.
+    /// Crashes per failpoint.
     pub points: BTreeMap<String, u64>,
-    /// Times that a shard got another leader.
     pub leader_changes: u64,
-    /// Snapshots that a replica took from another.
     pub snapshots_installed: u64,
-    /// Starts of a node after its first.
     pub restarts: u64,
     /// Log entries applied, over all replicas.
     pub entries_applied: u64,
-    /// The faults that were drawn, in the order of time.
+    /// The planned faults, in time order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub plan: Vec<Planned>,
-    /// SHA-256 over the run's trace and all disks at its end.
+    /// SHA-256 of the history, the network traffic and the final disk contents.
     pub digest: String,
 }
 
-/// One contradiction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Violation {
     /// The name of a checker, or `liveness`, `convergence`, `binding`, `scenario`, `tickets` or `one_cluster`.
     pub rule: String,
-    /// The contradiction in words.
     pub detail: String,
-    /// In which account.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
-    /// Whose session.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
-    /// When, in µs of simulated time.
+    /// Simulated time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_us: Option<u64>,
-    /// Ids of the events of the history that contradict each other.
+    /// Ids of the history events that show the violation.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub events: Vec<u64>,
 }
@@ -81,25 +69,22 @@ impl Violation {
     }
 }
 
-/// What came of the operations of one name.
+/// Outcome counts for one kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counts {
-    /// Answered.
     pub ok: u64,
-    /// Refused, without effect.
+    /// Refused without effect.
     pub refused: u64,
-    /// Nobody knows.
+    /// May or may not have taken effect.
     pub unknown: u64,
 }
 
 impl Counts {
-    /// All of them.
     pub fn total(self) -> u64 {
         self.ok + self.refused + self.unknown
     }
 
-    /// Adds another's.
     pub fn add(&mut self, other: Self) {
         self.ok += other.ok;
         self.refused += other.refused;
@@ -107,24 +92,23 @@ impl Counts {
     }
 }
 
-/// A fault that a seed drew: an event of its plan, or a kind that lasts for the whole run.
+/// A planned fault: a timed event, or a fault that lasts the whole run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Planned {
-    /// Its number in the plan, by which `--only-faults #N` chooses it; none for what is no event, as knobs.
+    /// The plan index, as in `--only-faults #N`. `None` for a fault that lasts the whole run, such as `knobs`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
-    /// When it begins, ms of simulated time.
+    /// Simulated start time.
     pub at_ms: u64,
-    /// Which kind.
     pub fault: String,
-    /// Whom it strikes and how, for people.
+    /// Target and parameters, for display.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }
 
 impl Planned {
-    /// Its word for `--only-faults`.
+    /// The value that selects this fault in `--only-faults`.
     pub fn word(&self) -> String {
         self.index.map_or_else(|| self.fault.clone(), |index| format!("#{index}"))
     }
@@ -141,7 +125,6 @@ impl Summary {
         }
     }
 
-    /// All operations together.
     pub fn operations_total(&self) -> Counts {
         let mut total = Counts::default();
         self.operations.values().for_each(|counts| total.add(*counts));

@@ -1,15 +1,14 @@
-//! One simulated world: production nodes, clients, and whatever befalls them. Only wire, disk, clock and entropy are swapped.
+//! A simulated cluster: production nodes and clients on a simulated network, disk, clock and entropy source.
 //!
 //! ```text
-//!   World ─┬─ wire: turmoil (network "tonic"), or lockstep runtimes over a fabric of messages
-//!          ├─ seat per node: disk, clock, killer; each start is a new process on them
-//!          ├─ inject / heal: faults now, and an agenda of what happens by itself later
-//!          └─ events, taps: who leads, what was installed, what was applied
+//!   World ─┬─ network: turmoil ("tonic"), or lockstep runtimes that exchange whole messages ("messages")
+//!          ├─ node: disk, clock and kill switch, which outlive each process
+//!          ├─ fault_injection: inject, heal, and scheduled restarts
+//!          └─ observer: leaders, installed snapshots, applied entries
 //! ```
 //!
-//! Whoever writes workloads and faults need not know which network it is. Use it so: [`World::new`], [`World::start_all`],
-//! [`World::client`] for everybody who does something, then [`World::step`] until it says that all clients are done, with
-//! [`World::inject`] in between. Reading order: [`setup`], this file, [`seat`](self), [`inject`](self).
+//! The API is the same on both networks. Call [`World::new`], [`World::start_all`] and [`World::client`], then
+//! [`World::step`] until all clients are done, with [`World::inject`] between steps. Read [`setup`] first.
 
 pub mod applied;
 pub mod clock;
@@ -56,41 +55,40 @@ use crate::world::observe::Watch;
 use crate::world::seat::Seat;
 use crate::world::wire::Wires;
 
-/// Chance of the pauses of clients, of whatever host.
+/// Random stream for the backoff jitter of all clients.
 const PAUSES: u64 = 200;
 
 /// An error that ends a simulated client or a run early.
 pub type Failed = Box<dyn std::error::Error>;
 
-/// A world.
 pub struct World {
     setup: Setup,
-    /// The latest that any node was seen to have.
+    /// The newest shard map seen on any node.
     map: Arc<ShardMap>,
     wires: Wires,
     seats: Vec<Arc<Seat>>,
-    /// Nodes that are part of the cluster, running or not.
+    /// Cluster members, running or not.
     serving: BTreeSet<usize>,
     paused: BTreeSet<usize>,
     clients: Rc<RefCell<Clients>>,
     trace: Arc<Trace>,
     counts: Counts,
     chance: StdRng,
-    /// What lasts, by the number of its injection.
+    /// Faults in effect, by injection id.
     active: BTreeMap<u64, Injection>,
     agenda: BTreeMap<(u64, u64), Todo>,
     numbers: u64,
-    /// Nodes that lost or garbled what they had, and are not whole again.
+    /// Nodes that lost or corrupted data and have not been repaired yet.
     impaired: BTreeSet<usize>,
     /// The node from which the cluster was last recovered.
     survivor: Option<usize>,
-    /// Replicas with damaged records that they may not have met yet, by id.
+    /// Ids of the replicas with corrupt records, which they may not have read yet.
     rotten: BTreeMap<(usize, ShardId), u64>,
-    /// For how long a node stays away once it has died as it was told.
+    /// How long a node stays down after an armed fault kills it.
     down_ms: BTreeMap<usize, u64>,
     watch: Watch,
     restarts: u64,
-    /// How often a process died at each named point.
+    /// Crashes per failpoint.
     points: BTreeMap<String, u64>,
 }
 
@@ -102,7 +100,7 @@ struct Clients {
 }
 
 impl World {
-    /// Empty disks, nothing running.
+    /// Creates a world with empty disks and no running node.
     pub fn new(setup: Setup) -> Result<Self, Failed> {
         kindred_replica::runtime::seed(setup.seed);
         let trace: Arc<Trace> = Arc::default();
@@ -113,7 +111,7 @@ impl World {
             let (wire, net) = wires.add_node(&name);
             seats.push(Seat::new(node, name, wire, net, clock::rng(setup.seed, setup::DISKS + node as u64)));
         }
-        // The machines of nodes that come later are there, and refuse whoever calls.
+        // The hosts of nodes that join later exist already and refuse connections.
         seats.iter().skip(setup.founders()).for_each(|seat| wires.stop(seat, false));
         let watch = Watch::new(&seats);
         Ok(Self {
@@ -140,17 +138,16 @@ impl World {
         })
     }
 
-    /// How often a process died at each named point.
+    /// Crashes per failpoint.
     pub fn points(&self) -> &BTreeMap<String, u64> {
         &self.points
     }
 
-    /// What it is made of.
     pub fn setup(&self) -> &Setup {
         &self.setup
     }
 
-    /// Simulated time since the beginning.
+    /// Simulated time since the start of the run.
     pub fn elapsed(&self) -> Duration {
         self.wires.elapsed()
     }
@@ -159,12 +156,12 @@ impl World {
         u64::try_from(self.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Starts every node that is part of the cluster.
+    /// Starts every cluster member.
     pub fn start_all(&mut self) -> Result<(), Failed> {
         self.serving().into_iter().try_for_each(|node| self.start(node))
     }
 
-    /// Nodes that are part of the cluster, running or not.
+    /// Cluster members, running or not.
     pub fn serving(&self) -> Vec<usize> {
         self.serving.iter().copied().collect()
     }
@@ -173,14 +170,14 @@ impl World {
         self.seats.iter().filter(|seat| self.serving.contains(&seat.node))
     }
 
-    /// A node comes to the cluster, with an empty disk.
+    /// Adds a node with an empty disk to the cluster and starts it.
     pub fn enter(&mut self, node: usize) -> Result<(), Failed> {
         self.seat(node)?;
         self.serving.insert(node);
         self.start(node)
     }
 
-    /// A node has left the cluster: it is stopped for good.
+    /// Permanently stops a node that has left the cluster.
     pub fn retire(&mut self, node: usize) -> Result<(), Failed> {
         self.kill(node, "crash", 0, false)?;
         self.serving.remove(&node);
@@ -189,13 +186,14 @@ impl World {
         Ok(())
     }
 
-    /// Starts a node, or starts it again; nothing happens if it runs, or is no part of the cluster.
+    /// Starts or restarts a node. Does nothing if it is running or is not a member.
     pub fn start(&mut self, node: usize) -> Result<(), Failed> {
         let seat = self.seat(node)?;
         if !self.serving.contains(&node) || seat.up.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
-        // Founders know of each other, a later node of one that is still there; and all of the survivor of a recovery.
+        // Bootstrap nodes list each other as peers; a later node lists one current member. After a recovery, every node
+        // also lists the survivor.
         let founders = self.setup.founders();
         let contact = self.serving.iter().copied().find(|other| *other != node).unwrap_or(node);
         let known = if node < founders { 0..founders } else { contact..contact + 1 };
@@ -208,30 +206,28 @@ impl World {
     }
 
     fn seat(&self, node: usize) -> Result<Arc<Seat>, Failed> {
-        Ok(self.seats.get(node).ok_or_else(|| format!("there is no node {node}"))?.clone())
+        Ok(self.seats.get(node).ok_or_else(|| format!("node {node} does not exist"))?.clone())
     }
 
-    /// True while the node's process runs, paused or not.
+    /// Whether the node's process exists, paused or not.
     pub fn is_up(&self, node: usize) -> bool {
         self.seats.get(node).is_some_and(|seat| seat.is_up())
     }
 
-    /// True while the node's process stands still.
     pub fn is_paused(&self, node: usize) -> bool {
         self.paused.contains(&node)
     }
 
-    /// True while the node serves: as its health says, but asked for at once.
+    /// The node's readiness, read directly instead of through its health endpoint.
     pub fn is_ready(&self, node: usize) -> bool {
         self.is_up(node) && !self.is_paused(node) && self.replicas(node).is_some_and(|replicas| replicas.ready())
     }
 
-    /// The replicas of the node's process. Keep them no longer than until the next step.
+    /// The replicas of the node's process. Drop the result before the next step.
     pub fn replicas(&self, node: usize) -> Option<Arc<Replicas>> {
         self.seats.get(node)?.replicas()
     }
 
-    /// The node's disk.
     pub fn disk(&self, node: usize) -> Option<Arc<SimEngine>> {
         Some(self.seats.get(node)?.disk())
     }
@@ -241,23 +237,23 @@ impl World {
         observe::replica_of(self.disk(node)?.as_ref(), shard)
     }
 
-    /// The process of a node dies. What it had written is there when it starts again, synced or not.
+    /// Kills the node's process. Its writes survive, synced or not.
     pub fn crash(&mut self, node: usize) -> Result<(), Failed> {
         self.kill(node, "crash", 0, false)
     }
 
-    /// The machine of a node loses power, and with it the last `lose_per_mille` of what was not synced.
+    /// Cuts the node's power. It loses the last `lose_per_mille` of its unsynced writes.
     pub fn power_loss(&mut self, node: usize, lose_per_mille: u32) -> Result<(), Failed> {
         self.kill(node, "power_loss", lose_per_mille, true)
     }
 
-    /// The machine of a node is lost with its directory. It comes back empty.
+    /// Stops the node and replaces its disk with an empty one.
     pub fn wipe(&mut self, node: usize) -> Result<(), Failed> {
         self.kill(node, "wipe", 1_000, true)?;
         self.replace_disk(node, SimEngine::new())
     }
 
-    /// Gives a stopped node another disk.
+    /// Replaces the disk of a stopped node.
     pub fn replace_disk(&mut self, node: usize, disk: Arc<SimEngine>) -> Result<(), Failed> {
         let seat = self.seat(node)?;
         seat.replace_disk(disk);
@@ -292,7 +288,7 @@ impl World {
         Ok(())
     }
 
-    /// The process of a node stands still; its connections stay. Refused on the tonic network.
+    /// Freezes the node's process and keeps its connections open. Fails on the tonic network.
     pub fn pause(&mut self, node: usize) -> Result<(), Failed> {
         let seat = self.seat(node)?;
         if !self.is_up(node) || !self.wires.pause(&seat, true) {
@@ -304,7 +300,6 @@ impl World {
         Ok(())
     }
 
-    /// It goes on, unaware.
     pub fn resume(&mut self, node: usize) -> Result<(), Failed> {
         let seat = self.seat(node)?;
         if self.paused.remove(&node) {
@@ -314,8 +309,7 @@ impl World {
         Ok(())
     }
 
-    /// Adds a client, on a host of that name; the name may be used once. Steps say so when all of them are done; the first
-    /// that fails ends the run.
+    /// Runs a client on a new host, whose name must be unique. The first client that fails ends the run.
     pub fn client(&mut self, name: &str, future: impl Future<Output = Result<(), Failed>> + 'static) {
         let clients = self.clients.clone();
         clients.borrow_mut().any = true;
@@ -331,29 +325,28 @@ impl World {
         self.block();
     }
 
-    /// The network as the client of that name sees it: what [`kindred_client::Client::connect`] asks for. It may be made
-    /// before the client is.
+    /// The network as the named client host sees it, for [`kindred_client::Client::connect`]. The client need not exist
+    /// yet.
     pub fn net(&mut self, client: &str) -> Arc<dyn Net> {
         self.wires.net(client)
     }
 
-    /// Gateway addresses of these nodes, in that order.
     pub fn gateways(&self, nodes: &[usize]) -> Vec<String> {
         nodes.iter().map(|node| self.setup.gateway(*node)).collect()
     }
 
-    /// The way from the client host of that name to these nodes, in that order of preference.
+    /// A connector from the named client host to `nodes`, in order of preference.
     pub fn entrance(&mut self, client: &str, nodes: &[usize]) -> Entrance {
         Entrance { net: self.net(client), addresses: self.gateways(nodes), env: self.env(PAUSES) }
     }
 
-    /// True time, and chance of its own, for a client. Numbers below 1,000 are free.
+    /// An environment for a client: an accurate clock and the random stream `number`. Nodes use 1,000 and above.
     pub fn env(&self, number: u64) -> Env {
         env(self.setup.seed, number)
     }
 
-    /// Goes on by a tick: 10 ms (30 in silence), over tonic 2 ms. True once all clients are done, if there was any. Fails with the first
-    /// client that failed, and when the time is up.
+    /// Advances one tick: 10 ms (30 ms when idle), or 2 ms over tonic. Returns true once there has been a client and
+    /// all clients are done. Fails if a client has failed or the time limit is reached.
     pub fn step(&mut self) -> Result<bool, Failed> {
         self.due()?;
         kindred_machine::stand_at(self.elapsed());
@@ -365,12 +358,12 @@ impl World {
             return Err(failed);
         }
         if self.elapsed() >= self.setup.limit {
-            return Err(format!("not done after {} simulated seconds", self.elapsed().as_secs()).into());
+            return Err(format!("the run did not finish within {} simulated seconds", self.elapsed().as_secs()).into());
         }
         Ok(clients.any && clients.under_way == 0)
     }
 
-    /// Steps for so long, whether clients are done or not.
+    /// Steps for `time`, even if all clients are done.
     pub fn run_for(&mut self, time: Duration) -> Result<(), Failed> {
         let until = self.elapsed() + time;
         while self.elapsed() < until {
@@ -379,9 +372,9 @@ impl World {
         Ok(())
     }
 
-    /// Sees to processes that died of themselves in this step.
+    /// Cleans up processes that died during this step and schedules their restart.
     fn bury(&mut self) -> Result<(), Failed> {
-        // Asked at every step, and nearly always it is nobody.
+        // Runs at every step and is almost always empty.
         let died: Vec<_> = self.seats.iter().filter(|seat| seat.has_died()).cloned().collect();
         for seat in died {
             let node = seat.node;
@@ -400,7 +393,7 @@ impl World {
                     Death::Start(_) => {}
                 }
                 self.tell(What::Died { node, death: death.clone() });
-                // After a failed sync only what was durable before is sure: the caches of the kernel have dropped the rest.
+                // After a failed sync the kernel may have dropped its dirty pages, so only synced data survives.
                 let lose = if matches!(death, Death::Storage(_)) { 1_000 } else { 0 };
                 self.quietly_kill(node, lose)?;
             } else {
@@ -421,12 +414,12 @@ impl World {
         self.watch.events.push(Event { at_us, what });
     }
 
-    /// What happened since this was last asked, in order.
+    /// Takes the events since the last call, in order.
     pub fn events(&mut self) -> Vec<Event> {
         std::mem::take(&mut self.watch.events)
     }
 
-    /// How often each fault has struck.
+    /// How often each fault has fired.
     pub fn counts(&self) -> Counts {
         let mut counts = self.counts.clone();
         for (fault, times) in self.wires.counts().all() {
@@ -437,12 +430,11 @@ impl World {
         counts
     }
 
-    /// What was counted on the way.
     pub fn figures(&self) -> Figures {
         Figures { restarts: self.restarts, messages: self.trace.messages(), ..self.watch.figures() }
     }
 
-    /// SHA-256 over everything that crossed the network, the events of the world, and all disks as they are, in hexadecimal.
+    /// Hexadecimal SHA-256 of all network traffic and the current contents of all disks.
     pub fn digest(&self) -> String {
         let mut parts: Vec<Vec<u8>> = Vec::new();
         for seat in &self.seats {
@@ -459,7 +451,7 @@ impl World {
     }
 }
 
-/// A way from a client host to nodes.
+/// Creates clients that connect from one host to a list of nodes.
 #[derive(Clone)]
 pub struct Entrance {
     net: Arc<dyn Net>,
@@ -468,7 +460,7 @@ pub struct Entrance {
 }
 
 impl Entrance {
-    /// A client that goes this way. To be called by the client, on its host: over tonic it is made of tasks there.
+    /// Creates a client. Call this on the client's host, because tonic spawns its tasks there.
     pub fn connect(&self) -> Result<Client, kindred_client::Error> {
         Ok(Client::connect(self.net.clone(), &self.addresses)?.with_env(&self.env))
     }
@@ -480,17 +472,15 @@ impl Entrance {
     }
 }
 
-/// Numbers of a run so far.
+/// Counters for the run so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Figures {
-    /// Times that a shard was seen under another leader, or under the same in another term.
+    /// Observed changes of a shard's leader or of its term.
     pub leader_changes: u64,
-    /// Snapshots that replicas installed.
     pub snapshots_installed: u64,
-    /// Entries applied, over all replicas.
+    /// Summed over all replicas.
     pub entries_applied: u64,
-    /// Starts of a node but its first.
     pub restarts: u64,
-    /// Messages, or writes into connections.
+    /// Messages sent or, over tonic, stream writes.
     pub messages: u64,
 }

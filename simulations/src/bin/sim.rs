@@ -1,8 +1,8 @@
-//! `sim`: see [`kindred_simulations::tool`].
+//! The `sim` binary. See [`kindred_simulations::tool`].
 
 use std::process::ExitCode;
 
-/// As in the nodes that are shipped.
+/// The allocator of the production binary.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -1,4 +1,4 @@
-//! Pairing by a typed code while the shard that counts the tries loses its leader.
+//! Pairing by typed code while the shard that counts failed attempts loses its leader.
 
 use kindred_client::watch::AccountWatch;
 use kindred_client::{Approve, Client, Device, Error, request_id};
@@ -16,14 +16,14 @@ use crate::trace::line;
 use crate::workload::codes;
 use crate::world::{Entrance, Failed, World, env};
 
-/// The tickets' region: its node leads the shard that counts.
+/// The node in the tickets' region. It leads the shard that counts attempts.
 const TICKETS: usize = 0;
 
-/// Two wrong codes, the leader that counted them dies, three more: they lock the ticket, and the right code comes too
-/// late. The next code links, with its number only. An account that nobody has gets a code as well.
+/// The leader crashes after two wrong codes. Three more lock the ticket, so the correct code is refused. A second
+/// ticket links, but only with its match number. An unknown account also gets a code.
 pub(super) fn code(seed: u64) -> Result<(), Failed> {
     let devices = async move |owner: &mut Owner, nodes: &Entrance, stage: &Stage| {
-        // No stream of random numbers is used twice.
+        // A separate random stream, so that no request id repeats.
         let env = env(seed, CLIENT + 1);
         let phone = client(nodes, 1)?;
         let mut notices = phone.watch_account(&owner.phone.account, 1, "");
@@ -36,7 +36,7 @@ pub(super) fn code(seed: u64) -> Result<(), Failed> {
         wrong(&phone, owner, &codes::wrong(&locked.code, 1), request_id(&env), 3).await?;
         stage.reach(1);
         stage.wait(2).await;
-        // The answer of before, not another try.
+        // A retry returns the stored reply and costs no attempt.
         wrong(&phone, owner, &codes::wrong(&locked.code, 0), first, 4).await?;
         for left in [2, 1, 0] {
             wrong(&phone, owner, &codes::wrong(&locked.code, 2), request_id(&env), left).await?;
@@ -51,7 +51,7 @@ pub(super) fn code(seed: u64) -> Result<(), Failed> {
         let linked = Companion::open(&env, nodes, owner, &owner.phone.account).await?;
         while announced(&mut notices).await? != linked.ticket {}
         let scanned = phone.scan_code(&mut owner.phone, &linked.code, request_id(&env)).await?;
-        let key = DeviceKey::from_slice(&scanned.device_key).ok_or("the scan names no key")?;
+        let key = DeviceKey::from_slice(&scanned.device_key).ok_or("the scan reply has no device key")?;
         let what = Approve { ticket: linked.ticket, device_key: key, replaces: None, envelope: b"for you".to_vec() };
         refused(phone.approve(&owner.phone, &what, request_id(&env)).await, Reason::StepUpRequired)?;
         let number = MatchNumber::of(&key, &linked.ticket);
@@ -83,19 +83,19 @@ struct Companion {
 }
 
 impl Companion {
-    /// Opened in the tickets' region, patiently: its node may just be starting.
+    /// Opens a ticket in the tickets' region. The client retries, because that node may still be starting.
     async fn open(env: &Env, nodes: &Entrance, owner: &Owner, account: &AccountId) -> Result<Self, Failed> {
         let device = Device::new(&env.random(), owner.phone.device.cluster());
         let client = nodes.connect_via(&[TICKETS])?;
         let opened = client.open_code(&device, &Requester::default(), account, request_id(env)).await?;
         let ticket = TicketId::from_slice(&opened.ticket).ok_or("ticket")?;
         let code = Code::parse(&opened.code).filter(|code| code.shown() == opened.code).ok_or("code")?;
-        same(&opened.ticket_ttl_ms.div_ceil(1_000), &180, "seconds to type it")?;
+        same(&opened.ticket_ttl_ms.div_ceil(1_000), &180, "ticket lifetime in seconds")?;
         line(format_args!("ticket {ticket} for {account}"));
         Ok(Self { device, ticket, code })
     }
 
-    /// The companion is told of its session, or of the reason why there is none.
+    /// Checks the outcome on the companion's watch: a session id or a refusal reason.
     async fn ends_with(&self, env: &Env, nodes: &Entrance, expected: &str) -> Result<(), Failed> {
         let client = nodes.connect_via(&[2, 1, TICKETS])?;
         let mut watch = client.watch_ticket_as(&self.device, &self.ticket, request_id(env));
@@ -107,17 +107,17 @@ impl Companion {
                 Some(Event::Refused(refusal)) => refusal.reason().as_str_name().to_owned(),
                 _ => continue,
             };
-            return same(&end.as_str(), &expected, "the companion's end");
+            return same(&end.as_str(), &expected, "ticket outcome");
         }
-        Err("the companion was told nothing".into())
+        Err("the ticket watch ended without an outcome".into())
     }
 }
 
 async fn wrong(phone: &Client, owner: &mut Owner, code: &Code, request: RequestId, left: u64) -> Result<(), Failed> {
-    let error = phone.scan_code(&mut owner.phone, code, request).await.err().ok_or("a wrong code was taken")?;
+    let error = phone.scan_code(&mut owner.phone, code, request).await.err().ok_or("a wrong code was accepted")?;
     same(&error.reason(), &Some(Reason::CodeMismatch), "refusal")?;
-    same(&error.number("left"), &Some(left), "tries left")?;
-    line(format_args!("a wrong code, {left} tries left"));
+    same(&error.number("left"), &Some(left), "attempts left")?;
+    line(format_args!("wrong code refused, {left} attempts left"));
     Ok(())
 }
 
@@ -130,10 +130,10 @@ async fn announced(notices: &mut AccountWatch) -> Result<TicketId, Failed> {
 }
 
 fn refused<T>(answer: Result<T, Error>, expected: Reason) -> Result<(), Failed> {
-    let error = answer.err().ok_or("it was not refused")?;
+    let error = answer.err().ok_or("expected a refusal, but the call succeeded")?;
     same(&error.reason(), &Some(expected), "refusal")
 }
 
 fn same<T: PartialEq + std::fmt::Debug>(found: &T, expected: &T, what: &str) -> Result<(), Failed> {
-    if found == expected { Ok(()) } else { Err(format!("{what}: {found:?}, not {expected:?}").into()) }
+    if found == expected { Ok(()) } else { Err(format!("{what}: found {found:?}, expected {expected:?}").into()) }
 }

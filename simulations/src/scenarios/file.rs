@@ -1,4 +1,4 @@
-//! Scenario files: simulations/scenarios/*.toml. simulations/README.md tells how to write one.
+//! Parses scenario files (`simulations/scenarios/*.toml`). `docs/testing/scenarios.md` describes the format.
 
 use std::path::Path;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use crate::world::{Network, Setup, World};
 
 macro_rules! built_in {
     ($($name:literal,)*) => {
-        /// The files of simulations/scenarios, by name; they are part of the binary.
+        /// Name and text of each file in `simulations/scenarios`, embedded in the binary.
         pub const BUILT_IN: &[(&str, &str)] =
             &[$(($name, include_str!(concat!("../../scenarios/", $name, ".toml"))),)*];
     };
@@ -76,10 +76,10 @@ built_in! {
     "wrong-clocks",
 }
 
-/// Longest run, simulated.
+/// Limit on the simulated time of a run.
 const LONGEST: Duration = Duration::from_secs(3 * 3_600);
 
-/// A scenario as its file tells it.
+/// A parsed scenario file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
@@ -97,23 +97,23 @@ pub struct Scenario {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct RawWorld {
-    /// Nodes; in the regions in turn.
+    /// Assigned to the regions round-robin.
     nodes: usize,
-    /// So many of them form the cluster; the others come in the story. All of them if it is 0.
+    /// How many nodes bootstrap the cluster; 0 means all. Steps add the others.
     founders: usize,
-    /// A node that is away for so long loses its votes.
+    /// Downtime after which a node's voters are replaced.
     replace_after: String,
-    /// From the beginning on a cluster may be founded for so long.
+    /// The bootstrap window, from the start of the run.
     founds_for: String,
     regions: usize,
-    /// Beside the directory.
+    /// Not counting the directory shard.
     shards_per_region: u32,
     snapshot_every_entries: u64,
-    /// The networks on which it makes sense.
+    /// Networks that the scenario supports.
     networks: Vec<Network>,
-    /// Whether nodes run with settings that the seed draws.
+    /// Whether the seed chooses the Raft settings.
     knobs: bool,
-    /// Whether nodes have the timings for regions that are far apart; otherwise those for one region.
+    /// Whether nodes use WAN timings instead of single-region timings.
     far_apart: bool,
 }
 
@@ -137,21 +137,21 @@ impl Default for RawWorld {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Run {
-    /// How long the storm is; with a story, how long it may take at most.
+    /// Length of the fault phase, or the time limit of a scripted scenario.
     storm: String,
-    /// Accounts that go about their business.
+    /// Accounts that generate random load.
     accounts: usize,
-    /// Everything but the world is drawn from the seed.
+    /// Whether the seed generates the workload and the faults.
     swarm: bool,
-    /// The swarm has few accounts, which take their time.
+    /// Whether the generated workload has few accounts and long think times.
     sparse: bool,
-    /// Whether it waits for the end of abandoned tickets.
+    /// Whether the run waits for abandoned tickets to expire.
     patient: bool,
-    /// Between two acts of a phone, at most.
+    /// Maximum think time of a primary.
     breath: String,
-    /// Share of changes whose first reply is not waited for, per mille.
+    /// Share of mutations that are abandoned before the first reply.
     hasty_per_mille: u32,
-    /// What befalls regions, and what operators do.
+    /// Topology events: region failures and operator actions.
     upheavals: Vec<Upheaval>,
 }
 
@@ -215,48 +215,47 @@ fn yes() -> bool {
 }
 
 impl Scenario {
-    /// The one of this name, or the file at this path.
+    /// Loads a built-in scenario by name, or a `.toml` file by path.
     pub fn find(name: &str) -> anyhow::Result<Self> {
         if let Some((_, text)) = BUILT_IN.iter().find(|(known, _)| *known == name) {
             return Self::parse(text).with_context(|| format!("scenario {name}"));
         }
         let path = Path::new(name);
         if path.extension().is_none_or(|ending| ending != "toml") {
-            bail!("no scenario is called `{name}`; see `sim scenarios`, or give the path of a .toml file");
+            bail!("unknown scenario `{name}`; see `sim scenarios`, or give the path of a .toml file");
         }
-        let text = std::fs::read_to_string(path).with_context(|| format!("read {name}"))?;
+        let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {name}"))?;
         Self::parse(&text).with_context(|| format!("scenario {name}"))
     }
 
-    /// From the text of a file.
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let scenario: Self = toml::from_str(text)?;
         let RawWorld { nodes, regions, .. } = scenario.world;
-        anyhow::ensure!((1..=27).contains(&nodes), "world.nodes: 1 to 27");
-        anyhow::ensure!((1..=REGION_NAMES.len()).contains(&regions), "world.regions: 1 to {}", REGION_NAMES.len());
-        anyhow::ensure!(regions <= nodes, "world.regions: a region without a node");
+        anyhow::ensure!((1..=27).contains(&nodes), "world.nodes must be between 1 and 27");
+        anyhow::ensure!((1..=REGION_NAMES.len()).contains(&regions), "world.regions must be between 1 and {}", REGION_NAMES.len());
+        anyhow::ensure!(regions <= nodes, "world.regions must not exceed world.nodes");
         let RawWorld { founders, networks, .. } = &scenario.world;
-        anyhow::ensure!(*founders <= nodes, "world.founders: at most as many as there are nodes");
-        // turmoil knows a host from its start on, and its name not before.
+        anyhow::ensure!(*founders <= nodes, "world.founders must not exceed world.nodes");
+        // turmoil cannot resolve a host's name before the host has started.
         let is_known = *founders == 0 || *networks == [Network::Messages];
-        anyhow::ensure!(is_known, "world.founders: only with networks = [\"messages\"]");
-        anyhow::ensure!(scenario.run.swarm || !scenario.run.sparse, "run.sparse: only with swarm = true");
-        // Everything in it must make sense, whichever seed it is run with.
+        anyhow::ensure!(is_known, "world.founders requires networks = [\"messages\"]");
+        anyhow::ensure!(scenario.run.swarm || !scenario.run.sparse, "run.sparse requires swarm = true");
+        // Validates the rest of the file. Any seed will do.
         scenario.design(1, &Filter::default())?;
         Ok(scenario)
     }
 
-    /// It has steps, and each says what it must come to.
+    /// Whether it has steps with expected results.
     pub fn is_story(&self) -> bool {
         !self.step.is_empty()
     }
 
-    /// Its faults are drawn from the seed, out of all that there are.
+    /// Whether the seed generates its faults, from all kinds.
     pub fn is_swarm(&self) -> bool {
         self.run.swarm
     }
 
-    /// The networks on which it makes sense.
+    /// Networks that the scenario supports.
     pub fn networks(&self) -> &[Network] {
         &self.world.networks
     }
@@ -274,9 +273,9 @@ impl Scenario {
         Ok(setup)
     }
 
-    /// The world that it needs, with nothing running yet.
+    /// Builds the world without starting any node.
     pub fn build(&self, (seed, network): (u64, Network), filter: &Filter) -> anyhow::Result<World> {
-        anyhow::ensure!(self.world.networks.contains(&network), "it is not for the network {}", network.word());
+        anyhow::ensure!(self.world.networks.contains(&network), "the scenario does not support the {} network", network.word());
         let mut setup = self.setup(seed, network)?;
         if self.world.knobs {
             setup.knobs = setup.knobs.documented(seed);
@@ -293,7 +292,7 @@ impl Scenario {
         Ok(world)
     }
 
-    /// What clients do in it, and what goes wrong.
+    /// Builds the workload and the fault plan.
     pub fn design(&self, seed: u64, filter: &Filter) -> anyhow::Result<Design> {
         let (setup, storm_ms) = (self.setup(seed, Network::default())?, ms(&self.run.storm)?);
         let nodes: Vec<String> = (0..setup.nodes).map(|node| setup.name(node)).collect();
@@ -310,7 +309,7 @@ impl Scenario {
             let plan = self.fault.iter().map(|fault| planned(fault, &design)).collect::<anyhow::Result<_>>()?;
             design.plan = filter.apply(numbered(plan));
         } else if !self.fault.is_empty() {
-            bail!("run.swarm draws the faults; [[fault]] does not go with it");
+            bail!("[[fault]] cannot be combined with run.swarm, which generates the faults");
         }
         if let Some(mix) = &self.mix {
             design.mix = mix.clone();
@@ -322,7 +321,7 @@ impl Scenario {
     }
 }
 
-/// The first lines of a file: what it is about.
+/// The leading comment of a scenario file, as one line.
 pub fn head(text: &str) -> String {
     let lines = text.lines().take_while(|line| line.starts_with('#'));
     lines.map(|line| line.trim_start_matches('#').trim()).collect::<Vec<_>>().join(" ")
@@ -342,7 +341,7 @@ fn told(raw: &RawStep, nodes: &[String]) -> anyhow::Result<Step> {
     };
     let event = raw.fault.as_ref().map(|fault| event(fault.clone(), nodes)).transpose()?;
     let is_fault = matches!(event, Some(Event::World(_)));
-    anyhow::ensure!(is_fault == (raw.verb == Verb::Fault), "a step `fault` has a table `fault`, and no other has");
+    anyhow::ensure!(is_fault == (raw.verb == Verb::Fault), "a step must have a `fault` table if and only if it has do = \"fault\"");
     Ok(Step {
         verb: raw.verb,
         account: raw.account.clone(),
@@ -364,27 +363,27 @@ fn told(raw: &RawStep, nodes: &[String]) -> anyhow::Result<Step> {
 
 fn planned(table: &Table, design: &Design) -> anyhow::Result<Planned> {
     let mut table = table.clone();
-    let at = table.remove("at").context("a fault needs `at`, like \"12.5s\"")?;
-    let at_ms = ms(at.as_str().context("at: like \"12.5s\"")?)?;
-    anyhow::ensure!(at_ms < design.storm_ms, "a fault at {at_ms} ms never strikes: run.storm is over by then");
+    let at = table.remove("at").context("a fault needs `at`, such as \"12.5s\"")?;
+    let at_ms = ms(at.as_str().context("`at` must be a duration such as \"12.5s\"")?)?;
+    anyhow::ensure!(at_ms < design.storm_ms, "a fault at {at_ms} ms would never fire: it must come before the end of run.storm");
     let event = event(table, &design.nodes)?;
     if let Event::Clients(Trouble { account, .. }) = event {
-        anyhow::ensure!(account < design.accounts, "there is no account {account}: run.accounts are counted from 0");
+        anyhow::ensure!(account < design.accounts, "there is no account {account}: the index is zero-based and must be less than run.accounts");
     }
     Ok(Planned { index: 0, at_ms, event })
 }
 
-/// A fault as a table: names of nodes become indexes, durations become ms under the name that ends with `_ms`.
+/// Parses a fault table. Node names become indexes, and durations become milliseconds in the matching `_ms` field.
 fn event(table: Table, nodes: &[String]) -> anyhow::Result<Event> {
-    let word = table.get("fault").and_then(Value::as_str).context("a fault needs `fault`, its kind")?.to_owned();
-    let fault = Fault::from_word(&word).with_context(|| format!("there is no fault `{word}`"))?;
+    let word = table.get("fault").and_then(Value::as_str).context("a fault needs the key `fault`, which names its kind")?.to_owned();
+    let fault = Fault::from_word(&word).with_context(|| format!("unknown fault `{word}`"))?;
     let mut plain = Table::new();
     for (key, value) in table {
         let (key, value) = match (key.as_str(), value) {
             ("node" | "a" | "b" | "to", Value::String(name)) => (key, Value::Integer(index(&name, nodes)?.try_into()?)),
             ("nodes", Value::Array(names)) => {
                 let all = names.iter().map(|name| {
-                    let name = name.as_str().context("nodes: a list of names")?;
+                    let name = name.as_str().context("`nodes` must be a list of node names")?;
                     Ok(Value::Integer(index(name, nodes)?.try_into()?))
                 });
                 (key, Value::Array(all.collect::<anyhow::Result<_>>()?))
@@ -407,12 +406,12 @@ fn event(table: Table, nodes: &[String]) -> anyhow::Result<Event> {
     let injection = Injection::deserialize(Value::Table(plain)).with_context(|| format!("fault {word}"))?;
     let Value::Table(known) = Value::try_from(&injection)? else { bail!("fault {word}") };
     if let Some(unknown) = given.iter().find(|key| !known.contains_key(*key)) {
-        bail!("fault {word} has no `{unknown}`; it has {}", known.keys().cloned().collect::<Vec<_>>().join(", "));
+        bail!("fault {word} has no key `{unknown}`; valid keys: {}", known.keys().cloned().collect::<Vec<_>>().join(", "));
     }
     if let Injection::CrashAtPoint { point, .. } = &injection {
         anyhow::ensure!(
             POINTS.contains(&point.as_str()),
-            "there is no point `{point}`; there are {}",
+            "unknown failpoint `{point}`; valid failpoints: {}",
             POINTS.join(", ")
         );
     }
@@ -421,14 +420,14 @@ fn event(table: Table, nodes: &[String]) -> anyhow::Result<Event> {
 
 fn index(name: &str, nodes: &[String]) -> anyhow::Result<usize> {
     let at = nodes.iter().position(|node| node == name);
-    at.with_context(|| format!("there is no node `{name}`; there are {}", nodes.join(", ")))
+    at.with_context(|| format!("unknown node `{name}`; valid nodes: {}", nodes.join(", ")))
 }
 
 fn ms(text: &str) -> anyhow::Result<u64> {
-    u64::try_from(signed_ms(text)?).with_context(|| format!("`{text}`: a duration from now on"))
+    u64::try_from(signed_ms(text)?).with_context(|| format!("duration `{text}` must not be negative"))
 }
 
-/// `12.5s`, `300ms`, `2m`, `-1h`.
+/// Parses a duration such as `12.5s`, `300ms`, `2m` or `-1h`.
 fn signed_ms(text: &str) -> anyhow::Result<i64> {
     let units = [("ms", 1.0), ("s", 1_000.0), ("m", 60_000.0), ("h", 3_600_000.0), ("d", 86_400_000.0)];
     let parsed = units.iter().find_map(|(unit, factor)| {
@@ -437,7 +436,7 @@ fn signed_ms(text: &str) -> anyhow::Result<i64> {
     });
     let parsed = parsed.filter(|ms: &f64| ms.is_finite() && ms.abs() <= 1e12);
     #[expect(clippy::cast_possible_truncation, reason = "bounded just above")]
-    parsed.map(|ms| ms.round() as i64).with_context(|| format!("`{text}` is no duration; write 300ms, 12.5s, 2m or 1h"))
+    parsed.map(|ms| ms.round() as i64).with_context(|| format!("invalid duration `{text}`; expected a value such as 300ms, 12.5s, 2m or 1h"))
 }
 
 #[cfg(test)]
@@ -449,7 +448,7 @@ mod tests {
     fn every_scenario_that_is_built_in_makes_sense_and_says_what_it_is_about() {
         for (name, text) in BUILT_IN {
             let scenario = Scenario::find(name).unwrap_or_else(|error| panic!("{name}: {error:#}"));
-            assert!(head(text).len() > 20, "{name} begins without a comment");
+            assert!(head(text).len() > 20, "{name} has no leading comment");
             assert!(
                 scenario.run.swarm || !scenario.step.is_empty() || scenario.run.accounts > 0,
                 "{name} does nothing"
@@ -463,8 +462,9 @@ mod tests {
 
     #[test]
     fn every_fault_and_every_point_is_told_to_who_writes_scenarios() {
-        let (guide, all) = (include_str!("../../scenarios/README.md"), include_str!("../../README.md"));
-        // What is lost is a part of a loss of power, and settings are not injected.
+        let guide = include_str!("../../../docs/testing/scenarios.md");
+        let all = include_str!("../../../docs/testing/simulation.md");
+        // These two cannot be injected: one results from a power loss, the other is a setting.
         let words = Fault::ALL.iter().filter(|fault| ![Fault::UnsyncedLost, Fault::Knobs].contains(fault));
         for word in words.map(|fault| format!("`{fault}`")) {
             assert!(guide.contains(&word) && all.contains(&word), "{word}");

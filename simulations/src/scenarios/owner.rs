@@ -1,9 +1,9 @@
-//! Devices in a simulation: a phone and companions that pair through the public rpcs.
+//! A test account whose primary links companions through the public RPCs.
 
 use kindred_client::{Approve, Client, Device, Member, Qr, request_id};
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, SessionId};
-use kindred_core::model::{Device as About, Receipt, Requester};
+use kindred_core::model::{Device as DeviceInfo, Receipt, Requester};
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::session::v1 as pb;
@@ -11,27 +11,25 @@ use kindred_wire::pb::session::v1 as pb;
 use crate::trace::line;
 use crate::world::Failed;
 
-/// One person with a phone.
 pub struct Owner {
-    /// The phone's session.
+    /// The primary.
     pub phone: Member,
-    /// Every session that the account was given.
+    /// Every session that the account has had.
     pub sessions: Vec<SessionId>,
     env: Env,
 }
 
 impl Owner {
-    /// Registers an account.
     pub async fn register(client: &Client, env: Env, name: &str, home: &str) -> Result<Self, Failed> {
         let (cluster, _) = client.cluster().await?;
         let device = Device::new(&env.random(), cluster);
         let account = AccountId::new(name.as_bytes()).ok_or("account id")?;
-        let about = About { platform: "android".into(), ..About::default() };
+        let about = DeviceInfo { platform: "android".into(), ..DeviceInfo::default() };
         let (phone, _) = client.register(&device, &account, &about, home, request_id(&env)).await?;
         Ok(Self { sessions: vec![phone.session], phone, env })
     }
 
-    /// Links one companion: opened through `companion`, scanned and approved through `phone`.
+    /// Links one companion. The ticket is opened through `companion`, and scanned and approved through `phone`.
     pub async fn link(&mut self, companion: &Client, phone: &Client) -> Result<Receipt, Failed> {
         let device = Device::new(&self.env.random(), self.phone.device.cluster());
         let opened = companion.open(&device, &Requester::default(), request_id(&self.env)).await?;
@@ -47,7 +45,7 @@ impl Owner {
         while let Some(reply) = watch.next().await? {
             if let Some(Event::Linked(linked)) = reply.event {
                 if linked.session != convert::raw(receipt.session.as_bytes()) {
-                    return Err("phone and companion were told different sessions".into());
+                    return Err("the primary and the companion received different sessions".into());
                 }
                 return Ok(receipt);
             }
@@ -55,7 +53,7 @@ impl Owner {
         Err("the companion was not linked".into())
     }
 
-    /// Validates one session linearizably; the verdict as printed by Debug.
+    /// Validates a session linearizably and returns the verdict in `Debug` format.
     pub async fn verdict(&self, client: &Client, session: SessionId) -> Result<String, Failed> {
         let request = pb::ValidateRequest {
             account: convert::raw(self.phone.account.as_bytes()),

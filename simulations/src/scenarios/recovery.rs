@@ -1,4 +1,4 @@
-//! Nodes that fall behind, lose their directory, or find a damaged record.
+//! Scenarios in which nodes lag, lose their data directory or read a corrupt record.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use super::{CLIENT, NODES, Stage, check, link_and_check, play, setup, stop};
 use crate::trace::line;
 use crate::world::{Entrance, Failed, Setup, World};
 
-/// The node that suffers; any but the one that formed the cluster and leads at first.
+/// The node that fails. It must not be the bootstrap node, which leads at first.
 const VICTIM: usize = 2;
-/// The node that is left when the others are gone.
+/// The node from which the cluster is recovered.
 const SURVIVOR: usize = 1;
-/// Long enough for nodes to find each other.
+/// Long enough for nodes to discover each other.
 const EARLY: Duration = Duration::from_secs(5);
 /// The home shard of the account in these scenarios (region 1).
 const HOME: ShardId = ShardId(200);
@@ -177,8 +177,8 @@ pub(super) fn two_wiped(seed: u64) -> Result<(), Failed> {
     play(setup(seed), devices, faults).map(drop)
 }
 
-/// Two of three nodes are destroyed. The cluster is recovered from the survivor, the others rejoin with empty disks, and
-/// every session stays valid. A node that then returns with its old disk is fenced and does not affect the others.
+/// Two of three nodes are destroyed. The cluster is recovered from the survivor, the others rejoin with empty disks,
+/// and every session stays valid. A node that then returns with its old disk is fenced and does not affect the others.
 pub(super) fn recovered(seed: u64) -> Result<(), Failed> {
     let devices = async |owner: &mut Owner, nodes: &Entrance, stage: &Stage| {
         link_and_check(owner, nodes, 2).await?;

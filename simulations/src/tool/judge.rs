@@ -14,8 +14,8 @@ pub struct Args {
 }
 
 pub fn run(args: &Args, output: Output) -> anyhow::Result<u8> {
-    let events =
-        read_file(&args.file).map_err(|error| Exit::usage(format!("{error}; see docs/history.md for the format")))?;
+    let events = read_file(&args.file)
+        .map_err(|error| Exit::usage(format!("{error}; see docs/testing/history-format.md for the format")))?;
     if events.is_empty() {
         return Err(Exit::usage(format!("{} contains no events, so there is nothing to judge", args.file.display())));
     }

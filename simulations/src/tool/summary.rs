@@ -1,17 +1,15 @@
-//! Reads the files that a run leaves in its output directory.
+//! Reads the files in a run's output directory.
 
 use std::path::Path;
 
 use super::explain::words;
 pub use crate::summary::{Counts, Planned, Summary, Violation};
 
-/// Name of the file in a run's directory.
 pub const FILE: &str = "summary.json";
-/// The history beside it.
 pub const HISTORY: &str = "history.jsonl";
 
 impl Summary {
-    /// Reads `summary.json` of a run's directory.
+    /// Reads `summary.json` from a run's output directory.
     pub fn read(dir: &Path) -> anyhow::Result<Self> {
         let path = dir.join(FILE);
         let text = std::fs::read(&path).map_err(|error| anyhow::anyhow!("{}: {error}", path.display()))?;

@@ -1,4 +1,4 @@
-//! One account as one entry left it on one replica, in plain words.
+//! The state of one account on one replica after one log entry, in the form that the checkers read.
 
 use std::collections::VecDeque;
 
@@ -16,85 +16,71 @@ use kindred_store::keys;
 use kindred_store::state::StateView;
 use serde::Serialize;
 
-/// Sessions by id.
 pub type Named = Vec<SessionId>;
 
-/// Most tombstones and stubs that are read of an account.
+/// Most tombstones, and most stubs, read per account.
 const ENDED_MAX: usize = 100_000;
 
-/// What one entry left of one account on one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Applied {
-    /// The replica's node.
     pub node: String,
-    /// Its id.
     pub replica: u64,
-    /// Its shard.
     pub shard: u32,
-    /// The entry.
     pub log_index: u64,
-    /// Its term.
     pub term: u64,
-    /// When it was applied there, simulated µs.
+    /// Simulated time at which the replica applied the entry.
     pub at_us: u64,
-    /// The account.
     pub account: String,
-    /// Its version after the entry; 0 once it is deleted, or has gone to live elsewhere.
+    /// 0 if the account was deleted or has migrated away.
     pub set_version: u64,
-    /// Its home_epoch; 0 where it is not there.
+    /// 0 if the account is not in this shard.
     pub home_epoch: u64,
-    /// It has gone to live in another shard.
+    /// The account has migrated to another shard.
     pub is_away: bool,
-    /// It has come with its slot, and is not this shard's yet.
+    /// A slot migration has copied the account here, but this shard does not own it yet.
     pub is_brought: bool,
-    /// Its live sessions, in order of seq.
+    /// Live sessions, ordered by `seq`.
     pub sessions: Vec<Member>,
-    /// Everything that is told of sessions that have ended, in order of session.
+    /// Tombstones and stubs, ordered by session id.
     pub ended: Vec<Ended>,
-    /// SHA-256 over all these records, byte for byte.
+    /// SHA-256 of the stored account record, tombstones and stubs.
     pub digest: String,
-    /// Another replica came to the very same by the same entry before: sessions and commands are not told again.
+    /// Another replica already reported the same state for this entry, so sessions and commands are omitted.
     pub is_repeat: bool,
-    /// Sessions of the account that a command of the entry may have started.
+    /// Sessions that the entry's commands may have created.
     pub linked: Vec<String>,
-    /// Sessions that a command of the entry names to be ended, whether or not it did.
+    /// Sessions that the entry's commands name for removal, whether or not they were removed.
     pub named: Vec<String>,
-    /// Sessions whose record a command of the entry may change without ending them: a pin, a key, a connection.
+    /// Sessions that the entry's commands may modify without ending them: a pin, key rotation or connection.
     pub touched: Vec<String>,
-    /// False if the entry's commands are not known here: then `linked` and `named` say nothing.
+    /// False if the entry's commands are unavailable. `linked` and `named` are then meaningless.
     pub commands_known: bool,
 }
 
-/// A live session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Member {
-    /// Its id.
     pub id: String,
-    /// Its number.
     pub seq: u64,
-    /// SHA-256 over its record: a sibling's must not change.
+    /// SHA-256 of the session record. A link must not change a sibling's digest.
     pub digest: String,
 }
 
-/// A session that has ended: a tombstone, or the stub that is left of it.
+/// A tombstone or its stub.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Ended {
-    /// Its id.
     pub session: String,
-    /// Its number.
     pub seq: u64,
-    /// Why, as Debug writes it.
+    /// The end reason in `Debug` format.
     pub reason: String,
-    /// At which log index.
     pub log_index: u64,
-    /// Version that its end made; none in a stub.
+    /// The set version after the removal. `None` for a stub.
     pub set_version: Option<u64>,
-    /// The command that ended it, by its request id; none in a stub.
+    /// Request id of the command that ended the session. `None` for a stub.
     pub command: Option<String>,
 }
 
 impl Applied {
-    /// What was found, under the head of whoever found it.
+    /// Copies the fields that identify the replica, entry and account, and the digest, from `head`.
     pub(super) fn under(self, head: Self) -> Self {
         Self {
             node: head.node,
@@ -116,7 +102,7 @@ impl Applied {
     }
 }
 
-/// SHA-256 over everything that is told of an account's sessions in `visible`; none if it cannot be read.
+/// SHA-256 of the account's record, tombstones and stubs. `None` if they cannot be read.
 pub(super) fn digest(visible: &dyn Read, (shard, generation): (ShardId, u32), id: &AccountId) -> Option<Digest> {
     let account = visible.get(Column::State, &keys::state(shard, generation, &Key::Account(id.clone()))).ok()?;
     let mut records: Vec<Bytes> = account.into_iter().collect();
@@ -129,7 +115,7 @@ pub(super) fn digest(visible: &dyn Read, (shard, generation): (ShardId, u32), id
     records.iter().all(|record| whole(record).is_ok()).then(|| sha256(&parts))
 }
 
-/// The account as it stands in `visible`, but for its digest; none if it has never been there, or cannot be read.
+/// Reads the account's state from `visible`, leaving the header fields empty. `None` if a read fails.
 pub(super) fn applied(
     visible: &dyn Read,
     (shard, generation): (ShardId, u32),
@@ -188,7 +174,7 @@ pub(super) fn applied(
                 found.is_brought |= parcel.records.iter().any(|(key, _)| matches!(key, Key::Account(of) if of == id));
             }
             if let Command::Recall(Recall::Readmit(back)) = &envelope.command {
-                // It may have forgotten no more than its latest key.
+                // The session may still exist and have lost only its latest key.
                 found.touched.push(back.session.to_string());
             }
         }
@@ -201,15 +187,15 @@ fn member(session: &Session) -> Member {
     Member { id: session.id.to_string(), seq: session.seq, digest: digest.to_string() }
 }
 
-/// Which sessions of the account a command may have started, and which it names to be ended. Written from the meaning of
-/// the commands (domain.md §3), not from how they are applied.
+/// The sessions that a command may create and those that it names for removal. This follows the specification of the
+/// commands, independently of the code that applies them.
 fn of_command(
     command: &Command,
     id: &AccountId,
     after: &[Session],
     versions: &VecDeque<(u64, Named)>,
 ) -> (Named, Named) {
-    // One ticket makes one session, whatever the state says.
+    // A ticket creates at most one session (I6), even if the state shows more.
     let by_ticket =
         |ticket: &TicketId| ids(after, |session| session.ticket == Some(*ticket)).into_iter().take(1).collect();
     let at = |version: u64| versions.iter().find(|(known, _)| *known == version).map(|(_, set)| set.clone());

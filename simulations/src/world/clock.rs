@@ -1,4 +1,4 @@
-//! Simulated time, and what the clock of one node makes of it.
+//! Simulated time, per-node clocks with their faults, and seeded randomness.
 
 use std::cell::Cell;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,14 +11,14 @@ use tokio::time::Instant;
 /// Wall clock at the start of every run: 2026-01-01T00:00:00Z.
 pub const EPOCH_MS: u64 = 1_767_225_600_000;
 
-/// Where this thread's simulated time comes from. A process has one thread and one world.
+/// The source of this thread's simulated time. A run has one thread and one world.
 #[derive(Clone, Copy)]
 enum Source {
     /// Between steps.
     At(Duration),
-    /// Within a runtime of the message network, whose clock stood at `started` when the world's stood at `base`.
+    /// Inside a runtime of the message network. Its clock read `started` at world time `base`.
     Runtime { base: Duration, started: Instant },
-    /// Within turmoil, which tells.
+    /// Inside turmoil.
     Turmoil,
 }
 
@@ -31,12 +31,11 @@ pub fn now() -> Duration {
     match SOURCE.get() {
         Source::At(at) => at,
         Source::Runtime { base, started } => base + started.elapsed(),
-        // Outside a host (while the world is built) time has not begun.
+        // Outside a host, while the world is being built, the time is zero.
         Source::Turmoil => turmoil::sim_elapsed().unwrap_or_default(),
     }
 }
 
-/// [`now`] in microseconds.
 pub fn now_us() -> u64 {
     u64::try_from(now().as_micros()).unwrap_or(u64::MAX)
 }
@@ -53,20 +52,20 @@ pub(crate) fn follow_turmoil() {
     SOURCE.set(Source::Turmoil);
 }
 
-/// The clocks of one machine: right until a fault strikes them. They outlive its processes. Timers of tokio do not follow
-/// them: what a fault here strikes is what reads `Env`, shard time and nonces above all.
+/// The wall and monotonic clocks of one machine. They outlive its processes. Clock faults affect only code that reads
+/// `Env`, mainly shard time and nonces; tokio timers ignore them.
 #[derive(Default)]
 pub struct NodeClock(Mutex<Dials>);
 
 #[derive(Default)]
 struct Dials {
-    /// When the rate last changed, and what the monotonic clock showed then.
+    /// World time of the last rate change or jump. `shown_us` is the monotonic reading at that time.
     since: Duration,
     shown_us: i64,
     ppm: i64,
-    /// Wall clock less monotonic clock less [`EPOCH_MS`].
+    /// Wall clock minus monotonic clock minus [`EPOCH_MS`].
     skew_us: i64,
-    /// The monotonic clock never shows less.
+    /// The highest monotonic reading so far.
     floor_us: i64,
 }
 
@@ -84,14 +83,14 @@ impl NodeClock {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The wall clock is off by so much from here on.
+    /// Sets the wall clock's offset from true time.
     pub fn skew(&self, by_ms: i64) {
         let mut dials = self.dials();
         let drifted_us = dials.monotonic_us() - i64::try_from(now().as_micros()).unwrap_or(i64::MAX);
         dials.skew_us = by_ms.saturating_mul(1_000) - drifted_us;
     }
 
-    /// Both clocks run so many millionths too fast from here on.
+    /// Speeds up both clocks by `ppm` parts per million.
     pub fn drift(&self, ppm: i64) {
         let mut dials = self.dials();
         dials.shown_us = dials.monotonic_us();
@@ -99,7 +98,7 @@ impl NodeClock {
         dials.ppm = ppm;
     }
 
-    /// The wall clock jumps; the monotonic one as well, if it is asked for and forwards.
+    /// Steps the wall clock. With `monotonic`, a forward step also moves the monotonic clock.
     pub fn jump(&self, by_ms: i64, monotonic: bool) {
         let mut dials = self.dials();
         let by_us = by_ms.saturating_mul(1_000);
@@ -111,7 +110,7 @@ impl NodeClock {
         }
     }
 
-    /// Right again, as far as a clock can be that must not run back.
+    /// Removes drift and skew. The monotonic clock keeps its offset, because it cannot run backwards.
     pub fn mend(&self) {
         self.drift(0);
         self.skew(0);
@@ -138,17 +137,17 @@ impl Entropy for SimEntropy {
     }
 }
 
-/// A generator of its own for everything that has a number, from the run's seed.
+/// An independent generator for each `stream` of a seed.
 pub fn rng(seed: u64, stream: u64) -> StdRng {
     StdRng::seed_from_u64(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(stream))
 }
 
-/// True time, and chance of one process: from the run's seed and the process's number.
+/// An environment with an accurate clock and the random stream `process`.
 pub fn env(seed: u64, process: u64) -> Env {
     env_with(Arc::new(NodeClock::default()), seed, process)
 }
 
-/// The same on a machine with that clock.
+/// Like [`env()`], with the given clock.
 pub fn env_with(clock: Arc<NodeClock>, seed: u64, process: u64) -> Env {
     Env { clock, entropy: Arc::new(SimEntropy(Mutex::new(rng(seed, process)))) }
 }
@@ -177,7 +176,7 @@ mod tests {
         clock.mend();
         assert_eq!(clock.wall_ms(), EPOCH_MS + 201_000);
         stand_at(Duration::from_secs(200));
-        assert_eq!(clock.monotonic_ms(), 260_600, "even if the world's own time did");
+        assert_eq!(clock.monotonic_ms(), 260_600, "the monotonic clock must not follow world time backwards");
         stand_at(Duration::ZERO);
     }
 }

@@ -1,102 +1,81 @@
-//! What the world did and saw, as it goes into a history.
+//! Events of the world and their conversion to history notes.
 
 use kindred_check::{Kept, Note};
 
 use crate::faults::Injection;
 use crate::world::seat::Death;
 
-/// Something that happened, and when.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// Simulated µs.
+    /// Simulated time.
     pub at_us: u64,
-    /// What.
     pub what: What,
 }
 
-/// What happened. Nodes are numbers.
+/// Nodes are identified by index.
 #[derive(Clone, Debug, PartialEq)]
 pub enum What {
-    /// A process started; `again` if it is not the node's first.
     Started {
-        /// Which node.
         node: usize,
-        /// Not for the first time.
+        /// True for a restart.
         again: bool,
     },
-    /// A process died because it was killed, or its machine lost power and `lost` batches with it.
+    /// The simulator killed a process or cut its machine's power.
     Killed {
-        /// Which node.
         node: usize,
-        /// `crash`, `power_loss`, `wipe`, `torn_write`.
+        /// `crash`, `power_loss`, `wipe` or `torn_write`.
         how: &'static str,
-        /// Batches that are gone.
+        /// Unsynced write batches that were lost.
         lost: usize,
     },
-    /// A process died of itself.
+    /// A process died at a failpoint or of an error.
     Died {
-        /// Which node.
         node: usize,
-        /// How.
         death: Death,
     },
-    /// Stopped without being killed.
     Paused {
-        /// Which node.
         node: usize,
     },
-    /// Goes on.
     Resumed {
-        /// Which node.
         node: usize,
     },
-    /// Something was done to the world.
     Injected(Injection),
-    /// It is over.
     Healed(Injection),
-    /// A node leads a shard from now on, as far as it knows.
+    /// A node now considers itself the leader of a shard.
     Leader {
-        /// Which shard.
         shard: u32,
-        /// Which node.
         node: usize,
-        /// In which term.
         term: u64,
     },
-    /// A node belongs to another cluster than the first one that there was.
+    /// A node belongs to a different cluster than the first one observed.
     SecondCluster {
-        /// Which node.
         node: usize,
-        /// Id of that cluster.
         cluster: String,
     },
     /// A replica installed a snapshot.
     Installed {
-        /// Which shard.
         shard: u32,
-        /// Which node.
         node: usize,
-        /// Its last entry.
+        /// The snapshot's last entry.
         log_index: u64,
     },
-    /// What a recovery has made of a shard.
+    /// Disaster recovery rebuilt a shard.
     Recovered {
-        /// Which shard.
         shard: u32,
-        /// Whose disk was left.
+        /// The survivor.
         node: usize,
-        /// The last entry on it of those that were decided.
+        /// The last committed entry that the survivor had.
         log_index: u64,
-        /// The accounts there, as they go on.
+        /// The shard's accounts after the recovery.
         accounts: Vec<Kept>,
-        /// Tickets that were opened by later entries.
+        /// Tickets opened by entries after `log_index`, which are lost.
         tickets: Vec<String>,
     },
 }
 
 impl What {
-    /// As a note of a history; `name` gives a node's name. Crashes and pauses are told by what they do, not by their
-    /// injection, so that no reader counts them twice.
+    /// Converts the event to a history note; `name` maps a node index to its name. A pause is recorded by its effect
+    /// and not also as an injection, so that readers do not count it twice.
     pub fn note(&self, name: impl Fn(usize) -> String) -> Option<Note> {
         let kill = |node: usize, point: &str, log_index| Note::Kill {
             node: name(node),

@@ -1,4 +1,5 @@
-//! Faults: carrying them out, healing them, and what happens by itself later.
+//! Injects and heals faults, and runs the scheduled follow-ups such as restarts. `World::apply_fault` maps each
+//! [`Injection`] to its effect.
 
 use std::sync::atomic::Ordering;
 
@@ -15,20 +16,18 @@ use crate::world::seat::{Order, Seat};
 use crate::world::wire::Weather;
 use crate::world::{Failed, World};
 
-/// Something that happens by itself.
 #[derive(Clone, Debug)]
 pub(super) enum Todo {
-    /// An injection that lasted is over.
+    /// Heals the injection with this id.
     Heal(u64),
-    /// A node is started.
     Start(usize),
-    /// A node dies once more and is started so many ms later.
+    /// Crashes a node and restarts it after this many milliseconds.
     CrashAgain(usize, u64),
 }
 
 impl World {
-    /// Does it, and counts it. What would take the last good copy of something is refused, as is what this network cannot
-    /// do and what makes no sense now, a crash of a node that is down, say.
+    /// Injects and counts a fault. Rejects one that could destroy the last intact copy of some data, that the network
+    /// does not support, or that does not apply now, such as crashing a stopped node.
     pub fn inject(&mut self, injection: &Injection) -> Result<(), Refused> {
         let fault = injection.fault();
         self.check(injection)?;
@@ -42,7 +41,7 @@ impl World {
                 | Fault::ReplyLost
                 | Fault::NamesGone
         ) || (fault <= Fault::FeedReorder && self.strikes_each_message());
-        // What it brings comes behind it, and nothing does if it cannot be done.
+        // The injection's event precedes the events that it causes. If it fails, all of them are discarded.
         let position = self.watch.events.len();
         let struck = self.strike(injection);
         if struck.is_err() {
@@ -64,9 +63,8 @@ impl World {
         Ok(())
     }
 
-    /// Ends everything that lasts: connections work, disks are fast and have room, clocks are right, what was paused goes on.
-    /// Nothing that was planned or armed happens any more, but nodes that are down are started. What is lost stays lost, and
-    /// the ends of connections that broke or went dead may take 30 s to notice.
+    /// Heals every fault, cancels scheduled and armed ones, and starts stopped nodes. Lost data stays lost, and the
+    /// endpoints of broken or half-open connections may take 30 s to notice.
     pub fn heal(&mut self) -> Result<(), Failed> {
         for number in self.active.keys().copied().collect::<Vec<_>>() {
             self.end(number)?;
@@ -86,18 +84,17 @@ impl World {
         Ok(())
     }
 
-    /// Counts what the world does not do itself: what clients do, and unusual settings.
+    /// Counts a fault that was not injected here: a client fault or unusual settings.
     pub fn count(&mut self, fault: Fault) {
         self.counts.add(fault);
     }
 
-    /// Nodes that lost or garbled what they had, and are not whole again.
+    /// Nodes that lost or corrupted data and have not been repaired yet.
     pub fn impaired(&self) -> impl Iterator<Item = usize> {
         self.impaired.iter().copied()
     }
 
-    /// Whether the replica has records that were damaged and that it may not have met yet. Nothing reads all of a disk, so it
-    /// may stay so for long.
+    /// Whether the replica has corrupt records. Nothing scrubs the disk, so they may go unnoticed for a long time.
     pub fn is_rotten(&self, node: usize, shard: ShardId) -> bool {
         self.rotten.contains_key(&(node, shard))
     }
@@ -116,7 +113,7 @@ impl World {
         self.agenda.insert((self.now_us() + after_ms * 1_000, number), todo);
     }
 
-    /// What was planned for now or before.
+    /// Runs the scheduled actions that are due.
     pub(super) fn due(&mut self) -> Result<(), Failed> {
         while let Some(entry) = self.agenda.first_entry() {
             if entry.key().0 > self.wires.elapsed().as_micros() as u64 {
@@ -136,7 +133,7 @@ impl World {
         Ok(())
     }
 
-    /// After a death that an injection brought, the node is started again once its time is over.
+    /// Schedules the restart of a process that died, after the downtime that its injection specified.
     pub(super) fn comes_back(&mut self, node: usize) {
         let down_ms = self.down_ms.remove(&node).unwrap_or(DOWN_MS);
         if down_ms > 0 {
@@ -144,7 +141,7 @@ impl World {
         }
     }
 
-    /// Blocks and slows what is to be blocked and slowed just now.
+    /// Updates the network to match the active faults.
     pub(super) fn block(&mut self) {
         let weather = Weather::of(self.active.values(), self.setup.nodes);
         self.wires.set(&weather);
@@ -192,13 +189,14 @@ impl World {
                 | Fault::BadConfig
         );
         let runs = |node: &usize| self.is_up(*node) && !self.is_paused(*node);
-        // A loss of power finds some of them down already, now and then.
+        // A power loss needs only one of its nodes to be running.
         let fits =
             if fault == Fault::PowerLoss { named.iter().any(runs) } else { !needs_process || named.iter().all(runs) };
         if !fits {
             return Err(Refused::Node(fault));
         }
-        // Who does not vote has nothing that others do not have; but where votes are lacking it may get one any moment.
+        // A non-voter holds no unique data and may be wiped, unless a shard is short of voters and could promote it at
+        // any moment.
         let is_missed = fault != Fault::Wipe || self.lacks_votes() || named.iter().any(|node| self.votes(*node));
         if is_missed && matches!(fault, Fault::Wipe | Fault::BitRotLog | Fault::BitRotState) {
             let mut impaired = self.impaired.clone();
@@ -215,7 +213,7 @@ impl World {
             Injection::ConnectionReset { node } | Injection::HalfOpen { node } => {
                 let (seat, dead) = (self.seat(*node)?, injection.fault() == Fault::HalfOpen);
                 if !self.wires.strike(&seat, dead) {
-                    return Err("no connection to strike".into());
+                    return Err("the node has no open connection".into());
                 }
             }
             Injection::Crash { node, down_ms } => {
@@ -268,7 +266,7 @@ impl World {
         Ok(())
     }
 
-    /// Faults of disks and clocks.
+    /// Applies disk and clock faults.
     fn strike_machine(&mut self, injection: &Injection) -> Result<(), Failed> {
         match injection {
             Injection::ReadError { node, reads } => self.seat(*node)?.reads.fail(*reads),
@@ -287,13 +285,13 @@ impl World {
             Injection::ClockSkew { node, skew_ms } => self.seat(*node)?.clock.skew(*skew_ms),
             Injection::ClockDrift { node, ppm } => self.seat(*node)?.clock.drift(*ppm),
             Injection::ClockJump { node, by_ms, monotonic } => self.seat(*node)?.clock.jump(*by_ms, *monotonic),
-            // What happens to messages is computed from what is in force.
+            // Message faults and partitions are derived from the active injections; see `update_network`.
             _ => {}
         }
         Ok(())
     }
 
-    /// The node has the wrong configuration from its next start on, or the right one; if it runs, it is restarted for that.
+    /// Switches between the wrong and the correct configuration, and restarts the node if it is running.
     fn configure(&mut self, node: usize, is_wrong: bool) -> Result<(), Failed> {
         self.seat(node)?.misconfigured.store(is_wrong, Ordering::Relaxed);
         if self.is_up(node) {
@@ -309,8 +307,8 @@ impl World {
         }
     }
 
-    /// Flips a bit of each of so many records of one shard, drawn at random; in the log a vote may be among them. The node
-    /// counts as impaired until the shard's replica is another one.
+    /// Flips one bit in each of `records` random records of a random shard. For the log, the vote is a candidate too.
+    /// The node counts as impaired until that replica has been replaced.
     fn rot(&mut self, seat: &Seat, column: Column, records: u32) -> Result<(), Failed> {
         let disk = seat.disk();
         let shards: Vec<ShardId> = self.map.shards().into_iter().map(|(shard, _)| shard).collect();
@@ -329,7 +327,7 @@ impl World {
             struck |= disk.damage(column, &key, self.chance.random_range(0..1 << 20));
         }
         if !struck {
-            return Err("nothing to damage".into());
+            return Err("no record to corrupt".into());
         }
         if let Some(replica) = self.replica_id(seat.node, shard) {
             self.rotten.insert((seat.node, shard), replica);
@@ -338,7 +336,7 @@ impl World {
         Ok(())
     }
 
-    /// Who lost what they had and is whole again may lose it again.
+    /// Clears the impaired mark of repaired nodes, so that further data loss may be injected.
     pub(super) fn look_after_the_impaired(&mut self) {
         let rebuilt: Vec<_> = self
             .rotten
@@ -357,9 +355,9 @@ impl World {
     }
 }
 
-/// Replicas of a shard that vote.
+/// Voters per shard.
 pub(super) const VOTERS: usize = kindred_core::limits::VOTERS_DEFAULT as usize;
-/// How long a process is away that died of itself, where nobody said, ms.
+/// Default downtime before a restart.
 const DOWN_MS: u64 = 500;
 
 fn is_lasting(injection: &Injection) -> bool {

@@ -1,4 +1,4 @@
-//! The logs of a shard's replicas at one moment, as a loss of power would leave them.
+//! Reads the durable part of each replica's Raft log, for the log checkers.
 
 use std::collections::BTreeSet;
 
@@ -17,22 +17,19 @@ use crate::world::inject::VOTERS;
 use crate::world::observe::replica_of;
 use crate::world::seat::Seat;
 
-/// So many entries of each log are shown, the latest: those before them were looked at earlier.
+/// Only this many of the latest entries are read. Earlier checks covered the older ones.
 const SHOWN: u64 = 64;
 
-/// The logs of one shard.
 pub struct Logs {
-    /// The shard.
     pub shard: u32,
-    /// Ids of the replicas that vote, as whoever has applied most knows; none while a disk that was lost or damaged is not whole
-    /// again, for its majorities are gone.
+    /// The voters according to the most advanced replica. `None` while any node is impaired, because data loss voids
+    /// the guarantees about majorities.
     pub voters: Option<Vec<u64>>,
-    /// One for each replica that lies on a disk and can be read.
+    /// One log per readable replica.
     pub replicas: Vec<ReplicaLog>,
 }
 
 impl World {
-    /// Every shard's logs.
     pub fn logs(&self) -> Vec<Logs> {
         let is_whole = self.impaired().next().is_none();
         let shards = self.map.shards();
@@ -47,19 +44,19 @@ impl World {
         logs.collect()
     }
 
-    /// Who votes, as whoever has applied most knows.
+    /// The voters according to the most advanced replica.
     fn voters(&self, shard: ShardId) -> Option<Vec<BTreeSet<u64>>> {
         let sound = self.serving_seats().filter(|seat| !self.is_rotten(seat.node, shard));
         sound.filter_map(|seat| voters(seat, shard)).max_by_key(|(applied, _)| *applied).map(|(_, sets)| sets)
     }
 
-    /// True while some shard that serves has no vote to spare, as after a recovery.
+    /// Whether any shard has fewer voters than its target, as after a recovery.
     pub(super) fn lacks_votes(&self) -> bool {
         let mut sets = self.map.shards().into_iter().filter_map(|(shard, _)| self.voters(shard)).flatten();
         sets.any(|voters| voters.len() < VOTERS)
     }
 
-    /// True if any replica knows of a vote of this node: one that runs, or one that lies on a disk.
+    /// Whether any replica, in memory or on disk, lists this node as a voter.
     pub(super) fn votes(&self, node: usize) -> bool {
         let name = self.setup.name(node);
         let running = self.serving_seats().filter_map(|seat| seat.replicas());
@@ -73,7 +70,7 @@ impl World {
     }
 }
 
-/// Who votes after the last entry that the replica has applied, and which that is. While they change there are two sets, the next one last.
+/// The replica's applied index and its voters there. A joint configuration has two sets, the new one last.
 fn voters(seat: &Seat, shard: ShardId) -> Option<(u64, Vec<BTreeSet<u64>>)> {
     let record = seat.disk().get(Column::Meta, &keys::meta(shard, MetaKey::Applied)).ok()??;
     let voters = voters_at(&record)?;
@@ -83,7 +80,7 @@ fn voters(seat: &Seat, shard: ShardId) -> Option<(u64, Vec<BTreeSet<u64>>)> {
 fn log(seat: &Seat, shard: ShardId) -> Option<ReplicaLog> {
     let disk = seat.disk();
     let replica = replica_of(disk.as_ref(), shard)?;
-    // What it has applied is known to be committed, durable or not.
+    // Applied entries are committed, even if they are not durable here.
     let applied = disk.get(Column::Meta, &keys::meta(shard, MetaKey::Applied)).ok()?;
     let committed = applied.and_then(|record| stood_at(&record)?.1).map_or(0, |id| id.index);
     let (first, entries) = disk.durable(|durable| entries(durable, shard))?;
@@ -106,7 +103,7 @@ fn entries(durable: &dyn Read, shard: ShardId) -> Option<(u64, Vec<Entry>)> {
 
 fn entry(record: &bytes::Bytes) -> Option<Entry> {
     let LogEntry { log_id, payload } = LogEntry::decode(codec::open(Kind::Entry, record).ok()?).ok()?;
-    // The record's own checksum is over all of it.
+    // The stored checksum covers the whole record.
     let digest = record.last_chunk::<4>().map(|sum| format!("{:08x}", u32::from_be_bytes(*sum)))?;
     let configurations = match &payload {
         EntryPayload::Membership(membership) => membership.get_joint_config().as_slice(),

@@ -1,4 +1,4 @@
-//! A node's way to the others, whose names now and then lead nowhere.
+//! Injects DNS failures into a node's outbound connections.
 
 use std::io;
 use std::sync::Arc;
@@ -13,10 +13,10 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::ServiceExt as _;
 
-/// So long it takes to hear that there is no such name; at once, a retry would spin.
+/// Duration of a failed lookup. An immediate failure would make retries spin.
 const ASKS_FOR: Duration = Duration::from_millis(50);
 
-/// Whether names are found. Outlives the processes of its node, as a broken resolver would.
+/// A node's resolver. It outlives the node's processes.
 #[derive(Default)]
 pub(super) struct Names {
     hidden: AtomicBool,
@@ -24,12 +24,10 @@ pub(super) struct Names {
 }
 
 impl Names {
-    /// From now on no name is found, or all are again.
     pub(super) fn hide(&self, hidden: bool) {
         self.hidden.store(hidden, Ordering::Relaxed);
     }
 
-    /// How often a name was looked up in vain.
     pub(super) fn missed(&self) -> u64 {
         self.missed.load(Ordering::Relaxed)
     }
@@ -44,7 +42,7 @@ impl Names {
     }
 }
 
-/// A network on which each new connection, or call where there are no connections, begins with a name.
+/// A network that resolves a name before each new connection or, on the message network, before each call.
 pub(super) struct Resolving {
     net: Arc<dyn Net>,
     names: Arc<Names>,

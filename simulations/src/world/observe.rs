@@ -1,8 +1,8 @@
-//! What can be seen of a world from outside: who leads, what was installed, and every entry as it is applied.
+//! Observes leaders, installed snapshots and applied entries, and detects the disk failpoints.
 //!
-//! Nothing here asks production code for anything that it does not do anyway: a tap sits behind each disk and reads the
-//! batches that go by. The batch that moves a shard's applied index holds all that the entry changed, so an account is
-//! looked at there and then, in the state that the entry left, with the entry's own commands beside it.
+//! Production code needs no hooks for this: a tap on each disk reads the write batches. The batch that advances a
+//! shard's applied index holds all changes of that entry, so the tap reads the affected accounts right then and pairs
+//! them with the entry's commands.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,14 +27,13 @@ use crate::world::event::{Event, What};
 use crate::world::seat::{Killer, Seat};
 use crate::world::{Figures, World};
 
-/// How often leaders are looked for, µs.
+/// How often leaders are polled.
 const LOOK_EVERY_US: u64 = 50_000;
-/// Entries of a shard that are remembered until somebody applies them, by index behind the newest.
+/// How many entries behind the newest one stay cached, per shard.
 const ENTRIES_KEPT: u64 = 4_096;
-/// Versions of an account's set that are remembered, for commands that name one.
+/// Session sets cached per account, for commands that name a set version.
 const VERSIONS_KEPT: usize = 16;
 
-/// All taps of a world, and what was seen of leaders.
 pub(super) struct Watch {
     pub(super) events: Vec<Event>,
     seen: Arc<Mutex<Seen>>,
@@ -46,12 +45,12 @@ pub(super) struct Watch {
 
 #[derive(Default)]
 pub(super) struct Seen {
-    /// Whether anybody asks for entries; else they are only counted.
+    /// Whether applied entries are recorded, or only counted.
     tells: bool,
-    /// Entries by shard and index, each with its term: an index may have had several before one was committed.
+    /// Entries by shard and index, with their terms. An index can hold several entries before one commits.
     entries: BTreeMap<(u32, u64), Vec<(u64, Bytes)>>,
     versions: BTreeMap<(u32, AccountId), VecDeque<(u64, Named)>>,
-    /// What entries left of accounts, by shard, index and term, on the replica that applied them first.
+    /// Account digests already reported, by shard, index and term.
     told: BTreeMap<(u32, u64, u64), Vec<(AccountId, Digest)>>,
     generations: BTreeMap<(usize, u32), u32>,
     applied: Vec<Applied>,
@@ -73,7 +72,7 @@ impl Watch {
         watch
     }
 
-    /// Taps the disk that the seat has now.
+    /// Attaches a tap to the node's current disk.
     pub(super) fn attach(&self, seat: &Seat) {
         lock(&self.seen).generations.retain(|(node, _), _| *node != seat.node);
         let tap =
@@ -85,8 +84,8 @@ impl Watch {
         Figures { leader_changes: self.leader_changes, ..lock(&self.seen).figures }
     }
 
-    /// A node believes that it leads; true if that is news. Of two that believe so, the one of the later term does. Two of one
-    /// term are both told: that must never be.
+    /// Records a node's claim to lead, and returns whether it is new. Claims from older terms are ignored. Two leaders
+    /// of one term are both reported, because that is a violation.
     fn leads(&mut self, shard: u32, (term, node): (u64, usize)) -> bool {
         let known = self.leaders.get(&shard);
         if known.is_some_and(|known| known.0 > term || *known == (term, node)) {
@@ -97,7 +96,7 @@ impl Watch {
         true
     }
 
-    /// A node belongs to a cluster; true if that is news, and not the first one.
+    /// Records a cluster id, and returns whether it is new and not the first.
     fn belongs(&mut self, cluster: ClusterId) -> bool {
         self.clusters.insert(cluster) && self.clusters.len() > 1
     }
@@ -108,17 +107,17 @@ fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
 }
 
 impl World {
-    /// From here on every entry that a replica applies is told to whoever calls [`Self::applied`].
+    /// Starts recording applied entries for [`Self::applied`].
     pub fn tap(&mut self) {
         lock(&self.watch.seen).tells = true;
     }
 
-    /// What was applied since this was last asked: one item for each account that an entry touched, on each replica.
+    /// Takes the records since the last call: one per replica, entry and affected account.
     pub fn applied(&mut self) -> Vec<Applied> {
         std::mem::take(&mut lock(&self.watch.seen).applied)
     }
 
-    /// After each step: news from the taps, and now and then who leads.
+    /// Runs after each step. Collects the taps' events and periodically polls the leaders.
     pub(super) fn observe(&mut self) {
         let installed = std::mem::take(&mut lock(&self.watch.seen).installed);
         self.watch.events.extend(installed);
@@ -154,7 +153,7 @@ impl World {
         }
     }
 
-    /// The node that was last seen to lead the shard, and its term.
+    /// The shard's last observed leader and its term.
     pub fn leader(&self, shard: ShardId) -> Option<(usize, u64)> {
         self.watch.leaders.get(&shard.0).map(|(term, node)| (*node, *term))
     }
@@ -166,7 +165,7 @@ pub(super) fn replica_of(disk: &dyn Read, shard: ShardId) -> Option<u64> {
     u64::decode(codec::open(Kind::Replica, &record).ok()?).ok()
 }
 
-/// Behind one node's disk.
+/// Observes the writes to one node's disk.
 struct Tap {
     node: usize,
     name: String,
@@ -187,7 +186,7 @@ impl Observer for Tap {
             match write {
                 Write::Put(Column::Log, key, value) if seen.tells => seen.keep(key, value),
                 Write::Put(Column::Meta, key, value) => self.meta(&mut seen, key, value, batch, visible),
-                // A replica that is thrown away; the next one of the shard begins anew.
+                // The replica is being deleted. Its successor starts from the first generation.
                 Write::Delete(Column::Meta, key) => {
                     if let Some(shard) = key.first_chunk().map(|shard| u32::from_be_bytes(*shard)) {
                         seen.generations.remove(&(self.node, shard));
@@ -226,7 +225,7 @@ impl Tap {
         seen.forget(shard, log_id.index);
     }
 
-    /// What the entry left of the account here; in full where it is not what another replica has told already.
+    /// The account's state after the entry. Only the header, if another replica has reported the same state.
     fn account(
         &self,
         seen: &mut Seen,
@@ -263,7 +262,7 @@ impl Tap {
         Some(found.under(head))
     }
 
-    /// Points that only the disk sees, each before the batch that would end it is written.
+    /// Triggers the disk failpoints, each just before the matching batch is written.
     fn points(&self, batch: &[Write]) {
         for write in batch {
             match write {
@@ -284,7 +283,7 @@ impl Tap {
         }
     }
 
-    /// True for a key of a generation that is not the live one: part of a snapshot that is being received.
+    /// Whether the key belongs to a snapshot being received, that is, not to the live generation.
     fn is_staged(&self, key: &[u8]) -> bool {
         let (Some(shard), Some(generation)) = (key.first_chunk::<4>(), key.get(4..8)) else { return false };
         let live = lock(&self.seen).generations.get(&(self.node, u32::from_be_bytes(*shard))).copied();
@@ -293,7 +292,7 @@ impl Tap {
 }
 
 impl Seen {
-    /// Remembers an entry until it is applied.
+    /// Caches a log entry so that its commands are available when it is applied.
     fn keep(&mut self, key: &[u8], value: &Bytes) {
         let Ok((shard, index)) = keys::parse_log(key) else { return };
         let Ok(entry) = codec::open(Kind::Entry, value).map(LogEntry::decode) else { return };
@@ -311,7 +310,7 @@ impl Seen {
         }
     }
 
-    /// What was told of entries long before this one is not needed any more.
+    /// Drops the reported digests of entries far behind `index`.
     fn forget(&mut self, shard: ShardId, index: u64) {
         let old = (shard.0, 0, 0)..(shard.0, index.saturating_sub(ENTRIES_KEPT), 0);
         while let Some(first) = self.told.range(old.clone()).next().map(|(at, _)| *at) {

@@ -1,4 +1,4 @@
-//! A disk as its node reads it: now and then it cannot. The world looks at the same disk past this.
+//! Injects read errors between a node and its disk. The simulator's own reads bypass this layer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kindred_store::engine::{Batch, Column, Durability, Engine, Error, Pair, Read};
 use kindred_store::simulated::SimEngine;
 
-/// Which reads fail. Outlives the processes of its node, as a bad cable would.
+/// Outlives the node's processes.
 #[derive(Default)]
 pub(super) struct Reads {
     to_fail: AtomicU32,
@@ -15,12 +15,11 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    /// So many of the next reads fail, and then no more.
+    /// Makes the next `reads` reads fail.
     pub(super) fn fail(&self, reads: u32) {
         self.to_fail.store(reads, Ordering::Relaxed);
     }
 
-    /// How many have failed.
     pub(super) fn failed(&self) -> u64 {
         self.failed.load(Ordering::Relaxed)
     }
@@ -35,7 +34,7 @@ impl Reads {
     }
 }
 
-/// The engine of one process.
+/// The storage engine that one process sees.
 pub(super) struct Reader {
     disk: Arc<SimEngine>,
     reads: Arc<Reads>,

@@ -1,5 +1,5 @@
-//! All nodes but one are gone for good, and what is left becomes the cluster. What is lost by it is read from the logs before anything is
-//! recovered, so that a recovery that loses more is found out.
+//! Destroys all nodes except one and recovers the cluster from the survivor. The expected data loss is computed from
+//! the logs beforehand, so that the checkers detect a recovery that loses more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,14 +19,14 @@ use crate::world::rest::state;
 use crate::world::seat::Seat;
 use crate::world::{Failed, What, World};
 
-/// Its entropy is nobody else's.
+/// The first random stream used by recoveries.
 const OPERATOR: u64 = 300;
-/// Nor that of an earlier recovery.
+/// Number of such streams. The restart count selects one, so that recoveries do not share a stream.
 const RECOVERIES_APART: u64 = 600;
 
 impl World {
-    /// Every other node loses its disk. What this one has becomes the cluster, as `kindred recover` does it; then everything heals, and
-    /// the others come with empty disks.
+    /// Wipes every other node and recovers from the survivor's disk, as `kindred recover` does. Then heals all faults,
+    /// which starts the other nodes with empty disks.
     pub fn recover(&mut self, survivor: usize) -> Result<(), Failed> {
         self.crash(survivor)?;
         let seat = self.seat(survivor)?;
@@ -49,7 +49,7 @@ impl World {
         self.heal()
     }
 
-    /// A node that runs, has lost nothing, and has every entry that anybody has applied.
+    /// A ready node that has every entry that any replica has applied. `None` while any node is impaired.
     pub fn whole_node(&self) -> Option<usize> {
         let applied =
             |shard| self.serving_seats().filter_map(move |seat| state(seat, shard)).map(|((_, index), _)| index).max();
@@ -61,12 +61,12 @@ impl World {
             .map(|seat| seat.node)
     }
 
-    /// Log index of the last entry that the survivor has of those that the shard has decided, and the tickets that later ones opened.
+    /// The index of the last committed entry that the survivor has, and the tickets that later entries opened.
     fn left(&self, survivor: &Seat, shard: ShardId) -> (u64, Vec<String>) {
         let logs: BTreeMap<usize, Vec<LogEntry>> =
             self.serving_seats().map(|seat| (seat.node, log(seat.disk().as_ref(), shard))).collect();
         let own: BTreeSet<LogId> = logs.get(&survivor.node).into_iter().flatten().map(|entry| entry.log_id).collect();
-        // The latest log has all that was decided. Up to the last entry that two logs share they are one.
+        // The most up-to-date log has every committed entry. Two logs are identical up to their last common entry.
         let latest = logs.into_values().max_by_key(|log| log.last().map(|entry| entry.log_id)).unwrap_or_default();
         let shared = latest.iter().rfind(|entry| own.contains(&entry.log_id)).map_or(0, |entry| entry.log_id.index);
         let applied = state(survivor, shard).map_or(0, |((_, log_index), _)| log_index);
@@ -75,14 +75,12 @@ impl World {
     }
 }
 
-/// A shard's log on a disk.
 fn log(disk: &dyn Read, shard: ShardId) -> Vec<LogEntry> {
     let pairs = disk.scan(Column::Log, &keys::log(shard, 0), &keys::log_end(shard), usize::MAX).unwrap_or_default();
     let entries = pairs.iter().filter_map(|(_, record)| LogEntry::decode(codec::open(Kind::Entry, record).ok()?).ok());
     entries.collect()
 }
 
-/// Tickets that an entry opens.
 fn opened(entry: &LogEntry) -> Vec<String> {
     let EntryPayload::Normal(data) = &entry.payload else { return Vec::new() };
     let commands = codec::decode_entry(&data.0).map(|entry| entry.commands).unwrap_or_default();
@@ -93,7 +91,7 @@ fn opened(entry: &LogEntry) -> Vec<String> {
     tickets.collect()
 }
 
-/// The accounts of a shard as they lie on a disk.
+/// The shard's accounts on the node's disk.
 fn accounts(seat: &Seat, shard: ShardId) -> Vec<Kept> {
     let pairs = state(seat, shard).map(|(_, pairs)| pairs).unwrap_or_default();
     let accounts = pairs.iter().filter_map(|(key, value)| {

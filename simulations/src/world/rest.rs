@@ -1,4 +1,4 @@
-//! What lies on the disks once a run is over, in plain words.
+//! Reads the state on the disks at the end of a run, for the final checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,30 +15,27 @@ use crate::world::World;
 use crate::world::applied::digest;
 use crate::world::seat::Seat;
 
-/// One replica as it lies on its node's disk.
+/// A summary of one replica's stored state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rest {
-    /// Its node.
     pub node: usize,
-    /// Its id.
     pub replica: u64,
-    /// Its shard.
     pub shard: ShardId,
-    /// Its last applied entry; 0 before the first.
+    /// The last applied index, or 0.
     pub log_index: u64,
-    /// SHA-256 over every record of its state, generations left out: equal exactly if the states are.
+    /// SHA-256 of all state records, without the generation prefix, so equal states have equal digests.
     pub digest: Digest,
 }
 
 impl World {
-    /// Every replica that lies on a disk of a node that is part of the cluster, by node and shard.
+    /// Every replica stored on a cluster member, ordered by node and shard.
     pub fn rests(&self) -> Vec<Rest> {
         let shards = self.map.shards();
         let all = self.serving_seats().flat_map(|seat| shards.iter().map(move |(shard, _)| (seat, *shard)));
         all.filter_map(|(seat, shard)| rest(seat, shard)).collect()
     }
 
-    /// A digest of what each account of a replica is, as [`crate::world::applied::Applied::digest`].
+    /// The digest of each account of a replica, as in [`crate::world::applied::Applied::digest`].
     pub fn accounts(&self, rest: &Rest) -> BTreeMap<String, String> {
         let Some((seat, ((generation, _), pairs))) =
             self.seats.get(rest.node).and_then(|seat| Some((seat, state(seat, rest.shard)?)))
@@ -59,7 +56,7 @@ impl World {
         digests.collect()
     }
 
-    /// What each replica holds of tickets, as notes of a history.
+    /// Each replica's tickets, as history notes.
     pub fn tickets(&self) -> Vec<Note> {
         let mut notes = Vec::new();
         for seat in self.serving_seats() {
@@ -84,7 +81,7 @@ impl World {
     }
 }
 
-/// The generation that lives, the last entry in it, and its records; none if there is no replica.
+/// The live generation, its last applied index and its records. `None` if there is no replica.
 pub(super) fn state(seat: &Seat, shard: ShardId) -> Option<((u32, u64), Vec<Pair>)> {
     let disk = seat.disk();
     let applied = disk.get(Column::Meta, &keys::meta(shard, MetaKey::Applied)).ok()??;

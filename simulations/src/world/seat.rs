@@ -1,4 +1,4 @@
-//! One node's place in the world: what outlives its processes, and how one of them runs.
+//! One simulated node: the state that outlives its processes, and how a process starts and dies.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -24,40 +24,39 @@ use crate::world::names::{Names, Resolving};
 use crate::world::reads::{Reader, Reads};
 use crate::world::setup::{GATEWAY_PORT, NODE_PORT, Setup};
 
-/// How a process died of itself.
+/// Why a process died during a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Death {
-    /// At a named point.
+    /// It reached an armed failpoint.
     Point {
-        /// Which.
         point: String,
-        /// Where the log stood.
         log_index: u64,
     },
-    /// The log writer gave up.
+    /// The log writer failed.
     Storage(String),
-    /// It did not start.
+    /// Startup failed.
     Start(String),
 }
 
-/// What the world tells a running process to do.
+/// A command from the simulator to a running process.
 pub(super) enum Order {
-    /// Hand leadership of every shard that it leads to the node of that name.
+    /// Transfers leadership of every shard that the node leads to the named node.
     Transfer(String),
 }
 
-/// How a process is silenced the instant that it dies.
+/// Mutes a process on the network at the instant it dies.
 pub(super) enum Wire {
     Messages(Arc<Fabric>, Host),
     Tonic(Arc<Streams>, String),
 }
 
-/// Ends a process at once: what it still does reaches neither disk nor network, and the world sees to the rest.
+/// Kills a process in the middle of a step by cutting it off from disk and network. The world stops its tasks after the
+/// step.
 pub(super) struct Killer {
     wire: Wire,
     disk: Mutex<Arc<SimEngine>>,
     death: Mutex<Option<Death>>,
-    /// Point, and how often it is passed before.
+    /// The armed failpoint and the number of hits to skip.
     armed: Mutex<Option<(String, u32)>>,
 }
 
@@ -78,7 +77,7 @@ impl Killer {
         }
     }
 
-    /// Kills the process if it is armed for that point.
+    /// Kills the process if this failpoint is armed and has no hits left to skip.
     pub(super) fn pass(&self, point: &str, log_index: u64) {
         let mut armed = lock(&self.armed);
         match &mut *armed {
@@ -100,14 +99,13 @@ impl Killer {
         *lock(&self.armed) = None;
     }
 
-    /// The death that nobody has seen to yet.
     pub(super) fn take_death(&self) -> Option<Death> {
         lock(&self.death).take()
     }
 }
 
 impl Points for Killer {
-    /// Never holds anybody up: the process that arrives is dead to the world, and may as well go on.
+    /// Never blocks. A killed process is already cut off, so it can safely keep running.
     fn reach(&self, point: &'static str, _: &AccountId, log_index: u64) -> BoxFuture<'static, ()> {
         self.pass(point, log_index);
         Box::pin(std::future::ready(()))
@@ -118,7 +116,6 @@ impl Points for Killer {
     }
 }
 
-/// One node.
 pub(super) struct Seat {
     pub(super) node: usize,
     pub(super) name: String,
@@ -127,7 +124,7 @@ pub(super) struct Seat {
     pub(super) net: Arc<dyn Net>,
     pub(super) reads: Arc<Reads>,
     pub(super) names: Arc<Names>,
-    /// Its next process has the wrong configuration.
+    /// Whether the next process starts with the wrong configuration.
     pub(super) misconfigured: std::sync::atomic::AtomicBool,
     pub(super) up: std::sync::atomic::AtomicBool,
     starts: AtomicU64,
@@ -172,12 +169,12 @@ impl Seat {
         *lock(&self.killer.disk) = disk;
     }
 
-    /// True once its process has died of itself, and nobody has seen to it yet.
+    /// Whether the process has died and the world has not cleaned it up yet.
     pub(super) fn has_died(&self) -> bool {
         lock(&self.killer.disk).is_torn() || lock(&self.killer.death).is_some()
     }
 
-    /// Each sync takes up to so long; 0: no time.
+    /// Delays each sync by up to `sync_ms_max`.
     pub(super) fn slow(&self, sync_ms_max: u64) {
         self.sync_ms_max.store(sync_ms_max, Ordering::Relaxed);
     }
@@ -191,7 +188,7 @@ impl Seat {
         lock(&self.orders).as_ref().is_some_and(|orders| orders.send(order).is_ok())
     }
 
-    /// To be called when a process is gone, before the next one starts.
+    /// Clears the state of a dead process. Call it before starting the next one.
     pub(super) fn vacate(&self) {
         self.up.store(false, Ordering::Relaxed);
         *lock(&self.replicas) = Weak::new();
@@ -200,7 +197,7 @@ impl Seat {
         let _ = self.killer.take_death();
     }
 
-    /// One process, from its start on; ends with the runtime that it is in.
+    /// Runs one process until its runtime is dropped.
     pub(super) async fn run(self: Arc<Self>, setup: Setup) {
         let (sender, mut orders) = unbounded_channel();
         *lock(&self.orders) = Some(sender);
@@ -225,7 +222,8 @@ impl Seat {
                     let membership = metrics.membership_config.membership();
                     membership.voter_ids().find(|id| membership.get_node(id).is_some_and(|member| member.name == to))
                 };
-                // No node hands over to itself: openraft would wait for another leader, and a lone voter for ever.
+                // Skip a transfer to self: openraft would wait for another leader, indefinitely if this is the only
+                // voter.
                 if let Some(successor) = successor.filter(|id| *id != replica.id) {
                     let _ = replica.raft.trigger().transfer_leader(successor).await;
                 }
@@ -236,7 +234,7 @@ impl Seat {
     fn options(&self, setup: &Setup) -> Options {
         let engine = self.disk();
         let peers = setup.peers.iter().map(|node| (setup.name(*node), setup.address(*node)));
-        // A restarted process never draws the same random numbers again.
+        // Each start gets its own random stream.
         let process = 1_000 + (self.starts.fetch_add(1, Ordering::Relaxed) << 8) + self.node as u64;
         Options {
             engine: Arc::new(Reader::new(engine.clone(), self.reads.clone())),

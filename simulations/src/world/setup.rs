@@ -1,4 +1,4 @@
-//! What a world is made of.
+//! Configuration of a world: topology, network and Raft settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,27 +12,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::world::clock;
 
-/// Names of regions, in order of index.
 pub const REGION_NAMES: [&str; 9] =
     ["amsterdam", "boston", "chennai", "dublin", "edmonton", "fukuoka", "geneva", "helsinki", "istanbul"];
-/// Where gateways connect, on every node.
 pub const GATEWAY_PORT: u16 = 7400;
-/// Where nodes connect.
 pub const NODE_PORT: u16 = 7401;
 
-/// Which network carries the calls.
+/// The simulated network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Network {
-    /// HTTP/2 over turmoil's TCP: every layer of production.
+    /// HTTP/2 over turmoil's TCP. Exercises every production layer.
     Tonic,
-    /// Whole messages: faster, and faults per message.
+    /// Passes whole messages. Faster, and supports per-message faults.
     #[default]
     Messages,
 }
 
 impl Network {
-    /// Its word.
     pub fn word(self) -> &'static str {
         match self {
             Self::Tonic => "tonic",
@@ -48,20 +44,16 @@ impl std::str::FromStr for Network {
         [Self::Tonic, Self::Messages]
             .into_iter()
             .find(|network| network.word() == word)
-            .ok_or_else(|| format!("no network `{word}`; there are tonic and messages"))
+            .ok_or_else(|| format!("unknown network `{word}`; expected tonic or messages"))
     }
 }
 
-/// Settings of one node that may differ from run to run, and from node to node but for the timings.
+/// Raft settings. They may differ between runs and, except for the timings, between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Knobs {
-    /// Between heartbeats, ms.
     pub heartbeat_ms: u64,
-    /// Shortest election timeout, ms.
     pub election_min_ms: u64,
-    /// Longest election timeout, ms.
     pub election_max_ms: u64,
-    /// Entries between snapshots.
     pub snapshot_every_entries: u64,
 }
 
@@ -72,19 +64,19 @@ impl Default for Knobs {
 }
 
 impl Knobs {
-    /// The settings for nodes that are far apart (docs/configuration.md); the default ones are for nodes of one region.
+    /// WAN timings (`docs/reference/configuration.md`). The defaults suit a single region.
     #[must_use]
     pub fn across_regions(self) -> Self {
         Self { heartbeat_ms: 300, election_min_ms: 1_500, election_max_ms: 2_500, ..self }
     }
 
-    /// One of the two documented sets of timings: mostly that for nodes that are far apart, as regions are.
+    /// Picks one of the two documented sets of timings: WAN for 80% of the seeds.
     #[must_use]
     pub fn documented(self, seed: u64) -> Self {
         if clock::rng(seed, TIMINGS).random_bool(0.2) { self } else { self.across_regions() }
     }
 
-    /// Unusual settings, from chance: snapshots every few entries, or seldom, and now and then timings of no set.
+    /// Picks a random snapshot interval and, for 25% of the seeds, nonstandard timings.
     #[must_use]
     pub fn unusual(self, seed: u64) -> Self {
         let mut rng = clock::rng(seed, KNOBS);
@@ -109,48 +101,44 @@ impl Knobs {
     }
 }
 
-/// Streams of chance that are no process: far from the numbers of processes and clients.
+/// Random streams of the simulator itself, far above those of processes and clients.
 const KNOBS: u64 = 1 << 40;
 const TIMINGS: u64 = (1 << 40) + 3;
 pub(crate) const WIRE: u64 = (1 << 40) + 1;
 pub(crate) const STRIKES: u64 = (1 << 40) + 2;
 pub(crate) const DISKS: u64 = 1 << 41;
 
-/// What to build.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Setup {
-    /// Everything random follows from it.
     pub seed: u64,
-    /// Which network.
     pub network: Network,
-    /// Regions, 1 to 9.
+    /// 1 to 9.
     pub regions: usize,
-    /// Nodes in all, spread over the regions in turn; 1 to 27.
+    /// 1 to 27, assigned to the regions round-robin.
     pub nodes: usize,
-    /// So many of them form the cluster; the others come when they are told to. None: all do.
+    /// How many nodes bootstrap the cluster; `None` means all. The others are added explicitly.
     pub founders: Option<usize>,
-    /// The nodes that the next one to start has as its `cluster.peers`.
+    /// `cluster.peers` of the next node to start.
     pub peers: BTreeSet<usize>,
-    /// For so long from the beginning on a cluster may be founded.
+    /// How long after the start of the run a cluster may be bootstrapped.
     pub founds_for: Duration,
-    /// After so long without a sign of life a node loses its votes.
+    /// Downtime after which a node's voters are replaced.
     pub replace_after: Duration,
-    /// Shards in each region; the directory comes on top.
+    /// Not counting the directory shard.
     pub shards_per_region: u32,
     /// Simulated time after which [`crate::world::World::step`] fails.
     pub limit: Duration,
-    /// Settings of all nodes.
     pub knobs: Knobs,
-    /// Settings of single nodes.
+    /// Per-node overrides.
     pub knobs_of: BTreeMap<usize, Knobs>,
-    /// Regions whose secret keys a node may have, by index; all of them for a node that is not here.
+    /// Per node, the regions whose secret keys it can decrypt. A node without an entry can decrypt all.
     pub keys_of: BTreeMap<usize, Vec<usize>>,
     /// The role that nodes grant to every client.
     pub client_role: Role,
 }
 
 impl Setup {
-    /// Three nodes in three regions with one shard each, 120 s.
+    /// Three nodes in three regions with one shard each, and a time limit of 120 s.
     pub fn new(seed: u64, network: Network) -> Self {
         Self {
             seed,
@@ -170,22 +158,19 @@ impl Setup {
         }
     }
 
-    /// Names of the regions.
     pub fn region_names(&self) -> Vec<String> {
         REGION_NAMES.iter().take(self.regions.clamp(1, REGION_NAMES.len())).map(|name| (*name).to_owned()).collect()
     }
 
-    /// The region of a node.
     pub fn region(&self, node: usize) -> &'static str {
         REGION_NAMES[node % self.regions.clamp(1, REGION_NAMES.len())]
     }
 
-    /// The name of a node.
     pub fn name(&self, node: usize) -> String {
         format!("{}-{}", self.region(node), node / self.regions.max(1))
     }
 
-    /// How many nodes form the cluster: those with the lowest numbers.
+    /// How many nodes bootstrap the cluster. They have the lowest indexes.
     pub fn founders(&self) -> usize {
         self.founders.unwrap_or(self.nodes).min(self.nodes)
     }
@@ -195,23 +180,22 @@ impl Setup {
         ["a", "b", "c"][node / self.regions.max(1) % 3]
     }
 
-    /// Where nodes reach a node.
+    /// The node's address for peers.
     pub fn address(&self, node: usize) -> String {
         format!("{}:{NODE_PORT}", self.name(node))
     }
 
-    /// Where gateways reach a node.
+    /// The node's address for gateways.
     pub fn gateway(&self, node: usize) -> String {
         format!("{}:{GATEWAY_PORT}", self.name(node))
     }
 
-    /// The map of every node.
+    /// The initial shard map.
     pub fn map(&self) -> ShardMap {
         ShardMap::fixed(&self.region_names(), self.shards_per_region)
     }
 
-    /// Each region's secret keys lie under a key-encryption key of its own. A node with the wrong configuration lacks that of its own
-    /// region.
+    /// The node's key-encryption keys, one per region. A misconfigured node lacks that of its own region.
     pub(crate) fn keks(&self, node: usize, is_wrong: bool) -> Keks {
         let home = node % self.regions.max(1);
         let has = |region: &usize| {

@@ -1,4 +1,4 @@
-//! The two networks behind one face.
+//! A common interface to the two simulated networks, and the translation of active faults into network conditions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -18,27 +18,27 @@ use crate::world::clock;
 use crate::world::seat::{Seat, Wire};
 use crate::world::setup::{GATEWAY_PORT, Network, Setup, WIRE};
 
-/// Faults that TCP cannot have, and a host of turmoil neither.
+/// Faults that TCP or a turmoil host cannot reproduce.
 pub const NOT_OVER_TONIC: [Fault; 5] =
     [Fault::MessageDuplicate, Fault::MessageReorder, Fault::FeedReplay, Fault::FeedReorder, Fault::Pause];
 
-/// What the wires of a world do just now; computed anew from all injections that are in force.
+/// The combined effect of all active faults on the network.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Weather {
     pub(super) loss: u32,
     pub(super) delay: (u32, u64),
     pub(super) duplicate: u32,
     pub(super) reorder: u32,
-    /// Of what tells gateways of ended sessions: what comes again, and what overtakes.
+    /// Replay and reorder rates of the revocation feed.
     pub(super) feed: (u32, u32),
-    /// Between nodes: (from, to).
+    /// Blocked directions between nodes: (from, to).
     pub(super) blocked: BTreeSet<(usize, usize)>,
-    /// Between a node and all clients: (node, towards the node).
+    /// Blocked directions between a node and all clients: (node, is inbound).
     pub(super) cut_off: BTreeSet<(usize, bool)>,
 }
 
 impl Weather {
-    /// From what is in force. Of two of a kind the greater rate counts.
+    /// Of two faults of one kind, the higher rate applies.
     pub(super) fn of<'a>(active: impl Iterator<Item = &'a Injection>, nodes: usize) -> Self {
         let mut weather = Self::default();
         for injection in active {
@@ -130,7 +130,7 @@ impl Wires {
         }
     }
 
-    /// To be called for every node, in order, before any client is added.
+    /// Call this for every node, in order, before adding any client.
     pub(super) fn add_node(&mut self, name: &str) -> (Wire, Arc<dyn Net>) {
         match self {
             Self::Tonic(tonic) => {
@@ -147,7 +147,7 @@ impl Wires {
         }
     }
 
-    /// Starts the node's process; true if it is not its first.
+    /// Starts the node's process. Returns true for a restart.
     pub(super) fn start(&mut self, seat: &Arc<Seat>, setup: &Setup) -> Result<bool, Failed> {
         match self {
             Self::Tonic(tonic) => {
@@ -177,7 +177,7 @@ impl Wires {
         }
     }
 
-    /// Ends the node's process; `silent` if its machine goes with it.
+    /// Stops the node's process. `silent` means that its machine is down too, so peers get no reset.
     pub(super) fn stop(&mut self, seat: &Arc<Seat>, silent: bool) {
         match self {
             Self::Tonic(tonic) => {
@@ -192,7 +192,7 @@ impl Wires {
         }
     }
 
-    /// False if this network cannot.
+    /// Returns false if the network does not support pausing.
     pub(super) fn pause(&mut self, seat: &Seat, paused: bool) -> bool {
         match self {
             Self::Tonic(_) => false,
@@ -218,7 +218,8 @@ impl Wires {
                 if messages.lockstep.is_running(group) {
                     messages.lockstep.spawn(group, future);
                 } else {
-                    // Only want of memory for a runtime fails here; then no client ever ends, and the run says so.
+                    // This fails only if a runtime cannot be allocated. The client then never finishes, and the run
+                    // times out.
                     let _ = messages.lockstep.start(group, !setup.seed, future);
                 }
             }
@@ -237,11 +238,11 @@ impl Wires {
 
     pub(super) fn step(&mut self) -> Result<(), Failed> {
         match self {
-            // Whether clients are done is counted by the world itself.
+            // The world tracks client completion itself.
             Self::Tonic(tonic) => {
                 clock::follow_turmoil();
                 let stepped = tonic.sim.step();
-                // Faults strike between steps, where turmoil does not tell the time.
+                // Faults are injected between steps, where turmoil's clock is unavailable.
                 clock::stand_at(tonic.sim.elapsed());
                 stepped.map(|_| ())
             }
@@ -264,12 +265,11 @@ impl Wires {
         }
     }
 
-    /// True if the network can do such a thing to messages.
     pub(super) fn can(&self, fault: Fault) -> bool {
         matches!(self, Self::Messages(_)) || !NOT_OVER_TONIC.contains(&fault)
     }
 
-    /// All connections of the node break, or go dead; true if it had any.
+    /// Resets the node's connections or, with `dead`, makes them half-open. Returns whether it had any.
     pub(super) fn strike(&mut self, seat: &Seat, dead: bool) -> bool {
         match self {
             Self::Tonic(tonic) => tonic.streams.strike(&seat.name, dead),
@@ -285,7 +285,6 @@ impl Wires {
         }
     }
 
-    /// No answers vanish any more.
     pub(super) fn keep_replies(&mut self) {
         match self {
             Self::Tonic(tonic) => tonic.streams.keep_replies(),
@@ -322,7 +321,7 @@ impl Messages {
 
 impl Tonic {
     fn set(&mut self, weather: &Weather) {
-        // turmoil's TCP sends nothing twice: a segment that is lost is a connection that hangs.
+        // turmoil's TCP does not retransmit, so a lost segment hangs the connection.
         self.sim.set_fail_rate(f64::from(weather.loss) / 1_000.0);
         let extra = Duration::from_micros(if weather.delay.0 > 0 { weather.delay.1 } else { 0 });
         self.sim.set_max_message_latency(LATENCY.1 + extra);
@@ -339,7 +338,7 @@ impl Tonic {
                 blocked.insert((pair.0.clone(), pair.1.clone()));
             }
         }
-        // turmoil knows a host from its start on.
+        // turmoil knows only hosts that have started.
         let known = |name: &String| self.known.contains(name) || self.clients.contains(name);
         blocked.retain(|(from, to)| known(from) && known(to));
         for (from, to) in blocked.difference(&self.blocked) {
@@ -352,7 +351,7 @@ impl Tonic {
     }
 }
 
-/// A simulation of turmoil for the network of all layers. Time is limited by the world.
+/// Builds the turmoil simulation for the tonic network. The world enforces the time limit.
 fn sim(seed: u64) -> turmoil::Sim<'static> {
     turmoil::Builder::new()
         .rng_seed(seed)

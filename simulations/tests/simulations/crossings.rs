@@ -1,17 +1,17 @@
-//! How often a link goes from region to region.
+//! Counts the cross-region round trips of a link.
 
 use std::process::Command;
 
-/// What one node asks of another, Raft's own aside.
+/// A request between nodes, excluding Raft traffic.
 #[derive(Debug, PartialEq, Eq)]
 struct Asked {
     from: String,
     to: String,
 }
 
-/// The requests between the phone's approval and its receipt, for each link of a run. The cluster has one node in each region.
+/// For each link of a run, the requests between the primary's approval and its receipt. Each region has one node.
 fn links(seed: u64) -> Vec<Vec<Asked>> {
-    let (seed, filter) = (seed.to_string(), "off,kindred_replica::link=trace");
+    let (seed, filter) = (seed.to_string(), "off,kindred_replica::transport::client=trace");
     let args = ["run", "abroad", "--seed", &seed, "--trace", filter];
     let ran = Command::new(env!("CARGO_BIN_EXE_sim")).args(args).output().unwrap();
     let (trace, error) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
@@ -42,10 +42,11 @@ fn a_link_over_three_regions_takes_two_round_trips_between_them() {
         for asked in links {
             let by_frontend = asked.iter().filter(|asked| asked.from == "amsterdam-0").count();
             assert!(by_frontend <= 2, "seed {seed}: {asked:?}");
-            // Whoever is asked asks nobody before it answers. Behind the link the account's shard tells the ticket's, and nobody waits for that.
+            // No shard makes a nested request before it replies. The account's shard notifies the ticket's shard
+            // afterwards, off the critical path.
             assert!(asked.iter().take(by_frontend).all(|asked| asked.from == "amsterdam-0"), "seed {seed}: {asked:?}");
             both += usize::from(asked.starts_with(&[ask("chennai-0"), ask("boston-0")]));
         }
     }
-    assert!(both > 0, "no region led its own shard, so that nothing was counted");
+    assert!(both > 0, "no region led its own shard, so no round trip was measured");
 }

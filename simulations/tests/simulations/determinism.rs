@@ -1,4 +1,4 @@
-//! A run that cannot be repeated proves nothing, so this comes first.
+//! A seed must produce the same trace in every process.
 
 use std::process::Command;
 
@@ -13,7 +13,7 @@ fn run(scenario: &str, seed: u64) -> Vec<u8> {
 
 fn twice(scenario: &str, seed: u64) {
     let (first, second) = (run(scenario, seed), run(scenario, seed));
-    assert!(first.len() > 10_000, "a trace this short saw nothing of the network");
+    assert!(first.len() > 10_000, "the trace is too short to include network traffic");
     if first != second {
         let (first, second) = (String::from_utf8_lossy(&first), String::from_utf8_lossy(&second));
         let at = first.lines().zip(second.lines()).position(|(a, b)| a != b);
@@ -43,10 +43,10 @@ fn another_seed_gives_another_run() {
     assert_ne!(run("link", 1), run("link", 2));
 }
 
-/// The runtime can be seeded only under that cfg; without it no run could be repeated, and nobody would notice.
+/// Without `tokio_unstable` the runtime cannot be seeded, and runs would silently become nondeterministic.
 #[test]
 fn a_build_that_could_not_seed_its_runtime_does_not_compile() {
-    // Nothing of what it stands on is given, so it never compiles; the question is what the compiler says first of all.
+    // Compilation always fails because no dependencies are passed. Only the presence of this error matters.
     let refuses = |flags: &[&str]| {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/lib.rs");
         let args = ["--edition", "2024", "--crate-type", "lib", "--emit", "metadata", "--out-dir"];

@@ -1,4 +1,4 @@
-//! Integration tests of the simulator. A full run replaces the clocks of its process, so tests start it as a child process.
+//! Integration tests of the simulator. A full run replaces its process's clocks, so tests start it as a child process.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod crossings;

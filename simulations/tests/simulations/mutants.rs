@@ -1,4 +1,4 @@
-//! Known bugs are where the registry says, and nowhere in the ordinary build.
+//! Checks that the mutant registry matches the source, and that a normal build contains no mutant.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -8,7 +8,7 @@ use kindred_simulations::mutants::{Registry, directory};
 
 const LIST: &str = "crates/core/src/mutants.rs";
 
-/// The bugs that testing.md asks for, in its words.
+/// Bugs that the registry must cover. These strings equal the `listed` values in `simulations/mutants/*.toml`.
 const ASKED_FOR: [&str; 37] = [
     "link writes back a stale cached set",
     "link at the limit evicts the oldest",
@@ -61,21 +61,21 @@ fn every_bug_that_was_asked_for_is_a_mutant_or_says_what_it_waits_for() {
 fn every_mutant_is_described_and_sits_where_its_description_says() {
     let registry = Registry::load(&directory()).unwrap();
     let described: BTreeMap<_, _> = registry.mutants.iter().map(|m| (m.name.clone(), m.bug.clone())).collect();
-    assert_eq!(listed(), described, "{LIST} and simulations/mutants/*.toml");
+    assert_eq!(listed(), described, "{LIST} and simulations/mutants/*.toml differ");
     let sites = call_sites();
     for mutant in &registry.mutants {
         let said: BTreeSet<_> = mutant.sites.iter().map(PathBuf::from).collect();
-        assert!(!said.is_empty(), "{} is nowhere", mutant.name);
-        // A call site may stand in the file of the type that it belongs to; the place where that is called counts as well.
+        assert!(!said.is_empty(), "{} lists no sites", mutant.name);
+        // `sites` may also list files that only call the mutated code.
         let found = sites.get(&mutant.name).cloned().unwrap_or_default();
-        assert!(!found.is_empty() && found.is_subset(&said), "{}: said {said:?}, found {found:?}", mutant.name);
+        assert!(!found.is_empty() && found.is_subset(&said), "{}: declared {said:?}, found {found:?}", mutant.name);
         assert!(said.iter().all(|path| text(path).contains("cfg(kindred_mutants)")), "{}: {said:?}", mutant.name);
         assert!(!mutant.breaks.is_empty() && !mutant.found_by.is_empty(), "{}", mutant.name);
         let checks = ["passes", "not reached", "fooled", "bypassed"];
         assert!(checks.iter().any(|check| mutant.runtime_check.starts_with(check)), "{}", mutant.name);
     }
     for name in sites.keys() {
-        assert!(described.contains_key(name), "a call site asks for {name}, which is not listed");
+        assert!(described.contains_key(name), "the source refers to mutant {name}, which is not in the registry");
     }
 }
 
@@ -86,7 +86,7 @@ fn what_waits_names_a_stand_in_that_exists() {
         let exists = |name: &String| registry.mutants.iter().any(|mutant| mutant.name == *name);
         assert!(waiting.stand_in.as_ref().is_none_or(exists), "{waiting:?}");
     }
-    assert!(registry.mutants.len() >= 36, "the issue asks for 36 at least");
+    assert!(registry.mutants.len() >= 36, "expected at least 36 mutants");
 }
 
 #[test]
@@ -95,12 +95,12 @@ fn the_ordinary_simulator_holds_no_mutant_and_refuses_to_have_one() {
     let binary = fs::read(env!("CARGO_BIN_EXE_sim")).unwrap();
     let names: Vec<_> = listed().into_keys().collect();
     assert_eq!(found_in(&binary, &names), Vec::<&str>::new());
-    // The search can find something.
+    // Positive control for the search.
     assert_eq!(found_in(&binary, &["grpc-status".to_owned()]), ["grpc-status"]);
     assert!(kindred_simulations::mutants::choose(&names[0]).unwrap_err().contains("no mutants"));
 }
 
-/// Those names that `binary` holds. All of them have a dash, which is rare in a binary.
+/// The `names` that occur in `binary`. The search anchors on their dash, which is a rare byte in a binary.
 #[cfg(not(kindred_mutants))]
 fn found_in<'n>(binary: &[u8], names: &'n [String]) -> Vec<&'n str> {
     let names: Vec<(usize, &str)> = names.iter().map(|name| (name.find('-').expect("kebab case"), &**name)).collect();
@@ -117,19 +117,19 @@ fn found_in<'n>(binary: &[u8], names: &'n [String]) -> Vec<&'n str> {
     found.into_iter().collect()
 }
 
-/// The list in core, by name. It is read as text, since the ordinary build does not have it.
+/// Name and description of each mutant in `kindred-core`. Parsed from source, because a normal build omits the list.
 fn listed() -> BTreeMap<String, String> {
     let lines = text(Path::new(LIST));
     let entries = lines.lines().filter_map(|line| line.trim().strip_prefix("mutant(\"")?.strip_suffix("\"),"));
     entries
         .map(|entry| {
-            let (name, bug) = entry.split_once("\", \"").expect("a name and a line");
+            let (name, bug) = entry.split_once("a name and a description").expect("a name and a line");
             (name.to_owned(), bug.to_owned())
         })
         .collect()
 }
 
-/// The files that ask for each mutant.
+/// The files that test for each mutant.
 fn call_sites() -> BTreeMap<String, BTreeSet<PathBuf>> {
     let mut found: BTreeMap<String, BTreeSet<PathBuf>> = BTreeMap::new();
     let mut open = vec![root().join("crates")];

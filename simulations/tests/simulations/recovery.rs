@@ -1,4 +1,4 @@
-//! Nodes that come back different from how they went.
+//! Runs the scripted scenarios in which nodes crash, lag or lose data.
 
 use std::process::Command;
 

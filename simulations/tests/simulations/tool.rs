@@ -1,4 +1,4 @@
-//! The command line, as people and programs use it.
+//! Tests of the `sim` command line.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -26,7 +26,7 @@ fn document(line: &str, dir: &Path, code: i32) -> Value {
         .unwrap_or_else(|e| panic!("sim {line}: {e}\n{}", String::from_utf8_lossy(&ran.stdout)))
 }
 
-/// A history in which a link drops a sibling, and nobody named it.
+/// A history in which a link removes a sibling that no command named.
 const BAD: &str = r#"{"id":1,"client":"phone","at_us":1000,"kind":"call","op":"register","account":"alice","device_key":"k0"}
 {"id":1,"client":"phone","at_us":2000,"kind":"return","op":"register","outcome":"ok","session":"s0","seq":0,"set_version":1}
 {"id":2,"client":"world","at_us":2500,"kind":"note","note":"fault","fault":"partition","node":"boston-0"}
@@ -55,7 +55,7 @@ fn wrong_use_is_code_two_and_says_what_would_be_right() {
     assert!(ends("sweep link --gates weather", dir.path(), 2).contains("operations"));
     assert!(ends("run link --trace off --output json", dir.path(), 2).contains("choose one"));
     assert!(ends("run nothing-of-this-name", dir.path(), 2).contains("sim scenarios"));
-    assert!(ends("judge nowhere.jsonl", dir.path(), 2).contains("docs/history.md"));
+    assert!(ends("judge nowhere.jsonl", dir.path(), 2).contains("docs/testing/history-format.md"));
     assert!(ends("explain --dir nowhere", dir.path(), 2).contains("--out"));
 }
 
@@ -107,7 +107,7 @@ fn a_history_that_breaks_a_promise_is_judged_and_explained() {
 
     let told = document("explain --dir bad.jsonl --html none --account bob --output json", dir.path(), 1);
     let kinds: Vec<_> = told["events"].as_array().unwrap().iter().map(|event| &event["kind"]).collect();
-    assert_eq!(kinds, ["fault", "fault"], "only what happens to the world concerns everybody");
+    assert_eq!(kinds, ["fault", "fault"], "only the faults should pass a filter for another account");
 }
 
 #[test]

@@ -1,11 +1,11 @@
-//! People in a simulated world: the swarm, and the scenarios that are files.
+//! Runs the generated workload and the scenario files.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kindred_simulations::scenarios::file::BUILT_IN;
 
-/// One run in a process of its own: its summary and its history.
+/// Runs one seed in a child process. Returns its summary, history and output directory.
 fn run(scenario: &str, seed: u64, more: &[&str]) -> (serde_json::Value, String, PathBuf) {
     let name = Path::new(scenario).file_stem().unwrap().to_string_lossy();
     let place = format!("{name}-{seed}-{}-{}", more.join("").replace(['-', ' ', '#'], ""), std::process::id());
@@ -39,7 +39,7 @@ fn a_run_of_the_swarm_gives_the_same_history_and_the_same_disks_in_two_processes
 #[test]
 fn the_swarm_breaks_no_promise() {
     let runs: Vec<_> = (1..=3).map(|seed| holds("default", seed, &[])).collect();
-    // A storm may be so hard that most operations come to nothing; then the run proves little. Not all of them may be.
+    // Heavy faults can make a run vacuous by failing most operations, but that must not happen to every seed.
     assert!(runs.iter().any(|summary| summary["vacuous"] == false), "{runs:#?}");
 }
 
@@ -65,7 +65,7 @@ fn without_its_faults_a_run_has_none() {
 #[test]
 fn a_step_that_comes_to_something_else_is_a_violation() {
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join("wrong.toml");
-    let story = "# Nobody was linked.\n[[step]]\ndo = \"register\"\naccount = \"alice\"\nhome = \"boston\"\n\
+    let story = "# No companion is linked.\n[[step]]\ndo = \"register\"\naccount = \"alice\"\nhome = \"boston\"\n\
                  [[step]]\ndo = \"list\"\naccount = \"alice\"\nexpect = 2\n";
     std::fs::write(&file, story).unwrap();
     let (summary, ..) = run(file.to_str().unwrap(), 1, &[]);

@@ -1,4 +1,4 @@
-//! The simulated world by itself: every fault can be injected, strikes, and heals; two worlds of one seed are the same.
+//! Tests of the simulated world: each fault fires and heals, and a seed determines the run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use kindred_wire::pb::session::v1::ValidateRequest;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::token::Audience;
 
-/// A world in which an account is registered and links a companion every second, up to four, and is validated all the time.
+/// A world with one account that links a companion per second, up to four, and keeps validating its sessions.
 fn world(network: Network) -> World {
     let mut setup = Setup::new(7, network);
     setup.knobs.snapshot_every_entries = 16;
@@ -30,7 +30,7 @@ async fn load(client: &Client, env: kindred_core::env::Env) -> Result<(), Failed
     let mut owner = Owner::register(client, env, "alice", "boston").await?;
     for round in 0.. {
         if owner.sessions.len() < 5 {
-            // A fault may cost a pairing; the next one is another ticket.
+            // A fault may fail a pairing. The next attempt uses a new ticket.
             let _ = owner.link(client, client).await;
         }
         if round == 30 {
@@ -53,7 +53,7 @@ fn finish(world: &mut World) -> Vec<What> {
     world.events().into_iter().map(|event| event.what).collect()
 }
 
-/// A world of eight seconds' age in which that was injected.
+/// Injects the fault after eight seconds, runs to the end and heals.
 fn struck(network: Network, injection: &Injection) -> (World, Vec<What>) {
     let mut world = world(network);
     world.run_for(Duration::from_secs(8)).unwrap();
@@ -67,7 +67,7 @@ fn struck(network: Network, injection: &Injection) -> (World, Vec<What>) {
 #[track_caller]
 fn strikes(network: Network, injection: &Injection) -> (World, Vec<What>) {
     let (world, events) = struck(network, injection);
-    assert!(world.counts().of(injection.fault()) > 0, "{} never struck", injection.fault());
+    assert!(world.counts().of(injection.fault()) > 0, "{} never fired", injection.fault());
     (world, events)
 }
 
@@ -84,7 +84,7 @@ fn companions_link_in_a_world_without_faults_and_all_replicas_apply_the_same() {
         assert!(last.sessions.len() == 5 && last.ended.is_empty(), "{last:?}");
         let same = applied.iter().filter(|one| (one.log_index, &one.digest) == (last.log_index, &last.digest));
         assert_eq!(same.map(|one| &one.node).collect::<std::collections::BTreeSet<_>>().len(), 3);
-        assert!(applied.iter().all(|one| one.commands_known || one.is_repeat), "every entry's commands were seen");
+        assert!(applied.iter().all(|one| one.commands_known || one.is_repeat), "the commands of some entry were not captured");
         assert!(world.figures().leader_changes < 20);
         assert!(world.counts().all().count() == 0);
     }
@@ -215,13 +215,13 @@ fn bits_rot_on_a_minority_only_and_the_replica_is_made_anew() {
         world.inject(&injection).unwrap();
         let another = Injection::Wipe { node: 1, down_ms: 500 };
         assert_eq!(world.inject(&another), Err(Refused::Majority(Fault::Wipe)));
-        // What a process has in memory it need not read again.
+        // Restart the node so that it reads the corrupt records instead of its caches.
         world.inject(&Injection::Crash { node: 2, down_ms: 500 }).ok();
         finish(&mut world);
         for _ in 0..300 {
             world.run_for(Duration::from_millis(100)).unwrap();
         }
-        assert_eq!(world.impaired().collect::<Vec<_>>(), [0; 0], "{injection:?}: made anew by its peers");
+        assert_eq!(world.impaired().collect::<Vec<_>>(), [0; 0], "{injection:?}: the replica was not rebuilt");
     }
 }
 
@@ -287,7 +287,7 @@ fn a_wrong_configuration_is_rolled_back_and_the_node_serves_as_before() {
     }
 }
 
-/// Only over tonic: whole messages need no keepalive, for a broken stream is noticed there in any case.
+/// Only over tonic: the message network detects a broken stream without keepalives.
 #[test]
 fn a_watch_whose_connection_has_gone_dead_goes_on_over_another() {
     let mut world = World::new(Setup::new(7, Network::Tonic)).unwrap();
@@ -301,7 +301,7 @@ fn a_watch_whose_connection_has_gone_dead_goes_on_over_another() {
         tokio::time::sleep(Duration::from_secs(10)).await;
         owner.link(&linking, &linking).await?;
         let told = tokio::time::timeout(Duration::from_secs(20), watch.next()).await;
-        told.map_err(|_| "nobody told the watch of the link")??;
+        told.map_err(|_| "the watch did not report the link")??;
         Ok(())
     });
     world.run_for(Duration::from_secs(8)).unwrap();
@@ -322,14 +322,14 @@ fn leadership_moves_and_processes_die_again_and_again() {
         let (leader, term) = world.leader(ShardId(1)).unwrap();
         world.inject(&Injection::LeaderTransfer { node: leader, to: (leader + 1) % 3 }).unwrap();
         world.run_for(Duration::from_secs(2)).unwrap();
-        assert!(world.leader(ShardId(1)).unwrap().1 > term, "the directory has another leader");
+        assert!(world.leader(ShardId(1)).unwrap().1 > term, "the directory shard did not change its leader");
     }
 }
 
 #[test]
 fn a_node_without_a_regions_keys_leaves_its_shards_to_others_and_serves_everybody() {
     let mut setup = Setup::new(7, Network::Messages);
-    // Each region's keys are on two nodes, and the founder lacks those of boston, where the account lives.
+    // Each region's keys are on two nodes. The bootstrap node lacks those of boston, the account's home region.
     setup.keys_of = [(0, vec![0, 2]), (1, vec![0, 1]), (2, vec![1, 2])].into();
     let mut world = World::new(setup).unwrap();
     world.start_all().unwrap();
@@ -342,7 +342,7 @@ fn a_node_without_a_regions_keys_leaves_its_shards_to_others_and_serves_everybod
             let renewed = client.renew_token(&owner.phone, Audience::Edge, || 0, request_id(&env)).await?;
             let request = ValidateRequest { token: renewed.token.ok_or("no token")?.jwt, ..ValidateRequest::default() };
             let mut verdict = client.validate(request.clone()).await?.verdict;
-            // In this story the shard loses its leader.
+            // The shard loses its leader during this test.
             while let Some(Verdict::Undetermined(doubt)) = &verdict
                 && doubt.reason() == Reason::ShardUnavailable
             {
@@ -350,7 +350,7 @@ fn a_node_without_a_regions_keys_leaves_its_shards_to_others_and_serves_everybod
                 verdict = client.validate(request.clone()).await?.verdict;
             }
             if !matches!(verdict, Some(Verdict::Valid(_))) {
-                return Err(format!("a token that a peer has signed is {verdict:?}").into());
+                return Err(format!("a token signed by a peer is {verdict:?}").into());
             }
             tokio::time::sleep(Duration::from_secs(8)).await;
         }
@@ -358,17 +358,17 @@ fn a_node_without_a_regions_keys_leaves_its_shards_to_others_and_serves_everybod
     });
     let boston = ShardId(200);
     world.run_for(Duration::from_secs(15)).unwrap();
-    assert_eq!(world.leader(boston).map(|(node, _)| node), Some(1), "at home, where the keys are");
+    assert_eq!(world.leader(boston).map(|(node, _)| node), Some(1), "the node in the home region should lead");
     world.inject(&Injection::Crash { node: 1, down_ms: 12_000 }).unwrap();
     world.run_for(Duration::from_secs(11)).unwrap();
-    assert_eq!(world.leader(boston).map(|(node, _)| node), Some(2), "abroad, and with the keys");
+    assert_eq!(world.leader(boston).map(|(node, _)| node), Some(2), "the other node with the keys should lead");
     finish(&mut world);
     assert!((0..3).all(|node| world.is_ready(node)));
 }
 
-/// Prints the digest of the world that the environment names; run by the test below, in processes of its own.
+/// Prints the digest of the world that the environment variables select. The next test runs it in child processes.
 #[test]
-fn a_world_tells_its_digest() {
+fn print_world_digest() {
     let network = std::env::var("WORLD_NETWORK").ok().and_then(|word| word.parse().ok()).unwrap_or_default();
     let seed = std::env::var("WORLD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
     let mut world = World::new(Setup::new(seed, network)).unwrap();
@@ -387,7 +387,7 @@ fn a_world_tells_its_digest() {
 fn two_processes_with_one_seed_have_the_same_world_and_with_two_seeds_they_have_not() {
     let digest = |network: Network, seed: u64| {
         let ran = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "world::a_world_tells_its_digest", "--nocapture"])
+            .args(["--exact", "world::print_world_digest", "--nocapture"])
             .env("WORLD_NETWORK", network.word())
             .env("WORLD_SEED", seed.to_string())
             .output()
