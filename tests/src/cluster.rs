@@ -1,5 +1,4 @@
-//! A cluster of three `kindred serve` processes in three regions, from generated TOML, on free loopback ports, under a
-//! directory of its own.
+//! A test cluster: three `kindred serve` processes in three regions, on free loopback ports, in a temporary directory.
 
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
@@ -21,13 +20,13 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::points::{self, Replicas};
 use crate::{SOON, eventually, trace};
 
-/// The node that [`Cluster::add`] starts; there is a certificate for it.
+/// Name of the node that [`Cluster::add`] starts. Every test cluster has a certificate for it.
 pub const NEWCOMER: &str = "amsterdam-1";
 
-/// Clusters of one test process at a time: three nodes want a core, and a starved one only slows what is tested.
+/// Limits concurrent clusters per test process. Each needs about one core, and starving them only slows the tests.
 static TURNS: Semaphore = Semaphore::const_new(2);
 
-/// For calls that must be answered in the end, whoever is down just now.
+/// Retries long enough to outlast restarts and elections.
 const PATIENT: Patience = Patience {
     attempts: 150,
     attempt: Duration::from_secs(10),
@@ -35,14 +34,12 @@ const PATIENT: Patience = Patience {
     pause_max: Duration::from_millis(300),
 };
 
-/// How it is started.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// `raft.snapshot_every_entries`.
     pub snapshot_every: u64,
     /// Runs every node under strace.
     pub is_traced: bool,
-    /// No TLS.
     pub is_plaintext: bool,
 }
 
@@ -52,12 +49,12 @@ impl Default for Options {
     }
 }
 
-/// A running cluster. Dropping it kills its processes and removes its files; while a test panics it first prints the ends
-/// of the nodes' logs.
+/// A running cluster. Dropping it kills its processes and removes its files. If the test is panicking, it also prints
+/// the tail of each node's log.
 pub struct Cluster {
-    /// By index of their region.
+    /// In region order.
     pub nodes: Vec<Node>,
-    /// Sockets of a gateway.
+    /// Connects to the nodes as a gateway.
     pub net: Arc<dyn Net>,
     options: Options,
     root: tempfile::TempDir,
@@ -85,7 +82,8 @@ impl DerefMut for Node {
 }
 
 impl Cluster {
-    /// Three nodes that serve, each the leader of its region: no hand-over is still to come.
+    /// Starts three nodes and waits until each serves and leads its region's shard, so no leadership transfer is
+    /// pending.
     pub async fn start(options: Options) -> anyhow::Result<Self> {
         let turn = TURNS.acquire().await?;
         let root = tempfile::Builder::new().prefix("kindred-test-").tempdir()?;
@@ -108,7 +106,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts one more node, [`NEWCOMER`], which knows of one other. Returns before it serves.
+    /// Starts the extra node, with one existing node as its only peer. Does not wait until it serves.
     pub fn add(&mut self, region: &str, known: usize) -> anyhow::Result<()> {
         let ports = free_ports(4)?;
         let (peer, known) = (format!("127.0.0.1:{}", ports[3]), &self.nodes[known]);
@@ -120,19 +118,19 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts another process under the name of `node`, with a directory and ports of its own, which knows of one other.
+    /// Starts a second process under the name of `node`, with its own directory and ports and one configured peer.
     pub fn imitate(&mut self, node: usize, known: usize) -> anyhow::Result<()> {
         let ports = free_ports(4)?;
         let (peer, known, name) = (format!("127.0.0.1:{}", ports[3]), &self.nodes[known], &self.nodes[node].name);
         let book = [(&*known.name, known.peer.clone())];
-        let place = Place { name, home: "imitation", region: REGIONS[node], peer: &peer, book: &book };
+        let place = Place { name, home: "duplicate", region: REGIONS[node], peer: &peer, book: &book };
         let mut imitation = self.make(place, &ports[..3])?;
         imitation.spawn()?;
         self.nodes.push(imitation);
         Ok(())
     }
 
-    /// Writes the node's configuration. Of `mine`, the first port is for gateways, then come operations and keys.
+    /// Writes a node's configuration and prepares its process. The ports are for gateway, operations and web.
     fn make(&self, place: Place<'_>, mine: &[u16]) -> anyhow::Result<Node> {
         let dir = self.root.path().join(place.home);
         std::fs::create_dir_all(&dir)?;
@@ -148,7 +146,7 @@ impl Cluster {
         Ok(Node { process, net: self.net.clone() })
     }
 
-    /// Waits until every process that was started serves.
+    /// Waits until every started node is serving.
     pub async fn serves(&mut self) -> anyhow::Result<()> {
         for node in self.nodes.iter_mut().filter(|node| node.pid().is_some()) {
             eventually(&format!("{} to serve", node.name), SOON, async || node.check_health().await).await?;
@@ -156,7 +154,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until all three serve, and every leader has gone home.
+    /// Waits until all three nodes are serving and each leads its region's shard.
     async fn rests(&mut self) -> anyhow::Result<()> {
         self.serves().await?;
         for node in 0..REGIONS.len() {
@@ -165,12 +163,12 @@ impl Cluster {
         self.serves().await
     }
 
-    /// A client that asks these nodes, in this order, until somebody answers.
+    /// Returns a client that tries these nodes in order and retries until one responds.
     pub fn client(&self, nodes: &[usize]) -> anyhow::Result<Client> {
         Ok(self.connect(nodes)?.with_patience(PATIENT))
     }
 
-    /// A client that asks this node once.
+    /// Returns a client that makes a single attempt, on this node.
     pub fn once(&self, node: usize) -> anyhow::Result<Client> {
         let patience = Patience { attempts: 1, attempt: Duration::from_secs(30), ..PATIENT };
         Ok(self.connect(&[node])?.with_patience(patience))
@@ -181,23 +179,22 @@ impl Cluster {
         Ok(Client::connect(self.net.clone(), &gateways)?)
     }
 
-    /// Which shard owns what.
+    /// Returns the initial shard map.
     pub fn map(&self) -> ShardMap {
         ShardMap::fixed(&REGIONS.map(String::from), 1)
     }
 
-    /// SIGKILL to all before any of them is waited for, as when the power fails.
+    /// Simulates a power failure: sends SIGKILL to all nodes at once.
     pub fn kill_all(&mut self) {
         launcher::kill_all(self.nodes.iter_mut().map(|node| &mut node.process));
     }
 
-    /// Waits until these nodes agree, for every shard, on its leader, on all nodes of the cluster, which are three, as its
-    /// voters, and on the last entry applied.
+    /// Waits until these nodes agree on each shard's leader, term and applied index, and all cluster nodes are voters.
     pub async fn level(&self, nodes: &[usize]) -> anyhow::Result<Vec<Replicas>> {
         let shards = self.map().shards().len();
         let mut names: Vec<_> = self.nodes.iter().map(|node| &node.name).collect();
         names.sort();
-        eventually("the replicas to be level", SOON, async || {
+        eventually("the replicas to converge", SOON, async || {
             let asked = nodes.iter().map(|node| self.nodes[*node].status());
             let seen: Vec<Replicas> = futures::future::try_join_all(asked).await?;
             let is_level = seen.iter().all(|replicas| {
@@ -220,7 +217,7 @@ impl Cluster {
     /// Waits until the node leads its own region's shard.
     pub async fn leads_at_home(&self, node: usize) -> anyhow::Result<()> {
         let home = self.map().regions[node].shards[0].0;
-        eventually("the leader to go home", SOON, async || {
+        eventually("the node to lead its region's shard", SOON, async || {
             let seen = self.level(&[0, 1, 2]).await.map_err(|error| error.to_string())?;
             let leader = &seen[node][&home.0].leader;
             if *leader == self.nodes[node].name { Ok(()) } else { Err(format!("{leader} leads shard {home}")) }
@@ -228,7 +225,7 @@ impl Cluster {
         .await
     }
 
-    /// From now on everything here is called with these sockets.
+    /// Uses `net` for all later connections.
     pub fn set_net(&mut self, net: &Arc<dyn Net>) {
         self.net = net.clone();
         for node in &mut self.nodes {
@@ -236,17 +233,16 @@ impl Cluster {
         }
     }
 
-    /// Where the certificates are.
+    /// Returns the certificate directory.
     pub fn tls(&self) -> PathBuf {
         self.root.path().join("tls")
     }
 
-    /// The system calls of a node so far, if it is traced.
+    /// Returns a traced node's system calls so far.
     pub fn trace(&self, node: usize) -> anyhow::Result<Vec<trace::Call>> {
         trace::read(&self.nodes[node].dir)
     }
 
-    /// Its directory.
     pub fn root(&self) -> &Path {
         self.root.path()
     }
@@ -257,7 +253,7 @@ impl Drop for Cluster {
         for node in &mut self.nodes {
             node.kill();
             if std::thread::panicking() {
-                eprintln!("--- the end of {}'s log ---\n{}", node.name, node.log_end(40));
+                eprintln!("--- tail of {}'s log ---\n{}", node.name, node.log_end(40));
             }
         }
     }
@@ -272,21 +268,21 @@ impl Node {
         .await
     }
 
-    /// Removes everything that the node has on its disk.
+    /// Deletes the node's data directory.
     pub fn wipe(&mut self) -> anyhow::Result<()> {
-        anyhow::ensure!(!self.running(), "{} still runs", self.name);
+        anyhow::ensure!(!self.running(), "{} is still running", self.name);
         std::fs::remove_dir_all(self.dir.join("data")).with_context(|| format!("wipe {}", self.name))
     }
 
-    /// Who leads, as this node sees it, and how far its replicas are.
+    /// Returns the leader and progress of each replica on this node.
     pub async fn status(&self) -> Result<Replicas, String> {
         points::status(self.net.clone(), &self.gateway).await
     }
 
-    /// Ok once it says SERVING.
+    /// Succeeds if the node reports `SERVING`.
     pub async fn check_health(&mut self) -> Result<(), String> {
         if !self.running() {
-            return Err(format!("the process has ended\n{}", self.log_end(20)));
+            return Err(format!("the process has exited\n{}", self.log_end(20)));
         }
         self.health(self.net.clone()).await.map_err(|error| format!("{error:#}"))
     }
@@ -298,7 +294,7 @@ impl Node {
     }
 }
 
-/// An authority of its own in `dir`, with certificates for everybody.
+/// Creates a new CA in `dir`, with certificates for all nodes, a gateway and an operator.
 pub fn make_certificates(dir: &Path) -> anyhow::Result<()> {
     let nodes = format!("{},{NEWCOMER}", REGIONS.map(|region| format!("{region}-0")).join(","));
     let ran = crate::kindred()?.args(["certificates", "--nodes", &nodes, "--out"]).arg(dir).output()?;
@@ -306,7 +302,7 @@ pub fn make_certificates(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Keys of all regions and certificates for everybody, by the commands that everybody has.
+/// Creates the key file and certificates through the CLI.
 fn make_secrets(root: &Path) -> anyhow::Result<()> {
     let mut command = crate::kindred()?;
     let ran =
@@ -315,7 +311,6 @@ fn make_secrets(root: &Path) -> anyhow::Result<()> {
     make_certificates(&root.join("tls"))
 }
 
-/// Sockets of a gateway.
 fn gateway_net(root: &Path, options: Options) -> anyhow::Result<Arc<dyn Net>> {
     if options.is_plaintext {
         return Ok(Arc::new(Tcp));
@@ -323,17 +318,16 @@ fn gateway_net(root: &Path, options: Options) -> anyhow::Result<Arc<dyn Net>> {
     Ok(Arc::new(Tls::new(Arc::new(Tcp), files(&root.join("tls"), "gateway"))?))
 }
 
-/// Who a node is, and which nodes its configuration names.
+/// A node's identity and configured peers.
 struct Place<'a> {
     name: &'a str,
-    /// Its directory.
     home: &'a str,
     region: &'a str,
     peer: &'a str,
     book: &'a [(&'a str, String)],
 }
 
-/// The configuration of a node, which listens on three ports beside that for its peers.
+/// Renders a node's configuration. The ports are for gateway, operations and web.
 fn configuration(root: &Path, place: &Place<'_>, mine: &[u16], options: Options) -> String {
     let Place { name, home, region, peer, book } = place;
     let book = book.iter().map(|(name, address)| format!("{name} = {address:?}\n"));

@@ -1,20 +1,19 @@
-//! A look at the ports that speak plain HTTP.
+//! A minimal HTTP/1.1 client for the plain HTTP ports.
 
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-/// One answer may take this long.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// The code and the body of an answer; the error says why there is none.
+/// Returns the status code and body of a GET.
 pub async fn get(address: &str, path: &str) -> Result<(u16, String), String> {
     let (head, body) = ask(address, &format!("GET {path}"), "").await?;
-    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or("no code")?;
+    let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or("missing status code")?;
     Ok((code, body))
 }
 
-/// Head and body of the answer to a request: method and path, then whole lines of headers.
+/// Returns the response head and body. The request is given as `METHOD /path` and CRLF-terminated header lines.
 pub async fn ask(address: &str, what: &str, headers: &str) -> Result<(String, String), String> {
     let exchange = async {
         let mut stream = tokio::net::TcpStream::connect(address).await?;
@@ -25,12 +24,12 @@ pub async fn ask(address: &str, what: &str, headers: &str) -> Result<(String, St
         Ok::<_, std::io::Error>(answer)
     };
     let answer = tokio::time::timeout(ANSWER_WITHIN, exchange).await;
-    let answer = answer.map_err(|_| format!("{address} does not answer"))?.map_err(|error| error.to_string())?;
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("no end of headers")?;
+    let answer = answer.map_err(|_| format!("request to {address} timed out"))?.map_err(|error| error.to_string())?;
+    let (head, body) = answer.split_once("\r\n\r\n").ok_or("incomplete response headers")?;
     Ok((head.to_owned(), body.to_owned()))
 }
 
-/// The value of a metric with exactly these labels (as written, without braces); none if it is not there.
+/// Returns the value of the metric with exactly these labels, written without braces.
 pub fn metric(text: &str, name: &str, labels: &str) -> Option<f64> {
     let full = if labels.is_empty() { name.to_owned() } else { format!("{name}{{{labels}}}") };
     text.lines().find_map(|line| line.strip_prefix(&full)?.strip_prefix(' ')?.parse().ok())

@@ -1,16 +1,16 @@
-//! What tests of the whole share: a cluster of real `kindred serve` processes with RocksDB on disk and sockets on
-//! loopback, people who pair devices through its public rpcs, and eyes for what it did. The tests are in `tests/tests/`.
+//! Support for the end-to-end tests in `tests/tests/`: a cluster of real `kindred serve` processes with RocksDB and
+//! loopback sockets, test users that pair devices through the public RPCs, and probes of node state.
 //!
 //! ```text
 //!   test ──► Cluster ──spawns, kills, wipes──► kindred serve × 3 ──► RocksDB
-//!       ├──► People ──kindred-client──────────► gateway ports
-//!       └──► points (who leads, what is applied), trace (system calls)
+//!       ├──► TestUsers ──kindred-client──────► gateway ports
+//!       └──► failpoints (leaders, applied indexes), trace (system calls)
 //! ```
 //!
-//! **Invariant:** nothing here sleeps to let something happen: [`eventually`] looks until it is so, or fails at a deadline
-//! and says what it saw last. **Invariant:** whatever a cluster started dies with it, and with this process.
+//! Nothing here sleeps for a fixed time: [`eventually`] polls until a condition holds. Nodes never outlive their
+//! `Cluster` or the test process.
 //!
-//! Reading order: [`cluster`], [`people`], [`points`], [`trace`].
+//! Start with [`cluster`].
 
 pub mod cluster;
 pub mod http;
@@ -28,25 +28,23 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub use cluster::{Cluster, Options, REGIONS};
 pub use people::{People, Told};
 
-/// Whatever has to come about on a busy machine of two cores comes about within this time, or never.
+/// Default timeout for [`eventually`], long enough for a busy two-core machine.
 pub const SOON: Duration = Duration::from_secs(45);
 
-/// Lets a timing-sensitive test run alone by taking the write lock. [`story`] holds the read lock, so it must not be
+/// Lets a timing-sensitive test run alone by taking the write lock. `run_test` holds the read lock, so it must not be
 /// nested.
 pub static MACHINE: RwLock<()> = RwLock::const_new(());
 
-/// Between two looks.
 const LOOK_AGAIN: Duration = Duration::from_millis(25);
 
-/// No test of a cluster takes longer than this, on any machine.
 const STORY_WITHIN: Duration = Duration::from_secs(150);
 
-/// Plays a test, and fails if it does not come to its end.
+/// Runs a test body and panics if it times out.
 pub async fn story<T>(story: impl Future<Output = T>) -> T {
     long_story(1, story).await
 }
 
-/// The same for one that does as much as so many.
+/// Like `run_test`, with the timeout multiplied by the given factor.
 pub async fn long_story<T>(times: u32, story: impl Future<Output = T>) -> T {
     // Taken before the timeout starts.
     let _shared = MACHINE.read().await;
@@ -55,12 +53,12 @@ pub async fn long_story<T>(times: u32, story: impl Future<Output = T>) -> T {
     tokio::select! {
         biased;
         told = &mut story => told,
-        // While the story is still there: as it goes, its cluster tells what the nodes were at.
-        () = sleep(within) => panic!("the test did not end within {} s", within.as_secs()),
+        // Panic while the body is alive, so that dropping its cluster prints the node logs.
+        () = sleep(within) => panic!("the test did not finish within {} s", within.as_secs()),
     }
 }
 
-/// Looks until it is so; what it saw last is the error.
+/// Polls until the check succeeds. On timeout, the error includes the last failure.
 pub async fn eventually<T>(
     what: &str,
     within: Duration,
@@ -71,7 +69,7 @@ pub async fn eventually<T>(
         let seen = match timeout_at(deadline, look()).await {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(seen)) => seen,
-            Err(_) => "no answer".to_owned(),
+            Err(_) => "the check did not return".to_owned(),
         };
         if Instant::now() >= deadline {
             bail!("waited {} s for {what}: {seen}", within.as_secs());
@@ -82,24 +80,24 @@ pub async fn eventually<T>(
 
 /// The `kindred` binary that was built with this test.
 pub fn binary() -> anyhow::Result<PathBuf> {
-    // <target>/debug/deps/<test> → <target>/debug/kindred. Cargo names it only to tests of its own package.
+    // <target>/debug/deps/<test> → <target>/debug/kindred. Cargo sets CARGO_BIN_EXE_* only within the binary's package.
     let test = std::env::current_exe()?;
-    let debug = test.parent().and_then(|deps| deps.parent()).context("this test lies in no target directory")?;
+    let debug = test.parent().and_then(|deps| deps.parent()).context("the test binary is not in a target directory")?;
     let binary = debug.join("kindred");
     if !binary.is_file() {
         bail!("{} is missing; build it first: cargo build --workspace", binary.display());
     }
     if let Some(newer) = newer_than(&binary)? {
-        // `cargo test --workspace` builds it; with `--test` of one test only, nothing does. Told where a test fails.
-        eprintln!("{} is older than {}; cargo build --workspace", binary.display(), newer.display());
+        // `cargo test --workspace` rebuilds it, but `--test NAME` does not. The warning is shown if a test fails.
+        eprintln!("{} is older than {}; run cargo build --workspace", binary.display(), newer.display());
     }
     Ok(binary)
 }
 
-/// A source of the binary that was changed after it was built.
+/// Returns a source file that was modified after the binary was built.
 fn newer_than(binary: &Path) -> anyhow::Result<Option<PathBuf>> {
     let built = binary.metadata()?.modified()?;
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("tests/ lies in the workspace")?;
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("tests/ is inside the workspace")?;
     let mut open = vec![root.join("proto")];
     for entry in std::fs::read_dir(root.join("crates"))? {
         open.push(entry?.path().join("src"));
@@ -109,7 +107,7 @@ fn newer_than(binary: &Path) -> anyhow::Result<Option<PathBuf>> {
             let path = entry?.path();
             match path.is_dir() {
                 true => open.push(path),
-                // An editor's file may be gone by now.
+                // An editor's temporary file may have been deleted by now.
                 false if path.metadata().is_ok_and(|is| is.modified().is_ok_and(|at| at > built)) => {
                     return Ok(Some(path));
                 }
@@ -120,7 +118,7 @@ fn newer_than(binary: &Path) -> anyhow::Result<Option<PathBuf>> {
     Ok(None)
 }
 
-/// A command of the binary, untouched by what the environment sets for nodes.
+/// Returns a command for the `kindred` binary, without inherited `KINDRED_*` variables.
 pub fn kindred() -> anyhow::Result<std::process::Command> {
     Ok(kindred_cli::launcher::command(&binary()?, None))
 }

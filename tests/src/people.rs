@@ -1,4 +1,4 @@
-//! Phones and companions with real keys, who register, pair and ask.
+//! Test devices with real keys that register, pair and validate sessions.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,7 +6,7 @@ use anyhow::Context as _;
 use kindred_client::{Approve, Client, Device, Error, Member, Qr};
 use kindred_core::canonical::sha256;
 use kindred_core::id::{AccountId, ClusterId, RequestId, SessionId};
-use kindred_core::model::{Device as About, Receipt, Requester};
+use kindred_core::model::{Device as DeviceInfo, Receipt, Requester};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1 as session;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -15,55 +15,47 @@ use crate::{SOON, eventually};
 
 pub use kindred_wire::pb::session::v1::Level;
 
-/// Everybody who has to do with one cluster. Keys and request ids follow from a counter: they must differ within the
-/// cluster, and here nobody guesses them.
+/// Creates the devices of one cluster. Keys and request ids derive from a counter: they must be unique, but need not be
+/// secret.
 pub struct People {
     cluster: ClusterId,
     made: AtomicU64,
 }
 
-/// A companion's open ticket, as it is on its screen.
+/// An open ticket, as its companion displays it.
 pub struct Shown {
-    /// The companion.
     pub device: Device,
-    /// What its QR code says.
     pub qr: Qr,
 }
 
-/// A link, as both sides have it.
 pub struct Linked {
-    /// The phone's.
+    /// The receipt that the primary received.
     pub receipt: Receipt,
-    /// The companion, with its session.
     pub member: Member,
 }
 
-/// What somebody was told of a session.
+/// The result of validating a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// It is live.
     Valid,
-    /// It has ended, with a tombstone.
     SignedOut,
-    /// Nobody can say just now; why.
+    /// Carries the reason's name.
     Undetermined(String),
-    /// No verdict at all; why.
+    /// An error or any other verdict, as text.
     Nothing(String),
 }
 
 impl People {
-    /// Asks the cluster for its id.
+    /// Fetches the cluster id.
     pub async fn new(client: &Client) -> anyhow::Result<Self> {
-        let (cluster, _) = client.cluster().await.context("ask for the cluster")?;
+        let (cluster, _) = client.cluster().await.context("get cluster info")?;
         Ok(Self { cluster, made: AtomicU64::new(0) })
     }
 
-    /// The cluster that everybody signs for.
     pub fn cluster(&self) -> ClusterId {
         self.cluster
     }
 
-    /// A fresh request id.
     pub fn request(&self) -> RequestId {
         let bytes = self.fresh("request");
         let mut id = [0; RequestId::LEN];
@@ -71,7 +63,6 @@ impl People {
         RequestId(id)
     }
 
-    /// A device with a fresh key.
     pub fn device(&self) -> Device {
         Device::new(&self.fresh("device"), self.cluster)
     }
@@ -81,7 +72,7 @@ impl People {
         sha256(&[what.as_bytes(), self.cluster.as_bytes(), &number.to_be_bytes()]).0
     }
 
-    /// A phone with a new account at home in this region.
+    /// Registers an account with this home region and returns its primary.
     pub async fn register(&self, client: &Client, account: &str, region: &str) -> anyhow::Result<Member> {
         let id = AccountId::new(account.as_bytes()).context("account id")?;
         let (member, _) = client
@@ -91,7 +82,7 @@ impl People {
         Ok(member)
     }
 
-    /// A new companion opens a ticket in the region of the node that answers.
+    /// Opens a ticket for a new companion, in the region of the node that responds.
     pub async fn open(&self, client: &Client) -> Result<Shown, Error> {
         let device = self.device();
         let requester = Requester { device: about("web"), location: "test".into() };
@@ -100,26 +91,26 @@ impl People {
         Ok(Shown { device, qr })
     }
 
-    /// Links a new companion: opened through one client; scanned and approved through another.
+    /// Links a new companion. The first client opens the ticket; the second scans and approves it.
     pub async fn link(&self, phone: &mut Member, companion: &Client, through: &Client) -> anyhow::Result<Linked> {
         let shown = self.open(companion).await.context("open a ticket")?;
-        through.scan(phone, &shown.qr.reference, self.request()).await.context("scan it")?;
-        let receipt = through.approve(phone, &shown.approve()?, self.request()).await.context("approve it")?;
+        through.scan(phone, &shown.qr.reference, self.request()).await.context("scan the ticket")?;
+        let receipt = through.approve(phone, &shown.approve()?, self.request()).await.context("approve the ticket")?;
         let member = Member { device: shown.device, session: receipt.session, ..phone.clone() };
         Ok(Linked { receipt, member })
     }
 }
 
 impl Shown {
-    /// What the phone says yes to after the scan.
+    /// Builds the approval that the primary sends after scanning.
     pub fn approve(&self) -> anyhow::Result<Approve> {
-        let ticket = self.qr.ticket().context("the ref names no ticket")?;
+        let ticket = self.qr.ticket().context("the QR reference has no ticket id")?;
         let envelope = b"opaque to the cluster".to_vec();
         Ok(Approve { ticket, device_key: self.qr.device_key, replaces: None, envelope })
     }
 }
 
-/// Asks about one session. Any status is [`Told::Nothing`].
+/// Validates one session. Any RPC error becomes `ValidationResult::NoVerdict`.
 pub async fn validate(client: &Client, account: &AccountId, session: &SessionId, level: Level) -> Told {
     let request = session::ValidateRequest {
         account: raw(account.as_bytes()),
@@ -138,7 +129,7 @@ pub async fn validate(client: &Client, account: &AccountId, session: &SessionId,
     }
 }
 
-/// The first linearizable answer that is not "ask again": that is a right one while leaders change, as after a restart.
+/// Validates linearizably, retrying on SHARD_UNAVAILABLE, which is expected during leader changes.
 pub async fn verdict(client: &Client, account: &AccountId, session: &SessionId) -> anyhow::Result<Told> {
     eventually("a verdict", SOON, async || match validate(client, account, session, Level::Linearizable).await {
         Told::Undetermined(why) if why == "SHARD_UNAVAILABLE" => Err(why),
@@ -147,7 +138,6 @@ pub async fn verdict(client: &Client, account: &AccountId, session: &SessionId) 
     .await
 }
 
-/// What a device of a test says of itself.
-pub fn about(platform: &str) -> About {
-    About { platform: platform.to_owned(), app_version: "1.0".into(), display_name: platform.as_bytes().to_vec() }
+pub fn about(platform: &str) -> DeviceInfo {
+    DeviceInfo { platform: platform.to_owned(), app_version: "1.0".into(), display_name: platform.as_bytes().to_vec() }
 }

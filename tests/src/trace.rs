@@ -1,7 +1,7 @@
-//! The system calls of a node, as strace saw them: what was written into which file, and when it was on the disk.
+//! Traces a node with strace to find out when a log entry was written and synced.
 //!
-//! A node runs as strace's child, which needs no privilege (Yama lets nobody attach to a stranger). A call is written
-//! down before its thread may go on, so whatever caused an answer is in the trace when the answer arrives.
+//! The node runs as strace's child, which needs no privileges (Yama forbids attaching to other processes). strace
+//! records a call before the thread resumes, so every call that led to a reply is in the trace when the reply arrives.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,38 +15,35 @@ const PREFIX: &str = "strace";
 /// One completed system call.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Call {
-    /// Its name.
     pub name: String,
-    /// The file behind its first argument.
+    /// Path of the file descriptor in the first argument.
     pub path: String,
-    /// What it wrote.
+    /// The data written.
     pub bytes: Vec<u8>,
-    /// True unless it failed.
     pub is_done: bool,
-    /// When it began, microseconds since the Unix epoch.
+    /// Start time, in microseconds since the Unix epoch.
     pub began_us: u64,
-    /// When it had returned, or a little later.
+    /// Return time, or slightly later.
     pub ended_us: u64,
 }
 
-/// When an entry was on a node's disk.
+/// When a log entry was written and synced on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Synced {
-    /// Its bytes were with the kernel.
+    /// When the write returned.
     pub written_us: u64,
-    /// A sync of that file began after that.
+    /// When a later sync of the same file started.
     pub sync_began_us: u64,
-    /// That sync had returned.
+    /// When that sync returned.
     pub synced_us: u64,
 }
 
-/// Fails, in a line that says what to do, unless strace works here.
+/// Fails with instructions if strace is missing or cannot trace.
 pub fn check() -> anyhow::Result<()> {
     match Command::new("strace").args(["-f", "-o", "/dev/null", "true"]).output() {
         Ok(ran) if ran.status.success() => Ok(()),
         Ok(ran) => bail!(
-            "strace cannot trace here (ptrace is forbidden, in a sandbox or by seccomp; allow it, docker run \
-             --cap-add SYS_PTRACE, say): {}",
+            "strace cannot trace here; if a sandbox or seccomp forbids ptrace, allow it (docker run --cap-add SYS_PTRACE): {}",
             String::from_utf8_lossy(&ran.stderr).trim()
         ),
         Err(_) => {
@@ -55,11 +52,11 @@ pub fn check() -> anyhow::Result<()> {
     }
 }
 
-/// The same command, with its writes and syncs traced into files under `dir`.
+/// Wraps the command in strace, which records its writes and syncs in files under `dir`.
 pub(crate) fn under_strace(command: &Command, dir: &Path) -> Command {
     let mut traced = Command::new("strace");
-    // One file per thread, so that no call is cut in two by another; wall clock and duration in microseconds; paths
-    // beside descriptors; all bytes, in hexadecimal. With seccomp-bpf only these calls stop their thread.
+    // One file per thread, so that calls are not interleaved. Record wall-clock time, duration, descriptor paths and
+    // all bytes in hex. With seccomp-bpf, only the traced calls stop their thread.
     traced.args(["-ff", "--seccomp-bpf", "-ttt", "-T", "-y", "-xx", "-s", "1048576"]);
     traced.args(["-e", "trace=write,pwrite64,writev,fdatasync,fsync", "-e", "signal=none"]);
     traced.arg("-o").arg(dir.join(PREFIX)).arg("--").arg(command.get_program()).args(command.get_args());
@@ -86,7 +83,7 @@ pub(crate) fn read(dir: &Path) -> anyhow::Result<Vec<Call>> {
     Ok(calls)
 }
 
-/// `1764280000.123456 write(12<…>, "\x01\x02", 2) = 2 <0.000034>`, the path in hexadecimal too; none for anything else.
+/// Parses `1764280000.123456 write(12<…>, "\x01\x02", 2) = 2 <0.000034>`, where the path is in hex too.
 fn parse(line: &str) -> Option<Call> {
     let (began, rest) = line.split_once(' ')?;
     let began_us = micros(began)?;
@@ -105,7 +102,7 @@ fn parse(line: &str) -> Option<Call> {
     })
 }
 
-/// All quoted bytes, one after the other (writev has several).
+/// Concatenates all quoted strings (`writev` has several).
 fn strings(arguments: &str) -> Vec<u8> {
     arguments.split('"').skip(1).step_by(2).flat_map(unescape).collect()
 }
@@ -119,10 +116,10 @@ fn micros(seconds: &str) -> Option<u64> {
     Some(whole.parse::<u64>().ok()? * 1_000_000 + format!("{fraction:0<6}").get(..6)?.parse::<u64>().ok()?)
 }
 
-/// When the log entry of this shard and index was on the disk: written into a log file, which was synced from then on.
+/// Finds the first write of this log entry to a WAL file, and the first sync of that file that started after it.
 pub fn synced(calls: &[Call], shard: ShardId, index: u64) -> Option<Synced> {
-    // RocksDB's log holds keys as they are, with their length before them; the key of an entry is shard ‖ index,
-    // big-endian (crates/store/src/keys.rs; numbers on disk are for ever).
+    // RocksDB's WAL stores keys verbatim after their length. A log entry's key is shard ‖ index, big-endian
+    // (crates/store/src/keys.rs); that format is stable.
     let mut key = vec![12];
     key.extend_from_slice(&shard.0.to_be_bytes());
     key.extend_from_slice(&index.to_be_bytes());
@@ -135,7 +132,7 @@ pub fn synced(calls: &[Call], shard: ShardId, index: u64) -> Option<Synced> {
     Some(Synced { written_us: written.ended_us, sync_began_us: sync.began_us, synced_us: sync.ended_us })
 }
 
-/// The wall clock of this machine, microseconds since the Unix epoch: the clock of strace's `-ttt`.
+/// Returns microseconds since the Unix epoch, on the same clock as strace's `-ttt`.
 #[expect(clippy::disallowed_methods, reason = "compared with strace's wall clock, on the same machine")]
 pub fn now_us() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
@@ -171,7 +168,7 @@ mod tests {
         let found = synced_in(&[write("5.000000"), good.clone()]).unwrap();
         assert_eq!(found, Synced { written_us: 5_000_010, sync_began_us: 5_000_020, synced_us: 5_000_220 });
         let early = sync("5.000005", "000004.log", "0");
-        assert_eq!(synced_in(&[write("5.000000"), early.clone()]), None, "began before the write had ended");
+        assert_eq!(synced_in(&[write("5.000000"), early.clone()]), None, "the sync started before the write returned");
         assert_eq!(synced_in(&[early, write("5.000000"), good]), Some(found));
     }
 

@@ -1,4 +1,4 @@
-//! Style is a test: what the house rules ask for and no compiler sees. Reads sources and `cargo metadata`, nothing else.
+//! Repository lints that the compiler cannot enforce. They read only the sources and Cargo's metadata.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ fn only_rocks_links_rocksdb() {
         for dependency in package["dependencies"].as_array().unwrap() {
             let on = dependency["name"].as_str().unwrap();
             if on.contains("rocksdb") && name != "kindred-rocks" {
-                problems.push(format!("{name} -> {on}: RocksDB is behind kindred-rocks"));
+                problems.push(format!("{name} -> {on}: only kindred-rocks may depend on RocksDB"));
             }
         }
     }
@@ -92,7 +92,7 @@ fn files_are_short_enough_to_read() {
 
 #[test]
 fn nothing_is_left_for_later() {
-    // Written in halves, so that this file does not find itself.
+    // Split so that this file does not match itself.
     let banned = [concat!("todo", "!("), concat!("unimplemented", "!("), concat!("#[", "ignore"), concat!("FIX", "ME")];
     verdict(lines_with(&sources(), &banned, |line| line.to_owned()));
 }
@@ -134,7 +134,7 @@ fn sockets_come_through_the_seam() {
 #[test]
 fn every_rpc_and_every_field_is_documented() {
     let protos = files("proto", "proto");
-    assert!(!protos.is_empty(), "proto/ holds no .proto file");
+    assert!(!protos.is_empty(), "proto/ contains no .proto file");
     verdict(protos.iter().flat_map(|(path, text)| undocumented(path, text)).collect());
 }
 
@@ -154,7 +154,7 @@ fn the_readme_and_ci_name_the_commands() {
     for (path, needle) in [("README.md", "make demo"), ("README.md", "make test"), (".ci/run", "make test")] {
         let text = fs::read_to_string(root().join(path)).unwrap_or_default();
         if !text.contains(needle) {
-            problems.push(format!("{path} does not name `{needle}`"));
+            problems.push(format!("{path} does not mention `{needle}`"));
         }
     }
     verdict(problems);
@@ -166,7 +166,7 @@ fn verdict(problems: Vec<String>) {
 }
 
 fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ lies in the workspace").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is inside the workspace").to_owned()
 }
 
 /// Runs Cargo in the workspace root and returns its standard output.
@@ -182,11 +182,11 @@ fn packages() -> Vec<serde_json::Value> {
     let mut metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
     match metadata["packages"].take() {
         serde_json::Value::Array(packages) if !packages.is_empty() => packages,
-        other => panic!("cargo metadata names no packages: {other}"),
+        other => panic!("cargo metadata lists no packages: {other}"),
     }
 }
 
-/// Every Rust file of the workspace, with its path from the root, in order.
+/// Returns the relative path and text of every Rust file in the workspace.
 fn sources() -> Vec<(PathBuf, String)> {
     let all: Vec<_> =
         ["crates", "tools", "testing", "tests", "simulations"].iter().flat_map(|dir| files(dir, "rs")).collect();
@@ -236,7 +236,7 @@ fn without_comment(line: &str) -> String {
     line.split("//").next().unwrap_or_default().to_owned()
 }
 
-/// Declarations of rpcs and message fields that have no comment of their own on the line above.
+/// Finds RPCs and message fields without a comment on the line above.
 fn undocumented(path: &Path, text: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut blocks: Vec<&str> = Vec::new();
@@ -244,7 +244,7 @@ fn undocumented(path: &Path, text: &str) -> Vec<String> {
     for (index, line) in text.lines().enumerate() {
         let code = without_comment(line).trim().to_owned();
         if code.is_empty() {
-            // A blank line parts a comment from what follows.
+            // A blank line detaches a comment from what follows.
             after_comment = line.trim_start().starts_with("//");
             continue;
         }

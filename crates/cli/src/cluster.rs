@@ -14,25 +14,25 @@ use crate::launcher::{self, NodeProcess, Signal, free_ports};
 use crate::region_keys::KekFile;
 use crate::{certificates, config};
 
-/// Region names of a local cluster, in order of index; one node each.
+/// Region names of a local cluster, in index order. Each region has one node.
 pub const REGIONS: [&str; 3] = ["amsterdam", "boston", "chennai"];
 
-/// Ports of a node that has a network of its own: for gateways, between nodes, operations, public keys.
+/// The gateway, node, operations and web ports of a node in its own network namespace.
 const PORTS: [u16; 4] = [7400, 7401, 7402, 7403];
 
 /// Where the nodes run.
 #[derive(Debug, Clone)]
 pub enum Ground {
-    /// On free ports of the loopback.
+    /// On free loopback ports.
     Here,
-    /// Far from one another, in order of region, with the timings for that.
+    /// In separate network namespaces, in region order, with cross-region Raft timings.
     Apart(Vec<Site>),
 }
 
-/// The network of one node.
+/// The network namespace and addresses of one node.
 #[derive(Debug, Clone)]
 pub struct Site {
-    /// Its namespace, as `ip netns` names it.
+    /// The name used with `ip netns`.
     pub namespace: String,
     /// The node's address for clients.
     pub near: String,
@@ -41,7 +41,7 @@ pub struct Site {
 }
 
 impl Ground {
-    /// Addresses of each node, in order of region.
+    /// Returns the listen addresses of each node, in region order.
     fn listens(&self) -> anyhow::Result<Vec<config::Listen>> {
         let count = REGIONS.len();
         let (hosts, ports) = match self {
@@ -65,42 +65,38 @@ impl Ground {
     }
 }
 
-/// How to start it.
 pub struct Options {
     /// Path of the `kindred` binary.
     pub binary: PathBuf,
-    /// Where to keep data; a temporary directory if none.
+    /// Root directory for all nodes. `None` uses a temporary directory.
     pub data: Option<PathBuf>,
-    /// Whether the saga can be held.
+    /// Enables failpoints.
     pub points: bool,
-    /// Log filter of the nodes; their output goes to `node.log` in their directory.
+    /// The nodes' log filter. Each node logs to `node.log` in its directory.
     pub log: String,
-    /// Shards per region.
     pub shards_per_region: u32,
-    /// Entries between snapshots, if other than usual.
+    /// Overrides the default number of log entries between snapshots.
     pub snapshot_every_entries: Option<u64>,
-    /// No TLS: whoever reaches a port may use it.
+    /// Disables TLS, so any client that reaches a port is accepted.
     pub is_plaintext: bool,
-    /// Worker threads of each node, which share the machine.
+    /// Worker threads per node.
     pub worker_threads: usize,
-    /// Where the nodes run.
     pub ground: Ground,
 }
 
-/// The running cluster.
 pub struct Cluster {
-    /// Its nodes, in order of region.
+    /// In region order.
     pub nodes: Vec<NodeProcess>,
-    /// Directory of the certificates; none if it is plaintext.
+    /// Directory of the certificates; `None` in plaintext mode.
     pub tls: Option<PathBuf>,
-    /// Sockets of a gateway of this cluster.
+    /// Connects to the nodes as a gateway.
     pub net: Arc<dyn Net>,
     // Removed on drop. Declared after `nodes`, so that the processes are killed first.
     _temporary: Option<tempfile::TempDir>,
 }
 
 impl Cluster {
-    /// Writes the configuration of each node and starts all of them. Returns once all answer; see [`Self::ready`].
+    /// Writes each node's configuration, starts the nodes and waits until all are serving.
     pub async fn start(options: Options, env: &Env) -> anyhow::Result<Self> {
         let (root, temporary) = match &options.data {
             Some(dir) => (dir.clone(), None),
@@ -138,7 +134,7 @@ impl Cluster {
                 },
                 tls: Some(match &secrets.tls {
                     Some(dir) => config::Tls::mutual(certificates::files(dir, &name)),
-                    // Nobody is known by anything, and `ctl` is to work here as well.
+                    // Plaintext callers have no identity, and `ctl` needs the operator role.
                     None => config::Tls::plaintext(Role::Operator),
                 }),
                 tokens: config::Tokens::default(),
@@ -165,7 +161,7 @@ impl Cluster {
         self.nodes.iter().map(|n| n.gateway.clone()).collect()
     }
 
-    /// Waits until every running node says, over gRPC health, that it serves.
+    /// Waits until every started node reports `SERVING` over gRPC health.
     pub async fn ready(&mut self, within: Duration) -> anyhow::Result<()> {
         let deadline = tokio::time::Instant::now() + within;
         for node in self.nodes.iter_mut().filter(|node| node.pid().is_some()) {
@@ -179,12 +175,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGKILL to all of them at once, as when the power fails.
+    /// Simulates a power failure: sends SIGKILL to all nodes at once.
     pub fn kill_all(&mut self) {
         launcher::kill_all(&mut self.nodes);
     }
 
-    /// SIGTERM to all, then waits for each, at most `within` for all together; what is left is killed.
+    /// Sends SIGTERM to all nodes, and kills those that are still running when the timeout expires.
     pub async fn stop(&mut self, within: Duration) {
         for node in &mut self.nodes {
             let _ = node.signal(Signal::TERM);
@@ -206,7 +202,7 @@ impl Cluster {
 async fn serving(node: &mut NodeProcess, net: &Arc<dyn Net>) -> anyhow::Result<()> {
     loop {
         if !node.running() {
-            bail!("node {} ended while starting; see {}", node.name, node.log().display());
+            bail!("node {} exited during startup; see {}", node.name, node.log().display());
         }
         if node.health(net.clone()).await.is_ok() {
             return Ok(());
@@ -215,15 +211,15 @@ async fn serving(node: &mut NodeProcess, net: &Arc<dyn Net>) -> anyhow::Result<(
     }
 }
 
-/// What a local cluster keeps from others, in its directory.
+/// Paths of the cluster's key file and certificate directory.
 struct Secrets {
     keks: PathBuf,
     tls: Option<PathBuf>,
 }
 
 impl Secrets {
-    /// What is there is used again, but for the certificates, which are made anew. The data of all nodes lie beside the keys, so nodes
-    /// that are empty here may found a cluster.
+    /// Reuses an existing key file and regenerates the certificates. Reopening the bootstrap window is safe here,
+    /// because the data of all nodes is stored beside the key file.
     fn make(root: &Path, is_plaintext: bool, env: &Env) -> anyhow::Result<Self> {
         let keks = root.join("key-encryption-key");
         let regions: Vec<_> = REGIONS.map(String::from).to_vec();

@@ -20,9 +20,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node and its process, if it is running. The process is killed on drop, and exits by itself if the parent dies.
 pub struct NodeProcess {
-    /// Node name.
     pub name: String,
-    /// Region name.
     pub region: String,
     /// gRPC address for gateways.
     pub gateway: String,
@@ -155,8 +153,8 @@ pub fn command(program: &Path, namespace: Option<&str>) -> Command {
 
 /// Finds unused loopback ports. Successive calls return different ports.
 ///
-/// They lie below the kernel's ephemeral range. Otherwise an outgoing connection could take the port of a killed node
-/// and prevent its restart.
+/// The ports are below the kernel's ephemeral range. Otherwise an outgoing connection could take the port of a killed
+/// node and prevent its restart.
 pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
     const FIRST: u32 = 12_000;
     const RANGE: u32 = 20_000;

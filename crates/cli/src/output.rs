@@ -6,10 +6,10 @@ use clap::ValueEnum;
 use comfy_table::{CellAlignment, ContentArrangement, Table, TableComponent, presets};
 use serde::Serialize;
 
-/// How to print.
+/// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Default)]
 pub enum Output {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Table,
     /// One JSON value per line.
@@ -18,36 +18,34 @@ pub enum Output {
 
 /// Exit codes of every command.
 pub mod exit {
-    /// It worked.
     pub const OK: u8 = 0;
-    /// Something failed, or a check found a violation.
+    /// The command failed, or a check found a violation.
     pub const FAILED: u8 = 1;
-    /// The command line or the configuration is wrong.
+    /// The command line or the configuration is invalid.
     pub const USAGE: u8 = 2;
-    /// The cluster refused, for good: the reason says what to do.
+    /// The cluster rejected the request, and retrying it unchanged will not help.
     pub const REFUSED: u8 = 3;
-    /// No answer, or an unknown outcome: try the same again.
+    /// The cluster did not respond or the outcome is unknown. Retry the same command.
     pub const UNAVAILABLE: u8 = 4;
 }
 
-/// A failure that carries its exit code.
+/// An error that carries its exit code.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Exit {
-    /// One of [`exit`].
+    /// One of the constants in [`exit`].
     pub code: u8,
     /// What happened and what to do next.
     pub message: String,
 }
 
 impl Exit {
-    /// A failure with a code.
     pub fn error(code: u8, message: impl Into<String>) -> anyhow::Error {
         anyhow::Error::new(Self { code, message: message.into() })
     }
 }
 
-/// Ends the program: prints an error in one line and maps it to its code.
+/// Prints an error on one line and maps the result to an exit code.
 pub fn finish(result: anyhow::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::from(exit::OK),
@@ -103,19 +101,19 @@ pub fn span(ms: u64) -> String {
     }
 }
 
-/// Aligned `name  value` lines, for one thing with many sides.
+/// Formats aligned `name  value` lines.
 pub fn fields(rows: &[(&str, String)]) -> String {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
     rows.iter().map(|(name, value)| format!("{name:width$}  {value}\n")).collect()
 }
 
-/// A wall clock of the cluster for people: `2026-11-27 20:46:16Z`; `-` for none.
+/// Formats Unix milliseconds as `2026-11-27 20:46:16Z`, or 0 as `-`.
 pub fn wall(ms: u64) -> String {
     if ms == 0 {
         return "-".to_owned();
     }
     let (days, second) = (ms / 86_400_000, ms / 1000 % 86_400);
-    // Days to a civil date: http://howardhinnant.github.io/date_algorithms.html#civil_from_days, for days after 1970.
+    // See http://howardhinnant.github.io/date_algorithms.html#civil_from_days; simplified for dates from 1970 on.
     let shifted = days + 719_468;
     let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
     let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;

@@ -1,5 +1,5 @@
-//! The life of an account, export, import and reconcile on the command line, over real processes. `KINDRED_TEST_ACCOUNTS` makes the import larger;
-//! docs/figures.md says what came of a million.
+//! Account management, export, import and reconciliation through the CLI. `KINDRED_TEST_ACCOUNTS` sets the size of the
+//! import.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -23,7 +23,7 @@ fn command(cluster: &Cluster, args: &[&str]) -> Command {
     command
 }
 
-/// Exit code, and the last value that was printed, or what was said on standard error.
+/// Returns the exit code and the last JSON line, or standard error if there is no output.
 async fn run(cluster: &Cluster, args: &[&str]) -> (i32, Value) {
     let mut command = command(cluster, args);
     let ran = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
@@ -36,7 +36,6 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// Frames of an export file.
 fn frames(path: &Path) -> Vec<Frame> {
     let bytes = std::fs::read(path).unwrap();
     let (mut left, mut frames) = (&bytes[..], Vec::new());
@@ -54,7 +53,7 @@ fn bundles(path: &Path) -> Vec<pb::AccountBundle> {
     pages.flatten().collect()
 }
 
-/// The same account under as many names, as a file. Keys of devices differ; nobody signs with them here.
+/// Writes an export file with `count` copies of one account, each with its own name and session ids.
 fn multiplied(path: &Path, one: &pb::AccountBundle, count: u64) {
     let mut bytes = Vec::new();
     let mut write = |frame| bytes.extend(pb::ExportFrame { frame: Some(frame) }.encode_length_delimited_to_vec());
@@ -86,7 +85,7 @@ fn sha256(bytes: &[u8]) -> Vec<u8> {
     kindred_core::canonical::sha256(&[bytes]).as_bytes().to_vec()
 }
 
-/// One account at each home, with a live companion and one that was signed out.
+/// Creates one account per region, each with a live companion and an unlinked one.
 async fn populate(cluster: &Cluster) -> Vec<(AccountId, [(SessionId, Told); 3])> {
     let client = cluster.client(&[0, 1, 2]).unwrap();
     let people = People::new(&client).await.unwrap();
@@ -106,23 +105,23 @@ async fn said(cluster: &Cluster, account: &AccountId, session: &SessionId) -> To
     validate(&cluster.client(&[0, 1, 2]).unwrap(), account, session, Level::Linearizable).await
 }
 
-/// An import that is killed under way, and one that goes on while a node is killed and comes back.
+/// Kills an import midway, then resumes it while a node is killed and restarted.
 async fn import_with_kills(cluster: &mut Cluster, file: &Path, count: u64) -> Value {
     let mut state = file.as_os_str().to_owned();
     state.push(".import");
     let state = PathBuf::from(state);
     let mut child =
         command(cluster, &["ctl", "import", text(file), "--jobs", "1"]).stdout(Stdio::null()).spawn().unwrap();
-    eventually("a page to be done", SOON, async || if state.exists() { Ok(()) } else { Err("none yet".to_owned()) })
+    eventually("the first page to be imported", SOON, async || if state.exists() { Ok(()) } else { Err("no state file yet".to_owned()) })
         .await
         .unwrap();
     child.kill().unwrap();
     child.wait().unwrap();
     let before = std::fs::read_to_string(&state).unwrap();
     let mut rest = command(cluster, &["ctl", "import", text(file)]).stdout(Stdio::piped()).spawn().unwrap();
-    eventually("it to go on", SOON, async || {
+    eventually("the import to resume", SOON, async || {
         let now = std::fs::read_to_string(&state).map_err(|error| error.to_string())?;
-        if now == before && rest.try_wait().unwrap().is_none() { Err("no page more".to_owned()) } else { Ok(()) }
+        if now == before && rest.try_wait().unwrap().is_none() { Err("no progress yet".to_owned()) } else { Ok(()) }
     })
     .await
     .unwrap();
@@ -149,17 +148,17 @@ async fn accounts_move_to_another_cluster_by_file_and_an_import_that_was_killed_
             let people = populate(&cluster).await;
             let (exit, told) = run(&cluster, &["ctl", "export", "--out", text(&file)]).await;
             assert_eq!((exit, told["accounts"].as_u64()), (0, Some(3)), "{told}");
-            // A file that is there is not written over, and a whole one has nothing to go on with.
+            // An existing file is not overwritten, and resuming a complete export adds nothing.
             assert_eq!(run(&cluster, &["ctl", "export", "--out", text(&file)]).await.0, 2);
             let (exit, told) = run(&cluster, &["ctl", "export", "--resume", "--out", text(&file)]).await;
             assert_eq!((exit, told["resumed_at"].as_u64()), (0, Some(3)), "{told}");
-            // Where they came from, they are left alone.
+            // Importing into the source cluster leaves the accounts unchanged.
             let (exit, told) = run(&cluster, &["ctl", "import", text(&file)]).await;
             assert_eq!((exit, &told["refused"]["ACCOUNT_EXISTS"]), (3, &3.into()), "{told}");
             people
         };
         let mut cluster = Cluster::start(Options::default()).await.unwrap();
-        // Into a region that there is not; whoever says it better next time is not held to what was refused.
+        // An unknown region is rejected, and the rejection does not affect the corrected import.
         let (exit, told) = run(&cluster, &["ctl", "import", text(&file), "--home", "atlantis"]).await;
         assert_eq!((exit, &told["refused"]["INVALID_REQUEST home_region"]), (3, &3.into()), "{told}");
         let (exit, told) = run(&cluster, &["ctl", "import", text(&file)]).await;
@@ -172,7 +171,7 @@ async fn accounts_move_to_another_cluster_by_file_and_an_import_that_was_killed_
         multiplied(&many, &bundles(&file)[0], count);
         let told = import_with_kills(&mut cluster, &many, count).await;
         eprintln!("import of {count}: {told}");
-        // Out again: all of them, with the very same sets.
+        // Exporting again yields every account with an identical session set.
         let again = dir.path().join("again");
         let (exit, told) = run(&cluster, &["ctl", "export", "--out", text(&again)]).await;
         assert_eq!((exit, told["accounts"].as_u64()), (0, Some(count + 3)), "{told}");
@@ -188,14 +187,14 @@ async fn accounts_move_to_another_cluster_by_file_and_an_import_that_was_killed_
             sets
         };
         assert_eq!(sets(&again), sets(&many));
-        // Another cluster's gateway may not do this.
+        // A gateway may not export.
         let (exit, told) = run_as_gateway(&cluster, &["ctl", "export", "--out", text(&dir.path().join("no"))]).await;
         assert!(exit == 3 && told.as_str().unwrap().contains("CALLER_NOT_ALLOWED"), "{exit} {told}");
     })
     .await;
 }
 
-/// With the gateway's certificate under the operator's name.
+/// Runs the command with the gateway's certificate under the operator's file names.
 async fn run_as_gateway(cluster: &Cluster, args: &[&str]) -> (i32, Value) {
     let dir = tempfile::tempdir().unwrap();
     for (from, to) in [("gateway.pem", "operator.pem"), ("gateway.key", "operator.key"), ("ca.pem", "ca.pem")] {
@@ -220,7 +219,7 @@ async fn a_phone_notices_what_changed_since_and_refuses_a_history_that_is_not_it
         assert_eq!(phone(&["reconcile"]).await.1["result"], "IN_SYNC");
         let at_one = std::fs::read_to_string(&view).unwrap();
 
-        // A companion comes; the phone's list is of before.
+        // Linking a companion makes the primary's stored view stale.
         let companion = link(&cluster, &dir.path().join("desk.json"), &keys).await;
         let (exit, told) = phone(&["reconcile", "--list"]).await;
         let told = told.as_str().unwrap().to_owned();
@@ -230,7 +229,7 @@ async fn a_phone_notices_what_changed_since_and_refuses_a_history_that_is_not_it
         assert_eq!(told["changes"][0]["added"][0]["session"], companion.as_str());
         assert_eq!(phone(&["reconcile", "--list"]).await.1["result"], "IN_SYNC");
 
-        // A view of another history: whatever is asked says so, and the view stays until its owner decides.
+        // A diverged view makes commands fail, and stays unchanged until `--adopt`.
         let at_two = std::fs::read_to_string(&view).unwrap();
         let digest =
             |text: &str| serde_json::from_str::<Value>(text).unwrap()["set_digest"].as_str().unwrap().to_owned();
@@ -244,14 +243,14 @@ async fn a_phone_notices_what_changed_since_and_refuses_a_history_that_is_not_it
         assert_eq!(phone(&["reconcile", "--adopt"]).await.0, 0);
         assert_eq!(phone(&["list"]).await.0, 0);
 
-        // A cluster that has gone back: the view knows a later version.
+        // The view is ahead of the cluster, as after a rollback.
         let later = at_two.replace("\"set_version\": 2", "\"set_version\": 3");
         std::fs::write(&view, &later).unwrap();
         let (exit, told) = phone(&["list"]).await;
-        assert!(exit == 1 && told.as_str().unwrap().contains("does not go on"), "{exit} {told}");
+        assert!(exit == 1 && told.as_str().unwrap().contains("has diverged"), "{exit} {told}");
         assert_eq!(std::fs::read_to_string(&view).unwrap(), later);
 
-        // The companion is signed out, and whatever is left of it tells why and what to do.
+        // After the unlink, `why` finds the reason and advice by session id, token, device key or key file.
         let desk = dir.path().join("desk.json");
         let (_, shown) = run(&cluster, &["token", "--keys", text(&desk)]).await;
         let (exit, heard) = phone(&["unlink", &companion, "--wait", "all"]).await;
@@ -263,7 +262,7 @@ async fn a_phone_notices_what_changed_since_and_refuses_a_history_that_is_not_it
         assert_eq!(phone(&["why", "--token", shown["token"].as_str().unwrap()]).await, (0, why.clone()));
         assert_eq!(phone(&["why", "--device-key", key]).await, (0, why.clone()));
         assert_eq!(run(&cluster, &["phone", "--keys", text(&desk), "why"]).await, (0, why.clone()));
-        assert!(phone(&["why"]).await.1["active"].is_object(), "its own session goes on");
+        assert!(phone(&["why"]).await.1["active"].is_object(), "the primary's session is still active");
     })
     .await;
 }
@@ -284,7 +283,7 @@ async fn an_account_lives_from_its_first_phone_to_its_deletion_on_the_command_li
 
         assert_eq!(phone("first.json", &["register", "ann"]).await.0, 0);
         let desk = link(&cluster, &dir.path().join("desk.json"), &dir.path().join("first.json")).await;
-        // Limit and pins, by the owner and by an operator.
+        // The owner and an operator both change the limit and pins.
         assert_eq!(phone("first.json", &["limit", "7"]).await.1["companion_limit"], 7);
         assert_eq!(ctl(&["show"]).await.1["companion_limit"], 7);
         assert_eq!(ctl(&["limit", "5"]).await, (0, serde_json::json!({ "companion_limit": 5 })));
@@ -293,13 +292,13 @@ async fn an_account_lives_from_its_first_phone_to_its_deletion_on_the_command_li
         assert_eq!(ctl(&["pin", &desk]).await.1["pinned"], true);
         assert_eq!(phone("first.json", &["unpin", &desk]).await.1["pinned"], false);
 
-        // Another key: the session stays, and a copy of the old key proves nothing.
+        // Rotating the key keeps the session and invalidates the old key.
         std::fs::copy(dir.path().join("first.json"), dir.path().join("stolen.json")).unwrap();
         assert_eq!(phone("first.json", &["rotate-key"]).await.0, 0);
         refused(phone("stolen.json", &["limit", "9"]).await, "PROOF_INVALID");
         assert_eq!(phone("first.json", &["limit", "6"]).await.0, 0);
 
-        // Another phone, by the owner and then by an operator. Nobody is asked about companions without being told to say.
+        // The owner replaces the primary, then an operator does. `--companions` is required.
         assert_eq!(phone("first.json", &["replace", "unused.json"]).await.0, 2);
         let second = dir.path().join("second.json");
         let (exit, told) = phone("first.json", &["replace", text(&second), "--companions", "keep"]).await;
@@ -310,9 +309,10 @@ async fn an_account_lives_from_its_first_phone_to_its_deletion_on_the_command_li
         assert_eq!((exit, told["tombstones"].as_array().map(Vec::len)), (0, Some(1)), "{told}");
         let (exit, listed) = phone("third.json", &["list"]).await;
         assert_eq!((exit, listed["sessions"].as_array().map(Vec::len)), (0, Some(2)), "{listed}");
-        assert!(phone("desk.json", &["why"]).await.1["active"].is_object(), "the companion has seen three phones");
+        assert!(phone("desk.json", &["why"]).await.1["active"].is_object(), "the companion survives both replacements");
 
-        // The end, which has to be meant. What was ended before keeps its own reason, and the name is never free again.
+        // Deletion requires `--yes`. Sessions that ended earlier keep their reason, and the account id cannot be
+        // reused.
         assert_eq!((phone("third.json", &["delete"]).await.0, ctl(&["delete"]).await.0), (2, 2));
         let (exit, told) = phone("third.json", &["delete", "--yes"]).await;
         assert_eq!((exit, told["stubs"].as_array().map(Vec::len)), (0, Some(2)), "{told}");
@@ -324,7 +324,7 @@ async fn an_account_lives_from_its_first_phone_to_its_deletion_on_the_command_li
     .await;
 }
 
-/// Links a companion by the text of its QR code; its session.
+/// Links a companion by its QR payload and returns its session id.
 async fn link(cluster: &Cluster, companion: &Path, phone: &Path) -> String {
     use std::io::{BufRead as _, BufReader};
     let mut shows = command(cluster, &["companion", "--keys", text(companion)]).stdout(Stdio::piped()).spawn().unwrap();

@@ -1,4 +1,4 @@
-//! What the README has people try by hand.
+//! The documented getting-started steps: `kindred dev` and the example gateway.
 
 use std::process::Stdio;
 
@@ -19,7 +19,7 @@ async fn dev_makes_its_own_authority_and_a_phone_registers_with_what_it_prints()
         let mut dev = dev.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
         let (mut printed, mut text) = (BufReader::new(dev.stdout.take().unwrap()), String::new());
         let told: Value = loop {
-            assert!(printed.read_line(&mut text).await.unwrap() > 0, "it ended, and said {text}");
+            assert!(printed.read_line(&mut text).await.unwrap() > 0, "`kindred dev` exited early: {text}");
             if let Ok(told) = serde_json::from_str(&text) {
                 break told;
             }
@@ -59,13 +59,13 @@ async fn the_example_gateway_hands_a_connection_over_and_lets_people_in_with_new
         let mut example = example.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
         let (mut devices, mut said) =
             (example.stdin.take().unwrap(), BufReader::new(example.stdout.take().unwrap()).lines());
-        let let_in = format!("let in: ann, session {}", phone.session);
+        let let_in = format!("accepted: ann, session {}", phone.session);
         for _ in 0..2 {
             devices.write_all(token.as_bytes()).await.unwrap();
             assert_eq!(said.next_line().await.unwrap().unwrap(), let_in);
         }
         let replaced = said.next_line().await.unwrap().unwrap();
-        assert!(replaced.ends_with("has it now; the session goes on"), "{replaced}");
+        assert!(replaced.ends_with("; the session is still valid"), "{replaced}");
         cluster.kill_all();
         devices.write_all(token.as_bytes()).await.unwrap();
         assert_eq!(said.next_line().await.unwrap().unwrap(), let_in);

@@ -1,4 +1,4 @@
-//! What the public rpcs of a node say: that it serves, what it offers, and why it refuses.
+//! Health, reflection and error details of the public RPCs.
 
 use futures::StreamExt as _;
 use http::uri::PathAndQuery;
@@ -46,7 +46,7 @@ async fn health_and_reflection_are_served() {
             }
             assert!(names.iter().all(|name| !name.starts_with("kindred.testing.")), "{names:?}");
 
-            // A tool can build a call from what it is told.
+            // Reflection returns the descriptors that a generic client needs.
             let symbol = MessageRequest::FileContainingSymbol("kindred.session.v1.Session.Validate".to_owned());
             let found = reflect(&channel, symbol).await;
             assert!(
@@ -88,25 +88,25 @@ async fn every_refusal_carries_error_info() {
         assert_eq!(
             world.client.sessions(&world.phone.account, "").await.unwrap(),
             before,
-            "a refusal changed something"
+            "a refused call changed the session set"
         );
         for node in &mut cluster.nodes {
             assert_eq!(node.check_health().await, Ok(()), "{}", node.name);
         }
-        // The ticket that so many of them aimed at is none the worse.
+        // The ticket that many of the refused calls targeted is still usable.
         let receipt = world.client.approve(&world.phone, &world.shown.approve().unwrap(), world.people.request()).await;
         assert_eq!(receipt.unwrap().version_before, before.set_version);
     })
     .await;
 }
 
-/// A call that must be refused, and how.
+/// A call and the error that it must return.
 struct Row {
     what: &'static str,
     call: Call,
     code: Code,
     reason: Reason,
-    /// Named in the details of INVALID_REQUEST.
+    /// The field expected in the details of INVALID_REQUEST.
     field: &'static str,
 }
 
@@ -120,10 +120,9 @@ fn invalid(what: &'static str, call: impl Into<Call>, field: &'static str) -> Ro
 
 macro_rules! calls {
     ($($variant:ident($request:ty) = $client:ident.$method:ident;)*) => {
-        /// A request, with the method that takes it.
         enum Call {
             $($variant($request),)*
-            /// Any message to any path.
+            /// Sends a message to an arbitrary method path.
             Path(&'static str, session::SessionRecord),
         }
 
@@ -168,7 +167,7 @@ calls! {
 }
 
 impl Call {
-    /// Calls until somebody says something of the call: a shard without a leader says nothing. None if it was done.
+    /// Returns the call's error, or `None` if it succeeded. Retries while the shard is unavailable.
     async fn refusal(&self, what: &str, world: &World) -> Option<Status> {
         let answer = eventually(what, SOON, async || match self.send(world).await.err() {
             Some(status) if status.code() == Code::Unavailable => Err(status.to_string()),
@@ -178,7 +177,7 @@ impl Call {
     }
 }
 
-/// An account with a companion, and a ticket that its phone has scanned.
+/// An account with companions, and a ticket that its primary has scanned.
 struct World {
     people: People,
     client: Client,
@@ -188,7 +187,7 @@ struct World {
     sibling: Member,
     unlinked: Member,
     shown: Shown,
-    /// A request that was done: the limit became 5.
+    /// Id of the completed request that set the limit to 5.
     done: RequestId,
 }
 
@@ -203,7 +202,7 @@ impl World {
         client.unlink(&phone, &unlinked.session, people.request()).await.unwrap();
         let done = people.request();
         client.set_limit(&phone, 5, done).await.unwrap();
-        // Refused, and it leaves them a nonce to sign the calls by hand with.
+        // These calls are refused, but give each device a nonce for signing the raw requests.
         for member in [&companion, &unlinked] {
             client.unlink(member, &phone.session, people.request()).await.unwrap_err();
         }
@@ -229,18 +228,16 @@ impl World {
         raw(self.phone.account.as_bytes())
     }
 
-    /// The signed approval of a ticket.
     fn approval(&self, shown: &Shown) -> pairing::ApproveTicketRequest {
         self.client.approval(&self.phone, &shown.approve().unwrap(), self.people.request())
     }
 
-    /// A scan of this ref.
     fn scan(&self, reference: &[u8]) -> pairing::ScanTicketRequest {
         let proof = Some(self.phone.sign_scan(self.people.request(), reference));
         pairing::ScanTicketRequest { proof, reference: raw(reference), ..pairing::ScanTicketRequest::default() }
     }
 
-    /// An Open under a key that is not the signer's.
+    /// An OpenTicket request whose device key is not the signer's.
     fn opening(&self, signer: &Device) -> pairing::OpenTicketRequest {
         let requester = Requester::default();
         pairing::OpenTicketRequest {
@@ -251,7 +248,6 @@ impl World {
         }
     }
 
-    /// A registration by a new phone.
     fn registration(&self, id: &AccountId, region: &str) -> account::RegisterRequest {
         let (device, about) = (self.people.device(), about("phone"));
         account::RegisterRequest {
@@ -263,14 +259,13 @@ impl World {
         }
     }
 
-    /// An unlink of `target` as `member` would sign it.
     fn unlink(&self, member: &Member, target: &SessionId) -> session::UnlinkRequest {
         let hash = arguments::unlink(&member.account, target);
         let proof = Some(member.sign(arguments::METHOD_UNLINK, self.people.request(), &hash));
         session::UnlinkRequest { proof, session: raw(target.as_bytes()), ..session::UnlinkRequest::default() }
     }
 
-    /// A new phone that leaves something unsaid.
+    /// A ReplacePrimary request without a proof of possession.
     fn replacement(&self, keep_companions: Option<bool>) -> account::ReplacePrimaryRequest {
         let (device, about) = (self.people.device(), about("phone"));
         let hash = arguments::replace_primary(&self.phone.account, &device.key(), &about, true);
@@ -283,21 +278,18 @@ impl World {
         }
     }
 
-    /// A deletion of the account as `member` would sign it.
     fn deletion(&self, member: &Member) -> account::DeleteRequest {
         let hash = arguments::delete(&member.account);
         let proof = Some(member.sign(arguments::METHOD_DELETE, self.people.request(), &hash));
         account::DeleteRequest { proof, ..account::DeleteRequest::default() }
     }
 
-    /// A change of the companion limit.
     fn limit(&self, limit: u32, request: RequestId) -> account::SetLimitRequest {
         let hash = arguments::set_limit(&self.phone.account, limit);
         let proof = Some(self.phone.sign(arguments::METHOD_SET_LIMIT, request, &hash));
         account::SetLimitRequest { proof, limit, ..account::SetLimitRequest::default() }
     }
 
-    /// A call by its path with whatever message.
     async fn send(&self, path: &'static str, message: session::SessionRecord) -> Result<(), Status> {
         let mut grpc = tonic::client::Grpc::new(self.channel.clone());
         grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
@@ -306,7 +298,7 @@ impl World {
     }
 }
 
-/// Empty, too short, too long, not what it should be.
+/// Requests with missing, malformed or oversized fields.
 fn out_of_bounds(world: &World) -> Vec<Row> {
     let validate = |account: &[u8], session: &[u8]| session::ValidateRequest {
         account: raw(account),
@@ -319,32 +311,32 @@ fn out_of_bounds(world: &World) -> Vec<Row> {
         ..world.approval(&world.shown)
     };
     let limit = |limit: u32| world.limit(limit, world.people.request());
-    // Field 3 of Validate is a number, and of this it is bytes.
+    // Field 3 is a varint in ValidateRequest but bytes in this message.
     let shapeless = session::SessionRecord { device_key: raw(&[1; 32]), ..session::SessionRecord::default() };
     let stolen = Call::Path("/kindred.session.v1.Session/Steal", session::SessionRecord::default());
     vec![
         invalid("an empty Validate", validate(b"", b""), "account"),
         invalid("a session of 15 bytes", validate(b"ann", &[1; 15]), "session"),
         invalid("an account of 65 bytes", validate(&[b'a'; 65], &[1; 16]), "account"),
-        invalid("an empty list", session::ListSessionsRequest::default(), "account"),
-        invalid("a why without a name", nameless, "which"),
+        invalid("an empty ListSessions", session::ListSessionsRequest::default(), "account"),
+        invalid("WhySignedOut without a session", nameless, "which"),
         invalid("an empty RotateDeviceKey", session::RotateDeviceKeyRequest::default(), "proof"),
-        invalid("a phone that does not say who stays", world.replacement(None), "keep_companions"),
-        invalid("a phone that does not prove its key", world.replacement(Some(true)), "possession"),
+        invalid("ReplacePrimary without keep_companions", world.replacement(None), "keep_companions"),
+        invalid("ReplacePrimary without proof of possession", world.replacement(Some(true)), "possession"),
         invalid("an empty Register", account::RegisterRequest::default(), "proof"),
-        invalid("an empty Open", pairing::OpenTicketRequest::default(), "proof"),
-        invalid("a watch of nothing", pairing::WatchTicketRequest::default(), "ticket"),
-        invalid("a ref of 33 bytes", world.scan(&[9; 33]), "reference"),
-        invalid("no companions at all", limit(0), "limit"),
-        invalid("too many companions", limit(65), "limit"),
+        invalid("an empty OpenTicket", pairing::OpenTicketRequest::default(), "proof"),
+        invalid("an empty WatchTicket", pairing::WatchTicketRequest::default(), "ticket"),
+        invalid("a reference of 33 bytes", world.scan(&[9; 33]), "reference"),
+        invalid("a limit of 0", limit(0), "limit"),
+        invalid("a limit of 65", limit(65), "limit"),
         invalid("an envelope over 64 KiB", envelope(ENVELOPE_BYTES_MAX + 1), "envelope"),
         invalid("a message over 128 KiB", envelope(4 * ENVELOPE_BYTES_MAX), ""),
-        invalid("a body of another shape", Call::Path("/kindred.session.v1.Session/Validate", shapeless), ""),
-        Row { code: Code::Unimplemented, ..invalid("a method that there is not", stolen, "") },
+        invalid("a body of the wrong type", Call::Path("/kindred.session.v1.Session/Validate", shapeless), ""),
+        Row { code: Code::Unimplemented, ..invalid("an unknown method", stolen, "") },
     ]
 }
 
-/// Signed by somebody else, for something else, or by somebody who may not.
+/// Requests with the wrong signer, a signature over other arguments, or an unauthorized caller.
 fn by_others(world: &World) -> Vec<Row> {
     let stranger = Member { device: world.people.device(), ..world.phone.clone() };
     let mut swapped = world.unlink(&world.phone, &world.companion.session);
@@ -367,30 +359,30 @@ fn by_others(world: &World) -> Vec<Row> {
     let claimed = world.registration(&world.phone.account, REGIONS[1]);
     vec![
         row("an unlink without a proof", session::UnlinkRequest::default(), Reason::CallerNotAllowed),
-        row("a logout of others without a proof", session::UnlinkOthersRequest::default(), Reason::CallerNotAllowed),
+        row("UnlinkOthers without a proof", session::UnlinkOthersRequest::default(), Reason::CallerNotAllowed),
         row("a pin without a proof", session::PinRequest::default(), Reason::CallerNotAllowed),
         row("a replacement without a proof", account::ReplacePrimaryRequest::default(), Reason::CallerNotAllowed),
         row("a deletion without a proof", account::DeleteRequest::default(), Reason::CallerNotAllowed),
-        row("a lock by anybody", account::LockRequest::default(), Reason::CallerNotAllowed),
-        row("an unlock by anybody", account::UnlockRequest::default(), Reason::CallerNotAllowed),
+        row("a lock by a gateway", account::LockRequest::default(), Reason::CallerNotAllowed),
+        row("an unlock by a gateway", account::UnlockRequest::default(), Reason::CallerNotAllowed),
         row("a deletion by a companion", world.deletion(&world.companion), Reason::CallerNotAllowed),
-        row("an unlink by a stranger", world.unlink(&stranger, &world.companion.session), Reason::ProofInvalid),
-        row("an unlink of another session", swapped, Reason::ProofInvalid),
+        row("an unlink signed with the wrong key", world.unlink(&stranger, &world.companion.session), Reason::ProofInvalid),
+        row("an unlink with an altered target", swapped, Reason::ProofInvalid),
         row("an approval of another key", other_key, Reason::ApprovalInvalid),
         row("an approval with another envelope", other_envelope, Reason::ApprovalInvalid),
         row("a forged approval", forged, Reason::ProofInvalid),
-        row("a ticket under another's key", world.opening(&stranger.device), Reason::ProofInvalid),
-        row("a cancel by a stranger", cancelled, Reason::ProofInvalid),
+        row("a ticket for another device's key", world.opening(&stranger.device), Reason::ProofInvalid),
+        row("a cancel signed with the wrong key", cancelled, Reason::ProofInvalid),
         row("a watch with a wrong secret", watched, Reason::ProofInvalid),
-        row("an account that is taken", claimed, Reason::AccountExists),
-        row("a session that ended", world.unlink(&world.unlinked, &world.sibling.session), Reason::SignedOut),
-        row("a young session", world.unlink(&world.companion, &world.sibling.session), Reason::QuarantinedActor),
+        row("registering an existing account", claimed, Reason::AccountExists),
+        row("an unlink by an ended session", world.unlink(&world.unlinked, &world.sibling.session), Reason::SignedOut),
+        row("an unlink by a quarantined session", world.unlink(&world.companion, &world.sibling.session), Reason::QuarantinedActor),
         row("an unlink of the primary", world.unlink(&world.companion, &world.phone.session), Reason::CallerNotAllowed),
-        row("another act under an old request id", world.limit(6, world.done), Reason::RequestIdReused),
+        row("a reused request id", world.limit(6, world.done), Reason::RequestIdReused),
     ]
 }
 
-/// Accounts, sessions, tickets, regions and versions that are not there.
+/// Requests for accounts, sessions, tickets, regions and versions that do not exist.
 async fn unknown(world: &World) -> Vec<Row> {
     let nobody = account::GetAccountRequest { account: raw(b"nobody"), home_region: String::new() };
     let list = session::ListSessionsRequest { account: raw(b"nobody"), home_region: REGIONS[1].to_owned() };
@@ -410,15 +402,15 @@ async fn unknown(world: &World) -> Vec<Row> {
     let elsewhere = world.registration(&AccountId::new(b"ben").unwrap(), "atlantis");
     let future = session::WatchAccountRequest { account: world.account(), from_set_version: 99, ..Default::default() };
     vec![
-        row("an account that is not", nobody, Reason::AccountNotFound),
-        row("a list of nobody's sessions", list, Reason::AccountNotFound),
-        row("why of a session that never was", why, Reason::SessionUnknown),
-        row("an unlink of one that never was", world.unlink(&world.phone, &never), Reason::SessionUnknown),
-        row("an approval of no ticket", approval(TicketId([0; 16])), Reason::TicketNotFound),
-        row("a ticket of no region", approval(TicketId([0xff; 16])), Reason::TicketNotFound),
-        row("a ref that was never shown", world.scan(&unshown), Reason::TicketNotFound),
+        row("an unknown account", nobody, Reason::AccountNotFound),
+        row("listing an unknown account", list, Reason::AccountNotFound),
+        row("WhySignedOut for an unknown session", why, Reason::SessionUnknown),
+        row("an unlink of an unknown session", world.unlink(&world.phone, &never), Reason::SessionUnknown),
+        row("an approval of an unknown ticket", approval(TicketId([0; 16])), Reason::TicketNotFound),
+        row("a ticket of an unknown region", approval(TicketId([0xff; 16])), Reason::TicketNotFound),
+        row("a reference that was never issued", world.scan(&unshown), Reason::TicketNotFound),
         row("an approval before the scan", world.approval(&unscanned), Reason::TicketNotReady),
-        invalid("a home in no region", elsewhere, "home_region"),
-        row("a watch from the future", future, Reason::SetVersionConflict),
+        invalid("an unknown home region", elsewhere, "home_region"),
+        row("a watch from a future version", future, Reason::SetVersionConflict),
     ]
 }

@@ -1,4 +1,4 @@
-//! Pairing by a typed code on the command line, over real processes.
+//! Pairing by typed code through the CLI.
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 use kindred_tests::{Cluster, Options, kindred, story};
 use serde_json::Value;
 
-/// The devices' commands, all with JSON.
+/// Runs device commands with JSON output.
 struct Hands<'a> {
     dir: &'a Path,
     address: String,
@@ -22,7 +22,7 @@ impl Hands<'_> {
         command
     }
 
-    /// Exit code and the value that was printed.
+    /// Returns the exit code and the JSON output, or standard error if there is none.
     fn phone(&self, args: &[&str]) -> (i32, Value) {
         let args: Vec<_> = ["phone", "--keys", "phone.json"].into_iter().chain(args.iter().copied()).collect();
         let ran = self.command(&args).output().unwrap();
@@ -37,7 +37,7 @@ impl Hands<'_> {
     }
 }
 
-/// A command that tells one event per line.
+/// A running command that prints one event per line.
 struct Follower {
     child: Child,
     lines: Box<dyn Iterator<Item = String>>,
@@ -45,7 +45,7 @@ struct Follower {
 
 impl Follower {
     fn next(&mut self, event: &str) -> Value {
-        let line = self.lines.next().unwrap_or_else(|| panic!("it ended before {event}"));
+        let line = self.lines.next().unwrap_or_else(|| panic!("the command exited before {event}"));
         let value: Value = serde_json::from_str(&line).unwrap();
         assert_eq!(value["event"], event, "{value}");
         value
@@ -59,7 +59,7 @@ impl Drop for Follower {
     }
 }
 
-/// The same letters, each moved on by one: a code that is not this one.
+/// Returns a different valid code by shifting each letter by one.
 fn wrong(code: &str) -> String {
     let alphabet = kindred_core::code::ALPHABET;
     let moved = |letter: u8| match alphabet.iter().position(|l| *l == letter) {
@@ -74,20 +74,20 @@ fn by_hand(hands: &Hands<'_>) {
     let mut companion = hands.follow(&["companion", "--keys", "desk.json", "--code", "--account", "ann"]);
     let code = companion.next("offered")["code"].as_str().unwrap().to_owned();
 
-    // A wrong code costs a try, and says how many are left. A phone that was faster than the news asks again.
+    // A wrong code costs one attempt and reports how many remain. Retry until the request has reached the account.
     let (exit, said) = (0..100)
         .map(|_| hands.phone(&["scan", "--code", &wrong(&code)]))
         .find(|(_, said)| !said.as_str().is_some_and(|said| said.contains("TICKET_NOT_FOUND")))
         .unwrap();
     assert!(exit == 3 && said.as_str().unwrap().contains("CODE_MISMATCH (left 4)"), "{exit} {said}");
 
-    // A watch that begins now hears of the request.
+    // A watch that starts now still receives the pending request.
     let mut watch = hands.follow(&["phone", "--keys", "phone.json", "watch"]);
     assert_eq!(watch.next("link_requested")["device"]["display_name"], "desk");
 
     let (exit, asking) = hands.phone(&["scan", "--code", &code.to_lowercase()]);
     let number = asking["number"].as_str().unwrap().to_owned();
-    assert_eq!((exit, companion.next("scanned")["number"].as_str()), (0, Some(number.as_str())), "both show the same");
+    assert_eq!((exit, companion.next("scanned")["number"].as_str()), (0, Some(number.as_str())), "both devices show the same number");
 
     let another = if number == "0000" { "0001" } else { "0000" };
     assert_eq!(hands.phone(&["approve", "--code", &code, "--number", another]).0, 3);

@@ -1,11 +1,11 @@
-//! `kindred serve` and its configuration: what is wrong is told, with exit code 2, before anything is touched.
+//! `kindred serve` reports an invalid configuration with exit code 2, before it writes anything.
 
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
 const USAGE: i32 = 2;
 
-/// A directory with a configuration that is good.
+/// A directory with the keys and certificates for a valid configuration.
 struct Place {
     dir: tempfile::TempDir,
 }
@@ -61,7 +61,7 @@ fn serve(file: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Outpu
     command.stdin(std::process::Stdio::null()).output().unwrap()
 }
 
-/// What is written instead of what, and what the message must name.
+/// (text to replace, replacement, text that the error must contain).
 const WRONG: &[(&str, &str, &str)] = &[
     ("heartbeat_ms = 75", "heartbeats_ms = 75", "heartbeats_ms"),
     ("[raft]", "[rafts]", "rafts"),
@@ -130,7 +130,7 @@ const WRONG: &[(&str, &str, &str)] = &[
     ("/keys\"", "/no-keys\"", "no-keys"),
     ("/keys\"", "/tls\"", "cluster.key_encryption_key"),
     ("/keys\"", "/others\"", "`us`"),
-    ("[cluster.peers]", "ticket_keys = \"file\"\n[cluster.peers]", "makes its ticket keys by itself"),
+    ("[cluster.peers]", "ticket_keys = \"file\"\n[cluster.peers]", "generates its own ticket keys"),
     ("handshake_ms = 5000", "handshake_ms = 1", "limits.handshake_ms"),
     ("handshake_ms = 5000", "request_bytes_max = 1000", "limits.request_bytes_max"),
     ("handshake_ms = 5000", "connections_max = 0", "limits.connections_max"),
@@ -153,7 +153,7 @@ fn the_configuration_refuses_unknown_keys_and_wrong_values_with_exit_code_2() {
     for (instead_of, written, named) in WRONG.iter().copied() {
         let text = place.good().replace(instead_of, written);
         assert_ne!(text, place.good(), "`{instead_of}` is not in the file");
-        // A node that is really started refuses no less than one that is only checked.
+        // A real start must reject everything that `--check` rejects.
         for arguments in [&["--check"][..], &[]] {
             let ran = place.serve(&text, arguments, &[]);
             let told = String::from_utf8_lossy(&ran.stderr);
@@ -164,7 +164,7 @@ fn the_configuration_refuses_unknown_keys_and_wrong_values_with_exit_code_2() {
         }
     }
     assert!(problems.is_empty(), "\n  {}\n", problems.join("\n  "));
-    assert!(!place.data().exists(), "a node that may not start made its directory");
+    assert!(!place.data().exists(), "a rejected configuration created the data directory");
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn a_configuration_that_is_good_is_said_to_be_good_and_starts_nothing() {
     let place = Place::new();
     let ran = place.serve(&place.good(), &["--check"], &[]);
     assert!(ran.status.success(), "{ran:?}");
-    assert!(String::from_utf8_lossy(&ran.stdout).contains("the configuration is good"), "{ran:?}");
+    assert!(String::from_utf8_lossy(&ran.stdout).contains("the configuration is valid"), "{ran:?}");
     assert!(!place.data().exists());
     let nowhere = serve(&place.dir.path().join("nowhere.toml"), &["--check"], &[]);
     assert_eq!(nowhere.status.code(), Some(USAGE), "{nowhere:?}");
@@ -201,7 +201,7 @@ fn the_environment_overrides_the_file_and_flags_override_both() {
     assert_eq!(code, Some(0), "the flag wins: {text}");
     let (code, text) = told(&["--name", "y"], &[("KINDRED_NODE__NAME", "a")]);
     assert!(code == Some(USAGE) && text.contains("`y`"), "the flag wins: {code:?} {text}");
-    // What stands for flags of commands is no key.
+    // Variables that stand for CLI flags are not configuration keys.
     let (code, text) = told(&[], &[("KINDRED_ADDRESS", "127.0.0.1:1"), ("KINDRED_RAFT__HEARTBEAT_MS", "50")]);
     assert_eq!(code, Some(0), "{text}");
 }
@@ -234,7 +234,7 @@ fn a_certificate_that_is_not_for_this_node_is_refused() {
 fn what_is_no_file_of_keys_is_refused_and_is_not_told() {
     use std::os::unix::fs::PermissionsExt as _;
     let place = Place::new();
-    // One key for all regions, as versions before the first release had it.
+    // A bare key without the header line.
     let key = kindred_core::id::hex(&[5; 32]);
     std::fs::write(place.path("keys"), format!("{key}\n")).unwrap();
     let refused = |because: &str| {

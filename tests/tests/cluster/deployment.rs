@@ -1,10 +1,10 @@
-//! The manifests in deploy/: what they give to a node is a configuration that a node takes.
+//! The manifests in deploy/ produce a valid node configuration.
 
 use std::path::Path;
 
 use kindred_tests::kindred;
 
-/// Runs in each pod of the StatefulSet what it would start with, but for the places of its files.
+/// Runs `serve --check` with each StatefulSet pod's settings, changing only the file paths.
 #[test]
 fn every_pod_gets_a_configuration_that_its_node_takes() {
     let base = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/base");
@@ -15,7 +15,7 @@ fn every_pod_gets_a_configuration_that_its_node_takes() {
         let ran = kindred().unwrap().current_dir(dir.path()).args(args).output().unwrap();
         assert!(ran.status.success(), "{args:?}: {}", String::from_utf8_lossy(&ran.stderr));
     };
-    // The last one comes with `kubectl scale`.
+    // The last pod is one added by `kubectl scale`.
     let pods = ["kindred-0", "kindred-1", "kindred-2", "kindred-3"];
     assert!(manifest.contains("replicas: 3"));
     run(&["certificates", "--out", "tls", "--nodes", &pods.join(",")]);

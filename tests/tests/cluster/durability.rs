@@ -1,4 +1,4 @@
-//! P6: what was acknowledged is on disk on a majority.
+//! P6: an acknowledged command is on disk on a majority.
 
 use futures::future::join_all;
 use kindred_client::{Client, Member};
@@ -18,8 +18,9 @@ async fn a_link_is_acknowledged_only_after_fdatasync_on_a_majority() {
         let all = cluster.client(&[0, 1, 2]).unwrap();
         let people = People::new(&all).await.unwrap();
         let mut phone = people.register(&all, "ann", REGIONS[0]).await.unwrap();
-        // A ticket that was opened at home is linked in one entry, one from another region in an entry of either shard.
-        for (opened_in, at) in [(0, "at home"), (1, "in another region")] {
+        // A ticket opened in the home region links in one log entry. A cross-region ticket takes entries in both
+        // shards.
+        for (opened_in, at) in [(0, "in the home region"), (1, "in another region")] {
             let companion = cluster.client(&[opened_in]).unwrap();
             let shown = people.open(&companion).await.unwrap();
             all.scan(&mut phone, &shown.qr.reference, people.request()).await.unwrap();
@@ -85,7 +86,7 @@ async fn kill_all_and_restart_keeps_every_session() {
     .await;
 }
 
-/// A phone with two companions, and one that was unlinked.
+/// An account with two live companions and an unlinked one.
 struct Family {
     phone: Member,
     live: Vec<SessionId>,
@@ -106,7 +107,7 @@ impl Family {
         Self { phone, live, unlinked }
     }
 
-    /// Doubt is allowed until the shards have leaders again; a wrong answer never is.
+    /// UNDETERMINED is allowed until the shards have leaders again; a wrong verdict never is.
     async fn told(&self, client: &Client, session: &SessionId, expected: Told) {
         eventually("a verdict", SOON, async || {
             match validate(client, &self.phone.account, session, Level::Linearizable).await {

@@ -1,5 +1,5 @@
-//! A client that somebody wrote in Python from `proto/` and `docs/` alone, with an Ed25519 of its own (`tests/foreign/`), lives
-//! through everything that a household does. Where it cannot, the documents are wrong, or the cluster is.
+//! Runs the Python client in `tests/foreign/`, which is written from `proto/` and `docs/` alone and has its own
+//! Ed25519, through an account's whole lifecycle. A failure means that the documentation or the cluster is wrong.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,8 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// KINDRED_PYTHON, or the one that `scripts/setup` makes. That it is missing is a failure, never a test passed over.
+/// Returns `KINDRED_PYTHON` or the interpreter from `scripts/setup`. A missing one fails the test instead of skipping
+/// it.
 fn interpreter() -> PathBuf {
     let named = std::env::var_os("KINDRED_PYTHON").map(PathBuf::from);
     let python = named.unwrap_or_else(|| {
@@ -19,8 +20,7 @@ fn interpreter() -> PathBuf {
     });
     assert!(
         python.is_file(),
-        "no Python at {}: run `scripts/setup tests`, or set KINDRED_PYTHON to an interpreter (3.10 or later) that has what \
-         tests/foreign/requirements.txt names",
+        "no Python at {}: run `scripts/setup tests`, or set KINDRED_PYTHON to Python 3.10 or later with the packages in tests/foreign/requirements.txt",
         python.display()
     );
     python

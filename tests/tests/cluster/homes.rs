@@ -1,4 +1,4 @@
-//! An account that moves to another region between real processes, while its owner links, and whose old home then dies.
+//! An account migrates to another region while it links companions; then its former home region's node is killed.
 
 use kindred_client::Member;
 use kindred_core::id::SessionId;
@@ -7,10 +7,10 @@ use kindred_tests::{Cluster, Options, People, REGIONS, Told, story};
 
 use crate::ctl;
 
-/// So many companions are linked while the account moves, at most; an account has no more.
+/// Maximum links during the migration, to stay within the companion limit.
 const COMPANIONS: usize = 60;
 
-/// Links one more, and sees that nobody has left for it.
+/// Links a companion and asserts that all its siblings survive.
 async fn link(people: &People, cluster: &Cluster, phone: &mut Member, sessions: &mut Vec<SessionId>) {
     let (companion, through) = (cluster.client(&[2, 0]).unwrap(), cluster.client(&[0, 2]).unwrap());
     let receipt = people.link(phone, &companion, &through).await.unwrap().receipt;
@@ -37,7 +37,7 @@ async fn an_account_moves_while_it_is_used_and_does_not_need_its_old_home() {
         assert_eq!((&moved["home_region"], &moved["home_epoch"]), (&REGIONS[2].into(), &2.into()), "{moved}");
         assert_eq!(moved["moves"]["latest"]["from_region"], REGIONS[1], "{moved}");
 
-        // Whoever remembers the old home asks there, or where it was.
+        // The client still has the former home region cached.
         cluster.nodes[1].kill();
         assert_eq!(phone.home_region, REGIONS[1]);
         link(&people, &cluster, &mut phone, &mut sessions).await;
@@ -45,7 +45,7 @@ async fn an_account_moves_while_it_is_used_and_does_not_need_its_old_home() {
             assert_eq!(verdict(&all, &phone.account, session).await.unwrap(), Told::Valid, "{session}");
         }
         let past = ctl(&cluster, &["account", "ann", "timeline"]).await.unwrap().unwrap();
-        assert_eq!(past["verified_from"], "BEGINNING", "the chain goes on");
+        assert_eq!(past["verified_from"], "BEGINNING", "the digest chain survives the migration");
         assert_eq!(past["moved"]["from_region"], REGIONS[1]);
 
         let nowhere = ctl(&cluster, &["account", "ann", "move", "--to", "atlantis"]).await.unwrap().unwrap_err();

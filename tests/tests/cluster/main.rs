@@ -31,7 +31,7 @@ use kindred_tests::{Cluster, kindred};
 use serde_json::Value;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// `kindred ctl`, which runs from now on: the JSON that it prints, or what it says where it fails.
+/// Starts `kindred ctl` in the background. Yields its JSON output, or standard error if it fails.
 fn ctl(cluster: &Cluster, args: &[&str]) -> JoinHandle<Result<Value, String>> {
     let mut command = kindred().unwrap();
     command.arg("ctl").args(args).arg("--tls").arg(cluster.tls());

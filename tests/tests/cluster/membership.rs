@@ -1,4 +1,5 @@
-//! Nodes that lose their directories: one comes back under new ids; two of three stop the cluster, and nothing is made up.
+//! Loss of data directories. One wiped node rejoins with new replica ids. With two of three wiped, the cluster becomes
+//! unavailable but gives no wrong answer.
 
 use std::time::Duration;
 
@@ -13,19 +14,19 @@ use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::Reason;
 
-/// Whoever cannot help says so within this time.
+/// A node without a quorum must refuse a call within this time.
 const REFUSED_WITHIN: Duration = Duration::from_secs(30);
 
-/// A majority that is there elects a leader and decides within this time; one that is not takes no longer to be missed.
+/// Time allowed for a quorum to elect a leader and commit.
 const DECIDED_WITHIN: Duration = Duration::from_secs(6);
 
-/// Between two such looks.
+/// Time that the frozen node runs between two attempts.
 const THAWED_FOR: Duration = Duration::from_secs(2);
 
-/// Long enough for whoever would found another cluster or elect a leader without a majority to have done so.
+/// Long enough for a wrongful bootstrap, or an election without a quorum, to happen.
 const WATCHED_FOR: Duration = Duration::from_secs(3);
 
-/// So few entries that a wiped replica is filled by a snapshot; what it needs is no longer in anybody's log.
+/// Small enough that the log is purged and a wiped replica needs a snapshot.
 const SNAPSHOT_EVERY: u64 = 8;
 
 /// An account and the sessions that it must have.
@@ -45,7 +46,7 @@ async fn a_wiped_directory_comes_back_under_new_ids_and_is_made_a_voter_again() 
         let mut household = Household { sessions: vec![phone.session], phone };
         all.set_limit(&household.phone, 16, people.request()).await.unwrap();
 
-        // Any node; then the founder, which must not found another cluster.
+        // Wipe an ordinary node, then the bootstrap node, which must not bootstrap a second cluster.
         for (wiped, other) in [(2, 1), (0, 2)] {
             link(&people, &cluster, &mut household, &[0, 1, 2]).await;
             fill_log(&cluster, &people, &household).await;
@@ -59,7 +60,7 @@ async fn a_wiped_directory_comes_back_under_new_ids_and_is_made_a_voter_again() 
             assert_new_ids(&before[wiped], &after[wiped]);
             assert!(
                 after[wiped].values().any(|replica| replica.entries_applied < replica.applied_index),
-                "no replica came by snapshot: {:?}",
+                "no replica was restored from a snapshot: {:?}",
                 after[wiped]
             );
             cluster.serves().await.unwrap();
@@ -96,19 +97,19 @@ async fn with_two_of_three_directories_wiped_the_survivor_refuses_and_nothing_is
         cluster.leads_at_home(survivor).await.unwrap();
         let before = cluster.level(&[0, 1, 2]).await.unwrap();
 
-        // The founder is among them, and the survivor leads the account's shard when it happens.
+        // The bootstrap node is among those wiped, and the survivor leads the account's shard.
         wipe_all_but(&mut cluster, survivor);
         for wiped in up(&[survivor]) {
             has_replicas(&cluster, wiped).await;
         }
         assert_nothing_is_invented(&cluster, &people, &household, &[0, 1, 2]).await;
-        // What the survivor has stands.
+        // The survivor's replica is intact.
         let home = cluster.map().regions[survivor].shards[0].0.0;
         let now = cluster.nodes[survivor].status().await.unwrap();
         assert_eq!(now[&home].replica, before[survivor][&home].replica);
         assert!(now[&home].applied_index >= before[survivor][&home].applied_index, "{now:?}");
 
-        // Once more, while the survivor is down, so that nobody tells them that there is a cluster.
+        // Wipe again while the survivor is down, so that the empty nodes cannot learn of the existing cluster.
         cluster.nodes[survivor].kill();
         wipe_all_but(&mut cluster, survivor);
         for wiped in up(&[survivor]) {
@@ -121,17 +122,17 @@ async fn with_two_of_three_directories_wiped_the_survivor_refuses_and_nothing_is
         }
         assert_nothing_is_invented(&cluster, &people, &household, &[0, 1, 2]).await;
         for node in &mut cluster.nodes {
-            assert!(node.running(), "{} gave up", node.name);
+            assert!(node.running(), "{} exited", node.name);
         }
         for wiped in up(&[survivor]) {
             let node = &mut cluster.nodes[wiped];
-            assert_ne!(node.check_health().await, Ok(()), "{} says that it serves", node.name);
+            assert_ne!(node.check_health().await, Ok(()), "{} reports SERVING without a quorum", node.name);
         }
     })
     .await;
 }
 
-/// SIGKILL to all but one; they come back with nothing.
+/// Kills, wipes and restarts all nodes except one.
 fn wipe_all_but(cluster: &mut Cluster, survivor: usize) {
     for node in up(&[survivor]) {
         cluster.nodes[node].kill();
@@ -142,12 +143,11 @@ fn wipe_all_but(cluster: &mut Cluster, survivor: usize) {
     }
 }
 
-/// Every node but these.
 fn up(down: &[usize]) -> Vec<usize> {
     (0..REGIONS.len()).filter(|node| !down.contains(node)).collect()
 }
 
-/// Links a companion through these nodes: its ticket is opened at the last, approved at the first.
+/// Links a companion. The ticket is opened at the last of these nodes and approved at the first.
 async fn link(people: &People, cluster: &Cluster, household: &mut Household, nodes: &[usize]) {
     let companion = cluster.client(&nodes[nodes.len() - 1..]).unwrap();
     let through = cluster.client(nodes).unwrap();
@@ -156,13 +156,13 @@ async fn link(people: &People, cluster: &Cluster, household: &mut Household, nod
     household.sessions.push(receipt.session);
 }
 
-/// Waits until the wiped node is a voter again. Voters have names, and its name was there all the time; so this looks at
-/// what a voter is for: with another node frozen, a majority of any shard is one with it, or none.
+/// Waits until the wiped node is a voter again. Voters are listed by name, which has not changed, so this freezes
+/// another node and checks that the shards can still commit.
 async fn takes_part(cluster: &Cluster, people: &People, wiped: usize, frozen: usize) {
     let client = cluster.once(wiped).unwrap();
     eventually(&format!("{} to be a voter", cluster.nodes[wiped].name), SOON, async || {
         cluster.nodes[frozen].signal(Signal::STOP).unwrap();
-        // A registration is decided in the directory's shard and in its region's.
+        // A registration commits in both the directory shard and a shard of its region.
         let decided = REGIONS.iter().map(async |region| {
             eventually(region, DECIDED_WITHIN, async || {
                 let name = people.request().to_string();
@@ -173,7 +173,7 @@ async fn takes_part(cluster: &Cluster, people: &People, wiped: usize, frozen: us
         let decided = futures::future::try_join_all(decided).await;
         cluster.nodes[frozen].signal(Signal::CONT).unwrap();
         if decided.is_err() {
-            // A node that is frozen nearly all the time would itself be in the way.
+            // Keeping the node frozen almost all the time would itself block the membership change.
             tokio::time::sleep(THAWED_FOR).await;
         }
         decided.map(drop).map_err(|error| format!("{error:#}"))
@@ -182,7 +182,7 @@ async fn takes_part(cluster: &Cluster, people: &People, wiped: usize, frozen: us
     .unwrap();
 }
 
-/// Gives the home shard so many entries that its replicas have taken snapshots and purged what lies before.
+/// Writes enough entries to the home shard that its replicas take snapshots and purge their logs.
 async fn fill_log(cluster: &Cluster, people: &People, household: &Household) {
     let all = cluster.client(&[1, 0, 2]).unwrap();
     for limit in (0..5 * SNAPSHOT_EVERY).map(|n| 16 + u32::try_from(n % 2).unwrap()) {
@@ -197,7 +197,7 @@ fn assert_new_ids(before: &Replicas, after: &Replicas) {
     assert!(ids(after).iter().all(|id| *id != 0 && !old.contains(id)), "{before:?} then {after:?}");
 }
 
-/// Each of these nodes says, linearizably, that every session is live.
+/// Asserts that each of these nodes validates every session linearizably.
 async fn assert_valid(cluster: &Cluster, nodes: &[usize], household: &Household) {
     for node in nodes {
         let client = cluster.once(*node).unwrap();
@@ -205,7 +205,7 @@ async fn assert_valid(cluster: &Cluster, nodes: &[usize], household: &Household)
             eventually(&format!("a verdict through {}", cluster.nodes[*node].name), SOON, async || {
                 match validate(&client, &household.phone.account, session, Level::Linearizable).await {
                     Told::Valid => Ok(()),
-                    Told::SignedOut => panic!("{session} was told to be signed out"),
+                    Told::SignedOut => panic!("{session} was reported as signed out"),
                     doubt => Err(format!("{doubt:?}")),
                 }
             })
@@ -215,13 +215,13 @@ async fn assert_valid(cluster: &Cluster, nodes: &[usize], household: &Household)
     }
 }
 
-/// Waits until the node's gateway port answers.
+/// Waits until the node's gateway port responds.
 async fn listens(cluster: &Cluster, node: usize) {
     let node = &cluster.nodes[node];
-    eventually(&format!("{} to answer", node.name), SOON, async || node.status().await.map(drop)).await.unwrap();
+    eventually(&format!("{} to respond", node.name), SOON, async || node.status().await.map(drop)).await.unwrap();
 }
 
-/// Waits until the node has made its replicas: of a cluster that it founds, or that it has found.
+/// Waits until the node has created its replicas, by bootstrapping or by joining.
 async fn has_replicas(cluster: &Cluster, node: usize) {
     let (node, count) = (&cluster.nodes[node], cluster.map().shards().len());
     eventually(&format!("{} to have replicas", node.name), SOON, async || {
@@ -232,8 +232,8 @@ async fn has_replicas(cluster: &Cluster, node: usize) {
     .unwrap();
 }
 
-/// For several election timeouts these nodes give no verdict, link nobody, know of nobody's absence, and belong to no
-/// other cluster.
+/// Asserts, for several election timeouts, that these nodes give no verdict, accept no write, report nothing as missing
+/// and belong to no other cluster.
 async fn assert_nothing_is_invented(cluster: &Cluster, people: &People, household: &Household, nodes: &[usize]) {
     let until = tokio::time::Instant::now() + WATCHED_FOR;
     while tokio::time::Instant::now() < until {
@@ -277,10 +277,10 @@ async fn ask_for_everything(cluster: &Cluster, people: &People, household: &Hous
     told.unwrap_or_else(|_| panic!("a refusal takes longer than {} s", REFUSED_WITHIN.as_secs()));
 }
 
-/// Refused for now; nothing is said about anybody.
+/// Asserts that the call failed with a retryable error, which reveals nothing about the account.
 #[track_caller]
 fn refused<T>(node: &str, answer: Result<T, kindred_client::Error>) {
-    let Err(error) = answer else { panic!("{node} did it") };
+    let Err(error) = answer else { panic!("{node} accepted the call") };
     let reasons = [Reason::ShardUnavailable, Reason::OutcomeUnknown];
     assert!(error.reason().is_some_and(|reason| reasons.contains(&reason)), "{node}: {error}");
 }

@@ -1,4 +1,4 @@
-//! The binary that is shipped holds none of the bugs that are seeded for simulations.
+//! The shipped binary contains none of the mutants that the simulator uses.
 
 use std::fs;
 use std::path::Path;
@@ -9,14 +9,14 @@ fn the_shipped_binary_holds_no_mutant() {
     let list = fs::read_to_string(list).unwrap();
     let names = list.lines().filter_map(|line| line.trim().strip_prefix("mutant(\"")?.split('"').next());
     let names: Vec<&str> = names.collect();
-    assert!(names.len() >= 36, "the list was not understood: {names:?}");
+    assert!(names.len() >= 36, "cannot parse the list of mutants: {names:?}");
     let binary = fs::read(kindred_tests::binary().unwrap()).unwrap();
     let held = |name: &&&str| holds(&binary, name.as_bytes());
     assert_eq!(names.iter().filter(held).collect::<Vec<_>>(), Vec::<&&str>::new());
-    assert!(holds(&binary, b"grpc-status"), "the search finds nothing at all");
+    assert!(holds(&binary, b"grpc-status"), "the search misses a string that must be present");
 }
 
-/// Looks at dashes only: every name has one, and a binary has few.
+/// Substring search anchored on dashes: every name has one, and the binary has few.
 fn holds(binary: &[u8], name: &[u8]) -> bool {
     let dash = name.iter().position(|byte| *byte == b'-').expect("kebab case");
     let is_at = |at: usize| at.checked_sub(dash).and_then(|from| binary.get(from..from + name.len())) == Some(name);

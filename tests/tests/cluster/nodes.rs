@@ -1,4 +1,4 @@
-//! A cluster that grows by a node and lets another one go, with real processes and the commands that operators have, while people link.
+//! Adding and decommissioning nodes with `kindred ctl` while devices link, and duplicate node names.
 
 use std::process::{Command, Output};
 
@@ -10,7 +10,7 @@ use kindred_tests::people::verdict;
 use kindred_tests::{Cluster, Options, People, REGIONS, SOON, Told, eventually, kindred, story};
 use serde_json::Value;
 
-/// So many companions are linked while the node leaves, at most; an account has no more.
+/// Maximum links during the decommission, to stay within the companion limit.
 const COMPANIONS: usize = 60;
 
 fn ctl(cluster: &Cluster, args: &[&str]) -> Command {
@@ -26,7 +26,7 @@ fn value(ran: &Output) -> Value {
     serde_json::from_slice(&ran.stdout).unwrap()
 }
 
-/// Names of all nodes, and what becomes of each.
+/// Returns the name and state of every node.
 fn states(cluster: &Cluster) -> Vec<(String, String)> {
     let list = value(&ctl(cluster, &["node", "list"]).output().unwrap());
     let text = |node: &Value, key: &str| node[key].as_str().unwrap().to_owned();
@@ -47,7 +47,6 @@ impl Household {
     }
 }
 
-/// Waits until all three nodes have announced themselves.
 async fn registered(cluster: &Cluster) {
     eventually("three nodes to be registered", SOON, async || {
         let seen = states(cluster);
@@ -57,12 +56,12 @@ async fn registered(cluster: &Cluster) {
     .unwrap();
 }
 
-/// Waits until the node serves. One that has lost its name never does again.
+/// Waits until this one node is serving. A node that has lost its name never serves again.
 async fn serves(cluster: &mut Cluster, node: usize) {
     eventually("the node to serve", SOON, async || cluster.nodes[node].check_health().await).await.unwrap();
 }
 
-/// Waits until the node says that it does not serve, and why.
+/// Waits until `/readyz` fails with this reason.
 async fn says(cluster: &Cluster, node: usize, why: &str) {
     let address = &cluster.nodes[node].operations;
     eventually(why, SOON, async || match get(address, "/readyz").await? {
@@ -82,7 +81,7 @@ async fn two_processes_of_one_name_do_not_take_the_place_from_each_other() {
         says(&cluster, 3, "another process runs under this node's name").await;
         serves(&mut cluster, 2).await;
 
-        // It has the place once the first one is gone, and keeps it when that comes back.
+        // The duplicate takes over once the original is down, and keeps the name when the original restarts.
         cluster.nodes[2].kill();
         serves(&mut cluster, 3).await;
         cluster.nodes[2].spawn().unwrap();
@@ -104,13 +103,13 @@ async fn a_node_comes_and_another_one_goes_and_nobody_notices() {
         let mut household = Household { sessions: vec![phone.session], phone };
         household.link(&people, &cluster).await;
 
-        // Of three nobody may go.
+        // A cluster of three cannot lose a node.
         registered(&cluster).await;
         let refused = ctl(&cluster, &["node", "decommission", "chennai-0"]).output().unwrap();
         let told = String::from_utf8_lossy(&refused.stderr);
         assert!(refused.status.code() == Some(3) && told.contains("TOO_FEW_NODES (left 2, needed 3)"), "{refused:?}");
 
-        // Only the new node's own configuration says anything of it, and that names one other.
+        // No existing configuration mentions the new node, and its own lists only one peer.
         cluster.add(REGIONS[0], 1).unwrap();
         cluster.serves().await.unwrap();
         household.link(&people, &cluster).await;
@@ -137,7 +136,7 @@ async fn a_node_comes_and_another_one_goes_and_nobody_notices() {
         let expected =
             [active("amsterdam-0"), active(NEWCOMER), active("boston-0"), ("chennai-0".into(), "gone".into())];
         assert_eq!(states(&cluster), expected);
-        // Whoever comes under that name is shut out, until an operator frees it.
+        // A decommissioned name stays blocked until an operator releases it.
         let freed = value(&ctl(&cluster, &["node", "undrain", "chennai-0"]).output().unwrap());
         assert_eq!((&freed["state"], states(&cluster)), (&"forgotten".into(), expected[..3].to_vec()));
     })

@@ -1,4 +1,4 @@
-//! The operations port of real nodes: what it says while they start, serve, lose their quorum and stop.
+//! Probes and metrics on the operations port while a node serves, loses its quorum and shuts down.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use kindred_cli::launcher::Signal;
 use kindred_tests::http::{get, metric};
 use kindred_tests::{Cluster, Options, People, REGIONS, SOON, eventually, story};
 
-/// A node that finds nobody to hand over to gives up after this time.
+/// Upper bound on shutdown when no peer can take over leadership.
 const STOPS_WITHIN: Duration = Duration::from_secs(15);
 
 #[tokio::test]
@@ -31,7 +31,7 @@ async fn a_node_that_serves_is_live_ready_started_and_counts() {
         let (_, text) = get(port, "/metrics").await.unwrap();
         assert_eq!(metric(&text, links, ""), Some(1.0), "{text}");
         assert_eq!(metric(&text, "kindred_frontend_call_seconds_count", approve), Some(1.0), "{text}");
-        // One for each peer, and another one for a moment if that finds this node quiet.
+        // One connection per peer, plus a short-lived one when a peer probes this node.
         assert!(matches!(metric(&text, "kindred_node_connections", "listener=\"node\""), Some(2.0..=4.0)), "{text}");
         assert_eq!(metric(&text, "kindred_replica_hosted_shards", ""), Some(4.0), "{text}");
         for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -56,7 +56,7 @@ async fn without_a_quorum_a_node_is_live_and_not_ready_and_says_why() {
         .await
         .unwrap();
         assert!(told.contains("\"ready\":false") && told.contains("shard "), "{told}");
-        // A restart would bring no quorum back.
+        // Liveness must hold, because a restart would not restore the quorum.
         assert_eq!(get(&port, "/livez").await.unwrap().0, 200);
         assert_eq!(get(&port, "/startupz").await.unwrap().0, 200);
         cluster.nodes[1].spawn().unwrap();
@@ -75,12 +75,12 @@ async fn a_node_that_is_told_to_stop_is_unready_before_it_hands_leadership_over(
     story(async {
         let mut cluster = Cluster::start(Options::default()).await.unwrap();
         cluster.leads_at_home(0).await.unwrap();
-        // Nobody can take anything over, so what is led stays led until the node gives up.
+        // With both peers frozen, the node stays leader until the transfer times out.
         cluster.nodes[1].signal(Signal::STOP).unwrap();
         cluster.nodes[2].signal(Signal::STOP).unwrap();
         let port = cluster.nodes[0].operations.clone();
         cluster.nodes[0].signal(Signal::TERM).unwrap();
-        eventually("the node to say that it stops", SOON, async || match get(&port, "/readyz").await? {
+        eventually("the node to report that it is stopping", SOON, async || match get(&port, "/readyz").await? {
             (503, body) if body.contains("this node is stopping") => Ok(()),
             (code, body) => Err(format!("{code} {body}")),
         })

@@ -1,4 +1,4 @@
-//! What operators do to an account, by `kindred ctl` over mutual TLS between real processes; and that nobody else may.
+//! Operator actions on an account through `kindred ctl` over mutual TLS. Gateways may not perform them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use kindred_wire::reason::Reason;
 use kindred_wire::tls::Tls;
 use serde_json::Value;
 
-/// Exit code, and the value that was printed or the error that was told.
+/// Returns the exit code and the JSON output, or standard error if there is none.
 fn ctl(cluster: &Cluster, tls: &Path, args: &[&str]) -> (i32, Value) {
     let mut command = kindred().unwrap();
     command.args(["ctl", "account", "ann"]).args(args).arg("--tls").arg(tls);
@@ -22,7 +22,7 @@ fn ctl(cluster: &Cluster, tls: &Path, args: &[&str]) -> (i32, Value) {
     (ran.status.code().unwrap(), value)
 }
 
-/// A client that shows this holder's certificate.
+/// Returns a client that presents this holder's certificate.
 fn client(cluster: &Cluster, holder: &str) -> Client {
     let net = Arc::new(Tls::new(Arc::new(Tcp), files(&cluster.tls(), holder)).unwrap());
     Client::connect(net, &[cluster.nodes[1].gateway.clone()]).unwrap()
@@ -61,13 +61,13 @@ async fn an_operators_certificate_locks_and_unlinks_and_a_gateways_does_not() {
         assert_eq!(told().await, Told::SignedOut);
         let text = ended.to_string();
         assert!(text.contains("ADMIN_REVOKED") && text.contains(&companion.to_string()), "{text}");
-        assert!(text.contains("operator"), "the tombstone names who did it: {text}");
+        assert!(text.contains("operator"), "the tombstone names the actor: {text}");
 
         let (code, why) = ctl(&cluster, &tls, &["why", &companion.to_string()]);
         assert_eq!((code, &why["ended"]["reason"]), (0, &Value::from("ADMIN_REVOKED")), "{why}");
         let key = why["ended"]["session"]["device_key"].as_str().unwrap();
         assert_eq!(ctl(&cluster, &tls, &["why", "--device-key", key]), (0, why.clone()));
-        assert_eq!(ctl(&cluster, &tls, &["why"]).0, 2, "somebody has to be named");
+        assert_eq!(ctl(&cluster, &tls, &["why"]).0, 2, "`why` requires a session");
 
         let (code, past) = ctl(&cluster, &tls, &["timeline"]);
         assert_eq!((code, &past["verified_from"]), (0, &Value::from("BEGINNING")), "{past}");
@@ -84,7 +84,7 @@ async fn an_operators_certificate_locks_and_unlinks_and_a_gateways_does_not() {
     .await;
 }
 
-/// A gateway that asks for what only an operator may.
+/// A gateway that attempts operator-only calls.
 struct Nobody<'a> {
     cluster: &'a Cluster,
     account: &'a AccountId,
@@ -107,7 +107,7 @@ impl Nobody<'_> {
             refused(ask().delete_account().await),
         ];
         assert_eq!(answers, [Some(Reason::CallerNotAllowed); 8]);
-        // The same with the command line: a directory in which the operator's files are the gateway's.
+        // The same through the CLI, with the gateway's certificate under the operator's file names.
         let dir = self.cluster.root().join("disguised");
         std::fs::create_dir(&dir).unwrap();
         for (from, to) in [("gateway.pem", "operator.pem"), ("gateway.key", "operator.key"), ("ca.pem", "ca.pem")] {

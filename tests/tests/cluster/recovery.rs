@@ -1,4 +1,4 @@
-//! Two of three nodes are gone for good, with real processes and the command that an operator has for it.
+//! `kindred recover` after two of three nodes are permanently lost.
 
 use std::path::PathBuf;
 use std::process::Output;
@@ -10,7 +10,6 @@ use kindred_tests::people::{Level, validate};
 use kindred_tests::{Cluster, Options, People, REGIONS, SOON, Told, eventually, kindred, story};
 use serde_json::Value;
 
-/// The node that is left.
 const SURVIVOR: usize = 1;
 
 fn recover(cluster: &Cluster, args: &[&str]) -> Output {
@@ -24,7 +23,6 @@ fn value(ran: &Output) -> Value {
     serde_json::from_slice(&ran.stdout).unwrap()
 }
 
-/// Refused with this exit code, for this reason.
 #[track_caller]
 fn refused(ran: &Output, code: i32, why: &str) {
     let told = String::from_utf8_lossy(&ran.stderr);
@@ -61,7 +59,7 @@ impl Household {
                 .await
                 {
                     Told::Valid => Ok(()),
-                    Told::SignedOut => panic!("{session} was told to be signed out"),
+                    Told::SignedOut => panic!("{session} was reported as signed out"),
                     doubt => Err(format!("{doubt:?}")),
                 })
                 .await
@@ -83,7 +81,7 @@ async fn the_survivor_of_three_becomes_the_cluster_and_nobody_is_signed_out() {
         cluster.level(&[0, 1, 2]).await.unwrap();
         refused(&recover(&cluster, &[]), 1, "is the node stopped?");
 
-        // Two machines are gone. One of them is found again, when it is too late.
+        // Two nodes are lost. One's data directory is set aside and returns after the recovery.
         cluster.kill_all();
         let kept = data(&cluster, 2).with_file_name("kept");
         std::fs::rename(data(&cluster, 2), &kept).unwrap();
@@ -103,7 +101,7 @@ async fn the_survivor_of_three_becomes_the_cluster_and_nobody_is_signed_out() {
         household.is_valid(&cluster, &[SURVIVOR]).await;
         household.link(&people, &cluster, &[SURVIVOR]).await;
 
-        // New machines under the old names.
+        // Empty replacement nodes join under the old names.
         for node in [0, 2] {
             cluster.nodes[node].spawn().unwrap();
         }
@@ -112,13 +110,13 @@ async fn the_survivor_of_three_becomes_the_cluster_and_nobody_is_signed_out() {
         household.link(&people, &cluster, &[2, 1]).await;
         household.is_valid(&cluster, &[0, 1, 2]).await;
 
-        // What was found again may not take part, and says why.
+        // The old data directory is fenced, and the node reports why.
         cluster.nodes[2].kill();
         cluster.nodes[2].wipe().unwrap();
         std::fs::rename(&kept, data(&cluster, 2)).unwrap();
         cluster.nodes[2].spawn().unwrap();
         let port = cluster.nodes[2].operations.clone();
-        eventually("the old directory to be shut out", SOON, async || match get(&port, "/readyz").await? {
+        eventually("the old data directory to be fenced", SOON, async || match get(&port, "/readyz").await? {
             (503, body) if body.contains("recovered without this data directory") => Ok(()),
             (code, body) => Err(format!("{code} {body}")),
         })

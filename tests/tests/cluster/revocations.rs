@@ -1,4 +1,4 @@
-//! The feed of ended sessions between real processes: what ends at one node is heard at the others, whatever becomes of them.
+//! The revocation feed delivers every ended session through every node, also across node failures.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,15 +18,15 @@ use tokio::time::timeout;
 
 type Ends = Vec<(SessionId, EndReason)>;
 
-/// A gateway that follows the feed and puts everything in force at once.
+/// A feed subscriber that acknowledges every event immediately.
 struct Gateway(mpsc::UnboundedReceiver<(SessionId, EndReason)>);
 
 impl Gateway {
-    /// Begins behind what there is now.
+    /// Subscribes at the current end of the feed.
     async fn start(client: &Client) -> Self {
         let mut feed = Feed::follow(client, BTreeMap::new());
         while feed.positions().len() < REGIONS.len() {
-            timeout(SOON, feed.next()).await.expect("the feed is silent");
+            timeout(SOON, feed.next()).await.expect("timed out waiting for the feed");
         }
         feed.applied();
         let (told, hears) = mpsc::unbounded_channel();
@@ -40,7 +40,7 @@ impl Gateway {
                             let _ = told.send((ended.session, ended.reason));
                         }
                     }
-                    News::Snapshot { sessions, .. } => assert!(sessions.is_empty(), "it has all positions"),
+                    News::Snapshot { sessions, .. } => assert!(sessions.is_empty(), "unexpected sessions in a snapshot"),
                     News::Suspended { .. } | News::Alive { .. } => {}
                 }
             }
@@ -52,14 +52,14 @@ impl Gateway {
         let mut ends = Vec::new();
         while ends.len() < count {
             ends.push(
-                timeout(SOON, self.0.recv()).await.expect("an end that is not heard").expect("the gateway is gone"),
+                timeout(SOON, self.0.recv()).await.expect("timed out waiting for a revocation").expect("the subscriber task exited"),
             );
         }
         ends
     }
 }
 
-/// Ends sessions in every way that needs no day to pass; what must be heard of it.
+/// Ends sessions in every way that is possible on the first day. Returns the expected revocations.
 async fn end_all(cluster: &Cluster, people: &People, client: &Client) -> Ends {
     let ops = Arc::new(Tls::new(Arc::new(Tcp), files(&cluster.tls(), "operator")).unwrap());
     let ops = Client::connect(ops, &[cluster.nodes[1].gateway.clone()]).unwrap();
@@ -70,7 +70,7 @@ async fn end_all(cluster: &Cluster, people: &People, client: &Client) -> Ends {
         linked.push(people.link(&mut phone, client, client).await.unwrap().member);
     }
     let operator = || Operator { client: &ops, account: &phone.account, request: people.request() };
-    let [own, unlinked, revoked, stolen, replaced, others, _] = &linked[..] else { panic!("seven") };
+    let [own, unlinked, revoked, stolen, replaced, others, _] = &linked[..] else { panic!("expected seven companions") };
     let mut ends = Vec::new();
     client.unlink(own, &own.session, people.request()).await.unwrap();
     ends.push((own.session, EndReason::SelfLogout));
@@ -94,7 +94,7 @@ async fn end_all(cluster: &Cluster, people: &People, client: &Client) -> Ends {
         client.replace_primary(&phone, &people.device(), &about("phone"), false, people.request()).await.unwrap();
     ends.extend([phone.session, last].map(|session| (session, EndReason::PrimaryReplaced)));
     let gone = client.delete_account(&next, people.request()).await.unwrap();
-    assert!(gone.position.is_some(), "Await can be asked for it");
+    assert!(gone.position.is_some(), "the reply has a position for Await");
     ends.push((next.session, EndReason::AccountDeleted));
     ends
 }
@@ -122,7 +122,7 @@ async fn every_end_is_heard_at_other_nodes_once_and_in_order_whoever_dies() {
         let heard = client.await_applied(position, 0, 10_000).await.unwrap();
         assert_eq!((heard.applied, heard.watching, heard.reached, heard.silent_nodes), (2, 2, true, 0));
 
-        // The node that one of them follows dies, and it goes on at another.
+        // One subscriber's node is killed, and the subscriber resumes on another node.
         cluster.nodes[2].kill();
         let mut missed = vec![first];
         let mut last = position;
@@ -136,8 +136,8 @@ async fn every_end_is_heard_at_other_nodes_once_and_in_order_whoever_dies() {
         let heard = client.await_applied(last, 2, 10_000).await.unwrap();
         assert_eq!((heard.applied, heard.reached), (2, true));
         let all = client.await_applied(last, 0, 100).await.unwrap();
-        assert_eq!((all.reached, all.silent_nodes), (false, 1), "who knows who watches there");
-        assert!(near.0.is_empty() && far.0.is_empty(), "nothing is told twice");
+        assert_eq!((all.reached, all.silent_nodes), (false, 1), "the subscribers of an unreachable node are unknown");
+        assert!(near.0.is_empty() && far.0.is_empty(), "a revocation was delivered twice");
     })
     .await;
 }
@@ -148,7 +148,7 @@ async fn a_node_that_is_cut_off_tells_how_old_its_knowledge_is() {
         let cluster = Cluster::start(Options::default()).await.unwrap();
         let mut feed = Feed::follow(&cluster.client(&[2]).unwrap(), BTreeMap::new());
         let mut age = async |is_it: fn(u64) -> bool| {
-            eventually("an age", SOON, async || match timeout(Duration::from_secs(9), feed.next()).await {
+            eventually("a heartbeat with the expected age", SOON, async || match timeout(Duration::from_secs(9), feed.next()).await {
                 Ok(News::Alive { age_ms, .. }) if is_it(age_ms) => Ok(()),
                 other => Err(format!("{other:?}")),
             })

@@ -1,4 +1,4 @@
-//! Keys never leave a node by its logs, its errors, its operations port or its disk, however much it is asked to tell.
+//! Keys never appear in a node's logs, metrics or data directory, even at the most verbose log level.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -15,10 +15,11 @@ fn succeed(command: &mut Command) {
     assert!(ran.status.success(), "{ran:?}");
 }
 
-/// A node's directory with keys that we know; and everything by which they would be recognised.
+/// Sets up a node with known keys. Returns its configuration path, the secrets to search for and its operations
+/// address.
 fn prepare(dir: &Path) -> (PathBuf, Vec<String>, String) {
     let of = |name: &str| dir.join(name);
-    // In the year 2242; what counts is that a cluster may be founded now.
+    // The bootstrap window ends in 2242, so it is open.
     let keys = format!("kindred-key-encryption-keys 1\nfounds until 8589934592\neu {}\n", hex(&KEK));
     std::fs::write(of("keys"), keys).unwrap();
     succeed(Command::new("chmod").arg("600").arg(of("keys")));
@@ -43,12 +44,12 @@ fn prepare(dir: &Path) -> (PathBuf, Vec<String>, String) {
     std::fs::write(of("kindred.toml"), text).unwrap();
     let pem = std::fs::read_to_string(of("tls/a.key")).unwrap();
     let mut secrets = vec![pem.lines().nth(1).unwrap().to_owned()];
-    // In hexadecimal, either case, and as a list of numbers.
+    // As lowercase hex, uppercase hex and a list of numbers.
     secrets.extend([hex(&KEK[..8]), hex(&KEK[..8]).to_uppercase(), format!("{0}, {0}, {0}, {0}", KEK[0])]);
     (of("kindred.toml"), secrets, format!("127.0.0.1:{}", ports[2]))
 }
 
-/// Whether a file below this directory has the key in it.
+/// Whether any file under this directory contains the key.
 fn is_stored(dir: &Path) -> bool {
     std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).any(|path| match path.is_dir() {
         true => is_stored(&path),
@@ -66,7 +67,7 @@ async fn a_node_that_logs_everything_logs_no_key() {
         let mut node = kindred().unwrap();
         node.arg("serve").arg("--config").arg(&config).arg("--lifeline").stdin(Stdio::piped());
         let mut node = node.stdout(out.try_clone().unwrap()).stderr(out).spawn().unwrap();
-        // A cluster of one: it leads, and so it holds the keys that it needs.
+        // The only node leads every shard, so it loads all keys.
         let ready = eventually("the node to be ready", SOON, async || match get(&port, "/readyz").await? {
             (200, _) => Ok(()),
             (code, body) => Err(format!("{code} {body}")),
@@ -77,7 +78,7 @@ async fn a_node_that_logs_everything_logs_no_key() {
         node.wait().unwrap();
         let told = std::fs::read_to_string(&log).unwrap() + &metrics;
         ready.unwrap();
-        assert!(told.contains("TRACE") || told.contains("DEBUG"), "it does not log everything: {told}");
+        assert!(told.contains("TRACE") || told.contains("DEBUG"), "verbose logging is not enabled: {told}");
         for secret in &secrets {
             assert!(!told.contains(secret.as_str()), "{secret}");
         }

@@ -1,4 +1,4 @@
-//! A shard that is split and merged again between real processes, while its people link.
+//! A shard is split and merged again while its accounts link companions.
 
 use kindred_client::Member;
 use kindred_core::id::SessionId;
@@ -9,12 +9,12 @@ use serde_json::Value;
 use crate::ctl;
 
 const ACCOUNTS: usize = 16;
-/// Links of each while slots move, at most; twice as many fit into an account.
+/// Maximum links per account during one migration. Twice this fits within the companion limit.
 const LINKS: usize = 30;
 
 type Household = (Member, Vec<SessionId>);
 
-/// Everybody links, in turn, for as long as the command runs. What it says in the end of shards and their slots.
+/// Links companions round-robin while the `ctl` command runs. Returns the slot count of each shard that it reports.
 async fn beside(cluster: &Cluster, (people, all): (&People, &mut [Household]), args: &[&str]) -> Vec<(Value, Value)> {
     let (client, command) = (cluster.client(&[0, 1, 2]).unwrap(), ctl(cluster, args));
     for turn in (0..ACCOUNTS * LINKS).take_while(|_| !command.is_finished()) {
@@ -52,7 +52,7 @@ async fn a_shard_is_split_and_merged_while_it_serves_and_the_map_outlives_all_pr
                 assert_eq!(verdict(&client, &phone.account, session).await.unwrap(), Told::Valid);
             }
             let swept = ctl(&cluster, &["idle"]).await.unwrap().unwrap();
-            assert_eq!((&swept["accounts"], &swept["done"]), (&ACCOUNTS.into(), &Value::Null), "each is in one shard");
+            assert_eq!((&swept["accounts"], &swept["done"]), (&ACCOUNTS.into(), &Value::Null), "each account is in exactly one shard");
         }
         let refused = ctl(&cluster, &["shard", "merge", "100", "--into", "200"]).await.unwrap().unwrap_err();
         assert!(refused.contains("another shard of the same region"), "{refused}");

@@ -1,4 +1,4 @@
-//! SIGTERM: what a rolling restart does to every node in turn.
+//! Graceful shutdown on SIGTERM, as in a rolling restart.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -10,10 +10,9 @@ use kindred_core::id::{AccountId, SessionId};
 use kindred_tests::people::{Level, validate};
 use kindred_tests::{Cluster, Options, People, REGIONS, Told, story};
 
-/// A node that is told to stop is gone within this time.
 const STOPS_WITHIN: Duration = Duration::from_secs(5);
 
-/// A node that finds nobody to hand over to gives up after this time.
+/// Upper bound on shutdown when no peer can take over leadership.
 const ALL_STOP_WITHIN: Duration = Duration::from_secs(15);
 
 #[tokio::test]
@@ -39,7 +38,7 @@ async fn sigterm_hands_leadership_over_and_exits_cleanly() {
             cluster.nodes[leader].signal(Signal::TERM).unwrap();
             let status = cluster.nodes[leader].ended(STOPS_WITHIN).await.unwrap();
             assert_eq!(status.code(), Some(0), "{status}");
-            // Handed over, not lost: at the moment of its end others lead whatever it led, and know it.
+            // Leadership was transferred: by the time the node exits, every shard already has another leader.
             let now = cluster.nodes[others[0]].status().await.unwrap();
             let left = &cluster.nodes[leader].name;
             assert!(now.values().all(|shard| !shard.leader.is_empty() && shard.leader != *left), "{now:?}");
@@ -55,7 +54,7 @@ async fn sigterm_hands_leadership_over_and_exits_cleanly() {
         cluster.nodes[leader].spawn().unwrap();
         cluster.serves().await.unwrap();
 
-        // All at once there is nobody to hand over to; they end all the same.
+        // When all nodes stop at once, none can take over, but they still exit cleanly.
         for node in &cluster.nodes {
             node.signal(Signal::TERM).unwrap();
         }
@@ -67,7 +66,7 @@ async fn sigterm_hands_leadership_over_and_exits_cleanly() {
     .await;
 }
 
-/// What everybody was told.
+/// Tally of validation results.
 #[derive(Debug, Default)]
 struct Verdicts {
     valid: AtomicU32,
@@ -76,7 +75,7 @@ struct Verdicts {
 }
 
 impl Verdicts {
-    /// Asks about each session in turn until it is over. Doubt is allowed while leadership changes hands.
+    /// Validates the sessions in a loop until stopped. UNDETERMINED is allowed during a leadership transfer.
     async fn ask(
         &self,
         client: &kindred_client::Client,
@@ -90,12 +89,12 @@ impl Verdicts {
             }
             match validate(client, account, session, Level::Linearizable).await {
                 Told::Valid => self.valid.fetch_add(1, Ordering::Relaxed),
-                Told::SignedOut => panic!("{session} was told to be signed out"),
+                Told::SignedOut => panic!("{session} was reported as signed out"),
                 Told::Undetermined(why) => {
                     self.doubts.lock().unwrap().insert(why);
                     self.doubtful.fetch_add(1, Ordering::Relaxed)
                 }
-                Told::Nothing(why) => panic!("a node that runs gave no verdict: {why}"),
+                Told::Nothing(why) => panic!("a running node gave no verdict: {why}"),
             };
             tokio::time::sleep(Duration::from_millis(5)).await;
         }

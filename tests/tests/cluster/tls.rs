@@ -1,4 +1,4 @@
-//! Mutual TLS between real processes: who may call what, and new certificates while everything runs.
+//! Mutual TLS: authorization by role, and certificate rotation without a restart.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use tonic::Status;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-/// Sockets with the certificate of this holder.
+/// Returns a connector that presents this holder's certificate.
 fn net(dir: &Path, holder: &str) -> Arc<dyn Net> {
     Arc::new(Tls::new(Arc::new(Tcp), files(dir, holder)).unwrap())
 }
 
-/// A call over a connection of its own.
+/// Calls GetCluster on a new connection.
 async fn cluster_id(net: &Arc<dyn Net>, address: &str) -> Result<(), Status> {
     let mut client = AccountClient::new(channel(net.clone(), address).unwrap());
     client.get_cluster(GetClusterRequest::default()).await.map(drop)
@@ -48,12 +48,12 @@ async fn a_certificate_opens_what_its_role_may_do_and_nothing_else() {
         assert_eq!(Reason::of(&status), Some(Reason::CallerNotAllowed), "{status:?}");
         health(&node, gateway).await.unwrap();
 
-        // Neither plaintext nor another authority's certificate gets as far as an answer.
+        // Plaintext and a certificate from another CA both fail before any RPC is handled.
         let plain: Arc<dyn Net> = Arc::new(Tcp);
         assert_eq!(Reason::of(&cluster_id(&plain, gateway).await.unwrap_err()), None);
         let elsewhere = cluster.root().join("elsewhere");
         make_certificates(&elsewhere).unwrap();
-        // It even believes our nodes.
+        // Make the client trust the cluster's CA, so that the server is the one that rejects.
         std::fs::copy(elsewhere.join("ca.pem"), elsewhere.join("own.pem")).unwrap();
         let both = [elsewhere.join("own.pem"), dir.join("ca.pem")].map(|file| std::fs::read_to_string(file).unwrap());
         std::fs::write(elsewhere.join("ca.pem"), both.concat()).unwrap();
@@ -83,19 +83,19 @@ async fn the_authority_is_replaced_while_a_watch_goes_on() {
         let client = cluster.client(&[0, 1, 2]).unwrap();
         let people = People::new(&client).await.unwrap();
         let mut phone = people.register(&client, "ann", REGIONS[0]).await.unwrap();
-        // A watch that does not connect anew by itself.
+        // A raw watch, which does not reconnect.
         let mut watcher = SessionClient::new(channel(old.clone(), &cluster.nodes[0].gateway).unwrap());
         let request = WatchAccountRequest { account: phone.account.as_bytes().to_vec().into(), ..Default::default() };
         let mut watch = watcher.watch_account(request).await.unwrap().into_inner();
         watch.message().await.unwrap().unwrap();
 
-        // First everybody believes both authorities.
+        // First, trust both CAs.
         let next = cluster.root().join("next");
         make_certificates(&next).unwrap();
         let [first, second] = [&dir, &next].map(|dir| std::fs::read_to_string(dir.join("ca.pem")).unwrap());
         std::fs::write(dir.join("ca.pem"), format!("{first}{second}")).unwrap();
         taken(&cluster, 1).await;
-        // Then everybody shows the new one's certificates.
+        // Then switch to certificates from the new CA.
         for holder in cluster.nodes.iter().map(|node| node.name.as_str()).chain(["gateway", "operator"]) {
             for ending in ["pem", "key"] {
                 let name = format!("{holder}.{ending}");
@@ -104,15 +104,15 @@ async fn the_authority_is_replaced_while_a_watch_goes_on() {
         }
         let new = net(&next, "gateway");
         for node in &cluster.nodes {
-            let what = format!("{} to show its new certificate", node.name);
+            let what = format!("{} to present its new certificate", node.name);
             eventually(&what, SOON, async || health(&new, &node.gateway).await.map_err(|s| s.to_string()))
                 .await
                 .unwrap();
         }
-        // Then only that one is believed. The old gateway's own files were read long ago, and say so.
+        // Finally, trust only the new CA. The old client still presents the certificate that it loaded at the start.
         std::fs::write(dir.join("ca.pem"), &second).unwrap();
         for node in &cluster.nodes {
-            let what = format!("{} to refuse the old authority", node.name);
+            let what = format!("{} to reject the old CA", node.name);
             eventually(&what, SOON, async || match cluster_id(&old, &node.gateway).await {
                 Err(status) if Reason::of(&status).is_none() => Ok(()),
                 answer => Err(format!("{answer:?}")),
@@ -121,7 +121,7 @@ async fn the_authority_is_replaced_while_a_watch_goes_on() {
             .unwrap();
         }
 
-        // The nodes reach each other anew, a restarted one too, and the watch of before has missed nothing.
+        // A restarted node reconnects to its peers, and the original watch has missed nothing.
         cluster.set_net(&new);
         cluster.nodes[1].kill();
         cluster.nodes[1].spawn().unwrap();
@@ -130,7 +130,7 @@ async fn the_authority_is_replaced_while_a_watch_goes_on() {
         let client = cluster.client(&[0, 1, 2]).unwrap();
         people.link(&mut phone, &client, &client).await.unwrap();
         loop {
-            let told = tokio::time::timeout(SOON, watch.message()).await.expect("the watch is silent").unwrap();
+            let told = tokio::time::timeout(SOON, watch.message()).await.expect("timed out waiting for the watch").unwrap();
             if let Some(Event::Change(change)) = told.expect("the watch has ended").event
                 && change.version == 2
             {
@@ -170,10 +170,10 @@ async fn counted(operations: &str, outcome: &str) -> Result<Option<f64>, String>
     Ok(metric(&text, "kindred_wire_tls_reloads_total", &format!("outcome=\"{outcome}\"")))
 }
 
-/// Waits until every node has taken new files this many times.
+/// Waits until every node has accepted at least this many reloads.
 async fn taken(cluster: &Cluster, times: u32) {
     for node in &cluster.nodes {
-        eventually(&format!("{} to take the new files", node.name), SOON, async || {
+        eventually(&format!("{} to reload its TLS files", node.name), SOON, async || {
             match counted(&node.operations, "taken").await? {
                 Some(count) if count >= f64::from(times) => Ok(()),
                 count => Err(format!("{count:?}")),

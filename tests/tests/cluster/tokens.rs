@@ -1,4 +1,4 @@
-//! Tokens and their keys on real nodes: published for whoever speaks HTTP, and there again when the power is back.
+//! Token signing keys are published over HTTP and survive a power failure.
 
 use kindred_tests::http::{ask, get};
 use kindred_tests::{Cluster, Options, People, REGIONS, SOON, eventually, story};
@@ -19,7 +19,7 @@ async fn keys_are_published_for_caches_and_outlive_the_loss_of_all_nodes() {
         let token = renew().await.unwrap().token.unwrap().jwt;
 
         let web = cluster.nodes[2].web.clone();
-        // Each region's one that signs, and two ahead of it.
+        // Each region has one active key and two upcoming ones.
         let (head, keys) = eventually("all keys to be published", SOON, async || {
             let (head, keys) = ask(&web, &format!("GET {JWKS}"), "").await?;
             match keys.matches("\"kid\"").count() {
@@ -34,8 +34,8 @@ async fn keys_are_published_for_caches_and_outlive_the_loss_of_all_nodes() {
         let (again, nothing) = ask(&web, &format!("GET {JWKS}"), &format!("if-none-match: {tag}\r\n")).await.unwrap();
         assert!(again.starts_with("HTTP/1.1 304") && nothing.is_empty(), "{again}");
         assert!(ask(&web, &format!("POST {JWKS}"), "").await.unwrap().0.starts_with("HTTP/1.1 405"));
-        assert_eq!(get(&web, "/metrics").await.unwrap().0, 404, "that is the operations port's");
-        // Of a shard in which nobody lives, as far as this node knows; and no cache may go on with an old one where a node refuses.
+        assert_eq!(get(&web, "/metrics").await.unwrap().0, 404, "metrics are served only on the operations port");
+        // This shard has no accounts. The header has no `stale-if-error`: caches must not serve an old list on errors.
         let (list, _) = ask(&web, "GET /statuslists/300/0", "").await.unwrap();
         assert!(list.starts_with("HTTP/1.1 200"), "{list}");
         assert!(list.lines().any(|line| line == "cache-control: public, max-age=10"), "{list}");

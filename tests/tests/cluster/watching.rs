@@ -1,4 +1,4 @@
-//! WatchAccount over the death of the node that is watched.
+//! WatchAccount misses no change when the node that serves it is killed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -9,14 +9,14 @@ use kindred_tests::{Cluster, Options, People, REGIONS, SOON, eventually, story};
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 
-/// Companions that are linked, then unlinked.
+/// Number of companions that are linked and then unlinked.
 const COMPANIONS: u64 = 5;
 
 #[tokio::test]
 async fn watch_account_is_gapless() {
     story(async {
         let mut cluster = Cluster::start(Options::default()).await.unwrap();
-        // The watched node leads the account's shard. Whoever acts is connected elsewhere.
+        // The watched node leads the account's shard. Writes go through the other nodes.
         let (watched, acting) = (cluster.client(&[2, 0, 1]).unwrap(), cluster.client(&[0, 1]).unwrap());
         let people = People::new(&acting).await.unwrap();
         let mut phone = people.register(&acting, "ann", REGIONS[2]).await.unwrap();
@@ -29,15 +29,15 @@ async fn watch_account_is_gapless() {
             let mut watch = watched.watch_account(&account, 0, "");
             let mut changes: Vec<pb::SetChange> = Vec::new();
             while seen.load(Ordering::Relaxed) < 1 + 2 * COMPANIONS {
-                match tokio::time::timeout(SOON, watch.next()).await.expect("the watch is silent").unwrap() {
+                match tokio::time::timeout(SOON, watch.next()).await.expect("timed out waiting for the watch").unwrap() {
                     Event::Change(change) => {
                         seen.store(change.version, Ordering::Relaxed);
                         changes.push(change);
                     }
                     Event::Heartbeat(_) | Event::Records(_) => {}
                     Event::LinkRequested(_) | Event::LinkRequestOver(_) => {}
-                    Event::Deleted(deleted) => panic!("nobody deleted it: {deleted:?}"),
-                    Event::Snapshot(snapshot) => panic!("changes are kept, and this is none: {snapshot:?}"),
+                    Event::Deleted(deleted) => panic!("unexpected deletion: {deleted:?}"),
+                    Event::Snapshot(snapshot) => panic!("expected changes, not a snapshot: {snapshot:?}"),
                 }
             }
             changes
@@ -47,9 +47,9 @@ async fn watch_account_is_gapless() {
             for number in 1..=COMPANIONS {
                 sessions.push(people.link(&mut phone, &acting, &acting).await.unwrap().member.session);
                 if number == 2 {
-                    // It has told of something, and more is to come.
+                    // Kill the node once the watch has delivered some changes and more are to come.
                     eventually("the watch", SOON, async || match seen.load(Ordering::Relaxed) {
-                        0 => Err("nothing was told yet".to_owned()),
+                        0 => Err("no change received yet".to_owned()),
                         _ => Ok(()),
                     })
                     .await
@@ -72,20 +72,20 @@ async fn watch_account_is_gapless() {
     .await;
 }
 
-/// Follows the digest from the changes alone; the digest after the last.
+/// Verifies the digest chain from the changes alone and returns the final digest.
 fn verify_chain(account: &AccountId, changes: &[pb::SetChange]) -> Digest {
     let mut chain = digest::empty(account);
     for change in changes {
         let added: Vec<_> = change.added.iter().map(session).collect();
         let ended: Vec<_> = change.ended.iter().map(tombstone).collect();
-        assert_eq!(added.len() + ended.len(), 1, "every act here concerns one session: {change:?}");
+        assert_eq!(added.len() + ended.len(), 1, "each change here affects one session: {change:?}");
         chain = digest::next(&chain, change.version, &added, &ended);
         assert_eq!(change.digest.as_ref(), chain.as_bytes(), "the chain breaks at version {}", change.version);
     }
     chain
 }
 
-/// What the chain covers of a session; the rest is of no account.
+/// Converts only the fields that the digest covers; the rest are placeholders.
 fn session(record: &pb::SessionRecord) -> Session {
     Session {
         id: SessionId::from_slice(&record.session).unwrap(),
@@ -108,7 +108,7 @@ fn session(record: &pb::SessionRecord) -> Session {
     }
 }
 
-/// The same of a tombstone.
+/// Like [`session`], for a tombstone.
 fn tombstone(record: &pb::Tombstone) -> Tombstone {
     assert_eq!(record.reason(), pb::EndReason::UserUnlinkedFromPrimary);
     let session = session(record.session.as_ref().unwrap());

@@ -1,4 +1,4 @@
-//! `kindred bench` over real processes: every operation is done and told, whatever the figures are on this machine.
+//! `kindred bench` runs and reports every operation. The measured speeds are not checked.
 
 use std::process::Output;
 
@@ -19,7 +19,7 @@ fn a_bench_does_every_operation_and_every_replica_takes_part() {
     let few = "--links 200 --round 200 --seconds 1 --in-flight 4 --watchers 6 --watched 2 --changes 10 --gateways 20 --output json";
     let output = bench(&few.split(' ').collect::<Vec<_>>(), None);
     let told = String::from_utf8_lossy(&output.stderr);
-    let figures: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no figures: {told}"));
+    let figures: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no JSON report: {told}"));
     let done: Vec<_> = figures["operations"].as_array().unwrap().iter().collect();
     let names: Vec<_> = done.iter().map(|operation| operation["name"].as_str().unwrap()).collect();
     let all = [
@@ -37,13 +37,13 @@ fn a_bench_does_every_operation_and_every_replica_takes_part() {
     ];
     assert_eq!(names, all);
     for operation in &done {
-        assert!(operation["answered"].as_u64().unwrap() > 0, "nothing was answered: {operation}");
+        assert!(operation["answered"].as_u64().unwrap() > 0, "no call succeeded: {operation}");
         assert!(operation["cpu"]["wall_s"].as_f64().unwrap() > 0.0, "{operation}");
     }
     let kinds = done[7]["kinds"].as_object().unwrap();
     assert!(kinds["validate"]["answered"].as_u64() > kinds["link"]["answered"].as_u64(), "the mix: {kinds:?}");
     assert!(figures["entries_applied_by_every_replica"].as_u64().unwrap() > 0);
-    // A busy machine may refuse a call; then the run says so and does not end well.
+    // On a busy machine a call may be refused; the run must then report it and exit with 1.
     let failed = done.iter().any(|operation| !operation["errors"].as_object().unwrap().is_empty());
     assert_eq!(output.status.code(), Some(i32::from(failed)), "{told}");
 }
@@ -56,7 +56,7 @@ fn gateways_check_every_session_without_any_node_and_then_refuse_exactly_who_has
         None,
     );
     let told = String::from_utf8_lossy(&output.stderr);
-    let figures: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no figures: {told}"));
+    let figures: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no JSON report: {told}"));
     assert_eq!((output.status.code(), &figures["wrong"]), (Some(0), &Value::from(0)), "{figures} {told}");
     let passes = figures["passes"].as_array().unwrap();
     let at =
@@ -69,7 +69,7 @@ fn gateways_check_every_session_without_any_node_and_then_refuse_exactly_who_has
 fn a_cluster_at_rest_is_measured_by_its_groups() {
     let output = bench(&["idle", "--shards", "2", "--seconds", "5", "--output", "json"], None);
     let told = String::from_utf8_lossy(&output.stderr);
-    let figures: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no figures: {told}"));
+    let figures: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no JSON report: {told}"));
     let rest = &figures["clusters"][0];
     assert_eq!((output.status.code(), &rest["groups"]), (Some(0), &Value::from(7)), "{figures} {told}");
     let of_nodes = |what: &str| rest[what].as_array().unwrap().iter().filter(|of| of.as_f64() > Some(0.0)).count();

@@ -1,10 +1,10 @@
-//! The main job, as anybody would run it.
+//! `kindred demo` with its default settings.
 
 use std::time::Duration;
 
 use serde_json::Value;
 
-/// Three kills, a power loss and a first start, on a machine that does other things as well.
+/// Covers startup, three kills and a power failure on a busy machine.
 const TAKES_AT_MOST: Duration = Duration::from_secs(180);
 
 #[tokio::test]
@@ -22,10 +22,10 @@ async fn the_demo_holds_and_its_history_says_so() {
     let kills = line["steps"].as_array().unwrap().iter().filter_map(|step| step["kills"].as_array()).flatten();
     let points: Vec<_> = kills.map(|kill| kill["point"].as_str().unwrap_or_default()).collect();
     for point in ["ticket.approved", "link.committed", "ticket.settled", "power_loss"] {
-        assert!(points.contains(&point), "nobody was killed at {point}: {points:?}");
+        assert!(points.contains(&point), "no node was killed at {point}: {points:?}");
     }
 
-    // The history alone says the same, to whoever judges it again.
+    // Checking the history file independently gives the same result.
     let report = kindred_check::judge(&kindred_check::read_file(&history).unwrap());
     assert!(report.is_clean(), "{:?}", report.violations);
     assert_eq!(report.durable_after_power_loss, Some(true));

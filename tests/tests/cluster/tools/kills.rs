@@ -1,12 +1,12 @@
-//! A short kill loop on real processes, as `make kill-loops` runs it at length: every kind of fault once, and a history that
-//! the checkers pass, and would not pass if it told something else.
+//! A short version of `make kill-loops` that injects every kind of fault. The checkers must accept its history and
+//! reject altered copies.
 
 use std::time::Duration;
 
 use kindred_check::{Answer, Body, Event, Level, Operation, Outcome, Report, Verdict, judge};
 use serde_json::Value;
 
-/// Half a minute of storm, a first start and a last one, on a machine that does other things as well.
+/// Covers startup, about 30 s of faults and a final restart on a busy machine.
 const TAKES_AT_MOST: Duration = Duration::from_secs(400);
 
 const FAULTS: [&str; 13] = [
@@ -39,7 +39,7 @@ async fn thirty_kills_of_every_kind_lose_nothing_and_their_history_could_tell() 
         assert!(struck(name) > 0, "no {name} in {line}");
     }
 
-    // The history alone says the same, to whoever judges it again; and it is not blind.
+    // Checking the history file independently gives the same result, and the checkers detect altered replies.
     let events = kindred_check::read_file(&history).unwrap();
     let report = judge(&events);
     assert!(report.is_clean(), "{:?}", report.violations);
@@ -51,7 +51,7 @@ async fn thirty_kills_of_every_kind_lose_nothing_and_their_history_could_tell() 
     assert!(told_otherwise(another_session).duplicate_sessions > 0);
 }
 
-/// The history with its last answer that `change` can change, changed.
+/// Returns a copy of the history with `change` applied to the last reply that it matches.
 fn retold(events: &[Event], change: fn(&Body, &mut Answer) -> bool) -> Vec<Event> {
     let mut events = events.to_vec();
     for at in (0..events.len()).rev() {
@@ -62,10 +62,10 @@ fn retold(events: &[Event], change: fn(&Body, &mut Answer) -> bool) -> Vec<Event
             return events;
         }
     }
-    panic!("there is nothing in this history that could be told otherwise");
+    panic!("the history has no reply that can be altered");
 }
 
-/// A list that leaves out the youngest of several.
+/// Removes the newest session from a list of several.
 fn without_the_latest_session(call: &Body, answer: &mut Answer) -> bool {
     match (call, &mut answer.sessions) {
         (Body::Call(Operation::List { level: Level::Linearizable, .. }), Some(sessions)) if sessions.len() > 1 => {
@@ -77,7 +77,7 @@ fn without_the_latest_session(call: &Body, answer: &mut Answer) -> bool {
     }
 }
 
-/// A sign-out out of the blue.
+/// Turns a VALID verdict into SIGNED_OUT.
 fn signed_out(_: &Body, answer: &mut Answer) -> bool {
     let is_valid = answer.verdict == Some(Verdict::Valid);
     if is_valid {
@@ -86,7 +86,7 @@ fn signed_out(_: &Body, answer: &mut Answer) -> bool {
     is_valid
 }
 
-/// One side of a link is told another session than the other side.
+/// Gives the companion a different session than the primary received.
 fn another_session(call: &Body, answer: &mut Answer) -> bool {
     let is_link = matches!(call, Body::Call(Operation::WatchLinked { .. })) && answer.session.is_some();
     if is_link {

@@ -1,13 +1,13 @@
-//! A region is lost, on real processes: `make region-loss` does it at length.
+//! A short version of `make region-loss`.
 
 use std::time::Duration;
 
 use serde_json::Value;
 
-/// Two losses, a first start and the questions at the end, on a machine that does other things as well.
+/// Covers startup, two region outages and the final checks on a busy machine.
 const TAKES_AT_MOST: Duration = Duration::from_secs(300);
 
-/// Needs root and network namespaces. Where there are none it fails and says so: a region that was never lost proves nothing.
+/// Needs root and network namespaces. Without them the test fails instead of being skipped.
 #[tokio::test]
 async fn who_lives_elsewhere_goes_on_when_a_region_is_lost_and_nobody_is_found_signed_out() {
     let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
@@ -16,7 +16,7 @@ async fn who_lives_elsewhere_goes_on_when_a_region_is_lost_and_nobody_is_found_s
     let losses = line["losses"].as_array().unwrap().iter();
     let losses: Vec<_> = losses.map(|lost| (lost["region"].as_str().unwrap(), lost["how"].as_str().unwrap())).collect();
     assert_eq!(losses, [("amsterdam", "killed"), ("boston", "cut_off")]);
-    // Who is cut off loses packets, and somebody waited for a leader.
+    // The faults took effect: packets were dropped and links waited for an election.
     assert!(line["packets_lost"].as_u64().unwrap() > 0, "{line}");
     assert!(line["link_gap_ms"]["max"].as_u64().unwrap() > 0, "{line}");
     for zero in ["validations_unanswered", "validation_gap_ms", "siblings_lost"] {
@@ -25,5 +25,5 @@ async fn who_lives_elsewhere_goes_on_when_a_region_is_lost_and_nobody_is_found_s
 
     let left = std::process::Command::new("ip").args(["netns", "list"]).output().unwrap();
     let left = String::from_utf8_lossy(&left.stdout);
-    assert!(!left.contains(&format!("kindred-{pid}-")), "network namespaces are left: {left}");
+    assert!(!left.contains(&format!("kindred-{pid}-")), "network namespaces were not removed: {left}");
 }
