@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kindred_recorder::Watcher;
+use kindred_recorder::driver::LinkOptions;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use tokio::time::{sleep, timeout};
 
 use super::household::Household;
-use super::linking::Way;
 
 /// More than a node takes in one request.
 const OVERSIZED_BYTES: usize = 200 * 1024;
@@ -26,7 +26,7 @@ impl Household {
     pub(super) async fn send_oversized(&self, at: usize) -> bool {
         let who = self.actor("phone o");
         let Some(shown) = self.open(at).await else { return false };
-        let way = Way { companion_at: at, phone_at: at, ..Way::default() };
+        let way = LinkOptions::via(at, at);
         let Some(signed) = self.sign(&who, shown, &way).await else { return false };
         let mut huge = signed.asked.clone();
         huge.message.envelope = vec![1; OVERSIZED_BYTES].into();

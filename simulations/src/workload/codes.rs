@@ -4,11 +4,10 @@ use kindred_client::{Approve, Device, Member, Qr, request_id};
 use kindred_core::code::{ALPHABET, CODE_LEN, Code, MatchNumber};
 use kindred_core::id::{DeviceKey, TicketId};
 use kindred_core::model::{Receipt, Requester};
+use kindred_recorder::driver::{Actor, LinkOptions, Reply, Route, SignedApproval, device_info};
 use kindred_recorder::{Asked, Shown};
 
-use super::household::{Household, about};
-use super::linking::{Signed, Way};
-use super::people::{Actor, Route, Told};
+use super::household::Household;
 
 /// A code on a companion's screen.
 pub struct CodeShown {
@@ -24,13 +23,13 @@ pub struct CodeShown {
 
 impl Household {
     /// Links a companion by a code, after so many wrong ones; five of them lock the ticket.
-    pub async fn link_by_code(&self, who: &Actor, wrong_tries: usize, way: &Way) -> Option<Receipt> {
+    pub async fn link_by_code(&self, who: &Actor, wrong_tries: usize, way: &LinkOptions) -> Option<Receipt> {
         let shown = self.open_code(way.companion_at).await?;
         for place in 0..wrong_tries {
             let wrong = wrong(&shown.code, place % CODE_LEN);
-            self.type_code(who, (&wrong, true), way.phone_at).await;
+            self.type_code(who, (&wrong, true), way.primary_at).await;
         }
-        let (by, device_key) = self.type_code(who, (&shown.code, false), way.phone_at).await?;
+        let (by, device_key) = self.type_code(who, (&shown.code, false), way.primary_at).await?;
         let signed = self.sign_with_number(shown, by, (device_key, way));
         self.finish(who, &signed, way).await
     }
@@ -38,9 +37,9 @@ impl Household {
     /// A new companion opens a ticket for this account, and shows its code.
     pub async fn open_code(&self, at: usize) -> Option<CodeShown> {
         let (people, name, device) = (&self.people, self.next_companion(), self.people.device());
-        let requester = Requester { device: about("desktop", &name), location: "somewhere".into() };
+        let requester = Requester { device: device_info("desktop", &name), location: "somewhere".into() };
         let (request, who) = (request_id(&people.env), Actor::new(&name));
-        let told = people.insist(&who, Route::write(at), async |ask| {
+        let told = people.retry(&who, Route::write(at), async |ask| {
             ask.open_code(&device, (&self.account, &requester), request).await
         });
         let reply = told.await.ok()?;
@@ -55,33 +54,38 @@ impl Household {
         (code, is_wrong): (&Code, bool),
         first: usize,
     ) -> Option<(Member, DeviceKey)> {
-        let (phone, request) = (self.phone(), request_id(&self.people.env));
+        let (phone, request) = (self.primary(), request_id(&self.people.env));
         let told = self
             .people
-            .insist(who, Route::write(first), async |ask| ask.scan_code(&phone, (code, is_wrong), request).await);
+            .retry(who, Route::write(first), async |ask| ask.scan_code(&phone, (code, is_wrong), request).await);
         match told.await {
-            Told::Ok((member, reply)) => {
-                self.know_epoch(member.auth_epoch);
+            Reply::Ok((member, reply)) => {
+                self.observe_epoch(member.auth_epoch);
                 Some((member, DeviceKey::from_slice(&reply.device_key)?))
             }
-            Told::Refused(refused) => {
-                self.heed(&refused);
+            Reply::Refused(refused) => {
+                self.observe_refusal(&refused);
                 None
             }
-            Told::Nothing => None,
+            Reply::Unknown => None,
         }
     }
 
     /// The owner has compared the number on both screens and approves.
-    pub fn sign_with_number(&self, shown: CodeShown, by: Member, (device_key, way): (DeviceKey, &Way)) -> Signed {
+    pub fn sign_with_number(
+        &self,
+        shown: CodeShown,
+        by: Member,
+        (device_key, way): (DeviceKey, &LinkOptions),
+    ) -> SignedApproval {
         let CodeShown { name, device, ticket, .. } = shown;
         let (request, replaces) = (request_id(&self.people.env), way.replaces);
         let approve = Approve { ticket, device_key, replaces, envelope: b"opaque to the cluster".to_vec() };
         let number = MatchNumber::of(&device_key, &ticket);
-        let message = self.people.client(way.phone_at).approval_with_number(&by, &approve, number, request);
+        let message = self.people.client(way.primary_at).approval_with_number(&by, &approve, number, request);
         let asked = Asked { account: self.account.clone(), ticket, device_key, request, replaces, message };
         let qr = Qr { reference: Vec::new(), device_key, region: String::new() };
-        Signed { shown: Shown { name, device, ticket, qr }, asked, by }
+        SignedApproval { shown: Shown { name, device, ticket, qr }, asked, by }
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use kindred_client::gateway::{Gateway, Options, Verdict};
 use kindred_core::id::{AccountId, SessionId};
+use kindred_recorder::driver::KnownSession;
 use kindred_recorder::{Edge, Token};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -15,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::design::Design;
 use super::household::Household;
-use super::people::{Known, People};
+use super::people::People;
 use super::stage::Phase;
 use crate::summary::Violation;
 
@@ -59,7 +60,7 @@ pub async fn follow(people: &People, design: &Design) {
     let mut ends_at = Instant::now();
     for life in 0_u32.. {
         let who = if life == 0 { "edge".to_owned() } else { format!("edge~{life}") };
-        match Gateway::start(people.anybody(), &people.env, Options::default()) {
+        match Gateway::start(&people.any_node, &people.env, Options::default()) {
             Ok(gateway) => people.edge.begins(Edge { who, gateway }),
             Err(error) => {
                 let text = format!("a gateway does not start: {error}");
@@ -93,7 +94,7 @@ async fn show(people: &People, connects: bool, chance: &mut StdRng) {
 }
 
 /// A gateway is shown every token of somebody who is live.
-pub fn is_live(people: &People, known: &Known) {
+pub fn is_live(people: &People, known: &KnownSession) {
     for token in tokens(people, known) {
         people.check_at_the_edge((&known.account, known.session), &token);
     }
@@ -101,7 +102,7 @@ pub fn is_live(people: &People, known: &Known) {
 
 /// A gateway is shown every token of somebody who has ended, until it refuses that one or has had its time, which began for all of
 /// them at the same moment.
-pub async fn has_ended(people: &People, known: &Known, since: Instant) {
+pub async fn has_ended(people: &People, known: &KnownSession, since: Instant) {
     let deadline = since + ASKS_FOR;
     for token in tokens(people, known) {
         let check = || people.check_at_the_edge((&known.account, known.session), &token);
@@ -115,7 +116,7 @@ pub async fn has_ended(people: &People, known: &Known, since: Instant) {
 }
 
 /// The tokens of a session that its household has kept.
-fn tokens(people: &People, known: &Known) -> Vec<Token> {
+fn tokens(people: &People, known: &KnownSession) -> Vec<Token> {
     let households = people.households();
     let of_account = households.iter().filter(|household| household.account == known.account);
     let tokens = of_account.flat_map(|household| household.old_tokens());

@@ -10,15 +10,15 @@ use futures::stream::FuturesUnordered;
 use kindred_check::Level;
 use kindred_client::request_id;
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
+use kindred_recorder::driver::{Actor, LinkOptions, Route};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::design::Design;
 use super::household::{Household, Pending};
-use super::linking::Way;
 use super::mix::Act;
-use super::people::{Actor, People, Route};
+use super::people::People;
 use super::stage::Phase;
 use super::{story, upheavals};
 
@@ -80,8 +80,8 @@ impl Household {
         let (first, at) = (chance.random_range(0..nodes), chance.random_range(0..nodes));
         let hasty = chance.random_bool(design.haste).then(|| Duration::from_millis(chance.random_range(1..80)));
         let companion_at = if chance.random_bool(0.5) { self.home } else { at };
-        let way = Way { companion_at, phone_at: first, hasty, ..Way::default() };
-        let route = Route::write(first).hasty(hasty);
+        let way = LinkOptions { abandon_after: hasty, ..LinkOptions::via(companion_at, first) };
+        let route = Route { abandon_after: hasty, ..Route::write(first) };
         let companions = self.companions();
         let (one, other) = (companions.choose(chance), companions.choose(chance));
         match (act, one, other) {
@@ -91,10 +91,10 @@ impl Household {
             (Act::Deny | Act::Cancel, ..) => self.drop_ticket(who, at, act == Act::Deny).await,
             (Act::CancelLate, ..) => {
                 let after = Duration::from_millis(chance.random_range(0..120));
-                self.cancel_late(who, &Way { companion_at: at, ..way }, after).await;
+                self.cancel_late(who, &LinkOptions { companion_at: at, ..way }, after).await;
             }
-            (Act::ApproveLate, ..) => self.approve_late(who, &Way { companion_at: at, ..way }).await,
-            (Act::LinkAgain, ..) => match self.old_shown().choose(chance) {
+            (Act::ApproveLate, ..) => self.approve_late(who, &LinkOptions { companion_at: at, ..way }).await,
+            (Act::LinkAgain, ..) => match self.past_tickets().choose(chance) {
                 Some(before) => self.link_again(who, before, &way).await,
                 None => drop(self.link(who, &way).await),
             },
@@ -114,17 +114,17 @@ impl Household {
             }
             (Act::Link | Act::LinkByCompanion, _, Some(_)) if companions.len() >= self.room(chance) => {
                 {
-                    self.unlink(who, &self.phone(), companions[0].session, route).await;
+                    self.unlink(who, &self.primary(), companions[0].session, route).await;
                 };
             }
             (Act::LinkByCompanion, Some(one), _) => {
-                drop(self.link(who, &Way { by: Some(one.clone()), ..way }).await);
+                drop(self.link(who, &LinkOptions { by: Some(one.clone()), ..way }).await);
             }
             (Act::LinkReplacing, Some(one), _) => {
-                drop(self.link(who, &Way { replaces: Some(one.session), ..way }).await);
+                drop(self.link(who, &LinkOptions { replaces: Some(one.session), ..way }).await);
             }
             (Act::Unlink, Some(one), _) => {
-                self.unlink(who, &self.phone(), one.session, route).await;
+                self.unlink(who, &self.primary(), one.session, route).await;
             }
             (Act::UnlinkSelf, Some(one), _) => {
                 self.unlink(who, one, one.session, route).await;
@@ -161,7 +161,7 @@ async fn gateway(people: &People, node: usize, design: &Design) {
     let who = Actor::new(format!("gateway {node}"));
     while people.stage.phase() == Phase::Storm {
         let back = chance.random_range(0..LATEST);
-        if let Some(known) = people.known_before_last(back) {
+        if let Some(known) = people.recent_session(back) {
             let level = if chance.random_bool(0.35) { Level::Local } else { Level::Linearizable };
             let name = who.name();
             let (ask, about) = (people.ask(node, &name), (&known.account, known.session));

@@ -11,7 +11,7 @@
 //!
 //! **Invariant:** everything adverse is an event of the plan, with an index; leaving some out changes no other draw.
 //!
-//! Reading order: [`design`], [`plan`], [`stage`], [`people`], [`household`], [`linking`], [`life`], [`settle`], [`watches`],
+//! Reading order: [`design`], [`plan`], [`stage`], [`people`], [`household`], [`life`], [`settle`], [`watches`],
 //! [`revocations`], [`gateways`].
 
 mod abuse;
@@ -23,7 +23,6 @@ pub mod gateways;
 pub mod household;
 pub mod kinds;
 pub mod life;
-pub mod linking;
 pub mod looking;
 pub mod mix;
 pub mod moving;

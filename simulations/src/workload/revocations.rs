@@ -9,12 +9,13 @@ use futures::future::join_all;
 use kindred_client::revocations::News;
 use kindred_core::id::SessionId;
 use kindred_recorder::Follower;
+use kindred_recorder::driver::KnownSession;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::design::Design;
-use super::people::{Known, People};
+use super::people::People;
 
 /// Their draws, apart from all others.
 const CHANCE: u64 = 700;
@@ -65,12 +66,12 @@ async fn gateway_at(people: &People, gateway: usize, mut chance: StdRng) {
             crate::trace::line(format_args!("{who}: {news:?}"));
             people.heard.hears(gateway, &news);
         }
-        follower.resume(if chance.random_bool(0.5) { people.anybody() } else { people.client(gateway) });
+        follower.resume(if chance.random_bool(0.5) { &people.any_node } else { people.client(gateway) });
     }
 }
 
 /// Waits until every gateway has heard that this one has ended, or has had its time for it, which began at that moment.
-pub async fn has_ended(people: &People, known: &Known, since: Instant) {
+pub async fn has_ended(people: &People, known: &KnownSession, since: Instant) {
     let deadline = since + WAITS_FOR;
     while people.heard.of(&known.session) < people.gateways && Instant::now() < deadline {
         sleep(PAUSE).await;

@@ -7,12 +7,12 @@ use kindred_check::{Body, Level, Note, Operation};
 use kindred_client::request_id;
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_recorder::Ask;
+use kindred_recorder::driver::{Actor, KnownSession, LinkOptions, Reply, Route, device_info};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use tokio::time::Instant;
 
-use super::household::{Abandoned, Household, about};
-use super::linking::Way;
-use super::people::{Actor, Known, People, Route, Told};
+use super::household::{Abandoned, Household};
+use super::people::People;
 use super::{gateways, revocations, watches};
 use crate::summary::Violation;
 
@@ -53,7 +53,7 @@ pub async fn serve(people: &People) {
     let households = people.households();
     for_each(&households, |household| async move {
         let who = household.actor("phone at last");
-        let way = Way { companion_at: household.home + 1, phone_at: household.home, ..Way::default() };
+        let way = LinkOptions::via(household.home + 1, household.home);
         let links = async {
             loop {
                 match household.link(&who, &way).await {
@@ -70,9 +70,12 @@ pub async fn serve(people: &People) {
             return people.stage.violates(Violation { account: Some(household.name.clone()), ..violation });
         };
         // Some go again at once: only then is it known when a session ended, and how long gateways took to hear of it.
-        let (phone, route) = (household.phone(), Route::write(household.home));
-        if household.index % 2 == 0 && household.unlink(&who, &phone, receipt.session, route).await {
-            let known = Known { account: household.account.clone(), session: receipt.session };
+        let (phone, route) = (household.primary(), Route::write(household.home));
+        if household.index % 2 == 0
+            && let Some(reply) = household.unlink(&who, &phone, receipt.session, route).await
+            && reply.suspension.is_none()
+        {
+            let known = KnownSession { account: household.account.clone(), session: receipt.session };
             revocations::has_ended(people, &known, Instant::now()).await;
         }
     })
@@ -95,7 +98,7 @@ pub async fn scan(people: &People) {
         watches::is_told(household).await;
     })
     .await;
-    let known = people.known();
+    let known = people.sessions();
     let lanes: Vec<_> = (0..LANES).collect();
     for_each(&lanes, |lane| {
         let known = &known;
@@ -138,19 +141,20 @@ pub async fn wait_for_tickets(people: &People) {
 impl Household {
     /// A phone that was signed out by a change of which nobody heard is replaced, as an operator would do for its owner.
     async fn recover_phone(&self) {
-        let (phone, who) = (self.phone(), self.actor("operator"));
-        let told = self.people.insist(&who, Route::read(self.home), async |ask| {
+        let (phone, who) = (self.primary(), self.actor("operator"));
+        let told = self.people.retry(&who, Route::read(self.home), async |ask| {
             ask.validate((&self.account, phone.session), Level::Linearizable).await
         });
-        let Told::Ok(reply) = told.await else { return };
+        let Reply::Ok(reply) = told.await else { return };
         if !matches!(reply.verdict, Some(Verdict::SignedOut(_))) {
             return;
         }
-        let (device, request, about) = (self.people.device(), request_id(&self.people.env), about("phone", &self.name));
-        let told = self.people.insist(&who, Route::write(self.home), async |ask| {
+        let (device, request, about) =
+            (self.people.device(), request_id(&self.people.env), device_info("phone", &self.name));
+        let told = self.people.retry(&who, Route::write(self.home), async |ask| {
             ask.give_primary(&self.account, &device, (&about, true), request).await
         });
-        if let Told::Ok((member, _)) = told.await {
+        if let Reply::Ok((member, _)) = told.await {
             self.take_phone(member);
         }
     }
@@ -158,10 +162,10 @@ impl Household {
     /// One companion must fit: as many as it takes are signed out, the oldest first. True if the account was full.
     async fn make_room(&self) -> bool {
         let who = self.actor("phone makes room");
-        let told = self.people.insist(&who, Route::read(self.home), async |ask| ask.list(&self.account).await).await;
-        let Told::Ok(reply) = told else { return false };
-        self.know_epoch(reply.auth_epoch);
-        let phone = self.phone();
+        let told = self.people.retry(&who, Route::read(self.home), async |ask| ask.list(&self.account).await).await;
+        let Reply::Ok(reply) = told else { return false };
+        self.observe_epoch(reply.auth_epoch);
+        let phone = self.primary();
         let others = reply.sessions.iter().filter_map(|s| kindred_core::id::SessionId::from_slice(&s.session));
         let others: Vec<_> = others.filter(|session| *session != phone.session).collect();
         let surplus = (others.len() + 1).saturating_sub(COMPANION_LIMIT_DEFAULT as usize);
@@ -172,13 +176,13 @@ impl Household {
     }
 }
 
-async fn verdict(people: &People, (lane, first): (usize, usize), known: &Known, began: Instant) {
+async fn verdict(people: &People, (lane, first): (usize, usize), known: &KnownSession, began: Instant) {
     let (deadline, who) = (Instant::now() + SERVES_WITHIN, format!("auditor {lane}"));
     for node in first.. {
         let told = people.ask(node, &who).validate((&known.account, known.session), Level::Linearizable).await;
         match told.ok().and_then(|reply| reply.verdict) {
             // Home needs a moment to decide on what was held for it.
-            Some(Verdict::Valid(_)) if people.was_held(&known.session) && Instant::now() < deadline => {
+            Some(Verdict::Valid(_)) if people.was_suspended(&known.session) && Instant::now() < deadline => {
                 tokio::time::sleep(PAUSE).await;
             }
             Some(Verdict::Valid(_)) => return gateways::is_live(people, known),
@@ -187,7 +191,7 @@ async fn verdict(people: &People, (lane, first): (usize, usize), known: &Known, 
                 gateways::has_ended(people, known, began).await;
                 let who = Actor::new(who);
                 let why = async |ask: Ask<'_>| ask.why(&known.account, known.session).await;
-                people.insist(&who, Route::read(node), why).await.ok();
+                people.retry(&who, Route::read(node), why).await.ok();
                 return;
             }
             Some(Verdict::Suspended(_)) if Instant::now() >= deadline && is_unlink_void(people, known) => return,
@@ -203,7 +207,7 @@ async fn verdict(people: &People, (lane, first): (usize, usize), known: &Known, 
 }
 
 /// Its unlink was signed before a recovery. If that was held, the session stays denied until it is asked for again (docs/recovery.md).
-fn is_unlink_void(people: &People, known: &Known) -> bool {
+fn is_unlink_void(people: &People, known: &KnownSession) -> bool {
     let (events, id) = (people.stage.recorder.events(), known.session.to_string());
     let is_unlink = |body: &Body| matches!(body, Body::Call(Operation::Unlink { session, .. }) if *session == id);
     let mut since = events.iter().skip_while(|event| !is_unlink(&event.body));

@@ -38,7 +38,7 @@ pub struct Stage {
     phase: AtomicU8,
     now_us: Arc<AtomicU64>,
     /// The history.
-    pub recorder: Recorder,
+    pub recorder: Arc<Recorder>,
     found: Mutex<Vec<Violation>>,
     fired: Mutex<Counts>,
     errands: Mutex<Vec<(usize, Trouble)>>,
@@ -84,7 +84,7 @@ impl Stage {
         Ok(Arc::new(Self {
             phase: AtomicU8::new(0),
             now_us,
-            recorder,
+            recorder: Arc::new(recorder),
             found: Mutex::default(),
             fired: Mutex::default(),
             errands: Mutex::default(),

@@ -14,6 +14,7 @@ use kindred_client::{Error, Member, request_id};
 use kindred_core::id::{AccountId, RequestId, SessionId};
 use kindred_core::model::Receipt;
 use kindred_core::reconcile::Believed;
+use kindred_recorder::driver::{Actor, LinkOptions, Reply, Route, SignedApproval, device_info};
 use kindred_recorder::{Asked, Shown};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
@@ -21,9 +22,8 @@ use kindred_wire::reason::Reason;
 
 use super::codes::wrong;
 use super::design::Design;
-use super::household::{Household, about};
-use super::linking::{Signed, Way};
-use super::people::{Actor, People, Route, Told};
+use super::household::Household;
+use super::people::People;
 use super::stage::Order;
 use super::steps::{Step, Verb};
 use crate::summary::Violation;
@@ -138,17 +138,23 @@ impl Story<'_> {
     /// Whoever does it, ready to sign.
     fn by(&self, home: &Household, step: &Step) -> Member {
         let named = step.by.as_ref().and_then(|by| self.members.get(&(step.account.clone(), by.clone())));
-        named.map_or_else(|| home.phone(), |member| home.present(member))
+        named.map_or_else(|| home.primary(), |member| home.with_epoch(member))
     }
 
     fn session(&self, home: &Household, step: &Step) -> SessionId {
-        self.sessions.get(&Self::key(step)).copied().unwrap_or_else(|| home.phone().session)
+        self.sessions.get(&Self::key(step)).copied().unwrap_or_else(|| home.primary().session)
     }
 
-    fn way(&self, step: &Step) -> Way {
+    fn way(&self, step: &Step) -> LinkOptions {
         let replaced = step.replaces.as_ref().and_then(|name| self.sessions.get(&(step.account.clone(), name.clone())));
         let by = step.by.as_ref().and_then(|by| self.members.get(&(step.account.clone(), by.clone())).cloned());
-        Way { companion_at: step.at, phone_at: step.through, replaces: replaced.copied(), by, ..Way::default() }
+        LinkOptions {
+            companion_at: step.at,
+            primary_at: step.through,
+            replaces: replaced.copied(),
+            by,
+            ..LinkOptions::default()
+        }
     }
 
     async fn register(&mut self, step: &Step) -> String {
@@ -156,8 +162,8 @@ impl Story<'_> {
             // Somebody else wants the account.
             let (who, device) = (Actor::new(format!("{}/another phone", step.account)), self.people.device());
             let Some(account) = AccountId::new(step.account.as_bytes()) else { return "INVALID_REQUEST".into() };
-            let (request, about) = (request_id(&self.people.env), about("phone", "another"));
-            let told = self.people.insist(&who, Route::write(step.through), async |ask| {
+            let (request, about) = (request_id(&self.people.env), device_info("phone", "another"));
+            let told = self.people.retry(&who, Route::write(step.through), async |ask| {
                 ask.register(&device, &account, (&about, ""), request).await
             });
             return came(told.await, |_| "ok".into());
@@ -170,7 +176,7 @@ impl Story<'_> {
             return "NO_ANSWER".into();
         };
         self.people.moves_in(&household);
-        self.sessions.insert((step.account.clone(), "phone".into()), household.phone().session);
+        self.sessions.insert((step.account.clone(), "phone".into()), household.primary().session);
         self.homes.insert(step.account.clone(), household);
         "ok".into()
     }
@@ -206,7 +212,7 @@ impl Story<'_> {
             Verb::Approve => self.approve(home, step, (&who, &way)).await,
             _ => {
                 let Some((asked, _)) = self.signed.get(&key).cloned() else { return "NOTHING_SIGNED".into() };
-                let told = self.people.insist(&who, Route::write(step.through), async |ask| ask.approve(&asked).await);
+                let told = self.people.retry(&who, Route::write(step.through), async |ask| ask.approve(&asked).await);
                 came(told.await, |_| "ok".into())
             }
         }
@@ -225,33 +231,33 @@ impl Story<'_> {
         };
         let Some(shown) = shown.cloned() else { return "NO_SUCH_TICKET".into() };
         let (by, request) = (self.by(home, step), request_id(&self.people.env));
-        let told = self.people.insist(who, Route::write(step.through), async |ask| {
+        let told = self.people.retry(who, Route::write(step.through), async |ask| {
             ask.scan(&by, (&shown.ticket, &shown.qr.reference), request).await
         });
         let told = told.await;
-        if let Told::Ok((member, _)) = &told {
-            home.know_epoch(member.auth_epoch);
-            let asked = home.asked(member, (shown.ticket, shown.qr.device_key), &self.way(step));
+        if let Reply::Ok((member, _)) = &told {
+            home.observe_epoch(member.auth_epoch);
+            let asked = home.people.approval(member, (shown.ticket, shown.qr.device_key), &self.way(step));
             self.signed.insert(key, (asked, member.clone()));
         }
         came(told, |_| "ok".into())
     }
 
-    async fn approve(&mut self, home: &Household, step: &Step, (who, way): (&Actor, &Way)) -> String {
+    async fn approve(&mut self, home: &Household, step: &Step, (who, way): (&Actor, &LinkOptions)) -> String {
         let key = Self::key(step);
         let (Some(shown), Some((_, by))) = (self.shown.get(&key).cloned(), self.signed.get(&key).cloned()) else {
             return "NOT_SCANNED".into();
         };
-        let asked = home.asked(&by, (shown.ticket, shown.qr.device_key), way);
+        let asked = home.people.approval(&by, (shown.ticket, shown.qr.device_key), way);
         self.signed.insert(key.clone(), (asked.clone(), by.clone()));
-        let told = self.people.insist(who, Route::write(way.phone_at), async |ask| ask.approve(&asked).await).await;
-        if let Told::Ok(receipt) = &told {
-            self.linked(home, &key, (&Signed { shown, asked, by }, receipt));
+        let told = self.people.retry(who, Route::write(way.primary_at), async |ask| ask.approve(&asked).await).await;
+        if let Reply::Ok(receipt) = &told {
+            self.linked(home, &key, (&SignedApproval { shown, asked, by }, receipt));
         }
         came(told, |_| "ok".into())
     }
 
-    fn linked(&mut self, home: &Household, key: &(String, String), (signed, receipt): (&Signed, &Receipt)) {
+    fn linked(&mut self, home: &Household, key: &(String, String), (signed, receipt): (&SignedApproval, &Receipt)) {
         home.linked(signed, receipt);
         let device = signed.shown.device.clone();
         let member = Member { device, session: receipt.session, ..signed.by.clone() };
@@ -259,7 +265,7 @@ impl Story<'_> {
         self.members.insert(key.clone(), member);
     }
 
-    async fn link_by_code(&mut self, home: &Household, step: &Step, (who, way): (&Actor, &Way)) -> String {
+    async fn link_by_code(&mut self, home: &Household, step: &Step, (who, way): (&Actor, &LinkOptions)) -> String {
         let Some(shown) = home.open_code(step.at).await else { return "NO_ANSWER".into() };
         for place in 0..step.times {
             home.type_code(who, (&wrong(&shown.code, place % 8), true), step.through).await;
@@ -280,12 +286,12 @@ impl Story<'_> {
     async fn watch(&mut self, home: &Household, step: &Step) -> String {
         let Some(shown) = self.shown.get(&Self::key(step)).cloned() else { return "NO_SUCH_TICKET".into() };
         let who = Actor::new(format!("{} waits", shown.name));
-        let told = self.people.insist(&who, Route::read(step.at), async |ask| {
+        let told = self.people.retry(&who, Route::read(step.at), async |ask| {
             ask.watch_linked((&shown.device, &shown.ticket), request_id(&self.people.env), WATCH).await
         });
         let told = told.await;
-        if let (Told::Ok((_, receipt)), Some((asked, by))) = (&told, self.signed.get(&Self::key(step)).cloned()) {
-            self.linked(home, &Self::key(step), (&Signed { shown, asked, by }, receipt));
+        if let (Reply::Ok((_, receipt)), Some((asked, by))) = (&told, self.signed.get(&Self::key(step)).cloned()) {
+            self.linked(home, &Self::key(step), (&SignedApproval { shown, asked, by }, receipt));
         }
         came(told, |_| "ok".into())
     }
@@ -298,12 +304,12 @@ impl Story<'_> {
                 let (by, who) = (self.by(home, step), Self::who(step));
                 let told = self
                     .people
-                    .insist(&who, Route::write(step.through), async |ask| ask.deny(&by, &shown.ticket, request).await);
+                    .retry(&who, Route::write(step.through), async |ask| ask.deny(&by, &shown.ticket, request).await);
                 came(told.await, |_| "ok".into())
             }
             Verb::Cancel => {
                 let who = Actor::new(&shown.name);
-                let told = self.people.insist(&who, Route::write(step.at), async |ask| {
+                let told = self.people.retry(&who, Route::write(step.at), async |ask| {
                     ask.cancel(&shown.device, &shown.ticket, request).await
                 });
                 came(told.await, |_| "ok".into())
@@ -317,11 +323,11 @@ impl Story<'_> {
         match step.verb {
             Verb::Validate => self.verdict(home, (&who, session), step).await,
             Verb::List => {
-                let told = self.people.insist(&who, route, async |ask| ask.list(&home.account).await);
+                let told = self.people.retry(&who, route, async |ask| ask.list(&home.account).await);
                 came(told.await, |reply| reply.sessions.len().to_string())
             }
             Verb::Why => {
-                let told = self.people.insist(&who, route, async |ask| ask.why(&home.account, session).await);
+                let told = self.people.retry(&who, route, async |ask| ask.why(&home.account, session).await);
                 came(told.await, |reply| match &reply.answer {
                     Some(Why::Ended(tombstone)) => tombstone.reason().as_str_name().to_owned(),
                     _ => "ACTIVE".into(),
@@ -338,7 +344,7 @@ impl Story<'_> {
                 // It changes nothing and ends nobody, so it is no operation of the history.
                 let told = self
                     .people
-                    .insist(&who, route, async |ask| ask.client.reconcile_signed(&home.phone(), &view, request).await);
+                    .retry(&who, route, async |ask| ask.client.reconcile_signed(&home.primary(), &view, request).await);
                 came(told.await, |_| "ok".into())
             }
         }
@@ -364,11 +370,11 @@ impl Story<'_> {
 }
 
 /// In one word.
-fn came<T>(told: Told<T>, ok: impl FnOnce(&T) -> String) -> String {
+fn came<T>(told: Reply<T>, ok: impl FnOnce(&T) -> String) -> String {
     match told {
-        Told::Ok(value) => ok(&value),
-        Told::Refused(refused) => reason(&refused),
-        Told::Nothing => "NO_ANSWER".into(),
+        Reply::Ok(value) => ok(&value),
+        Reply::Refused(refused) => reason(&refused),
+        Reply::Unknown => "NO_ANSWER".into(),
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kindred_client::{Member, request_id};
 use kindred_core::id::SessionId;
+use kindred_recorder::driver::{Actor, LinkOptions, Route};
 use kindred_recorder::{Ask, Token};
 use kindred_wire::pb::admin::v1::KeyPurpose;
 use kindred_wire::pb::edge::v1::KeyState;
@@ -13,8 +14,6 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
 use super::household::Household;
-use super::linking::Way;
-use super::people::{Actor, Route};
 
 /// Tokens that are shown when a key has signed its last.
 const SHOWN: usize = 4;
@@ -22,8 +21,8 @@ const SHOWN: usize = 4;
 impl Household {
     /// A companion, or the phone, renews; then a gateway is shown any token of this household.
     pub async fn renew(&self, who: &Actor, companion: Option<&Member>, first: usize, chance: &mut StdRng) {
-        let (by, request) = (companion.cloned().unwrap_or_else(|| self.phone()), request_id(&self.people.env));
-        let renewed = self.people.insist(who, Route::read(first), async |ask| ask.renew(&by, request).await).await;
+        let (by, request) = (companion.cloned().unwrap_or_else(|| self.primary()), request_id(&self.people.env));
+        let renewed = self.people.retry(who, Route::read(first), async |ask| ask.renew(&by, request).await).await;
         if let Some(token) = renewed.ok().flatten() {
             self.keep_token(by.session, token);
         }
@@ -33,10 +32,10 @@ impl Household {
     }
 
     /// A key signs no more, or is no more: one of tokens, or one that tickets follow from.
-    pub async fn turn_key(&self, who: &Actor, way: &Way, chance: &mut StdRng) {
+    pub async fn turn_key(&self, who: &Actor, way: &LinkOptions, chance: &mut StdRng) {
         match chance.random_bool(0.5) {
             true => self.turn_key_of_tickets(who, way, chance).await,
-            false => self.turn_key_of_tokens(who, chance.random_bool(0.3), way.phone_at).await,
+            false => self.turn_key_of_tokens(who, chance.random_bool(0.3), way.primary_at).await,
         }
     }
 
@@ -44,7 +43,7 @@ impl Household {
     async fn turn_key_of_tokens(&self, who: &Actor, retires: bool, first: usize) {
         let tokens = self.old_tokens();
         let Some((_, latest)) = tokens.last() else { return };
-        let turned = self.people.insist(who, Route::write(first), async |ask| ask.turn_key(&latest.key, retires).await);
+        let turned = self.people.retry(who, Route::write(first), async |ask| ask.turn_key(&latest.key, retires).await);
         turned.await.ok();
         for token in tokens.iter().rev().take(SHOWN) {
             self.show(who, token, first).await;
@@ -52,9 +51,9 @@ impl Household {
     }
 
     /// That of a companion's QR code, while it is shown; nodes hear of it a little earlier or later than the phone scans.
-    async fn turn_key_of_tickets(&self, who: &Actor, way: &Way, chance: &mut StdRng) {
+    async fn turn_key_of_tickets(&self, who: &Actor, way: &LinkOptions, chance: &mut StdRng) {
         let Some(shown) = self.open(way.companion_at).await else { return };
-        let keys = self.people.client(way.phone_at).region_keys().await.unwrap_or_default();
+        let keys = self.people.client(way.primary_at).region_keys().await.unwrap_or_default();
         let signs = keys.iter().find(|key| {
             let is_of_tickets = key.purpose() == KeyPurpose::Tickets && key.state() == KeyState::Active;
             is_of_tickets && key.region == shown.qr.region
@@ -62,8 +61,8 @@ impl Household {
         let (retires, after_ms) = (chance.random_bool(0.1), chance.random_range(0..2_500));
         if let Some(key) = signs {
             let operator = self.actor("operator");
-            let route = Route::write(way.phone_at);
-            self.people.insist(&operator, route, async |ask| ask.turn_key(&key.name, retires).await).await.ok();
+            let route = Route::write(way.primary_at);
+            self.people.retry(&operator, route, async |ask| ask.turn_key(&key.name, retires).await).await.ok();
             tokio::time::sleep(Duration::from_millis(after_ms)).await;
         }
         match self.sign(who, shown.clone(), way).await {
@@ -75,6 +74,6 @@ impl Household {
 
     async fn show(&self, who: &Actor, (session, token): &(SessionId, Token), first: usize) {
         let asked = async |ask: Ask<'_>| ask.judge((&self.account, *session), token).await;
-        self.people.insist(who, Route::read(first), asked).await.ok();
+        self.people.retry(who, Route::read(first), asked).await.ok();
     }
 }

@@ -8,6 +8,7 @@ use futures::stream::FuturesUnordered;
 use kindred_check::{Level, Note, Operation};
 use kindred_client::Member;
 use kindred_core::id::DeviceKey;
+use kindred_recorder::driver::{LinkOptions, Route, SignedApproval};
 use kindred_recorder::record;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1 as session;
@@ -16,8 +17,6 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
 use super::household::Household;
-use super::linking::Way;
-use super::people::Route;
 use super::plan::Trouble;
 use crate::faults::Fault;
 
@@ -35,7 +34,12 @@ impl Household {
             Fault::WrongPhone => self.wrong_phone(at, chance).await,
             Fault::BrokenWatch => {
                 let breaks = Some(Duration::from_millis(trouble.amount));
-                let way = Way { companion_at: at, phone_at: at + 1, watch_breaks: breaks, ..Way::default() };
+                let way = LinkOptions {
+                    companion_at: at,
+                    primary_at: at + 1,
+                    watch_breaks: breaks,
+                    ..LinkOptions::default()
+                };
                 self.link(&self.actor("phone w"), &way).await.is_some()
             }
             Fault::AbandonedTicket => self.abandon(at, chance).await,
@@ -61,12 +65,12 @@ impl Household {
         let nodes = self.people.node_count();
         let mut all: FuturesUnordered<_> = (0..pairings)
             .map(|number| {
-                let (companion_at, phone_at) = (chance.random_range(0..nodes), chance.random_range(0..nodes));
+                let (companion_at, primary_at) = (chance.random_range(0..nodes), chance.random_range(0..nodes));
                 let begins = Duration::from_millis(chance.random_range(0..400));
                 async move {
                     tokio::time::sleep(begins).await;
                     let who = self.actor(&format!("stampede {number}"));
-                    self.link(&who, &Way { companion_at, phone_at, ..Way::default() }).await.is_some()
+                    self.link(&who, &LinkOptions::via(companion_at, primary_at)).await.is_some()
                 }
             })
             .collect();
@@ -81,7 +85,7 @@ impl Household {
     async fn retry_storm(&self, times: u64, at: usize) -> bool {
         let who = self.actor("phone r");
         let Some(shown) = self.open(at).await else { return false };
-        let way = Way { companion_at: at, phone_at: at, ..Way::default() };
+        let way = LinkOptions::via(at, at);
         let Some(signed) = self.sign(&who, shown, &way).await else { return false };
         let mut all: FuturesUnordered<_> = (0..times)
             .map(|number| {
@@ -102,17 +106,17 @@ impl Household {
             let at = chance.random_range(0..self.people.node_count());
             let name = who.name();
             let ask = self.people.ask(at, &name);
-            if let Some(asked) = self.old_asked().choose(chance) {
+            if let Some(asked) = self.past_approvals().choose(chance) {
                 let _ = ask.approve(asked).await;
                 replayed = true;
             }
-            if let Some((by, target, request)) = self.old_unlinked().choose(chance) {
-                let _ = ask.unlink(&self.present(by), target, *request).await;
+            if let Some((by, target, request)) = self.past_unlinks().choose(chance) {
+                let _ = ask.unlink(&self.with_epoch(by), target, *request).await;
                 replayed = true;
             }
-            if let Some(shown) = self.old_shown().choose(chance) {
+            if let Some(shown) = self.past_tickets().choose(chance) {
                 let request = kindred_client::request_id(&self.people.env);
-                let _ = ask.scan(&self.phone(), (&shown.ticket, &shown.qr.reference), request).await;
+                let _ = ask.scan(&self.primary(), (&shown.ticket, &shown.qr.reference), request).await;
                 replayed = true;
             }
         }
@@ -125,22 +129,22 @@ impl Household {
         let others: Vec<_> = households.iter().filter(|other| other.name != self.name).collect();
         let (Some(other), Some(shown)) = (others.choose(chance), self.open(at).await) else { return false };
         let (who, stranger) = (self.actor("phone x"), other.actor(&format!("phone strays to {}", self.name)));
-        let way = Way { companion_at: at, phone_at: at, ..Way::default() };
+        let way = LinkOptions::via(at, at);
         if chance.random_bool(0.5) {
             // The stranger is first: the ticket is its, and only its.
-            let theirs = other.scan(&stranger, &shown, (&other.phone(), at)).await;
-            self.scan(&who, &shown, (&self.phone(), at + 1)).await;
+            let theirs = other.scan(&stranger, &shown, (&other.primary(), at)).await;
+            self.scan(&who, &shown, (&self.primary(), at + 1)).await;
             let Some(by) = theirs else { return false };
-            let forged = self.asked(&self.phone(), (shown.ticket, shown.qr.device_key), &way);
-            let _ = self.people.insist(&who, Route::write(at), async |ask| ask.approve(&forged).await).await;
-            let asked = other.asked(&by, (shown.ticket, shown.qr.device_key), &way);
-            let signed = super::linking::Signed { shown, asked, by };
+            let forged = self.people.approval(&self.primary(), (shown.ticket, shown.qr.device_key), &way);
+            let _ = self.people.retry(&who, Route::write(at), async |ask| ask.approve(&forged).await).await;
+            let asked = other.people.approval(&by, (shown.ticket, shown.qr.device_key), &way);
+            let signed = SignedApproval { shown, asked, by };
             other.finish(&stranger, &signed, &way).await;
         } else {
             let Some(signed) = self.sign(&who, shown.clone(), &way).await else { return false };
-            other.scan(&stranger, &shown, (&other.phone(), at + 1)).await;
-            let forged = other.asked(&other.phone(), (shown.ticket, shown.qr.device_key), &way);
-            let _ = other.people.insist(&stranger, Route::write(at), async |ask| ask.approve(&forged).await).await;
+            other.scan(&stranger, &shown, (&other.primary(), at + 1)).await;
+            let forged = other.people.approval(&other.primary(), (shown.ticket, shown.qr.device_key), &way);
+            let _ = other.people.retry(&stranger, Route::write(at), async |ask| ask.approve(&forged).await).await;
             self.finish(&who, &signed, &way).await;
         }
         true
@@ -155,7 +159,7 @@ impl Household {
         }
         let Some(shown) = self.open(at).await else { return false };
         if chance.random_bool(0.5) {
-            self.scan(&self.actor("phone y"), &shown, (&self.phone(), at)).await;
+            self.scan(&self.actor("phone y"), &shown, (&self.primary(), at)).await;
         }
         self.keep_abandoned(shown.name, shown.device, shown.ticket);
         true
@@ -165,10 +169,11 @@ impl Household {
     async fn swap_key(&self, at: usize) -> bool {
         let who = self.actor("phone z");
         let Some(shown) = self.open(at).await else { return false };
-        let Some(by) = self.scan(&who, &shown, (&self.phone(), at)).await else { return false };
+        let Some(by) = self.scan(&who, &shown, (&self.primary(), at)).await else { return false };
         let key: DeviceKey = self.people.device().key();
-        let asked = self.asked(&by, (shown.ticket, key), &Way { phone_at: at, ..Way::default() });
-        let told = self.people.insist(&who, Route::write(at), async |ask| ask.approve(&asked).await).await;
+        let asked =
+            self.people.approval(&by, (shown.ticket, key), &LinkOptions { primary_at: at, ..LinkOptions::default() });
+        let told = self.people.retry(&who, Route::write(at), async |ask| ask.approve(&asked).await).await;
         if told.ok().is_some() {
             let text = format!("{}: a key was linked that is not the ticket's", self.name);
             self.people.stage.violates(crate::summary::Violation::new("binding", text));
@@ -192,13 +197,13 @@ impl Household {
             token: None,
         };
         let _ = ask.attempt(op, ask.client.validate(short), record::validated).await;
-        let phone = self.phone();
+        let phone = self.primary();
         let reference = vec![0xFF; 200];
         let request = kindred_client::request_id(&self.people.env);
         let nobody = kindred_core::id::TicketId([0xFF; 16]);
         let _ = ask.scan(&phone, (&nobody, &reference), request).await;
-        let way = Way { phone_at: at, ..Way::default() };
-        let mut asked = self.asked(&phone, (nobody, phone.device.key()), &way);
+        let way = LinkOptions { primary_at: at, ..LinkOptions::default() };
+        let mut asked = self.people.approval(&phone, (nobody, phone.device.key()), &way);
         asked.message.envelope = vec![1; 100 * 1024].into();
         let _ = ask.approve(&asked).await;
         let stranger = Member { device: self.people.device(), ..phone };

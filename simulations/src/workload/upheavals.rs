@@ -6,6 +6,7 @@ use std::time::Duration;
 use kindred_check::Note;
 use kindred_client::{Client, Error};
 use kindred_core::limits::VOTERS_DEFAULT;
+use kindred_recorder::driver::{Actor, Reply, Route};
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, Survival};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -14,7 +15,7 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use super::design::Design;
-use super::people::{Actor, People, Route, Told};
+use super::people::People;
 use super::stage::{Order, Phase};
 use super::story::nodes::is_settled;
 use crate::faults::Injection;
@@ -233,8 +234,8 @@ impl Operator<'_> {
         let who = Actor::new("operator");
         loop {
             let has_healed = self.people.stage.phase() > Phase::Storm;
-            match self.people.insist(&who, Route::read(0), async |ask| call(ask.client).await).await {
-                Told::Nothing if !has_healed => {}
+            match self.people.retry(&who, Route::read(0), async |ask| call(ask.client).await).await {
+                Reply::Unknown if !has_healed => {}
                 told => return told.ok(),
             }
         }

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kindred_recorder::Watcher;
+use kindred_recorder::driver::{Reply, Route};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::design::Design;
 use super::household::Household;
-use super::people::{People, Route, Told};
+use super::people::People;
 use crate::summary::Violation;
 
 /// Their draws, apart from all others.
@@ -39,7 +40,7 @@ async fn one(people: &People, index: usize, mut chance: StdRng) {
     let (who, mut version) = (format!("{}/watch", household.name), 0);
     household.hears(version);
     loop {
-        let client = if chance.random_bool(0.5) { people.anybody() } else { people.client(chance.random_range(0..64)) };
+        let client = if chance.random_bool(0.5) { &people.any_node } else { people.client(chance.random_range(0..64)) };
         let lasts = Duration::from_millis(chance.random_range(500..20_000));
         let mut watch = Watcher::new(&people.stage.recorder, &who, &household.account, (client, version));
         let followed = async {
@@ -56,8 +57,8 @@ async fn one(people: &People, index: usize, mut chance: StdRng) {
 /// Whoever watches the account hears of its latest version, soon.
 pub async fn is_told(household: &Household) {
     let (people, who) = (&household.people, household.actor("auditor of watches"));
-    let told = people.insist(&who, Route::read(household.home), async |ask| ask.list(&household.account).await);
-    let Told::Ok(now) = told.await else { return };
+    let told = people.retry(&who, Route::read(household.home), async |ask| ask.list(&household.account).await);
+    let Reply::Ok(now) = told.await else { return };
     let deadline = Instant::now() + TOLD_WITHIN;
     while let Some(heard) = household.heard().filter(|heard| *heard < now.set_version) {
         if Instant::now() >= deadline {

@@ -5,8 +5,8 @@
 //!                 └─ before it is sent, and after its answer was seen ─► kindred_check::Recorder
 //! ```
 //!
-//! Owns: one attempt at each operation and how it stands in the history (docs/history.md). Must not know: how often
-//! something is tried, through which node, or what is made of the answer; that is its callers' part.
+//! [`Ask`] makes one attempt at an operation and records it. [`driver`] adds retries, the choice of node and test
+//! accounts. Which operations a workload runs, and when, is up to the caller.
 //!
 //! **Invariant:** only what certainly had no effect is recorded as refused; an attempt that is dropped half-way stays a call
 //! without a return.
@@ -14,6 +14,7 @@
 //! Reading order: [`Ask`], [`record`]; [`Edge`] and [`Follower`] are gateways, which ask nobody.
 
 mod ask;
+pub mod driver;
 mod gateway;
 mod life;
 mod pairing;

@@ -3,3 +3,4 @@
 
 pub mod chaos;
 pub mod demo;
+mod harness;

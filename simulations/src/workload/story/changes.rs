@@ -4,48 +4,48 @@ use std::time::Duration;
 
 use kindred_client::request_id;
 use kindred_recorder::Ask;
+use kindred_recorder::driver::{Reply, Route, device_info};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1::NamedSession;
 use kindred_wire::pb::admin::v1::swept_session::What;
 use kindred_wire::pb::session::v1::UnlinkReply;
 
 use super::{DOUBTS, Story, came};
-use crate::workload::household::{Household, about};
-use crate::workload::people::{Route, Told};
+use crate::workload::household::Household;
 use crate::workload::steps::{Step, Verb};
 
 impl Story<'_> {
     pub(super) async fn change(&mut self, home: &Household, step: &Step) -> String {
         let (who, by, key) = (Self::who(step), self.by(home, step), Self::key(step));
-        let route = Route { stays: step.stays, ..Route::write(step.through) };
+        let route = Route { is_pinned: step.stays, ..Route::write(step.through) };
         let (request, people) = (request_id(&self.people.env), self.people);
         match step.verb {
             Verb::Unlink => {
                 let target = self.session(home, step);
                 self.unlinked.insert(key, (by.clone(), target, request));
-                let told = people.insist(&who, route, async |ask| ask.unlink(&by, &target, request).await).await;
-                if let Told::Ok(reply) = &told {
+                let told = people.retry(&who, route, async |ask| ask.unlink(&by, &target, request).await).await;
+                if let Reply::Ok(reply) = &told {
                     home.remove(&[target]);
-                    reply.suspension.iter().for_each(|_| people.hold(target));
+                    reply.suspension.iter().for_each(|_| people.mark_suspended(target));
                 }
                 came(told, unlinked)
             }
             Verb::UnlinkAgain => {
                 let Some((by, target, request)) = self.unlinked.get(&key).cloned() else { return "NOTHING".into() };
-                came(people.insist(&who, route, async |ask| ask.unlink(&by, &target, request).await).await, unlinked)
+                came(people.retry(&who, route, async |ask| ask.unlink(&by, &target, request).await).await, unlinked)
             }
             Verb::UnlinkOthers => {
-                let told = people.insist(&who, route, async |ask| ask.unlink_others(&by, request).await).await;
-                if let Told::Ok(reply) = &told {
-                    home.know_epoch(reply.auth_epoch);
+                let told = people.retry(&who, route, async |ask| ask.unlink_others(&by, request).await).await;
+                if let Reply::Ok(reply) = &told {
+                    home.observe_epoch(reply.auth_epoch);
                 }
                 came(told, |_| "ok".into())
             }
             Verb::Lock => {
                 home.set_locked(true);
-                let told = people.insist(&who, route, async |ask| ask.lock(&home.account, request).await).await;
+                let told = people.retry(&who, route, async |ask| ask.lock(&home.account, request).await).await;
                 came(told, |reply| {
-                    home.know_epoch(reply.auth_epoch);
+                    home.observe_epoch(reply.auth_epoch);
                     "ok".into()
                 })
             }
@@ -69,7 +69,7 @@ impl Story<'_> {
         let named = NamedSession { account, session };
         for _ in 0..DOUBTS {
             let sweeping = async |ask: Ask<'_>| ask.client.sweep_sessions(vec![named.clone()]).await;
-            let told = self.people.insist(&who, route, sweeping).await;
+            let told = self.people.retry(&who, route, sweeping).await;
             let swept = came(told, |reply| {
                 let word = match reply.sessions.first().and_then(|swept| swept.what.as_ref()) {
                     Some(What::Nothing(_)) => "NOTHING",
@@ -92,9 +92,9 @@ impl Story<'_> {
         let (route, request, people) = (Route::write(step.through), request_id(&self.people.env), self.people);
         let device = people.device();
         if step.verb == Verb::RotateKey {
-            let member = self.members.get(&key).map_or_else(|| home.phone(), |member| home.present(member));
-            let told = people.insist(&who, route, async |ask| ask.rotate_key(&member, &device, request).await).await;
-            if let Told::Ok((member, _)) = &told {
+            let member = self.members.get(&key).map_or_else(|| home.primary(), |member| home.with_epoch(member));
+            let told = people.retry(&who, route, async |ask| ask.rotate_key(&member, &device, request).await).await;
+            if let Reply::Ok((member, _)) = &told {
                 match self.members.get_mut(&key) {
                     Some(known) => known.device = member.device.clone(),
                     None => home.take_phone(member.clone()),
@@ -102,11 +102,11 @@ impl Story<'_> {
             }
             return came(told, |_| "ok".into());
         }
-        let about = about("phone", &home.name);
+        let about = device_info("phone", &home.name);
         let told = people
-            .insist(&who, route, async |ask| ask.replace_primary(&by, &device, (&about, step.keep), request).await);
+            .retry(&who, route, async |ask| ask.replace_primary(&by, &device, (&about, step.keep), request).await);
         let told = told.await;
-        if let Told::Ok((member, _)) = &told {
+        if let Reply::Ok((member, _)) = &told {
             home.take_phone(member.clone());
             self.sessions.insert((step.account.clone(), "phone".into()), member.session);
         }

@@ -6,11 +6,11 @@ use kindred_client::gateway::Verdict;
 use kindred_client::request_id;
 use kindred_core::id::SessionId;
 use kindred_recorder::Token;
+use kindred_recorder::driver::{Reply, Route};
 use kindred_wire::token::Audience;
 
 use super::{DOUBTS, Story, came};
 use crate::workload::household::Household;
-use crate::workload::people::{Route, Told};
 use crate::workload::steps::{Step, Verb};
 
 impl Story<'_> {
@@ -18,10 +18,10 @@ impl Story<'_> {
         let (who, key, session) = (Self::who(step), Self::key(step), self.session(home, step));
         let (people, request) = (self.people, request_id(&self.people.env));
         if step.verb == Verb::Renew {
-            let member = self.members.get(&key).map_or_else(|| home.phone(), |member| home.present(member));
-            let told = people.insist(&who, Route::read(step.through), async |ask| ask.renew(&member, request).await);
+            let member = self.members.get(&key).map_or_else(|| home.primary(), |member| home.with_epoch(member));
+            let told = people.retry(&who, Route::read(step.through), async |ask| ask.renew(&member, request).await);
             let told = told.await;
-            if let Told::Ok(Some(token)) = &told {
+            if let Reply::Ok(Some(token)) = &told {
                 home.keep_token(session, token.clone());
             }
             return came(told, |_| "ok".into());
@@ -29,8 +29,8 @@ impl Story<'_> {
         let latest = home.old_tokens().into_iter().rfind(|(of, _)| *of == session);
         let Some((_, token)) = latest else { return "NO_TOKEN".into() };
         if step.verb == Verb::ComeBack {
-            let member = self.members.get(&key).map_or_else(|| home.phone(), |member| home.present(member));
-            let told = people.insist(&who, Route::read(step.through), async |ask| {
+            let member = self.members.get(&key).map_or_else(|| home.primary(), |member| home.with_epoch(member));
+            let told = people.retry(&who, Route::read(step.through), async |ask| {
                 ask.client.renew_token_by(&member, Audience::Edge, &token.jwt, || 0, request).await
             });
             return came(told.await, |_| "ok".into());
@@ -45,11 +45,11 @@ impl Story<'_> {
             _ => 0,
         };
         // It changes no membership, so it is no operation of the history.
-        let told = people.insist(&who, Route::write(step.through), async |ask| {
+        let told = people.retry(&who, Route::write(step.through), async |ask| {
             ask.client.acquire_connection(&token.jwt, &gateway, continues, request).await
         });
         let told = told.await;
-        if let Told::Ok(connection) = &told {
+        if let Reply::Ok(connection) = &told {
             self.connections.insert(place, connection.number);
         }
         came(told, |_| "ok".into())

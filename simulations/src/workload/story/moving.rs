@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use kindred_client::request_id;
+use kindred_recorder::driver::{Actor, Reply, Route};
 use tokio::time::{Instant, sleep};
 
 use super::{Story, came};
 use crate::workload::household::Household;
-use crate::workload::people::{Actor, Route, Told};
 use crate::workload::steps::{Step, Verb};
 
 /// A move may take so long, where the step does not say; simulated time.
@@ -21,16 +21,16 @@ impl Story<'_> {
         if step.verb == Verb::Move {
             let (to, request) = (step.home.clone().unwrap_or_default(), request_id(&people.env));
             let route = Route::write(step.through);
-            let told = people.insist(&who, route, async |ask| ask.move_home(&home.account, &to, request).await);
+            let told = people.retry(&who, route, async |ask| ask.move_home(&home.account, &to, request).await);
             return came(told.await, |()| "ok".into());
         }
         let within = if step.for_ms > 0 { Duration::from_millis(step.for_ms) } else { WITHIN };
         let deadline = Instant::now() + within;
         while Instant::now() < deadline {
             let route = Route::read(step.through);
-            let told = people.insist(&who, route, async |ask| ask.client.account(&home.account, "").await).await;
+            let told = people.retry(&who, route, async |ask| ask.client.account(&home.account, "").await).await;
             let found = match told {
-                Told::Ok(found) => found,
+                Reply::Ok(found) => found,
                 other => return came(other, |_| String::new()),
             };
             if found.moves.is_none_or(|moves| moves.under_way.is_none()) {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kindred_core::limits::VOTERS_DEFAULT;
+use kindred_recorder::driver::{Actor, Reply, Route};
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, ShardStanding, Survival};
 use tokio::time::{Instant, sleep};
 
 use super::{Story, came};
-use crate::workload::people::{Actor, Route, Told};
 use crate::workload::stage::Order;
 use crate::workload::steps::{Step, Verb};
 
@@ -42,7 +42,7 @@ impl Story<'_> {
             }
             Verb::VoteAtHome => {
                 let (who, region) = (operator(), step.home.as_deref().unwrap_or_default());
-                let told = self.people.insist(&who, Route::read(step.through), async |ask| {
+                let told = self.people.retry(&who, Route::read(step.through), async |ask| {
                     ask.client.set_region_policy(region, Survival::Zone, VOTERS_DEFAULT.into()).await
                 });
                 return came(told.await, |_| "ok".into());
@@ -54,7 +54,7 @@ impl Story<'_> {
         let (who, name) = (operator(), self.name(step.at));
         let told = self
             .people
-            .insist(&who, Route::read(step.through), async |ask| ask.client.set_node_state(name, state).await);
+            .retry(&who, Route::read(step.through), async |ask| ask.client.set_node_state(name, state).await);
         came(told.await, |_| "ok".into())
     }
 
@@ -71,8 +71,8 @@ impl Story<'_> {
         let within = if step.for_ms > 0 { Duration::from_millis(step.for_ms) } else { WITHIN };
         let (who, deadline) = (operator(), Instant::now() + within);
         while Instant::now() < deadline {
-            let told = self.people.insist(&who, Route::read(step.through), async |ask| ask.client.topology().await);
-            if let Told::Ok(topology) = told.await {
+            let told = self.people.retry(&who, Route::read(step.through), async |ask| ask.client.topology().await);
+            if let Reply::Ok(topology) = told.await {
                 if is_so(&topology) {
                     return "ok".into();
                 }

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use kindred_client::gateway::Verdict;
 use kindred_recorder::Follower;
+use kindred_recorder::driver::KnownSession;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep};
 
-use super::world::{Known, World};
+use super::world::World;
 
 /// Between two tokens that it is shown, ms.
 const SHOWN_MS: std::ops::Range<u64> = 40..120;
@@ -21,7 +22,7 @@ const REFUSES_WITHIN: Duration = Duration::from_secs(32);
 pub(super) async fn judge(world: &World, seed: u64) {
     let mut chance = StdRng::seed_from_u64(!seed);
     while !world.is_over() {
-        if let Some((known, token)) = world.token_before_last(chance.random_range(0..LATEST)) {
+        if let Some((known, token)) = world.recent_token(chance.random_range(0..LATEST)) {
             world.edge.check(&world.recorder, (&known.account, known.session), &token);
         }
         sleep(Duration::from_millis(chance.random_range(SHOWN_MS))).await;
@@ -29,7 +30,7 @@ pub(super) async fn judge(world: &World, seed: u64) {
 }
 
 /// Shows it every token of somebody who has ended, until it refuses that one or has had its time.
-pub(super) async fn refuse(world: &World, known: &Known) {
+pub(super) async fn refuse(world: &World, known: &KnownSession) {
     let deadline = Instant::now() + REFUSES_WITHIN;
     for token in world.tokens(known.session) {
         let check = || world.edge.check(&world.recorder, (&known.account, known.session), &token);
@@ -41,7 +42,7 @@ pub(super) async fn refuse(world: &World, known: &Known) {
 
 /// Somebody who follows the revocations.
 pub(super) fn follower(world: &World) -> Follower<'_> {
-    Follower::new(&world.recorder, "follower", world.anybody())
+    Follower::new(&world.recorder, "follower", &world.any_node)
 }
 
 /// What becomes of `life`; the follower hears what there is to be heard meanwhile.

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kindred_core::id::ShardId;
+use kindred_recorder::Shown;
+use kindred_recorder::driver::{LinkOptions, Route, TestAccount};
 use rand::RngExt as _;
 
-use super::household::Household;
-use super::pairing::Sides;
 use super::plan::{Fault, Point};
 use super::strike::{HEALS_WITHIN, Striker, Struck};
-use kindred_recorder::Shown;
+use super::world::link_via;
 
 /// A household of held links makes way for the next after so many companions.
 const COMPANIONS_OF_A_HOUSEHOLD: u64 = 12;
@@ -20,7 +20,7 @@ const ARMED_WITHIN: Duration = Duration::from_secs(5);
 /// The link comes to the point within this time, or takes another way.
 const REACHED_WITHIN: Duration = Duration::from_secs(6);
 
-impl<'w> Striker<'w, '_> {
+impl Striker<'_, '_> {
     /// Kills whoever comes to the point.
     pub(super) async fn kill_at(&mut self, point: Point) -> anyhow::Result<Struck> {
         let home = self.chance.random_range(0..self.world.node_count());
@@ -32,37 +32,39 @@ impl<'w> Striker<'w, '_> {
     }
 
     /// A household in this region with room for one more.
-    async fn household(&mut self, home: usize) -> Option<Household<'w>> {
-        let old = self.held.remove(&home).filter(|household| household.made() < COMPANIONS_OF_A_HOUSEHOLD);
+    async fn household(&mut self, home: usize) -> Option<TestAccount> {
+        let old =
+            self.held.remove(&home).filter(|household| household.companions_created() < COMPANIONS_OF_A_HOUSEHOLD);
         let household = match old {
             Some(household) => household,
             None => {
                 self.held_made += 1;
                 let name = format!("{}.held.{}", self.world.map.regions[home].name, self.held_made);
-                Household::register(self.world, &name, home).await?
+                self.world.register(&name, home).await?
             }
         };
         let companions = household.companions();
         if let (Some(oldest), true) = (companions.first(), companions.len() >= 3) {
-            household.unlink(&who(&household), &household.phone(), oldest.session, home).await;
+            household.unlink(&household.actor("phone"), &household.primary(), oldest.session, Route::write(home)).await;
         }
         Some(household)
     }
 
-    async fn kill_in(&mut self, household: &Household<'_>, point: Point, opened_at: usize) -> anyhow::Result<Struck> {
-        let who = who(household);
+    async fn kill_in(&mut self, household: &TestAccount, point: Point, opened_at: usize) -> anyhow::Result<Struck> {
+        let who = household.actor("phone");
         let Some(shown) = household.open(opened_at).await else { return Ok(Struck::Missed) };
         let shards = self.shards(household, &shown)?;
         let replaces = match self.chance.random_bool(0.3) {
             true => household.companions().first().map(|companion| companion.session),
             false => None,
         };
-        let Some(signed) = household.sign(&who, shown, opened_at, replaces).await else { return Ok(Struck::Missed) };
-        let (victim, sides) = self.stand(point, shards).await?;
+        let options = link_via(opened_at, opened_at, replaces);
+        let Some(signed) = household.sign(&who, shown, &options).await else { return Ok(Struck::Missed) };
+        let (victim, options) = self.stand(point, shards).await?;
         let armed = self.doors.hold(victim, point.name(), &household.account, ARMED_WITHIN).await;
         // It may be down still, or stand still at a point of its own.
         let Ok(mut hold) = armed else { return Ok(Struck::Missed) };
-        let linking = household.finish(&who, &signed, sides);
+        let linking = household.finish(&who, &signed, &options);
         let striking = async {
             let reached = tokio::time::timeout(REACHED_WITHIN, hold.reached()).await;
             let struck = match reached {
@@ -84,13 +86,14 @@ impl<'w> Striker<'w, '_> {
     }
 
     /// The account's shard and the ticket's.
-    fn shards(&self, household: &Household<'_>, shown: &Shown) -> anyhow::Result<(ShardId, ShardId)> {
-        let account = household.shards().first().copied().context("the account belongs to no shard")?;
+    fn shards(&self, household: &TestAccount, shown: &Shown) -> anyhow::Result<(ShardId, ShardId)> {
+        let account =
+            self.world.account_shard(household.home, &household.account).context("the account belongs to no shard")?;
         Ok((account, self.world.map.ticket(&shown.ticket).context("the ticket belongs to no shard")?))
     }
 
     /// Who is to come to the point, and through which nodes both sides ask, so that it is this one who does.
-    async fn stand(&mut self, point: Point, (account, _): (ShardId, ShardId)) -> anyhow::Result<(usize, Sides)> {
+    async fn stand(&mut self, point: Point, (account, _): (ShardId, ShardId)) -> anyhow::Result<(usize, LinkOptions)> {
         let anybody = self.chance.random_range(0..self.world.node_count());
         let leader = self.doors.leader(account, HEALS_WITHIN).await?;
         let victim = match point {
@@ -104,15 +107,11 @@ impl<'w> Striker<'w, '_> {
             },
         };
         let elsewhere = self.chance.random_range(0..self.world.node_count());
-        let sides = match point {
-            Point::Settled => Sides { phone: elsewhere, companion: victim },
-            Point::Approved | Point::Committed => Sides { phone: victim, companion: elsewhere },
-            _ => Sides { phone: elsewhere, companion: anybody },
+        let options = match point {
+            Point::Settled => link_via(victim, elsewhere, None),
+            Point::Approved | Point::Committed => link_via(elsewhere, victim, None),
+            _ => link_via(anybody, elsewhere, None),
         };
-        Ok((victim, sides))
+        Ok((victim, options))
     }
-}
-
-fn who(household: &Household<'_>) -> String {
-    format!("{}/phone", household.name)
 }

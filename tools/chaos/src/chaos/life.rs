@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use kindred_check::Level;
 use kindred_recorder::Watcher;
+use kindred_recorder::driver::{Actor, Route, TestAccount};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::edge;
-use super::household::Household;
-use super::pairing::Sides;
-use super::world::World;
+use super::world::{World, link_via};
 
 /// A household makes way for the next after so many companions.
 const COMPANIONS_OF_A_HOUSEHOLD: u64 = 30;
@@ -41,55 +40,56 @@ async fn line(world: &World, slot: usize, seed: u64) {
             return;
         }
         let name = format!("{}.{}.{generation}", world.map.regions[home].name, slot / world.node_count() + 1);
-        let Some(household) = Household::register(world, &name, home).await else { continue };
+        let Some(household) = world.register(&name, home).await else { continue };
         let (one, other) = (StdRng::from_rng(&mut chance), StdRng::from_rng(&mut chance));
         // Two things at once: a person with the phone in the hand, and the same phone's background work.
-        let phones = async { tokio::join!(phone(&household, "phone", one), phone(&household, "phone b", other)) };
+        let phones =
+            async { tokio::join!(phone(world, &household, "phone", one), phone(world, &household, "phone b", other)) };
         tokio::select! {
             biased;
             _ = phones => {}
-            () = watch(&household) => {}
+            () = watch(world, &household) => {}
         }
     }
 }
 
-async fn phone(household: &Household<'_>, part: &str, mut chance: StdRng) {
-    let who = format!("{}/{part}", household.name);
-    while !household.world.is_over() && household.made() < COMPANIONS_OF_A_HOUSEHOLD {
-        act(household, &who, &mut chance).await;
+async fn phone(world: &World, household: &TestAccount, part: &str, mut chance: StdRng) {
+    let who = household.actor(part);
+    while !world.is_over() && household.companions_created() < COMPANIONS_OF_A_HOUSEHOLD {
+        act(world, household, &who, &mut chance).await;
         tokio::time::sleep(Duration::from_millis(chance.random_range(BREATH_MS))).await;
     }
 }
 
 /// One thing, by chance.
-async fn act(household: &Household<'_>, who: &str, chance: &mut StdRng) {
-    let nodes = household.world.node_count();
+async fn act(world: &World, household: &TestAccount, who: &Actor, chance: &mut StdRng) {
+    let nodes = world.node_count();
     let (first, at) = (chance.random_range(0..nodes), chance.random_range(0..nodes));
     let opened_at = if chance.random_bool(0.5) { household.home } else { at };
-    let sides = Sides { phone: first, companion: opened_at };
+    let route = Route::write(first);
     let companions = household.companions();
     let is_full = companions.len() >= COMPANIONS_AT_ONCE;
     let (Some(one), Some(other)) = (companions.choose(chance), companions.choose(chance)) else {
-        household.link(who, opened_at, sides, None).await;
+        household.link(who, &link_via(opened_at, first, None)).await;
         return;
     };
     match chance.random_range(0..100) {
-        0..40 if !is_full => drop(household.link(who, opened_at, sides, None).await),
-        0..40 => household.unlink(who, &household.phone(), one.session, first).await,
-        40..55 => drop(household.link(who, opened_at, sides, Some(one.session)).await),
-        55..70 => household.unlink(who, &household.phone(), one.session, first).await,
+        0..40 if !is_full => drop(household.link(who, &link_via(opened_at, first, None)).await),
+        0..40 => _ = household.unlink(who, &household.primary(), one.session, route).await,
+        40..55 => drop(household.link(who, &link_via(opened_at, first, Some(one.session))).await),
+        55..70 => _ = household.unlink(who, &household.primary(), one.session, route).await,
         // The companion ends itself.
-        70..78 => household.unlink(who, one, one.session, first).await,
+        70..78 => _ = household.unlink(who, one, one.session, route).await,
         // A companion that is young asks for another's end, and is refused.
-        78..81 => household.unlink(who, one, other.session, first).await,
-        81..84 => household.unlink_others(who, first).await,
+        78..81 => _ = household.unlink(who, one, other.session, route).await,
+        81..84 => household.unlink_others(who, route).await,
         84..87 => household.drop_ticket(who, at, chance.random_bool(0.5)).await,
         87..94 => match household.ended().choose(chance) {
             Some(ended) => household.why(who, *ended, first).await,
-            None => household.list(who, first).await,
+            None => _ = household.list(who, first).await,
         },
-        94..97 => household.renew(who, one, first).await,
-        _ => household.list(who, first).await,
+        94..97 => world.renew(household, who, one, first).await,
+        _ => _ = household.list(who, first).await,
     }
 }
 
@@ -100,28 +100,26 @@ async fn gateway(world: &World, node: usize, seed: u64) {
     while !world.is_over() {
         let back = match chance.random_bool(0.8) {
             true => chance.random_range(0..LATEST),
-            false => chance.random_range(0..world.known_count().max(1)),
+            false => chance.random_range(0..world.session_count().max(1)),
         };
         if world.is_up(node)
-            && let Some(known) = world.known_before_last(back)
+            && let Some(known) = world.recent_session(back)
         {
             let level = if chance.random_bool(0.35) { Level::Local } else { Level::Linearizable };
-            let _ = world.ask(world.client(node), &who).validate((&known.account, known.session), level).await;
+            let _ = world.ask(node, &who).validate((&known.account, known.session), level).await;
         }
         tokio::time::sleep(Duration::from_millis(chance.random_range(QUESTION_MS))).await;
     }
 }
 
 /// Follows the account, and puts what it is told into the history.
-async fn watch(household: &Household<'_>) {
-    let (world, who) = (household.world, format!("{}/watch", household.name));
+async fn watch(world: &World, household: &TestAccount) {
+    let who = format!("{}/watch", household.name);
     let mut version = 0;
     loop {
-        let mut watch = Watcher::new(&world.recorder, &who, &household.account, (world.anybody(), version));
+        let mut watch = Watcher::new(&world.recorder, &who, &household.account, (&world.any_node, version));
         while let Ok(gap) = watch.next().await {
-            if let Some(gap) = gap {
-                world.gap(gap);
-            }
+            world.gaps.borrow_mut().extend(gap);
         }
         version = watch.version();
         tokio::time::sleep(Duration::from_millis(200)).await;

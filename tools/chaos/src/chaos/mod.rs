@@ -8,33 +8,31 @@
 
 mod edge;
 mod held;
-mod household;
 mod life;
 mod outcome;
-mod pairing;
 mod plan;
 mod regions;
+mod report;
 mod screen;
 mod settle;
 mod strike;
 mod world;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kindred_check::Recorder;
-use kindred_cli::cluster::{Cluster, Ground, Options, REGIONS};
-use kindred_cli::output::{self, Exit, Output, exit};
+use kindred_cli::cluster::{Cluster, Ground};
+use kindred_cli::output::{self, Output};
 use kindred_cli::points::Doors;
-use kindred_cli::process::interrupted;
-use kindred_core::map::ShardMap;
+use kindred_recorder::driver::Timing;
 
 use self::outcome::{Outcome, Played};
 use self::plan::{Fault, KILLS_OF_A_DECK, Plan};
+use self::report::Report;
 use self::screen::Screen;
 use self::strike::{Striker, Tally};
 use self::world::World;
+use crate::harness::{Run, RunArgs, supervise};
 
 /// So few entries that snapshots are taken and logs are purged while nodes die.
 const SNAPSHOT_EVERY_ENTRIES: u64 = 500;
@@ -63,21 +61,8 @@ pub struct Args {
     /// Accounts that are alive at a time.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..=64))]
     accounts: u16,
-    /// Write every call and answer here, as JSON lines (docs/history.md).
-    #[arg(long, value_name = "FILE")]
-    history: Option<PathBuf>,
-    /// Keep the nodes' data and logs here; must be empty. Without it they are gone after a run that succeeds.
-    #[arg(long, value_name = "DIR")]
-    data: Option<PathBuf>,
-    /// Log filter of the nodes.
-    #[arg(long, default_value = "warn,openraft=error")]
-    log: String,
-    /// No TLS between the nodes, nor to them.
-    #[arg(long)]
-    plaintext: bool,
-    /// How to print; json is one line.
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
+    #[command(flatten)]
+    run: RunArgs,
 }
 
 /// Instead of killing nodes of regions that lie side by side.
@@ -95,9 +80,8 @@ enum What {
 struct Course {
     tallies: BTreeMap<Fault, Tally>,
     storm_ms: u64,
-    stood_still_ms: u64,
     gaps: Vec<String>,
-    panics: Vec<String>,
+    report: Report,
     terms: u64,
     accounts: u64,
 }
@@ -112,78 +96,28 @@ async fn run(args: Args) -> anyhow::Result<()> {
     if let Some(What::Regions(regions)) = &args.what {
         return regions::run(regions).await;
     }
-    let temporary = match &args.data {
-        Some(data) => empty(data).map(|()| None)?,
-        None => Some(tempfile::Builder::new().prefix("kindred-chaos-").tempdir()?),
-    };
-    let root = args.data.clone().or_else(|| temporary.as_ref().map(|dir| dir.path().to_owned())).unwrap_or_default();
-    let history = args.history.clone().unwrap_or_else(|| root.join("history.jsonl"));
-    let started = tokio::time::Instant::now();
-    let now_us = move || u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
-    let recorder = Recorder::to_file(&history, now_us)?;
+    let run = Run::new(&args.run, "kindred-chaos-")?;
     let (screen, mut course) = (Screen::new(args.kills), Course::default());
-    let kills = u32::try_from(args.kills).unwrap_or(u32::MAX);
-    let told = tokio::select! {
-        biased;
-        () = interrupted() => None,
-        told = tokio::time::timeout(
-            ENDS_WITHIN + EACH_KILL_WITHIN.saturating_mul(kills),
-            storm(&args, &root, recorder, &screen, &mut course),
-        ) => Some(told.unwrap_or_else(|_| Err(anyhow::anyhow!("it did not come to an end; the nodes are stopped")))),
-    };
+    let limit = ENDS_WITHIN + EACH_KILL_WITHIN.saturating_mul(u32::try_from(args.kills).unwrap_or(u32::MAX));
+    let error = supervise(limit, storm(&args, &run, &screen, &mut course)).await;
     screen.clear();
-    let Some(told) = told else { return Err(Exit::error(exit::FAILED, "interrupted; the nodes are stopped")) };
-    let error = told.err().map(|error| format!("{error:#}"));
-    screen.say("judging the history");
-    let played = Played {
-        seed: args.seed,
-        kills_wanted: args.kills,
-        course: &course,
-        duration_ms: u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX),
-        history: (args.history.is_some() || args.data.is_some() || error.is_some()).then_some(history.as_path()),
-        error,
-    };
-    let outcome = Outcome::new(played, &kindred_check::read_file(&history)?);
-    match args.output {
+    let error = error?;
+    screen.say("checking the history");
+    course.report.close(&run, error.is_some());
+    let played = Played { seed: args.seed, kills_wanted: args.kills, course: &course, error };
+    let outcome = Outcome::new(played, &kindred_check::read_file(&run.history)?);
+    match args.run.output {
         Output::Json => output::json(&outcome)?,
         Output::Table => print!("{}", outcome.table()),
     }
-    let Some(complaint) = outcome.complaint() else { return Ok(()) };
-    if let Some(temporary) = temporary {
-        let _ = temporary.keep();
-    }
-    Err(Exit::error(
-        exit::FAILED,
-        format!("{complaint}\n  history: {}\n  node logs: {}/*/node.log", history.display(), root.display()),
-    ))
+    outcome.complaint().map_or(Ok(()), |reason| Err(run.fail(&reason)))
 }
 
 /// Starts the cluster, lets it be struck while life goes on, and asks everybody at the end.
-async fn storm(
-    args: &Args,
-    root: &Path,
-    recorder: Recorder,
-    screen: &Screen,
-    course: &mut Course,
-) -> anyhow::Result<()> {
-    let env = kindred_client::env::real();
-    let options = Options {
-        binary: kindred_cli::process::server_binary()?,
-        data: Some(root.to_owned()),
-        points: true,
-        log: args.log.clone(),
-        shards_per_region: 1,
-        snapshot_every_entries: Some(SNAPSHOT_EVERY_ENTRIES),
-        is_plaintext: args.plaintext,
-        worker_threads: 1,
-        ground: Ground::Here,
-    };
+async fn storm(args: &Args, run: &Run<'_>, screen: &Screen, course: &mut Course) -> anyhow::Result<()> {
     screen.say("starting three nodes in three regions");
-    let mut cluster = Cluster::start(options, &env).await?;
-    let net = cluster.net.clone();
-    let nodes: Vec<_> = cluster.nodes.iter().map(|n| (n.name.clone(), n.gateway.clone())).collect();
-    let doors = Doors::new(&net, nodes.iter().map(|(name, gateway)| (name.as_str(), gateway.as_str())))?;
-    let world = World::new(recorder, env, ShardMap::fixed(&REGIONS.map(String::from), 1), (&net, &nodes)).await?;
+    let (mut cluster, doors, harness) = run.start(Ground::Here, Some(SNAPSHOT_EVERY_ENTRIES), Timing::DEFAULT).await?;
+    let world = World::new(harness)?;
     let terms_before = terms(&doors).await;
     let mut striker = Striker::new(&world, &mut cluster, doors, args.seed);
     let began = tokio::time::Instant::now();
@@ -198,18 +132,18 @@ async fn storm(
     let storm = async { tokio::join!(striking, living, stood_still(&world)) };
     let mut follower = edge::follower(&world);
     let (struck, (), stood_still_ms) = edge::beside(&mut follower, storm).await;
-    course.stood_still_ms = stood_still_ms;
+    course.report.stood_still_ms = stood_still_ms;
     course.storm_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     let settled = match struck {
         Ok(()) => {
-            screen.say(&format!("the storm is over; asking about {} sessions", world.known_count()));
+            screen.say(&format!("the storm is over; asking about {} sessions", world.session_count()));
             edge::beside(&mut follower, settle::settle(&mut striker)).await
         }
         Err(error) => Err(error),
     };
     course.terms = terms(&striker.doors).await.saturating_sub(terms_before);
-    (course.gaps, course.accounts) = (world.gaps(), world.accounts().len() as u64);
-    course.panics = panics(cluster.nodes.iter().map(|node| node.dir.join("node.log")));
+    (course.gaps, course.accounts) = (world.gaps.take(), world.accounts.borrow().len() as u64);
+    course.report.panics = panics(&cluster);
     // What is to be kept is on the disks, as was just shown.
     cluster.kill_all();
     world.recorder.finish()?;
@@ -239,21 +173,12 @@ async fn terms(doors: &Doors) -> u64 {
 }
 
 /// Lines of the nodes' logs that tell of a panic or of a broken invariant.
-fn panics(logs: impl Iterator<Item = PathBuf>) -> Vec<String> {
-    let texts = logs.filter_map(|log| std::fs::read(log).ok());
+fn panics(cluster: &Cluster) -> Vec<String> {
+    let texts = cluster.nodes.iter().filter_map(|node| std::fs::read(node.dir.join("node.log")).ok());
     let lines = texts.flat_map(|text| {
         let text = String::from_utf8_lossy(&text);
         let found = text.lines().filter(|line| line.contains("panicked at") || line.contains("invariant was broken"));
         found.map(str::to_owned).collect::<Vec<_>>()
     });
     lines.take(PANICS_MAX).collect()
-}
-
-fn empty(data: &Path) -> anyhow::Result<()> {
-    if data.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
-        let text = format!("--data {}: the run starts afresh; give a directory that is empty", data.display());
-        return Err(Exit::error(exit::USAGE, text));
-    }
-    std::fs::create_dir_all(data)?;
-    Ok(())
 }

@@ -2,17 +2,14 @@
 //! is enough to say anything.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use kindred_check::{Body, Event, Level, Operation, Outcome as Told, Verdict, Violation};
+use kindred_check::{Body, Event, Level, Operation, Outcome as Told, Verdict};
 use kindred_cli::output::{fields, table};
 use serde::Serialize;
 
 use super::Course;
 use super::plan::Fault;
-
-/// Violations that are printed in full.
-const VIOLATIONS_SHOWN: usize = 12;
+use super::report::Report;
 
 /// What must have been answered at least once.
 const NEEDED: [&str; 14] = [
@@ -47,35 +44,23 @@ pub(super) struct Outcome {
     operations: Vec<Asked>,
     /// Attempts that were answered or refused, of all; a verdict UNDETERMINED is no answer here. Per mille.
     answered_per_mille: u64,
-    links_attempted: u64,
-    links_completed: u64,
     sessions: u64,
     duplicate_sessions: u64,
-    siblings_lost: u64,
-    signed_out_without_tombstone: u64,
-    durability_lost: u64,
     version_conflicts: u64,
     /// Longest time from a kill to the next acknowledged change of any account.
     failover_ms: Option<u64>,
-    /// Longest time for which the process that asks and records stood still itself; see it beside `failover_ms`.
-    stood_still_ms: u64,
     durable_after_power_loss: bool,
-    /// What contradicts a promise.
-    violations: Vec<Violation>,
     /// Changes that a watch left out.
     watch_gaps: Vec<String>,
-    /// What nodes logged of panics and broken invariants.
-    panics: Vec<String>,
     /// What should have happened and did not.
     vacuous: Vec<String>,
     storm_ms: u64,
-    duration_ms: u64,
     kills_per_min: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    history: Option<String>,
     /// Why it broke off.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
+    #[serde(flatten)]
+    report: Report,
 }
 
 /// One kind of fault.
@@ -105,9 +90,6 @@ pub(super) struct Played<'a> {
     pub(super) seed: u64,
     pub(super) kills_wanted: u64,
     pub(super) course: &'a Course,
-    pub(super) duration_ms: u64,
-    /// The history's file, if it stays.
-    pub(super) history: Option<&'a Path>,
     pub(super) error: Option<String>,
 }
 
@@ -133,26 +115,17 @@ impl Outcome {
             accounts: course.accounts,
             answered_per_mille: answered_per_mille(&operations),
             operations,
-            links_attempted: report.links_attempted,
-            links_completed: report.links_completed,
             sessions: sessions(events),
             duplicate_sessions: report.duplicate_sessions,
-            siblings_lost: report.siblings_lost,
-            signed_out_without_tombstone: report.signed_out_without_tombstone,
-            durability_lost: report.durability_lost,
             version_conflicts: report.version_conflicts,
             failover_ms: report.failover_ms,
-            stood_still_ms: course.stood_still_ms,
             durable_after_power_loss: report.durable_after_power_loss == Some(true),
             watch_gaps: course.gaps.clone(),
-            panics: course.panics.clone(),
             vacuous: Vec::new(),
             storm_ms: course.storm_ms,
-            duration_ms: played.duration_ms,
             kills_per_min: (kills * 60_000).checked_div(course.storm_ms).unwrap_or_default(),
-            violations: report.violations,
-            history: played.history.map(|path| path.display().to_string()),
             error: played.error,
+            report: course.report.clone().with_checks(report),
         };
         outcome.vacuous = outcome.vacuity(played.kills_wanted);
         outcome.ok = outcome.complaint().is_none();
@@ -171,7 +144,10 @@ impl Outcome {
             (self.leader_changes == 0, "no change of leader"),
             (self.failover_ms.is_none(), "no change was acknowledged after the last kill"),
             (!self.durable_after_power_loss, "not everybody was confirmed after the last power loss"),
-            (2 * self.links_completed < self.links_attempted, "fewer than half of the links were completed"),
+            (
+                2 * self.report.links_completed < self.report.links_attempted,
+                "fewer than half of the links were completed",
+            ),
         ];
         conditions.retain(|(is_missing, _)| *is_missing);
         missing.extend(conditions.into_iter().map(|(_, text)| text.to_owned()));
@@ -183,14 +159,14 @@ impl Outcome {
         if let Some(error) = &self.error {
             return Some(error.clone());
         }
-        if let Some(first) = self.violations.first() {
-            return Some(format!("{} violations; first: {}", self.violations.len(), first.text));
+        if let Some(first) = self.report.violations.first() {
+            return Some(format!("{} violations; first: {}", self.report.violations.len(), first.text));
         }
         if let Some(first) = self.watch_gaps.first() {
             return Some(format!("{} gaps in watches; first: {first}", self.watch_gaps.len()));
         }
-        if let Some(first) = self.panics.first() {
-            return Some(format!("{} panics of nodes; first: {first}", self.panics.len()));
+        if let Some(first) = self.report.panics.first() {
+            return Some(format!("{} panics of nodes; first: {first}", self.report.panics.len()));
         }
         (!self.vacuous.is_empty()).then(|| format!("too little happened: {}", self.vacuous.join(", ")))
     }
@@ -207,11 +183,8 @@ impl Outcome {
             let numbers = [asked.answered, asked.refused, asked.unknown, asked.undetermined].map(|n| n.to_string());
             operations.add_row([asked.op.clone()].into_iter().chain(numbers));
         }
-        let mut text = format!("{faults}\n\n{operations}\n\n{}", fields(&self.rows()));
-        for violation in self.violations.iter().take(VIOLATIONS_SHOWN) {
-            text += &format!("{}: {} (events {:?})\n", violation.checker, violation.text, violation.events);
-        }
-        text
+        let text = format!("{faults}\n\n{operations}\n\n{}", fields(&self.rows()));
+        text + &self.report.violation_lines()
     }
 
     fn rows(&self) -> Vec<(&'static str, String)> {
@@ -224,21 +197,21 @@ impl Outcome {
             ("changes of leader", n(self.leader_changes)),
             ("accounts", n(self.accounts)),
             ("sessions acknowledged", n(self.sessions)),
-            ("links completed", format!("{} of {}", self.links_completed, self.links_attempted)),
+            ("links completed", format!("{} of {}", self.report.links_completed, self.report.links_attempted)),
             ("attempts answered", format!("{} ‰", self.answered_per_mille)),
             ("longest without a change after a kill", failover),
-            ("longest that this process stood still", format!("{} ms", self.stood_still_ms)),
-            ("siblings lost", n(self.siblings_lost)),
-            ("signed out without a tombstone", n(self.signed_out_without_tombstone)),
+            ("longest that this process stood still", format!("{} ms", self.report.stood_still_ms)),
+            ("siblings lost", n(self.report.siblings_lost)),
+            ("signed out without a tombstone", n(self.report.signed_out_without_tombstone)),
             ("sessions twice", n(self.duplicate_sessions)),
-            ("acknowledged and lost", n(self.durability_lost)),
+            ("acknowledged and lost", n(self.report.durability_lost)),
             ("version conflicts", n(self.version_conflicts)),
-            ("violations in all", n(self.violations.len() as u64)),
+            ("violations in all", n(self.report.violations.len() as u64)),
             ("gaps in watches", n(self.watch_gaps.len() as u64)),
-            ("panics of nodes", n(self.panics.len() as u64)),
+            ("panics of nodes", n(self.report.panics.len() as u64)),
             ("all confirmed after the last power loss", yes(self.durable_after_power_loss)),
             ("enough happened", yes(self.vacuous.is_empty())),
-            ("took", format!("{} s, the storm {} s", self.duration_ms / 1000, self.storm_ms / 1000)),
+            ("took", format!("{} s, the storm {} s", self.report.duration_ms / 1000, self.storm_ms / 1000)),
         ]
     }
 }
@@ -316,7 +289,7 @@ mod tests {
         recorder.ok(list, Answer::default());
         drop(recorder.call("reader", op()));
         let course = Course { tallies: tallies.into_iter().collect(), ..Course::default() };
-        let played = Played { seed: 1, kills_wanted: 3, course: &course, duration_ms: 9, history: None, error: None };
+        let played = Played { seed: 1, kills_wanted: 3, course: &course, error: None };
         Outcome::new(played, &recorder.events())
     }
 

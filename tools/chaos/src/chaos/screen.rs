@@ -48,7 +48,7 @@ impl Screen {
             bar.set_position(killed);
         } else if killed / LINE_EVERY > self.told.get() {
             self.told.set(killed / LINE_EVERY);
-            let (seconds, sessions) = (self.started.elapsed().as_secs(), world.known_count());
+            let (seconds, sessions) = (self.started.elapsed().as_secs(), world.session_count());
             eprintln!("{killed} of {} kills after {seconds} s; {sessions} sessions were acknowledged", self.kills);
         }
     }

@@ -8,12 +8,14 @@ use kindred_check::checkers::liveness::SERVE;
 use kindred_check::{Level, Note};
 use kindred_cli::points::Doors;
 use kindred_core::id::AccountId;
+use kindred_recorder::Ask;
+use kindred_recorder::driver::{KnownSession, Route};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use tokio::time::Instant;
 
 use super::edge;
 use super::strike::{HEALS_WITHIN, Striker};
-use super::world::{Known, World};
+use super::world::World;
 
 /// Questions under way at once.
 const LANES: usize = 12;
@@ -33,7 +35,7 @@ pub(super) async fn settle(striker: &mut Striker<'_, '_>) -> anyhow::Result<()> 
 pub(super) async fn ask_all(world: &World, doors: &Doors) -> anyhow::Result<()> {
     level(doors).await?;
     world.recorder.note("chaos", Note::Step { name: SERVE.into(), ms: 0 });
-    let (accounts, known) = (world.accounts(), world.known());
+    let (accounts, known) = (world.accounts.borrow().clone(), world.sessions());
     let lanes = (0..LANES).map(|lane| audit(world, lane, &accounts, &known));
     futures::future::try_join_all(lanes).await?;
     Ok(())
@@ -44,14 +46,11 @@ async fn level(doors: &Doors) -> anyhow::Result<()> {
     doors.level(HEALS_WITHIN).await.map(drop)
 }
 
-async fn audit(world: &World, lane: usize, accounts: &[AccountId], known: &[Known]) -> anyhow::Result<()> {
+async fn audit(world: &World, lane: usize, accounts: &[AccountId], known: &[KnownSession]) -> anyhow::Result<()> {
     let who = format!("auditor {}", lane + 1);
     for (number, account) in accounts.iter().enumerate().skip(lane).step_by(LANES) {
-        let what = format!("the sessions of {account}");
-        let asked = world.learn_at_last(&what, number % world.node_count(), async |client| {
-            world.ask(client, &who).list(account).await
-        });
-        asked.await?;
+        let what = format!("listing the sessions of {account}");
+        world.require(&what, &who, Route::read(number), async |ask| ask.list(account).await).await?;
     }
     for (number, known) in known.iter().enumerate().skip(lane).step_by(LANES) {
         verdict(world, &who, number % world.node_count(), known).await?;
@@ -59,20 +58,17 @@ async fn audit(world: &World, lane: usize, accounts: &[AccountId], known: &[Know
     Ok(())
 }
 
-async fn verdict(world: &World, who: &str, first: usize, known: &Known) -> anyhow::Result<()> {
+async fn verdict(world: &World, who: &str, first: usize, known: &KnownSession) -> anyhow::Result<()> {
     let deadline = Instant::now() + VERDICT_WITHIN;
     for node in (0..world.node_count()).cycle().skip(first) {
-        let client = world.client(node);
-        let told = world.ask(client, who).validate((&known.account, known.session), Level::Linearizable).await;
+        let told = world.ask(node, who).validate((&known.account, known.session), Level::Linearizable).await;
         match told.ok().and_then(|reply| reply.verdict) {
             Some(Verdict::Valid(_)) => return Ok(()),
             Some(Verdict::SignedOut(_)) => {
                 edge::refuse(world, known).await;
-                let what = format!("why {} has ended", known.session);
-                let asked = world.learn_at_last(&what, node, async |client| {
-                    world.ask(client, who).why(&known.account, known.session).await
-                });
-                return asked.await.map(drop);
+                let what = format!("asking why {} has ended", known.session);
+                let why = async |ask: Ask<'_>| ask.why(&known.account, known.session).await;
+                return world.require(&what, who, Route::read(node), why).await.map(drop);
             }
             _ if Instant::now() >= deadline => break,
             _ => tokio::time::sleep(PAUSE).await,

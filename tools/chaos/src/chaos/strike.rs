@@ -9,12 +9,12 @@ use kindred_check::Note;
 use kindred_cli::cluster::Cluster;
 use kindred_cli::points::Doors;
 use kindred_core::id::ShardId;
+use kindred_recorder::driver::TestAccount;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::Instant;
 
-use super::household::Household;
 use super::plan::{Fault, Plan};
 use super::screen::Screen;
 use super::world::World;
@@ -44,7 +44,7 @@ pub(super) struct Striker<'w, 'c> {
     pub(super) doors: Doors,
     pub(super) chance: StdRng,
     /// Accounts whose links are held, by home; each for a while.
-    pub(super) held: BTreeMap<usize, Household<'w>>,
+    pub(super) held: BTreeMap<usize, TestAccount>,
     pub(super) held_made: u64,
 }
 
@@ -156,11 +156,11 @@ impl<'w, 'c> Striker<'w, 'c> {
         let deadline = Instant::now() + FLIGHT_WITHIN;
         while Instant::now() < deadline {
             let mut flights = self.world.flights();
-            flights.retain(|flight| flight.shards.iter().all(|shard| leaders.get(shard) != Some(&flight.node)));
-            if let Some(flight) = flights.choose(&mut self.chance)
-                && let Some(shard) = flight.shards.first()
+            flights.retain(|(node, shards)| shards.iter().all(|shard| leaders.get(shard) != Some(node)));
+            if let Some((node, shards)) = flights.choose(&mut self.chance)
+                && let Some(shard) = shards.first()
             {
-                return Ok(Some((flight.node, *shard)));
+                return Ok(Some((*node, *shard)));
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }

@@ -112,10 +112,9 @@ impl Stage<'_> {
         // A follower that is still catching up would make the link wait for one that is about to be frozen.
         self.doors.level(SOON).await?;
 
-        let (phone_nodes, companion_nodes) = (lab.from(stand.phone_at), lab.from(stand.victim));
         let told = Cell::new(0);
-        let approving = timed(&told, lab.approve(&member, &shown, &who, &phone_nodes));
-        let watching = timed(&told, lab.await_linked(&browser, &shown, &companion_nodes));
+        let approving = timed(&told, lab.approve(&member, &shown, &who, stand.phone_at));
+        let watching = timed(&told, lab.await_linked(&browser, &shown, stand.victim));
         self.tour.wait(&format!("the saga to reach {}", point.name()));
         let striking = self.strike(point, &stand, holds, &phone, &told);
         let (approved, watched, fallen) = tokio::try_join!(approving, watching, striking)?;

@@ -15,45 +15,24 @@ mod steps;
 mod tour;
 mod validators;
 
-use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use kindred_check::Recorder;
-use kindred_cli::cluster::{Cluster, Ground, Options, REGIONS};
-use kindred_cli::output::{self, Exit, Output, exit};
-use kindred_cli::points::Doors;
-use kindred_cli::process::interrupted;
-use kindred_core::map::ShardMap;
+use kindred_cli::cluster::{Ground, REGIONS};
+use kindred_cli::output::{self, Output};
 
-use self::lab::Lab;
+use self::lab::{Lab, TIMING};
 use self::outcome::{Outcome, Played};
 use self::steps::{STEPS, Stage};
 use self::tour::Tour;
+use crate::harness::{Run, RunArgs, supervise};
 
 /// Link devices on a local cluster while nodes are killed, and verify that no other session ends.
 #[derive(Debug, clap::Parser)]
 #[command(name = "demo", bin_name = "kindred demo", max_term_width = 110)]
+#[command(mut_arg("log", |log| log.default_value("info,openraft=error")))]
 pub struct Args {
-    /// Write every call and answer here, as JSON lines (docs/history.md).
-    #[arg(long, value_name = "FILE")]
-    history: Option<PathBuf>,
-    /// Keep the nodes' data and logs here; must be empty. Without it they are gone after a demo that succeeds.
-    #[arg(long, value_name = "DIR")]
-    data: Option<PathBuf>,
-    /// Log filter of the nodes.
-    #[arg(long, default_value = "info,openraft=error")]
-    log: String,
-    /// No TLS between the nodes, nor to them.
-    #[arg(long)]
-    plaintext: bool,
-    /// How to print; json ends with one line.
-    #[arg(long, value_enum, default_value_t)]
-    output: Output,
-}
-
-/// Where everything is kept.
-struct Place {
-    root: PathBuf,
-    temporary: Option<tempfile::TempDir>,
+    #[command(flatten)]
+    run: RunArgs,
 }
 
 /// Entry point of `kindred-demo`.
@@ -63,39 +42,38 @@ pub fn main() -> std::process::ExitCode {
 
 /// Plays it, then lets the history be judged.
 async fn run(args: Args) -> anyhow::Result<()> {
-    let place = Place::new(args.data.as_deref())?;
-    let history = args.history.clone().unwrap_or_else(|| place.root.join("history.jsonl"));
-    let started = tokio::time::Instant::now();
-    let now_us = move || u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
-    let recorder = Recorder::to_file(&history, now_us)?;
-    let mut tour = Tour::new(args.output, STEPS);
+    let run = Run::new(&args.run, "kindred-demo-")?;
+    let mut tour = Tour::new(args.run.output, STEPS);
     tour.welcome(&[
         "Kindred keeps which devices are linked to an account. One law stands above all others:",
         "linking a device never ends another session, and nobody is told \"signed out\" without proof.",
         "This demo tries to break it: real processes, real disks, SIGKILL at the worst moments.",
     ]);
-    let told = tokio::select! {
-        biased;
-        () = interrupted() => None,
-        told = tell(&args, &place, recorder, &mut tour) => Some(told),
-    };
+    // Every step has its own timeout.
+    let error = supervise(Duration::MAX, tell(&run, &mut tour)).await;
     let steps = tour.close();
-    let Some(told) = told else { return Err(Exit::error(exit::FAILED, "interrupted; the nodes are stopped")) };
-    let error = told.err().map(|error| format!("{error:#}"));
-    let events = kindred_check::read_file(&history)?;
-    let kept = (args.history.is_some() || args.data.is_some() || error.is_some()).then_some(history.as_path());
-    let played = Played { nodes: REGIONS.len(), regions: REGIONS.len(), steps, history: kept, error };
-    let outcome = Outcome::new(played, &events);
-    match args.output {
+    let error = error?;
+    let history = run.kept_history(error.is_some());
+    let played = Played { nodes: REGIONS.len(), regions: REGIONS.len(), steps, history, error };
+    let outcome = Outcome::new(played, &kindred_check::read_file(&run.history)?);
+    match args.run.output {
         Output::Json => output::json(&outcome)?,
         Output::Table => print!("{}", outcome.table()),
     }
-    finish(&args, place, &history, &outcome)
+    if let Some(reason) = outcome.complaint() {
+        return Err(run.fail(&reason));
+    }
+    if args.run.output == Output::Table {
+        if let Some(history) = history {
+            println!("  history                       {}", history.display());
+        }
+        println!("\nThe law held. Try it by hand: `kindred dev` (README, \"Try it by hand\").");
+    }
+    Ok(())
 }
 
 /// Starts the cluster, plays the steps beside the validators, stops the cluster.
-async fn tell(args: &Args, place: &Place, recorder: Recorder, tour: &mut Tour) -> anyhow::Result<()> {
-    let env = kindred_client::env::real();
+async fn tell(run: &Run<'_>, tour: &mut Tour) -> anyhow::Result<()> {
     tour.begin(
         "start",
         "three nodes in three regions, each a process of its own",
@@ -105,27 +83,12 @@ async fn tell(args: &Args, place: &Place, recorder: Recorder, tour: &mut Tour) -
         ],
     );
     tour.wait("the nodes to elect leaders");
-    let options = Options {
-        binary: kindred_cli::process::server_binary()?,
-        data: Some(place.root.clone()),
-        points: true,
-        log: args.log.clone(),
-        shards_per_region: 1,
-        snapshot_every_entries: None,
-        is_plaintext: args.plaintext,
-        worker_threads: 1,
-        ground: Ground::Here,
-    };
-    let mut cluster = Cluster::start(options, &env).await?;
-    let nodes: Vec<_> = cluster.nodes.iter().map(|n| (n.name.clone(), n.gateway.clone())).collect();
+    let (mut cluster, doors, harness) = run.start(Ground::Here, None, TIMING).await?;
     for node in &cluster.nodes {
         tour.say(&format!("{:12} {:16} process {}", node.name, node.gateway, node.pid().unwrap_or_default()));
     }
-    tour.end(&recorder);
-    let net = cluster.net.clone();
-    let doors = Doors::new(&net, nodes.iter().map(|(name, gateway)| (name.as_str(), gateway.as_str())))?;
-    let map = ShardMap::fixed(&REGIONS.map(String::from), 1);
-    let lab = Lab::new(recorder, env, map, (&net, &nodes)).await?;
+    tour.end(&run.recorder);
+    let lab = Lab::new(harness);
     let mut stage = Stage { lab: &lab, cluster: &mut cluster, doors, tour };
     let story = async {
         let told = stage.play().await;
@@ -137,47 +100,4 @@ async fn tell(args: &Args, place: &Place, recorder: Recorder, tour: &mut Tour) -
     cluster.kill_all();
     lab.recorder.finish()?;
     told
-}
-
-/// Says where everything is, and fails unless all holds.
-fn finish(args: &Args, place: Place, history: &Path, outcome: &Outcome) -> anyhow::Result<()> {
-    let Some(complaint) = outcome.complaint() else {
-        if args.output == Output::Table {
-            if args.history.is_some() || args.data.is_some() {
-                println!("  history                       {}", history.display());
-            }
-            println!("\nThe law held. Try it by hand: `kindred dev` (README, \"Try it by hand\").");
-        }
-        return Ok(());
-    };
-    let root = place.keep();
-    Err(Exit::error(
-        exit::FAILED,
-        format!("{complaint}\n  history: {}\n  node logs: {}/*/node.log", history.display(), root.display()),
-    ))
-}
-
-impl Place {
-    fn new(data: Option<&Path>) -> anyhow::Result<Self> {
-        let Some(data) = data else {
-            let temporary = tempfile::Builder::new().prefix("kindred-demo-").tempdir()?;
-            return Ok(Self { root: temporary.path().to_owned(), temporary: Some(temporary) });
-        };
-        if data.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
-            return Err(Exit::error(
-                exit::USAGE,
-                format!("--data {}: the demo starts afresh; give a directory that is empty", data.display()),
-            ));
-        }
-        std::fs::create_dir_all(data)?;
-        Ok(Self { root: data.to_owned(), temporary: None })
-    }
-
-    /// What went wrong is to be looked at.
-    fn keep(self) -> PathBuf {
-        match self.temporary {
-            Some(temporary) => temporary.keep(),
-            None => self.root,
-        }
-    }
 }

@@ -2,10 +2,10 @@
 
 use anyhow::Context as _;
 use kindred_check::Level;
-use kindred_client::{Approve, Device, Error, Member, Qr, request_id};
+use kindred_client::{Device, Error, Member, Qr, request_id};
 use kindred_core::id::{AccountId, TicketId};
 use kindred_core::model::{Device as About, Receipt, Requester};
-use kindred_recorder::Asked;
+use kindred_recorder::driver::{LinkOptions, Route, device_info};
 use kindred_wire::pb::session::v1 as session;
 
 use super::lab::{ANSWER_WITHIN, Known, Lab};
@@ -37,16 +37,16 @@ pub(super) struct Shown {
 impl Lab {
     /// Makes an account at home in the region of this index.
     pub(super) async fn register(&self, account: &str, home: usize) -> anyhow::Result<Phone> {
-        let device = Device::new(&self.env.random(), self.cluster);
+        let device = self.device();
         let id = AccountId::new(account.as_bytes()).context("account id")?;
         let request = request_id(&self.env);
-        let about = about("phone", &format!("{account}'s phone"));
+        let about = device_info("phone", &format!("{account}'s phone"));
         let region = self.map.regions.get(home).context("home region")?.name.clone();
         let who = format!("{account}/phone");
         let what = format!("the registration of {account}");
         let (member, _) = self
-            .until_answered(&what, &self.from(home), async |client| {
-                self.ask(client, &who).register(&device, &id, (&about, &region), request).await
+            .require(&what, &who, Route::read(home), async |ask| {
+                ask.register(&device, &id, (&about, &region), request).await
             })
             .await?;
         self.learn(self.known_of(&member, format!("{account}'s phone")));
@@ -56,8 +56,8 @@ impl Lab {
     /// A companion that belongs to nobody yet.
     pub(super) fn companion(&self, phone: &Phone, what: &str) -> Companion {
         let name = format!("{}'s {what}", phone.account);
-        let device = Device::new(&self.env.random(), self.cluster);
-        Companion { about: about("web", &name), device, name }
+        let device = self.device();
+        Companion { about: device_info("web", &name), device, name }
     }
 
     /// Opens a ticket in the region of the node `at` and reads the text of its QR code.
@@ -66,8 +66,8 @@ impl Lab {
         let requester = Requester { device: companion.about.clone(), location: "demo".into() };
         let what = format!("a ticket for {}", companion.name);
         let reply = self
-            .until_answered(&what, &[at], async |client| {
-                self.ask(client, &companion.name).open(&companion.device, &requester, request).await
+            .require(&what, &companion.name, Route { is_pinned: true, ..Route::read(at) }, async |ask| {
+                ask.open(&companion.device, &requester, request).await
             })
             .await?;
         let ticket = TicketId::from_slice(&reply.ticket).context("the reply to Open names no ticket")?;
@@ -80,9 +80,8 @@ impl Lab {
         let request = request_id(&self.env);
         let what = format!("{}'s scan", phone.account);
         let (member, reply) = self
-            .until_answered(&what, &self.from(phone.home), async |client| {
-                let what = (&shown.ticket, shown.qr.reference.as_slice());
-                self.ask(client, who).scan(&phone.member, what, request).await
+            .require(&what, who, Route::read(phone.home), async |ask| {
+                ask.scan(&phone.member, (&shown.ticket, &shown.qr.reference), request).await
             })
             .await?;
         anyhow::ensure!(
@@ -93,45 +92,30 @@ impl Lab {
         Ok(member)
     }
 
-    /// The approval: signed once, and sent through these nodes in turn until it is answered.
+    /// The approval: signed once, and sent through one node after another until it is answered.
     pub(super) async fn approve(
         &self,
         member: &Member,
         shown: &Shown,
         who: &str,
-        nodes: &[usize],
+        first: usize,
     ) -> anyhow::Result<Receipt> {
-        let request = request_id(&self.env);
-        let approve = Approve {
-            ticket: shown.ticket,
-            device_key: shown.qr.device_key,
-            replaces: None,
-            envelope: b"opaque to the cluster".to_vec(),
-        };
-        let asked = Asked {
-            account: member.account.clone(),
-            ticket: shown.ticket,
-            device_key: shown.qr.device_key,
-            request,
-            replaces: None,
-            message: self.client(nodes[0]).approval(member, &approve, request),
-        };
-        let what = format!("{}'s approval to be answered", member.account);
-        self.until_answered(&what, nodes, async |client| self.ask(client, who).approve(&asked).await).await
+        let asked = self.approval(member, (shown.ticket, shown.qr.device_key), &LinkOptions::via(first, first));
+        let what = format!("{}'s approval", member.account);
+        self.require(&what, who, Route::read(first), async |ask| ask.approve(&asked).await).await
     }
 
-    /// The companion's watch, through these nodes in turn, until it is told its session.
+    /// The companion's watch, through one node after another, until it is told its session.
     pub(super) async fn await_linked(
         &self,
         companion: &Companion,
         shown: &Shown,
-        nodes: &[usize],
+        first: usize,
     ) -> anyhow::Result<Receipt> {
-        let what = format!("{} to be told its session", companion.name);
+        let what = format!("the ticket watch of {}", companion.name);
         let (account, receipt) = self
-            .until_answered(&what, nodes, async |client| {
-                let (who, what) = (self.ask(client, &companion.name), (&companion.device, &shown.ticket));
-                who.watch_linked(what, request_id(&self.env), ANSWER_WITHIN).await
+            .require(&what, &companion.name, Route::read(first), async |ask| {
+                ask.watch_linked((&companion.device, &shown.ticket), request_id(&self.env), ANSWER_WITHIN).await
             })
             .await?;
         self.learn(Known { account, session: receipt.session, name: companion.name.clone(), is_unlinked: false });
@@ -146,7 +130,7 @@ impl Lab {
         first: usize,
     ) -> anyhow::Result<session::ListSessionsReply> {
         let what = format!("the list of {account}'s sessions");
-        self.until_answered(&what, &self.from(first), async |client| self.ask(client, who).list(account).await).await
+        self.require(&what, who, Route::read(first), async |ask| ask.list(account).await).await
     }
 
     /// One question about one session, put to one node.
@@ -157,7 +141,7 @@ impl Lab {
         node: usize,
         level: Level,
     ) -> Result<session::ValidateReply, Error> {
-        self.ask(self.client(node), who).validate((&known.account, known.session), level).await
+        self.ask(node, who).validate((&known.account, known.session), level).await
     }
 
     /// Ends a session, by name.
@@ -166,8 +150,8 @@ impl Lab {
         let who = format!("{}/phone", phone.account);
         let what = format!("the unlink of {}", known.name);
         let reply = self
-            .until_answered(&what, &self.from(phone.home), async |client| {
-                self.ask(client, &who).unlink(&phone.member, &known.session, request).await
+            .require(&what, &who, Route::read(phone.home), async |ask| {
+                ask.unlink(&phone.member, &known.session, request).await
             })
             .await?;
         self.unlinked(&known.session);
@@ -176,22 +160,12 @@ impl Lab {
 
     /// Asks why a session was signed out.
     pub(super) async fn why(&self, known: &Known, first: usize) -> anyhow::Result<session::WhySignedOutReply> {
-        let what = format!("why {} was signed out", known.name);
-        self.until_answered(&what, &self.from(first), async |client| {
-            self.ask(client, &known.name).why(&known.account, known.session).await
-        })
-        .await
+        let what = format!("asking why {} was signed out", known.name);
+        self.require(&what, &known.name, Route::read(first), async |ask| ask.why(&known.account, known.session).await)
+            .await
     }
 
     fn known_of(&self, member: &Member, name: String) -> Known {
         Known { account: member.account.clone(), session: member.session, name, is_unlinked: false }
-    }
-}
-
-fn about(platform: &str, name: &str) -> About {
-    About {
-        platform: platform.to_owned(),
-        app_version: env!("CARGO_PKG_VERSION").to_owned(),
-        display_name: name.as_bytes().to_vec(),
     }
 }

@@ -183,12 +183,11 @@ impl Stage<'_> {
 async fn link(lab: &Lab, phone: &Phone, what: &str, at: usize, who: &str) -> anyhow::Result<Receipt> {
     let companion = lab.companion(phone, what);
     let shown = lab.open(&companion, at).await?;
-    let nodes = lab.from(at);
     let approving = async {
         let member = lab.scan(phone, &shown, who).await?;
-        lab.approve(&member, &shown, who, &nodes).await
+        lab.approve(&member, &shown, who, at).await
     };
-    let (receipt, told) = tokio::try_join!(approving, lab.await_linked(&companion, &shown, &nodes))?;
+    let (receipt, told) = tokio::try_join!(approving, lab.await_linked(&companion, &shown, at))?;
     ensure!(receipt.session == told.session, "the two sides of one link were told two sessions");
     Ok(receipt)
 }

@@ -9,12 +9,11 @@ use futures::future::{join_all, try_join_all};
 use kindred_check::Level;
 use kindred_client::gateway;
 use kindred_core::id::SessionId;
+use kindred_recorder::driver::{Actor, KnownSession, Route, TestAccount};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::chaos::household::{Household, read};
-use crate::chaos::pairing::Sides;
-use crate::chaos::world::{Known, World};
+use crate::chaos::world::{World, link_via};
 
 /// As many companions as an account may have, unless its limit is changed.
 const COMPANIONS_MAX: usize = 4;
@@ -48,8 +47,8 @@ struct Wait {
 }
 
 /// One household, and the region of those who ask for it.
-struct Lane<'w> {
-    household: Household<'w>,
+struct Lane {
+    household: TestAccount,
     clients: usize,
 }
 
@@ -67,9 +66,9 @@ pub(super) struct Verdicts {
 /// Everybody.
 pub(super) struct Life<'w> {
     world: &'w World,
-    lanes: Vec<Lane<'w>>,
+    lanes: Vec<Lane>,
     /// Sessions that nobody ends.
-    kept: Vec<Known>,
+    kept: Vec<KnownSession>,
     /// Whether the node of a region lives; one that is cut off does.
     lives: Vec<Cell<bool>>,
     waits: RefCell<Vec<Wait>>,
@@ -85,8 +84,10 @@ impl<'w> Life<'w> {
         let kept = lanes.iter().flat_map(|lane| {
             let companions = lane.household.companions();
             let first = companions.first().map(|companion| companion.session);
-            let sessions = [Some(lane.household.phone().session), first].into_iter().flatten();
-            sessions.map(|session| Known { account: lane.household.account.clone(), session }).collect::<Vec<_>>()
+            let sessions = [Some(lane.household.primary().session), first].into_iter().flatten();
+            sessions
+                .map(|session| KnownSession { account: lane.household.account.clone(), session })
+                .collect::<Vec<_>>()
         });
         let life = Self {
             world,
@@ -150,8 +151,8 @@ impl<'w> Life<'w> {
         self.waits.borrow_mut().push(Wait { what, lane, asked, answered: Instant::now() });
     }
 
-    async fn links(&self, number: usize, lane: &Lane<'_>) {
-        let (who, household) = (lane.phone(), &lane.household);
+    async fn links(&self, number: usize, lane: &Lane) {
+        let (who, household) = (lane.household.actor("phone"), &lane.household);
         let mut since = None;
         while !self.world.is_over() {
             if self.world.is_up(lane.clients) {
@@ -160,11 +161,11 @@ impl<'w> Life<'w> {
                 // The first one stays.
                 let oldest = companions.get(1).filter(|_| companions.len() >= COMPANIONS_MAX);
                 let replaces = oldest.map(|companion| companion.session);
-                if household.link(&who, lane.clients, lane.sides(), replaces).await {
+                if household.link(&who, &link_via(lane.clients, lane.clients, replaces)).await.is_some() {
                     self.got(What::Link, number, asked);
                     since = None;
                 } else {
-                    lane.tidy().await;
+                    lane.tidy(self.world, &who).await;
                 }
             } else {
                 // Whoever asked is lost with the region.
@@ -174,8 +175,8 @@ impl<'w> Life<'w> {
         }
     }
 
-    async fn unlinks(&self, number: usize, lane: &Lane<'_>) {
-        let (who, household) = (lane.phone(), &lane.household);
+    async fn unlinks(&self, number: usize, lane: &Lane) {
+        let (who, household) = (lane.household.actor("phone"), &lane.household);
         let mut since = None;
         while !self.world.is_over() {
             let latest = household.companions().into_iter().skip(1).next_back();
@@ -183,7 +184,11 @@ impl<'w> Life<'w> {
                 since = None;
             } else if let Some(latest) = latest {
                 let asked = *since.get_or_insert_with(Instant::now);
-                if household.end(&who, &household.phone(), latest.session, lane.clients).await {
+                if household
+                    .unlink(&who, &household.primary(), latest.session, Route::write(lane.clients))
+                    .await
+                    .is_some()
+                {
                     self.got(What::Unlink, number, asked);
                     since = None;
                 }
@@ -201,8 +206,8 @@ impl<'w> Life<'w> {
                 return;
             }
             if self.lives[region].get() {
-                let (asked, client) = (Instant::now(), self.world.client(region));
-                let asking = self.world.ask(client, &who).validate((&known.account, known.session), Level::Local);
+                let asked = Instant::now();
+                let asking = self.world.ask(region, &who).validate((&known.account, known.session), Level::Local);
                 let told = asking.await.ok().and_then(|reply| reply.verdict);
                 // Otherwise the gateway is lost with its region.
                 if self.lives[region].get() {
@@ -228,7 +233,7 @@ impl<'w> Life<'w> {
     }
 
     fn lets_in(&self, phone: usize) -> bool {
-        let Some((known, token)) = self.world.token_before_last(phone) else { return false };
+        let Some((known, token)) = self.world.recent_token(phone) else { return false };
         let verdict = self.world.edge.check(&self.world.recorder, (&known.account, known.session), &token);
         matches!(verdict, gateway::Verdict::Valid(_))
     }
@@ -251,43 +256,33 @@ impl<'w> Life<'w> {
     }
 }
 
-impl<'w> Lane<'w> {
-    async fn begin(world: &'w World, home: usize, clients: usize) -> anyhow::Result<Self> {
+impl Lane {
+    async fn begin(world: &World, home: usize, clients: usize) -> anyhow::Result<Self> {
         let regions = &world.map.regions;
         let name = format!("{}.from.{}", regions[home].name, regions[clients].name);
-        let household = Household::register(world, &name, home).await;
+        let household = world.register(&name, home).await;
         let lane = Self { household: household.with_context(|| format!("nobody registers {name}"))?, clients };
-        let (who, phone) = (lane.phone(), lane.household.phone());
+        let (who, phone) = (lane.household.actor("phone"), lane.household.primary());
         for _ in 0..FIRST_TRIES {
-            if lane.household.link(&who, clients, lane.sides(), None).await {
+            if lane.household.link(&who, &link_via(clients, clients, None)).await.is_some() {
                 break;
             }
         }
         ensure!(!lane.household.companions().is_empty(), "the first companion of {name} is not linked");
-        lane.household.renew(&who, &phone, clients).await;
+        world.renew(&lane.household, &who, &phone, clients).await;
         Ok(lane)
     }
 
-    fn phone(&self) -> String {
-        format!("{}/phone", self.household.name)
-    }
-
-    fn sides(&self) -> Sides {
-        Sides { phone: self.clients, companion: self.clients }
-    }
-
     /// Ends companions of which nobody was told: they take the places of others.
-    async fn tidy(&self) {
-        let (household, who) = (&self.household, self.phone());
-        let (world, phone) = (household.world, household.phone());
-        let listing =
-            world.insist(read(self.clients), async |client| world.ask(client, &who).list(&household.account).await);
+    async fn tidy(&self, world: &World, who: &Actor) {
+        let (household, phone) = (&self.household, self.household.primary());
+        let listing = world.retry(who, Route::read(self.clients), async |ask| ask.list(&household.account).await);
         let Some(reply) = listing.await.ok() else { return };
         let mut known: Vec<_> = household.companions().iter().map(|companion| companion.session).collect();
         known.push(phone.session);
         let listed = reply.sessions.iter().filter_map(|session| SessionId::from_slice(&session.session));
         for lost in listed.filter(|session| !known.contains(session)) {
-            household.unlink(&who, &phone, lost, self.clients).await;
+            household.unlink(who, &phone, lost, Route::write(self.clients)).await;
         }
     }
 }

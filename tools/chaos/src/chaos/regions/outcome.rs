@@ -1,33 +1,28 @@
 //! How a run ends: each loss and what it cost, what gateways were told meanwhile, and what the checkers say of the history.
 
-use std::path::Path;
 use std::time::Duration;
 
-use kindred_check::{Event, Violation};
+use kindred_check::Event;
 use kindred_cli::output::{fields, table};
 use serde::Serialize;
 
 use super::life::Verdicts;
 use super::loss::Lost;
+use crate::chaos::report::Report;
 
 /// No link may wait for longer, at the 99th percentile of all losses.
 const LINK_GAP_MS_MAX: u64 = 15_000;
-/// Violations that are printed in full.
-const VIOLATIONS_SHOWN: usize = 12;
 
 /// What was played.
-pub(super) struct Played<'a> {
+#[derive(Default)]
+pub(super) struct Played {
     pub(super) wanted: usize,
     pub(super) delays_ms: [u64; 3],
     pub(super) losses: Vec<Lost>,
     pub(super) verdicts: Verdicts,
     /// Packets that came over the way where fewest did, and those that were lost on all.
     pub(super) packets: (u64, u64),
-    pub(super) stood_still_ms: u64,
-    pub(super) duration: Duration,
-    pub(super) panics: Vec<String>,
-    /// The history's file, if it stays.
-    pub(super) history: Option<&'a Path>,
+    pub(super) report: Report,
     pub(super) error: Option<String>,
 }
 
@@ -45,23 +40,11 @@ pub(super) struct Outcome {
     validations: u64,
     validations_unanswered: u64,
     validation_gap_ms: u64,
-    links_attempted: u64,
-    links_completed: u64,
-    siblings_lost: u64,
-    signed_out_without_tombstone: u64,
-    durability_lost: u64,
-    /// What contradicts a promise.
-    violations: Vec<Violation>,
     packets_lost: u64,
-    /// Longest time for which this process stood still itself; no gap can be shorter.
-    stood_still_ms: u64,
-    /// What nodes logged of panics and broken invariants.
-    panics: Vec<String>,
-    duration_ms: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    history: Option<String>,
     /// What is wrong, all of it.
     complaints: Vec<String>,
+    #[serde(flatten)]
+    report: Report,
 }
 
 /// Over all losses, by nearest rank.
@@ -94,7 +77,7 @@ fn ms(duration: Duration) -> u64 {
 
 impl Outcome {
     /// The verdict on a run and its history.
-    pub(super) fn new(played: Played<'_>, events: &[Event]) -> Self {
+    pub(super) fn new(played: Played, events: &[Event]) -> Self {
         let report = kindred_check::judge(events);
         let mut outcome = Self {
             ok: false,
@@ -105,22 +88,13 @@ impl Outcome {
             validations: played.verdicts.asked,
             validations_unanswered: played.verdicts.unanswered,
             validation_gap_ms: ms(played.verdicts.gap),
-            links_attempted: report.links_attempted,
-            links_completed: report.links_completed,
-            siblings_lost: report.siblings_lost,
-            signed_out_without_tombstone: report.signed_out_without_tombstone,
-            durability_lost: report.durability_lost,
-            violations: report.violations,
             packets_lost: played.packets.1,
-            stood_still_ms: played.stood_still_ms,
-            panics: played.panics,
-            duration_ms: ms(played.duration),
-            history: played.history.map(|path| path.display().to_string()),
             complaints: played.error.into_iter().collect(),
+            report: played.report.with_checks(report),
         };
         let wrong = [
-            (!outcome.violations.is_empty(), "a promise was broken"),
-            (!outcome.panics.is_empty(), "a node panicked"),
+            (!outcome.report.violations.is_empty(), "a promise was broken"),
+            (!outcome.report.panics.is_empty(), "a node panicked"),
             (outcome.validations_unanswered > 0, "a session that is there was not found valid at once"),
             (outcome.link_gap_ms.p99 > LINK_GAP_MS_MAX, "links waited for too long"),
             (outcome.losses.len() < played.wanted, "fewer regions were lost than asked for"),
@@ -145,7 +119,7 @@ impl Outcome {
             losses.add_row([lost.region, lost.how.words(), &link, &unlink]);
         }
         let [first, second, third] = self.delays_ms;
-        let mut text = format!(
+        let text = format!(
             "{losses}\n\n{}",
             fields(&[
                 ("one way between regions", format!("{first}, {second} and {third} ms")),
@@ -153,18 +127,15 @@ impl Outcome {
                 ("for the primary's unlink", self.unlink_gap_ms.words()),
                 ("validations", format!("{}, unanswered {}", self.validations, self.validations_unanswered)),
                 ("longest without a verdict", format!("{} ms", self.validation_gap_ms)),
-                ("links completed", format!("{} of {}", self.links_completed, self.links_attempted)),
-                ("siblings lost", self.siblings_lost.to_string()),
-                ("violations in all", self.violations.len().to_string()),
-                ("panics of nodes", self.panics.len().to_string()),
-                ("longest that this process stood still", format!("{} ms", self.stood_still_ms)),
-                ("took", format!("{} s", self.duration_ms / 1_000)),
+                ("links completed", format!("{} of {}", self.report.links_completed, self.report.links_attempted)),
+                ("siblings lost", self.report.siblings_lost.to_string()),
+                ("violations in all", self.report.violations.len().to_string()),
+                ("panics of nodes", self.report.panics.len().to_string()),
+                ("longest that this process stood still", format!("{} ms", self.report.stood_still_ms)),
+                ("took", format!("{} s", self.report.duration_ms / 1_000)),
             ])
         );
-        for violation in self.violations.iter().take(VIOLATIONS_SHOWN) {
-            text += &format!("{}: {} (events {:?})\n", violation.checker, violation.text, violation.events);
-        }
-        text
+        text + &self.report.violation_lines()
     }
 }
 
@@ -181,10 +152,7 @@ mod tests {
             losses: vec![lost],
             verdicts,
             packets: (1, 0),
-            stood_still_ms: 0,
-            duration: Duration::ZERO,
-            panics: Vec::new(),
-            history: None,
+            report: Report::default(),
             error: None,
         };
         Outcome::new(played, &[])

@@ -1,0 +1,251 @@
+//! A test account: its devices as the clients know them, and the operations on its sessions.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use kindred_client::{Error, Member, request_id};
+use kindred_core::id::{AccountId, RequestId, SessionId, TicketId};
+use kindred_core::model::Device as DeviceInfo;
+use kindred_wire::pb::session::v1::{Tombstone, UnlinkReply};
+use kindred_wire::reason::Reason;
+
+use super::{Actor, Driver, Reply, Route, WriteTarget, lock};
+use crate::{Ask, Asked, Shown};
+
+/// How many past requests of each kind are kept for replay.
+const REPLAY_ITEMS_MAX: usize = 16;
+/// How many retry loops a registration gets.
+const REGISTER_ROUNDS: usize = 5;
+
+/// An account with its primary and companions.
+pub struct TestAccount {
+    /// The account id as text.
+    pub name: String,
+    /// The account id.
+    pub account: AccountId,
+    /// The index of the home region.
+    pub home: usize,
+    pub(super) driver: Arc<Driver>,
+    state: Mutex<State>,
+}
+
+pub(super) struct State {
+    /// Its `auth_epoch` is the highest seen for the account.
+    primary: Member,
+    companions: Vec<Member>,
+    companions_created: u64,
+    ended: Vec<SessionId>,
+    unlinks: VecDeque<(Member, SessionId, RequestId)>,
+    pub(super) approvals: VecDeque<Asked>,
+    pub(super) tickets: VecDeque<Shown>,
+}
+
+impl TestAccount {
+    /// Registers an account in the home region with this index. Returns `None` unless that is acknowledged.
+    pub async fn register(driver: &Arc<Driver>, name: &str, home: usize) -> Option<Self> {
+        let device = driver.device();
+        let account = AccountId::new(name.as_bytes())?;
+        let region = driver.regions.get(home % driver.regions.len())?;
+        let (request, info) = (request_id(&driver.env), device_info("phone", name));
+        let (who, mut reply) = (Actor::new(format!("{name}/phone")), Reply::Unknown);
+        for _ in 0..REGISTER_ROUNDS {
+            let target = WriteTarget { account: account.clone(), home, ticket: None };
+            let register = async |ask: Ask<'_>| ask.register(&device, &account, (&info, region), request).await;
+            reply = driver.attempts(&who, Route::write(home), Some(target), register).await.0;
+            if !matches!(reply, Reply::Unknown) {
+                break;
+            }
+        }
+        let (primary, _) = reply.ok()?;
+        driver.add_session(&account, primary.session);
+        let (companions, ended, unlinks, approvals, tickets) = Default::default();
+        let state = State { primary, companions, companions_created: 0, ended, unlinks, approvals, tickets };
+        Some(Self { name: name.to_owned(), account, home, driver: driver.clone(), state: Mutex::new(state) })
+    }
+
+    /// An actor named `account/role`.
+    pub fn actor(&self, role: &str) -> Actor {
+        Actor::new(format!("{}/{role}", self.name))
+    }
+
+    /// The primary, at the latest known `auth_epoch`.
+    pub fn primary(&self) -> Member {
+        self.state().primary.clone()
+    }
+
+    /// Replaces the primary, or its key.
+    pub fn set_primary(&self, primary: Member) {
+        self.driver.add_session(&self.account, primary.session);
+        let mut state = self.state();
+        state.primary = Member { auth_epoch: state.primary.auth_epoch.max(primary.auth_epoch), ..primary };
+    }
+
+    /// A copy of `device` at the latest known `auth_epoch`.
+    pub fn with_epoch(&self, device: &Member) -> Member {
+        Member { auth_epoch: self.state().primary.auth_epoch, ..device.clone() }
+    }
+
+    /// Raises the known `auth_epoch`.
+    pub fn observe_epoch(&self, epoch: u64) {
+        let primary = &mut self.state().primary;
+        primary.auth_epoch = primary.auth_epoch.max(epoch);
+    }
+
+    /// Takes the current `auth_epoch` from an `EPOCH_CHANGED` error.
+    pub fn observe_refusal(&self, refusal: &Error) {
+        if refusal.reason() == Some(Reason::EpochChanged)
+            && let Some(epoch) = refusal.number("auth_epoch")
+        {
+            self.observe_epoch(epoch);
+        }
+    }
+
+    /// The companions believed to be linked, oldest first.
+    pub fn companions(&self) -> Vec<Member> {
+        self.state().companions.clone()
+    }
+
+    /// The sessions that have ended or may have ended.
+    pub fn ended(&self) -> Vec<SessionId> {
+        self.state().ended.clone()
+    }
+
+    /// Returns a new companion name.
+    pub fn next_companion(&self) -> String {
+        let mut state = self.state();
+        state.companions_created += 1;
+        format!("{}/web {}", self.name, state.companions_created)
+    }
+
+    /// How many companions were named so far, linked or not.
+    pub fn companions_created(&self) -> u64 {
+        self.state().companions_created
+    }
+
+    /// Adds a linked companion, unless it is already known or has ended.
+    pub fn add(&self, companion: Member) {
+        self.driver.add_session(&self.account, companion.session);
+        let mut state = self.state();
+        let is_known = state.companions.iter().any(|known| known.session == companion.session);
+        if !is_known && !state.ended.contains(&companion.session) {
+            state.companions.push(companion);
+        }
+    }
+
+    /// Marks sessions as ended or possibly ended.
+    pub fn remove(&self, sessions: &[SessionId]) {
+        let mut state = self.state();
+        state.companions.retain(|companion| !sessions.contains(&companion.session));
+        state.ended.extend_from_slice(sessions);
+    }
+
+    /// Stops using a companion whose current key is unknown. Its session stays live.
+    pub fn forget(&self, session: &SessionId) {
+        self.state().companions.retain(|companion| companion.session != *session);
+    }
+
+    /// Stores a companion's new key.
+    pub fn rekey(&self, companion: &Member) {
+        for known in self.state().companions.iter_mut().filter(|known| known.session == companion.session) {
+            known.device = companion.device.clone();
+        }
+    }
+
+    /// The most recent approvals, for replay.
+    pub fn past_approvals(&self) -> Vec<Asked> {
+        self.state().approvals.clone().into()
+    }
+
+    /// The most recent unlinks, for replay: signer, target and request id.
+    pub fn past_unlinks(&self) -> Vec<(Member, SessionId, RequestId)> {
+        self.state().unlinks.clone().into()
+    }
+
+    /// The most recently opened tickets, for replay.
+    pub fn past_tickets(&self) -> Vec<Shown> {
+        self.state().tickets.clone().into()
+    }
+
+    /// Unlinks `target` as `by`. Returns the reply if there was one; it may be a suspension.
+    pub async fn unlink(&self, who: &Actor, by: &Member, target: SessionId, route: Route) -> Option<UnlinkReply> {
+        let (by, request) = (self.with_epoch(by), request_id(&self.driver.env));
+        push_bounded(&mut self.state().unlinks, (by.clone(), target, request));
+        let reply = self.write(who, route, None, async |ask| ask.unlink(&by, &target, request).await).await;
+        // After an unknown outcome the session may have ended too.
+        if !matches!(reply, Reply::Refused(_)) {
+            self.remove(&[target]);
+        }
+        let reply = reply.ok()?;
+        if reply.suspension.is_some() {
+            who.rename();
+            self.driver.mark_suspended(target);
+        }
+        Some(reply)
+    }
+
+    /// Unlinks every companion.
+    pub async fn unlink_others(&self, who: &Actor, route: Route) {
+        let (primary, request) = (self.primary(), request_id(&self.driver.env));
+        let reply = self.write(who, route, None, async |ask| ask.unlink_others(&primary, request).await).await;
+        if let Reply::Ok(reply) = reply {
+            self.remove(&ended_sessions(&reply.tombstones));
+            self.observe_epoch(reply.auth_epoch);
+        }
+    }
+
+    /// Reads the session set linearizably. Returns false if no node answered.
+    pub async fn list(&self, who: &Actor, first: usize) -> bool {
+        let reply = self.driver.retry(who, Route::read(first), async |ask| ask.list(&self.account).await).await;
+        if let Reply::Ok(reply) = &reply {
+            self.observe_epoch(reply.auth_epoch);
+        }
+        !matches!(reply, Reply::Unknown)
+    }
+
+    /// Asks why a session was signed out.
+    pub async fn why(&self, who: &Actor, target: SessionId, first: usize) {
+        self.driver.retry(who, Route::read(first), async |ask| ask.why(&self.account, target).await).await;
+    }
+
+    /// Retries a write, lists its attempts as in flight, and takes the `auth_epoch` from a refusal.
+    pub(super) async fn write<T>(
+        &self,
+        who: &Actor,
+        route: Route,
+        ticket: Option<TicketId>,
+        attempt: impl AsyncFnMut(Ask<'_>) -> Result<T, Error>,
+    ) -> Reply<T> {
+        let target = WriteTarget { account: self.account.clone(), home: self.home, ticket };
+        let (reply, _) = self.driver.attempts(who, route, Some(target), attempt).await;
+        if let Reply::Refused(refusal) = &reply {
+            self.observe_refusal(refusal);
+        }
+        reply
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+}
+
+/// Appends an item to a replay buffer, dropping the oldest if it is full.
+pub fn push_bounded<T>(items: &mut VecDeque<T>, item: T) {
+    if items.len() >= REPLAY_ITEMS_MAX {
+        items.pop_front();
+    }
+    items.push_back(item);
+}
+
+/// The sessions that these tombstones name.
+pub fn ended_sessions(tombstones: &[Tombstone]) -> Vec<SessionId> {
+    tombstones.iter().filter_map(|tombstone| SessionId::from_slice(&tombstone.session.as_ref()?.session)).collect()
+}
+
+/// The description that a test device sends.
+pub fn device_info(platform: &str, name: &str) -> DeviceInfo {
+    DeviceInfo {
+        platform: platform.to_owned(),
+        app_version: env!("CARGO_PKG_VERSION").to_owned(),
+        display_name: name.as_bytes().to_vec(),
+    }
+}

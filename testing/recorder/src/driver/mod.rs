@@ -1,0 +1,360 @@
+//! The workload driver shared by the simulator, the chaos runs and the demo.
+//!
+//! [`Driver`] retries a request on one node after another, under the same request id, and records every attempt.
+//! [`TestAccount`] is an account with its devices, and runs whole operations such as a link through the driver.
+//!
+//! The simulator's seeds depend on the order of random draws and calls here. After changing it, check that every
+//! mutant is still killed.
+
+mod account;
+mod linking;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use kindred_check::Recorder;
+use kindred_client::{Client, Device, Error, Patience};
+use kindred_core::env::Env;
+use kindred_core::id::{AccountId, ClusterId, SessionId, TicketId};
+use tokio::time::{Instant, sleep, timeout};
+
+pub use self::account::{TestAccount, device_info, ended_sessions, push_bounded};
+pub use self::linking::{LinkOptions, SignedApproval};
+use crate::{Ask, refusal};
+
+/// Tells the driver which nodes to use.
+pub trait NodeSelector: Send + Sync {
+    /// The node that takes a request meant for `node`. Both numbers wrap around the number of nodes.
+    fn select(&self, node: usize) -> usize {
+        node
+    }
+
+    /// Whether a retry loop should try this node.
+    fn is_up(&self, _node: usize) -> bool {
+        true
+    }
+
+    /// The node's name in error messages.
+    fn name(&self, node: usize) -> String {
+        format!("node {node}")
+    }
+
+    /// Called when an attempt is dropped because of [`Route::abandon_after`].
+    fn on_abandoned(&self) {}
+}
+
+/// The timing of retries.
+#[derive(Clone, Copy, Debug)]
+pub struct Timing {
+    /// No attempt starts later than this after the first.
+    pub deadline: Duration,
+    /// The timeout of one attempt.
+    pub attempt: Duration,
+    /// The delay after a failed attempt.
+    pub backoff: Duration,
+    /// The delay after skipping a node that is down.
+    pub skip: Duration,
+}
+
+impl Timing {
+    /// For randomized workloads.
+    pub const DEFAULT: Self = Self {
+        deadline: Duration::from_secs(20),
+        attempt: Duration::from_secs(2),
+        backoff: Duration::from_millis(100),
+        skip: Duration::from_millis(100),
+    };
+}
+
+/// A client's name in the history. After a write with an unknown outcome it continues under a new name (`name~1`),
+/// because that write may take effect after its next operation.
+pub struct Actor {
+    name: String,
+    generation: AtomicU32,
+}
+
+impl Actor {
+    /// An actor with this initial name.
+    pub fn new(name: impl Into<String>) -> Self {
+        Self { name: name.into(), generation: AtomicU32::new(0) }
+    }
+
+    /// The current name.
+    pub fn name(&self) -> String {
+        match self.generation.load(Ordering::Relaxed) {
+            0 => self.name.clone(),
+            generation => format!("{}~{generation}", self.name),
+        }
+    }
+
+    /// Moves on to the next name.
+    pub fn rename(&self) {
+        self.generation.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// The result of a request over all its attempts.
+pub enum Reply<T> {
+    /// It succeeded.
+    Ok(T),
+    /// It was rejected and had no effect.
+    Refused(Error),
+    /// The deadline passed without a definite answer.
+    Unknown,
+}
+
+impl<T> Reply<T> {
+    /// The value of a successful reply.
+    pub fn ok(self) -> Option<T> {
+        match self {
+            Self::Ok(value) => Some(value),
+            Self::Refused(_) | Self::Unknown => None,
+        }
+    }
+}
+
+/// Where and how a request is sent.
+#[derive(Clone, Copy, Debug)]
+pub struct Route {
+    /// The node of the first attempt. Retries go to the following nodes in turn.
+    pub first: usize,
+    /// Drops the first attempt after this time, as if its reply were lost.
+    pub abandon_after: Option<Duration>,
+    /// Whether an unknown outcome renames the [`Actor`].
+    pub is_write: bool,
+    /// Sends every attempt to `first`.
+    pub is_pinned: bool,
+}
+
+impl Route {
+    /// A request that may change state.
+    pub fn write(first: usize) -> Self {
+        Self { is_write: true, ..Self::read(first) }
+    }
+
+    /// A request that changes nothing.
+    pub fn read(first: usize) -> Self {
+        Self { first, abandon_after: None, is_write: false, is_pinned: false }
+    }
+}
+
+/// A session that was acknowledged to some client.
+#[derive(Clone, Debug)]
+pub struct KnownSession {
+    /// The account that owns the session.
+    pub account: AccountId,
+    /// The session's id.
+    pub session: SessionId,
+}
+
+/// The records that a write to an account touches.
+#[derive(Clone, Debug)]
+pub struct WriteTarget {
+    /// The account that changes.
+    pub account: AccountId,
+    /// The index of the account's home region.
+    pub home: usize,
+    /// The ticket, if the write is part of a pairing.
+    pub ticket: Option<TicketId>,
+}
+
+/// The connections to a cluster under test.
+pub struct Connections {
+    /// The cluster id that devices sign for.
+    pub cluster: ClusterId,
+    /// The region names, by index.
+    pub regions: Vec<String>,
+    /// One client per node.
+    pub nodes: Vec<Client>,
+    /// A client of all nodes, which retries and resumes streams by itself.
+    pub any_node: Client,
+}
+
+/// Sends the requests of a workload and tracks the sessions that it creates.
+pub struct Driver {
+    /// The history.
+    pub recorder: Arc<Recorder>,
+    /// The clients' clock and entropy.
+    pub env: Env,
+    /// The region names, by index.
+    pub regions: Vec<String>,
+    /// A client of all nodes, which retries and resumes streams by itself.
+    pub any_node: Client,
+    cluster: ClusterId,
+    nodes: Vec<Client>,
+    selector: Arc<dyn NodeSelector>,
+    timing: Timing,
+    sessions: Mutex<Vec<KnownSession>>,
+    suspended: Mutex<BTreeSet<SessionId>>,
+    in_flight: Mutex<Vec<Weak<(usize, WriteTarget)>>>,
+}
+
+impl Driver {
+    /// A driver that limits each node's client to one attempt per call, so that every attempt is in the history.
+    pub fn new(
+        recorder: Arc<Recorder>,
+        env: Env,
+        Connections { cluster, regions, nodes, any_node }: Connections,
+        selector: Arc<dyn NodeSelector>,
+        timing: Timing,
+    ) -> Arc<Self> {
+        let once = Patience { attempts: 1, attempt: timing.attempt, ..Patience::default() };
+        let nodes = nodes.into_iter().map(|client| client.with_patience(once)).collect();
+        let (sessions, suspended, in_flight) = Default::default();
+        Arc::new(Self {
+            recorder,
+            env,
+            regions,
+            any_node,
+            cluster,
+            nodes,
+            selector,
+            timing,
+            sessions,
+            suspended,
+            in_flight,
+        })
+    }
+
+    /// A device with a new key.
+    pub fn device(&self) -> Device {
+        Device::new(&self.env.random(), self.cluster)
+    }
+
+    /// The client of the node that the selector chooses for `node`.
+    pub fn client(&self, node: usize) -> &Client {
+        &self.nodes[self.index(node)]
+    }
+
+    fn index(&self, node: usize) -> usize {
+        self.selector.select(node) % self.nodes.len()
+    }
+
+    /// Prepares one recorded attempt through this node.
+    pub fn ask<'a>(&'a self, node: usize, who: &'a str) -> Ask<'a> {
+        Ask { recorder: &self.recorder, client: self.client(node), who }
+    }
+
+    /// Repeats `attempt` until it succeeds, is refused, or the deadline passes.
+    pub async fn retry<T>(
+        &self,
+        who: &Actor,
+        route: Route,
+        attempt: impl AsyncFnMut(Ask<'_>) -> Result<T, Error>,
+    ) -> Reply<T> {
+        self.attempts(who, route, None, attempt).await.0
+    }
+
+    /// Like [`Self::retry`], for a request that must succeed. The error message begins with `what`.
+    pub async fn require<T>(
+        &self,
+        what: &str,
+        who: &str,
+        route: Route,
+        attempt: impl AsyncFnMut(Ask<'_>) -> Result<T, Error>,
+    ) -> anyhow::Result<T> {
+        match self.attempts(&Actor::new(who), route, None, attempt).await {
+            (Reply::Ok(value), _) => Ok(value),
+            (_, last) => anyhow::bail!("{what} failed; {last}"),
+        }
+    }
+
+    /// The retry loop. Also returns a description of the last failure.
+    async fn attempts<T>(
+        &self,
+        who: &Actor,
+        mut route: Route,
+        target: Option<WriteTarget>,
+        mut attempt: impl AsyncFnMut(Ask<'_>) -> Result<T, Error>,
+    ) -> (Reply<T>, String) {
+        let deadline = Instant::now() + self.timing.deadline;
+        let (mut node, mut last) = (route.first, "every node is down".to_owned());
+        while Instant::now() < deadline {
+            let index = self.index(node);
+            if !route.is_pinned && !self.selector.is_up(index) {
+                sleep(self.timing.skip).await;
+                node += 1;
+                continue;
+            }
+            let (name, in_flight) = (who.name(), target.clone().map(|target| self.track(index, target)));
+            let call = attempt(self.ask(node, &name));
+            let result = match route.abandon_after.take() {
+                // The history gets a call without a return, and the node may still carry the request out.
+                Some(after) => timeout(after, call).await.unwrap_or_else(|_| {
+                    self.selector.on_abandoned();
+                    Err(tonic::Status::deadline_exceeded("abandoned by the client").into())
+                }),
+                None => call.await,
+            };
+            drop(in_flight);
+            let error = match result {
+                Ok(value) => return (Reply::Ok(value), String::new()),
+                Err(error) => error,
+            };
+            last = format!("{} returned {error}", self.selector.name(index));
+            if refusal(&error).is_some() {
+                return (Reply::Refused(error), last);
+            }
+            if route.is_write {
+                who.rename();
+            }
+            sleep(self.timing.backoff).await;
+            node += usize::from(!route.is_pinned);
+        }
+        (Reply::Unknown, format!("no answer within {} s: {last}", self.timing.deadline.as_secs()))
+    }
+
+    /// Lists a write as in flight until the returned handle is dropped.
+    fn track(&self, node: usize, target: WriteTarget) -> Arc<(usize, WriteTarget)> {
+        let (write, mut all) = (Arc::new((node, target)), lock(&self.in_flight));
+        all.retain(|write| write.strong_count() > 0);
+        all.push(Arc::downgrade(&write));
+        write
+    }
+
+    /// The registrations, scans, approvals and unlinks that are in flight, each with the node that it was sent to.
+    pub fn writes_in_flight(&self) -> Vec<(usize, WriteTarget)> {
+        lock(&self.in_flight).iter().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone).collect()
+    }
+
+    /// Adds an acknowledged session to those that the workload validates.
+    pub fn add_session(&self, account: &AccountId, session: SessionId) {
+        let mut sessions = lock(&self.sessions);
+        // The other side of the same link may have just added it.
+        if sessions.iter().rev().take(256).all(|known| known.session != session) {
+            sessions.push(KnownSession { account: account.clone(), session });
+        }
+    }
+
+    /// Every acknowledged session, oldest first.
+    pub fn sessions(&self) -> Vec<KnownSession> {
+        lock(&self.sessions).clone()
+    }
+
+    /// The number of acknowledged sessions.
+    pub fn session_count(&self) -> usize {
+        lock(&self.sessions).len()
+    }
+
+    /// The session `back` places before the newest, or the oldest if there are too few.
+    pub fn recent_session(&self, back: usize) -> Option<KnownSession> {
+        let sessions = lock(&self.sessions);
+        sessions.get(sessions.len().saturating_sub(back + 1)).cloned()
+    }
+
+    /// Notes that an unlink of this session was answered with a suspension.
+    pub fn mark_suspended(&self, session: SessionId) {
+        lock(&self.suspended).insert(session);
+    }
+
+    /// Whether [`Self::mark_suspended`] was ever called for this session.
+    pub fn was_suspended(&self, session: &SessionId) -> bool {
+        lock(&self.suspended).contains(session)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,179 @@
+//! What the demo and the chaos runs share: flags, the files of a run, and a three-node cluster with its driver.
+
+use std::ops::Deref;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use kindred_check::Recorder;
+use kindred_cli::cluster::{Cluster, Ground, Options, REGIONS};
+use kindred_cli::output::{Exit, Output, exit};
+use kindred_cli::points::Doors;
+use kindred_cli::process::{interrupted, server_binary};
+use kindred_client::Client;
+use kindred_core::map::ShardMap;
+use kindred_recorder::driver::{Connections, Driver, NodeSelector, Timing};
+use tokio::time::{Instant, timeout};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RunArgs {
+    /// Write every call and reply to this file, as JSON lines.
+    #[arg(long, value_name = "FILE")]
+    history: Option<PathBuf>,
+    /// Keep the nodes' data and logs here; must be empty. By default they are deleted after a successful run.
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Log filter of the nodes.
+    #[arg(long, default_value = "warn,openraft=error")]
+    log: String,
+    /// Disable TLS between the nodes and for clients.
+    #[arg(long)]
+    plaintext: bool,
+    /// Output format; with json, the result is the last line.
+    #[arg(long, value_enum, default_value_t)]
+    pub(crate) output: Output,
+}
+
+/// One run and its files. A temporary directory is deleted on drop, unless [`Self::fail`] keeps it.
+pub(crate) struct Run<'a> {
+    args: &'a RunArgs,
+    root: PathBuf,
+    temporary: Option<tempfile::TempDir>,
+    pub(crate) history: PathBuf,
+    pub(crate) recorder: Arc<Recorder>,
+    pub(crate) started: Instant,
+}
+
+impl<'a> Run<'a> {
+    /// Creates the run's directory and history. `prefix` starts the name of a temporary directory.
+    pub(crate) fn new(args: &'a RunArgs, prefix: &str) -> anyhow::Result<Self> {
+        let (root, temporary) = match &args.data {
+            Some(data) if data.read_dir().is_ok_and(|mut entries| entries.next().is_some()) => {
+                let text = format!("--data {}: the run starts afresh; give a directory that is empty", data.display());
+                return Err(Exit::error(exit::USAGE, text));
+            }
+            Some(data) => std::fs::create_dir_all(data).map(|()| (data.clone(), None))?,
+            None => tempfile::Builder::new().prefix(prefix).tempdir().map(|dir| (dir.path().to_owned(), Some(dir)))?,
+        };
+        let history = args.history.clone().unwrap_or_else(|| root.join("history.jsonl"));
+        let started = Instant::now();
+        let now_us = move || u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
+        let recorder = Arc::new(Recorder::to_file(&history, now_us)?);
+        Ok(Self { args, root, temporary, history, recorder, started })
+    }
+
+    /// Starts one node per region and connects a driver to them.
+    pub(crate) async fn start(
+        &self,
+        ground: Ground,
+        snapshot_every_entries: Option<u64>,
+        timing: Timing,
+    ) -> anyhow::Result<(Cluster, Doors, Harness)> {
+        let env = kindred_client::env::real();
+        let options = Options {
+            binary: server_binary()?,
+            data: Some(self.root.clone()),
+            points: true,
+            log: self.args.log.clone(),
+            shards_per_region: 1,
+            snapshot_every_entries,
+            is_plaintext: self.args.plaintext,
+            worker_threads: 1,
+            ground,
+        };
+        let cluster = Cluster::start(options, &env).await?;
+        let doors = Doors::new(&cluster.net, cluster.nodes.iter().map(|node| (&*node.name, &*node.gateway)))?;
+        let connect = |addresses: &[String]| Client::connect(cluster.net.clone(), addresses);
+        let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.gateway.clone()).collect();
+        let (any_node, nodes) = (connect(&addresses)?, addresses.chunks(1).map(connect).collect::<Result<_, _>>()?);
+        let (id, _) = any_node.cluster().await.context("request the cluster id")?;
+        let regions = REGIONS.map(String::from).to_vec();
+        let map = ShardMap::fixed(&regions, 1);
+        let states = Arc::new(NodeStates(cluster.nodes.iter().map(|node| (node.name.clone(), true.into())).collect()));
+        let connections = Connections { cluster: id, regions, nodes, any_node };
+        let driver = Driver::new(self.recorder.clone(), env, connections, states.clone(), timing);
+        Ok((cluster, doors, Harness { driver, map, states, is_over: false.into() }))
+    }
+
+    /// The history's path, if the file outlives the run.
+    pub(crate) fn kept_history(&self, has_error: bool) -> Option<&std::path::Path> {
+        (self.args.history.is_some() || self.args.data.is_some() || has_error).then_some(&self.history)
+    }
+
+    /// Keeps the files, and returns an error that says where they are.
+    pub(crate) fn fail(self, reason: &str) -> anyhow::Error {
+        let root = self.temporary.map_or(self.root, tempfile::TempDir::keep);
+        let (history, root) = (self.history.display(), root.display());
+        Exit::error(exit::FAILED, format!("{reason}\n  history: {history}\n  node logs: {root}/*/node.log"))
+    }
+}
+
+/// Runs `work` for at most `limit`. Returns its error message, if any, and fails only when a signal interrupts it.
+pub(crate) async fn supervise(
+    limit: Duration,
+    work: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<Option<String>> {
+    tokio::select! {
+        biased;
+        () = interrupted() => Err(Exit::error(exit::FAILED, "interrupted; the nodes are stopped")),
+        result = timeout(limit, work) => Ok(match result {
+            Ok(result) => result.err().map(|error| format!("{error:#}")),
+            Err(_) => Some(format!("the run did not finish within {} s; the nodes are stopped", limit.as_secs())),
+        }),
+    }
+}
+
+/// Each node's name, and whether it is up.
+struct NodeStates(Vec<(String, AtomicBool)>);
+
+impl NodeSelector for NodeStates {
+    fn is_up(&self, node: usize) -> bool {
+        self.0[node].1.load(Ordering::Relaxed)
+    }
+
+    fn name(&self, node: usize) -> String {
+        self.0[node].0.clone()
+    }
+}
+
+/// The driver of a process cluster, and the state that the fault injector shares with the clients.
+pub(crate) struct Harness {
+    pub(crate) driver: Arc<Driver>,
+    pub(crate) map: ShardMap,
+    states: Arc<NodeStates>,
+    is_over: AtomicBool,
+}
+
+impl Deref for Harness {
+    type Target = Driver;
+
+    fn deref(&self) -> &Driver {
+        &self.driver
+    }
+}
+
+impl Harness {
+    pub(crate) fn node_count(&self) -> usize {
+        self.states.0.len()
+    }
+
+    /// False from the moment a node is killed or cut off until it is ready again.
+    pub(crate) fn is_up(&self, node: usize) -> bool {
+        self.states.is_up(node)
+    }
+
+    pub(crate) fn set_up(&self, node: usize, is_up: bool) {
+        self.states.0[node].1.store(is_up, Ordering::Relaxed);
+    }
+
+    /// Asks the clients to finish their current operation and stop.
+    pub(crate) fn end(&self) {
+        self.is_over.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::Relaxed)
+    }
+}
