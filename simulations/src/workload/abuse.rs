@@ -1,5 +1,4 @@
-//! What no well-behaved client does, as events of the plan: requests that are too large, tokens that nobody was given, watchers who
-//! read slowly, and floods of them.
+//! Client faults that test limits: oversized requests, forged tokens, slow watchers and floods of watch streams.
 
 use std::time::Duration;
 
@@ -12,17 +11,16 @@ use tokio::time::{sleep, timeout};
 
 use super::household::Household;
 
-/// More than a node takes in one request.
+/// Exceeds a node's request size limit.
 const OVERSIZED_BYTES: usize = 200 * 1024;
-/// Messages that a slow reader takes.
+/// Number of messages that a slow reader reads.
 const READS: usize = 4;
-/// Nobody waits longer for one.
 const TOLD_WITHIN: Duration = Duration::from_secs(3);
-/// A flood stays for so long once it is there.
+/// How long a flood keeps its streams open.
 const FLOODS_FOR: Duration = Duration::from_secs(1);
 
 impl Household {
-    /// An approval that is too large, and then the one that was meant.
+    /// Sends an oversized approval, then the valid one.
     pub(super) async fn send_oversized(&self, at: usize) -> bool {
         let who = self.actor("phone o");
         let Some(shown) = self.open(at).await else { return false };
@@ -36,7 +34,7 @@ impl Household {
         true
     }
 
-    /// A token of this household names a key of another region; a node and a gateway are shown it.
+    /// Presents a token of this account that names another region's key to a node and to the gateway.
     pub(super) async fn show_foreign_token(&self, at: usize, chance: &mut StdRng) -> bool {
         let households = self.people.households();
         let abroad = households.iter().filter(|other| other.home != self.home);
@@ -52,8 +50,8 @@ impl Household {
         true
     }
 
-    /// Somebody watches the account and takes a message in a while. What waits meanwhile must come to him all the same, and hold up
-    /// nobody else.
+    /// Watches the account and pauses after each message. The backlog must still arrive and must not block other
+    /// clients.
     pub(super) async fn read_slowly(&self, at: usize, pause: Duration) -> bool {
         let who = format!("{}/slow reader", self.name);
         let client = self.people.client(at);
@@ -66,8 +64,8 @@ impl Household {
         is_told
     }
 
-    /// So many watches of the account begin at one node, read their first message, and go. Hundreds of equal answers are not
-    /// written down.
+    /// Opens `streams` watches on one node, reads the first message of each, then closes them. The identical replies
+    /// are not recorded.
     pub(super) async fn flood(&self, at: usize, streams: u64) -> bool {
         let client = self.people.client(at);
         let mut watches: Vec<_> = (0..streams).map(|_| client.watch_account(&self.account, 0, "")).collect();

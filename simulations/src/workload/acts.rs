@@ -1,4 +1,4 @@
-//! What a household does beside linking and unlinking: validations, new keys, a new phone, a lock.
+//! Validation, key rotation, primary replacement and account locks.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use kindred_recorder::driver::{Actor, Reply, Route, device_info, ended_sessions}
 use super::household::{Household, Pending};
 
 impl Household {
-    /// One question about a session, put to one node.
+    /// Validates a session once, on one node.
     pub async fn validate(&self, who: &Actor, target: SessionId, (level, node): (Level, usize)) {
         let name = who.name();
         let _ = self.people.ask(node, &name).validate((&self.account, target), level).await;
     }
 
-    /// A companion takes another key. Where nobody says whether it has it, nobody signs for it any more.
+    /// Rotates a companion's key. If the outcome is unknown, the workload stops using that companion.
     pub async fn rotate_companion(&self, who: &Actor, companion: &Member, route: Route) {
         let (by, device, request) = (self.with_epoch(companion), self.people.device(), request_id(&self.people.env));
         match self.people.retry(who, route, async |ask| ask.rotate_key(&by, &device, request).await).await {
@@ -26,14 +26,15 @@ impl Household {
         }
     }
 
-    /// The phone takes another key, or another phone takes its place; whoever begins it sees it through, or the next does.
+    /// Rotates the primary's key or replaces the primary. If the outcome is unknown, a later `resolve_pending`
+    /// completes it.
     pub async fn change_phone(&self, who: &Actor, pending: Pending, route: Route) {
         self.set_pending(Some(pending));
         self.resolve(who, route).await;
     }
 
-    /// Learns what became of a change of the phone itself, by asking for it again under its request id. True if there is none
-    /// any more.
+    /// Resolves a pending change of the primary by retrying it with the same request id. Returns true if none is
+    /// pending any more.
     pub async fn resolve(&self, who: &Actor, route: Route) -> bool {
         let Some(pending) = self.pending() else { return true };
         let phone = self.primary();
@@ -60,7 +61,7 @@ impl Household {
                 }
             }
         };
-        // Somebody else of this household may have heard of it before, and gone on from there.
+        // Another task of this account may have resolved the change in the meantime.
         let is_news = self.pending().is_some_and(|still| still.request() == pending.request());
         match told {
             Reply::Ok(member) if is_news => self.take_phone(member),
@@ -73,11 +74,11 @@ impl Household {
             Reply::Ok(_) => {}
             Reply::Unknown => return false,
         }
-        // They may even have begun the next one; whoever began another now would forget the key that it brings.
+        // That task may even have begun the next change. Starting another now would lose its key.
         self.pending().is_none()
     }
 
-    /// An operator locks the account, and unlocks it after a while.
+    /// Locks the account as an operator and unlocks it after `for_ms`.
     pub async fn lock_for(&self, who: &Actor, for_ms: u64, first: usize) {
         let request = request_id(&self.people.env);
         self.set_locked(true);
@@ -89,7 +90,7 @@ impl Household {
         self.unlock(who, first).await;
     }
 
-    /// An operator unlocks it. False if nobody says that it is.
+    /// Unlocks the account as an operator. Returns false if the outcome is unknown.
     pub async fn unlock(&self, who: &Actor, first: usize) -> bool {
         let request = request_id(&self.people.env);
         let told = self.people.retry(who, Route::write(first), async |ask| ask.unlock(&self.account, request).await);

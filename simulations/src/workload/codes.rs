@@ -1,4 +1,5 @@
-//! Linking by a typed code: the companion names the account, the phone types, both compare a number.
+//! Pairing by typed code: the companion names the account, the user types the code on the primary, and both show a
+//! match number.
 
 use kindred_client::{Approve, Device, Member, Qr, request_id};
 use kindred_core::code::{ALPHABET, CODE_LEN, Code, MatchNumber};
@@ -9,20 +10,17 @@ use kindred_recorder::{Asked, Shown};
 
 use super::household::Household;
 
-/// A code on a companion's screen.
+/// A code displayed by a companion.
 pub struct CodeShown {
-    /// Name of the companion in the history.
+    /// The companion's actor name in the history.
     pub name: String,
-    /// Its key.
     pub device: Device,
-    /// The ticket behind it.
     pub ticket: TicketId,
-    /// The code.
     pub code: Code,
 }
 
 impl Household {
-    /// Links a companion by a code, after so many wrong ones; five of them lock the ticket.
+    /// Links a companion by code after `wrong_tries` wrong codes. Five wrong codes lock the ticket.
     pub async fn link_by_code(&self, who: &Actor, wrong_tries: usize, way: &LinkOptions) -> Option<Receipt> {
         let shown = self.open_code(way.companion_at).await?;
         for place in 0..wrong_tries {
@@ -34,7 +32,7 @@ impl Household {
         self.finish(who, &signed, way).await
     }
 
-    /// A new companion opens a ticket for this account, and shows its code.
+    /// Opens a code ticket for this account as a new companion.
     pub async fn open_code(&self, at: usize) -> Option<CodeShown> {
         let (people, name, device) = (&self.people, self.next_companion(), self.people.device());
         let requester = Requester { device: device_info("desktop", &name), location: "somewhere".into() };
@@ -47,7 +45,8 @@ impl Household {
         Some(CodeShown { name, device, ticket, code })
     }
 
-    /// The phone types a code: who it is then, and the companion's key as the cluster has it.
+    /// Submits a code as the primary. Returns the primary with its current epoch, and the companion's key as the
+    /// cluster stores it.
     pub async fn type_code(
         &self,
         who: &Actor,
@@ -71,7 +70,7 @@ impl Household {
         }
     }
 
-    /// The owner has compared the number on both screens and approves.
+    /// Signs an approval that includes the match number.
     pub fn sign_with_number(
         &self,
         shown: CodeShown,
@@ -89,7 +88,7 @@ impl Household {
     }
 }
 
-/// A code that differs in one letter.
+/// Returns `code` with one letter changed.
 pub fn wrong(code: &Code, place: usize) -> Code {
     let mut letters: [u8; CODE_LEN] = *code.letters();
     letters[place] = if letters[place] == ALPHABET[0] { ALPHABET[1] } else { ALPHABET[0] };

@@ -1,4 +1,4 @@
-//! What a run is made of: drawn from its seed, or read from a scenario file.
+//! The parameters of a run, drawn from its seed or read from a scenario file.
 
 use std::ops::Range;
 
@@ -10,57 +10,54 @@ use super::plan::{self, Filter, Planned, Room};
 use super::steps::Step;
 use super::upheavals::Upheaval;
 
-/// Simulated time before the first fault of a drawn plan: the cluster is formed by then.
+/// Simulated time before the first fault of a drawn plan, by which the cluster has bootstrapped.
 pub const FORMED_MS: u64 = 5_000;
 
-/// How many people a swarm may draw, and how busy they are.
+/// The range of account counts and the pace from which a swarm run draws.
 #[derive(Clone, Debug)]
 pub struct Crowd {
     accounts: Range<usize>,
-    /// All pauses are so many times as long.
+    /// Multiplier for all think times.
     leisure: u64,
 }
 
 impl Crowd {
-    /// Operations race with each other.
+    /// Operations mostly race with each other.
     pub const BUSY: Self = Self { accounts: 3..10, leisure: 1 };
-    /// Operations race mostly with faults. Two accounts at least, so that there is a wrong phone.
+    /// Operations mostly race with faults. The `wrong_phone` fault needs at least two accounts.
     pub const SPARSE: Self = Self { accounts: 2..4, leisure: 3 };
 }
 
-/// The clients' side of a run, and its plan.
+/// The workload and fault plan of one run.
 #[derive(Clone, Debug)]
 pub struct Design {
-    /// Everything random follows from it.
     pub seed: u64,
-    /// Households, at home in the regions in turn.
+    /// Number of accounts. Home regions are assigned round-robin.
     pub accounts: usize,
-    /// What they do.
     pub mix: Mix,
-    /// Between two acts of a phone, simulated ms.
+    /// Delay between two operations of a primary, in simulated ms.
     pub breath_ms: Range<u64>,
-    /// Between two questions of a gateway, simulated ms.
+    /// Delay between two validations by a gateway, in simulated ms.
     pub question_ms: Range<u64>,
-    /// Share of changes whose first reply is not waited for.
+    /// Share of mutations whose first attempt is abandoned before the reply.
     pub haste: f64,
-    /// How long the storm lasts, simulated ms since the start.
+    /// End of the fault phase, in simulated ms since the start.
     pub storm_ms: u64,
-    /// After it, whether the run waits until every abandoned ticket is over.
+    /// Whether the run finally waits for every abandoned ticket to expire.
     pub is_patient: bool,
-    /// What goes wrong.
     pub plan: Vec<Planned>,
-    /// What befalls regions, and what operators do, in an order that the seed draws.
+    /// Kinds of topology events to draw from.
     pub upheavals: Vec<Upheaval>,
-    /// What happens in order.
+    /// Scripted steps, run in order.
     pub story: Vec<Step>,
-    /// The storm is over once the story is told.
+    /// Whether the fault phase ends when the script does.
     pub ends_with_story: bool,
-    /// Names of the nodes, by index.
+    /// Node names, by index.
     pub nodes: Vec<String>,
 }
 
 impl Design {
-    /// The swarm: what this seed draws, on these nodes, with what `filter` leaves of the plan.
+    /// Draws a swarm run from `seed` and applies `filter` to its plan.
     pub fn draw(seed: u64, (nodes, crowd): (Vec<String>, Crowd), storm_ms: u64, filter: &Filter) -> Self {
         let mut chance = StdRng::seed_from_u64(seed ^ 0x0DE5_1600);
         let accounts = chance.random_range(crowd.accounts);
@@ -83,12 +80,12 @@ impl Design {
         }
     }
 
-    /// Index of the node of this name.
+    /// Returns the index of the named node.
     pub fn node(&self, name: &str) -> Option<usize> {
         self.nodes.iter().position(|node| node == name)
     }
 
-    /// A generator of this part of the run alone.
+    /// Returns an independent RNG for one part of the run.
     pub fn chance(&self, part: u64) -> StdRng {
         StdRng::seed_from_u64(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ part)
     }

@@ -1,4 +1,4 @@
-//! Plays a design in a world: does what the plan says when its time has come, heals, compares the replicas.
+//! Steps the world through a run: injects the planned faults, heals, and waits for the replicas to converge.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,36 +12,33 @@ use crate::summary::Violation;
 use crate::world::Failed;
 use crate::world::{What, World};
 
-/// After the storm everybody has learnt what became of what was asked for; simulated time.
+/// Simulated time after healing in which clients must resolve their pending requests.
 const FINDS_OUT_WITHIN: Duration = Duration::from_secs(240);
-/// Then all replicas of a shard are equal.
+/// Time after that in which the replicas of each shard must become equal.
 const CONVERGES_WITHIN: Duration = Duration::from_secs(60);
-/// Then everybody is served and every session asked about.
+/// Time after that in which the final checks must finish.
 const SERVES_WITHIN: Duration = Duration::from_secs(600);
-/// Replicas are compared so often.
+/// How often replicas are compared while they converge.
 const LOOKS_EVERY: Duration = Duration::from_millis(100);
 
-/// Sees what a world applies, as it does.
+/// Observes the entries that the world applies.
 pub trait Witness {
-    /// After each step.
+    /// Called after each step.
     fn look(&mut self, world: &mut World, stage: &Stage);
 
-    /// From here on the cluster may have forgotten what it had applied last.
+    /// Called before a disaster recovery, which may lose the most recently applied entries.
     fn forgets(&mut self) {}
 }
 
-/// A design that is being played.
+/// Executes a [`Design`] in a world.
 pub struct Play<'a> {
-    /// The world.
     pub world: &'a mut World,
-    /// What it shares with the clients.
     pub stage: &'a Stage,
-    /// Looks on.
     pub witness: &'a mut dyn Witness,
 }
 
 impl Play<'_> {
-    /// Plays it to the end. An error says that the run itself broke, not that a promise was.
+    /// Runs all phases. An error means that the simulation itself failed; violations are reported to the [`Stage`].
     pub fn play(&mut self, design: &Design) -> Result<(), Failed> {
         let mut plan = design.plan.iter().peekable();
         let storm = Duration::from_millis(design.storm_ms);
@@ -63,7 +60,8 @@ impl Play<'_> {
         self.until(Phase::Done, SERVES_WITHIN)
     }
 
-    /// False for a node that is down already, or a fault that this network does not have; it does not count.
+    /// Returns false if the world refuses the fault, for example because the node is already down or the network does
+    /// not support it.
     fn strike(&mut self, index: usize, event: &Event) -> bool {
         match event {
             Event::Clients(trouble) => self.stage.errand(index, *trouble),
@@ -78,7 +76,7 @@ impl Play<'_> {
         true
     }
 
-    /// False if it cannot be done. After the storm nodes may still come and go, and nothing else.
+    /// Returns false if the command cannot be executed. After the fault phase, nodes can only be added or removed.
     fn obey(&mut self, order: Order) -> Result<bool, Failed> {
         match order {
             Order::Enter(node) => self.world.enter(node)?,
@@ -99,7 +97,7 @@ impl Play<'_> {
         Ok(true)
     }
 
-    /// One step of the world, and what was seen of it into the history.
+    /// Steps the world once and records its events in the history.
     fn step(&mut self) -> Result<(), Failed> {
         for (order, done) in self.stage.take_orders() {
             _ = done.send(self.obey(order)?);
@@ -109,7 +107,7 @@ impl Play<'_> {
         for event in self.world.events() {
             let names = self.world.setup();
             if let What::SecondCluster { node, cluster } = &event.what {
-                let text = format!("{} belongs to {cluster}, which is not the first cluster", names.name(*node));
+                let text = format!("{} belongs to a second cluster, {cluster}", names.name(*node));
                 self.stage.violates(Violation::new("one_cluster", text));
             }
             if let Some(note) = event.what.note(|node| names.name(node)) {
@@ -124,14 +122,14 @@ impl Play<'_> {
         let deadline = self.world.elapsed() + within;
         while self.stage.phase() < phase {
             if self.world.elapsed() > deadline {
-                return Err(format!("{phase:?} was not reached within {} simulated s", within.as_secs()).into());
+                return Err(format!("phase {phase:?} was not reached within {} simulated s", within.as_secs()).into());
             }
             self.step()?;
         }
         Ok(())
     }
 
-    /// Nobody changes anything, so all replicas of a shard become equal, every node's among them, and every node serves.
+    /// Waits until every node is ready and has every shard, and all replicas of each shard are equal.
     fn converge(&mut self) -> Result<(), Failed> {
         let began = self.world.elapsed();
         let mut next = began;
@@ -144,7 +142,7 @@ impl Play<'_> {
             }
             if self.world.elapsed() > began + CONVERGES_WITHIN {
                 let what = self.unready().unwrap_or_else(|| "replicas still differ".into());
-                let text = format!("{what} {} s after everything healed", CONVERGES_WITHIN.as_secs());
+                let text = format!("{what} {} s after healing", CONVERGES_WITHIN.as_secs());
                 self.stage.violates(Violation::new("convergence", text));
                 break;
             }
@@ -155,15 +153,16 @@ impl Play<'_> {
         Ok(())
     }
 
-    /// The first node that does not serve, and why.
+    /// Describes the first node that is not ready.
     fn unready(&self) -> Option<String> {
         let node = self.world.serving().into_iter().find(|node| !self.world.is_ready(*node))?;
         let why = self.world.replicas(node).map(|replicas| replicas.unready().join(", "));
-        let why = why.unwrap_or_else(|| "no process runs".into());
+        let why = why.unwrap_or_else(|| "process is not running".into());
         Some(format!("{} is still not ready ({why})", self.world.setup().name(node)))
     }
 
-    /// A replica with rot that it has not met is left out: its disk differs from its peers' until it reads there.
+    /// Skips replicas with undetected corruption: their disks differ from their peers' until they read the corrupt
+    /// record.
     fn is_equal(&self) -> bool {
         let (nodes, mut shards) = (self.world.serving().len(), BTreeMap::<_, Vec<_>>::new());
         for rest in self.world.rests() {

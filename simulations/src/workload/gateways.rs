@@ -1,6 +1,5 @@
-//! Gateways that check tokens by themselves, with the client crate as in production. Each lives for a while and is followed by
-//! one that knows nothing yet; in a story there is one for as long as the run lasts. What they say goes into the history, where
-//! it is judged: nothing here knows what would be right.
+//! Gateways that verify tokens locally with the production client. Each is replaced after a while by one with empty
+//! state; a scripted run keeps a single gateway. Verdicts are recorded in the history and checked there.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -20,20 +19,17 @@ use super::people::People;
 use super::stage::Phase;
 use crate::summary::Violation;
 
-/// Their draws, apart from all others.
 const CHANCE: u64 = 900;
-/// One in so many tokens comes with a new connection.
+/// Share of token checks that also open a connection.
 const CONNECTS: f64 = 0.1;
-/// Nobody waits longer for that; simulated time.
 const CONNECTS_WITHIN: Duration = Duration::from_secs(2);
-/// How long a gateway lives, simulated ms.
+/// A gateway's lifetime, in simulated ms.
 const LIVES_MS: std::ops::Range<u64> = 5_000..60_000;
-/// A gateway that still lets in whoever has ended is asked again for so long; a little more than it may take. Simulated time.
+/// How long to wait for a gateway to reject an ended session. Slightly above the allowed bound.
 const ASKS_FOR: Duration = Duration::from_secs(32);
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The gateway that there is just now.
+/// The gateway that is currently running.
 #[derive(Default)]
 pub struct AtTheEdge(Mutex<Option<Edge>>);
 
@@ -48,13 +44,13 @@ impl AtTheEdge {
 }
 
 impl People {
-    /// What the gateway says of a token; none before there is one.
+    /// Checks a token at the gateway and records the verdict. Returns `None` until a gateway has started.
     pub fn check_at_the_edge(&self, of: (&AccountId, SessionId), token: &Token) -> Option<Verdict> {
         Some(self.edge.now()?.check(&self.stage.recorder, of, token))
     }
 }
 
-/// Shows them tokens, old ones too, for ever.
+/// Runs gateways and presents tokens to them, including old ones. Returns only if a gateway fails to start.
 pub async fn follow(people: &People, design: &Design) {
     let mut chance = design.chance(CHANCE);
     let mut ends_at = Instant::now();
@@ -63,15 +59,15 @@ pub async fn follow(people: &People, design: &Design) {
         match Gateway::start(&people.any_node, &people.env, Options::default()) {
             Ok(gateway) => people.edge.begins(Edge { who, gateway }),
             Err(error) => {
-                let text = format!("a gateway does not start: {error}");
+                let text = format!("gateway failed to start: {error}");
                 return people.stage.violates(Violation::new("liveness", text));
             }
         }
         ends_at += Duration::from_millis(chance.random_range(LIVES_MS));
-        // Once everything is whole the last one stays, so that there is time to see what it has missed.
+        // Keep the last gateway after healing, so that the final checks see what it missed.
         while !design.story.is_empty() || Instant::now() < ends_at || people.stage.phase() >= Phase::Heal {
             sleep(Duration::from_millis(chance.random_range(design.question_ms.clone()))).await;
-            // A story says itself who is connected to whom.
+            // A script controls connections itself.
             let connects = chance.random_bool(CONNECTS) && design.story.is_empty();
             show(people, connects, &mut chance).await;
         }
@@ -87,21 +83,21 @@ async fn show(people: &People, connects: bool, chance: &mut StdRng) {
     let tokens: Vec<_> = households.iter().flat_map(of).collect();
     let Some((account, session, token)) = tokens.choose(chance) else { return };
     if connects && let Some(edge) = people.edge.now() {
-        // Whether it gets the connection does not matter to anybody: that it ends no session does.
+        // The result is irrelevant. What matters is that connecting ends no session.
         timeout(CONNECTS_WITHIN, edge.gateway.connect(&token.jwt, 0)).await.ok();
     }
     people.check_at_the_edge((account, *session), token);
 }
 
-/// A gateway is shown every token of somebody who is live.
+/// Presents every token of a live session to the gateway.
 pub fn is_live(people: &People, known: &KnownSession) {
     for token in tokens(people, known) {
         people.check_at_the_edge((&known.account, known.session), &token);
     }
 }
 
-/// A gateway is shown every token of somebody who has ended, until it refuses that one or has had its time, which began for all of
-/// them at the same moment.
+/// Presents each token of an ended session until the gateway rejects it. All sessions share the deadline counted from
+/// `since`.
 pub async fn has_ended(people: &People, known: &KnownSession, since: Instant) {
     let deadline = since + ASKS_FOR;
     for token in tokens(people, known) {
@@ -115,7 +111,7 @@ pub async fn has_ended(people: &People, known: &KnownSession, since: Instant) {
     }
 }
 
-/// The tokens of a session that its household has kept.
+/// Returns the retained tokens of a session.
 fn tokens(people: &People, known: &KnownSession) -> Vec<Token> {
     let households = people.households();
     let of_account = households.iter().filter(|household| household.account == known.account);

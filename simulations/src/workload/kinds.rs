@@ -1,8 +1,8 @@
-//! The kinds of faults that a plan draws: how often, how long, how much.
+//! The rate, duration and size of each kind of fault in a drawn plan.
 //!
-//! Start values are those of testing.md, "Faults": message loss up to 30 %, duplication up to 50 %, half of all partitions
-//! one way, long outages that force snapshots, unsynced writes dropped at nearly every loss of power, clocks off by two
-//! seconds, rare jumps of minutes to a day.
+//! The ranges give message loss up to 30%, duplication up to 50%, as many one-way as two-way partitions, outages long
+//! enough to force snapshots, unsynced writes dropped at nearly every power loss, clock skew up to two seconds, and
+//! clock jumps of a minute to a day.
 
 use std::ops::Range;
 
@@ -13,11 +13,10 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use super::plan::{Event, Room, Trouble};
 use crate::faults::{Fault, Injection, POINTS};
 
-/// A kind that may be drawn.
+/// A fault that a plan may contain, with its rate.
 pub struct Kind {
-    /// Which.
     pub fault: Fault,
-    /// Events of it in a minute, if the run has any.
+    /// Events per minute in runs that include this fault.
     pub per_minute: Range<u64>,
 }
 
@@ -25,7 +24,7 @@ const fn kind(fault: Fault, per_minute: Range<u64>) -> Kind {
     Kind { fault, per_minute }
 }
 
-/// All of them, in the order in which they are drawn.
+/// All kinds, in draw order.
 pub const ALL: &[Kind] = &[
     kind(Fault::MessageLoss, 1..4),
     kind(Fault::MessageDelay, 1..4),
@@ -73,7 +72,7 @@ pub const ALL: &[Kind] = &[
     kind(Fault::BadConfig, 1..3),
 ];
 
-/// One event of this kind. What is lost for good is lost by `victim` alone, so that a majority keeps it.
+/// Draws one event. Faults that destroy data hit only `victim`, so that a majority keeps the data.
 pub fn event(fault: Fault, (victim, room): (usize, Room), chance: &mut StdRng) -> Option<Event> {
     if fault.is_clients() {
         return Some(Event::Clients(trouble(fault, room, chance)));
@@ -137,13 +136,13 @@ fn network(fault: Fault, room: Room, chance: &mut StdRng) -> Option<Injection> {
 fn machine(fault: Fault, (victim, room): (usize, Room), chance: &mut StdRng) -> Option<Injection> {
     let nodes = shuffled(room, chance);
     let node = *nodes.first()?;
-    // Mostly short, now and then so long that the log that is missed is gone.
+    // Usually short; sometimes so long that the missed log entries are purged.
     let down_ms =
         if chance.random_bool(0.3) { chance.random_range(5_000..30_000) } else { chance.random_range(100..3_000) };
     Some(match fault {
         Fault::Crash => Injection::Crash { node, down_ms },
         Fault::CrashAtPoint => {
-            // A node sees few moves and snapshots in a run: those are waited for more often, and none is let pass.
+            // Migration and snapshot failpoints are rarely hit, so choose them more often and crash on the first hit.
             let is_rare = |point: &str| point.starts_with("move.") || point == "snapshot.mid";
             let point = *POINTS.choose_weighted(chance, |point| if is_rare(point) { 3_u32 } else { 1 }).ok()?;
             let skip = if is_rare(point) { 0 } else { chance.random_range(0..4) };

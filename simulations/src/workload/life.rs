@@ -1,4 +1,4 @@
-//! What goes on in a run: households that do one thing after the other, and gateways that validate.
+//! The load of the fault phase: primaries that run random operations, and gateways that validate sessions.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use super::people::People;
 use super::stage::Phase;
 use super::{story, upheavals};
 
-/// Gateways ask mostly about the latest sessions, among whom something happens.
+/// Gateways validate only this many of the latest sessions, which are the most likely to change.
 const LATEST: usize = 40;
 
-/// Everybody, until the storm is over.
+/// Runs the load, the script and the topology events until the fault phase ends.
 pub async fn run(people: &Arc<People>, design: &Rc<Design>) {
     let households = people.households();
     let mut all: FuturesUnordered<LocalBoxFuture<'_, ()>> = FuturesUnordered::new();
@@ -45,12 +45,12 @@ pub async fn run(people: &Arc<People>, design: &Rc<Design>) {
     while all.next().await.is_some() {}
 }
 
-/// What the phone does, or the same phone in the background: one thing after the other.
+/// Runs one operation after another as the primary. An account may have two such tasks.
 async fn phone(household: &Household, design: &Design, part: u32, mut chance: StdRng) {
     let who = household.actor(&format!("phone {part}"));
     while household.people.stage.phase() == Phase::Storm {
         let breath = chance.random_range(design.breath_ms.clone());
-        // Whether it is a hot account is asked again each time; it is for a while only.
+        // The `hot_account` fault is temporary, so read the multiplier each time.
         let factor = household.heat().max(1);
         tokio::time::sleep(Duration::from_millis(breath / factor)).await;
         let first = chance.random_range(0..household.people.node_count());
@@ -62,7 +62,7 @@ async fn phone(household: &Household, design: &Design, part: u32, mut chance: St
     }
 }
 
-/// What the plan asks this household for.
+/// Injects the client faults that the plan assigns to this account.
 async fn errands(household: &Household, mut chance: StdRng) {
     let stage = &household.people.stage;
     while stage.phase() == Phase::Storm {
@@ -74,7 +74,6 @@ async fn errands(household: &Household, mut chance: StdRng) {
 }
 
 impl Household {
-    /// One act.
     async fn act(&self, act: Act, who: &Actor, design: &Design, chance: &mut StdRng) {
         let nodes = self.people.node_count();
         let (first, at) = (chance.random_range(0..nodes), chance.random_range(0..nodes));
@@ -149,13 +148,13 @@ impl Household {
         }
     }
 
-    /// At so many companions the next link makes way for itself; now and then one too many is asked for.
+    /// Companion count at which a link is replaced by an unlink. Sometimes above the limit, to test the refusal.
     fn room(&self, chance: &mut StdRng) -> usize {
         COMPANION_LIMIT_DEFAULT as usize + usize::from(chance.random_bool(0.15))
     }
 }
 
-/// Asks one node about sessions; an answer that does not come is dropped.
+/// Validates recent sessions on one node, without retries.
 async fn gateway(people: &People, node: usize, design: &Design) {
     let mut chance = design.chance(500 + node as u64);
     let who = Actor::new(format!("gateway {node}"));

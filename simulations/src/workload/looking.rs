@@ -1,36 +1,33 @@
-//! Looks on while a world applies entries, now and then at the logs of its replicas, and once more at all disks when it is
-//! over: the log check, and what Raft promises of logs.
+//! Checks the session-set invariants on every applied entry, Raft's log invariants periodically, and the replicas'
+//! stored state at the end of a run.
 
 use std::time::Duration;
 
 use kindred_check::log::{Applied, Live, LogCheck, ReplicaState};
 use kindred_check::{Tombstone, raft};
 
-use super::drive::Witness as Looks;
+use super::drive;
 use super::stage::Stage;
 use crate::summary::Violation;
-use crate::world::World;
-use crate::world::applied::Applied as Seen;
-use crate::world::rest::Rest;
+use crate::world::{World, applied, rest};
 
-/// Logs are compared so often; simulated time.
+/// How often Raft logs are compared, in simulated time.
 const COMPARES_EVERY: Duration = Duration::from_secs(5);
 
-/// Whoever looks on.
 pub struct Witness {
     check: LogCheck,
-    /// When logs are compared next; never again once they differed, for they go on differing.
+    /// Time of the next log comparison. `None` after a mismatch, which would otherwise be reported repeatedly.
     compares_at: Option<Duration>,
 }
 
 impl Witness {
-    /// From here on.
+    /// Makes `world` record the entries that it applies from now on.
     pub fn new(world: &mut World) -> Self {
         world.tap();
         Self { check: LogCheck::new(), compares_at: Some(Duration::ZERO) }
     }
 
-    /// Over: what lies on the disks is compared, and goes into the history as far as tickets are concerned.
+    /// Compares the replicas' final state and records the stored tickets in the history.
     pub fn finish(mut self, world: &mut World, stage: &Stage) {
         self.look(world, stage);
         if self.compares_at.is_some() {
@@ -58,10 +55,10 @@ impl Witness {
     }
 }
 
-impl Looks for Witness {
+impl drive::Witness for Witness {
     fn look(&mut self, world: &mut World, stage: &Stage) {
         for seen in world.applied() {
-            // All that it finds is told at the end.
+            // `LogCheck::finish` returns all violations at the end.
             let _ = self.check.applied(&plain(seen));
         }
         if self.compares_at.is_some_and(|at| at <= world.elapsed()) {
@@ -74,7 +71,7 @@ impl Looks for Witness {
     }
 }
 
-fn plain(seen: Seen) -> Applied {
+fn plain(seen: applied::Applied) -> Applied {
     let live = seen.sessions.into_iter();
     let ended = seen.ended.into_iter();
     Applied {
@@ -108,7 +105,7 @@ fn plain(seen: Seen) -> Applied {
     }
 }
 
-fn replica(world: &World, rest: &Rest) -> ReplicaState {
+fn replica(world: &World, rest: &rest::Rest) -> ReplicaState {
     ReplicaState {
         node: world.setup().name(rest.node),
         replica: rest.replica,

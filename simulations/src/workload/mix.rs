@@ -1,4 +1,4 @@
-//! What people do, and how often: the ordinary acts, as weights.
+//! The weighted mix of operations that accounts run.
 
 use std::collections::BTreeMap;
 
@@ -6,60 +6,60 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::Deserialize;
 
-/// Something that a household does.
+/// An operation on an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Act {
-    /// A companion is linked.
+    /// Links a companion.
     Link,
-    /// A companion takes the place of another, which the approval names.
+    /// Links a companion in place of the one that the approval names.
     LinkReplacing,
     /// A companion approves the link of another.
     LinkByCompanion,
-    /// A companion is linked by a typed code, after wrong ones perhaps.
+    /// Links a companion by typed code, possibly after wrong codes.
     LinkByCode,
-    /// The phone ends a companion.
+    /// The primary unlinks a companion.
     Unlink,
-    /// A companion ends itself.
+    /// A companion unlinks itself.
     UnlinkSelf,
-    /// A companion asks for the end of another, and is too young for it.
+    /// A quarantined companion tries to unlink another.
     UnlinkSibling,
-    /// The phone ends all others.
+    /// The primary unlinks all companions.
     UnlinkOthers,
-    /// The phone reads the set.
+    /// The primary lists the session set.
     List,
-    /// Somebody asks about a session, linearizably.
+    /// Validates a session linearizably.
     Validate,
-    /// Somebody asks the nearest replica.
+    /// Validates a session against the local replica.
     ValidateLocal,
-    /// A device that has ended asks why.
+    /// Queries why an ended session was signed out.
     Why,
-    /// The owner says no.
+    /// The primary denies a ticket.
     Deny,
-    /// The companion gives up.
+    /// The companion cancels its ticket.
     Cancel,
-    /// The companion gives up while its owner approves.
+    /// The companion cancels while the primary approves.
     CancelLate,
-    /// The phone ends all others between the scan of a ticket and its approval.
+    /// The primary unlinks all companions between scanning and approving a ticket.
     ApproveLate,
-    /// A device that was linked before, and may be so still, is linked under the key that it had.
+    /// Links a previously linked device with the same key. Its old session may still be live.
     LinkAgain,
-    /// A companion, or the phone, takes a new key.
+    /// Rotates the key of a companion or the primary.
     RotateKey,
-    /// Another phone takes the phone's place.
+    /// Replaces the primary.
     ReplacePrimary,
-    /// An operator locks the account, and unlocks it after a while.
+    /// An operator locks the account and later unlocks it.
     Lock,
-    /// A device renews its token, and gateways are shown old ones.
+    /// Renews a token, then presents one of the account's tokens.
     Renew,
-    /// An operator has another key of a region sign, or takes one away: of tokens, or of tickets while one is open.
+    /// An operator rotates or retires a region's token key, or its ticket key while a ticket is open.
     TurnKey,
-    /// An operator has the account live in another region, and something happens meanwhile.
+    /// An operator migrates the account to another region during a link or unlink.
     MoveHome,
 }
 
 impl Act {
-    /// Every act with its usual weight.
+    /// Every action with its default weight.
     pub const USUAL: [(Self, u32); 23] = [
         (Self::Link, 300),
         (Self::LinkReplacing, 110),
@@ -87,18 +87,18 @@ impl Act {
     ];
 }
 
-/// Weights of acts; what has none does not happen.
+/// Weights of actions. An action without a weight never runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub struct Mix(BTreeMap<Act, u32>);
 
 impl Mix {
-    /// The usual weights.
+    /// The default weights.
     pub fn usual() -> Self {
         Self(Act::USUAL.into())
     }
 
-    /// The usual weights, each a good deal more, less, or none at all; but links there are always.
+    /// Scales each default weight by 0, 0.3, 1 or 3. `Link` keeps at least its default weight.
     pub fn draw(seed: u64) -> Self {
         let mut chance = StdRng::seed_from_u64(seed ^ 0x00AC_7500);
         let mut weigh = |(act, usual): (Act, u32)| {
@@ -109,7 +109,7 @@ impl Mix {
         Self(Act::USUAL.map(&mut weigh).into())
     }
 
-    /// One act, by weight; none if nothing has any.
+    /// Chooses an action by weight. Returns `None` if all weights are zero.
     pub fn choose(&self, chance: &mut StdRng) -> Option<Act> {
         let total: u32 = self.0.values().sum();
         let mut at = chance.random_range(0..total.max(1));

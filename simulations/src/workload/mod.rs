@@ -1,18 +1,19 @@
-//! What clients do in a simulated world, and when something goes wrong.
+//! The client workload and fault plan of a simulated run.
 //!
 //! ```text
-//!   seed ─► design: accounts, mix, pace ─┐            ┌─► stage: phases, errands, what was found
-//!        └► plan: timed faults ──────────┴─► main ────┤
-//!                                            people ──┴─► witness ─► history
+//!   seed ─► spec: accounts, mix, pace ─► clients ─► recorder ─► history
+//!        │                                  ▲
+//!        │                              run state: phase, client faults, commands, violations
+//!        │                                  ▼
+//!        └► plan: timed faults ─────────► runner ─► world
 //! ```
 //!
-//! Owns: households and what they ask for; the plan and its filter. Must not know: how a fault is done to the world, which
-//! network it has, or what the checkers look for.
+//! This module decides what clients request and when faults happen. It must not know how the world injects a fault,
+//! which network it uses, or what the history checkers look for.
 //!
-//! **Invariant:** everything adverse is an event of the plan, with an index; leaving some out changes no other draw.
+//! Every fault is an indexed event of the plan. Omitting events changes no other random draw.
 //!
-//! Reading order: [`design`], [`plan`], [`stage`], [`people`], [`household`], [`life`], [`settle`], [`watches`],
-//! [`revocations`], [`gateways`].
+//! Start with [`spec`], [`plan`] and [`run_state`], then read [`clients`], [`script`] and [`checks`].
 
 mod abuse;
 pub mod acts;
@@ -54,15 +55,15 @@ use self::stage::{Phase, Stage};
 use crate::summary::Violation;
 use crate::world::{Entrance, Failed};
 
-/// How clients reach the nodes: one by one, and whichever answers.
+/// The clients' connectors to the nodes.
 pub struct Doors {
-    /// By index of the node.
+    /// One per node, by index.
     pub nodes: Vec<Entrance>,
-    /// Tries one after the other.
+    /// Tries each node in turn.
     pub anybody: Entrance,
 }
 
-/// Everybody, from the first registration to the last question. To be run on a host of the simulation.
+/// Runs all clients, from the first registration to the final checks. Must run on a simulated host.
 pub async fn main(stage: Arc<Stage>, env: Env, doors: Doors, design: Rc<Design>) -> Result<(), Failed> {
     let people = People::meet(stage.clone(), env, doors).await?;
     tokio::select! {
@@ -74,7 +75,7 @@ pub async fn main(stage: Arc<Stage>, env: Env, doors: Doors, design: Rc<Design>)
     Ok(())
 }
 
-/// Whoever only watches, for ever.
+/// Runs the revocation feeds, watches and gateways. Never returns.
 async fn look_on(people: &People, design: &Design) {
     tokio::join!(
         revocations::follow(people, design),
@@ -88,7 +89,8 @@ async fn live(stage: &Stage, people: &Arc<People>, design: &Rc<Design>) {
         let name = format!("a{index}");
         (Household::register(people, &name, index % people.regions.len(), index).await, name)
     };
-    // One after the other, so that some do it in the storm; but upheavals are to find everybody at work.
+    // Register sequentially, so that some registrations meet faults. Topology events need all accounts active, so with
+    // those register concurrently.
     let at_once = if design.upheavals.is_empty() { 1 } else { design.accounts.max(1) };
     let mut registering = futures::stream::iter(0..design.accounts).map(register).buffered(at_once);
     while let Some((household, name)) = registering.next().await {

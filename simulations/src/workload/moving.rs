@@ -1,4 +1,4 @@
-//! Operators have accounts live in other regions, while their people go on.
+//! Account migration under load.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 use super::household::Household;
 
 impl Household {
-    /// Some region it is to be, that where it lives perhaps; and while it is on its way somebody is linked or ended.
+    /// Migrates the account to a random region, possibly its current one, and links or unlinks a companion meanwhile.
     pub async fn move_home(&self, who: &Actor, way: &LinkOptions, chance: &mut StdRng) {
         let (people, request) = (&self.people, request_id(&self.people.env));
         let to = &people.regions[chance.random_range(0..people.regions.len())];

@@ -18,16 +18,13 @@ use crate::world::Entrance;
 
 /// The clients of a run.
 pub struct People {
-    /// Sends their requests.
     pub driver: Arc<Driver>,
-    /// What they share with the world.
     pub stage: Arc<Stage>,
-    /// Gateways that follow the revocations: as many as there were nodes at first.
+    /// Number of revocation subscribers and of validators: one per initial node.
     pub gateways: usize,
     households: Mutex<Vec<Arc<Household>>>,
-    /// What gateways know of ended sessions.
     pub heard: Heard,
-    /// The one that checks tokens by itself.
+    /// The gateway that verifies tokens locally.
     pub edge: AtTheEdge,
 }
 
@@ -52,7 +49,7 @@ impl NodeSelector for Stage {
 }
 
 impl People {
-    /// Asks for the cluster's id until it is told, for the cluster is just being formed.
+    /// Connects to the nodes, retrying until the cluster has bootstrapped and returns its id.
     pub async fn meet(stage: Arc<Stage>, env: Env, doors: Doors) -> Result<Arc<Self>, Error> {
         let any_node = doors.anybody.connect()?;
         let nodes = doors.nodes.iter().map(Entrance::connect).collect::<Result<Vec<_>, _>>()?;
@@ -74,17 +71,15 @@ impl People {
         }))
     }
 
-    /// How many nodes there are.
+    /// Number of nodes currently in the cluster.
     pub fn node_count(&self) -> usize {
         self.stage.serving().len()
     }
 
-    /// Somebody moves in.
     pub fn moves_in(&self, household: &Arc<Household>) {
         lock(&self.households).push(household.clone());
     }
 
-    /// The households so far.
     pub fn households(&self) -> Vec<Arc<Household>> {
         lock(&self.households).clone()
     }

@@ -1,7 +1,7 @@
-//! What goes wrong in a run, and when: a list that is made up front, so that a part of it can be played again.
+//! The fault plan: a list of timed faults, drawn before the run so that any subset can be replayed.
 //!
-//! Each event has an index. Taking some out leaves the others as they are, and whatever else the seed draws: that is what
-//! makes a failing run smaller without making it another one.
+//! Each event has an index. Removing events changes neither the remaining ones nor any other draw, which makes a
+//! failing run shrinkable.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -9,41 +9,37 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::kinds;
 use crate::faults::{Fault, Injection};
 
-/// Something that goes wrong at a moment.
+/// A fault scheduled for a given time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Planned {
-    /// Its number in the plan, the same whatever is left out.
+    /// Position in the unfiltered plan.
     pub index: usize,
-    /// When, in simulated ms since the start of the run.
+    /// Simulated ms since the start of the run.
     pub at_ms: u64,
-    /// What.
     pub event: Event,
 }
 
-/// Who does it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// It is done to the world.
+    /// A fault that the world injects.
     World(Injection),
-    /// Clients do it.
+    /// A fault that clients inject.
     Clients(Trouble),
 }
 
-/// What clients of one account do.
+/// A fault that the clients of one account inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// Which kind.
     pub fault: Fault,
-    /// With which account, by index.
+    /// Index of the account.
     pub account: usize,
-    /// How much: pairings at once, repeats, ms until a watch breaks, times busier. What it means depends on the kind.
+    /// Depends on the fault: concurrent pairings or streams, repetitions, a delay in ms, or a rate multiplier.
     pub amount: u64,
-    /// How long, ms; 0 for what is over once it is done.
+    /// Duration in ms; 0 for one-off faults.
     pub for_ms: u64,
 }
 
 impl Planned {
-    /// Of which kind it is.
     pub fn fault(&self) -> Fault {
         match &self.event {
             Event::World(injection) => injection.fault(),
@@ -52,27 +48,25 @@ impl Planned {
     }
 }
 
-/// Room in which a plan is drawn.
+/// The limits within which a plan is drawn.
 #[derive(Clone, Copy, Debug)]
 pub struct Room {
-    /// Nodes.
     pub nodes: usize,
-    /// Accounts.
     pub accounts: usize,
-    /// Before this moment nothing goes wrong, since the cluster is being formed; simulated ms.
+    /// Earliest start of a fault, in simulated ms. The cluster bootstraps before it.
     pub from_ms: u64,
-    /// From this moment on nothing new goes wrong.
+    /// No fault starts at or after this time.
     pub until_ms: u64,
 }
 
-/// The plan of a seed: some of the kinds, each at a rate of its own.
+/// Draws the plan for a seed: a random subset of the fault kinds, each at its own rate.
 pub fn draw(seed: u64, room: Room) -> Vec<Planned> {
     let mut chance = StdRng::seed_from_u64(seed ^ 0x5A17_ED00_F1A7);
     let victim = chance.random_range(0..room.nodes.max(1));
     let share = chance.random_range(12..50_u32);
     let mut plan = Vec::new();
     for kind in kinds::ALL {
-        // Drawn for every kind, so that a kind more in the table changes as little as possible.
+        // Derive an RNG for every kind, used or not, so that adding a kind changes few existing plans.
         let mut own = StdRng::from_rng(&mut chance);
         if own.random_range(0..100_u32) >= share {
             continue;
@@ -88,7 +82,7 @@ pub fn draw(seed: u64, room: Room) -> Vec<Planned> {
     numbered(plan)
 }
 
-/// In order of time, with an index each.
+/// Sorts the events by time and assigns their indexes.
 pub fn numbered(mut plan: Vec<Planned>) -> Vec<Planned> {
     plan.sort_by_key(|event| event.at_ms);
     for (index, event) in plan.iter_mut().enumerate() {
@@ -97,24 +91,23 @@ pub fn numbered(mut plan: Vec<Planned>) -> Vec<Planned> {
     plan
 }
 
-/// Which events of a plan are played.
+/// Selects the events of a plan to inject.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// Only these, if there is a list: kinds, or `#12` for the event of this index.
+    /// If set, keeps only these: fault names, or `#12` for the event with that index.
     pub only: Option<Vec<String>>,
-    /// None of these.
+    /// Removes these, in the same notation.
     pub without: Vec<String>,
-    /// None that begins at or after this moment, simulated ms.
+    /// Removes events that start at or after this time, in simulated ms.
     pub until_ms: Option<u64>,
 }
 
 impl Filter {
-    /// What is left of `plan`.
     pub fn apply(&self, plan: Vec<Planned>) -> Vec<Planned> {
         plan.into_iter().filter(|event| self.lets(event)).collect()
     }
 
-    /// Whether faults of this kind may happen at all; for what a run has from its start.
+    /// Whether the filter allows this kind. Used for faults that apply from the start of a run.
     pub fn lets_kind(&self, fault: Fault) -> bool {
         let named = |list: &[String]| list.iter().any(|word| word == fault.word());
         self.only.as_deref().is_none_or(named) && !named(&self.without)
@@ -127,7 +120,7 @@ impl Filter {
             && self.until_ms.is_none_or(|until| event.at_ms < until)
     }
 
-    /// Words of the filter that name nothing: neither a kind nor an index.
+    /// Returns the entries that are neither a fault name nor an index.
     pub fn unknown(&self) -> Vec<&str> {
         let is_index = |word: &str| word.strip_prefix('#').is_some_and(|number| number.parse::<usize>().is_ok());
         let all = self.only.iter().flatten().chain(&self.without).map(String::as_str);
@@ -162,11 +155,11 @@ mod tests {
         let mut seen = BTreeSet::new();
         for seed in 0..100 {
             let drawn: BTreeSet<_> = draw(seed, ROOM).iter().map(Planned::fault).collect();
-            assert!(drawn.len() < kinds::ALL.len(), "a seed that has everything hides what only shows alone");
+            assert!(drawn.len() < kinds::ALL.len(), "a seed that draws every kind masks bugs that need a fault in isolation");
             seen.extend(drawn);
         }
         let missing: Vec<_> = Fault::ALL.iter().filter(|fault| !seen.contains(fault)).collect();
-        // What is lost is counted where power is lost, and settings are drawn at the start.
+        // `UnsyncedLost` is counted as part of a power loss, and `Knobs` is drawn at startup.
         assert_eq!(missing, [&Fault::UnsyncedLost, &Fault::Knobs]);
         assert_eq!(draw(3, ROOM), draw(3, ROOM));
     }

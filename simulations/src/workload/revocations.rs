@@ -1,5 +1,5 @@
-//! Gateways that follow the revocations, one for each node of the beginning, from the first session on until it is all over: cut off, moved
-//! to other nodes, resumed. What they hear goes into the history, where it is judged.
+//! Revocation feed subscribers, one per initial node. They disconnect, switch nodes and resume throughout the run.
+//! Their events are recorded in the history and checked there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, PoisonError};
@@ -17,19 +17,17 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::design::Design;
 use super::people::People;
 
-/// Their draws, apart from all others.
 const CHANCE: u64 = 700;
-/// An end that has not been heard everywhere is waited for so long; a little more than it may take. Simulated time.
+/// How long to wait for a revocation to reach every subscriber. Slightly above the allowed bound.
 const WAITS_FOR: Duration = Duration::from_secs(12);
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// What each gateway has heard.
+/// The revoked sessions that each subscriber has received.
 #[derive(Default)]
 pub struct Heard(Mutex<BTreeMap<usize, BTreeSet<SessionId>>>);
 
 impl Heard {
-    /// How many gateways have heard of its end.
+    /// Number of subscribers that have received the session's revocation.
     fn of(&self, session: &SessionId) -> usize {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.values().filter(|heard| heard.contains(session)).count()
@@ -43,7 +41,7 @@ impl Heard {
     }
 }
 
-/// All of them, for ever.
+/// Runs all subscribers. Never returns.
 pub async fn follow(people: &People, design: &Design) {
     let gateway = |gateway| gateway_at(people, gateway, design.chance(CHANCE + gateway as u64));
     join_all((0..people.gateways).map(gateway)).await;
@@ -59,7 +57,7 @@ async fn gateway_at(people: &People, gateway: usize, mut chance: StdRng) {
             let news = tokio::select! {
                 biased;
                 news = timeout_at(until, follower.next()) => news,
-                // It may follow the node that has left, and know no other.
+                // The subscriber may know only the node that has just left.
                 _ = serving.changed() => break,
             };
             let Ok(news) = news else { break };
@@ -70,7 +68,7 @@ async fn gateway_at(people: &People, gateway: usize, mut chance: StdRng) {
     }
 }
 
-/// Waits until every gateway has heard that this one has ended, or has had its time for it, which began at that moment.
+/// Waits until every subscriber has received the session's revocation, or until the timeout counted from `since`.
 pub async fn has_ended(people: &People, known: &KnownSession, since: Instant) {
     let deadline = since + WAITS_FOR;
     while people.heard.of(&known.session) < people.gateways && Instant::now() < deadline {

@@ -1,4 +1,4 @@
-//! What two sides ask for at once, or one side twice, so that somebody has to decide.
+//! Conflicting requests that the cluster must order.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use kindred_recorder::driver::{Actor, LinkOptions, Route};
 use super::household::Household;
 
 impl Household {
-    /// The companion gives up, so long after its owner has begun to approve. What became of the ticket is decided once: the
-    /// approval, the companion's watch and its cancellation must be told the same.
+    /// Cancels a ticket `after` its approval starts. The approval, the companion's watch and the cancellation must all
+    /// report the same outcome.
     pub async fn cancel_late(&self, who: &Actor, way: &LinkOptions, after: Duration) {
         let Some(shown) = self.open(way.companion_at).await else { return };
         let (name, device, ticket) = (shown.name.clone(), shown.device.clone(), shown.ticket);
@@ -25,7 +25,7 @@ impl Household {
         tokio::join!(self.finish(who, &signed, way), cancelling);
     }
 
-    /// The phone scans a ticket, ends all others, and then approves as if nothing had been: that voids what it signed.
+    /// Signs an approval, unlinks all companions, then submits the approval, which the unlink has invalidated.
     pub async fn approve_late(&self, who: &Actor, way: &LinkOptions) {
         let Some(shown) = self.open(way.companion_at).await else { return };
         let Some(signed) = self.sign(who, shown, way).await else { return };
@@ -33,8 +33,8 @@ impl Household {
         self.finish(who, &signed, way).await;
     }
 
-    /// A device that was linked before is linked again, under the key that it had: a new session if the old one is over,
-    /// refused if it is not.
+    /// Links a device again with the same key. This creates a new session if the old one has ended and is refused
+    /// otherwise.
     pub async fn link_again(&self, who: &Actor, before: &Shown, way: &LinkOptions) {
         let Some(shown) = self.open_as(before.device.clone(), "web", way.companion_at).await else { return };
         let Some(signed) = self.sign(who, shown, way).await else { return };

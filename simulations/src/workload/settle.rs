@@ -1,5 +1,5 @@
-//! After the storm: everybody learns what became of what was asked for, links once more, and every session that was ever
-//! acknowledged is asked about.
+//! The checks after healing: clients resolve pending requests, every account links once more, and every acknowledged
+//! session is validated.
 
 use std::time::Duration;
 
@@ -16,19 +16,17 @@ use super::people::People;
 use super::{gateways, revocations, watches};
 use crate::summary::Violation;
 
-/// Questions under way at once.
+/// Number of concurrent validations.
 const LANES: usize = 8;
-/// After the storm a link takes no longer than this, and an answer neither; simulated time.
+/// Bound on a link or validation after healing, in simulated time.
 const SERVES_WITHIN: Duration = Duration::from_secs(30);
-/// Between two questions about one session.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Every ticket is over after so long: 180 s of shard time, which may be slower than the world's.
+/// Tickets expire after 180 s of shard time, which may run slower than simulated time.
 const TICKETS_END_WITHIN: Duration = Duration::from_secs(240);
-/// What a household tries before it gives its phone up.
+/// Attempts to resolve a pending change of the primary.
 const TRIES: usize = 3;
 
-/// Everybody finds out where they stand, once nothing is broken any more: whose phone is the phone, whether the account is
-/// locked, and whether there is room for one more companion.
+/// Prepares each account for the final link: resolves its primary, unlocks it and makes room for one companion.
 pub async fn find_out(people: &People) {
     let households = people.households();
     for_each(&households, |household| async move {
@@ -47,7 +45,7 @@ pub async fn find_out(people: &People) {
     .await;
 }
 
-/// Everybody links once more, within bounded time.
+/// Checks that every account can link a companion in bounded time.
 pub async fn serve(people: &People) {
     let began = Instant::now();
     let households = people.households();
@@ -57,7 +55,7 @@ pub async fn serve(people: &People) {
         let links = async {
             loop {
                 match household.link(&who, &way).await {
-                    // A link of the storm whose phone had given up may be finished only now, and take the room that was made.
+                    // A link abandoned during the fault phase may complete only now and take the free place.
                     None if household.make_room().await => {}
                     linked => return linked,
                 }
@@ -65,11 +63,11 @@ pub async fn serve(people: &People) {
         };
         let linked = tokio::time::timeout(SERVES_WITHIN, links).await;
         let Ok(Some(receipt)) = linked else {
-            let text = format!("no link within {} s after everything healed", SERVES_WITHIN.as_secs());
+            let text = format!("no link succeeded within {} s after healing", SERVES_WITHIN.as_secs());
             let violation = Violation::new("liveness", text);
             return people.stage.violates(Violation { account: Some(household.name.clone()), ..violation });
         };
-        // Some go again at once: only then is it known when a session ended, and how long gateways took to hear of it.
+        // Unlink some at once: only for these is the end time known, and with it the revocation latency.
         let (phone, route) = (household.primary(), Route::write(household.home));
         if household.index % 2 == 0
             && let Some(reply) = household.unlink(&who, &phone, receipt.session, route).await
@@ -83,14 +81,14 @@ pub async fn serve(people: &People) {
     step(people, "served", began);
 }
 
-/// Every account is listed and every session that anybody was told of is validated, linearizably.
+/// Lists every account and validates every acknowledged session linearizably.
 pub async fn scan(people: &People) {
     let began = Instant::now();
     let households = people.households();
     for_each(&households, |household| async move {
         let who = household.actor("auditor");
         if !household.list(&who, household.home).await {
-            let text = "nobody lists its sessions after everything healed";
+            let text = "listing the account's sessions failed after healing";
             people
                 .stage
                 .violates(Violation { account: Some(household.name.clone()), ..Violation::new("liveness", text) });
@@ -112,7 +110,7 @@ pub async fn scan(people: &People) {
     step(people, "scanned", began);
 }
 
-/// Tickets that were left must end by themselves.
+/// Checks that abandoned tickets expire.
 pub async fn wait_for_tickets(people: &People) {
     let abandoned: Vec<Abandoned> = people.households().iter().flat_map(|household| household.abandoned()).collect();
     for_each(&abandoned, |left| async move {
@@ -125,21 +123,21 @@ pub async fn wait_for_tickets(people: &People) {
                 Err(error) if error.reason().map(kindred_wire::reason::Reason::name) == Some("TICKET_EXPIRED") => {
                     return;
                 }
-                // Locked, denied or forgotten: over, in another way than by its time.
+                // The ticket was locked, denied or deleted instead of expiring.
                 Err(error) if kindred_recorder::refusal(&error).is_some() => return,
                 Ok(_) => return,
                 Err(_) if Instant::now() >= deadline => break,
                 Err(_) => tokio::time::sleep(PAUSE).await,
             }
         }
-        let text = format!("ticket {} of {} is not over long after its time", left.ticket, left.name);
+        let text = format!("ticket {} of {} is still open long after its deadline", left.ticket, left.name);
         people.stage.violates(Violation::new("tickets", text));
     })
     .await;
 }
 
 impl Household {
-    /// A phone that was signed out by a change of which nobody heard is replaced, as an operator would do for its owner.
+    /// Has an operator replace a primary that was signed out by an unacknowledged change.
     async fn recover_phone(&self) {
         let (phone, who) = (self.primary(), self.actor("operator"));
         let told = self.people.retry(&who, Route::read(self.home), async |ask| {
@@ -159,7 +157,7 @@ impl Household {
         }
     }
 
-    /// One companion must fit: as many as it takes are signed out, the oldest first. True if the account was full.
+    /// Unlinks the oldest companions until one more fits. Returns true if the account was full.
     async fn make_room(&self) -> bool {
         let who = self.actor("phone makes room");
         let told = self.people.retry(&who, Route::read(self.home), async |ask| ask.list(&self.account).await).await;
@@ -181,7 +179,7 @@ async fn verdict(people: &People, (lane, first): (usize, usize), known: &KnownSe
     for node in first.. {
         let told = people.ask(node, &who).validate((&known.account, known.session), Level::Linearizable).await;
         match told.ok().and_then(|reply| reply.verdict) {
-            // Home needs a moment to decide on what was held for it.
+            // The home region needs a moment to process the suspended unlink.
             Some(Verdict::Valid(_)) if people.was_suspended(&known.session) && Instant::now() < deadline => {
                 tokio::time::sleep(PAUSE).await;
             }
@@ -202,11 +200,12 @@ async fn verdict(people: &People, (lane, first): (usize, usize), known: &KnownSe
     people.stage.violates(Violation {
         account: Some(known.account.to_string()),
         session: Some(known.session.to_string()),
-        ..Violation::new("liveness", "nobody can say whether this session is valid after everything healed")
+        ..Violation::new("liveness", "validation returns no definite verdict for this session after healing")
     });
 }
 
-/// Its unlink was signed before a recovery. If that was held, the session stays denied until it is asked for again (docs/recovery.md).
+/// Whether a recovery followed the session's unlink. If that unlink became a suspension, the session stays denied until
+/// the unlink is repeated (docs/how-to/disaster-recovery.md).
 fn is_unlink_void(people: &People, known: &KnownSession) -> bool {
     let (events, id) = (people.stage.recorder.events(), known.session.to_string());
     let is_unlink = |body: &Body| matches!(body, Body::Call(Operation::Unlink { session, .. }) if *session == id);

@@ -1,4 +1,4 @@
-//! How far a run has come: the world and the clients tell each other.
+//! The state that the world and the clients share during a run.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
@@ -13,19 +13,19 @@ use super::plan::Trouble;
 use crate::faults::{Counts, Fault, Injection};
 use crate::summary::Violation;
 
-/// The parts of a run, in order. The world moves to those marked *w*, the clients to those marked *c*.
+/// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Phase {
-    /// Faults happen, people go about their business.
+    /// Faults are injected under load.
     Storm = 0,
-    /// *w* Nothing is broken any more; people finish what they are at, and learn what became of the rest.
+    /// Set by the world once all faults are healed. Clients finish and resolve their requests.
     Heal = 1,
-    /// *c* Nobody changes anything, so that replicas can be compared.
+    /// Set by the clients once they stop writing, so that replicas can be compared.
     Quiet = 2,
-    /// *w* All replicas were seen equal. Everybody links once more, and every session is asked about.
+    /// Set by the world once the replicas have converged. Clients run the final checks.
     Serve = 3,
-    /// *c* It is over.
+    /// Set by the clients after the final checks.
     Done = 4,
 }
 
@@ -33,46 +33,43 @@ impl Phase {
     const ALL: [Self; 5] = [Self::Storm, Self::Heal, Self::Quiet, Self::Serve, Self::Done];
 }
 
-/// Shared by the world and the clients of one run.
 pub struct Stage {
     phase: AtomicU8,
     now_us: Arc<AtomicU64>,
-    /// The history.
+    /// Records the history.
     pub recorder: Arc<Recorder>,
     found: Mutex<Vec<Violation>>,
-    fired: Mutex<Counts>,
+    faults: Mutex<Counts>,
     errands: Mutex<Vec<(usize, Trouble)>>,
     orders: Mutex<Orders>,
     serving: watch::Sender<Vec<usize>>,
 }
 
-/// What a story asks of the world.
 #[derive(Default)]
 struct Orders {
     open: Vec<(Order, oneshot::Sender<bool>)>,
-    /// How many were carried out, or refused.
+    /// Whether the script has finished.
     is_told: bool,
 }
 
-/// Something that a story asks of the world.
+/// A request to the world from a script or a topology event.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Order {
-    /// This is to go wrong.
     Inject(Injection),
-    /// Everything is to be whole again.
+    /// Heals all faults.
     Heal,
-    /// This node is to come to the cluster.
+    /// Starts the node so that it joins the cluster.
     Enter(usize),
-    /// This node has left it, and is to be stopped.
+    /// Stops a node that has left the cluster.
     Retire(usize),
-    /// All others are gone for good, and what this node has is to become the cluster.
+    /// Destroys all other nodes and recovers the cluster from this one.
     Recover(usize),
-    /// The same of some node that has all that was decided, if there is one.
+    /// Like `Recover`, from any node that has every committed entry, if there is one.
     RecoverWhole,
 }
 
 impl Stage {
-    /// With a history that is kept in memory, and written to this file as well if there is one.
+    /// Keeps the history in memory and, if `history` is set, also writes it to that file.
     pub fn new(history: Option<&Path>) -> Result<Arc<Self>, kindred_check::Error> {
         let now_us = Arc::new(AtomicU64::new(0));
         let clock = now_us.clone();
@@ -86,101 +83,95 @@ impl Stage {
             now_us,
             recorder: Arc::new(recorder),
             found: Mutex::default(),
-            fired: Mutex::default(),
+            faults: Mutex::default(),
             errands: Mutex::default(),
             orders: Mutex::default(),
             serving: watch::Sender::default(),
         }))
     }
 
-    /// Where the run stands.
     pub fn phase(&self) -> Phase {
         Phase::ALL[usize::from(self.phase.load(Ordering::Relaxed)).min(Phase::ALL.len() - 1)]
     }
 
-    /// It goes on; never back.
+    /// Advances to `phase`. The phase never goes back.
     pub fn reach(&self, phase: Phase) {
         self.phase.fetch_max(phase as u8, Ordering::Relaxed);
     }
 
-    /// Completes once the run has come so far.
+    /// Waits until the run reaches `phase`.
     pub async fn wait(&self, phase: Phase) {
         while self.phase() < phase {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 
-    /// Something that must not be.
+    /// Records a violation, at the current time unless it has one.
     pub fn violates(&self, mut violation: Violation) {
         violation.at_us.get_or_insert(self.now_us.load(Ordering::Relaxed));
         lock(&self.found).push(violation);
     }
 
-    /// What was found so far.
     pub fn found(&self) -> Vec<Violation> {
         lock(&self.found).clone()
     }
 
-    /// Clients did something of this kind: it counts.
+    /// Counts a fault that clients injected.
     pub fn fired(&self, fault: Fault) {
-        lock(&self.fired).add(fault);
+        lock(&self.faults).add(fault);
     }
 
-    /// What clients did, by kind.
+    /// Counts of the faults that clients injected.
     pub fn faults(&self) -> Counts {
-        lock(&self.fired).clone()
+        lock(&self.faults).clone()
     }
 
-    /// An event of the plan, with its index, that clients bring about.
+    /// Queues a client fault with its plan index.
     pub fn errand(&self, index: usize, trouble: Trouble) {
         lock(&self.errands).push((index, trouble));
     }
 
-    /// The next errand of this account.
+    /// Takes the next queued fault of an account.
     pub fn take_errand(&self, account: usize) -> Option<(usize, Trouble)> {
         let mut errands = lock(&self.errands);
         let at = errands.iter().position(|(_, trouble)| trouble.account == account)?;
         Some(errands.remove(at))
     }
 
-    /// Indexes of the nodes that are part of the cluster.
+    /// Indexes of the nodes in the cluster.
     pub fn serving(&self) -> Vec<usize> {
         self.serving.borrow().clone()
     }
 
-    /// These are, from now on.
     pub fn set_serving(&self, nodes: Vec<usize>) {
         self.serving.send_if_modified(|serving| std::mem::replace(serving, nodes.clone()) != nodes);
     }
 
-    /// Hears of each change.
     pub fn watch_serving(&self) -> watch::Receiver<Vec<usize>> {
         self.serving.subscribe()
     }
 
-    /// Completes once the world has carried it out; after the storm it carries out nothing more.
+    /// Waits until the world has handled the command. Returns false if it was refused.
     pub async fn order(&self, order: Order) -> bool {
         let (done, is_done) = oneshot::channel();
         lock(&self.orders).open.push((order, done));
         is_done.await.unwrap_or(false)
     }
 
-    /// What a story asked for; the world carries it out at once, and says whether it could.
+    /// Takes the queued commands, each with the channel for its result.
     pub fn take_orders(&self) -> Vec<(Order, oneshot::Sender<bool>)> {
         std::mem::take(&mut lock(&self.orders).open)
     }
 
-    /// The story is told to its end.
     pub fn story_is_over(&self) {
         lock(&self.orders).is_told = true;
     }
 
-    /// Whether it is.
     pub fn is_story_over(&self) -> bool {
         lock(&self.orders).is_told
     }
 
-    /// Moves the clock of the history, which stands still within a step of the world.
+    /// Sets the history's clock, which is constant within a step of the world.
     pub fn set_now_us(&self, now_us: u64) {
         self.now_us.store(now_us, Ordering::Relaxed);
     }

@@ -1,136 +1,123 @@
-//! A step of a story, as a scenario file spells it.
+//! The steps of a script, as written in a scenario file.
 
 use serde::Deserialize;
 
 use super::plan::Event;
 use crate::faults::Injection;
 
-/// What is done.
+/// The action of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verb {
-    /// A phone makes the account, at home in `home`.
+    /// Registers the account in the region `home`.
     Register,
-    /// A companion is linked: opened, scanned, approved, and told so.
+    /// Links a companion: open, scan, approve and watch.
     Link,
-    /// The same by a typed code, after `times` wrong ones.
+    /// Links a companion by typed code, after `times` wrong codes.
     LinkByCode,
-    /// A companion opens a ticket and shows it.
+    /// Opens a ticket as a companion.
     Open,
-    /// The shown ticket is scanned.
+    /// Scans the open ticket.
     Scan,
-    /// The scanned ticket is approved.
+    /// Approves the scanned ticket.
     Approve,
-    /// The approval is sent once more, as it was.
+    /// Resends the same approval.
     ApproveAgain,
-    /// The approval is sent through one node, once, whatever comes of it.
+    /// Sends the approval once to one node, with a short timeout.
     ApproveOnce,
-    /// The scanned ticket is denied.
+    /// Denies the scanned ticket.
     Deny,
-    /// The companion gives its ticket up.
+    /// Cancels the ticket as the companion.
     Cancel,
-    /// The companion waits for the end of its ticket.
+    /// Waits for the ticket's outcome as the companion.
     Watch,
-    /// A session is ended.
     Unlink,
-    /// The same request again, as it was.
+    /// Resends the same unlink request.
     UnlinkAgain,
-    /// All others are ended.
     UnlinkOthers,
-    /// A session is asked about.
     Validate,
-    /// The sessions are counted.
+    /// Counts the account's sessions.
     List,
-    /// Why has a session ended?
+    /// Queries why a session ended.
     Why,
-    /// A session takes another key.
     RotateKey,
-    /// Another phone takes the phone's place; companions stay unless `keep` is false.
+    /// Replaces the primary. Companions stay linked unless `keep` is false.
     ReplacePrimary,
-    /// An operator locks the account.
     Lock,
-    /// An operator unlocks it.
     Unlock,
-    /// An operator has the account live in the region `home`.
+    /// Migrates the account to the region `home`.
     Move,
-    /// Where does it live, once it is on its way no longer?
+    /// Waits for any migration to finish and returns the home region.
     Lives,
-    /// The phone signs a list of the account's sessions that lacks this one.
+    /// Reconciles with a session list, signed by the primary, that omits this session.
     SignListWithout,
-    /// An operator sweeps the session, as if nobody had heard of it for long.
+    /// Runs the idle sweep on the session.
     Sweep,
-    /// A session gets another token.
+    /// Renews a session's token.
     Renew,
-    /// A session that the cluster has forgotten shows its latest token.
+    /// Presents the latest token of a session that a recovery lost.
     ComeBack,
-    /// Somebody opens the app: its device is connected to the gateway `by`, whoever had it before.
+    /// Connects the device to the gateway `by`, taking over any existing connection.
     Connect,
-    /// The line to the gateway `by` broke, and the device comes back to it by itself.
+    /// Resumes the device's previous connection to the gateway `by`.
     Reconnect,
-    /// A gateway judges the latest token of a session without asking a node.
+    /// Verifies the session's latest token locally at a gateway.
     Edge,
-    /// The node `at` comes to the cluster.
+    /// Starts the node `at`, which joins the cluster.
     Start,
-    /// It loses its votes, and keeps its replicas.
+    /// Drains the node `at`: it keeps its replicas but stops voting.
     Drain,
-    /// It takes part again.
+    /// Makes the node `at` active again.
     Undrain,
-    /// It is to leave.
+    /// Starts decommissioning the node `at`.
     Decommission,
-    /// It has left, and is stopped.
+    /// Waits until the node `at` has left, then stops it.
     Retire,
-    /// Every node has its replicas, and those vote who should.
+    /// Waits until every node has its replicas and the voters match the placement.
     Settle,
-    /// The shards of the region `home` are to survive the loss of a zone only: all their votes stay there.
+    /// Sets the region `home` to zone survival, so that all voters of its shards are in that region.
     VoteAtHome,
-    /// All nodes but `at` are gone for good, and what that has becomes the cluster.
+    /// Destroys all nodes except `at` and recovers the cluster from it.
     Recover,
-    /// Something goes wrong.
     Fault,
-    /// Everything is whole again.
+    /// Heals all faults.
     Heal,
-    /// Some time passes.
     Wait,
 }
 
-/// One step. What it must come to stands in `expect`: `ok`, a reason, a verdict, the reason of a sign-out, or a number of
-/// sessions.
+/// One step of a script.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Step {
-    /// What is done.
     pub verb: Verb,
-    /// In which account.
     pub account: String,
-    /// Whose session or ticket it is about: a companion by its name in the story, or `phone`.
+    /// The device whose session or ticket is meant: a companion's name in the script, or `phone`.
     pub companion: String,
-    /// Who does it; the phone, unless another is named.
+    /// The acting device. Defaults to the primary.
     pub by: Option<String>,
-    /// What app the companion says that it is.
+    /// The app that the companion reports.
     pub app: Option<String>,
-    /// The session that a link is to replace.
+    /// The companion that a link replaces.
     pub replaces: Option<String>,
-    /// Name of the home region, of a registration or a move.
+    /// The home region for a registration or migration.
     pub home: Option<String>,
-    /// Index of the node that it is about, or through which the companion's side asks.
+    /// Index of the target node, or of the node that the companion calls.
     pub at: usize,
-    /// Index of the node through which the phone's side asks first.
+    /// Index of the node that the primary calls first.
     pub through: usize,
-    /// No other node is asked.
+    /// Disables failover to other nodes.
     pub stays: bool,
-    /// How often.
     pub times: usize,
-    /// Whether companions stay.
+    /// Whether companions stay linked when the primary is replaced.
     pub keep: bool,
-    /// How long, simulated ms.
+    /// Duration or timeout, in simulated ms.
     pub for_ms: u64,
-    /// What goes wrong.
+    /// The fault to inject.
     pub event: Option<Event>,
-    /// What it must come to; any of these.
+    /// The accepted outcomes: `ok`, an error reason, a verdict, a sign-out reason or a session count.
     pub expect: Vec<String>,
 }
 
 impl Step {
-    /// What is to be done to the world, if that is what the step is for.
     pub fn injection(&self) -> Option<&Injection> {
         match &self.event {
             Some(Event::World(injection)) => Some(injection),

@@ -1,4 +1,4 @@
-//! Tells a story: one step after the other, each with what it must come to.
+//! Runs a script: a sequence of steps, each with its expected outcome.
 
 mod changes;
 mod edge;
@@ -17,7 +17,7 @@ use kindred_core::reconcile::Believed;
 use kindred_recorder::driver::{Actor, LinkOptions, Reply, Route, SignedApproval, device_info};
 use kindred_recorder::{Asked, Shown};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
-use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
+use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as WhyAnswer;
 use kindred_wire::reason::Reason;
 
 use super::codes::wrong;
@@ -28,31 +28,31 @@ use super::stage::Order;
 use super::steps::{Step, Verb};
 use crate::summary::Violation;
 
-/// A companion waits so long for the end of its ticket.
+/// How long a companion waits for its ticket's outcome.
 const WATCH: Duration = Duration::from_secs(30);
-/// Who approves once waits so long; less than it takes until a leader finishes what a frontend has left.
+/// Timeout of `ApproveOnce`. Shorter than the delay after which a leader takes over a frontend's unfinished link.
 const HASTE: Duration = Duration::from_millis(500);
-/// A question is asked so often while the answer is a doubt.
+/// Attempts of a step that polls for a definite answer.
 const DOUBTS: usize = 100;
 
-/// Whom and what the story has named so far.
+/// The accounts, devices and tickets that the script has named so far.
 struct Story<'a> {
     people: &'a Arc<People>,
-    /// Names, by index.
+    /// Node names, by index.
     nodes: &'a [String],
     homes: BTreeMap<String, Arc<Household>>,
-    /// By account and name.
+    /// By account and device name.
     members: BTreeMap<(String, String), Member>,
-    /// Sessions of all that were ever linked under a name; the latest.
+    /// The latest session linked under each name.
     sessions: BTreeMap<(String, String), SessionId>,
     shown: BTreeMap<(String, String), Shown>,
     signed: BTreeMap<(String, String), (Asked, Member)>,
     unlinked: BTreeMap<(String, String), (Member, SessionId, RequestId)>,
-    /// Numbers of the connections that gateways were given, by device and gateway.
+    /// Connection numbers, by device and gateway.
     connections: BTreeMap<((String, String), String), u64>,
 }
 
-/// From the first step to the last; a step that comes to something else is a violation, and the story breaks off.
+/// Runs the script. An unexpected outcome is a violation and ends the script.
 pub async fn tell(people: &Arc<People>, design: &Design) {
     let mut story = Story {
         people,
@@ -70,7 +70,7 @@ pub async fn tell(people: &Arc<People>, design: &Design) {
         let (verb, of) = (step.verb, format!("{}/{}", step.account, step.companion));
         crate::trace::line(format_args!("step {}: {verb:?} {of}: {came}", number + 1));
         if !step.expect.contains(&came) {
-            let text = format!("step {} ({verb:?} {of}) came to {came}, not {}", number + 1, step.expect.join(" or "));
+            let text = format!("step {} ({verb:?} {of}) returned {came}, expected {}", number + 1, step.expect.join(" or "));
             people
                 .stage
                 .violates(Violation { account: Some(step.account.clone()), ..Violation::new("scenario", text) });
@@ -135,7 +135,7 @@ impl Story<'_> {
         Actor::new(format!("{}/{}", step.account, step.by.as_deref().unwrap_or("phone")))
     }
 
-    /// Whoever does it, ready to sign.
+    /// The acting device, with the account's current epoch.
     fn by(&self, home: &Household, step: &Step) -> Member {
         let named = step.by.as_ref().and_then(|by| self.members.get(&(step.account.clone(), by.clone())));
         named.map_or_else(|| home.primary(), |member| home.with_epoch(member))
@@ -159,7 +159,7 @@ impl Story<'_> {
 
     async fn register(&mut self, step: &Step) -> String {
         if self.homes.contains_key(&step.account) {
-            // Somebody else wants the account.
+            // A second device tries to register the same account.
             let (who, device) = (Actor::new(format!("{}/another phone", step.account)), self.people.device());
             let Some(account) = AccountId::new(step.account.as_bytes()) else { return "INVALID_REQUEST".into() };
             let (request, about) = (request_id(&self.people.env), device_info("phone", "another"));
@@ -170,7 +170,7 @@ impl Story<'_> {
         }
         let regions = &self.people.regions;
         let at =
-            step.home.as_ref().and_then(|home| regions.iter().position(|region| region == home)).unwrap_or_default();
+            step.home.as_ref().and_then(|name| regions.iter().position(|region| region == name)).unwrap_or_default();
         let index = self.people.households().len();
         let Some(household) = Household::register(self.people, &step.account, at, index).await else {
             return "NO_ANSWER".into();
@@ -224,7 +224,7 @@ impl Story<'_> {
 
     async fn scan(&mut self, home: &Household, step: &Step, who: &Actor) -> String {
         let key = Self::key(step);
-        // Somebody else's ticket is named `account/companion`.
+        // Another account's ticket is named `account/companion`.
         let shown = match step.companion.split_once('/') {
             Some((account, companion)) => self.shown.get(&(account.to_owned(), companion.to_owned())),
             None => self.shown.get(&key),
@@ -329,7 +329,7 @@ impl Story<'_> {
             Verb::Why => {
                 let told = self.people.retry(&who, route, async |ask| ask.why(&home.account, session).await);
                 came(told.await, |reply| match &reply.answer {
-                    Some(Why::Ended(tombstone)) => tombstone.reason().as_str_name().to_owned(),
+                    Some(WhyAnswer::Ended(tombstone)) => tombstone.reason().as_str_name().to_owned(),
                     _ => "ACTIVE".into(),
                 })
             }
@@ -341,7 +341,7 @@ impl Story<'_> {
                 let view =
                     Believed { set_version: reply.set_version, set: kindred_core::reconcile::Set::Sessions(held) };
                 let request = request_id(&self.people.env);
-                // It changes nothing and ends nobody, so it is no operation of the history.
+                // This changes no membership, so it is not recorded in the history.
                 let told = self
                     .people
                     .retry(&who, route, async |ask| ask.client.reconcile_signed(&home.primary(), &view, request).await);
@@ -350,7 +350,7 @@ impl Story<'_> {
         }
     }
 
-    /// The verdict; a doubt is asked again, through the next node.
+    /// Validates the session, moving to the next node until the verdict is definite.
     async fn verdict(&self, home: &Household, (who, session): (&Actor, SessionId), step: &Step) -> String {
         let mut last = "NO_ANSWER".to_owned();
         for node in step.through..step.through + if step.times > 0 { step.times } else { DOUBTS } {
@@ -369,7 +369,7 @@ impl Story<'_> {
     }
 }
 
-/// In one word.
+/// Converts a reply to the word that `expect` is compared with.
 fn came<T>(told: Reply<T>, ok: impl FnOnce(&T) -> String) -> String {
     match told {
         Reply::Ok(value) => ok(&value),

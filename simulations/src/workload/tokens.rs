@@ -1,5 +1,4 @@
-//! What is done with tokens: renewed, shown again much later, and voided with the key that signed them. And what operators do with
-//! the keys of tickets meanwhile.
+//! Token renewal and reuse, and rotation of token and ticket keys.
 
 use std::time::Duration;
 
@@ -15,11 +14,11 @@ use rand::seq::IndexedRandom as _;
 
 use super::household::Household;
 
-/// Tokens that are shown when a key has signed its last.
+/// Number of tokens presented after a key rotation.
 const SHOWN: usize = 4;
 
 impl Household {
-    /// A companion, or the phone, renews; then a gateway is shown any token of this household.
+    /// Renews the token of `companion`, or else of the primary, then validates a random token of the account.
     pub async fn renew(&self, who: &Actor, companion: Option<&Member>, first: usize, chance: &mut StdRng) {
         let (by, request) = (companion.cloned().unwrap_or_else(|| self.primary()), request_id(&self.people.env));
         let renewed = self.people.retry(who, Route::read(first), async |ask| ask.renew(&by, request).await).await;
@@ -31,7 +30,7 @@ impl Household {
         }
     }
 
-    /// A key signs no more, or is no more: one of tokens, or one that tickets follow from.
+    /// Rotates or retires a token key or a ticket key.
     pub async fn turn_key(&self, who: &Actor, way: &LinkOptions, chance: &mut StdRng) {
         match chance.random_bool(0.5) {
             true => self.turn_key_of_tickets(who, way, chance).await,
@@ -39,7 +38,7 @@ impl Household {
         }
     }
 
-    /// That of the latest token; then gateways are shown what it has signed.
+    /// Rotates or retires the key of the latest token, then validates the latest tokens.
     async fn turn_key_of_tokens(&self, who: &Actor, retires: bool, first: usize) {
         let tokens = self.old_tokens();
         let Some((_, latest)) = tokens.last() else { return };
@@ -50,7 +49,7 @@ impl Household {
         }
     }
 
-    /// That of a companion's QR code, while it is shown; nodes hear of it a little earlier or later than the phone scans.
+    /// Rotates or retires the key of a displayed QR code. Nodes learn of it shortly before or after the scan.
     async fn turn_key_of_tickets(&self, who: &Actor, way: &LinkOptions, chance: &mut StdRng) {
         let Some(shown) = self.open(way.companion_at).await else { return };
         let keys = self.people.client(way.primary_at).region_keys().await.unwrap_or_default();

@@ -1,5 +1,4 @@
-//! What goes wrong on the clients' side, as events of the plan: each is brought about by a household, written into the
-//! history, and counted.
+//! Injects the plan's client faults. Each is recorded in the history and counted.
 
 use std::time::Duration;
 
@@ -21,7 +20,6 @@ use super::plan::Trouble;
 use crate::faults::Fault;
 
 impl Household {
-    /// Brings about an event of the plan.
     pub async fn bring_about(&self, (index, trouble): (usize, Trouble), chance: &mut StdRng) {
         let stage = &self.people.stage;
         let (fault, detail) = (trouble.fault.word().to_owned(), Some(format!("#{index}, {}", trouble.amount)));
@@ -55,7 +53,7 @@ impl Household {
             }
             _ => false,
         };
-        // Only what came about counts: no code to replay, or nobody who opens a ticket, and there was no fault.
+        // Count only faults that took effect: there may be nothing to replay, or opening a ticket may fail.
         if struck {
             stage.fired(trouble.fault);
         }
@@ -81,7 +79,7 @@ impl Household {
         linked
     }
 
-    /// The approval goes out so many times at once, each through its own frontend; then one of them is heard out.
+    /// Sends one approval `times` times concurrently through different frontends, then completes the link.
     async fn retry_storm(&self, times: u64, at: usize) -> bool {
         let who = self.actor("phone r");
         let Some(shown) = self.open(at).await else { return false };
@@ -123,7 +121,8 @@ impl Household {
         replayed
     }
 
-    /// Another phone than the one that was meant scans, before or after it, and approves what it may not.
+    /// Another account's primary scans the ticket, before or after the intended one. The second scanner also tries to
+    /// approve.
     async fn wrong_phone(&self, at: usize, chance: &mut StdRng) -> bool {
         let households = self.people.households();
         let others: Vec<_> = households.iter().filter(|other| other.name != self.name).collect();
@@ -131,7 +130,7 @@ impl Household {
         let (who, stranger) = (self.actor("phone x"), other.actor(&format!("phone strays to {}", self.name)));
         let way = LinkOptions::via(at, at);
         if chance.random_bool(0.5) {
-            // The stranger is first: the ticket is its, and only its.
+            // The other account scans first, so the ticket is bound to it.
             let theirs = other.scan(&stranger, &shown, (&other.primary(), at)).await;
             self.scan(&who, &shown, (&self.primary(), at + 1)).await;
             let Some(by) = theirs else { return false };
@@ -150,7 +149,7 @@ impl Household {
         true
     }
 
-    /// Nobody comes back to this ticket before it is over.
+    /// Opens a ticket and leaves it to expire.
     async fn abandon(&self, at: usize, chance: &mut StdRng) -> bool {
         if chance.random_bool(0.2) {
             let Some(shown) = self.open_code(at).await else { return false };
@@ -165,7 +164,7 @@ impl Household {
         true
     }
 
-    /// The phone was shown another key than the ticket's, by somebody in the middle.
+    /// Approves a key other than the ticket's, as after a man-in-the-middle attack.
     async fn swap_key(&self, at: usize) -> bool {
         let who = self.actor("phone z");
         let Some(shown) = self.open(at).await else { return false };
@@ -175,13 +174,13 @@ impl Household {
             self.people.approval(&by, (shown.ticket, key), &LinkOptions { primary_at: at, ..LinkOptions::default() });
         let told = self.people.retry(&who, Route::write(at), async |ask| ask.approve(&asked).await).await;
         if told.ok().is_some() {
-            let text = format!("{}: a key was linked that is not the ticket's", self.name);
+            let text = format!("{}: linked a key that differs from the ticket's", self.name);
             self.people.stage.violates(crate::summary::Violation::new("binding", text));
         }
         true
     }
 
-    /// Messages that no client of ours would send. Their outcome is as good as that of others: they must change nothing.
+    /// Sends requests that the client library would never build. They must change nothing.
     async fn send_malformed(&self, at: usize) -> bool {
         let name = format!("{}/garbage", self.name);
         let ask = self.people.ask(at, &name);

@@ -1,5 +1,5 @@
-//! What befalls a whole region, and what operators do to a cluster while the storm goes on: one of them sees to nodes, another to
-//! shards. Each upheaval is counted once it is through; one that is not through long after everything has healed is a violation.
+//! Region outages and operator actions during the fault phase. One task changes nodes and another changes shards. An
+//! event is counted when it completes; one that is still incomplete long after healing is a violation.
 
 use std::time::Duration;
 
@@ -21,32 +21,29 @@ use super::story::nodes::is_settled;
 use crate::faults::Injection;
 use crate::summary::Violation;
 
-/// Their draws, apart from all others.
 const CHANCE: u64 = 1_100;
-/// What is under way when everything heals is through after so long; simulated time.
+/// Simulated time after healing in which an event in progress must complete.
 const THROUGH_WITHIN: Duration = Duration::from_secs(90);
-/// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Splits of one run: each is one more Raft group to simulate.
+/// Splits per run. Each adds a Raft group to simulate.
 const SPLITS_MAX: usize = 3;
 
-/// One of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Upheaval {
-    /// All nodes of a region lose their power, for longer than they keep their votes.
+    /// All nodes of a region lose power, for long enough to be demoted from voters.
     RegionLost,
-    /// A region neither hears nor is heard.
+    /// A region is partitioned from the others.
     RegionCut,
-    /// The same in one direction.
+    /// A region is partitioned in one direction.
     RegionCutOneWay,
-    /// A region gets three nodes and all votes of its shards, and is then cut off.
+    /// A region gets three nodes and all voters of its shards, and is then partitioned.
     HomeCut,
-    /// A node is lost with its disk; another one comes, and the first is decommissioned.
+    /// A node loses its disk, a new node joins, and the first is decommissioned.
     NodeReplaced,
-    /// Two nodes come, and two leave.
+    /// Two nodes join and two leave.
     Scaled,
-    /// All nodes but one are lost for good, at a moment at which that one lacks nothing, and it is recovered.
+    /// All nodes except an up-to-date one are destroyed, and the cluster is recovered from it.
     Recovered,
     /// A shard is split.
     Split,
@@ -55,7 +52,7 @@ pub enum Upheaval {
 }
 
 impl Upheaval {
-    /// As in scenario files, histories and summaries.
+    /// The name used in scenario files, histories and summaries.
     pub fn word(self) -> &'static str {
         match self {
             Self::RegionLost => "region_lost",
@@ -71,7 +68,7 @@ impl Upheaval {
     }
 }
 
-/// Those of the design, until the storm is over and what was begun is through.
+/// Runs the spec's topology events until the fault phase is over and those in progress have completed.
 pub async fn bring_about(people: &People, design: &Design) {
     let (of_shards, of_nodes) =
         design.upheavals.iter().partition(|kind| matches!(kind, Upheaval::Split | Upheaval::Merged));
@@ -99,7 +96,7 @@ impl Operator<'_> {
             if stage.phase() != Phase::Storm {
                 return;
             }
-            crate::trace::line(format_args!("upheaval: {}", kind.word()));
+            crate::trace::line(format_args!("topology event: {}", kind.word()));
             let began = Instant::now();
             if self.does(kind).await.is_some() {
                 let ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -108,7 +105,7 @@ impl Operator<'_> {
         }
     }
 
-    /// `None` if it cannot be done just now.
+    /// Returns `None` if the event is not possible now or does not complete.
     async fn does(&mut self, kind: Upheaval) -> Option<()> {
         let region = self.chance.random_range(0..self.people.regions.len());
         let (nodes, for_ms) = (self.nodes_in(region), self.chance.random_range(4_000..18_000));
@@ -162,7 +159,7 @@ impl Operator<'_> {
             self.enter(node).await?;
         }
         for _ in 0..2 {
-            // Every region keeps a node: tickets are opened where the frontend is.
+            // Keep a node in every region: a frontend opens tickets in its own region.
             let may_go = |node: &usize| self.nodes_in(node % self.people.regions.len()).len() > 1;
             let all: Vec<_> = self.people.stage.serving().into_iter().filter(may_go).collect();
             let node = *all.choose(&mut self.chance)?;
@@ -185,8 +182,8 @@ impl Operator<'_> {
         let into = (!is_split).then_some(to.shard);
         let begun = self.ask(async |client| client.move_slots(from.shard, into, topology.map_epoch).await).await;
         self.splits += usize::from(is_split);
-        // It may have begun though nobody said so.
-        self.until("slots still move", |now| now.transfer.is_none()).await.and(begun)
+        // The migration may have started even if no reply arrived.
+        self.until("slot migration is still running", |now| now.transfer.is_none()).await.and(begun)
     }
 
     async fn enter(&self, node: usize) -> Option<()> {
@@ -209,7 +206,7 @@ impl Operator<'_> {
     }
 
     async fn settled(&self) -> Option<()> {
-        self.until("votes are not where they should be", |now| is_settled(now, self.people.node_count())).await
+        self.until("voters do not match the placement", |now| is_settled(now, self.people.node_count())).await
     }
 
     async fn until(&self, or_else: &str, is_so: impl Fn(&GetTopologyReply) -> bool) -> Option<()> {
@@ -221,7 +218,7 @@ impl Operator<'_> {
             }
             if stage.phase() > Phase::Storm && healed.get_or_insert_with(Instant::now).elapsed() > THROUGH_WITHIN {
                 crate::trace::line(format_args!("{now:?}"));
-                let text = format!("{or_else} {} s after everything healed", THROUGH_WITHIN.as_secs());
+                let text = format!("{or_else} {} s after healing", THROUGH_WITHIN.as_secs());
                 stage.violates(Violation::new("liveness", text));
                 return None;
             }
@@ -229,7 +226,7 @@ impl Operator<'_> {
         }
     }
 
-    /// `None` if it is refused, or nobody answers though everything has healed.
+    /// Returns `None` if the call is refused, or gets no reply even after healing.
     async fn ask<T>(&self, call: impl AsyncFn(&Client) -> Result<T, Error>) -> Option<T> {
         let who = Actor::new("operator");
         loop {

@@ -1,5 +1,5 @@
-//! Watches of accounts, from the first registration on until it is all over: cut off, moved to other nodes, resumed. Each step
-//! goes into the history; once nothing is broken any more, they hear of everything soon (L2).
+//! Account watches that disconnect, switch nodes and resume throughout the run. Every update is recorded in the
+//! history. After healing, each watch must converge (L2).
 
 use std::time::Duration;
 
@@ -15,14 +15,12 @@ use super::household::Household;
 use super::people::People;
 use crate::summary::Violation;
 
-/// Their draws, apart from all others.
 const CHANCE: u64 = 800;
-/// A change is told within this time, a stream that died unnoticed included; simulated time.
+/// Bound on the delivery of a change, including detection of a dead stream. Simulated time.
 const TOLD_WITHIN: Duration = Duration::from_secs(30);
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// All of them, for ever.
+/// Runs a watch for about 70% of the accounts.
 pub async fn follow(people: &People, design: &Design) {
     join_all((0..design.accounts).map(|index| one(people, index, design.chance(CHANCE + index as u64)))).await;
 }
@@ -54,7 +52,7 @@ async fn one(people: &People, index: usize, mut chance: StdRng) {
     }
 }
 
-/// Whoever watches the account hears of its latest version, soon.
+/// Checks that the account's watch, if any, reaches the latest set version in time.
 pub async fn is_told(household: &Household) {
     let (people, who) = (&household.people, household.actor("auditor of watches"));
     let told = people.retry(&who, Route::read(household.home), async |ask| ask.list(&household.account).await);
@@ -62,7 +60,7 @@ pub async fn is_told(household: &Household) {
     let deadline = Instant::now() + TOLD_WITHIN;
     while let Some(heard) = household.heard().filter(|heard| *heard < now.set_version) {
         if Instant::now() >= deadline {
-            let text = format!("its watch knows version {heard}, and it has been at {} for long", now.set_version);
+            let text = format!("watch is stuck at version {heard}, but the account is at version {}", now.set_version);
             let violation = Violation::new("liveness", text);
             return people.stage.violates(Violation { account: Some(household.name.clone()), ..violation });
         }

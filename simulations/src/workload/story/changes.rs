@@ -1,4 +1,4 @@
-//! Steps that change an account beside its links.
+//! Steps that unlink sessions, lock the account or change a device.
 
 use std::time::Duration;
 
@@ -61,8 +61,8 @@ impl Story<'_> {
         }
     }
 
-    /// Nobody is idle before 45 days are over, which is longer than any run. So to the history a sweep names nobody, and whoever is
-    /// ended by one was signed out for no reason. A shard that does not answer is asked again.
+    /// Sweeps a session, retrying while its shard does not respond. No run lasts the 45 days after which a session is
+    /// idle, so the sweep is not recorded, and the checkers treat any session that it ends as wrongly signed out.
     async fn sweep(&self, home: &Household, step: &Step) -> String {
         let (who, route) = (Self::who(step), Route::write(step.through));
         let (account, session) = (raw(home.account.as_bytes()), raw(self.session(home, step).as_bytes()));

@@ -1,4 +1,4 @@
-//! Steps at gateways: tokens, what a gateway says of them by itself, and to which of them a device is connected.
+//! Steps for tokens, gateway verdicts and device connections.
 
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ impl Story<'_> {
             Verb::Reconnect => self.connections.get(&place).copied().unwrap_or_default(),
             _ => 0,
         };
-        // It changes no membership, so it is no operation of the history.
+        // This changes no membership, so it is not recorded in the history.
         let told = people.retry(&who, Route::write(step.through), async |ask| {
             ask.client.acquire_connection(&token.jwt, &gateway, continues, request).await
         });
@@ -55,8 +55,8 @@ impl Story<'_> {
         came(told, |_| "ok".into())
     }
 
-    /// What the gateway says without asking anybody. News reach it a moment later, so it is asked until it says what is expected. Each
-    /// of its words stands in the history: whoever was let in once and is turned away now is lost, whatever it says next.
+    /// Polls the gateway's local verdict until it is the expected one, because updates arrive with a delay. Every
+    /// verdict is recorded, so a transient wrong rejection is still a violation.
     async fn at_the_edge(&self, home: &Household, (session, token): (SessionId, &Token), step: &Step) -> String {
         let mut last = String::new();
         for _ in 0..DOUBTS {

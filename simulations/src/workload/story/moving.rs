@@ -1,4 +1,4 @@
-//! Steps of operators: accounts that move to another region.
+//! Steps for account migration.
 
 use std::time::Duration;
 
@@ -10,9 +10,8 @@ use super::{Story, came};
 use crate::workload::household::Household;
 use crate::workload::steps::{Step, Verb};
 
-/// A move may take so long, where the step does not say; simulated time.
+/// Used if the step sets no timeout. Simulated time.
 const WITHIN: Duration = Duration::from_secs(60);
-/// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 impl Story<'_> {

@@ -1,4 +1,4 @@
-//! Steps of operators: nodes that come, are drained, and go.
+//! Steps that add, drain, remove and recover nodes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,9 +12,8 @@ use super::{Story, came};
 use crate::workload::stage::Order;
 use crate::workload::steps::{Step, Verb};
 
-/// So long the cluster may take to get somewhere, where the step does not say; simulated time.
+/// Used if the step sets no timeout. Simulated time.
 const WITHIN: Duration = Duration::from_secs(180);
-/// Between two looks.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 impl Story<'_> {
@@ -66,7 +65,7 @@ impl Story<'_> {
         topology.nodes.iter().any(|known| known.name == self.name(node) && known.state() == NodeState::Gone)
     }
 
-    /// `ok` once it is so; `NOT_YET` if it does not come to that.
+    /// Polls the topology. Returns `ok` once the condition holds, or `NOT_YET` on timeout.
     async fn until(&self, step: &Step, is_so: impl Fn(&GetTopologyReply) -> bool) -> String {
         let within = if step.for_ms > 0 { Duration::from_millis(step.for_ms) } else { WITHIN };
         let (who, deadline) = (operator(), Instant::now() + within);
@@ -78,7 +77,7 @@ impl Story<'_> {
                 }
                 let waits = topology.shards.iter().filter(|shard| !shard.waits.is_empty());
                 let waits: Vec<_> = waits.map(|shard| format!("{}: {}", shard.shard, shard.waits)).collect();
-                crate::trace::line(format_args!("not yet {:?}: {}", step.verb, waits.join("; ")));
+                crate::trace::line(format_args!("waiting for {:?}: {}", step.verb, waits.join("; ")));
             }
             sleep(LOOK_EVERY).await;
         }
@@ -90,7 +89,7 @@ fn operator() -> Actor {
     Actor::new("operator of nodes")
 }
 
-/// Every node has one replica of each shard and is heard of, and those vote who should.
+/// Whether every shard has a leader, a reachable replica on every node, and the voters that the placement wants.
 pub fn is_settled(topology: &GetTopologyReply, nodes: usize) -> bool {
     let is_there = |shard: &ShardStanding| {
         let wanted: BTreeSet<_> = shard.wanted.iter().collect();
