@@ -1,9 +1,9 @@
-//! One attempt at each operation of an account and its sessions, in the history.
+//! Recorded calls that register accounts and read or end sessions.
 
 use kindred_check::{Answer, Level, Operation, Outcome, Recorder};
 use kindred_client::{Client, Device, Error, Member};
 use kindred_core::id::{AccountId, RequestId, SessionId};
-use kindred_core::model::Device as About;
+use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::account::v1 as account;
 use kindred_wire::pb::session::v1 as session;
@@ -11,19 +11,18 @@ use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 
 use crate::{record, refusal};
 
-/// Somebody who asks one node, once.
+/// A client that records each call and its outcome in the history. It does not retry.
 #[derive(Clone, Copy)]
 pub struct Ask<'a> {
-    /// Where it is written down.
     pub recorder: &'a Recorder,
-    /// Whom it asks. What a client with more patience than one attempt does by itself stands as one operation.
+    /// Retries that this client makes internally are recorded as one operation.
     pub client: &'a Client,
-    /// Its name in the history.
+    /// The caller's name in the history.
     pub who: &'a str,
 }
 
 impl Ask<'_> {
-    /// One attempt at `op`, whatever it is.
+    /// Records `op`, awaits `call` and records the outcome.
     pub async fn attempt<T>(
         self,
         op: Operation,
@@ -40,12 +39,11 @@ impl Ask<'_> {
         result
     }
 
-    /// A phone makes an account.
     pub async fn register(
         self,
         device: &Device,
         id: &AccountId,
-        (about, home_region): (&About, &str),
+        (about, home_region): (&DeviceInfo, &str),
         request: RequestId,
     ) -> Result<(Member, account::RegisterReply), Error> {
         let op = Operation::Register { account: id.to_string(), device_key: device.key().to_string() };
@@ -53,7 +51,6 @@ impl Ask<'_> {
         self.attempt(op, call, |(_, reply)| record::registered(reply)).await
     }
 
-    /// Ends `target`, asked for by `by`.
     pub async fn unlink(
         self,
         by: &Member,
@@ -68,7 +65,7 @@ impl Ask<'_> {
         self.attempt(op, self.client.unlink(by, target, request), record::unlinked).await
     }
 
-    /// Ends everybody but `by`.
+    /// Unlinks every session except the signer's.
     pub async fn unlink_others(self, by: &Member, request: RequestId) -> Result<session::UnlinkOthersReply, Error> {
         let op = Operation::UnlinkOthers {
             account: by.account.to_string(),
@@ -81,13 +78,12 @@ impl Ask<'_> {
         self.attempt(op, call, record::unlinked_others).await
     }
 
-    /// The session set, linearizably.
+    /// Reads the session set linearizably.
     pub async fn list(self, of: &AccountId) -> Result<session::ListSessionsReply, Error> {
         let op = Operation::List { account: of.to_string(), level: Level::Linearizable };
         self.attempt(op, self.client.sessions(of, ""), record::listed).await
     }
 
-    /// One question about one session.
     pub async fn validate(
         self,
         (of, target): (&AccountId, SessionId),
@@ -103,7 +99,7 @@ impl Ask<'_> {
         self.attempt(op, self.client.validate(request), record::validated).await
     }
 
-    /// The same question in a message of a stream.
+    /// Validates one session through `ValidateStream`.
     pub async fn validate_streamed(
         self,
         (of, target): (&AccountId, SessionId),
@@ -121,7 +117,7 @@ impl Ask<'_> {
         self.attempt(op, reply, record::validated).await
     }
 
-    /// Why a session was signed out.
+    /// Calls `WhySignedOut`.
     pub async fn why(self, of: &AccountId, target: SessionId) -> Result<session::WhySignedOutReply, Error> {
         let op = Operation::Why { account: of.to_string(), session: target.to_string() };
         let which = Which::Session(raw(target.as_bytes()));

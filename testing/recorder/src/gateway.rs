@@ -1,4 +1,4 @@
-//! What gateways say and hear by themselves, in the history.
+//! Records gateways' local token checks and the revocations that they receive.
 
 use std::collections::BTreeMap;
 
@@ -10,18 +10,16 @@ use kindred_core::id::{AccountId, SessionId};
 
 use crate::{Token, record};
 
-/// A gateway that judges by itself, and what the history calls it. One that begins anew, without what it knew, is another one:
-/// it gets another name.
+/// A gateway that verifies tokens locally, and its name in the history. A gateway that restarts without its state must
+/// get a new name.
 #[derive(Clone)]
 pub struct Edge {
-    /// Its name in the history.
     pub who: String,
-    /// The gateway.
     pub gateway: Gateway,
 }
 
 impl Edge {
-    /// The verdict on a token of this session.
+    /// Checks a token of this session and records the verdict.
     pub fn check(&self, recorder: &Recorder, (of, target): (&AccountId, SessionId), token: &Token) -> Verdict {
         let (account, session) = (of.to_string(), target.to_string());
         let op = Operation::Check { account, session, token: token.name().to_owned() };
@@ -32,7 +30,7 @@ impl Edge {
     }
 }
 
-/// A gateway that follows the revocations.
+/// A subscriber of the revocation feed that records the ended sessions it receives.
 pub struct Follower<'a> {
     recorder: &'a Recorder,
     who: &'a str,
@@ -41,23 +39,23 @@ pub struct Follower<'a> {
 }
 
 impl<'a> Follower<'a> {
-    /// Follows all shards from their beginning on, through `client`.
+    /// Subscribes to all shards from the beginning.
     pub fn new(recorder: &'a Recorder, who: &'a str, client: &Client) -> Self {
         Self { recorder, who, feed: Feed::follow(client, BTreeMap::new()), waiting: None }
     }
 
-    /// Goes on through another client from where it is.
+    /// Resumes from the current positions through another client.
     pub fn resume(&mut self, client: &Client) {
         self.feed = Feed::follow(client, self.feed.positions().clone());
     }
 
-    /// Waits for the next news, and puts them in force. Dropping the future loses nothing.
+    /// Waits for the next event and marks it as applied. Cancel-safe.
     pub async fn next(&mut self) -> News {
         if self.waiting.is_none() {
             self.waiting = Some(self.recorder.call(self.who, Operation::Revocations));
         }
         let news = self.feed.next().await;
-        // That nothing has ended is no news here.
+        // Events without an ended session are not recorded.
         if let Some(told) = record::revoked(&news).filter(|told: &Answer| !told.tombstones.is_empty())
             && let Some(pending) = self.waiting.take()
         {

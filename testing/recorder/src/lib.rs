@@ -1,17 +1,17 @@
-//! Clients whose every attempt is written down: for the demo, the kill loops on real processes, and the simulations.
+//! Test clients that record every call in a history, for the demo, the chaos runs and the simulator.
 //!
 //! ```text
-//!   household ─► Ask ─call─► kindred_client ─► any node
-//!                 └─ before it is sent, and after its answer was seen ─► kindred_check::Recorder
+//!  TestAccount ─► RecordingClient ─call─► kindred_client ─► any node
+//!                  └─ before the call and after the reply ─► kindred_check::Recorder
 //! ```
 //!
-//! [`Ask`] makes one attempt at an operation and records it. [`driver`] adds retries, the choice of node and test
-//! accounts. Which operations a workload runs, and when, is up to the caller.
+//! [`RecordingClient`] makes one attempt at an operation and records it. [`driver`] adds retries, the choice of node
+//! and test accounts. Which operations a workload runs, and when, is up to the caller.
 //!
-//! **Invariant:** only what certainly had no effect is recorded as refused; an attempt that is dropped half-way stays a call
+//! **Invariant:** a call is recorded as refused only if it certainly had no effect. A cancelled attempt remains a call
 //! without a return.
 //!
-//! Reading order: [`Ask`], [`record`]; [`Edge`] and [`Follower`] are gateways, which ask nobody.
+//! Start with [`RecordingClient`] and [`record`]. [`RecordingGateway`] and [`FeedFollower`] record what gateways see.
 
 mod ask;
 pub mod driver;
@@ -33,11 +33,11 @@ pub use pairing::{Asked, Shown, told_end};
 pub use tokens::Token;
 pub use watch::Watcher;
 
-/// The refusal that `error` is for certain. Whatever may have had an effect, now or later, is none: a broken connection,
-/// a deadline, any UNAVAILABLE.
+/// Converts an error that certainly had no effect. Returns `None` if the call may have taken effect or still may, as
+/// after a broken connection, a timeout or any UNAVAILABLE.
 pub fn refusal(error: &Error) -> Option<Refusal> {
     let reason = error.reason()?;
-    // What becomes of the ticket of a lost region nobody has said.
+    // The outcome of a ticket is unknown while its region is unreachable.
     let is_lost = error.status().is_some_and(|status| metadata(status).contains_key(LOST_REGION));
     if is_lost || matches!(reason.retry(), Retry::After | Retry::SameRequestId) {
         return None;

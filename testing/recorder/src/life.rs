@@ -1,22 +1,21 @@
-//! One attempt at what changes an account beside its links, in the history.
+//! Recorded calls that manage an account: replace the primary, rotate a device key, lock, unlock and migrate.
 
 use kindred_check::{Answer, Operation};
 use kindred_client::{Device, Error, Member, Operator};
 use kindred_core::id::{AccountId, RequestId};
-use kindred_core::model::Device as About;
+use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::pb::account::v1 as account;
 use kindred_wire::pb::session::v1 as session;
 
 use crate::{Ask, record};
 
 impl Ask<'_> {
-    /// Another phone takes the place of `by`, which must be the primary. `ends` are the sessions that it names, if the caller
-    /// knows them.
+    /// Replaces the primary with `device`. The signer must be the current primary.
     pub async fn replace_primary(
         self,
         by: &Member,
         device: &Device,
-        (about, keep_companions): (&About, bool),
+        (about, keep_companions): (&DeviceInfo, bool),
         request: RequestId,
     ) -> Result<(Member, account::ReplacePrimaryReply), Error> {
         let op = Operation::ReplacePrimary {
@@ -30,12 +29,12 @@ impl Ask<'_> {
         self.attempt(op, call, |(_, reply)| record::primary_replaced(reply)).await
     }
 
-    /// An operator puts `device` in the primary's place.
+    /// Replaces the primary with `device`, as an operator.
     pub async fn give_primary(
         self,
         of: &AccountId,
         device: &Device,
-        (about, keep_companions): (&About, bool),
+        (about, keep_companions): (&DeviceInfo, bool),
         request: RequestId,
     ) -> Result<(Member, account::ReplacePrimaryReply), Error> {
         let op = Operation::ReplacePrimary {
@@ -50,7 +49,7 @@ impl Ask<'_> {
         self.attempt(op, call, |(_, reply)| record::primary_replaced(reply)).await
     }
 
-    /// The session of `by` gets the key of `device`.
+    /// Changes the signer's key to that of `device`.
     pub async fn rotate_key(
         self,
         by: &Member,
@@ -71,7 +70,7 @@ impl Ask<'_> {
         self.attempt(op, call, answer).await
     }
 
-    /// An operator locks an account.
+    /// Locks an account, as an operator.
     pub async fn lock(self, of: &AccountId, request: RequestId) -> Result<account::LockReply, Error> {
         let op = Operation::Lock { account: of.to_string(), request: request.to_string() };
         let operator = Operator { client: self.client, account: of, request };
@@ -79,7 +78,7 @@ impl Ask<'_> {
         self.attempt(op, operator.lock(), answer).await
     }
 
-    /// An operator unlocks it.
+    /// Unlocks an account, as an operator.
     pub async fn unlock(self, of: &AccountId, request: RequestId) -> Result<account::UnlockReply, Error> {
         let op = Operation::Unlock { account: of.to_string(), request: request.to_string() };
         let operator = Operator { client: self.client, account: of, request };
@@ -87,7 +86,7 @@ impl Ask<'_> {
         self.attempt(op, operator.unlock(), answer).await
     }
 
-    /// An operator has an account live in another region.
+    /// Migrates an account to another home region, as an operator.
     pub async fn move_home(self, of: &AccountId, to: &str, request: RequestId) -> Result<(), Error> {
         let op = Operation::MoveHome { account: of.to_string(), to: to.to_owned(), request: request.to_string() };
         let operator = Operator { client: self.client, account: of, request };

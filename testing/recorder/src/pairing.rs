@@ -1,4 +1,4 @@
-//! One attempt at each step of a pairing, in the history, and a ticket's watch followed to its end.
+//! Recorded calls for each step of a pairing.
 
 use std::time::Duration;
 
@@ -17,38 +17,30 @@ use tonic::Status;
 
 use crate::{Ask, record};
 
-/// A ticket that is open, and what its companion shows.
+/// An open ticket and the companion that displays its QR code.
 #[derive(Clone)]
 pub struct Shown {
-    /// Name of the companion in the history.
+    /// The companion's name in the history.
     pub name: String,
-    /// Its key.
     pub device: Device,
-    /// The ticket.
     pub ticket: TicketId,
-    /// As read from its screen.
     pub qr: Qr,
 }
 
-/// An approval that is ready to be sent, any number of times.
+/// A signed approval request, with the fields that the history records. It can be sent any number of times.
 #[derive(Clone)]
 pub struct Asked {
-    /// The approving account.
     pub account: AccountId,
-    /// The ticket.
     pub ticket: TicketId,
     /// The companion's key.
     pub device_key: DeviceKey,
-    /// Request id.
     pub request: RequestId,
-    /// The session that the link is to replace.
+    /// The session that the link replaces.
     pub replaces: Option<SessionId>,
-    /// The signed call.
     pub message: pairing::ApproveTicketRequest,
 }
 
 impl Ask<'_> {
-    /// A companion opens a ticket.
     pub async fn open(
         self,
         device: &Device,
@@ -59,7 +51,7 @@ impl Ask<'_> {
         self.attempt(op, self.client.open(device, requester, request), record::opened).await
     }
 
-    /// A companion opens a ticket that is typed as a code on a phone of `of`.
+    /// Opens a ticket whose code is to be typed on a device of this account.
     pub async fn open_code(
         self,
         device: &Device,
@@ -70,7 +62,7 @@ impl Ask<'_> {
         self.attempt(op, self.client.open_code(device, requester, of, request), record::opened).await
     }
 
-    /// A phone types a code; `wrong` if it is none that any companion was shown for this account.
+    /// Submits a typed code. Set `wrong` if no companion was given this code for the account.
     pub async fn scan_code(
         self,
         by: &Member,
@@ -86,7 +78,7 @@ impl Ask<'_> {
         self.attempt(op, call, |(_, reply)| record::scanned(reply)).await
     }
 
-    /// A phone scans; the member as it is after it, which may know a later auth_epoch.
+    /// Scans a ticket. Also returns the scanning device, whose `auth_epoch` may have advanced.
     pub async fn scan(
         self,
         by: &Member,
@@ -102,7 +94,6 @@ impl Ask<'_> {
         self.attempt(op, call, |(_, reply)| record::scanned(reply)).await
     }
 
-    /// A phone sends its approval.
     pub async fn approve(self, asked: &Asked) -> Result<Receipt, Error> {
         let op = Operation::Approve {
             account: asked.account.to_string(),
@@ -114,7 +105,7 @@ impl Ask<'_> {
         self.attempt(op, self.client.send_approval(asked.message.clone()), record::receipt).await
     }
 
-    /// A companion's watch until it is told its session, or why there is none; `within` that time.
+    /// Watches a ticket as its companion until it is linked or refused, or the timeout expires.
     pub async fn watch_linked(
         self,
         (device, ticket): (&Device, &TicketId),
@@ -129,12 +120,11 @@ impl Ask<'_> {
         let watch = self.client.watch_ticket_as(device, ticket, request);
         let followed = async {
             let told = tokio::time::timeout(within, told_end(watch)).await;
-            told.unwrap_or_else(|_| Err(Error::from(Status::deadline_exceeded("nothing was told"))))
+            told.unwrap_or_else(|_| Err(Error::from(Status::deadline_exceeded("timed out waiting for the ticket's outcome"))))
         };
         self.attempt(op, followed, answer).await
     }
 
-    /// The owner says no.
     pub async fn deny(
         self,
         by: &Member,
@@ -145,7 +135,7 @@ impl Ask<'_> {
         self.attempt(op, self.client.deny(by, ticket, request), |_| Answer::default()).await
     }
 
-    /// The companion gives up. An answer may also be that it was linked before.
+    /// Cancels a ticket as its companion. The reply may report that the ticket is already linked.
     pub async fn cancel(
         self,
         device: &Device,
@@ -157,7 +147,7 @@ impl Ask<'_> {
     }
 }
 
-/// One watch, followed to its end: the receipt, or the refusal that the ticket ended with.
+/// Follows a ticket watch to its end. Returns the receipt, or the ticket's refusal as an error.
 pub async fn told_end(mut watch: TicketWatch) -> Result<(AccountId, Receipt), Error> {
     while let Some(pairing::WatchTicketReply { event, .. }) = watch.next().await? {
         match event {
@@ -172,5 +162,5 @@ pub async fn told_end(mut watch: TicketWatch) -> Result<(AccountId, Receipt), Er
             _ => {}
         }
     }
-    Err(Error::from(Status::unavailable("the watch ended early")))
+    Err(Error::from(Status::unavailable("the ticket watch ended without an outcome")))
 }

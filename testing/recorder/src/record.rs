@@ -1,4 +1,4 @@
-//! From the words of the interface to those of the history.
+//! Converts API replies to history answers.
 
 use kindred_check::{Answer, Member, Tombstone, Verdict};
 use kindred_client::gateway;
@@ -8,10 +8,9 @@ use kindred_core::model::Receipt;
 use kindred_wire::pb::account::v1::{RegisterReply, ReplacePrimaryReply};
 use kindred_wire::pb::pairing::v1 as pairing;
 use kindred_wire::pb::session::v1 as session;
-use kindred_wire::pb::session::v1::validate_reply::Verdict as Told;
-use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
+use kindred_wire::pb::session::v1::validate_reply::Verdict as ProtoVerdict;
+use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as WhyAnswer;
 
-/// Of a registration.
 pub fn registered(reply: &RegisterReply) -> Answer {
     Answer {
         session: Some(hex(&reply.session)),
@@ -21,12 +20,10 @@ pub fn registered(reply: &RegisterReply) -> Answer {
     }
 }
 
-/// Of an open ticket.
 pub fn opened(reply: &pairing::OpenTicketReply) -> Answer {
     Answer { ticket: Some(hex(&reply.ticket)), ..Answer::default() }
 }
 
-/// Of a scan.
 pub fn scanned(reply: &pairing::ScanTicketReply) -> Answer {
     Answer {
         ticket: Some(hex(&reply.ticket)),
@@ -36,7 +33,7 @@ pub fn scanned(reply: &pairing::ScanTicketReply) -> Answer {
     }
 }
 
-/// Of a link: the receipt's "after".
+/// Records the session set as it is after the link.
 pub fn receipt(receipt: &Receipt) -> Answer {
     let after = receipt.sessions_after.iter().map(|id| Member { id: id.to_string(), seq: None }).collect();
     Answer {
@@ -49,7 +46,6 @@ pub fn receipt(receipt: &Receipt) -> Answer {
     }
 }
 
-/// Of a list.
 pub fn listed(reply: &session::ListSessionsReply) -> Answer {
     let member = |s: &session::SessionRecord| Member { id: hex(&s.session), seq: Some(s.seq) };
     Answer {
@@ -59,32 +55,31 @@ pub fn listed(reply: &session::ListSessionsReply) -> Answer {
     }
 }
 
-/// Of a verdict.
 pub fn validated(reply: &session::ValidateReply) -> Answer {
     let (verdict, proof) = match &reply.verdict {
-        Some(Told::Valid(_)) => (Verdict::Valid, None),
-        Some(Told::SignedOut(out)) => (Verdict::SignedOut, out.tombstone.as_ref()),
-        Some(Told::Suspended(_)) => (Verdict::Suspended, None),
-        Some(Told::Stale(_)) => (Verdict::Stale, None),
-        Some(Told::Malformed(_)) => (Verdict::Malformed, None),
-        Some(Told::Undetermined(_)) | None => (Verdict::Undetermined, None),
+        Some(ProtoVerdict::Valid(_)) => (Verdict::Valid, None),
+        Some(ProtoVerdict::SignedOut(out)) => (Verdict::SignedOut, out.tombstone.as_ref()),
+        Some(ProtoVerdict::Suspended(_)) => (Verdict::Suspended, None),
+        Some(ProtoVerdict::Stale(_)) => (Verdict::Stale, None),
+        Some(ProtoVerdict::Malformed(_)) => (Verdict::Malformed, None),
+        Some(ProtoVerdict::Undetermined(_)) | None => (Verdict::Undetermined, None),
     };
     Answer {
         verdict: Some(verdict),
-        held: matches!(&reply.verdict, Some(Told::Suspended(suspended)) if suspended.unlinked),
+        held: matches!(&reply.verdict, Some(ProtoVerdict::Suspended(suspended)) if suspended.unlinked),
         problem: match &reply.verdict {
-            Some(Told::Stale(stale)) => Some(stale.problem().as_str_name().to_owned()),
-            Some(Told::Malformed(malformed)) => Some(malformed.problem().as_str_name().to_owned()),
+            Some(ProtoVerdict::Stale(stale)) => Some(stale.problem().as_str_name().to_owned()),
+            Some(ProtoVerdict::Malformed(malformed)) => Some(malformed.problem().as_str_name().to_owned()),
             _ => None,
         },
-        // No state was read: 0 is no version.
+        // Version 0 means that no state was read.
         set_version: Some(reply.set_version).filter(|version| *version > 0),
         tombstones: proof.map(tombstone).into_iter().collect(),
         ..Answer::default()
     }
 }
 
-/// Of what a gateway says by itself.
+/// Converts a gateway's local verdict.
 pub fn checked(verdict: &gateway::Verdict) -> Answer {
     let (verdict, problem, ended) = match verdict {
         gateway::Verdict::Valid(_) => (Verdict::Valid, None, None),
@@ -97,7 +92,7 @@ pub fn checked(verdict: &gateway::Verdict) -> Answer {
     let stubs = ended.map(|ended| stub(&ended.session, ended.reason, ended.log_index));
     Answer {
         verdict: Some(verdict),
-        // Of locked accounts gateways hear nothing.
+        // Gateways are not notified of account locks, so the suspension comes from an unlink.
         held: verdict == Verdict::Suspended,
         problem: problem.map(|problem| problem.proto().as_str_name().to_owned()),
         tombstones: stubs.into_iter().collect(),
@@ -105,7 +100,7 @@ pub fn checked(verdict: &gateway::Verdict) -> Answer {
     }
 }
 
-/// Of ended sessions that a gateway hears of; none if it hears of none.
+/// Converts a feed event that carries ended sessions. Returns `None` for other events.
 pub fn revoked(news: &News) -> Option<Answer> {
     let (News::Ended { shard, sessions, .. } | News::Snapshot { shard, sessions, .. }) = news else { return None };
     let of = |ended: &Ended| stub(&ended.session, ended.reason, ended.log_index);
@@ -113,13 +108,13 @@ pub fn revoked(news: &News) -> Option<Answer> {
     Some(Answer { shard: Some(*shard), tombstones, snapshot, ..Answer::default() })
 }
 
-/// What gateways have of a tombstone.
+/// The part of a tombstone that gateways receive.
 fn stub(ended: &SessionId, reason: session::EndReason, log_index: u64) -> Tombstone {
     let (reason, command) = (reason.as_str_name().to_owned(), String::new());
     Tombstone { session: ended.to_string(), reason, command, log_index, set_version: 0 }
 }
 
-/// Of the end of one session, or of its suspension.
+/// Converts the reply to an unlink, which is a tombstone or a suspension.
 pub fn unlinked(reply: &session::UnlinkReply) -> Answer {
     if reply.suspension.is_some() {
         return Answer { verdict: Some(Verdict::Suspended), held: true, ..Answer::default() };
@@ -132,7 +127,6 @@ pub fn unlinked(reply: &session::UnlinkReply) -> Answer {
     }
 }
 
-/// Of the end of all others.
 pub fn unlinked_others(reply: &session::UnlinkOthersReply) -> Answer {
     Answer {
         set_version: Some(reply.set_version),
@@ -142,7 +136,6 @@ pub fn unlinked_others(reply: &session::UnlinkOthersReply) -> Answer {
     }
 }
 
-/// Of another phone in the primary's place.
 pub fn primary_replaced(reply: &ReplacePrimaryReply) -> Answer {
     Answer {
         session: Some(hex(&reply.session)),
@@ -153,16 +146,14 @@ pub fn primary_replaced(reply: &ReplacePrimaryReply) -> Answer {
     }
 }
 
-/// Of a question why.
 pub fn explained(reply: &session::WhySignedOutReply) -> Answer {
     let ended = match &reply.answer {
-        Some(Why::Ended(ended)) => Some(tombstone(ended)),
-        Some(Why::Active(_) | Why::Suspended(_)) | None => None,
+        Some(WhyAnswer::Ended(ended)) => Some(tombstone(ended)),
+        Some(WhyAnswer::Active(_) | WhyAnswer::Suspended(_)) | None => None,
     };
     Answer { tombstones: ended.into_iter().collect(), ..Answer::default() }
 }
 
-/// A proof.
 pub fn tombstone(told: &session::Tombstone) -> Tombstone {
     Tombstone {
         session: told.session.as_ref().map(|s| hex(&s.session)).unwrap_or_default(),
@@ -206,7 +197,7 @@ mod tests {
             set_version: 3,
             ..Default::default()
         };
-        let verdict = Some(Told::SignedOut(session::SignedOut { tombstone: Some(proof) }.into()));
+        let verdict = Some(ProtoVerdict::SignedOut(session::SignedOut { tombstone: Some(proof) }.into()));
         let answer = validated(&session::ValidateReply { verdict, set_version: 3, ..Default::default() });
         assert_eq!(answer.tombstones[0].session, "07".repeat(16));
         assert_eq!((answer.tombstones[0].reason.as_str(), answer.tombstones[0].log_index), ("SELF_LOGOUT", 5));

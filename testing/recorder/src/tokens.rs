@@ -1,4 +1,4 @@
-//! One attempt at each thing that is done with tokens and with the keys of the regions, in the history.
+//! Recorded calls for tokens and region keys.
 
 use kindred_check::{Answer, Level, Operation};
 use kindred_client::{Error, Member};
@@ -8,14 +8,13 @@ use kindred_wire::token::{Audience, key_named};
 
 use crate::{Ask, record};
 
-/// A token, and what the history calls it.
+/// A token and its name in the history.
 #[derive(Clone, Debug)]
 pub struct Token {
-    /// The token.
     pub jwt: String,
-    /// The head of its signature, which no other has.
+    /// A unique prefix of the signature.
     name: String,
-    /// The key that signed it.
+    /// The id of the signing key.
     pub key: String,
 }
 
@@ -26,13 +25,12 @@ impl Token {
         Some(Self { jwt: jwt.to_owned(), name, key })
     }
 
-    /// What the history calls it.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The same claims and signature below the head of another one, which names another key: no node has ever given this. None if it
-    /// is the same head.
+    /// Forges a token with these claims and this signature under the header of `other`, which names another key.
+    /// Returns `None` if the headers are equal.
     #[must_use]
     pub fn under(&self, other: &Self) -> Option<Self> {
         let (_, rest) = self.jwt.split_once('.')?;
@@ -47,7 +45,7 @@ impl Token {
 }
 
 impl Ask<'_> {
-    /// The next token of `by`'s session; `None` if it cannot be read.
+    /// Renews the signer's token. Returns `None` if the new token cannot be parsed.
     pub async fn renew(self, by: &Member, request: RequestId) -> Result<Option<Token>, Error> {
         let op = Operation::Renew { account: by.account.to_string(), session: by.session.to_string() };
         let call = async {
@@ -62,7 +60,7 @@ impl Ask<'_> {
         self.attempt(op, call, answer).await
     }
 
-    /// A gateway is shown a token, and asks about it.
+    /// Validates a token at a node, linearizably.
     pub async fn judge(
         self,
         (of, target): (&AccountId, SessionId),
@@ -78,7 +76,7 @@ impl Ask<'_> {
         self.attempt(op, self.client.validate(request), record::validated).await
     }
 
-    /// An operator has the next key of a region sign, or takes this one away.
+    /// Rotates a region's signing key immediately or, with `retires`, retires the key.
     pub async fn turn_key(self, key: &str, retires: bool) -> Result<(), Error> {
         let op = Operation::TurnKey { key: key.to_owned(), retires };
         let call = async {

@@ -1,4 +1,4 @@
-//! An account's watch in the history: each step is an operation that waits for it.
+//! Records an account watch. The wait for each event is one operation in the history.
 
 use kindred_check::{Answer, Member, Operation, Outcome, Recorder, Told};
 use kindred_client::watch::AccountWatch;
@@ -9,7 +9,6 @@ use kindred_wire::pb::session::v1::watch_account_reply::Event;
 
 use crate::{record, refusal};
 
-/// Somebody who follows an account.
 pub struct Watcher<'a> {
     recorder: &'a Recorder,
     who: &'a str,
@@ -19,7 +18,7 @@ pub struct Watcher<'a> {
 }
 
 impl<'a> Watcher<'a> {
-    /// Follows `of` after this version, through `client`.
+    /// Watches an account for changes after `from_version`.
     pub fn new(
         recorder: &'a Recorder,
         who: &'a str,
@@ -30,18 +29,18 @@ impl<'a> Watcher<'a> {
         Self { recorder, who, of, watch, version: from_version }
     }
 
-    /// The version that was told last, from which another watch resumes.
+    /// The last version received, from which another watch can resume.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// Waits for the next step. The text tells of a gap: a change that is not the next one.
+    /// Waits for the next event. Returns a description of the gap if a change skips a version.
     pub async fn next(&mut self) -> Result<Option<String>, Error> {
         let op = Operation::Watch { account: self.of.to_string(), from: self.version };
         let pending = self.recorder.call(self.who, op);
         let told = loop {
             match self.watch.next().await {
-                // Not about the set; it waits on.
+                // Link requests do not concern the session set.
                 Ok(Event::LinkRequested(_) | Event::LinkRequestOver(_)) => {}
                 Ok(event) => break told(event),
                 Err(error) => {
@@ -58,7 +57,7 @@ impl<'a> Watcher<'a> {
         let before = std::mem::replace(&mut self.version, told.set_version());
         let gap = match &told {
             Told::Change { set_version, .. } if *set_version != before + 1 => {
-                Some(format!("{}: version {set_version} was told after version {before}", self.who))
+                Some(format!("{}: received version {set_version} after version {before}", self.who))
             }
             _ => None,
         };
@@ -101,7 +100,7 @@ mod tests {
         let change =
             session::SetChange { version: 4, added: vec![record(3, 3)], ended: vec![ended], ..Default::default() };
         let Some(Told::Change { set_version: 4, added, ended }) = told(Event::Change(change)) else {
-            panic!("a change is a change")
+            panic!("expected a change to version 4")
         };
         assert_eq!(added, [Member { id: "03".into(), seq: Some(3) }]);
         assert_eq!(ended[0].session, "02");

@@ -22,10 +22,11 @@ pub(crate) struct RunArgs {
     /// Write every call and reply to this file, as JSON lines.
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// Keep the nodes' data and logs here; must be empty. By default they are deleted after a successful run.
+    /// Keep the nodes' data and logs in this directory, which must be empty. By default they are deleted after a
+    /// successful run.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// Log filter of the nodes.
+    /// Log filter for the nodes, in RUST_LOG syntax.
     #[arg(long, default_value = "warn,openraft=error")]
     log: String,
     /// Disable TLS between the nodes and for clients.
@@ -51,7 +52,7 @@ impl<'a> Run<'a> {
     pub(crate) fn new(args: &'a RunArgs, prefix: &str) -> anyhow::Result<Self> {
         let (root, temporary) = match &args.data {
             Some(data) if data.read_dir().is_ok_and(|mut entries| entries.next().is_some()) => {
-                let text = format!("--data {}: the run starts afresh; give a directory that is empty", data.display());
+                let text = format!("--data {}: the directory is not empty; choose an empty or new one", data.display());
                 return Err(Exit::error(exit::USAGE, text));
             }
             Some(data) => std::fs::create_dir_all(data).map(|()| (data.clone(), None))?,

@@ -19,9 +19,7 @@ const REGISTER_ROUNDS: usize = 5;
 
 /// An account with its primary and companions.
 pub struct TestAccount {
-    /// The account id as text.
     pub name: String,
-    /// The account id.
     pub account: AccountId,
     /// The index of the home region.
     pub home: usize,
@@ -166,7 +164,7 @@ impl TestAccount {
         self.state().tickets.clone().into()
     }
 
-    /// Unlinks `target` as `by`. Returns the reply if there was one; it may be a suspension.
+    /// Unlinks `target`. Returns the reply if there was one; it may be a suspension.
     pub async fn unlink(&self, who: &Actor, by: &Member, target: SessionId, route: Route) -> Option<UnlinkReply> {
         let (by, request) = (self.with_epoch(by), request_id(&self.driver.env));
         push_bounded(&mut self.state().unlinks, (by.clone(), target, request));
@@ -202,7 +200,6 @@ impl TestAccount {
         !matches!(reply, Reply::Unknown)
     }
 
-    /// Asks why a session was signed out.
     pub async fn why(&self, who: &Actor, target: SessionId, first: usize) {
         self.driver.retry(who, Route::read(first), async |ask| ask.why(&self.account, target).await).await;
     }

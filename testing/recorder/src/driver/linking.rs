@@ -43,9 +43,7 @@ impl LinkOptions {
 
 /// An approval that can be sent any number of times.
 pub struct SignedApproval {
-    /// The ticket and its companion.
     pub shown: Shown,
-    /// The request.
     pub asked: Asked,
     /// The approving device.
     pub by: Member,
@@ -77,7 +75,7 @@ impl TestAccount {
         Some(shown)
     }
 
-    /// Scans a ticket as `by`. Returns `by` at the `auth_epoch` of the reply.
+    /// Scans a ticket. Returns the scanning device at the `auth_epoch` of the reply.
     pub async fn scan(&self, who: &Actor, shown: &Shown, (by, first): (&Member, usize)) -> Option<Member> {
         let request = request_id(&self.driver.env);
         let scan = async |ask: Ask<'_>| ask.scan(by, (&shown.ticket, &shown.qr.reference), request).await;
@@ -158,7 +156,7 @@ impl TestAccount {
 }
 
 impl super::Driver {
-    /// Signs, as `by`, an approval that links this device key.
+    /// Signs an approval that links this device key.
     pub fn approval(&self, by: &Member, (ticket, device_key): (TicketId, DeviceKey), options: &LinkOptions) -> Asked {
         let (request, replaces) = (request_id(&self.env), options.replaces);
         let approve = Approve { ticket, device_key, replaces, envelope: b"opaque to the cluster".to_vec() };

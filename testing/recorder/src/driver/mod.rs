@@ -24,7 +24,7 @@ pub use self::account::{TestAccount, device_info, ended_sessions, push_bounded};
 pub use self::linking::{LinkOptions, SignedApproval};
 use crate::{Ask, refusal};
 
-/// Tells the driver which nodes to use.
+/// Chooses the nodes that the driver uses.
 pub trait NodeSelector: Send + Sync {
     /// The node that takes a request meant for `node`. Both numbers wrap around the number of nodes.
     fn select(&self, node: usize) -> usize {
@@ -76,12 +76,10 @@ pub struct Actor {
 }
 
 impl Actor {
-    /// An actor with this initial name.
     pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into(), generation: AtomicU32::new(0) }
     }
 
-    /// The current name.
     pub fn name(&self) -> String {
         match self.generation.load(Ordering::Relaxed) {
             0 => self.name.clone(),
@@ -97,7 +95,6 @@ impl Actor {
 
 /// The result of a request over all its attempts.
 pub enum Reply<T> {
-    /// It succeeded.
     Ok(T),
     /// It was rejected and had no effect.
     Refused(Error),
@@ -143,16 +140,13 @@ impl Route {
 /// A session that was acknowledged to some client.
 #[derive(Clone, Debug)]
 pub struct KnownSession {
-    /// The account that owns the session.
     pub account: AccountId,
-    /// The session's id.
     pub session: SessionId,
 }
 
 /// The records that a write to an account touches.
 #[derive(Clone, Debug)]
 pub struct WriteTarget {
-    /// The account that changes.
     pub account: AccountId,
     /// The index of the account's home region.
     pub home: usize,
@@ -174,7 +168,6 @@ pub struct Connections {
 
 /// Sends the requests of a workload and tracks the sessions that it creates.
 pub struct Driver {
-    /// The history.
     pub recorder: Arc<Recorder>,
     /// The clients' clock and entropy.
     pub env: Env,
@@ -232,7 +225,7 @@ impl Driver {
         self.selector.select(node) % self.nodes.len()
     }
 
-    /// Prepares one recorded attempt through this node.
+    /// A recording client of this node.
     pub fn ask<'a>(&'a self, node: usize, who: &'a str) -> Ask<'a> {
         Ask { recorder: &self.recorder, client: self.client(node), who }
     }

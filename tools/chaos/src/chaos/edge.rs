@@ -1,4 +1,4 @@
-//! A gateway that judges tokens by itself, and one that follows the revocations, while nodes die. The checkers judge what they say.
+//! The gateways of a chaos run: one verifies tokens locally and one follows the revocation feed.
 
 use std::time::Duration;
 
@@ -11,14 +11,14 @@ use tokio::time::{Instant, sleep};
 
 use super::world::World;
 
-/// Between two tokens that it is shown, ms.
+/// The interval between token checks.
 const SHOWN_MS: std::ops::Range<u64> = 40..120;
-/// It is shown mostly the latest tokens, whose sessions are about to end.
+/// Checks pick from this many of the newest tokens, whose sessions are likely to end soon.
 const LATEST: usize = 80;
-/// Whoever has ended is refused within this time; a little more than the checkers allow.
+/// How long the gateway has to reject an ended session: slightly more than the checkers allow.
 const REFUSES_WITHIN: Duration = Duration::from_secs(32);
 
-/// Shows the gateway tokens until the storm is over.
+/// Checks recent tokens until the fault phase ends.
 pub(super) async fn judge(world: &World, seed: u64) {
     let mut chance = StdRng::seed_from_u64(!seed);
     while !world.is_over() {
@@ -29,7 +29,7 @@ pub(super) async fn judge(world: &World, seed: u64) {
     }
 }
 
-/// Shows it every token of somebody who has ended, until it refuses that one or has had its time.
+/// Checks each token of an ended session until the gateway rejects it or the timeout expires.
 pub(super) async fn refuse(world: &World, known: &KnownSession) {
     let deadline = Instant::now() + REFUSES_WITHIN;
     for token in world.tokens(known.session) {
@@ -40,12 +40,11 @@ pub(super) async fn refuse(world: &World, known: &KnownSession) {
     }
 }
 
-/// Somebody who follows the revocations.
 pub(super) fn follower(world: &World) -> Follower<'_> {
     Follower::new(&world.recorder, "follower", &world.any_node)
 }
 
-/// What becomes of `life`; the follower hears what there is to be heard meanwhile.
+/// Polls the follower until `work` completes.
 pub(super) async fn beside<T>(follower: &mut Follower<'_>, life: impl Future<Output = T>) -> T {
     let mut life = std::pin::pin!(life);
     loop {

@@ -1,5 +1,5 @@
-//! One link, held at a named point while the process that got there is killed. Its ticket is opened in another region, so
-//! that Approve, Link and Settle are entries of their own.
+//! Pauses a link at a failpoint and kills the node that reached it. The ticket is opened outside the account's home
+//! region, so that Approve, Link and Settle are separate log entries.
 
 use std::time::Duration;
 
@@ -13,15 +13,14 @@ use super::plan::{Fault, Point};
 use super::strike::{HEALS_WITHIN, Striker, Struck};
 use super::world::link_via;
 
-/// A household of held links makes way for the next after so many companions.
+/// An account is replaced after this many companions.
 const COMPANIONS_OF_A_HOUSEHOLD: u64 = 12;
-/// An armed point is armed within this time.
 const ARMED_WITHIN: Duration = Duration::from_secs(5);
-/// The link comes to the point within this time, or takes another way.
+/// A link that has not reached the failpoint after this time is assumed to have bypassed it.
 const REACHED_WITHIN: Duration = Duration::from_secs(6);
 
 impl Striker<'_, '_> {
-    /// Kills whoever comes to the point.
+    /// Starts a link and kills the node that reaches `point`.
     pub(super) async fn kill_at(&mut self, point: Point) -> anyhow::Result<Struck> {
         let home = self.chance.random_range(0..self.world.node_count());
         let opened_at = self.other_than(home);
@@ -31,7 +30,7 @@ impl Striker<'_, '_> {
         told
     }
 
-    /// A household in this region with room for one more.
+    /// Returns an account in this home region that has room for another companion.
     async fn household(&mut self, home: usize) -> Option<TestAccount> {
         let old =
             self.held.remove(&home).filter(|household| household.companions_created() < COMPANIONS_OF_A_HOUSEHOLD);
@@ -62,7 +61,7 @@ impl Striker<'_, '_> {
         let Some(signed) = household.sign(&who, shown, &options).await else { return Ok(Struck::Missed) };
         let (victim, options) = self.stand(point, shards).await?;
         let armed = self.doors.hold(victim, point.name(), &household.account, ARMED_WITHIN).await;
-        // It may be down still, or stand still at a point of its own.
+        // The node may still be down or paused.
         let Ok(mut hold) = armed else { return Ok(Struck::Missed) };
         let linking = household.finish(&who, &signed, &options);
         let striking = async {
@@ -85,22 +84,22 @@ impl Striker<'_, '_> {
         struck
     }
 
-    /// The account's shard and the ticket's.
+    /// Returns the account's shard and the ticket's shard.
     fn shards(&self, household: &TestAccount, shown: &Shown) -> anyhow::Result<(ShardId, ShardId)> {
         let account =
             self.world.account_shard(household.home, &household.account).context("the account belongs to no shard")?;
         Ok((account, self.world.map.ticket(&shown.ticket).context("the ticket belongs to no shard")?))
     }
 
-    /// Who is to come to the point, and through which nodes both sides ask, so that it is this one who does.
+    /// Chooses the node to kill, and routes both devices so that this node reaches the failpoint.
     async fn stand(&mut self, point: Point, (account, _): (ShardId, ShardId)) -> anyhow::Result<(usize, LinkOptions)> {
         let anybody = self.chance.random_range(0..self.world.node_count());
         let leader = self.doors.leader(account, HEALS_WITHIN).await?;
         let victim = match point {
-            // Whoever the phone, or the companion, is connected with.
+            // These failpoints are in the frontend that the primary or the companion is connected to.
             Point::Approved | Point::Committed | Point::Settled => anybody,
             Point::Proposed | Point::Answered => leader,
-            // Every replica gets there; the leader is the more delicate one.
+            // Every replica reaches these; the leader is the harder case.
             Point::Appended | Point::Synced | Point::Applied => match self.chance.random_bool(0.6) {
                 true => leader,
                 false => self.other_than(leader),

@@ -1,5 +1,5 @@
-//! What goes on while nodes die: households that link, replace, unlink and ask, gateways that validate, and watches.
-//! A household lives for a while and is followed by the next, so that accounts are made during the storm too.
+//! The client workload of a chaos run: links, replacements, unlinks, reads, validations and watches. Accounts are
+//! replaced regularly, so that registrations also happen during faults.
 
 use std::time::Duration;
 
@@ -13,25 +13,25 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::edge;
 use super::world::{World, link_via};
 
-/// A household makes way for the next after so many companions.
+/// An account is replaced after this many companions.
 const COMPANIONS_OF_A_HOUSEHOLD: u64 = 30;
-/// As many as an account may have, unless its limit is changed.
+/// The default companion limit of an account.
 const COMPANIONS_AT_ONCE: usize = 4;
-/// Between two things that a phone does, ms.
+/// The delay between two operations of a primary.
 const BREATH_MS: std::ops::Range<u64> = 100..450;
-/// Between two questions of a gateway, ms.
+/// The interval between a gateway's validations.
 const QUESTION_MS: std::ops::Range<u64> = 40..120;
-/// Gateways ask mostly about the latest sessions, among whom something happens.
+/// Most validations pick from this many of the newest sessions, which change most often.
 const LATEST: usize = 80;
 
-/// Everybody, until the storm is over. `accounts` households at a time.
+/// Runs all clients, with `accounts` active accounts, until the fault phase ends.
 pub(super) async fn run(world: &World, accounts: usize, seed: u64) {
     let households = futures::future::join_all((0..accounts).map(|slot| line(world, slot, seed)));
     let gateways = futures::future::join_all((0..world.node_count()).map(|node| gateway(world, node, seed)));
     tokio::join!(households, gateways, edge::judge(world, seed));
 }
 
-/// One household after the other.
+/// Runs one account after another.
 async fn line(world: &World, slot: usize, seed: u64) {
     let home = slot % world.node_count();
     let mut chance = StdRng::seed_from_u64(seed.wrapping_mul(1_000).wrapping_add(slot as u64));
@@ -42,7 +42,7 @@ async fn line(world: &World, slot: usize, seed: u64) {
         let name = format!("{}.{}.{generation}", world.map.regions[home].name, slot / world.node_count() + 1);
         let Some(household) = world.register(&name, home).await else { continue };
         let (one, other) = (StdRng::from_rng(&mut chance), StdRng::from_rng(&mut chance));
-        // Two things at once: a person with the phone in the hand, and the same phone's background work.
+        // Two concurrent tasks on the same primary, like a user and a background job.
         let phones =
             async { tokio::join!(phone(world, &household, "phone", one), phone(world, &household, "phone b", other)) };
         tokio::select! {
@@ -61,7 +61,7 @@ async fn phone(world: &World, household: &TestAccount, part: &str, mut chance: S
     }
 }
 
-/// One thing, by chance.
+/// Runs one random operation.
 async fn act(world: &World, household: &TestAccount, who: &Actor, chance: &mut StdRng) {
     let nodes = world.node_count();
     let (first, at) = (chance.random_range(0..nodes), chance.random_range(0..nodes));
@@ -78,9 +78,9 @@ async fn act(world: &World, household: &TestAccount, who: &Actor, chance: &mut S
         0..40 => _ = household.unlink(who, &household.primary(), one.session, route).await,
         40..55 => drop(household.link(who, &link_via(opened_at, first, Some(one.session))).await),
         55..70 => _ = household.unlink(who, &household.primary(), one.session, route).await,
-        // The companion ends itself.
+        // The companion signs itself out.
         70..78 => _ = household.unlink(who, one, one.session, route).await,
-        // A companion that is young asks for another's end, and is refused.
+        // A quarantined companion may not unlink a sibling.
         78..81 => _ = household.unlink(who, one, other.session, route).await,
         81..84 => household.unlink_others(who, route).await,
         84..87 => household.drop_ticket(who, at, chance.random_bool(0.5)).await,
@@ -93,7 +93,7 @@ async fn act(world: &World, household: &TestAccount, who: &Actor, chance: &mut S
     }
 }
 
-/// Asks one node about sessions; an answer that does not come is dropped.
+/// Validates sessions at one node, without retries.
 async fn gateway(world: &World, node: usize, seed: u64) {
     let mut chance = StdRng::seed_from_u64(!seed.wrapping_mul(1_000).wrapping_add(node as u64));
     let who = format!("gateway {}", node + 1);
@@ -112,7 +112,7 @@ async fn gateway(world: &World, node: usize, seed: u64) {
     }
 }
 
-/// Follows the account, and puts what it is told into the history.
+/// Watches the account and records the events.
 async fn watch(world: &World, household: &TestAccount) {
     let who = format!("{}/watch", household.name);
     let mut version = 0;

@@ -1,9 +1,9 @@
-//! `kindred chaos`: the law under kill -9. Households link, replace, unlink and ask while nodes are killed and frozen, at
-//! random and at named points of the saga; then the history alone is judged. `chaos regions` loses whole regions instead.
+//! `kindred chaos`: kills and freezes nodes under load, at random moments and at the pairing saga's failpoints, then
+//! checks the client history. `chaos regions` takes out whole regions instead.
 //!
 //! ```text
-//!   plan ──► striker ──SIGKILL, SIGSTOP──► three node processes ◄──calls── households, gateways, watches (life)
-//!                                                                              └──history──► kindred-check ──► outcome
+//!  plan ──► injector ──SIGKILL, SIGSTOP──► three node processes ◄──calls── workload
+//!                                                                             └──history──► kindred-check ──► outcome
 //! ```
 
 mod edge;
@@ -34,15 +34,15 @@ use self::strike::{Striker, Tally};
 use self::world::World;
 use crate::harness::{Run, RunArgs, supervise};
 
-/// So few entries that snapshots are taken and logs are purged while nodes die.
+/// Low enough that snapshots and log purges overlap with the faults.
 const SNAPSHOT_EVERY_ENTRIES: u64 = 500;
-/// Life goes on for so long after the last strike, so that something follows it.
+/// How long the workload continues after the last fault.
 const CALM_AT_LAST: Duration = Duration::from_secs(2);
-/// A run ends within this time for each kill, and [`ENDS_WITHIN`] besides, or fails.
+/// A run times out after this much time per kill, plus [`BASE_TIMEOUT`].
 const EACH_KILL_WITHIN: Duration = Duration::from_secs(12);
 const ENDS_WITHIN: Duration = Duration::from_secs(240);
 
-/// Lines about panics that are told.
+/// How many panic lines are reported.
 const PANICS_MAX: usize = 20;
 
 /// Kill the nodes of a local cluster repeatedly under load, then check the client history.
@@ -52,30 +52,32 @@ const PANICS_MAX: usize = 20;
 pub struct Args {
     #[command(subcommand)]
     what: Option<What>,
-    /// Processes to kill; SIGSTOPs come on top. Of 24 kills, every kind of fault happens at least once.
+    /// Number of processes to kill. Freezes (SIGSTOP) do not count. Every run injects each kind of fault at least once;
+    /// the minimum is 24.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(KILLS_OF_A_DECK..=1_000_000))]
     kills: u64,
-    /// Sequence of faults, and choices of the clients. What happens between them is up to the machine.
+    /// Seed for the fault sequence and the clients' choices. Timing is not reproducible.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Accounts that are alive at a time.
+    /// Number of concurrently active accounts.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..=64))]
     accounts: u16,
     #[command(flatten)]
     run: RunArgs,
 }
 
-/// Instead of killing nodes of regions that lie side by side.
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Take one of three regions away, with tens of ms between them: how long the others wait for links, and who is not found valid.
+    /// Take out one of three distant regions repeatedly, and measure link delays and validation failures elsewhere.
     ///
-    /// Needs root, and `ip`. Exit codes: 0 all went on · 1 a promise was broken or somebody waited too long · 2 wrong command line,
-    /// or this machine makes no network namespaces.
+    /// Requires root and the `ip` command (iproute2).
+    ///
+    /// Exit codes: 0 passed; 1 a guarantee was violated or clients waited too long; 2 invalid arguments, or network
+    /// namespaces are unavailable.
     Regions(regions::Args),
 }
 
-/// How far it came.
+/// What a run has measured so far. It is reported even if the run aborts.
 #[derive(Default)]
 struct Course {
     tallies: BTreeMap<Fault, Tally>,
@@ -91,7 +93,7 @@ pub fn main() -> std::process::ExitCode {
     kindred_cli::process::run_tool(run(clap::Parser::parse()))
 }
 
-/// Runs the storm, then lets the history be judged. Fails on any violation, and if too little happened to say so.
+/// Injects the faults and checks the history. Fails on any violation, or if the run covered too little.
 async fn run(args: Args) -> anyhow::Result<()> {
     if let Some(What::Regions(regions)) = &args.what {
         return regions::run(regions).await;
@@ -113,7 +115,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     outcome.complaint().map_or(Ok(()), |reason| Err(run.fail(&reason)))
 }
 
-/// Starts the cluster, lets it be struck while life goes on, and asks everybody at the end.
+/// Starts the cluster, injects faults while the workload runs, then runs the final checks.
 async fn storm(args: &Args, run: &Run<'_>, screen: &Screen, course: &mut Course) -> anyhow::Result<()> {
     screen.say("starting three nodes in three regions");
     let (mut cluster, doors, harness) = run.start(Ground::Here, Some(SNAPSHOT_EVERY_ENTRIES), Timing::DEFAULT).await?;
@@ -136,7 +138,7 @@ async fn storm(args: &Args, run: &Run<'_>, screen: &Screen, course: &mut Course)
     course.storm_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     let settled = match struck {
         Ok(()) => {
-            screen.say(&format!("the storm is over; asking about {} sessions", world.session_count()));
+            screen.say(&format!("fault phase finished; verifying {} sessions", world.session_count()));
             edge::beside(&mut follower, settle::settle(&mut striker)).await
         }
         Err(error) => Err(error),
@@ -144,14 +146,14 @@ async fn storm(args: &Args, run: &Run<'_>, screen: &Screen, course: &mut Course)
     course.terms = terms(&striker.doors).await.saturating_sub(terms_before);
     (course.gaps, course.accounts) = (world.gaps.take(), world.accounts.borrow().len() as u64);
     course.report.panics = panics(&cluster);
-    // What is to be kept is on the disks, as was just shown.
+    // No graceful shutdown is needed: everything acknowledged is on disk.
     cluster.kill_all();
     world.recorder.finish()?;
     settled
 }
 
-/// The longest time for which this process itself did nothing, ms: a busy machine, or a disk that does not take the
-/// history. No figure about the cluster can be better than that.
+/// Measures the longest stall of this process in ms, as caused by a busy machine or a slow disk under the history file.
+/// It is a lower bound for any delay measured in the cluster.
 async fn stood_still(world: &World) -> u64 {
     let (turn, mut longest) = (Duration::from_millis(50), Duration::ZERO);
     while !world.is_over() {
@@ -162,7 +164,7 @@ async fn stood_still(world: &World) -> u64 {
     u64::try_from(longest.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The sum of the highest terms of all shards: each change of leader adds to it.
+/// The sum of every shard's highest Raft term. Each leader change increases it.
 async fn terms(doors: &Doors) -> u64 {
     let mut highest: BTreeMap<u32, u64> = BTreeMap::new();
     for shard in doors.status().await.into_iter().flatten().flatten() {
@@ -172,7 +174,7 @@ async fn terms(doors: &Doors) -> u64 {
     highest.values().sum()
 }
 
-/// Lines of the nodes' logs that tell of a panic or of a broken invariant.
+/// Returns the lines of the node logs that report a panic or a broken invariant.
 fn panics(cluster: &Cluster) -> Vec<String> {
     let texts = cluster.nodes.iter().filter_map(|node| std::fs::read(node.dir.join("node.log")).ok());
     let lines = texts.flat_map(|text| {

@@ -1,9 +1,8 @@
-//! How a run ends: what happened, by kind; what clients asked, by outcome; what the checkers say; and whether all of that
-//! is enough to say anything.
+//! The result of a chaos run: faults by kind, operations by outcome, the checkers' findings and any gaps in coverage.
 
 use std::collections::BTreeMap;
 
-use kindred_check::{Body, Event, Level, Operation, Outcome as Told, Verdict};
+use kindred_check::{Body, Event, Level, Operation, Outcome as CallOutcome, Verdict};
 use kindred_cli::output::{fields, table};
 use serde::Serialize;
 
@@ -11,7 +10,7 @@ use super::Course;
 use super::plan::Fault;
 use super::report::Report;
 
-/// What must have been answered at least once.
+/// Operations that must succeed at least once.
 const NEEDED: [&str; 14] = [
     "register",
     "approve",
@@ -29,41 +28,40 @@ const NEEDED: [&str; 14] = [
     "revocations",
 ];
 
-/// The line of `--output json`.
+/// The result, as printed by `--output json`.
 #[derive(Debug, Serialize)]
 pub(super) struct Outcome {
-    /// Nothing was violated, and enough happened to say so.
+    /// No violation was found and coverage is complete.
     pub(super) ok: bool,
     seed: u64,
     kills: u64,
     freezes: u64,
     faults: Vec<Struck>,
-    /// Changes of leader, over all shards.
+    /// Summed over all shards.
     leader_changes: u64,
     accounts: u64,
     operations: Vec<Asked>,
-    /// Attempts that were answered or refused, of all; a verdict UNDETERMINED is no answer here. Per mille.
+    /// The share of attempts that were answered or refused. UNDETERMINED counts as unanswered.
     answered_per_mille: u64,
     sessions: u64,
     duplicate_sessions: u64,
     version_conflicts: u64,
-    /// Longest time from a kill to the next acknowledged change of any account.
+    /// The longest time from a kill to the next acknowledged write to any account.
     failover_ms: Option<u64>,
     durable_after_power_loss: bool,
-    /// Changes that a watch left out.
+    /// Changes that a watch skipped.
     watch_gaps: Vec<String>,
-    /// What should have happened and did not.
+    /// Coverage requirements that the run did not meet.
     vacuous: Vec<String>,
     storm_ms: u64,
     kills_per_min: u64,
-    /// Why it broke off.
+    /// Why the run aborted.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     #[serde(flatten)]
     report: Report,
 }
 
-/// One kind of fault.
 #[derive(Debug, Serialize)]
 struct Struck {
     fault: &'static str,
@@ -72,7 +70,7 @@ struct Struck {
     missed: u64,
 }
 
-/// One kind of operation; attempts, not requests.
+/// Counts of attempts, not requests, for one kind of operation.
 #[derive(Debug, Default, Serialize)]
 struct Asked {
     op: String,
@@ -85,7 +83,6 @@ struct Asked {
     reasons: BTreeMap<String, u64>,
 }
 
-/// What was played.
 pub(super) struct Played<'a> {
     pub(super) seed: u64,
     pub(super) kills_wanted: u64,
@@ -94,7 +91,7 @@ pub(super) struct Played<'a> {
 }
 
 impl Outcome {
-    /// The verdict on a history that was read back from its file.
+    /// Checks the history and combines the findings with the run's statistics.
     pub(super) fn new(played: Played<'_>, events: &[Event]) -> Self {
         let report = kindred_check::judge(events);
         let (course, operations) = (played.course, asked(events));
@@ -132,18 +129,18 @@ impl Outcome {
         outcome
     }
 
-    /// What is missing for the run to mean anything.
+    /// Lists the coverage requirements that the run did not meet.
     fn vacuity(&self, kills_wanted: u64) -> Vec<String> {
         let mut missing: Vec<String> = Vec::new();
         missing.extend(self.faults.iter().filter(|f| f.strikes == 0).map(|f| format!("no {}", f.fault)));
         let answered = |op: &str| self.operations.iter().find(|asked| asked.op == op).map_or(0, |asked| asked.answered);
         missing.extend(NEEDED.iter().filter(|op| answered(op) == 0).map(|op| format!("no answer to {op}")));
         let mut conditions = vec![
-            (self.kills < kills_wanted, "fewer kills than asked for"),
+            (self.kills < kills_wanted, "fewer kills than requested"),
             (self.answered_per_mille < 500, "fewer than half of the attempts were answered"),
-            (self.leader_changes == 0, "no change of leader"),
-            (self.failover_ms.is_none(), "no change was acknowledged after the last kill"),
-            (!self.durable_after_power_loss, "not everybody was confirmed after the last power loss"),
+            (self.leader_changes == 0, "no leader change"),
+            (self.failover_ms.is_none(), "no write was acknowledged after the last kill"),
+            (!self.durable_after_power_loss, "not every session was confirmed after the last power loss"),
             (
                 2 * self.report.links_completed < self.report.links_attempted,
                 "fewer than half of the links were completed",
@@ -154,7 +151,7 @@ impl Outcome {
         missing
     }
 
-    /// Why this is no success; none if it is one.
+    /// Returns why the run failed, if it did.
     pub(super) fn complaint(&self) -> Option<String> {
         if let Some(error) = &self.error {
             return Some(error.clone());
@@ -163,22 +160,21 @@ impl Outcome {
             return Some(format!("{} violations; first: {}", self.report.violations.len(), first.text));
         }
         if let Some(first) = self.watch_gaps.first() {
-            return Some(format!("{} gaps in watches; first: {first}", self.watch_gaps.len()));
+            return Some(format!("{} watch gaps; first: {first}", self.watch_gaps.len()));
         }
         if let Some(first) = self.report.panics.first() {
-            return Some(format!("{} panics of nodes; first: {first}", self.report.panics.len()));
+            return Some(format!("{} node panics; first: {first}", self.report.panics.len()));
         }
-        (!self.vacuous.is_empty()).then(|| format!("too little happened: {}", self.vacuous.join(", ")))
+        (!self.vacuous.is_empty()).then(|| format!("insufficient coverage: {}", self.vacuous.join(", ")))
     }
 
-    /// For people.
     pub(super) fn table(&self) -> String {
-        let mut faults = table(&["fault", "times", "killed", "missed"]);
+        let mut faults = table(&["fault", "injected", "killed", "missed"]);
         for struck in &self.faults {
             let numbers = [struck.strikes, struck.kills, struck.missed].map(|n| n.to_string());
             faults.add_row([struck.fault.to_owned()].into_iter().chain(numbers));
         }
-        let mut operations = table(&["attempts at", "answered", "refused", "unknown", "undetermined"]);
+        let mut operations = table(&["operation", "answered", "refused", "unknown", "undetermined"]);
         for asked in &self.operations {
             let numbers = [asked.answered, asked.refused, asked.unknown, asked.undetermined].map(|n| n.to_string());
             operations.add_row([asked.op.clone()].into_iter().chain(numbers));
@@ -192,31 +188,31 @@ impl Outcome {
         let yes = |is_so: bool| if is_so { "yes" } else { "NO" }.to_owned();
         let failover = self.failover_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
         vec![
-            ("processes killed", format!("{} ({} a minute)", self.kills, self.kills_per_min)),
+            ("processes killed", format!("{} ({} per minute)", self.kills, self.kills_per_min)),
             ("processes frozen", n(self.freezes)),
-            ("changes of leader", n(self.leader_changes)),
+            ("leader changes", n(self.leader_changes)),
             ("accounts", n(self.accounts)),
             ("sessions acknowledged", n(self.sessions)),
             ("links completed", format!("{} of {}", self.report.links_completed, self.report.links_attempted)),
             ("attempts answered", format!("{} ‰", self.answered_per_mille)),
-            ("longest without a change after a kill", failover),
-            ("longest that this process stood still", format!("{} ms", self.report.stood_still_ms)),
+            ("longest failover", failover),
+            ("longest stall of the test client", format!("{} ms", self.report.stood_still_ms)),
             ("siblings lost", n(self.report.siblings_lost)),
             ("signed out without a tombstone", n(self.report.signed_out_without_tombstone)),
-            ("sessions twice", n(self.duplicate_sessions)),
-            ("acknowledged and lost", n(self.report.durability_lost)),
+            ("duplicate sessions", n(self.duplicate_sessions)),
+            ("acknowledged writes lost", n(self.report.durability_lost)),
             ("version conflicts", n(self.version_conflicts)),
-            ("violations in all", n(self.report.violations.len() as u64)),
-            ("gaps in watches", n(self.watch_gaps.len() as u64)),
-            ("panics of nodes", n(self.report.panics.len() as u64)),
-            ("all confirmed after the last power loss", yes(self.durable_after_power_loss)),
-            ("enough happened", yes(self.vacuous.is_empty())),
-            ("took", format!("{} s, the storm {} s", self.report.duration_ms / 1000, self.storm_ms / 1000)),
+            ("total violations", n(self.report.violations.len() as u64)),
+            ("watch gaps", n(self.watch_gaps.len() as u64)),
+            ("node panics", n(self.report.panics.len() as u64)),
+            ("durable after power loss", yes(self.durable_after_power_loss)),
+            ("coverage complete", yes(self.vacuous.is_empty())),
+            ("took", format!("{} s (fault phase: {} s)", self.report.duration_ms / 1000, self.storm_ms / 1000)),
         ]
     }
 }
 
-/// Attempts by operation and outcome. A call without a return is unknown.
+/// Counts attempts by operation and outcome. A call without a return counts as unknown.
 fn asked(events: &[Event]) -> Vec<Asked> {
     let mut by_op: BTreeMap<&str, Asked> = BTreeMap::new();
     let mut called: BTreeMap<u64, &str> = BTreeMap::new();
@@ -229,13 +225,13 @@ fn asked(events: &[Event]) -> Vec<Asked> {
             Body::Return { outcome, .. } => {
                 let Some(asked) = called.get(&event.id).and_then(|label| by_op.get_mut(label)) else { continue };
                 match outcome {
-                    Told::Unknown => continue,
-                    Told::Refused(refusal) => {
+                    CallOutcome::Unknown => continue,
+                    CallOutcome::Refused(refusal) => {
                         asked.refused += 1;
                         *asked.reasons.entry(refusal.reason.clone()).or_default() += 1;
                     }
-                    Told::Ok(answer) if answer.verdict == Some(Verdict::Undetermined) => asked.undetermined += 1,
-                    Told::Ok(_) => asked.answered += 1,
+                    CallOutcome::Ok(answer) if answer.verdict == Some(Verdict::Undetermined) => asked.undetermined += 1,
+                    CallOutcome::Ok(_) => asked.answered += 1,
                 }
                 asked.unknown = asked.unknown.saturating_sub(1);
             }
@@ -245,7 +241,7 @@ fn asked(events: &[Event]) -> Vec<Asked> {
     by_op.into_iter().map(|(op, asked)| Asked { op: op.to_owned(), ..asked }).collect()
 }
 
-/// What is told apart in the table. A local list is an event of a watch here.
+/// The operation's row in the table. A local list counts as a watch event.
 fn label(op: &Operation) -> &'static str {
     match op {
         Operation::Approve { replaces: Some(_), .. } => "approve, replacing",
@@ -256,7 +252,7 @@ fn label(op: &Operation) -> &'static str {
 }
 
 fn answered_per_mille(operations: &[Asked]) -> u64 {
-    // What gateways say by themselves is answered whatever is down.
+    // Gateways' local operations do not depend on the nodes, so they are left out.
     let of_nodes = operations.iter().filter(|asked| !Operation::AT_GATEWAYS.contains(&asked.op.as_str()));
     let (told, all) = of_nodes.fold((0, 0), |(told, all), asked| {
         let answered = asked.answered + asked.refused;
@@ -267,7 +263,7 @@ fn answered_per_mille(operations: &[Asked]) -> u64 {
 
 fn sessions(events: &[Event]) -> u64 {
     let told = events.iter().filter_map(|event| match &event.body {
-        Body::Return { outcome: Told::Ok(answer), .. } => answer.session.as_deref(),
+        Body::Return { outcome: CallOutcome::Ok(answer), .. } => answer.session.as_deref(),
         _ => None,
     });
     told.collect::<std::collections::BTreeSet<_>>().len() as u64
@@ -281,7 +277,7 @@ mod tests {
     use super::*;
     use crate::chaos::strike::Tally;
 
-    /// What a run says of itself that killed like this and recorded nothing but one list.
+    /// The outcome of a run with these faults, one answered list and one unanswered list.
     fn outcome(tallies: impl IntoIterator<Item = (Fault, Tally)>) -> Outcome {
         let recorder = Recorder::in_memory(|| 0);
         let op = || Operation::List { account: "a".into(), level: Level::Linearizable };
@@ -306,7 +302,7 @@ mod tests {
     fn what_was_never_asked_and_what_was_never_answered_are_missed() {
         let told = outcome([]);
         let missing = told.complaint().unwrap();
-        for text in ["no answer to unlink", "fewer kills than asked for", "no change of leader", "power loss"] {
+        for text in ["no answer to unlink", "fewer kills than requested", "no leader change", "power loss"] {
             assert!(missing.contains(text), "{text} in {missing}");
         }
         assert_eq!(told.answered_per_mille, 500, "one of two lists");

@@ -1,52 +1,51 @@
-//! What happens to whom, in which order: a shuffled deck, dealt again and again, so that every kind of fault comes early.
+//! The order of faults. They are drawn from a shuffled deck that is refilled when empty, so every kind occurs early.
 
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 
-/// Kills of one deck; fewer could leave a kind out.
+/// A run with fewer kills could miss a kind of fault.
 pub(super) const KILLS_OF_A_DECK: u64 = 24;
 
-/// One thing that happens to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
-    /// SIGKILL to a node that does not lead a chosen shard.
+    /// SIGKILL to a follower of a random shard.
     Follower,
-    /// SIGKILL to the node that leads a chosen shard.
+    /// SIGKILL to the leader of a random shard.
     Leader,
-    /// SIGKILL to a node through which a change is being asked for, and which leads none of the shards concerned.
+    /// SIGKILL to a node that is handling a write but leads none of the shards involved.
     Frontend,
-    /// SIGKILL to all three at once.
+    /// SIGKILL to all nodes at once.
     All,
-    /// SIGSTOP beyond the leader's lease, then SIGCONT.
+    /// SIGSTOP for longer than the leader's lease, then SIGCONT.
     Freeze,
-    /// SIGKILL where a link stands at a named point.
+    /// SIGKILL to a node on which a link is paused at a failpoint.
     At(Point),
 }
 
-/// Where a link can be held. Its ticket is opened abroad, so that it is a saga over two shards.
+/// Where a link can be paused. The link is cross-region, so it runs as a saga over two shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Point {
-    /// The approval is committed; the frontend that knows is killed.
+    /// The frontend has learned that the approval is committed.
     Approved,
-    /// The account's leader is about to propose the link.
+    /// The leader of the account's shard is about to propose the link.
     Proposed,
-    /// A replica has the link in memory.
+    /// A replica has the link entry in memory.
     Appended,
-    /// A replica has it on its disk.
+    /// A replica has the link entry on disk.
     Synced,
-    /// The frontend knows that it is committed; the ticket is not settled by it.
+    /// The frontend has learned that the link is committed, but has not settled the ticket.
     Committed,
-    /// A replica has applied it.
+    /// A replica has applied the link.
     Applied,
-    /// The account's leader has answered.
+    /// The leader of the account's shard has replied.
     Answered,
-    /// The ticket is settled; the node that is about to tell the companion is killed.
+    /// The ticket is settled and the frontend is about to notify the companion.
     Settled,
 }
 
 impl Point {
-    /// All of them, in the order in which a link passes them.
+    /// In the order in which a link passes them.
     pub(super) const ALL: [Self; 8] = [
         Self::Approved,
         Self::Proposed,
@@ -58,7 +57,7 @@ impl Point {
         Self::Settled,
     ];
 
-    /// As in the interface and in the history.
+    /// The name in the failpoint service and in the history.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Approved => "ticket.approved",
@@ -74,13 +73,12 @@ impl Point {
 }
 
 impl Fault {
-    /// Every kind.
     pub(super) fn all() -> impl Iterator<Item = Self> {
         let at_random = [Self::Follower, Self::Leader, Self::Frontend, Self::All, Self::Freeze];
         at_random.into_iter().chain(Point::ALL.map(Self::At))
     }
 
-    /// As in the history.
+    /// The name in the history.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Follower => "follower",
@@ -102,19 +100,17 @@ impl Fault {
     }
 }
 
-/// An endless sequence of faults that follows from a seed.
+/// An endless sequence of faults, determined by a seed.
 pub(super) struct Plan {
     chance: StdRng,
     deck: Vec<Fault>,
 }
 
 impl Plan {
-    /// The one of this seed.
     pub(super) fn new(seed: u64) -> Self {
         Self { chance: StdRng::seed_from_u64(seed), deck: Vec::new() }
     }
 
-    /// What happens next.
     pub(super) fn next(&mut self) -> Fault {
         if self.deck.is_empty() {
             self.deck = Fault::all().flat_map(|fault| std::iter::repeat_n(fault, fault.times_in_a_deck())).collect();

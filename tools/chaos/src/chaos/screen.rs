@@ -1,4 +1,4 @@
-//! Progress, on standard error: a bar on a terminal, elsewhere a line now and then.
+//! Progress output on stderr: a bar on a terminal, otherwise periodic lines.
 
 use std::cell::Cell;
 use std::io::IsTerminal as _;
@@ -9,10 +9,9 @@ use tokio::time::Instant;
 use super::plan::Fault;
 use super::world::World;
 
-/// Without a terminal there is a line each so many kills.
+/// Without a terminal, a line is printed after this many kills.
 const LINE_EVERY: u64 = 25;
 
-/// What a person sees while it goes on.
 pub(super) struct Screen {
     bar: Option<ProgressBar>,
     kills: u64,
@@ -21,13 +20,11 @@ pub(super) struct Screen {
 }
 
 impl Screen {
-    /// Of a run with so many kills.
     pub(super) fn new(kills: u64) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| bar(kills));
         Self { bar, kills, started: Instant::now(), told: Cell::new(0) }
     }
 
-    /// A stage begins.
     pub(super) fn say(&self, line: &str) {
         match &self.bar {
             Some(bar) => bar.println(line),
@@ -35,25 +32,23 @@ impl Screen {
         }
     }
 
-    /// What is tried now.
     pub(super) fn next(&self, fault: Fault) {
         if let Some(bar) = &self.bar {
             bar.set_message(fault.name());
         }
     }
 
-    /// So many processes were killed up to now.
+    /// Updates the total number of kills.
     pub(super) fn killed(&self, killed: u64, world: &World) {
         if let Some(bar) = &self.bar {
             bar.set_position(killed);
         } else if killed / LINE_EVERY > self.told.get() {
             self.told.set(killed / LINE_EVERY);
             let (seconds, sessions) = (self.started.elapsed().as_secs(), world.session_count());
-            eprintln!("{killed} of {} kills after {seconds} s; {sessions} sessions were acknowledged", self.kills);
+            eprintln!("{killed} of {} kills after {seconds} s; {sessions} sessions acknowledged", self.kills);
         }
     }
 
-    /// No more kills.
     pub(super) fn clear(&self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();

@@ -1,5 +1,4 @@
-//! After the storm: the lights go out once more, everybody comes back, and each account and each session that was ever
-//! acknowledged is asked about.
+//! Final checks: after one more power loss and a restart, reads back every acknowledged account and session.
 
 use std::time::Duration;
 
@@ -17,21 +16,19 @@ use super::edge;
 use super::strike::{HEALS_WITHIN, Striker};
 use super::world::World;
 
-/// Questions under way at once.
 const LANES: usize = 12;
-/// Somebody can say something of a session within this time.
+/// How long the cluster has to return a definite verdict on a session.
 const VERDICT_WITHIN: Duration = Duration::from_secs(30);
-/// Between two questions about one session.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Fails if anybody cannot be asked; what they say is for the checkers.
+/// Fails if a read gets no answer. The history checkers verify the answers themselves.
 pub(super) async fn settle(striker: &mut Striker<'_, '_>) -> anyhow::Result<()> {
     striker.kill_all().await?;
     striker.heal().await?;
     ask_all(striker.world, &striker.doors).await
 }
 
-/// Asks about everybody once all replicas are level. From then on everything must be answered.
+/// Waits for the replicas to converge, then reads every account and session. Every read must be answered.
 pub(super) async fn ask_all(world: &World, doors: &Doors) -> anyhow::Result<()> {
     level(doors).await?;
     world.recorder.note("chaos", Note::Step { name: SERVE.into(), ms: 0 });
@@ -41,7 +38,7 @@ pub(super) async fn ask_all(world: &World, doors: &Doors) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// All replicas have applied the same entries.
+/// Waits until all replicas have applied the same entries.
 async fn level(doors: &Doors) -> anyhow::Result<()> {
     doors.level(HEALS_WITHIN).await.map(drop)
 }
@@ -66,7 +63,7 @@ async fn verdict(world: &World, who: &str, first: usize, known: &KnownSession) -
             Some(Verdict::Valid(_)) => return Ok(()),
             Some(Verdict::SignedOut(_)) => {
                 edge::refuse(world, known).await;
-                let what = format!("asking why {} has ended", known.session);
+                let what = format!("WhySignedOut for session {}", known.session);
                 let why = async |ask: Ask<'_>| ask.why(&known.account, known.session).await;
                 return world.require(&what, who, Route::read(node), why).await.map(drop);
             }
@@ -74,5 +71,5 @@ async fn verdict(world: &World, who: &str, first: usize, known: &KnownSession) -
             _ => tokio::time::sleep(PAUSE).await,
         }
     }
-    bail!("nobody can say whether session {} of {} is valid", known.session, known.account)
+    bail!("timed out waiting for a verdict on session {} of {}", known.session, known.account)
 }

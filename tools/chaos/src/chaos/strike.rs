@@ -1,4 +1,4 @@
-//! Does to the cluster what the plan says, and brings every node back before the next.
+//! Injects the planned faults and restarts the nodes after each one.
 
 use std::collections::BTreeMap;
 use std::process::{Child, Command, Stdio};
@@ -19,62 +19,56 @@ use super::plan::{Fault, Plan};
 use super::screen::Screen;
 use super::world::World;
 
-/// A cluster that is not whole again after this long will not be.
+/// How long the cluster has to recover from a fault.
 pub(super) const HEALS_WITHIN: Duration = Duration::from_secs(90);
-/// Between a kill and the start of the same node, ms; at times much longer, so that it has something to catch up with.
+/// How long a killed node stays down. Occasionally it stays down much longer, so that it has to catch up.
 const DOWN_MS: std::ops::Range<u64> = 0..250;
 const LONG_DOWN_MS: std::ops::Range<u64> = 1_500..4_000;
 const LONG_DOWN_ODDS: f64 = 0.06;
-/// How long a node is frozen, ms: beyond the leader's lease and an election (500 ms each at most).
+/// Longer than the leader's lease plus an election, which take at most 500 ms each.
 const FROZEN_MS: std::ops::Range<u64> = 1_200..2_600;
-/// Between two strikes, ms.
 const CALM_MS: std::ops::Range<u64> = 0..350;
-/// How often the next strike does not wait until everybody is back: a node that is starting is killed again, or another
-/// one with it, which leaves no majority.
+/// The probability that the next fault does not wait for recovery. It may then kill a node that is still starting, or a
+/// second node, which costs the quorum.
 const NO_MERCY_ODDS: f64 = 0.15;
-/// A change that can be cut off comes along within this time.
+/// How long to wait for an in-flight write to interrupt.
 const FLIGHT_WITHIN: Duration = Duration::from_secs(4);
-/// So many strikes that come to nothing in a row are not bad luck.
+/// The run fails after more than this many consecutive missed faults.
 const MISSES_MAX: u64 = 25;
 
-/// Whoever strikes.
 pub(super) struct Striker<'w, 'c> {
     pub(super) world: &'w World,
     pub(super) cluster: &'c mut Cluster,
     pub(super) doors: Doors,
     pub(super) chance: StdRng,
-    /// Accounts whose links are held, by home; each for a while.
+    /// The current account for failpoint kills in each home region.
     pub(super) held: BTreeMap<usize, TestAccount>,
     pub(super) held_made: u64,
 }
 
-/// How often a kind of fault was tried and what came of it.
+/// Counts for one kind of fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
-    /// Times that it happened.
     pub(super) strikes: u64,
-    /// Processes that it killed.
     pub(super) kills: u64,
-    /// Times that it was meant to happen, and the moment passed.
+    /// Attempts in which the condition for the fault did not arise.
     pub(super) missed: u64,
 }
 
-/// What a strike came to.
 pub(super) enum Struck {
-    /// So many processes were killed; none by a freeze.
+    /// The number of processes killed, which is 0 for a freeze.
     Hit(u64),
-    /// The moment did not come.
+    /// The condition for the fault did not arise in time.
     Missed,
 }
 
 impl<'w, 'c> Striker<'w, 'c> {
-    /// Over these nodes.
     pub(super) fn new(world: &'w World, cluster: &'c mut Cluster, doors: Doors, seed: u64) -> Self {
         let chance = StdRng::seed_from_u64(seed ^ 0x5eed_0000);
         Self { world, cluster, doors, chance, held: BTreeMap::new(), held_made: 0 }
     }
 
-    /// Strikes until so many processes were killed. What happened is in `tallies`, also when it breaks off.
+    /// Injects faults until `kills` processes have been killed. `tallies` is up to date even after an error.
     pub(super) async fn run(
         &mut self,
         kills: u64,
@@ -84,11 +78,11 @@ impl<'w, 'c> Striker<'w, 'c> {
     ) -> anyhow::Result<()> {
         let (mut killed, mut missed) = (0, 0);
         loop {
-            // A moment that passed every time, on a busy machine, is waited for once more at the end.
+            // On a busy machine a kind of fault may have been missed every time. Retry those at the end.
             let lacking = || Fault::all().find(|fault| tallies.get(fault).is_none_or(|tally| tally.strikes == 0));
             let Some(fault) = (if killed < kills { Some(plan.next()) } else { lacking() }) else { break };
             screen.next(fault);
-            let struck = self.strike(fault).await.with_context(|| format!("at {}", fault.name()))?;
+            let struck = self.strike(fault).await.with_context(|| format!("inject fault {}", fault.name()))?;
             let tally = tallies.entry(fault).or_default();
             match struck {
                 Struck::Hit(processes) => {
@@ -98,11 +92,11 @@ impl<'w, 'c> Striker<'w, 'c> {
                 Struck::Missed => {
                     (tally.missed, missed) = (tally.missed + 1, missed + 1);
                     if missed > MISSES_MAX {
-                        bail!("{MISSES_MAX} strikes in a row came to nothing");
+                        bail!("more than {MISSES_MAX} consecutive faults could not be injected");
                     }
                 }
             }
-            // Clients leave out whom they take for dead. If that is everybody, the next strike would wait in vain for something to strike at.
+            // Clients skip nodes that are marked down. If all are, there is no traffic for the next fault to interrupt.
             let is_anybody_up = (0..self.world.node_count()).any(|node| self.world.is_up(node));
             if !is_anybody_up || !self.chance.random_bool(NO_MERCY_ODDS) {
                 self.heal().await?;
@@ -134,20 +128,20 @@ impl<'w, 'c> Striker<'w, 'c> {
         }
     }
 
-    /// Some shard and the node that leads it.
+    /// Returns a random shard and its leader.
     async fn some_leader(&mut self) -> anyhow::Result<(ShardId, usize)> {
         let shards = self.world.map.shards();
-        let (shard, _) = *shards.choose(&mut self.chance).context("a map without shards")?;
+        let (shard, _) = *shards.choose(&mut self.chance).context("the shard map is empty")?;
         Ok((shard, self.doors.leader(shard, HEALS_WITHIN).await?))
     }
 
-    /// Any node but this one.
+    /// Returns a random node other than `node`.
     pub(super) fn other_than(&mut self, node: usize) -> usize {
         let count = self.world.node_count();
         (node + self.chance.random_range(1..count)) % count
     }
 
-    /// A node through which a change is being asked for just now, and which leads none of the shards that decide it.
+    /// Finds a node that is handling a write but leads none of the shards involved.
     async fn some_flight(&mut self) -> anyhow::Result<Option<(usize, ShardId)>> {
         let mut leaders = BTreeMap::new();
         for (shard, _) in self.world.map.shards() {
@@ -173,7 +167,7 @@ impl<'w, 'c> Striker<'w, 'c> {
         Ok(Struck::Hit(1))
     }
 
-    /// SIGKILL, and a note of it.
+    /// Records the kill in the history and sends SIGKILL.
     pub(super) fn kill(&mut self, node: usize, fault: Fault, shard: Option<ShardId>, log_index: Option<u64>) {
         self.note_kill(node, fault, shard, log_index);
         self.cluster.nodes[node].kill();
@@ -186,7 +180,7 @@ impl<'w, 'c> Striker<'w, 'c> {
         self.world.set_up(node, false);
     }
 
-    /// Starts it again after a while. [`Self::heal`] waits until it serves.
+    /// Restarts a node after a random delay. [`Self::heal`] waits until it is ready.
     pub(super) async fn revive(&mut self, node: usize) -> anyhow::Result<()> {
         let down = if self.chance.random_bool(LONG_DOWN_ODDS) { LONG_DOWN_MS } else { DOWN_MS };
         self.pause(down).await;
@@ -199,7 +193,7 @@ impl<'w, 'c> Striker<'w, 'c> {
         Ok(())
     }
 
-    /// As when the power fails. Whoever comes back does so in any order.
+    /// Simulates a power loss: kills all nodes, then restarts them in turn from a random one.
     pub(super) async fn kill_all(&mut self) -> anyhow::Result<Struck> {
         let count = self.world.node_count();
         for node in 0..count {
@@ -214,12 +208,12 @@ impl<'w, 'c> Striker<'w, 'c> {
         Ok(Struck::Hit(count as u64))
     }
 
-    /// Mostly a leader: it must not answer from a lease that has run out while it slept.
+    /// Usually freezes a leader, which must not serve reads from a lease that expired while it was stopped.
     async fn freeze(&mut self) -> anyhow::Result<Struck> {
         let (_, leader) = self.some_leader().await?;
         let node = if self.chance.random_bool(0.8) { leader } else { self.other_than(leader) };
         let process = &self.cluster.nodes[node];
-        let (name, pid) = (process.name.clone(), process.pid().context("the node does not run")?);
+        let (name, pid) = (process.name.clone(), process.pid().context("the node is not running")?);
         let thawer = Thawer::of(pid)?;
         self.world.recorder.note("chaos", Note::Freeze { node: name.clone() });
         self.cluster.nodes[node].freeze();
@@ -229,7 +223,7 @@ impl<'w, 'c> Striker<'w, 'c> {
         Ok(Struck::Hit(0))
     }
 
-    /// Waits until every node serves.
+    /// Waits until every node is ready.
     pub(super) async fn heal(&mut self) -> anyhow::Result<()> {
         self.cluster.ready(HEALS_WITHIN).await?;
         for node in 0..self.world.node_count() {
@@ -243,7 +237,7 @@ impl<'w, 'c> Striker<'w, 'c> {
     }
 }
 
-/// Wakes a frozen process when it is dropped, and also when this process ends in any way: it waits for the end of a pipe.
+/// A child process that sends SIGCONT when its stdin closes: on drop, or when this process dies.
 struct Thawer(Child);
 
 impl Thawer {
@@ -251,7 +245,7 @@ impl Thawer {
         let mut command = Command::new("sh");
         command.args(["-c", "read -r _; kill -CONT \"$0\"", &pid.to_string()]);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        Ok(Self(child.context("start sh, which wakes the frozen node again")?))
+        Ok(Self(child.context("start the shell that resumes the frozen node")?))
     }
 }
 

@@ -45,7 +45,7 @@ impl World {
         Some(account)
     }
 
-    /// Renews the token of `by`. The gateway keeps checking the new token, even after the session ends.
+    /// Renews a device's token. The gateway keeps checking the new token, even after the session ends.
     pub(super) async fn renew(&self, account: &TestAccount, who: &Actor, by: &Member, first: usize) {
         let (by, request) = (account.with_epoch(by), request_id(&self.env));
         let reply = self.retry(who, Route::read(first), async |ask| ask.renew(&by, request).await).await;

@@ -1,4 +1,4 @@
-//! One link at a time, held at a named point while the process that leads the shard concerned is killed.
+//! The demo steps that pause a link at a failpoint and kill the leader of the shard involved.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -15,26 +15,25 @@ use super::placing::Stand;
 use super::steps::Stage;
 use super::tour::{Kill, millis, spell};
 
-/// A point is armed, or the nodes agree on a leader, within this time.
+/// The timeout for arming a failpoint, agreeing on a leader or converging.
 pub(super) const SOON: Duration = Duration::from_secs(15);
-/// The saga comes to the held point within this time.
 const REACHED_WITHIN: Duration = Duration::from_secs(20);
-/// A frozen leader is not yet replaced for this long: its followers wait out the lease and an election timeout first.
+/// A frozen leader keeps its role at least this long: its followers first wait for the lease and an election timeout.
 const NOT_REPLACED_FOR: Duration = Duration::from_millis(700);
 
-/// Where the saga is held.
+/// Where the pairing saga is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Point {
-    /// The ticket is approved, nobody has linked yet.
+    /// The ticket is approved, but the session does not exist yet.
     Approved,
-    /// The link is committed, the ticket not yet settled.
+    /// The link is committed, but the ticket is not settled.
     Linked,
-    /// The ticket is settled, nobody told yet.
+    /// The ticket is settled, but neither device has the result.
     Settled,
 }
 
 impl Point {
-    /// Its name, as in the interface and in the history.
+    /// The name in the failpoint service and in the history.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Approved => "ticket.approved",
@@ -45,50 +44,49 @@ impl Point {
 
     fn title(self) -> &'static str {
         match self {
-            Self::Approved => "ticket.approved: killed when the owner has said yes and nothing is linked yet",
-            Self::Linked => "link.committed: killed when the session exists and the ticket does not know it",
-            Self::Settled => "ticket.settled: killed when all is decided and neither side was told",
+            Self::Approved => "kill a leader after the approval, before the session exists (ticket.approved)",
+            Self::Linked => "kill a leader after the link, before the ticket records it (link.committed)",
+            Self::Settled => "kill a leader just before the devices get the result (ticket.settled)",
         }
     }
 
     fn why(self) -> &'static [&'static str] {
         match self {
             Self::Approved => &[
-                "The pairing is held right after the approval is committed at the ticket's shard, and the process",
-                "that leads that shard is killed. The phone loses its reply and asks again, under the same request id.",
+                "The link is paused once the ticket's shard has committed the approval, and that shard's leader",
+                "is killed. The phone gets no reply and retries on another node with the same request id.",
             ],
             Self::Linked => &[
-                "Held right after the link is committed at the account's shard, whose leader is killed. The leader of",
-                "the ticket's shard is frozen meanwhile, so that nothing settles the ticket. A naive retry would link a",
-                "second time here; this one must find the session that is there.",
+                "The link is paused once the account's shard has committed the new session, and that shard's",
+                "leader is killed. The leader of the ticket's shard is frozen, so it cannot finish the link.",
+                "A naive retry would create a second session; this one must return the existing session.",
             ],
             Self::Settled => &[
-                "Held when the ticket is settled, before the phone or the companion hears of it. Both lose their",
-                "connections with the leader of the ticket's shard, and must learn of the one session elsewhere.",
+                "The link is complete, but no reply has been sent when the leader of the ticket's shard is killed.",
+                "The phone and the browser lose their connections and must get the same session from another node.",
             ],
         }
     }
 }
 
-/// What happened.
 struct Fallen {
     at: Instant,
     node: usize,
     log_index: u64,
 }
 
-/// The armed points.
+/// The armed failpoints.
 struct Holds {
-    /// On the victim: the one that is waited for.
+    /// The failpoint that triggers the kill.
     at_victim: Hold,
-    /// Before it, on the victim: there the leader of the ticket's shard is frozen.
+    /// An earlier failpoint on the victim, at which the leader of the ticket's shard is frozen.
     before: Option<Hold>,
-    /// On everybody else, who is only kept waiting.
+    /// Failpoints that only keep the saga from finishing by another path.
     _others: Vec<Hold>,
 }
 
 impl Stage<'_> {
-    /// A fresh account with one companion links another one while a node dies at `point`.
+    /// Creates an account with one companion, then links a second one and kills a node at `point`.
     pub(super) async fn kill_at(&mut self, point: Point, account: &str) -> anyhow::Result<()> {
         let lab = self.lab;
         self.tour.begin(point.name(), point.title(), point.why());
@@ -97,7 +95,7 @@ impl Stage<'_> {
         self.link(&phone, "laptop", place.home).await?;
         let region = |index: usize| lab.map.regions[index].name.as_str();
         self.tour.say(&format!(
-            "{account} lives in {} and has a laptop; a browser opens its ticket in {}",
+            "{account} (home region {}) has a linked laptop; a new browser opens a ticket in {}",
             region(place.home),
             region(place.opened_in)
         ));
@@ -109,13 +107,13 @@ impl Stage<'_> {
         let ticket_shard = lab.map.ticket(&shown.ticket).context("the ticket belongs to no shard")?;
         let stand = self.stand(point, &place, ticket_shard, &phone).await?;
         let holds = self.arm(point, &stand, &phone).await?;
-        // A follower that is still catching up would make the link wait for one that is about to be frozen.
+        // If a follower still lagged, the link's commit would need the node that is about to be frozen.
         self.doors.level(SOON).await?;
 
         let told = Cell::new(0);
         let approving = timed(&told, lab.approve(&member, &shown, &who, stand.phone_at));
         let watching = timed(&told, lab.await_linked(&browser, &shown, stand.victim));
-        self.tour.wait(&format!("the saga to reach {}", point.name()));
+        self.tour.wait(&format!("the link to reach {}", point.name()));
         let striking = self.strike(point, &stand, holds, &phone, &told);
         let (approved, watched, fallen) = tokio::try_join!(approving, watching, striking)?;
         judge_link(account, &approved.0, &watched.0)?;
@@ -143,7 +141,7 @@ impl Stage<'_> {
         Ok(Holds { at_victim, before, _others: others })
     }
 
-    /// Waits until the saga stands at the point on the victim, looks whether that is so, kills, and lets go.
+    /// Waits for the victim to reach the failpoint, verifies the state, kills the leader and releases the failpoints.
     async fn strike(
         &mut self,
         point: Point,
@@ -160,7 +158,7 @@ impl Stage<'_> {
         }
         let log_index = self.reached(&mut holds.at_victim, point, phone).await?;
         self.witness(point, stand.victim, phone).await?;
-        ensure!(told.get() == 0, "{}: somebody was told before the kill", point.name());
+        ensure!(told.get() == 0, "{}: a device received the result before the kill", point.name());
         let node = if self.doors.led_by(stand.victim).await.contains(&stand.shard) {
             stand.victim
         } else {
@@ -170,14 +168,14 @@ impl Stage<'_> {
             && since.elapsed() > NOT_REPLACED_FOR
         {
             let name = &self.cluster.nodes[ticket_leader].name;
-            self.tour.say(&format!("this took {}; {name} may have been replaced", spell(millis(since.elapsed()))));
+            self.tour.say(&format!("the freeze lasted {}; {name} may have lost its leadership", spell(millis(since.elapsed()))));
         }
         let at = self.kill(node, point, stand.shard, log_index);
         drop(holds);
         if let Some((node, _)) = frozen {
             self.cluster.nodes[node].thaw();
         }
-        self.tour.wait("the phone and the companion to be told");
+        self.tour.wait("the phone and the browser to get the result");
         Ok(Fallen { at, node, log_index })
     }
 
@@ -185,7 +183,7 @@ impl Stage<'_> {
         match tokio::time::timeout(REACHED_WITHIN, hold.reached()).await {
             Ok(reached) => reached,
             Err(_) => bail!(
-                "waited {} s for {}'s link to reach {} on {}",
+                "timed out after {} s waiting for {}'s link to reach {} on {}",
                 REACHED_WITHIN.as_secs(),
                 phone.account,
                 point.name(),
@@ -194,13 +192,13 @@ impl Stage<'_> {
         }
     }
 
-    /// The account's shard itself says whether the link is there already.
+    /// Confirms with a linearizable read that the new session exists, or does not yet, as `point` implies.
     async fn witness(&self, point: Point, node: usize, phone: &Phone) -> anyhow::Result<()> {
         let listed = self.lab.list(&phone.member.account, "witness", node).await?.sessions.len();
         let expected = if point == Point::Approved { 2 } else { 3 };
         ensure!(
             listed == expected,
-            "at {} {} has {listed} sessions, not {expected}: this is not the point that was meant",
+            "at {}, {} has {listed} sessions instead of {expected}: the link is paused at the wrong step",
             point.name(),
             phone.account
         );
@@ -223,7 +221,7 @@ impl Stage<'_> {
         let at = Instant::now();
         self.cluster.nodes[node].kill();
         self.tour.say(&format!(
-            "held at log index {log_index}; SIGKILL to {name} (process {pid}), which leads shard {shard}"
+            "paused at log index {log_index}; sent SIGKILL to {name} (pid {pid}), the leader of shard {shard}"
         ));
         at
     }
@@ -231,7 +229,7 @@ impl Stage<'_> {
     fn tell_fall(&mut self, point: Point, shard: ShardId, fallen: &Fallen, told: [Instant; 2]) {
         let [phone_ms, companion_ms] = told.map(|at| millis(at.saturating_duration_since(fallen.at)));
         self.tour.say(&format!(
-            "linked once: the phone knew {} after the kill, the browser {}; every sibling is there",
+            "one new session, none lost; result received {} (phone) and {} (browser) after the kill",
             spell(phone_ms),
             spell(companion_ms)
         ));
@@ -246,26 +244,26 @@ impl Stage<'_> {
     }
 }
 
-/// With the time at which it was there; `told` counts how many are.
+/// Returns the result of `work` with its completion time, and increments the counter.
 async fn timed<T>(told: &Cell<u8>, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<(T, Instant)> {
     let done = work.await?;
     told.set(told.get() + 1);
     Ok((done, Instant::now()))
 }
 
-/// The story goes on only if it is true so far; the figures are the checkers' to make.
+/// Stops the demo at once if a link went wrong. The reported figures come from the history checkers.
 fn judge_link(account: &str, approved: &Receipt, told: &Receipt) -> anyhow::Result<()> {
     ensure!(
         approved.session == told.session,
-        "{account}'s phone was told session {} and its browser session {}",
+        "{account}'s phone received session {} but the browser received session {}",
         approved.session,
         told.session
     );
     let kept = approved.sessions_before.iter().all(|session| approved.sessions_after.contains(session));
-    ensure!(kept, "the link of {account}'s browser dropped a sibling: {approved:?}");
+    ensure!(kept, "linking {account}'s browser removed a sibling session: {approved:?}");
     ensure!(
         approved.sessions_after.len() == approved.sessions_before.len() + 1,
-        "the link of {account}'s browser made more than one session: {approved:?}"
+        "linking {account}'s browser did not create exactly one session: {approved:?}"
     );
     Ok(())
 }

@@ -32,14 +32,14 @@ impl Deref for Lab {
     }
 }
 
-/// A session that somebody was told of.
+/// An acknowledged session.
 #[derive(Clone, Debug)]
 pub(super) struct Known {
     pub(super) account: AccountId,
     pub(super) session: SessionId,
-    /// Whose it is, for people.
+    /// The device's name in the narration.
     pub(super) name: String,
-    /// An unlink of it was acknowledged.
+    /// Whether an unlink of the session was acknowledged.
     pub(super) is_unlinked: bool,
 }
 
@@ -48,7 +48,7 @@ impl Lab {
         Self { harness, known: RefCell::default() }
     }
 
-    /// From now on the session is validated again and again.
+    /// Adds a session to those that are validated continuously.
     pub(super) fn learn(&self, known: Known) {
         let mut all = self.known.borrow_mut();
         if all.iter().all(|k| k.session != known.session) {
@@ -56,14 +56,13 @@ impl Lab {
         }
     }
 
-    /// The session's unlink was acknowledged.
     pub(super) fn unlinked(&self, session: &SessionId) {
         for known in self.known.borrow_mut().iter_mut().filter(|k| k.session == *session) {
             known.is_unlinked = true;
         }
     }
 
-    /// Every session that anybody was told of, in that order.
+    /// Every acknowledged session, oldest first.
     pub(super) fn known(&self) -> Vec<Known> {
         self.known.borrow().clone()
     }

@@ -1,9 +1,9 @@
-//! `kindred demo`: the law at work. Devices are paired while nodes are killed, every call and answer is written down, and
-//! the checkers of kindred-check say from that history alone whether every promise was kept.
+//! `kindred demo`: links devices while nodes are killed, with narration. Every call and reply is recorded, and
+//! `kindred-check` verifies the guarantees from that history alone.
 //!
 //! ```text
-//!   steps, kills ──► lab ──calls──► three node processes ◄──calls── validators
-//!                     └──history──► file ──► kindred-check ──► outcome
+//!  steps ──► harness ──calls──► three node processes ◄──calls── validators
+//!               └──history──► file ──► kindred-check ──► outcome
 //! ```
 
 mod kills;
@@ -40,14 +40,14 @@ pub fn main() -> std::process::ExitCode {
     kindred_cli::process::run_tool(run(clap::Parser::parse()))
 }
 
-/// Plays it, then lets the history be judged.
+/// Runs the demo and checks its history.
 async fn run(args: Args) -> anyhow::Result<()> {
     let run = Run::new(&args.run, "kindred-demo-")?;
     let mut tour = Tour::new(args.run.output, STEPS);
     tour.welcome(&[
-        "Kindred keeps which devices are linked to an account. One law stands above all others:",
-        "linking a device never ends another session, and nobody is told \"signed out\" without proof.",
-        "This demo tries to break it: real processes, real disks, SIGKILL at the worst moments.",
+        "Kindred stores which devices are linked to an account, as in \"scan a QR code to link your browser\".",
+        "Linking a device never ends another session, and no device is signed out without a record of why.",
+        "This demo tests both guarantees on a real local cluster by killing nodes in the middle of a link.",
     ]);
     // Every step has its own timeout.
     let error = supervise(Duration::MAX, tell(&run, &mut tour)).await;
@@ -65,27 +65,27 @@ async fn run(args: Args) -> anyhow::Result<()> {
     }
     if args.run.output == Output::Table {
         if let Some(history) = history {
-            println!("  history                       {}", history.display());
+            println!("  history                      {}", history.display());
         }
-        println!("\nThe law held. Try it by hand: `kindred dev` (README, \"Try it by hand\").");
+        println!("\nAll guarantees held. Next, link a device yourself: run `kindred dev` and see docs/tutorial.md.");
     }
     Ok(())
 }
 
-/// Starts the cluster, plays the steps beside the validators, stops the cluster.
+/// Starts the cluster, runs the steps while the validators run, and stops the cluster.
 async fn tell(run: &Run<'_>, tour: &mut Tour) -> anyhow::Result<()> {
     tour.begin(
         "start",
-        "three nodes in three regions, each a process of its own",
+        "start a cluster of three nodes, one process per region",
         &[
-            "Every node holds one replica of every shard: a directory shard, and one shard for each region's accounts",
-            "and tickets. A shard has one leader; a majority must have a command on disk before it is acknowledged.",
+            "Each region has one shard (a Raft group) for its accounts; a directory shard maps accounts to regions.",
+            "Every node replicates every shard. A write is acknowledged once a majority has it on disk.",
         ],
     );
     tour.wait("the nodes to elect leaders");
     let (mut cluster, doors, harness) = run.start(Ground::Here, None, TIMING).await?;
     for node in &cluster.nodes {
-        tour.say(&format!("{:12} {:16} process {}", node.name, node.gateway, node.pid().unwrap_or_default()));
+        tour.say(&format!("{:12} {:16} pid {}", node.name, node.gateway, node.pid().unwrap_or_default()));
     }
     tour.end(&run.recorder);
     let lab = Lab::new(harness);
@@ -96,7 +96,7 @@ async fn tell(run: &Run<'_>, tour: &mut Tour) -> anyhow::Result<()> {
         told
     };
     let (told, ()) = tokio::join!(story, validators::run(&lab));
-    // Nobody needs a graceful end: what is kept is on the disks already, as was just shown.
+    // No graceful shutdown is needed: everything acknowledged is on disk.
     cluster.kill_all();
     lab.recorder.finish()?;
     told

@@ -1,8 +1,8 @@
-//! How the demo ends: figures that the checkers computed from the history, in a table or in one line.
+//! The demo's result: the figures that the checkers computed from the history, as a table or as JSON.
 
 use std::path::Path;
 
-use kindred_check::{Body, Event, Outcome as Told, Report, Verdict, Violation};
+use kindred_check::{Body, Event, Outcome as CallOutcome, Report, Verdict, Violation};
 use kindred_cli::output::fields;
 use serde::Serialize;
 
@@ -11,7 +11,6 @@ use super::tour::{Step, spell};
 /// The last line of `--output json`.
 #[derive(Debug, Serialize)]
 pub(super) struct Outcome {
-    /// Everything held.
     pub(super) ok: bool,
     nodes: usize,
     regions: usize,
@@ -26,18 +25,17 @@ pub(super) struct Outcome {
     durable_after_power_loss: bool,
     operations: u64,
     validations: Validations,
-    /// What contradicts a promise.
     violations: Vec<Violation>,
     steps: Vec<Step>,
-    /// Where the history stays.
+    /// The history's path, if the file is kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     history: Option<String>,
-    /// Why the story broke off.
+    /// Why the demo aborted.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
 
-/// Verdicts, by kind.
+/// Counts by verdict.
 #[derive(Debug, Default, Serialize)]
 struct Validations {
     valid: u64,
@@ -46,18 +44,17 @@ struct Validations {
     unanswered: u64,
 }
 
-/// Where it was played, and what became of it.
 pub(super) struct Played<'a> {
     pub(super) nodes: usize,
     pub(super) regions: usize,
     pub(super) steps: Vec<Step>,
-    /// The history's file, if it stays.
+    /// The history's path, if the file is kept.
     pub(super) history: Option<&'a Path>,
     pub(super) error: Option<String>,
 }
 
 impl Outcome {
-    /// The verdict on a history that was read back from its file.
+    /// Checks the history and combines the findings with the demo's steps.
     pub(super) fn new(played: Played<'_>, events: &[Event]) -> Self {
         let report: Report = kindred_check::judge(events);
         let durable = report.durable_after_power_loss == Some(true);
@@ -84,25 +81,24 @@ impl Outcome {
         }
     }
 
-    /// The figures, for people.
     pub(super) fn table(&self) -> String {
         let v = &self.validations;
-        let mut text = String::from("\nComputed from the history by the checkers:\n");
+        let mut text = String::from("\nResults, checked against the recorded history of every call and reply:\n");
         text += &fields(&[
             ("  links completed", format!("{} of {}", self.links_completed, self.links_attempted)),
             ("  duplicate sessions", self.duplicate_sessions.to_string()),
-            ("  siblings lost", self.siblings_lost.to_string()),
-            ("  signed out without tombstone", self.signed_out_without_tombstone.to_string()),
+            ("  sibling sessions lost", self.siblings_lost.to_string()),
+            ("  signed out without a record", self.signed_out_without_tombstone.to_string()),
             ("  durable after power loss", if self.durable_after_power_loss { "yes" } else { "no" }.to_owned()),
-            ("  longest failover", self.failover_ms.map_or_else(|| "never healed".to_owned(), spell)),
+            ("  longest failover", self.failover_ms.map_or_else(|| "not measured".to_owned(), spell)),
             (
-                "  validations meanwhile",
+                "  session validations",
                 format!(
                     "{} valid, {} signed out, {} undetermined, {} unanswered",
                     v.valid, v.signed_out, v.undetermined, v.unanswered
                 ),
             ),
-            ("  operations in the history", self.operations.to_string()),
+            ("  operations recorded", self.operations.to_string()),
         ]);
         for violation in &self.violations {
             text += &format!("  VIOLATION {}: {} (events {:?})\n", violation.checker, violation.text, violation.events);
@@ -110,7 +106,7 @@ impl Outcome {
         text
     }
 
-    /// What is wrong, in one line; none if all holds.
+    /// Returns why the demo failed, if it did.
     pub(super) fn complaint(&self) -> Option<String> {
         if self.ok {
             return None;
@@ -119,8 +115,8 @@ impl Outcome {
             Some(error) => error.clone(),
             None if !self.violations.is_empty() => format!("the checkers found {} violations", self.violations.len()),
             None if self.links_completed < self.links_attempted => "a link was never completed".to_owned(),
-            None if !self.durable_after_power_loss => "not everybody was confirmed after the power loss".to_owned(),
-            None => "a kill was never followed by an acknowledged change".to_owned(),
+            None if !self.durable_after_power_loss => "not every session was confirmed after the power loss".to_owned(),
+            None => "no write was acknowledged after a kill".to_owned(),
         })
     }
 }
@@ -134,8 +130,8 @@ impl Validations {
                 continue;
             }
             let verdict = match outcome {
-                Told::Ok(answer) => answer.verdict,
-                Told::Refused(_) | Told::Unknown => None,
+                CallOutcome::Ok(answer) => answer.verdict,
+                CallOutcome::Refused(_) | CallOutcome::Unknown => None,
             };
             match verdict {
                 Some(Verdict::Valid) => counts.valid += 1,

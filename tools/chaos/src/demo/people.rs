@@ -1,10 +1,10 @@
-//! Phones and companions of the demo, and what they ask for.
+//! The demo's devices and their requests.
 
 use anyhow::Context as _;
 use kindred_check::Level;
 use kindred_client::{Device, Error, Member, Qr, request_id};
 use kindred_core::id::{AccountId, TicketId};
-use kindred_core::model::{Device as About, Receipt, Requester};
+use kindred_core::model::{Device as DeviceInfo, Receipt, Requester};
 use kindred_recorder::driver::{LinkOptions, Route, device_info};
 use kindred_wire::pb::session::v1 as session;
 
@@ -13,29 +13,28 @@ use super::lab::{ANSWER_WITHIN, Known, Lab};
 /// The primary of an account.
 #[derive(Clone)]
 pub(super) struct Phone {
-    /// `alice`.
+    /// The account's name, such as `alice`.
     pub(super) account: String,
     pub(super) member: Member,
-    /// Index of the account's home region, which is that of its node.
+    /// The index of the account's home region, which is also the index of that region's node.
     pub(super) home: usize,
 }
 
-/// A device that is, or wants to be, linked.
 pub(super) struct Companion {
-    /// `alice's laptop`.
+    /// Such as `alice's laptop`.
     pub(super) name: String,
     device: Device,
-    about: About,
+    about: DeviceInfo,
 }
 
-/// A ticket that is open and shown.
+/// An open ticket and its QR code.
 pub(super) struct Shown {
     pub(super) ticket: TicketId,
     pub(super) qr: Qr,
 }
 
 impl Lab {
-    /// Makes an account at home in the region of this index.
+    /// Registers an account in the home region with this index.
     pub(super) async fn register(&self, account: &str, home: usize) -> anyhow::Result<Phone> {
         let device = self.device();
         let id = AccountId::new(account.as_bytes()).context("account id")?;
@@ -43,7 +42,7 @@ impl Lab {
         let about = device_info("phone", &format!("{account}'s phone"));
         let region = self.map.regions.get(home).context("home region")?.name.clone();
         let who = format!("{account}/phone");
-        let what = format!("the registration of {account}");
+        let what = format!("registering {account}");
         let (member, _) = self
             .require(&what, &who, Route::read(home), async |ask| {
                 ask.register(&device, &id, (&about, &region), request).await
@@ -53,29 +52,29 @@ impl Lab {
         Ok(Phone { account: account.to_owned(), member, home })
     }
 
-    /// A companion that belongs to nobody yet.
+    /// Creates a device that is not linked yet.
     pub(super) fn companion(&self, phone: &Phone, what: &str) -> Companion {
         let name = format!("{}'s {what}", phone.account);
         let device = self.device();
         Companion { about: device_info("web", &name), device, name }
     }
 
-    /// Opens a ticket in the region of the node `at` and reads the text of its QR code.
+    /// Opens a ticket through this node and parses its QR payload.
     pub(super) async fn open(&self, companion: &Companion, at: usize) -> anyhow::Result<Shown> {
         let request = request_id(&self.env);
         let requester = Requester { device: companion.about.clone(), location: "demo".into() };
-        let what = format!("a ticket for {}", companion.name);
+        let what = format!("opening a ticket for {}", companion.name);
         let reply = self
             .require(&what, &companion.name, Route { is_pinned: true, ..Route::read(at) }, async |ask| {
                 ask.open(&companion.device, &requester, request).await
             })
             .await?;
-        let ticket = TicketId::from_slice(&reply.ticket).context("the reply to Open names no ticket")?;
-        let qr = Qr::parse(&reply.qr_payload).context("the QR code cannot be read")?;
+        let ticket = TicketId::from_slice(&reply.ticket).context("the OpenTicket reply has no ticket id")?;
+        let qr = Qr::parse(&reply.qr_payload).context("cannot parse the QR payload")?;
         Ok(Shown { ticket, qr })
     }
 
-    /// Scans the code. A phone that does several things at once has a name in the history for each of them.
+    /// Scans the QR code. Concurrent operations of one phone need distinct actor names.
     pub(super) async fn scan(&self, phone: &Phone, shown: &Shown, who: &str) -> anyhow::Result<Member> {
         let request = request_id(&self.env);
         let what = format!("{}'s scan", phone.account);
@@ -86,13 +85,13 @@ impl Lab {
             .await?;
         anyhow::ensure!(
             reply.device_key.as_ref() == shown.qr.device_key.as_bytes(),
-            "the cluster shows {} another device key than the QR code",
+            "the device key that the cluster returned to {} differs from the one in the QR code",
             phone.account
         );
         Ok(member)
     }
 
-    /// The approval: signed once, and sent through one node after another until it is answered.
+    /// Signs the approval once and retries it on one node after another until it is answered.
     pub(super) async fn approve(
         &self,
         member: &Member,
@@ -105,7 +104,7 @@ impl Lab {
         self.require(&what, who, Route::read(first), async |ask| ask.approve(&asked).await).await
     }
 
-    /// The companion's watch, through one node after another, until it is told its session.
+    /// Watches the ticket as the companion, on one node after another, until the receipt arrives.
     pub(super) async fn await_linked(
         &self,
         companion: &Companion,
@@ -122,18 +121,18 @@ impl Lab {
         Ok(receipt)
     }
 
-    /// The session set, linearizably.
+    /// Reads the session set linearizably.
     pub(super) async fn list(
         &self,
         account: &AccountId,
         who: &str,
         first: usize,
     ) -> anyhow::Result<session::ListSessionsReply> {
-        let what = format!("the list of {account}'s sessions");
+        let what = format!("listing {account}'s sessions");
         self.require(&what, who, Route::read(first), async |ask| ask.list(account).await).await
     }
 
-    /// One question about one session, put to one node.
+    /// Validates a session at one node, without retries.
     pub(super) async fn validate(
         &self,
         known: &Known,
@@ -144,11 +143,10 @@ impl Lab {
         self.ask(node, who).validate((&known.account, known.session), level).await
     }
 
-    /// Ends a session, by name.
     pub(super) async fn unlink(&self, phone: &Phone, known: &Known) -> anyhow::Result<session::UnlinkReply> {
         let request = request_id(&self.env);
         let who = format!("{}/phone", phone.account);
-        let what = format!("the unlink of {}", known.name);
+        let what = format!("unlinking {}", known.name);
         let reply = self
             .require(&what, &who, Route::read(phone.home), async |ask| {
                 ask.unlink(&phone.member, &known.session, request).await
@@ -158,9 +156,8 @@ impl Lab {
         Ok(reply)
     }
 
-    /// Asks why a session was signed out.
     pub(super) async fn why(&self, known: &Known, first: usize) -> anyhow::Result<session::WhySignedOutReply> {
-        let what = format!("asking why {} was signed out", known.name);
+        let what = format!("WhySignedOut for {}", known.name);
         self.require(&what, &known.name, Route::read(first), async |ask| ask.why(&known.account, known.session).await)
             .await
     }

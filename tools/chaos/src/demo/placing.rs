@@ -1,4 +1,4 @@
-//! Where an account lives and its ticket is opened, who is to be killed, and where both sides are connected.
+//! Chooses the regions of an account and its ticket, the node to kill, and the nodes that the devices connect to.
 
 use std::time::Duration;
 
@@ -10,34 +10,33 @@ use super::kills::{Point, SOON};
 use super::people::Phone;
 use super::steps::Stage;
 
-/// Leaders go home within this time once their nodes are up.
+/// How long leadership has to move to the home regions once their nodes are up.
 const AT_HOME_WITHIN: Duration = Duration::from_secs(15);
-/// Between two looks at who leads.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Where the account lives and where its companion opens the ticket, by index of the region.
+/// The indexes of the account's home region and of the region in which the ticket is opened.
 pub(super) struct Place {
     pub(super) home: usize,
     pub(super) opened_in: usize,
 }
 
-/// Who is to be killed, and where the phone is connected. The companion watches through the victim.
+/// The node to kill and the node that the phone uses. The companion watches its ticket through the victim.
 pub(super) struct Stand {
-    /// The shard whose leader dies.
+    /// The shard whose leader is killed.
     pub(super) shard: ShardId,
     pub(super) victim: usize,
     pub(super) phone_at: usize,
-    /// A node on which the phone's call is held at link.committed besides, so that the phone is not told.
+    /// A node that also pauses the phone's call at `link.committed`, so that the phone gets no reply.
     pub(super) phone_held_at: Option<usize>,
-    /// Leads the ticket's shard, and is frozen so that the ticket is not settled.
+    /// The leader of the ticket's shard, if it must be frozen to keep the ticket from being settled.
     pub(super) freeze: Option<usize>,
 }
 
 impl Stage<'_> {
-    /// Two regions whose shards are led by different nodes, so that one side of the saga dies and the other lives. Each
-    /// point takes another victim.
+    /// Chooses two regions whose shards have different leaders, so that only one side of the saga is killed. Each
+    /// failpoint gets a different victim.
     pub(super) async fn place(&self, point: Point) -> anyhow::Result<Place> {
-        self.tour.wait("each region's shard to be led at home");
+        self.tour.wait("each shard to be led from its home region");
         let deadline = Instant::now() + AT_HOME_WITHIN;
         let count = self.lab.map.regions.len();
         let (first, second) = (point as usize % count, (point as usize + 1) % count);
@@ -51,11 +50,11 @@ impl Stage<'_> {
                 return Ok(place);
             }
             if Instant::now() >= deadline {
-                // It also works elsewhere, as long as no node is on both sides.
+                // Any placement works as long as the two shards have different leaders.
                 if leaders[place.home] != leaders[place.opened_in] {
                     return Ok(place);
                 }
-                bail!("waited {} s for leaders to go to their home regions", AT_HOME_WITHIN.as_secs());
+                bail!("timed out after {} s waiting for leadership to move to the home regions", AT_HOME_WITHIN.as_secs());
             }
             tokio::time::sleep(PAUSE).await;
         }
@@ -65,13 +64,13 @@ impl Stage<'_> {
     async fn leaders(&self) -> anyhow::Result<Vec<usize>> {
         let mut leaders = Vec::new();
         for region in &self.lab.map.regions {
-            let (shard, _) = *region.shards.first().context("a region without shards")?;
+            let (shard, _) = *region.shards.first().context("a region has no shards")?;
             leaders.push(self.doors.leader(shard, SOON).await?);
         }
         Ok(leaders)
     }
 
-    /// Who leads what just now.
+    /// Plans the kill from the current leaders.
     pub(super) async fn stand(
         &self,
         point: Point,

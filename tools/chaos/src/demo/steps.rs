@@ -10,7 +10,7 @@ use kindred_core::id::hex;
 use kindred_core::model::Receipt;
 use kindred_node::points::pb::ShardStatus;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
-use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
+use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as WhyAnswer;
 use tokio::time::Instant;
 
 use super::kills::Point;
@@ -18,14 +18,12 @@ use super::lab::{ANSWER_WITHIN, Known, Lab};
 use super::people::Phone;
 use super::tour::{Kill, Tour};
 
-/// Steps of [`Stage::play`] and the start of the cluster before it.
+/// The number of steps, including the start of the cluster.
 pub(super) const STEPS: usize = 7;
-/// A killed node is ready again within this time.
 const READY_WITHIN: Duration = Duration::from_secs(60);
-/// Between two questions about a session that nobody can say anything of just now.
+/// The delay before repeating a validation that had no definite verdict.
 const PAUSE: Duration = Duration::from_millis(40);
 
-/// Everything that a step needs.
 pub(super) struct Stage<'a> {
     pub(super) lab: &'a Lab,
     pub(super) cluster: &'a mut Cluster,
@@ -34,7 +32,7 @@ pub(super) struct Stage<'a> {
 }
 
 impl Stage<'_> {
-    /// The whole story, but for the start of the cluster.
+    /// Runs every step after the start of the cluster.
     pub(super) async fn play(&mut self) -> anyhow::Result<()> {
         let alice = self.link_three_at_once().await?;
         self.kill_at(Point::Approved, "bob").await?;
@@ -48,13 +46,13 @@ impl Stage<'_> {
         let lab = self.lab;
         self.tour.begin(
             "concurrent_links",
-            "alice links three companions at the same time, one from each region",
+            "link three devices to alice's account at once, one from each region",
             &[
-                "Each companion opens a ticket in its own region; the phone reads the text of its QR code, scans and",
-                "approves it through that region's node. All three links race for one session set.",
+                "Each new device opens a ticket (a pairing attempt) in its own region and shows a QR code, which",
+                "alice's phone scans and approves. All three links race to update the same set of sessions.",
             ],
         );
-        self.tour.wait("three links at once");
+        self.tour.wait("three concurrent links");
         let phone = lab.register("alice", 0).await?;
         let names = ["laptop", "browser", "tablet"];
         let linking = names.iter().enumerate().map(|(at, name)| {
@@ -64,7 +62,7 @@ impl Stage<'_> {
         let receipts = futures::future::try_join_all(linking).await?;
         for (name, receipt) in names.iter().zip(&receipts) {
             self.tour.say(&format!(
-                "{name:8} session {} · set version {} to {}",
+                "{name:8} session {}, session set version {} -> {}",
                 receipt.session, receipt.version_before, receipt.version_after
             ));
         }
@@ -73,7 +71,7 @@ impl Stage<'_> {
         Ok(phone)
     }
 
-    /// One ordinary link.
+    /// Links a companion without any fault.
     pub(super) async fn link(&mut self, phone: &Phone, what: &str, at: usize) -> anyhow::Result<Receipt> {
         link(self.lab, phone, what, at, &format!("{}/phone", phone.account)).await
     }
@@ -82,23 +80,23 @@ impl Stage<'_> {
         let lab = self.lab;
         self.tour.begin(
             "unlink",
-            "alice unlinks her tablet, by name, and the tablet asks why",
-            &["A sign-out is told only with its tombstone: who did it, by which command, at which place in the log."],
+            "unlink alice's tablet and look up why it was signed out",
+            &["Every sign-out has a permanent record (a tombstone): who ended the session, when and by which command."],
         );
         let tablet = lab.known().into_iter().find(|known| known.name == "alice's tablet");
         let tablet = tablet.context("alice has no tablet")?;
         lab.unlink(alice, &tablet).await?;
         match lab.why(&tablet, 1).await?.answer {
-            Some(Why::Ended(tombstone)) => {
+            Some(WhyAnswer::Ended(tombstone)) => {
                 self.tour.say(&kindred_cli::records::why(&tombstone));
                 self.tour.say(&format!("command {}, log index {}", hex(&tombstone.command), tombstone.log_index));
             }
-            Some(Why::Active(_) | Why::Suspended(_)) | None => {
-                bail!("alice's tablet was unlinked, and nobody can say why")
+            Some(WhyAnswer::Active(_) | WhyAnswer::Suspended(_)) | None => {
+                bail!("alice's tablet was unlinked, but WhySignedOut returned no tombstone")
             }
         }
         self.validate_all("alice", None).await?;
-        self.tour.say("the tablet is signed out, with that proof; the laptop and the browser are not");
+        self.tour.say("the tablet is signed out; the laptop and the browser are still valid");
         self.tour.end(&lab.recorder);
         Ok(())
     }
@@ -107,8 +105,8 @@ impl Stage<'_> {
         let lab = self.lab;
         self.tour.begin(
             "power_loss",
-            "the lights go out: SIGKILL to all three nodes, then everybody is asked again",
-            &["What was acknowledged is on the disks of a majority: every session, and every sign-out, must be there."],
+            "simulate a power loss: kill all three nodes, restart them and verify every session",
+            &["Acknowledged writes are on disk on a majority, so every session and every sign-out must survive."],
         );
         let stood = self.doors.status().await;
         for (index, node) in self.cluster.nodes.iter().enumerate() {
@@ -123,29 +121,29 @@ impl Stage<'_> {
         for index in 0..self.cluster.nodes.len() {
             self.start(index)?;
         }
-        self.tour.wait("the nodes to come back");
+        self.tour.wait("the nodes to restart");
         self.cluster.ready(READY_WITHIN).await?;
         for index in 0..self.cluster.nodes.len() {
             lab.set_up(index, true);
         }
         self.tour
-            .say(&format!("all three serve again after {}", super::tour::spell(super::tour::millis(dark.elapsed()))));
+            .say(&format!("all three nodes are ready again after {}", super::tour::spell(super::tour::millis(dark.elapsed()))));
         for account in ["alice", "bob", "carol", "dave"] {
             self.validate_all(account, None).await?;
         }
         let (gone, live): (Vec<_>, Vec<_>) = lab.known().into_iter().partition(|known| known.is_unlinked);
-        self.tour.say(&format!("{} sessions are valid, {} is signed out, with its proof", live.len(), gone.len()));
+        self.tour.say(&format!("{} sessions are still valid and {} is still signed out", live.len(), gone.len()));
         self.tour.end(&lab.recorder);
         Ok(())
     }
 
-    /// Starts a killed node again and waits until it serves.
+    /// Restarts a killed node and waits until it is ready.
     pub(super) async fn revive(&mut self, node: usize) -> anyhow::Result<()> {
-        self.tour.wait(&format!("{} to come back", self.cluster.nodes[node].name));
+        self.tour.wait(&format!("{} to restart", self.cluster.nodes[node].name));
         self.start(node)?;
         self.cluster.ready(READY_WITHIN).await?;
         self.lab.set_up(node, true);
-        self.tour.say(&format!("{} is back", self.cluster.nodes[node].name));
+        self.tour.say(&format!("{} has restarted", self.cluster.nodes[node].name));
         Ok(())
     }
 
@@ -155,31 +153,32 @@ impl Stage<'_> {
         Ok(())
     }
 
-    /// Everybody of the account hears what is true, and the list holds exactly the live ones. `down` is passed over.
+    /// Checks on every node but `down` that each of the account's sessions gets the right verdict and that exactly the
+    /// live ones are listed.
     pub(super) async fn validate_all(&self, account: &str, down: Option<usize>) -> anyhow::Result<()> {
         let lab = self.lab;
         let all: Vec<_> =
             lab.known().into_iter().filter(|known| known.account.as_bytes() == account.as_bytes()).collect();
         let nodes: Vec<_> = (0..lab.node_count()).filter(|node| Some(*node) != down).collect();
-        self.tour.wait(&format!("the verdicts on {account}'s sessions"));
+        self.tour.wait(&format!("validation of {account}'s sessions"));
         for known in &all {
             futures::future::try_join_all(nodes.iter().map(|node| verdict(lab, known, *node))).await?;
         }
-        let id = &all.first().context("nobody is known")?.account;
+        let id = &all.first().context("the account has no acknowledged session")?.account;
         let live: Vec<_> = all.iter().filter(|k| !k.is_unlinked).map(|k| k.session.to_string()).collect();
         for &node in &nodes {
             let listed = lab.list(id, "auditor", node).await?;
             let told: Vec<_> = listed.sessions.iter().map(|s| hex(&s.session)).collect();
             ensure!(
                 told.len() == live.len() && live.iter().all(|session| told.contains(session)),
-                "the list of {account} shows {told:?}, and {live:?} are live"
+                "the cluster lists {told:?} for {account}, but the live sessions are {live:?}"
             );
         }
         Ok(())
     }
 }
 
-/// Opens, scans, approves, and waits on the other side, through the node `at`.
+/// Opens, scans and approves a ticket through one node while the companion waits for the result.
 async fn link(lab: &Lab, phone: &Phone, what: &str, at: usize, who: &str) -> anyhow::Result<Receipt> {
     let companion = lab.companion(phone, what);
     let shown = lab.open(&companion, at).await?;
@@ -188,11 +187,12 @@ async fn link(lab: &Lab, phone: &Phone, what: &str, at: usize, who: &str) -> any
         lab.approve(&member, &shown, who, at).await
     };
     let (receipt, told) = tokio::try_join!(approving, lab.await_linked(&companion, &shown, at))?;
-    ensure!(receipt.session == told.session, "the two sides of one link were told two sessions");
+    ensure!(receipt.session == told.session, "the phone and the companion received different sessions for one link");
     Ok(receipt)
 }
 
-/// Asks one node until it can say something: valid for a live session, signed out with a proof for an unlinked one.
+/// Validates until the verdict is definite. It must be VALID for a live session, and SIGNED_OUT with a tombstone for an
+/// unlinked one.
 async fn verdict(lab: &Lab, known: &Known, node: usize) -> anyhow::Result<()> {
     let deadline = Instant::now() + ANSWER_WITHIN;
     let who = format!("auditor {}", node + 1);
@@ -205,16 +205,16 @@ async fn verdict(lab: &Lab, known: &Known, node: usize) -> anyhow::Result<()> {
             (Some(Verdict::Valid(_)), false) => return Ok(()),
             (Some(Verdict::SignedOut(out)), true) if out.tombstone.is_some() => return Ok(()),
             (Some(Verdict::Valid(_)), true) => bail!("{} is valid again after its unlink", known.name),
-            (Some(Verdict::SignedOut(_)), _) => bail!("{} was told to be signed out, wrongly", known.name),
+            (Some(Verdict::SignedOut(_)), _) => bail!("{} was reported as signed out without an unlink or without a tombstone", known.name),
             _ if Instant::now() >= deadline => {
-                bail!("waited {} s for a verdict on {} ({})", ANSWER_WITHIN.as_secs(), known.name, known.session)
+                bail!("timed out after {} s waiting for a verdict on {} ({})", ANSWER_WITHIN.as_secs(), known.name, known.session)
             }
             _ => tokio::time::sleep(PAUSE).await,
         }
     }
 }
 
-/// The busiest shard that the node leads, or else has, and the last entry applied there.
+/// Returns the shard with the highest applied index, and that index. Shards that the node leads take precedence.
 fn led(shards: &[ShardStatus], node: &str) -> Option<(u32, u64)> {
     let busiest = shards.iter().max_by_key(|shard| (shard.leader == node, shard.applied_index))?;
     Some((busiest.shard, busiest.applied_index))

@@ -1,4 +1,4 @@
-//! What a person sees: on a terminal a guided tour with a bar for its progress, elsewhere one plain line per event.
+//! The demo's narration: explanations and a progress bar on a terminal, otherwise one plain line per event.
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -9,51 +9,46 @@ use kindred_cli::output::Output;
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// One step, as it is told in the last line.
+/// A step in the JSON result.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Step {
-    /// Its name.
     pub(super) name: String,
-    /// When it began, from the start of the demo.
+    /// The start time, relative to the start of the demo.
     pub(super) at_ms: u64,
-    /// How long it took.
+    /// The duration.
     pub(super) ms: u64,
-    /// Who was killed in it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) kills: Vec<Kill>,
 }
 
-/// A kill, as it is told in the last line.
+/// A kill in the JSON result.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Kill {
-    /// Which node.
     pub(super) node: String,
-    /// The shard that it led, for which it was chosen.
+    /// The shard whose leader was targeted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) shard: Option<u32>,
-    /// Where the saga stood.
+    /// The failpoint, or `power_loss`.
     pub(super) point: String,
-    /// Log index of the step before that point.
+    /// The log index of the step before the failpoint.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) log_index: Option<u64>,
-    /// From the kill until the phone was told.
+    /// The time from the kill until the phone received the result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) phone_told_ms: Option<u64>,
-    /// From the kill until the companion was told.
+    /// The time from the kill until the companion received the result.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) companion_told_ms: Option<u64>,
 }
 
 enum Look {
-    /// On a terminal.
     Guided(ProgressBar),
-    /// Lines on standard output.
+    /// Plain lines on stdout.
     Plain,
-    /// Lines on standard error: standard output is for a program.
+    /// Plain lines on stderr, because stdout is reserved for JSON.
     Aside,
 }
 
-/// The tour.
 pub(super) struct Tour {
     look: Look,
     total: usize,
@@ -63,7 +58,6 @@ pub(super) struct Tour {
 }
 
 impl Tour {
-    /// A tour of so many steps.
     pub(super) fn new(output: Output, total: usize) -> Self {
         let look = match output {
             Output::Json => Look::Aside,
@@ -73,7 +67,7 @@ impl Tour {
         Self { look, total, started: Instant::now(), begun: None, steps: Vec::new() }
     }
 
-    /// Before the first step; only for a person who watches.
+    /// Prints the introduction, on a terminal only.
     pub(super) fn welcome(&self, lines: &[&str]) {
         if matches!(self.look, Look::Guided(_)) {
             for line in lines {
@@ -82,7 +76,7 @@ impl Tour {
         }
     }
 
-    /// A step begins. `why` tells a person what to look for.
+    /// Starts a step. The explanation is printed on a terminal only.
     pub(super) fn begin(&mut self, name: &str, title: &str, why: &[&str]) {
         let number = self.steps.len() + 1;
         if let Look::Guided(bar) = &self.look {
@@ -100,26 +94,26 @@ impl Tour {
         self.begun = Some((step, Instant::now()));
     }
 
-    /// What is waited for just now.
+    /// Shows what the demo is waiting for.
     pub(super) fn wait(&self, what: &str) {
         if let Look::Guided(bar) = &self.look {
             bar.set_message(format!("waiting for {what}"));
         }
     }
 
-    /// Something has come of it.
+    /// Prints a line under the current step.
     pub(super) fn say(&self, line: &str) {
         self.print(&format!("      {line}"));
     }
 
-    /// Somebody was killed in this step.
+    /// Adds a kill to the current step.
     pub(super) fn killed(&mut self, kill: Kill) {
         if let Some((step, _)) = &mut self.begun {
             step.kills.push(kill);
         }
     }
 
-    /// The step is over.
+    /// Ends the current step and records it in the history.
     pub(super) fn end(&mut self, recorder: &Recorder) {
         let Some((mut step, begun)) = self.begun.take() else { return };
         step.ms = millis(begun.elapsed());
@@ -134,7 +128,7 @@ impl Tour {
         self.steps.push(step);
     }
 
-    /// The tour is over, whether or not it came to its end.
+    /// Returns all steps, including one that was aborted.
     pub(super) fn close(self) -> Vec<Step> {
         if let Look::Guided(bar) = &self.look {
             bar.finish_and_clear();
@@ -165,12 +159,11 @@ fn bar(total: usize) -> ProgressBar {
     bar
 }
 
-/// A duration in whole milliseconds.
 pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// `812 ms` or `2.4 s`.
+/// Formats a duration as `812 ms` or `2.4 s`.
 pub(super) fn spell(ms: u64) -> String {
     if ms < 1000 { format!("{ms} ms") } else { format!("{}.{} s", ms / 1000, ms % 1000 / 100) }
 }

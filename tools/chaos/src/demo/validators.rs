@@ -1,5 +1,5 @@
-//! Gateways in the background: each asks one node about every session that anybody was told of, again and again,
-//! while nodes are killed and restarted.
+//! Background gateways. Each validates every acknowledged session in a loop at one node while nodes are killed and
+//! restarted.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use kindred_check::Level;
 
 use super::lab::Lab;
 
-/// Between two questions of one gateway. Three of them ask about fifty a second: enough to fall into every gap, and
-/// little enough to leave the machine to what is shown.
+/// The three gateways make about 50 requests per second in total: enough to hit every failover, with little load on the
+/// machine.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Runs until the lab is over.
+/// Runs until the demo ends.
 pub(super) async fn run(lab: &Lab) {
     futures::future::join_all((0..lab.node_count()).map(|node| gateway(lab, node))).await;
 }
@@ -26,9 +26,9 @@ async fn gateway(lab: &Lab, node: usize) {
         if let Some(session) = known.get(turn % known.len().max(1))
             && lab.is_up(node)
         {
-            // Two rounds of three are confirmed by the leader; the third is whatever this replica has.
+            // Two rounds in three are linearizable; the third reads the local replica.
             let level = if turn / known.len() % 3 == 2 { Level::Local } else { Level::Linearizable };
-            // An answer that did not come is in the history as unknown; there is nothing to do about it here.
+            // A missing reply is already recorded in the history as unknown.
             let _ = lab.validate(session, &who, node, level).await;
         }
         tokio::time::sleep(PAUSE).await;

@@ -1,11 +1,12 @@
-//! Regions that are far apart, on one machine: each node in a network namespace of its own, and this process in one between them.
+//! Emulates distant regions on one machine. Each node has its own network namespace, and this process runs in a hub
+//! namespace that connects them.
 //!
 //! ```text
-//!   hub, this process: 10.77.N.1 ──── veth `wan` ──── 10.77.N.2 in region N      near: clients and their node
-//!                └─ sea: holds back, loses ──── VXLAN over `wan` ──── 10.78.0.N  far: from node to node
+//!  hub (this process): 10.77.N.1 ──── veth `wan` ──── 10.77.N.2 in region N     client traffic
+//!                └─ WAN emulator: delay, loss ──── VXLAN over `wan` ──── 10.78.0.N   node-to-node traffic
 //! ```
 //!
-//! **Invariant:** whatever becomes of this process, its namespaces are removed: somebody waits for its end.
+//! **Invariant:** the namespaces are removed however this process ends, because a child process waits for its exit.
 
 use std::fs::File;
 use std::io;
@@ -22,28 +23,26 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::sea::{Leg, Sea};
 
-/// Where `ip netns` keeps them.
+/// Where `ip netns` stores namespaces.
 const NAMESPACES: &str = "/var/run/netns";
-/// Waits until its input closes, and removes them.
+/// Waits for stdin to close, then deletes the namespaces given as arguments.
 const KEEPER: &str = "trap '' HUP INT TERM; read -r _; for name; do ip netns delete \"$name\"; done";
-/// A port for what is meant for the region of this index.
+/// VXLAN traffic to region N uses this port plus N.
 const FIRST_PORT: u16 = 4_000;
 
-/// The networks, as long as it is held.
+/// The namespaces and the WAN emulator. Dropping it removes them.
 pub(super) struct Apart {
-    /// Where the nodes run.
     pub(super) sites: Vec<Site>,
-    /// What lies between them.
     pub(super) sea: Sea,
     _keeper: Keeper,
 }
 
 impl Apart {
-    /// Makes them, and moves this thread into the one in the middle: what it connects, and who it starts, is there from now on.
-    /// `delays`: how long a packet takes between the first region and the second, the second and the third, the third and the first.
+    /// Creates the namespaces and moves this thread into the hub, where its later sockets and child processes also
+    /// live. `delays` are the one-way delays between regions 1 and 2, 2 and 3, and 3 and 1.
     pub(super) fn make(delays: [Duration; 3]) -> anyhow::Result<Self> {
         if !rustix::process::geteuid().is_root() {
-            return Err(Exit::error(exit::USAGE, "only root may make network namespaces; run this as root"));
+            return Err(Exit::error(exit::USAGE, "creating network namespaces requires root; run this command as root"));
         }
         let name = |what: &str| format!("kindred-{}-{what}", std::process::id());
         let hub = name("hub");
@@ -70,12 +69,12 @@ impl Apart {
     }
 }
 
-/// The end in the region (2), or in the hub (1), of the region's way for clients.
+/// An address on a region's veth pair: `end` is 1 in the hub and 2 in the region.
 fn near(number: u8, end: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, number, end)
 }
 
-/// Where other nodes reach the one of the region.
+/// The address at which other nodes reach the region's node.
 fn far(number: u8) -> String {
     Ipv4Addr::new(10, 78, 0, number).to_string()
 }
@@ -84,10 +83,10 @@ fn port(number: u8) -> u16 {
     FIRST_PORT + u16::from(number)
 }
 
-/// One region's namespace, and its ways to the hub and through it.
+/// Creates a region's namespace, its veth pair to the hub and its tunnels to the other regions.
 fn connect(hub: &str, number: u8, region: &str) -> anyhow::Result<()> {
     let (inside, outside, own) = (near(number, 2), near(number, 1), far(number));
-    // Room for a packet of usual size with what VXLAN puts around it.
+    // The MTU leaves room for a standard packet plus the VXLAN headers.
     let wan = format!("link add name wan mtu 2000 netns {region} type veth peer name wan{number} mtu 2000 netns {hub}");
     for line in [
         &format!("netns add {region}"),
@@ -103,7 +102,8 @@ fn connect(hub: &str, number: u8, region: &str) -> anyhow::Result<()> {
     }
     let others = (1..).zip(REGIONS).map(|(other, _)| other).filter(|other: &u8| *other != number);
     for other in others {
-        // Whoever receives finishes the checksums of what is inside: the sea passes packets on as they are.
+        // Remote checksum offload: the receiver completes the inner checksums, because the emulator forwards packets
+        // unchanged.
         let ends = format!("local {inside} remote {outside} dstport {}", port(other));
         let way = format!("type vxlan id 1 {ends} nolearning udpcsum remcsumtx remcsumrx");
         ip(&format!("-n {region} link add name to{other} {way}"))?;
@@ -113,7 +113,7 @@ fn connect(hub: &str, number: u8, region: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Each way between two regions.
+/// Both directions between each pair of regions.
 fn legs(delays: [Duration; 3]) -> Vec<Leg> {
     let ways = [(1, 2), (2, 3), (3, 1)].into_iter().zip(delays);
     ways.flat_map(|((one, other), delay)| {
@@ -128,7 +128,6 @@ fn legs(delays: [Duration; 3]) -> Vec<Leg> {
     .collect()
 }
 
-/// Runs `ip` with these arguments.
 fn ip(arguments: &str) -> anyhow::Result<()> {
     let ran = Command::new("ip").args(arguments.split_whitespace()).stdin(Stdio::null()).output();
     let why = match ran {
@@ -136,16 +135,16 @@ fn ip(arguments: &str) -> anyhow::Result<()> {
         Ok(ran) => String::from_utf8_lossy(&ran.stderr).trim().to_owned(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let text =
-                "`ip` is missing; install it (Debian, Ubuntu: apt-get install iproute2; Fedora: dnf install iproute)";
+                "the `ip` command was not found; install iproute2 (Debian, Ubuntu) or iproute (Fedora)";
             return Err(Exit::error(exit::USAGE, text));
         }
         Err(error) => error.to_string(),
     };
-    let text = format!("this machine does not let us put regions into networks of their own: `ip {arguments}`: {why}");
+    let text = format!("cannot set up network namespaces on this machine: `ip {arguments}` failed: {why}");
     Err(Exit::error(exit::USAGE, text))
 }
 
-/// Removes namespaces when it is dropped, and also when this process ends in any other way. Out of reach of a Ctrl-C.
+/// A child process that deletes the namespaces on drop, or when this process dies. Ctrl-C does not reach it.
 struct Keeper(Child);
 
 impl Keeper {
@@ -153,7 +152,7 @@ impl Keeper {
         let mut command = Command::new("sh");
         command.args(["-c", KEEPER, "sh"]).args(namespaces).process_group(0);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        Ok(Self(child.context("start sh, which removes the network namespaces at the end")?))
+        Ok(Self(child.context("start the shell that removes the network namespaces on exit")?))
     }
 }
 
@@ -179,7 +178,7 @@ mod tests {
         }
         let from_chennai = legs.iter().find(|leg| (leg.from, leg.to) == (2, 0)).unwrap();
         assert_eq!(from_chennai.delay, delays[2]);
-        // Chennai sends to the port of Amsterdam, where Amsterdam listens at that of Chennai.
+        // Chennai sends to Amsterdam's port on the hub. Amsterdam receives on Chennai's port.
         assert_eq!(from_chennai.inlet.to_string(), "10.77.3.1:4001");
         assert_eq!(from_chennai.outlet.to_string(), "10.77.1.2:4003");
     }

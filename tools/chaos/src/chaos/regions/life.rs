@@ -1,5 +1,5 @@
-//! Who links, unlinks and asks while regions are lost: for the clients of each region a household at home in each region. All of them
-//! ask again and again, so that whatever is out of service is waited for.
+//! The client workload during region outages: one account for each pair of client region and home region. All clients
+//! retry continuously, so any unavailability shows up as waiting time.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -15,29 +15,26 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::chaos::world::{World, link_via};
 
-/// As many companions as an account may have, unless its limit is changed.
+/// The default companion limit of an account.
 const COMPANIONS_MAX: usize = 4;
-/// Leaders may still be on their way home when the first companion is linked.
+/// The first link may need retries while leadership is still moving to the home regions.
 const FIRST_TRIES: usize = 5;
-/// Between two links of a household.
 const BREATH: Duration = Duration::from_millis(400);
-/// Between two unlinks of a household: it links faster, so that there is always somebody to unlink.
+/// Longer than the link interval, so that there is always a companion to unlink.
 const UNLINK_EVERY: Duration = Duration::from_millis(1_500);
-/// Between two questions of a gateway.
 const VALIDATE_EVERY: Duration = Duration::from_millis(50);
-/// A gateway that judges by itself knows the keys of all regions within this time.
+/// How long the gateway has to fetch the keys of all regions.
 const READY_WITHIN: Duration = Duration::from_secs(30);
 
-/// What is waited for.
+/// An operation whose delay is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum What {
-    /// A companion that is told its session, and its phone the receipt.
     Link,
-    /// The answer to the primary that ends a companion.
+    /// The primary unlinks a companion.
     Unlink,
 }
 
-/// Something that was asked for, as often as it took.
+/// The time from an operation's first attempt to its success.
 #[derive(Clone, Copy, Debug)]
 struct Wait {
     what: What,
@@ -46,37 +43,35 @@ struct Wait {
     answered: Instant,
 }
 
-/// One household, and the region of those who ask for it.
+/// An account and the region that its clients connect from.
 struct Lane {
     household: TestAccount,
     clients: usize,
 }
 
-/// What gateways were told of sessions that are there all the time.
+/// Validation results for sessions that stay live for the whole run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Verdicts {
-    /// Questions.
     pub(super) asked: u64,
-    /// Those that were not answered, or by anything but VALID.
+    /// Validations that got no reply, or a verdict other than VALID.
     pub(super) unanswered: u64,
-    /// Longest time in which one gateway knew of no answer.
+    /// The longest time that one gateway went without a VALID verdict.
     pub(super) gap: Duration,
 }
 
-/// Everybody.
 pub(super) struct Life<'w> {
     world: &'w World,
     lanes: Vec<Lane>,
-    /// Sessions that nobody ends.
+    /// Sessions that are never unlinked.
     kept: Vec<KnownSession>,
-    /// Whether the node of a region lives; one that is cut off does.
+    /// Whether each region's node is running. A partitioned node still is.
     lives: Vec<Cell<bool>>,
     waits: RefCell<Vec<Wait>>,
     verdicts: Cell<Verdicts>,
 }
 
 impl<'w> Life<'w> {
-    /// Registers the households; each has a companion that stays.
+    /// Registers the accounts and links one permanent companion to each.
     pub(super) async fn begin(world: &'w World) -> anyhow::Result<Self> {
         let count = world.node_count();
         let lanes = (0..count * count).map(|lane| Lane::begin(world, lane / count, lane % count));
@@ -104,11 +99,11 @@ impl<'w> Life<'w> {
                 }
             }
         };
-        timeout(READY_WITHIN, is_ready).await.context("a gateway that judges by itself refuses good tokens")?;
+        timeout(READY_WITHIN, is_ready).await.context("the gateway did not accept valid tokens before the timeout")?;
         Ok(life)
     }
 
-    /// Everybody, until the world is over.
+    /// Runs all clients until the run ends.
     pub(super) async fn run(&self) {
         let links = join_all(self.lanes.iter().enumerate().map(|(number, lane)| self.links(number, lane)));
         let unlinks = join_all(self.lanes.iter().enumerate().map(|(number, lane)| self.unlinks(number, lane)));
@@ -116,12 +111,11 @@ impl<'w> Life<'w> {
         tokio::join!(links, unlinks, gateways, self.edge());
     }
 
-    /// The node of this region died, or serves again.
     pub(super) fn set_lives(&self, region: usize, lives: bool) {
         self.lives[region].set(lives);
     }
 
-    /// Whether everybody outside that region has got a link and an unlink that they asked for since then.
+    /// Whether all clients outside the region `without` have completed a link and an unlink that started after `since`.
     pub(super) fn goes_on(&self, without: usize, since: Instant) -> bool {
         let waits = self.waits.borrow();
         let has = |lane: usize, what: What| waits.iter().any(|w| w.lane == lane && w.what == what && w.asked >= since);
@@ -129,7 +123,7 @@ impl<'w> Life<'w> {
         others.all(|lane| has(lane, What::Link) && has(lane, What::Unlink))
     }
 
-    /// The longest that anybody outside that region has waited since then. What was asked for before counts from then on.
+    /// The longest wait of any client outside the region `without`. Time before `since` does not count.
     pub(super) fn longest(&self, what: What, without: usize, since: Instant) -> Duration {
         let waits = self.waits.borrow();
         let of_others = waits.iter().filter(|wait| wait.what == what && self.lanes[wait.lane].clients != without);
@@ -137,12 +131,10 @@ impl<'w> Life<'w> {
         waited.max().unwrap_or_default()
     }
 
-    /// What was waited for until now is of no interest any more.
     pub(super) fn forget(&self) {
         self.waits.borrow_mut().clear();
     }
 
-    /// What gateways were told so far.
     pub(super) fn verdicts(&self) -> Verdicts {
         self.verdicts.get()
     }
@@ -158,7 +150,7 @@ impl<'w> Life<'w> {
             if self.world.is_up(lane.clients) {
                 let asked = *since.get_or_insert_with(Instant::now);
                 let companions = household.companions();
-                // The first one stays.
+                // The first companion is permanent.
                 let oldest = companions.get(1).filter(|_| companions.len() >= COMPANIONS_MAX);
                 let replaces = oldest.map(|companion| companion.session);
                 if household.link(&who, &link_via(lane.clients, lane.clients, replaces)).await.is_some() {
@@ -168,7 +160,7 @@ impl<'w> Life<'w> {
                     lane.tidy(self.world, &who).await;
                 }
             } else {
-                // Whoever asked is lost with the region.
+                // The region's clients go down with it.
                 since = None;
             }
             sleep(BREATH).await;
@@ -197,7 +189,7 @@ impl<'w> Life<'w> {
         }
     }
 
-    /// Asks the node of its region, which says whatever it has.
+    /// Validates sessions with local reads at the region's node.
     async fn gateway(&self, region: usize) {
         let who = format!("gateway in {}", self.world.map.regions[region].name);
         let mut since = None;
@@ -209,7 +201,7 @@ impl<'w> Life<'w> {
                 let asked = Instant::now();
                 let asking = self.world.ask(region, &who).validate((&known.account, known.session), Level::Local);
                 let told = asking.await.ok().and_then(|reply| reply.verdict);
-                // Otherwise the gateway is lost with its region.
+                // A gateway goes down with its region, so its last attempt does not count.
                 if self.lives[region].get() {
                     self.told(&mut since, asked, matches!(told, Some(Verdict::Valid(_))));
                 }
@@ -220,7 +212,7 @@ impl<'w> Life<'w> {
         }
     }
 
-    /// A gateway that judges the tokens of all phones by itself.
+    /// Checks every primary's token locally at the gateway.
     async fn edge(&self) {
         let mut since = None;
         for phone in (0..self.lanes.len()).cycle() {
@@ -238,7 +230,7 @@ impl<'w> Life<'w> {
         matches!(verdict, gateway::Verdict::Valid(_))
     }
 
-    /// Counts an answer. `since` is when the gateway first asked in vain.
+    /// Counts a verdict. `since` is when the gateway's current run of failures began.
     fn told(&self, since: &mut Option<Instant>, asked: Instant, is_valid: bool) {
         let mut verdicts = self.verdicts.get();
         verdicts.asked += 1;
@@ -261,19 +253,19 @@ impl Lane {
         let regions = &world.map.regions;
         let name = format!("{}.from.{}", regions[home].name, regions[clients].name);
         let household = world.register(&name, home).await;
-        let lane = Self { household: household.with_context(|| format!("nobody registers {name}"))?, clients };
+        let lane = Self { household: household.with_context(|| format!("cannot register account {name}"))?, clients };
         let (who, phone) = (lane.household.actor("phone"), lane.household.primary());
         for _ in 0..FIRST_TRIES {
             if lane.household.link(&who, &link_via(clients, clients, None)).await.is_some() {
                 break;
             }
         }
-        ensure!(!lane.household.companions().is_empty(), "the first companion of {name} is not linked");
+        ensure!(!lane.household.companions().is_empty(), "cannot link the first companion of {name}");
         world.renew(&lane.household, &who, &phone, clients).await;
         Ok(lane)
     }
 
-    /// Ends companions of which nobody was told: they take the places of others.
+    /// Unlinks companions whose receipt was never received, since they count towards the limit.
     async fn tidy(&self, world: &World, who: &Actor) {
         let (household, phone) = (&self.household, self.household.primary());
         let listing = world.retry(who, Route::read(self.clients), async |ask| ask.list(&household.account).await);

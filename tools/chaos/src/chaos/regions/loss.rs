@@ -1,4 +1,4 @@
-//! How a region is lost, for how long its neighbours notice, and how it comes back.
+//! Takes a region out, measures how long clients in the other regions wait, and restores it.
 
 use std::time::Duration;
 
@@ -14,47 +14,45 @@ use super::sea::Sea;
 use crate::chaos::strike::HEALS_WITHIN;
 use crate::chaos::world::World;
 
-/// What does not go on after so long will not.
+/// How long clients in the other regions have to make progress again.
 const GOES_ON_WITHIN: Duration = Duration::from_secs(60);
-/// A region stays lost for a while after everybody else goes on, and has some time once it is back: neither may disturb them again.
+/// How long the outage lasts after the other clients have recovered, and how long measuring continues after the region
+/// is restored. Neither period may disrupt them again.
 const CALM: Duration = Duration::from_secs(2);
-/// Between two looks.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The fault in the history, as simulations name it.
+/// The fault's name in the history, as in the simulator.
 const PARTITION: &str = "partition";
 
-/// In which way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum How {
-    /// SIGKILL to everything in it.
+    /// SIGKILL to the region's node.
     Killed,
-    /// Nothing comes from it, and nothing gets there.
+    /// Packets are dropped in both directions.
     CutOff,
-    /// Nothing gets there.
+    /// Inbound packets are dropped.
     Deaf,
-    /// Nothing comes from it.
+    /// Outbound packets are dropped.
     Mute,
 }
 
 impl How {
-    /// Each of them. Their number and that of the regions have no common divisor, so that all pairs have their turn.
+    /// The length is coprime to the number of regions, so that cycling through both covers every combination.
     const ALL: [Self; 4] = [Self::Killed, Self::CutOff, Self::Deaf, Self::Mute];
 
-    /// For people.
     pub(super) fn words(self) -> &'static str {
         match self {
             Self::Killed => "killed",
             Self::CutOff => "cut off",
-            Self::Deaf => "deaf",
-            Self::Mute => "mute",
+            Self::Deaf => "cut off inbound",
+            Self::Mute => "cut off outbound",
         }
     }
 
-    /// Whether packets on this way are lost if that region is.
+    /// Whether an outage of `region` drops packets on this path.
     fn loses(self, region: usize, from: usize, to: usize) -> bool {
         match self {
-            // A dead one neither sends nor takes any.
+            // A dead node sends and receives nothing anyway.
             Self::Killed => false,
             Self::CutOff => from == region || to == region,
             Self::Deaf => to == region,
@@ -63,18 +61,17 @@ impl How {
     }
 }
 
-/// One loss, and what it cost everybody else.
+/// One outage and its effect on clients in the other regions.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Lost {
     pub(super) region: &'static str,
     pub(super) how: How,
-    /// Longest wait for a link from the loss on, until the region was back for a while, ms.
+    /// The longest wait for a link, from the start of the outage until shortly after its end.
     pub(super) link_gap_ms: u64,
-    /// The same for the primary's unlink.
+    /// The same for an unlink by the primary.
     pub(super) unlink_gap_ms: u64,
 }
 
-/// Whoever takes regions away, and gives them back.
 pub(super) struct Taker<'a> {
     pub(super) world: &'a World,
     pub(super) life: &'a Life<'a>,
@@ -84,7 +81,7 @@ pub(super) struct Taker<'a> {
 }
 
 impl Taker<'_> {
-    /// The loss of this number.
+    /// Runs the outage with this sequence number.
     pub(super) async fn lose(&mut self, number: usize) -> anyhow::Result<Lost> {
         let (region, how) = (number % REGIONS.len(), How::ALL[number % How::ALL.len()]);
         let name = REGIONS[region];
@@ -99,7 +96,7 @@ impl Taker<'_> {
         };
         let within = GOES_ON_WITHIN.as_secs();
         let went_on = timeout(GOES_ON_WITHIN, goes_on).await;
-        went_on.with_context(|| format!("{name} {}: the others do not go on within {within} s", how.words()))?;
+        went_on.with_context(|| format!("{name} was {} and clients in other regions did not recover within {within} s", how.words()))?;
         sleep(CALM).await;
         self.give_back(region, how).await?;
         sleep(CALM).await;
@@ -108,14 +105,14 @@ impl Taker<'_> {
         Ok(Lost { region: name, how, link_gap_ms, unlink_gap_ms })
     }
 
-    /// Waits until each region leads its shards, so that it is missed.
+    /// Waits until each shard is led from its home region, so that the outage forces an election.
     async fn at_home(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + HEALS_WITHIN;
         for (shard, home) in self.world.map.shards() {
             while let Some(home) = home.map(|home| usize::from(home.0))
                 && self.doors.leader(shard, HEALS_WITHIN).await? != home
             {
-                ensure!(Instant::now() < deadline, "shard {shard} is not led from its home region");
+                ensure!(Instant::now() < deadline, "timed out waiting for shard {shard} to be led from its home region");
                 sleep(PAUSE).await;
             }
         }
@@ -134,7 +131,7 @@ impl Taker<'_> {
             },
         };
         self.world.recorder.note("chaos", note);
-        // Nobody from elsewhere gets there, whichever way it is.
+        // Clients avoid the region in every kind of outage.
         self.world.set_up(region, false);
         if how == How::Killed {
             self.life.set_lives(region, false);

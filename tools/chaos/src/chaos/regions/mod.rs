@@ -1,10 +1,11 @@
-//! `kindred chaos regions`: three regions that are far apart lose one of them, again and again, while people link, unlink and are asked
-//! about in all of them. What it costs is measured; the history is judged like any other.
+//! `kindred chaos regions`: repeatedly takes out one of three distant regions while clients in all of them link, unlink
+//! and validate. It measures the clients' delays and checks the history.
 //!
 //! ```text
-//!   taker ──SIGKILL──► node in a namespace ◄──VXLAN── sea (delays, losses) ──VXLAN──► node in another
-//!     └──cuts──► sea          ▲ near                                             near ▲
-//!                             └── households, gateways (life) ──history──► kindred-check ──► outcome
+//!  outage ──SIGKILL──► node in a namespace ◄──VXLAN── wan (delay, loss) ──VXLAN──► node in another
+//!     └──cuts──► wan          ▲                                                    ▲
+//!                             └──────────────────── workload ──────────────────────┘
+//!                                                       └──history──► kindred-check ──► outcome
 //! ```
 
 mod apart;
@@ -28,17 +29,17 @@ use super::world::World;
 use super::{panics, stood_still};
 use crate::harness::{Run, RunArgs, supervise};
 
-/// A run ends within this time for each loss, and [`ENDS_WITHIN`] besides, or fails.
+/// A run times out after this much time per outage, plus [`BASE_TIMEOUT`].
 const EACH_WITHIN: Duration = Duration::from_secs(90);
 const ENDS_WITHIN: Duration = Duration::from_secs(300);
 
-/// Flags of `chaos regions`.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// How often a region is lost: each in turn, killed, cut off both ways, and one way. Of 12, each region in each way.
+    /// Number of region outages. They cycle through the regions and through four kinds: killed, or cut off in both
+    /// directions, inbound only or outbound only. 12 cover every combination.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     losses: u32,
-    /// What a packet takes from one region to another, ms: between the first and the second, the second and the third, the third and the first.
+    /// One-way delays in milliseconds between regions 1 and 2, 2 and 3, and 3 and 1.
     #[arg(long, value_delimiter = ',', default_values_t = [40, 120, 80],
           value_parser = clap::value_parser!(u64).range(0..=500))]
     delays: Vec<u64>,
@@ -46,13 +47,13 @@ pub(super) struct Args {
     run: RunArgs,
 }
 
-/// Loses regions, then lets the history be judged. Fails on any violation, on any session that was not found valid, and if links wait too long.
+/// Runs the outages and checks the history. Fails on any violation, failed validation or excessive link delay.
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let &[first, second, third] = args.delays.as_slice() else {
-        return Err(Exit::error(exit::USAGE, "--delays: give three numbers"));
+        return Err(Exit::error(exit::USAGE, "--delays takes exactly three values, such as 40,120,80"));
     };
     let delays_ms = [first, second, third];
-    // Before anything else: without them there is nothing to see.
+    // Done first, so that a machine without namespaces fails before any file is created.
     let apart = Apart::make(delays_ms.map(Duration::from_millis))?;
     let run = Run::new(&args.run, "kindred-regions-")?;
     let mut played = Played { wanted: args.losses as usize, delays_ms, ..Played::default() };
@@ -69,9 +70,9 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     outcome.complaint().map_or(Ok(()), |reason| Err(run.fail(&reason)))
 }
 
-/// Starts a node in each region, takes regions away while life goes on, and asks about everybody at the end.
+/// Starts a node in each region, injects outages while the workload runs, then runs the final checks.
 async fn play(args: &Args, run: &Run<'_>, apart: &Apart, played: &mut Played) -> anyhow::Result<()> {
-    eprintln!("starting three nodes in three regions that are far apart");
+    eprintln!("starting three nodes in three regions with emulated WAN delays");
     let (mut cluster, doors, harness) = run.start(Ground::Apart(apart.sites.clone()), None, Timing::DEFAULT).await?;
     let world = World::new(harness)?;
     let life = Life::begin(&world).await?;
@@ -85,13 +86,13 @@ async fn play(args: &Args, run: &Run<'_>, apart: &Apart, played: &mut Played) ->
     (played.report.stood_still_ms, played.verdicts) = (stood_still_ms, life.verdicts());
     let settled = match taken {
         Ok(()) => {
-            eprintln!("asking about {} sessions", world.session_count());
+            eprintln!("verifying {} sessions", world.session_count());
             ask_all(&world, &doors).await
         }
         Err(error) => Err(error),
     };
     played.report.panics = panics(&cluster);
-    // What is to be kept is on the disks.
+    // No graceful shutdown is needed: everything acknowledged is on disk.
     cluster.kill_all();
     world.recorder.finish()?;
     settled
@@ -101,7 +102,7 @@ async fn take(taker: &mut Taker<'_>, count: usize, losses: &mut Vec<Lost>) -> an
     for number in 0..count {
         let lost = taker.lose(number).await?;
         let (region, how, gap_ms) = (lost.region, lost.how.words(), lost.link_gap_ms.max(lost.unlink_gap_ms));
-        eprintln!("{} of {count}: {region} was {how}; the others waited {gap_ms} ms at most", number + 1);
+        eprintln!("outage {} of {count}: {region} was {how}; other regions waited up to {gap_ms} ms", number + 1);
         losses.push(lost);
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! How a run ends: each loss and what it cost, what gateways were told meanwhile, and what the checkers say of the history.
+//! The result of `chaos regions`: each outage's delays, the validation results and the checkers' findings.
 
 use std::time::Duration;
 
@@ -10,44 +10,43 @@ use super::life::Verdicts;
 use super::loss::Lost;
 use crate::chaos::report::Report;
 
-/// No link may wait for longer, at the 99th percentile of all losses.
+/// The limit for the 99th percentile of the link delay over all outages.
 const LINK_GAP_MS_MAX: u64 = 15_000;
 
-/// What was played.
 #[derive(Default)]
 pub(super) struct Played {
     pub(super) wanted: usize,
     pub(super) delays_ms: [u64; 3],
     pub(super) losses: Vec<Lost>,
     pub(super) verdicts: Verdicts,
-    /// Packets that came over the way where fewest did, and those that were lost on all.
+    /// Packets forwarded on the least used path, and packets dropped on all paths.
     pub(super) packets: (u64, u64),
     pub(super) report: Report,
     pub(super) error: Option<String>,
 }
 
-/// The line of `--output json`.
+/// The result, as printed by `--output json`.
 #[derive(Debug, Serialize)]
 pub(super) struct Outcome {
-    /// Everything was kept, and enough happened to say so.
+    /// No check failed and coverage is complete.
     ok: bool,
-    /// One way between the first region and the second, the second and the third, the third and the first.
+    /// One-way delays between regions 1 and 2, 2 and 3, and 3 and 1.
     delays_ms: [u64; 3],
     losses: Vec<Lost>,
     link_gap_ms: Gap,
     unlink_gap_ms: Gap,
-    /// Questions about sessions that were there all the time: to the node of each region that lived, and to a gateway that judges by itself.
+    /// Validations of permanently live sessions, at every running node and locally at a gateway.
     validations: u64,
     validations_unanswered: u64,
     validation_gap_ms: u64,
     packets_lost: u64,
-    /// What is wrong, all of it.
+    /// Every reason why the run failed.
     complaints: Vec<String>,
     #[serde(flatten)]
     report: Report,
 }
 
-/// Over all losses, by nearest rank.
+/// Nearest-rank percentiles over all outages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 struct Gap {
     p50: u64,
@@ -67,7 +66,7 @@ impl Gap {
     }
 
     fn words(self) -> String {
-        format!("{} ms, p99 {} ms, longest {} ms", self.p50, self.p99, self.max)
+        format!("p50 {} ms, p99 {} ms, max {} ms", self.p50, self.p99, self.max)
     }
 }
 
@@ -76,7 +75,7 @@ fn ms(duration: Duration) -> u64 {
 }
 
 impl Outcome {
-    /// The verdict on a run and its history.
+    /// Checks the history and combines the findings with the run's measurements.
     pub(super) fn new(played: Played, events: &[Event]) -> Self {
         let report = kindred_check::judge(events);
         let mut outcome = Self {
@@ -93,27 +92,26 @@ impl Outcome {
             report: played.report.with_checks(report),
         };
         let wrong = [
-            (!outcome.report.violations.is_empty(), "a promise was broken"),
+            (!outcome.report.violations.is_empty(), "the history violates a guarantee"),
             (!outcome.report.panics.is_empty(), "a node panicked"),
-            (outcome.validations_unanswered > 0, "a session that is there was not found valid at once"),
-            (outcome.link_gap_ms.p99 > LINK_GAP_MS_MAX, "links waited for too long"),
-            (outcome.losses.len() < played.wanted, "fewer regions were lost than asked for"),
-            (outcome.validations == 0, "nobody was validated"),
-            (played.packets.0 == 0, "the nodes do not talk over the ways that are held back"),
+            (outcome.validations_unanswered > 0, "a live session failed a validation"),
+            (outcome.link_gap_ms.p99 > LINK_GAP_MS_MAX, "links waited too long"),
+            (outcome.losses.len() < played.wanted, "fewer outages than requested"),
+            (outcome.validations == 0, "no session was validated"),
+            (played.packets.0 == 0, "traffic between nodes bypassed the WAN emulator"),
         ];
         outcome.complaints.extend(wrong.into_iter().filter(|(is_so, _)| *is_so).map(|(_, text)| text.to_owned()));
         outcome.ok = outcome.complaints.is_empty();
         outcome
     }
 
-    /// Why the run is no success.
+    /// Returns why the run failed, if it did.
     pub(super) fn complaint(&self) -> Option<String> {
         (!self.ok).then(|| self.complaints.join("; "))
     }
 
-    /// For people.
     pub(super) fn table(&self) -> String {
-        let mut losses = table(&["region", "was", "link waited, ms", "unlink waited, ms"]);
+        let mut losses = table(&["region", "outage", "link wait (ms)", "unlink wait (ms)"]);
         for lost in &self.losses {
             let (link, unlink) = (lost.link_gap_ms.to_string(), lost.unlink_gap_ms.to_string());
             losses.add_row([lost.region, lost.how.words(), &link, &unlink]);
@@ -122,16 +120,16 @@ impl Outcome {
         let text = format!(
             "{losses}\n\n{}",
             fields(&[
-                ("one way between regions", format!("{first}, {second} and {third} ms")),
-                ("longest wait for a link, median", self.link_gap_ms.words()),
-                ("for the primary's unlink", self.unlink_gap_ms.words()),
-                ("validations", format!("{}, unanswered {}", self.validations, self.validations_unanswered)),
-                ("longest without a verdict", format!("{} ms", self.validation_gap_ms)),
+                ("one-way delays", format!("{first}, {second} and {third} ms")),
+                ("longest link wait per outage", self.link_gap_ms.words()),
+                ("longest unlink wait per outage", self.unlink_gap_ms.words()),
+                ("validations", format!("{} ({} unanswered)", self.validations, self.validations_unanswered)),
+                ("longest validation gap", format!("{} ms", self.validation_gap_ms)),
                 ("links completed", format!("{} of {}", self.report.links_completed, self.report.links_attempted)),
                 ("siblings lost", self.report.siblings_lost.to_string()),
-                ("violations in all", self.report.violations.len().to_string()),
-                ("panics of nodes", self.report.panics.len().to_string()),
-                ("longest that this process stood still", format!("{} ms", self.report.stood_still_ms)),
+                ("total violations", self.report.violations.len().to_string()),
+                ("node panics", self.report.panics.len().to_string()),
+                ("longest stall of the test client", format!("{} ms", self.report.stood_still_ms)),
                 ("took", format!("{} s", self.report.duration_ms / 1_000)),
             ])
         );
@@ -164,8 +162,8 @@ mod tests {
         assert_eq!(outcome(LINK_GAP_MS_MAX, good).complaint(), None);
         assert!(outcome(LINK_GAP_MS_MAX + 1, good).complaint().unwrap().contains("links waited"));
         let doubtful = Verdicts { unanswered: 1, ..good };
-        assert!(outcome(1, doubtful).complaint().unwrap().contains("not found valid"));
-        assert!(outcome(1, Verdicts::default()).complaint().unwrap().contains("nobody was validated"));
+        assert!(outcome(1, doubtful).complaint().unwrap().contains("failed a validation"));
+        assert!(outcome(1, Verdicts::default()).complaint().unwrap().contains("no session was validated"));
     }
 
     #[test]

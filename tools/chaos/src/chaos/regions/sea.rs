@@ -1,5 +1,5 @@
-//! What lies between regions. Packets wait here for as long as their way takes, and are lost where it is cut: what netem does in a
-//! kernel that has it. Many are built without.
+//! A user-space WAN emulator that delays packets between regions and drops them on cut paths. It stands in for netem,
+//! which many kernels are built without.
 
 use std::collections::VecDeque;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -11,31 +11,29 @@ use anyhow::Context as _;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-/// Packets on one way at a time; more are lost.
+/// The limit per path. Further packets are dropped.
 const UNDER_WAY_MAX: usize = 20_000;
-/// Largest packet.
 const PACKET_BYTES_MAX: usize = 65_535;
-/// What the kernel keeps for a way while this process has no turn, bytes.
+/// The socket's receive buffer, which holds packets while this process is not scheduled.
 const KEPT_BYTES: usize = 8 << 20;
 
-/// All ways, as long as it is held.
+/// Forwards packets until it is dropped.
 pub(super) struct Sea {
     ways: Vec<Arc<Way>>,
     _ends: oneshot::Sender<()>,
 }
 
-/// From one region to another.
+/// One direction between two regions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Leg {
-    /// Index of the region that sends.
+    /// The index of the sending region.
     pub(super) from: usize,
-    /// Index of the region that receives.
+    /// The index of the receiving region.
     pub(super) to: usize,
-    /// How long it takes.
     pub(super) delay: Duration,
-    /// Where packets come from the one.
+    /// The local address that receives the sender's packets.
     pub(super) inlet: SocketAddr,
-    /// Where they go to at the other.
+    /// The address that packets are forwarded to.
     pub(super) outlet: SocketAddr,
 }
 
@@ -47,15 +45,15 @@ struct Way {
 }
 
 impl Sea {
-    /// Opens the ways in the network of this thread; another one carries what comes.
+    /// Binds the sockets in this thread's network namespace and starts a forwarding thread.
     pub(super) fn open(legs: Vec<Leg>) -> anyhow::Result<Self> {
         let (mut ways, mut carrying) = (Vec::new(), Vec::new());
         for leg in legs {
-            let inlet = UdpSocket::bind(leg.inlet).with_context(|| format!("listen at {}", leg.inlet))?;
-            // Only root may have so much; with less, more is lost where much comes at once.
+            let inlet = UdpSocket::bind(leg.inlet).with_context(|| format!("listen on {}", leg.inlet))?;
+            // A buffer this large needs root. Without it, bursts lose more packets.
             let _ = rustix::net::sockopt::set_socket_recv_buffer_size_force(&inlet, KEPT_BYTES);
             let outlet = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-            outlet.connect(leg.outlet).with_context(|| format!("reach {}", leg.outlet))?;
+            outlet.connect(leg.outlet).with_context(|| format!("connect to {}", leg.outlet))?;
             inlet.set_nonblocking(true)?;
             outlet.set_nonblocking(true)?;
             let (is_cut, carried, lost) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
@@ -75,30 +73,30 @@ impl Sea {
                 }
             });
         };
-        std::thread::Builder::new().name("sea".to_owned()).spawn(carry)?;
+        std::thread::Builder::new().name("wan".to_owned()).spawn(carry)?;
         Ok(Self { ways, _ends: ends })
     }
 
-    /// From now on packets from one region to another are lost where `loses` says so, given both indexes, and nowhere else.
+    /// Cuts the paths for which the predicate holds, given both region indexes, and restores all others.
     pub(super) fn cut(&self, loses: impl Fn(usize, usize) -> bool) {
         for way in &self.ways {
             way.is_cut.store(loses(way.leg.from, way.leg.to), Ordering::Relaxed);
         }
     }
 
-    /// Packets that arrived, on the way where fewest did.
+    /// The number of packets forwarded on the least used path.
     pub(super) fn carried_least(&self) -> u64 {
         self.ways.iter().map(|way| way.carried.load(Ordering::Relaxed)).min().unwrap_or_default()
     }
 
-    /// Packets that were lost.
+    /// The number of packets dropped on all paths.
     pub(super) fn lost(&self) -> u64 {
         self.ways.iter().map(|way| way.lost.load(Ordering::Relaxed)).sum()
     }
 }
 
 impl Way {
-    /// Until a socket fails.
+    /// Forwards packets until a socket fails.
     async fn carry(self: Arc<Self>, inlet: UdpSocket, outlet: UdpSocket) {
         let (inlet, outlet) = (tokio::net::UdpSocket::from_std(inlet), tokio::net::UdpSocket::from_std(outlet));
         let (Ok(inlet), Ok(outlet)) = (inlet, outlet) else { return };
@@ -110,7 +108,7 @@ impl Way {
                 biased;
                 () = arrival(next) => {
                     if let Some((_, packet)) = under_way.pop_front() {
-                        // Where a node is down nobody listens.
+                        // Sending fails while the destination node is down.
                         let _ = outlet.send(&packet).await;
                         self.carried.fetch_add(1, Ordering::Relaxed);
                     }
