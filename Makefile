@@ -1,19 +1,34 @@
-# Two buttons: `make check` only looks, `make fix` rewrites. `make demo` and `make test` do everything from a fresh clone.
+# `make help` lists the targets. Each installs what it needs on a fresh machine.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
 
-# Outside the clone, so that a second clone does not compile RocksDB again.
+# Outside the checkout, so that several clones share the compiled dependencies.
 export CARGO_TARGET_DIR ?= $(HOME)/.cache/kindred/target
-# Where scripts/setup notes a libclang that bindgen would not find by itself; absent where it would.
-ENV_FILE := $(HOME)/.cache/kindred/env.mk
--include $(ENV_FILE)
 
-KINDRED := $(CARGO_TARGET_DIR)/debug/kindred
-SIM := $(CARGO_TARGET_DIR)/debug/sim
-RELEASED := $(CARGO_TARGET_DIR)/release
+# Setup runs while this file is read, because the variables below depend on its results.
+ifneq ($(filter-out help,$(MAKECMDGOALS)),)
+SETUP := $(if $(filter test check region-loss,$(MAKECMDGOALS)),tests)
+ifneq ($(shell scripts/setup $(SETUP) >&2 && echo ok),ok)
+$(error scripts/setup failed)
+endif
+# The location of libclang, if bindgen cannot find it by itself.
+-include $(HOME)/.cache/kindred/env.mk
+ifndef ROCKSDB_LIB_DIR
+export ROCKSDB_LIB_DIR := $(shell scripts/rocksdb)
+ifneq ($(filter %-static,$(ROCKSDB_LIB_DIR)),)
+export ROCKSDB_STATIC := 1
+endif
+endif
+endif
+
+DEBUG_DIR := $(CARGO_TARGET_DIR)/debug
+RELEASE_DIR := $(CARGO_TARGET_DIR)/release
+KINDRED := $(DEBUG_DIR)/kindred
+SIM := $(DEBUG_DIR)/sim
+LINTED_SCRIPTS := scripts/dist scripts/package scripts/release scripts/rocksdb
 RUNS ?= 20
 KILLS ?= 1000
 LOSSES ?= 20
@@ -23,110 +38,100 @@ SEEDS ?= 1..10000
 NETWORK ?= messages
 SCENARIO ?= default
 
-.PHONY: help setup build release demo test check tidy fix fuzz demo-soak kill-loops region-loss sim-smoke sim-sweep sim-mutants \
-	mutants-core bench bench-compare
+.PHONY: help setup env demo kindred programs build release dist package test test-crate check tidy fix fuzz demo-soak \
+	kill-loops region-loss sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare
 
-help: ## this list
-	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 20
+help: ## list the targets
+	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 22
 
-setup:
-	@scripts/setup
+setup: ## install the build dependencies
+	@:
 
-.PHONY: .setup-tests
-.setup-tests:
-	@scripts/setup tests
+env: ## print the environment for running cargo and the built programs directly: eval "$(make env)"
+	@for name in CARGO_TARGET_DIR ROCKSDB_LIB_DIR ROCKSDB_STATIC LIBCLANG_PATH BINDGEN_EXTRA_CLANG_ARGS; do \
+		[ -z "$${!name:-}" ] || printf 'export %s=%q\n' "$$name" "$${!name}"; \
+	done
+	@printf 'export PATH=%q:"$$PATH"\n' "$(DEBUG_DIR)"
 
-# The recipes below run in a second make, which reads what setup wrote.
-demo: setup ## three nodes, three regions, kills, and every sibling kept
-	@$(MAKE) --no-print-directory build
+demo: programs ## link devices on a local three-node cluster while nodes are killed
 	@"$(KINDRED)" demo
 
-build:
-	@scripts/first-build-notice
-	@cargo build --workspace
+kindred: ## build only the kindred binary
+	@cargo build --package kindred --bin kindred
 
-release: setup ## the programs as they are deployed and measured; some ten minutes, and RocksDB is not compiled again
-	@$(MAKE) --no-print-directory build
+programs: ## build kindred and its demo, chaos and bench tools
+	@cargo build --package kindred
+
+build: ## build all programs, including the simulator, and all tests
+	@cargo build --workspace --all-targets
+
+release: ## build all programs optimized and self-contained
 	@scripts/release
 
-test: .setup-tests ## simulations twice and a smoke sweep, then check, then every test
-	@scripts/first-build-notice
-	@$(MAKE) --no-print-directory sim-smoke
-	@$(MAKE) --no-print-directory check
-	@$(MAKE) --no-print-directory .test
+dist: release ## write an archive of the release programs to dist/
+	@scripts/dist "$(RELEASE_DIR)"
 
-.PHONY: .test
-.test:
+package: ## package kindred-client and its dependencies, and build its examples from the packages
+	@scripts/package
+
+test: sim-smoke check ## run the simulation smoke test, the lints and all tests
 	@cargo test --workspace
 
-check: setup ## only looks: format, clippy with warnings as errors, tidy rules
+test-crate: ## run the tests of one crate: CRATE=core [FILTER=name]
+	@cargo test --package $(if $(filter kindred,$(CRATE)),kindred,kindred-$(or $(CRATE),$(error set CRATE, as in CRATE=core))) $(FILTER)
+
+check: tidy ## run rustfmt, clippy, shellcheck and the repository lints without changing files
 	@cargo fmt --all --check
-	@$(MAKE) --no-print-directory .clippy tidy
-
-.PHONY: .clippy
-.clippy:
 	@cargo clippy --workspace --all-targets -- -D warnings
+	@shellcheck $(LINTED_SCRIPTS)
 
-tidy:
+tidy: ## run the repository lints
 	@cargo test --quiet --workspace --test tidy
 
-fix: setup ## rewrites: clippy's own fixes, format
-	@$(MAKE) --no-print-directory .fix
+fix: ## apply clippy's fixes and rustfmt
+	@cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 	@cargo fmt --all
 
-.PHONY: .fix
-.fix:
-	@cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
-
-demo-soak: setup ## RUNS demos in a row (20); histories stay in histories/
-	@$(MAKE) --no-print-directory build
+demo-soak: programs ## run the demo RUNS (20) times; histories go to histories/
 	@scripts/demo-soak "$(KINDRED)" "$(RUNS)"
 
-kill-loops: setup ## KILLS processes (1000) killed under load, SEED (1); history and figures stay in histories/
-	@$(MAKE) --no-print-directory build
+kill-loops: programs ## kill KILLS (1000) processes under load, from SEED (1); results go to histories/
 	@mkdir -p histories
 	@"$(KINDRED)" chaos --kills "$(KILLS)" --seed "$(SEED)" --history histories/kill-loops.jsonl --output json \
 		| tee histories/kill-loops.json
 
-region-loss: .setup-tests ## LOSSES times (20) one of three distant regions is lost; needs root; figures stay in histories/
-	@$(MAKE) --no-print-directory build
+region-loss: programs ## take down one of three distant regions LOSSES (20) times; needs root; results go to histories/
 	@mkdir -p histories
 	@"$(KINDRED)" chaos regions --losses "$(LOSSES)" --history histories/region-loss.jsonl --output json \
 		| tee histories/region-loss.json
 
-sim-smoke: setup ## the same seeds in two processes first, then some fifty seeds in both simulated networks
-	@$(MAKE) --no-print-directory build
+sim-smoke: build ## check that simulations are deterministic, then run 48 seeds
 	@"$(SIM)" twice --seeds 1..2 --network messages
 	@"$(SIM)" twice --seeds 1..1 --network tonic
 	@"$(SIM)" twice crash --seeds 1..1 --network tonic
 	@"$(SIM)" sweep --seeds 1..40 --network messages --gates operations,leaders
 	@"$(SIM)" sweep --seeds 1..8 --network tonic --gates operations,leaders
 
-sim-sweep: release ## SEEDS (1..10000) of SCENARIO (default) in the simulated NETWORK (messages), all gates; the summary goes to simulations/sweeps/NETWORK
-	@"$(RELEASED)/sim" sweep "$(SCENARIO)" --seeds "$(SEEDS)" --network "$(NETWORK)" --out "simulations/sweeps/$(NETWORK)"
+sim-sweep: release ## run SEEDS (1..10000) of SCENARIO (default) over NETWORK (messages); writes simulations/sweeps/NETWORK
+	@"$(RELEASE_DIR)/sim" sweep "$(SCENARIO)" --seeds "$(SEEDS)" --network "$(NETWORK)" --out "simulations/sweeps/$(NETWORK)"
 
-sim-mutants: setup ## puts known bugs back, one at a time; each must be found; writes simulations/mutants.md
-	@$(MAKE) --no-print-directory build
+sim-mutants: build ## check that the simulator detects each deliberate bug; writes simulations/mutants.md (MUTANTS=flags)
 	@"$(SIM)" mutants $(MUTANTS)
 
-fuzz: setup ## mangled bytes to every decoder, FUZZ_ROUNDS (50) times as many as `make test`, from FUZZ_SEED=n (clock)
-	@scripts/first-build-notice
-	@$(MAKE) --no-print-directory .fuzz
-
-.PHONY: .fuzz
-.fuzz: export FUZZ_ROUNDS := $(FUZZ_ROUNDS)
-.fuzz: export FUZZ_SEED := $(or $(FUZZ_SEED),$(shell date +%s))
-.fuzz:
+fuzz: export FUZZ_ROUNDS := $(FUZZ_ROUNDS)
+fuzz: export FUZZ_SEED := $(or $(FUZZ_SEED),$(shell date +%s))
+fuzz: ## fuzz every decoder with FUZZ_ROUNDS (50) times the inputs of `make test`, from FUZZ_SEED (the current time)
 	@echo "FUZZ_ROUNDS=$(FUZZ_ROUNDS) FUZZ_SEED=$(FUZZ_SEED) make fuzz repeats this run"
 	@cargo test --workspace --quiet --no-fail-fast --test fuzz
-	@cargo test --workspace --quiet --no-fail-fast --lib --bins --test store --test frontend -- fuzz mangled
+	@cargo test --workspace --quiet --no-fail-fast --lib --bin kindred --test store --test frontend -- fuzz
 
-bench: release ## links, validations, pairings, watches: per second and latency, three processes (BENCH=flags)
-	@"$(RELEASED)/kindred" bench $(BENCH)
+bench: release ## measure throughput and latency of links, validations, pairings and watches (BENCH=flags)
+	@"$(RELEASE_DIR)/kindred" bench $(BENCH)
 
-bench-compare: release ## the same work by etcd, PostgreSQL and Redis; writes docs/performance.md (COMPARE=flags)
+bench-compare: release ## compare with etcd, PostgreSQL and Redis; writes the comparison page (COMPARE=flags)
 	@scripts/bench-peers
-	@"$(RELEASED)/kindred" bench compare --plaintext --threads 2 --round 8000 --report docs/performance.md $(COMPARE)
+	@"$(RELEASE_DIR)/kindred" bench compare --plaintext --threads 2 --round 8000 \
+		--report docs/reference/benchmark-comparison.md $(COMPARE)
 
-mutants-core: setup ## changes core line by line and sees whether its tests notice (CORE="--shard 0/8")
+mutants-core: ## run cargo-mutants on the core crate (CORE="--shard 0/8")
 	@scripts/mutants-core $(CORE)

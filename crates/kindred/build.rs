@@ -3,9 +3,12 @@
 use std::error::Error;
 use std::path::PathBuf;
 
+include!("../rocks/rpath.rs");
+
 const SERVED: [&str; 2] = ["ext_authz.proto", "check.proto"];
 
 fn main() -> Result<(), Box<dyn Error>> {
+    add_rocksdb_rpath();
     SERVED.iter().for_each(|file| println!("cargo:rerun-if-changed=proto/{file}"));
     let mut served = protox::Compiler::new(["proto"])?;
     served.include_source_info(true).include_imports(true).open_files(SERVED)?;

@@ -1,4 +1,4 @@
-//! Compiles the messages that are kept on disk and passed between nodes.
+//! Compiles the storage and shard messages.
 
 use std::error::Error;
 

@@ -1,4 +1,4 @@
-//! Generates clients and servers from proto/, without protoc, and keeps the descriptors for reflection.
+//! Generates clients and servers from proto/ without protoc, and saves the descriptors for gRPC reflection.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -18,11 +18,12 @@ const FILES: [&str; 10] = [
     "kindred/edge/v1/revocations.proto",
 ];
 
-/// Of many empty ones, each would take its full size.
+/// Boxed, because otherwise each empty element of a list would decode to the full size of this message.
 const BOXED: &str = ".kindred.pairing.v1.NumberedApproval.request";
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
+    // A symbolic link in the repository; `cargo package` copies its contents.
+    let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("proto");
     for file in FILES {
         println!("cargo:rerun-if-changed={}", root.join(file).display());
     }
@@ -30,7 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     compiler.include_source_info(true).include_imports(true).open_files(FILES)?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("kindred_descriptor.bin"), compiler.encode_file_descriptor_set())?;
-    std::fs::write(out.join("held.rs"), held(&compiler.descriptor_pool())?)?;
+    std::fs::write(out.join("held.rs"), decoded_sizes(&compiler.descriptor_pool())?)?;
     tonic_prost_build::configure()
         .build_client(true)
         .build_server(true)
@@ -38,7 +39,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".")
         .bytes(".")
         .boxed(BOXED)
-        // Verdicts come by the hundred, and most of them are short.
+        // A reply holds hundreds of verdicts, and most of them lack these fields.
         .boxed(".kindred.session.v1.ValidateReply.verdict.signed_out")
         .boxed(".kindred.session.v1.ValidateReply.subject")
         .boxed(".kindred.session.v1.Valid.session")
@@ -47,13 +48,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// What `Held` in src/codec.rs says of each message.
-fn held(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
+/// Generates the `DecodedSize` implementation (src/codec.rs) of each message.
+fn decoded_sizes(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
     let requests: Vec<_> = pool.services().flat_map(|s| s.methods().map(|m| m.input()).collect::<Vec<_>>()).collect();
     let mut code = String::new();
     for message in pool.all_messages().filter(|message| !message.is_map_entry()) {
         let parts: String = message.fields().filter_map(|field| part(&field)).collect();
-        writeln!(code, "impl Held for {} {{", rust(&message))?;
+        writeln!(code, "impl Held for {} {{", rust_path(&message))?;
         writeln!(code, "    const IS_REQUEST: bool = {};", requests.contains(&message))?;
         writeln!(code, "    const PARTS: &'static [Part] = &[{parts}];\n}}")?;
     }
@@ -62,16 +63,16 @@ fn held(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
 
 fn part(field: &FieldDescriptor) -> Option<String> {
     let (of, parts) = match field.kind() {
-        Kind::Message(message) if !field.is_map() => (rust(&message), format!("<{} as Held>::PARTS", rust(&message))),
+        Kind::Message(message) if !field.is_map() => (rust_path(&message), format!("<{} as Held>::PARTS", rust_path(&message))),
         Kind::String | Kind::Bytes if field.is_list() => ("Bytes".to_owned(), "&[]".to_owned()),
         _ => return None,
     };
-    let is_apart = field.is_list() || BOXED.strip_prefix('.') == Some(field.full_name());
-    let bytes = if is_apart { format!("size_of::<{of}>()") } else { "0".to_owned() };
+    let is_on_heap = field.is_list() || BOXED.strip_prefix('.') == Some(field.full_name());
+    let bytes = if is_on_heap { format!("size_of::<{of}>()") } else { "0".to_owned() };
     Some(format!("Part {{ field: {}, bytes: {bytes}, parts: {parts} }}, ", field.number()))
 }
 
-/// Where the generated type is.
-fn rust(message: &MessageDescriptor) -> String {
+/// The Rust path of the generated type.
+fn rust_path(message: &MessageDescriptor) -> String {
     format!("crate::pb::{}", message.full_name().trim_start_matches("kindred.").replace('.', "::"))
 }

@@ -11,6 +11,29 @@
 //!
 //! Start with [`device`] and [`Client`]. [`watch`] and [`chain`] follow a session set, and [`tokens`] renews tokens.
 //! Gateways use [`gateway`], which builds on [`revocations`]. [`mod@env`] provides the system clock and entropy.
+//!
+//! # A gateway in ten lines
+//!
+//! The gateway follows the cluster's signing keys and revocations in the background, and checks each token locally.
+//!
+//! ```no_run
+//! use kindred_client::{Client, Gateway, Verdict, env, gateway::Options};
+//! use kindred_wire::{net::Tcp, tls::Files, tls::Tls};
+//! use std::sync::Arc;
+//! # async fn serve(token: &str) -> Result<(), Box<dyn std::error::Error>> {
+//!
+//! let [certificate, key, trust] = ["gateway.pem", "gateway.key", "ca.pem"].map(Into::into);
+//! let net = Arc::new(Tls::new(Arc::new(Tcp), Files { certificate, key, trust })?);
+//! let client = Client::connect(net, &["localhost:7400".to_owned()])?;
+//! let gateway = Gateway::start(&client, &env::real(), Options::default())?;
+//! gateway.ready().await;
+//! match gateway.check(token) {
+//!     Verdict::Valid(session) => println!("accept {}", session.account),
+//!     Verdict::SignedOut(_) => println!("reject; the device must link again"),
+//!     other => println!("reject for now; the device keeps its credentials: {other:?}"),
+//! }
+//! # Ok(()) }
+//! ```
 
 mod admin;
 #[cfg(test)]

@@ -1,62 +1,51 @@
-//! A bounded memory of where accounts live. Only a hint: a wrong entry costs one look-up in the directory.
+//! Cache of each account's home region. An entry is only a hint: a stale one costs one directory shard lookup.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
-
+use foldhash::quality::FixedState;
 use kindred_core::id::{AccountId, RegionIndex};
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{OptionsBuilder, UnitWeighter};
 
-/// Most accounts in one generation; two are kept.
-const GENERATION_MAX: usize = 65_536;
+const ACCOUNTS_MAX: usize = 131_072;
+/// The shard count and the hasher are fixed, so that a simulation evicts the same entries on every machine.
+const SHARDS: usize = 16;
 
-#[derive(Default)]
-struct Generations {
-    young: BTreeMap<AccountId, RegionIndex>,
-    old: BTreeMap<AccountId, RegionIndex>,
+pub(crate) struct Homes(Cache<AccountId, RegionIndex, UnitWeighter, FixedState>);
+
+impl Default for Homes {
+    #[expect(clippy::expect_used, reason = "the options are constants")]
+    fn default() -> Self {
+        let options = OptionsBuilder::new()
+            .shards(SHARDS)
+            .estimated_items_capacity(ACCOUNTS_MAX)
+            .weight_capacity(ACCOUNTS_MAX as u64)
+            .build()
+            .expect("both capacities are set");
+        Self(Cache::with_options(options, UnitWeighter, FixedState::default(), DefaultLifecycle::default()))
+    }
 }
-
-/// Homes seen lately. When the young generation is full it becomes the old one, and the old one is forgotten: what is
-/// asked for moves to the young one, so the busy accounts stay.
-#[derive(Default)]
-pub(crate) struct Homes(Mutex<Generations>);
 
 impl Homes {
     pub(crate) fn get(&self, account: &AccountId) -> Option<RegionIndex> {
-        let mut homes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(home) = homes.young.get(account) {
-            return Some(*home);
-        }
-        let home = homes.old.remove(account)?;
-        insert(&mut homes, account, home);
-        Some(home)
+        self.0.get(account)
     }
 
     pub(crate) fn put(&self, account: &AccountId, home: RegionIndex) {
-        insert(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), account, home);
+        self.0.insert(account.clone(), home);
     }
-}
-
-fn insert(homes: &mut Generations, account: &AccountId, home: RegionIndex) {
-    if homes.young.len() >= GENERATION_MAX {
-        homes.old = std::mem::take(&mut homes.young);
-    }
-    homes.young.insert(account.clone(), home);
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
 
     #[test]
-    fn the_memory_is_bounded_and_keeps_what_is_asked_for() {
-        let homes = Homes::default();
+    fn cache_is_bounded_and_keeps_busy_accounts() {
+        let cache = Homes::default();
         let account = |n: usize| AccountId::new(&n.to_be_bytes()).unwrap();
-        for n in 0..3 * GENERATION_MAX {
-            homes.put(&account(n), RegionIndex(1));
-            assert_eq!(homes.get(&account(0)), Some(RegionIndex(1)));
+        for n in 0..2 * ACCOUNTS_MAX {
+            cache.put(&account(n), RegionIndex(1));
+            assert_eq!(cache.get(&account(0)), Some(RegionIndex(1)));
         }
-        assert_eq!(homes.get(&account(1)), None);
-        let generations = homes.0.lock().unwrap();
-        assert!(generations.young.len() + generations.old.len() <= 2 * GENERATION_MAX);
+        assert!(cache.0.len() <= ACCOUNTS_MAX);
     }
 }

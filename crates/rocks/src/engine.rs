@@ -94,7 +94,7 @@ impl Engine for RocksEngine {
     }
 
     fn snapshot(&self) -> Result<Box<dyn Read>, Error> {
-        Ok(Box::new(snapshot::Snapshot::take(self.db.clone())?))
+        Ok(Box::new(snapshot::Snapshot::take(self.db.clone())))
     }
 
     /// Space available to unprivileged processes.

@@ -18,7 +18,7 @@ use kindred_wire::token::{Subject, part_of, session_part};
 use zerocopy::FromZeros as _;
 
 use super::fetch::fetch;
-use super::tag::{Tag, Tagger};
+use super::tag::{TokenHash, TokenHasher};
 
 /// Words per line: the seqlock counter, the token hash (2), the session id (2), expiry, signer and session hash.
 const LINE: usize = 8;
@@ -69,11 +69,11 @@ pub(crate) fn place_of(session: &SessionId) -> Place {
 #[derive(Clone, Copy)]
 pub(crate) struct At {
     place: Place,
-    tag: Tag,
+    tag: TokenHash,
 }
 
 pub(crate) struct Tokens {
-    tagger: Tagger,
+    tagger: TokenHasher,
     /// All lines, contiguous. The operating system commits each page on its first write.
     words: Vec<AtomicU64>,
     /// Words of padding that align the first line to a cache line.
@@ -99,7 +99,7 @@ impl Tokens {
         let words = AtomicU64::new_vec_zeroed(count);
         let words = words.unwrap_or_else(|_| (0..count).map(|_| AtomicU64::new(0)).collect());
         Self {
-            tagger: Tagger::new(env),
+            tagger: TokenHasher::new(env),
             skipped: words.as_ptr().align_offset(LINE * size_of::<u64>()).min(LINE),
             words,
             places_max,
@@ -112,7 +112,7 @@ impl Tokens {
     pub(crate) fn at(&self, place: Place, token: &str) -> At {
         let near = self.near(place, self.halved.load(Ordering::Relaxed));
         near.iter().take(FETCHED).for_each(|line| fetch(&line[TAG]));
-        At { place, tag: self.tagger.tag(token) }
+        At { place, tag: self.tagger.hash(token) }
     }
 
     pub(crate) fn get(&self, at: At) -> Option<Known> {
@@ -210,7 +210,7 @@ fn session_in(line: &Line) -> [u64; 2] {
 }
 
 /// Returns the entry if the token hash matches and no write overlapped the read.
-fn read(line: &Line, tag: Tag) -> Option<Known> {
+fn read(line: &Line, tag: TokenHash) -> Option<Known> {
     let tag = halves(tag);
     if line[TAG].load(Ordering::Relaxed) != tag[0] {
         return None;
