@@ -54,7 +54,7 @@ fn decoded_sizes(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
     let mut code = String::new();
     for message in pool.all_messages().filter(|message| !message.is_map_entry()) {
         let parts: String = message.fields().filter_map(|field| part(&field)).collect();
-        writeln!(code, "impl Held for {} {{", rust_path(&message))?;
+        writeln!(code, "impl DecodedSize for {} {{", rust_path(&message))?;
         writeln!(code, "    const IS_REQUEST: bool = {};", requests.contains(&message))?;
         writeln!(code, "    const PARTS: &'static [Part] = &[{parts}];\n}}")?;
     }
@@ -63,7 +63,7 @@ fn decoded_sizes(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
 
 fn part(field: &FieldDescriptor) -> Option<String> {
     let (of, parts) = match field.kind() {
-        Kind::Message(message) if !field.is_map() => (rust_path(&message), format!("<{} as Held>::PARTS", rust_path(&message))),
+        Kind::Message(message) if !field.is_map() => (rust_path(&message), format!("<{} as DecodedSize>::PARTS", rust_path(&message))),
         Kind::String | Kind::Bytes if field.is_list() => ("Bytes".to_owned(), "&[]".to_owned()),
         _ => return None,
     };

@@ -109,7 +109,7 @@ class SigningKey:
 
 
 def verify(public, message, signature):
-    """True if `signature` is good, by the rules of docs/encoding.md: canonical encodings only, no key of small order, and
+    """True if `signature` is good, by the rules of docs/reference/encoding.md: canonical encodings only, no key of small order, and
     the equation with the cofactor, which is what the cluster's own evidence is later judged by."""
     try:
         key, commitment = decode(public), decode(signature[:32])

@@ -1,4 +1,4 @@
-"""What a device signs, hashes and shows: docs/encoding.md in Python, in the order of that page.
+"""What a device signs, hashes and shows: docs/reference/encoding.md in Python, in the order of that page.
 
 Nothing here talks to anybody, and nothing here needs protobuf: a request is anything with the fields of the message, so the
 test vectors and the live client go through the same lines.

@@ -1,6 +1,6 @@
 """Talks to a Kindred cluster with nothing but its documents in hand.
 
-    python run.py vectors PAGE                            recomputes the test vectors of docs/encoding.md
+    python run.py vectors PAGE                            recomputes the test vectors of docs/reference/encoding.md
     python run.py cluster PAGE PROTOS NODES WEB [TLSDIR]  lives through a household's life on a cluster
 
 NODES are gateways' gRPC listeners, host:port by comma; WEB is the host:port of the public HTTP documents; TLSDIR has ca.pem,

@@ -1,4 +1,4 @@
-"""Tokens as a gateway sees them that has nothing but the published keys: docs/tokens.md.
+"""Tokens as a gateway sees them that has nothing but the published keys: docs/reference/tokens.md.
 
 PyJWT does the checking, as it would anywhere. What is Kindred's own, the exact header, the region in `kid`, the spelling of the
 account, is checked around it. `make` is there for the test vector: only nodes sign tokens.

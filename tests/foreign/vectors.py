@@ -1,4 +1,4 @@
-"""Recomputes every test vector of docs/encoding.md from the prose around it.
+"""Recomputes every test vector of docs/reference/encoding.md from the prose around it.
 
 The page says who the people are (keys, ids, names) and then gives labels with values. `VECTORS` has one way to compute for
 each label; a label that is not there is a failure, because a vector that nobody can compute documents nothing.

@@ -34,11 +34,9 @@
 //! }
 //! # Ok(()) }
 //! ```
+#![warn(missing_docs)]
 
 mod admin;
-#[cfg(test)]
-#[path = "../../../tests/support/allocation.rs"]
-mod allocation;
 mod calls;
 pub mod chain;
 mod codes;
@@ -46,9 +44,6 @@ pub mod device;
 pub mod env;
 pub mod gateway;
 mod life;
-#[cfg(test)]
-#[path = "../../../tests/support/fuzz.rs"]
-mod mangled;
 mod nodes;
 mod nonces;
 mod operator;

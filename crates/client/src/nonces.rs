@@ -1,8 +1,9 @@
 //! A device's cache of server nonces: the latest one per account or ticket.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use kindred_core::id::{AccountId, TicketId};
 
 /// The oldest nonce is evicted first. A miss costs one extra round trip.
@@ -29,12 +30,12 @@ pub(crate) struct Nonces(Arc<Mutex<Held>>);
 impl Nonces {
     /// Empty if there is none, which makes the cluster issue one.
     pub(crate) fn get(&self, topic: &Topic) -> Vec<u8> {
-        let held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let held = self.0.lock();
         held.iter().find(|(of, _)| of == topic).map(|(_, nonce)| nonce.clone()).unwrap_or_default()
     }
 
     pub(crate) fn put(&self, topic: &Topic, nonce: &[u8]) {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.0.lock();
         held.retain(|(of, _)| of != topic);
         if held.len() >= NONCES_MAX {
             held.pop_front();
@@ -57,6 +58,6 @@ mod tests {
         assert_eq!(nonces.get(&Topic::Opening), [255, 255]);
         assert_eq!(nonces.get(&Topic::Ticket(TicketId([255; 16]))), [255]);
         assert!(nonces.get(&Topic::Ticket(TicketId([0; 16]))).is_empty());
-        assert_eq!(nonces.0.lock().unwrap().len(), NONCES_MAX);
+        assert_eq!(nonces.0.lock().len(), NONCES_MAX);
     }
 }

@@ -3,9 +3,9 @@
 //! Retries add load to a cluster that is already failing. A token bucket keeps them to a small share of successful
 //! calls, and jitter keeps callers that failed together from retrying together.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use kindred_core::env::Env;
 use tokio::time::Instant;
 
@@ -35,12 +35,12 @@ impl Retries {
     }
 
     pub(crate) fn answered(&self) {
-        self.saved.lock().unwrap_or_else(PoisonError::into_inner).retries += PER_ANSWER;
+        self.saved.lock().retries += PER_ANSWER;
     }
 
     /// Takes one retry from the budget. Returns false if it is empty.
     pub(crate) fn take(&self) -> bool {
-        let mut saved = self.saved.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut saved = self.saved.lock();
         let now = Instant::now();
         let brought = PER_SECOND * now.saturating_duration_since(saved.at).as_secs_f64();
         (saved.retries, saved.at) = ((saved.retries + brought).min(SAVED_MAX), now);

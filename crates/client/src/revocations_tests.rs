@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use kindred_test_support::allocation;
+use kindred_test_support::fuzz;
 use kindred_wire::convert::raw;
 use kindred_wire::net::Tcp;
 use prost::Message as _;
 
 use super::*;
-use crate::{allocation, mangled};
 
 const SHARD: u32 = 100;
 
@@ -29,7 +30,7 @@ async fn a_mangled_message_moves_nothing_or_follows_on_the_last_one() {
     let message =
         |event| pb::WatchReply { shard: SHARD, position: Some(at(9)), event: Some(event), ..Default::default() };
     let samples = events.into_iter().map(|event| message(event).encode_to_vec()).collect();
-    mangled::run(1, samples, 3_000, |bytes| {
+    fuzz::run(1, samples, 3_000, |bytes| {
         let Ok(reply) = pb::WatchReply::decode(bytes) else { return };
         let is_snapshot = matches!(reply.event, Some(Event::Snapshot(_)));
         let mut feed = Feed::follow(&client, BTreeMap::from([(SHARD, at(5))]));

@@ -12,9 +12,10 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use futures::Stream;
 use kindred_core::limits::APPROVALS_MAX;
 use kindred_wire::approvals::answered;
@@ -113,7 +114,7 @@ impl Together {
     }
 
     fn join(&self, calls: Calls, request: pb::ApproveTicketRequest) -> (Arc<Shared>, oneshot::Receiver<Answer>) {
-        let mut stream = self.stream.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stream = self.stream.lock();
         let (caller, answer) = oneshot::channel();
         let mut asked = Box::new((request, caller));
         if let Some(shared) = stream.as_ref() {
@@ -133,7 +134,7 @@ impl Together {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Queues an approval, or returns it if the stream is closed.

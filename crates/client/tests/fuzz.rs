@@ -1,6 +1,8 @@
 //! Fuzzes a device's untrusted input: QR payloads and replies from the cluster.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use kindred_test_support::allocation::bounded;
+use kindred_test_support::fuzz;
 use kindred_client::{Qr, View};
 use kindred_core::id::{Digest, RequestId, SessionId};
 use kindred_core::model::SetChange;
@@ -8,15 +10,10 @@ use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
 use prost::Message;
 
-#[path = "../../../tests/support/allocation.rs"]
-mod allocation;
-#[path = "../../../tests/support/fuzz.rs"]
-mod fuzz;
 #[path = "../../store/tests/store/samples.rs"]
 #[allow(dead_code)]
 mod samples;
 
-use allocation::bounded;
 
 const ROUNDS: usize = 3_000;
 

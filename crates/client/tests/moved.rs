@@ -3,9 +3,10 @@
 
 use std::future::pending;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use futures::StreamExt as _;
 use kindred_client::Client;
 use kindred_wire::net::{Listener, Net, Stream};
@@ -50,7 +51,7 @@ struct Name(Arc<Mutex<Option<Machine>>>);
 
 impl Net for Name {
     fn dial(&self, _: String) -> BoxFuture<'static, io::Result<Stream>> {
-        let machine = self.0.lock().unwrap().clone();
+        let machine = self.0.lock().clone();
         Box::pin(async move {
             let Some(Machine { door, mut power }) = machine else { return pending().await };
             let ((near, mut line), (mut socket, far)) = (duplex(1 << 16), duplex(1 << 16));
@@ -76,16 +77,16 @@ async fn a_node_that_vanished_is_found_again_where_its_name_leads_by_then() {
     let name = Name::default();
     let client = Client::connect(Arc::new(name.clone()), &["node:7400".to_owned()]).unwrap();
     let (first, plug) = Machine::start(1);
-    *name.0.lock().unwrap() = Some(first);
+    *name.0.lock() = Some(first);
     assert_eq!(client.signing_keys(0).await.unwrap().version, 1);
 
     // The machine loses power, and the name points to the dead address for another minute.
     drop(plug);
-    *name.0.lock().unwrap() = None;
+    *name.0.lock() = None;
     let (second, _plug) = Machine::start(2);
     let moved = async {
         tokio::time::sleep(Duration::from_secs(60)).await;
-        *name.0.lock().unwrap() = Some(second);
+        *name.0.lock() = Some(second);
     };
     let (answer, ()) = tokio::join!(client.signing_keys(0), moved);
     assert_eq!(answer.unwrap().version, 2);

@@ -1,17 +1,14 @@
 //! Fuzzes the parsers of untrusted input: none may panic, and accepted values must round-trip.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use kindred_test_support::allocation::bounded;
+use kindred_test_support::fuzz;
 use kindred_core::canonical::TicketKey;
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, Signature, TicketId, hex, unhex};
 use kindred_core::signatures::verify;
 
-#[path = "../../../tests/support/allocation.rs"]
-mod allocation;
-#[path = "../../../tests/support/fuzz.rs"]
-mod fuzz;
 
-use allocation::bounded;
 
 #[test]
 fn a_code_that_was_typed_is_eight_letters_or_none() {

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use futures::future::join_all;
 use kindred_core::command::{Command, Envelope, Outcome, Proven, Swept};
 use kindred_core::id::{AccountId, RequestId, SessionId, ShardId};
@@ -67,7 +67,7 @@ impl Seen {
 
     /// Queues sessions for reporting. Returns true if the caller must start the flush task.
     fn wait(&self, shard: ShardId, seen: impl IntoIterator<Item = (AccountId, SessionId)>) -> bool {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         let Waiting { sessions, count, is_told } = &mut *waiting;
         for one in seen {
             if *count < WAITING_MAX {
@@ -80,7 +80,7 @@ impl Seen {
 
     /// Takes the queued sessions. If there are none, the flush task must exit.
     fn take(&self) -> ByShard {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.waiting.lock();
         let is_told = waiting.count > 0;
         std::mem::replace(&mut *waiting, Waiting { is_told, ..Waiting::default() }).sessions
     }

@@ -116,12 +116,12 @@ impl Front {
 /// Mutant: detects token reuse with one generation counter per account. Returns 0 unless the mutant is enabled.
 #[cfg(kindred_mutants)]
 pub(crate) fn generation_by_mistake(account: &AccountId, is_renewal: bool) -> u64 {
-    static GENERATIONS: std::sync::Mutex<std::collections::BTreeMap<AccountId, u64>> =
-        std::sync::Mutex::new(std::collections::BTreeMap::new());
+    static GENERATIONS: parking_lot::Mutex<std::collections::BTreeMap<AccountId, u64>> =
+        parking_lot::Mutex::new(std::collections::BTreeMap::new());
     if !kindred_core::mutants::is("renewal-voids-siblings") {
         return 0;
     }
-    let mut generations = GENERATIONS.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let mut generations = GENERATIONS.lock();
     let generation = generations.entry(account.clone()).or_insert(1_000);
     *generation += u64::from(is_renewal);
     *generation

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use kindred_core::command::{Answer, Query};
 use kindred_core::env::Env;
 use kindred_core::id::{RegionIndex, RegionKeyId, ShardId};
@@ -195,7 +196,7 @@ impl Signing {
     }
 
     fn last(&self) -> Option<Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.held.lock().clone()
     }
 
     async fn held(&self) -> Result<Held, Failure> {
@@ -222,7 +223,7 @@ impl Signing {
         let Observed { answer: Answer::RegionKeys(keys), age_ms, shard_time_ms, .. } = observed else {
             return Err(unavailable());
         };
-        let mut held = self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.lock();
         let ring = match held.as_ref().map(|held| &held.ring) {
             // An older answer may arrive after a newer one.
             Some(ring) if ring.keys.version >= keys.version => ring.clone(),

@@ -6,7 +6,7 @@
 //! valid. After a restart the bitmap is rebuilt from revocations, which outlive tokens.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use kindred_core::command::{Answer, Query};
 use kindred_core::id::ShardId;
@@ -56,7 +56,7 @@ impl Signing {
         // Before taking the lock: this takes seconds if the directory shard is down, and waiters would add up those
         // delays.
         let (ring, key) = self.signer(region).await?;
-        let of_shard = self.lists().lock().unwrap_or_else(PoisonError::into_inner).entry(id).or_default().clone();
+        let of_shard = self.lists().lock().entry(id).or_default().clone();
         let mut lists = of_shard.lock().await;
         let now_ms = self.now_ms();
         let is_new = |(signed_ms, _): &(u64, Document)| now_ms.saturating_sub(*signed_ms) < SIGNED_FOR_MS;
@@ -107,4 +107,4 @@ impl Signing {
 }
 
 /// One lock per shard, so that shards do not block each other.
-pub(crate) type OfShards = std::sync::Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<Lists>>>>;
+pub(crate) type OfShards = parking_lot::Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<Lists>>>>;

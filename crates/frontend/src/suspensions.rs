@@ -8,9 +8,9 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use bytes::Bytes;
 use kindred_core::command::{Answer, Command, Committed, Outcome, Query};
 use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
@@ -69,7 +69,7 @@ pub(crate) struct Silences(Mutex<BTreeMap<ShardId, (u64, u64)>>);
 impl Silences {
     /// Records a failure and returns how long the shard has been failing.
     fn meet(&self, shard: ShardId, now_ms: u64) -> u64 {
-        let mut silences = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut silences = self.0.lock();
         let (since_ms, met_ms) = silences.entry(shard).or_insert((now_ms, now_ms));
         if now_ms.saturating_sub(*met_ms) > FORGOTTEN_MS {
             *since_ms = now_ms;
@@ -79,7 +79,7 @@ impl Silences {
     }
 
     fn end(&self, shard: ShardId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&shard);
+        self.0.lock().remove(&shard);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use kindred_test_support::fuzz;
 use kindred_cli::config::{Config, Overrides};
 use kindred_cli::keys::{KeyFile, account_id, session_id};
 use kindred_cli::region_keys::KekFile;
@@ -11,8 +12,6 @@ use crate::ctl::file::{FORMAT, Reader, Writer};
 use crate::ctl::import::Progress;
 use crate::phone::view;
 
-#[path = "../../../tests/support/fuzz.rs"]
-pub(crate) mod mangled;
 
 const CONFIG: &str = r#"
     [node]
@@ -49,7 +48,7 @@ fn files(seed: u64, whole: &[u8], rounds: usize, read: impl Fn(&Path) -> anyhow:
     let path = dir.path().join("file");
     std::fs::write(&path, whole).unwrap();
     read(&path).unwrap();
-    mangled::run(seed, vec![whole.to_vec()], rounds, |bytes| {
+    fuzz::run(seed, vec![whole.to_vec()], rounds, |bytes| {
         std::fs::write(&path, bytes).unwrap();
         if let Err(error) = read(&path) {
             assert!(!format!("{error:#}").is_empty());
@@ -116,7 +115,7 @@ fn what_a_phone_knows_of_its_sessions() {
         "01".repeat(16),
         "02".repeat(16),
     );
-    mangled::run_text(7, &[&saved], 2_000, |text| {
+    fuzz::run_text(7, &[&saved], 2_000, |text| {
         if let Ok((_, (_, digest, sessions))) = view::parse(text) {
             assert!(text.to_lowercase().contains(&digest.to_string()) && sessions.len() <= text.len() / 32);
         }
@@ -129,7 +128,7 @@ fn how_far_an_import_came() {
         r#"{ "export_id": "07", "cluster": "08", "pages": 3, "installed": 190, "again": 1, "refused": { "X": 1 } }"#;
     let read = |text: &str| Progress::read(text).map(|progress| progress.total());
     assert_eq!(read(kept).unwrap(), 192);
-    mangled::run_text(10, &[kept], 2_000, |text| {
+    fuzz::run_text(10, &[kept], 2_000, |text| {
         if let Err(error) = read(text) {
             assert!(!format!("{error:#}").is_empty());
         }
@@ -138,7 +137,7 @@ fn how_far_an_import_came() {
 
 #[test]
 fn ids_on_the_command_line() {
-    mangled::run_text(6, &["ann", "0x616e6e", "0x", &"33".repeat(16), ""], 2_000, |text| {
+    fuzz::run_text(6, &["ann", "0x616e6e", "0x", &"33".repeat(16), ""], 2_000, |text| {
         if let Ok(id) = account_id(text) {
             assert!((1..=64).contains(&id.as_bytes().len()));
         }

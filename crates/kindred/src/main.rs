@@ -22,6 +22,7 @@ use clap::{Parser, Subcommand};
 use kindred_cli::process::runtime;
 use kindred_cli::{certificates, output, region_keys};
 
+#[cfg(not(test))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use kindred_core::id::AccountId;
 use kindred_wire::shards::{BoxFuture, Points};
 use tokio::sync::{mpsc, watch};
@@ -44,7 +45,7 @@ impl Holds {
         let account = AccountId::new(&request.account).ok_or_else(|| Status::invalid_argument("account"))?;
         let (reached, events) = mpsc::channel(64);
         let number = self.numbers.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let mut armed = self.armed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut armed = self.armed.lock();
         if armed.len() >= ARMED_MAX {
             return Err(Status::resource_exhausted("too many armed failpoints"));
         }
@@ -58,7 +59,7 @@ impl Holds {
 
 impl Points for Holds {
     fn reach(&self, point: &'static str, account: &AccountId, log_index: u64) -> BoxFuture<'static, ()> {
-        let armed = self.armed.lock().unwrap_or_else(PoisonError::into_inner);
+        let armed = self.armed.lock();
         let held = armed.get(&(point.to_owned(), account.clone())).map(|hold| {
             // If the channel is full, the event is dropped but the task still pauses.
             let _ = hold.reached.try_send(Ok(pb::Reached { node: self.node.clone(), log_index }));
@@ -73,7 +74,7 @@ impl Points for Holds {
     }
 
     fn is_armed(&self) -> bool {
-        !self.armed.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+        !self.armed.lock().is_empty()
     }
 }
 
@@ -87,7 +88,7 @@ pub struct HoldStream {
 
 impl Drop for HoldStream {
     fn drop(&mut self) {
-        let mut armed = self.armed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut armed = self.armed.lock();
         if armed.get(&self.key).is_some_and(|hold| hold.number == self.number) {
             armed.remove(&self.key);
         }

@@ -17,9 +17,10 @@
 //! cluster that probes it. This second rule depends on the network.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use bytes::{Bytes, BytesMut};
 use kindred_core::id::{ClusterId, ShardId};
 use kindred_wire::shards::Shards as _;
@@ -71,7 +72,7 @@ impl Youth {
 
     /// Returns true if the reason changed.
     fn waits_for(&self, why: String) -> bool {
-        let mut waits = self.waits.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waits = self.waits.lock();
         let is_news = *waits != why;
         *waits = why;
         is_news
@@ -253,7 +254,7 @@ impl Compact for Formed {
 impl Replicas {
     /// Why this node has no cluster yet.
     pub(crate) fn lacks_cluster(&self) -> String {
-        self.youth.waits.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.youth.waits.lock().clone()
     }
 
     /// If this node is empty and the peer has a cluster, joins it.

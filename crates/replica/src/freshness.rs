@@ -2,8 +2,8 @@
 //! expose this, so the peer server records each append.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use kindred_core::env::Env;
 
 /// Limit on appends whose commit index is not applied yet. When full, a new one replaces the newest.
@@ -34,7 +34,7 @@ impl Freshness {
 
     /// Records that, as of `now_ms`, an accepted leader had acknowledged nothing beyond `commit_index`.
     pub fn heard(&self, now_ms: u64, commit_index: u64, applied_index: u64) {
-        let mut heard = self.appends.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = self.appends.lock();
         heard.settle(applied_index);
         let room = heard.pending.len() < PENDING_MAX;
         match heard.pending.back_mut() {
@@ -47,7 +47,7 @@ impl Freshness {
 
     /// `None` until the commit index of some append has been applied.
     pub fn age_ms(&self, applied_index: u64) -> Option<u64> {
-        let mut heard = self.appends.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heard = self.appends.lock();
         heard.settle(applied_index);
         heard.fresh_at_ms.map(|at_ms| self.env.clock.monotonic_ms().saturating_sub(at_ms))
     }
@@ -116,7 +116,7 @@ mod tests {
             at(&world, index);
             freshness.heard(index, index, 0);
         }
-        assert!(freshness.appends.lock().unwrap().pending.len() <= PENDING_MAX);
+        assert!(freshness.appends.lock().pending.len() <= PENDING_MAX);
         at(&world, 10_000);
         assert_eq!(freshness.age_ms(9_999), Some(1), "the newest is never dropped");
     }

@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kindred_test_support::allocation::bounded;
+use kindred_test_support::fuzz;
 use bytes::{Bytes, BytesMut};
 use kindred_core::id::{ClusterId, RegionIndex};
 use kindred_core::membership::{self, Standing};
@@ -25,12 +27,7 @@ use crate::snapshot::{Answer, Chunk};
 use crate::state::Applied;
 use crate::types::{Data, LogEntry, Member, Membership, SnapshotMeta, StoredMembership, Types, Vote, log_id};
 
-#[path = "../../../tests/support/allocation.rs"]
-mod allocation;
-#[path = "../../../tests/support/fuzz.rs"]
-mod mangled;
 
-use allocation::bounded;
 
 const ROUNDS: usize = 3_000;
 
@@ -40,7 +37,7 @@ fn holds<T: Compact>(seed: u64, values: &[T]) {
     for sample in &samples {
         assert_eq!(T::decode(Bytes::copy_from_slice(sample)).unwrap().encode(), sample, "invalid sample");
     }
-    mangled::run(seed, samples, ROUNDS, |bytes| {
+    fuzz::run(seed, samples, ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
         if let Ok(read) = bounded(bytes, || T::decode(shared)) {
             let written = read.encode();
@@ -112,7 +109,7 @@ fn appends_with_their_age() {
     9_u32.put(&mut whole);
     append().put(&mut whole);
     assert_eq!(take_append(whole.clone().freeze()).unwrap().1, Some(9));
-    mangled::run(10, vec![whole.to_vec()], ROUNDS, |bytes| {
+    fuzz::run(10, vec![whole.to_vec()], ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
         let _ = bounded(bytes, || take_append(shared));
     });
@@ -126,7 +123,7 @@ fn answers_of_followers() {
         Err(StreamAppendError::Conflict(log_id(1, 2))),
         Err(StreamAppendError::HigherVote(Vote::new(5, 6))),
     ];
-    mangled::run(11, appended.iter().map(|result| put_appended(result).to_vec()).collect(), ROUNDS, |bytes| {
+    fuzz::run(11, appended.iter().map(|result| put_appended(result).to_vec()).collect(), ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
         if let Ok(read) = bounded(bytes, || take_appended(shared)) {
             assert_eq!(take_appended(put_appended(&read)), Ok(read));
@@ -137,7 +134,7 @@ fn answers_of_followers() {
         Err(TransferLeaderError::VoteChanged { expected: Vote::new(1, 2), actual: Vote::new(3, 4) }),
         Err(TransferLeaderError::LogNotFlushed { expected: Some(log_id(1, 2)), actual: None }),
     ];
-    mangled::run(12, transferred.iter().map(|result| put_transferred(result).to_vec()).collect(), ROUNDS, |bytes| {
+    fuzz::run(12, transferred.iter().map(|result| put_transferred(result).to_vec()).collect(), ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
         if let Ok(read) = bounded(bytes, || take_transferred(shared)) {
             assert_eq!(take_transferred(put_transferred(&read)), Ok(read));
@@ -177,7 +174,7 @@ fn frames() {
     let request = Frame::request(1, 2, Kind::Append, Bytes::from_static(b"payload"));
     let refused = request.answer(Err(Failed { failure: Failure::NotLeader, detail: Bytes::from_static(b"who") }));
     let frames = Frames { frames: vec![request, refused] };
-    mangled::run(21, vec![frames.encode_to_vec()], ROUNDS, |bytes| {
+    fuzz::run(21, vec![frames.encode_to_vec()], ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
         if let Ok(read) = bounded(bytes, || Frames::decode(shared)) {
             assert_eq!(Frames::decode(read.encode_to_vec().as_slice()), Ok(read.clone()));

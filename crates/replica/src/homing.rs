@@ -75,7 +75,8 @@ pub(crate) fn for_home(command: &Command) -> Option<&AccountId> {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
+    use parking_lot::Mutex;
 
     use kindred_core::command::{Aggregate, Answer, Committed, Outcome, Query, Submission};
     use kindred_core::id::{ClaimId, ClusterId, RegionIndex, TicketId};
@@ -108,7 +109,7 @@ mod tests {
             RegionIndex(0)
         }
         fn submit(&self, shard: ShardId, _: Submission) -> BoxFuture<'_, Result<Committed, ShardError>> {
-            self.submitted.lock().unwrap().push(shard);
+            self.submitted.lock().push(shard);
             let committed =
                 Committed { reply: Ok(Outcome::Done), log_index: 1, shard_time_ms: 1, nonce: Vec::new(), shard: None };
             Box::pin(async move { Ok(committed) })
@@ -143,7 +144,7 @@ mod tests {
         let account = AccountId::new(account.as_bytes()).unwrap();
         let command = Command::HoldCode { account, ticket: TicketId([2; 16]) };
         let performed = perform(town, DIRECTORY, command, &deaf.iter().copied().collect()).await;
-        (performed, town.submitted.lock().unwrap().clone())
+        (performed, town.submitted.lock().clone())
     }
 
     #[tokio::test]

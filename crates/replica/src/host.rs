@@ -5,9 +5,10 @@ pub(crate) mod following;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use kindred_core::env::Env;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::map::ShardMap;
@@ -217,7 +218,7 @@ impl Replicas {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.lock().unwrap_or_else(PoisonError::into_inner).push(tokio::spawn(task));
+        self.tasks.lock().push(tokio::spawn(task));
     }
 
     /// The gRPC service to mount on the node listener.
@@ -257,27 +258,27 @@ impl Replicas {
 
     /// The latest known node registry.
     pub(crate) fn registry(&self) -> Arc<Registry> {
-        self.registry.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.registry.read().clone()
     }
 
     pub(crate) fn registry_mut(&self) -> RwLockWriteGuard<'_, Arc<Registry>> {
-        self.registry.write().unwrap_or_else(PoisonError::into_inner)
+        self.registry.write()
     }
 
     pub fn replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
-        let hosted = self.hosted.read().unwrap_or_else(PoisonError::into_inner);
+        let hosted = self.hosted.read();
         hosted.get(&shard).map(|hosted| hosted.replica.clone())
     }
 
     /// Ordered by shard.
     pub fn all(&self) -> Vec<Arc<Replica>> {
-        let hosted = self.hosted.read().unwrap_or_else(PoisonError::into_inner);
+        let hosted = self.hosted.read();
         hosted.values().map(|hosted| hosted.replica.clone()).collect()
     }
 
     /// Shards whose local replica holds suspensions.
     pub(crate) fn suspending_shards(&self) -> Vec<ShardId> {
-        let hosted = self.hosted.read().unwrap_or_else(PoisonError::into_inner);
+        let hosted = self.hosted.read();
         hosted.iter().filter(|(_, hosted)| hosted.replica.state.suspends()).map(|(shard, _)| *shard).collect()
     }
 
@@ -349,24 +350,24 @@ impl Replicas {
             tokio::join!(duties, members, transfers);
         });
         let hosted = Hosted { replica: replica.clone(), duties };
-        self.hosted.write().unwrap_or_else(PoisonError::into_inner).insert(shard, hosted);
+        self.hosted.write().insert(shard, hosted);
         tracing::info!(shard = shard.0, replica = id, "replica started");
         Ok(replica)
     }
 
     pub(crate) fn is_broken(&self, shard: ShardId) -> bool {
-        self.broken.lock().unwrap_or_else(PoisonError::into_inner).contains_key(&shard)
+        self.broken.lock().contains_key(&shard)
     }
 
     /// Records a replica that stopped or could not be opened.
     fn failed(&self, shard: ShardId, error: &Error) {
         tracing::error!(shard = shard.0, %error, "replica failed");
-        self.broken.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, error.is_damage());
+        self.broken.lock().insert(shard, error.is_damage());
     }
 
     /// Stops a replica. Any of its tasks that still run can no longer write.
     async fn close(&self, shard: ShardId) {
-        let hosted = self.hosted.write().unwrap_or_else(PoisonError::into_inner).remove(&shard);
+        let hosted = self.hosted.write().remove(&shard);
         if let Some(hosted) = hosted {
             hosted.replica.state.retire();
             hosted.duties.abort();
@@ -413,10 +414,10 @@ impl Replicas {
     /// Stops all replicas and connections.
     pub async fn shutdown(&self) {
         self.stopping.send_replace(true);
-        for task in self.tasks.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+        for task in self.tasks.lock().drain(..) {
             task.abort();
         }
-        let hosted = std::mem::take(&mut *self.hosted.write().unwrap_or_else(PoisonError::into_inner));
+        let hosted = std::mem::take(&mut *self.hosted.write());
         for hosted in hosted.values() {
             hosted.duties.abort();
             hosted.replica.stop().await;
@@ -476,15 +477,15 @@ async fn supervise(replicas: Arc<Replicas>) {
                 let shard = replica.shard();
                 tracing::error!(shard = shard.0, damaged, stopped, "closing failed replica");
                 drop(replica);
-                replicas.broken.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, damaged);
+                replicas.broken.lock().insert(shard, damaged);
                 replicas.close(shard).await;
             }
         }
-        let broken = replicas.broken.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let broken = replicas.broken.lock().clone();
         for (shard, damaged) in broken {
             match mend(&replicas, shard, damaged).await {
                 Ok(()) | Err(Error::Removed) => {
-                    replicas.broken.lock().unwrap_or_else(PoisonError::into_inner).remove(&shard);
+                    replicas.broken.lock().remove(&shard);
                 }
                 Err(error) => replicas.failed(shard, &error),
             }

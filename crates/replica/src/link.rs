@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use bytes::Bytes;
 use kindred_wire::calls::calls_to_node;
 use kindred_wire::net::Net;
@@ -95,7 +96,7 @@ impl Drop for Call {
 
 impl Link {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub fn name(&self) -> &str {
@@ -190,7 +191,7 @@ impl Link {
 
     /// The address for a connection attempt. Attempt 0 uses the one that the peer advertised.
     pub(crate) fn address(&self, turn: usize) -> String {
-        let addresses = self.addresses.lock().unwrap_or_else(PoisonError::into_inner);
+        let addresses = self.addresses.lock();
         addresses.get(turn % addresses.len().max(1)).cloned().unwrap_or_default()
     }
 
@@ -352,9 +353,9 @@ impl Links {
         if name == self.identity.name {
             return;
         }
-        let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
+        let mut links = self.links.write();
         if let Some((link, _)) = links.get(name) {
-            *link.addresses.lock().unwrap_or_else(PoisonError::into_inner) = addresses.to_vec();
+            *link.addresses.lock() = addresses.to_vec();
             return;
         }
         let link = Arc::new(Link {
@@ -369,17 +370,17 @@ impl Links {
     }
 
     pub fn forget(&self, name: &str) {
-        let forgotten = self.links.write().unwrap_or_else(PoisonError::into_inner).remove(name);
+        let forgotten = self.links.write().remove(name);
         forgotten.into_iter().for_each(end);
     }
 
     pub fn get(&self, name: &str) -> Option<Arc<Link>> {
-        self.links.read().unwrap_or_else(PoisonError::into_inner).get(name).map(|(link, _)| link.clone())
+        self.links.read().get(name).map(|(link, _)| link.clone())
     }
 
     /// Ordered by name.
     pub fn all(&self) -> Vec<Arc<Link>> {
-        let links = self.links.read().unwrap_or_else(PoisonError::into_inner);
+        let links = self.links.read();
         links.values().map(|(link, _)| link.clone()).collect()
     }
 
@@ -398,7 +399,7 @@ impl Links {
     }
 
     pub fn stop(&self) {
-        let links = std::mem::take(&mut *self.links.write().unwrap_or_else(PoisonError::into_inner));
+        let links = std::mem::take(&mut *self.links.write());
         links.into_values().for_each(end);
     }
 }

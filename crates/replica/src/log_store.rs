@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 use kindred_core::id::ShardId;
 use kindred_store::codec;
@@ -112,7 +113,7 @@ impl LogStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 
     fn put_meta(&self, key: MetaKey, value: &impl Compact) -> Write {

@@ -10,9 +10,10 @@
 //! **Invariant:** only this module changes a membership, and only after the previous change has committed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use bytes::{Bytes, BytesMut};
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::incarnation;
@@ -66,15 +67,11 @@ struct Asking {
     at: Instant,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Places {
     /// Returns false once another replica on the same node has asked to join. Otherwise two processes with one name
     /// would keep displacing each other.
     fn asks_still(&self, replica: u64, member: &Member) -> bool {
-        let other = lock(&self.asking).get(&member.name).map(|who| who.replica);
+        let other = self.asking.lock().get(&member.name).map(|who| who.replica);
         if other.is_none() {
             self.ask(replica, member);
         }
@@ -82,7 +79,7 @@ impl Places {
     }
 
     fn ask(&self, replica: u64, member: &Member) {
-        let mut asking = lock(&self.asking);
+        let mut asking = self.asking.lock();
         if asking.len() < NODES_MAX || asking.contains_key(&member.name) {
             let now = Asking { replica, member: member.clone(), at: Instant::now() };
             let before = asking.insert(member.name.clone(), now);
@@ -94,19 +91,19 @@ impl Places {
 
     /// Drops expired and completed requests, and returns the replica ids of the rest by node name.
     fn asking(&self, leader: &Replica) -> BTreeMap<String, u64> {
-        let mut asking = lock(&self.asking);
+        let mut asking = self.asking.lock();
         asking.retain(|node, who| who.at.elapsed() < ASKS_AGAIN_WITHIN && !has_place(leader, who.replica, node));
         asking.iter().map(|(node, who)| (node.clone(), who.replica)).collect()
     }
 
     fn is_asked(&self) -> bool {
-        !lock(&self.asking).is_empty()
+        !self.asking.lock().is_empty()
     }
 
     /// Called on non-leaders, since requests go to the new leader.
     fn clear(&self) {
-        lock(&self.asking).clear();
-        *lock(&self.standing) = None;
+        self.asking.lock().clear();
+        *self.standing.lock() = None;
     }
 }
 
@@ -193,7 +190,7 @@ impl Watch {
             has_keys: replica.may_lead(),
             asking: &asking,
         };
-        *lock(&replica.places.standing) = Some(picture.standing());
+        *replica.places.standing.lock() = Some(picture.standing());
         match picture.next() {
             Next::Do(step) => act(replica, replicas, step, seen.at).await,
             Next::Settled | Next::Wait(_) => {
@@ -282,7 +279,7 @@ impl Watch {
 async fn act(replica: &Replica, replicas: &Replicas, step: Step, at: Option<LogId>) -> bool {
     let changes = match step {
         Step::TakeIn { node, replica: id } => {
-            let member = lock(&replica.places.asking).get(&node).map(|who| who.member.clone());
+            let member = replica.places.asking.lock().get(&node).map(|who| who.member.clone());
             let Some(member) = member else { return false };
             (ChangeMembers::AddNodes([(id, member)].into()), true)
         }
@@ -366,7 +363,7 @@ impl Replicas {
     /// Handles STANDING on the leader.
     pub(crate) fn serve_standing(&self, shard: ShardId) -> Result<Bytes, Failed> {
         let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;
-        let standing = lock(&replica.places.standing).clone().filter(|_| replica.leads());
+        let standing = replica.places.standing.lock().clone().filter(|_| replica.leads());
         standing.map(|standing| standing.encode()).ok_or_else(|| Failure::Unavailable.into())
     }
 
@@ -377,7 +374,7 @@ impl Replicas {
         if !replica.leads() {
             return Err(Refusal::NotLeader(replica.leader()).into());
         }
-        let voters = lock(&replica.places.standing).as_ref().map(|standing| {
+        let voters = replica.places.standing.lock().as_ref().map(|standing| {
             let may = |member: &&membership::Member| member.votes && member.node == to;
             let named = standing.members.iter().filter(|member| may(member) && standing.may_lead.contains(&to));
             named.map(|member| member.replica).collect::<Vec<_>>()

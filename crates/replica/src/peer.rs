@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use kindred_core::id::ShardId;
@@ -243,7 +244,7 @@ fn pipeline(replica: Arc<Replica>, answers: mpsc::Sender<Frame>) -> mpsc::Sender
         let input = futures::stream::poll_fn(move |cx| {
             requests.poll_recv(cx).map(|item| {
                 let Arrived { frame, heard, request } = item?;
-                asked.lock().unwrap_or_else(PoisonError::into_inner).push_back((frame, heard));
+                asked.lock().push_back((frame, heard));
                 Some(request)
             })
         });
@@ -252,7 +253,7 @@ fn pipeline(replica: Arc<Replica>, answers: mpsc::Sender<Frame>) -> mpsc::Sender
         let (ended, end) = oneshot::channel::<()>();
         let mut results = Box::pin(replica.raft.stream_append(input.take_until(end)));
         while let Some(result) = results.next().await {
-            let next = waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+            let next = waiting.lock().pop_front();
             let Some((frame, heard)) = next else { break };
             let is_over = !matches!(result, Ok(Ok(_)));
             let result = match result {

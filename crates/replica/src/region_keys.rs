@@ -8,9 +8,10 @@
 //! **Invariant:** loaded keys stay usable during a directory shard outage; they take days to go stale.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::RwLock;
 use kindred_core::command::{Answer, Command, Query};
 use kindred_core::id::{RegionIndex, RegionKeyId, Signature};
 use kindred_core::limits::TICK_INTERVAL_MS;
@@ -53,14 +54,14 @@ impl Keyring {
 
     /// Empty if this node cannot decrypt the region's keys or has not loaded them yet.
     pub(crate) fn tickets(&self, home: Option<RegionIndex>) -> Arc<TicketKeys> {
-        let held = self.held.read().unwrap_or_else(PoisonError::into_inner);
+        let held = self.held.read();
         home.and_then(|region| held.tickets.get(&region).cloned()).unwrap_or_default()
     }
 
     /// Whether this node may lead the region's shards, which requires decrypting its active key.
     pub(crate) fn may_lead(&self, home: Option<RegionIndex>) -> bool {
         let Some(region) = home else { return true };
-        let held = self.held.read().unwrap_or_else(PoisonError::into_inner);
+        let held = self.held.read();
         let opens = held.tickets.get(&region).is_none_or(|keys| keys.present().is_some());
         opens && self.named(region).is_some_and(|named| self.vault.has(&named.name))
     }
@@ -94,7 +95,7 @@ impl Keyring {
 
     /// Decrypts and caches the ticket keys, unless the record is not newer than the cached one.
     fn take(&self, keys: &RegionKeys) {
-        let mut held = self.held.write().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.held.write();
         if keys.version <= held.version {
             return;
         }

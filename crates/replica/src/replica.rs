@@ -83,7 +83,7 @@ pub struct Replica {
     proposer: tokio::task::JoinHandle<()>,
     verifier: Verifier,
     #[cfg(kindred_mutants)]
-    confirmed: std::sync::Mutex<Option<Instant>>,
+    confirmed: parking_lot::Mutex<Option<Instant>>,
     #[cfg(kindred_mutants)]
     links: Arc<Links>,
 }
@@ -145,7 +145,7 @@ impl Replica {
             proposer: tokio::spawn(proposer.run(queue)),
             verifier: parts.verifier,
             #[cfg(kindred_mutants)]
-            confirmed: std::sync::Mutex::default(),
+            confirmed: parking_lot::Mutex::default(),
             #[cfg(kindred_mutants)]
             links,
         })
@@ -316,7 +316,7 @@ impl Replica {
         match confirmed.await {
             Ok(Ok(Ok(_))) => {
                 #[cfg(kindred_mutants)]
-                self.confirmed.lock().unwrap_or_else(std::sync::PoisonError::into_inner).replace(Instant::now());
+                self.confirmed.lock().replace(Instant::now());
                 Ok(())
             }
             Ok(Err(error)) => {
@@ -332,7 +332,7 @@ impl Replica {
 
     #[cfg(kindred_mutants)]
     fn is_confirmed_by_mistake(&self) -> bool {
-        let before = *self.confirmed.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let before = *self.confirmed.lock();
         let is_recent = before.is_some_and(|at| at.elapsed() < Duration::from_secs(5));
         let trusts = kindred_core::mutants::is("read-from-role")
             || (kindred_core::mutants::is("read-index-reused") && is_recent)

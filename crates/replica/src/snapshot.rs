@@ -7,9 +7,10 @@
 //! response = 0 ‖ next sequence (4), or 1 ‖ vote
 //! ```
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use bytes::{Bytes, BytesMut};
 use kindred_core::id::ShardId;
 use kindred_store::codec;
@@ -269,7 +270,7 @@ impl Receiver {
             return Ok(Answer::Vote(ours).encode());
         }
         let Some(generation) = self.stage(&chunk, state)? else {
-            let next = self.0.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(0, |s| s.next);
+            let next = self.0.lock().as_ref().map_or(0, |s| s.next);
             return Ok(Answer::Next(next).encode());
         };
         if !chunk.last {
@@ -287,7 +288,7 @@ impl Receiver {
 
     /// Writes the chunk if it is the next in sequence. Returns its generation, or `None` if it is out of order.
     fn stage(&self, chunk: &Chunk, state: &State) -> Result<Option<u32>, Failed> {
-        let mut staging = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut staging = self.0.lock();
         if chunk.sequence == 0 && staging.as_ref().is_none_or(|s| s.snapshot != chunk.snapshot) {
             let fresh = Staging { snapshot: chunk.snapshot, next: 0, generation: state.stage() };
             if let Some(replaced) = staging.replace(fresh)

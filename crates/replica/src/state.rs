@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use bytes::{Bytes, BytesMut};
 use kindred_core::command::Aggregate;
 use kindred_core::env::Env;
@@ -158,20 +159,16 @@ impl State {
         &self.points
     }
 
-    fn live(&self) -> RwLockReadGuard<'_, Live> {
-        self.live.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs `read` on a consistent view. This blocks applying entries, so keep it short.
     pub fn read<T>(&self, look: impl FnOnce(&CachedView<'_>, &Live) -> T) -> T {
-        let live = self.live();
+        let live = self.live.read();
         let stored = StateView::new(self.engine.as_ref(), self.shard, live.generation);
         look(&CachedView::new(stored, &self.records, live.space), &live)
     }
 
     /// The shard time that an entry proposed now would get.
     pub fn now_ms(&self) -> u64 {
-        self.estimate(&self.live())
+        self.estimate(&self.live.read())
     }
 
     /// [`Self::now_ms`] for callers inside [`Self::read`]. Capped, so that an isolated replica does not run ahead.
@@ -182,7 +179,7 @@ impl State {
 
     /// 0 before the first entry.
     pub fn applied_index(&self) -> u64 {
-        self.live().applied.map_or(0, |id| id.index)
+        self.live.read().applied.map_or(0, |id| id.index)
     }
 
     pub fn watch_applied(&self) -> watch::Receiver<u64> {
@@ -211,7 +208,7 @@ impl State {
 
     /// Waits for any write in progress and blocks all further writes.
     pub fn retire(&self) {
-        let _writing = self.live.write().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.live.write();
         self.health.retire();
     }
 
@@ -221,7 +218,7 @@ impl State {
 
     /// Atomically commits an entry's changes and the applied index.
     pub fn commit(&self, change: Committing) -> Result<(), Error> {
-        let mut live = self.live.write().unwrap_or_else(PoisonError::into_inner);
+        let mut live = self.live.write();
         self.health.check()?;
         let membership = change.membership.unwrap_or_else(|| live.membership.clone());
         let mut batch = writes(self.shard, live.generation, &change.changes);
@@ -258,10 +255,10 @@ impl State {
 
     /// Takes a point-in-time snapshot.
     pub fn freeze(&self) -> Result<Frozen, Error> {
-        let live = self.live();
+        let live = self.live.read();
         let (applied, membership, generation) = (live.applied, live.membership.clone(), live.generation);
         #[cfg(kindred_mutants)]
-        if let Some(read) = self.before_latest.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(read) = self.before_latest.lock().take() {
             return Ok(Frozen { read, applied, membership, generation });
         }
         Ok(Frozen { read: self.engine.snapshot()?, applied, membership, generation })
@@ -269,7 +266,7 @@ impl State {
 
     /// Allocates a generation for staging a snapshot.
     pub fn stage(&self) -> u32 {
-        let mut next = self.next_generation.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut next = self.next_generation.lock();
         let generation = *next;
         *next += 1;
         generation
@@ -306,7 +303,7 @@ impl State {
         // Use the log writer, which terminates the node if a sync fails. Readers see the old state until the switch.
         self.log_writer.write(vec![put_meta(self.shard, MetaKey::Applied, &record)]).await?;
         {
-            let mut live = self.live.write().unwrap_or_else(PoisonError::into_inner);
+            let mut live = self.live.write();
             let (seen_at_ms, space) = (self.env.clock.monotonic_ms(), self.records.space());
             #[cfg(kindred_mutants)]
             let space = if kindred_core::mutants::is("cache-outlives-install") { live.space } else { space };
@@ -329,7 +326,7 @@ impl State {
     pub fn stamped_by_mistake(&self, entry: kindred_core::command::Entry) -> kindred_core::command::Entry {
         use kindred_core::command::Entry;
         if kindred_core::mutants::is("apply-local-clock") {
-            let live = self.live();
+            let live = self.live.read();
             return Entry { elapsed_ms: self.estimate(&live) - live.time_ms, ..entry };
         }
         if kindred_core::mutants::is("apply-local-entropy") {
@@ -342,7 +339,7 @@ impl State {
     fn written_by_mistake(&self, mut batch: Batch) -> Result<Batch, Error> {
         if kindred_core::mutants::is("snapshot-label-late") {
             let before = self.engine.snapshot()?;
-            *self.before_latest.lock().unwrap_or_else(PoisonError::into_inner) = Some(before);
+            *self.before_latest.lock() = Some(before);
         }
         if kindred_core::mutants::is("applied-index-apart") {
             let applied = batch.pop().into_iter().collect();
@@ -358,7 +355,7 @@ impl State {
             (kindred_core::mutants::is("forwarded-read-cached"), answer)
         {
             let record = Some(Record::Account(account.as_ref().clone()));
-            self.records.committed(self.live().space, vec![(Key::Account(account.id.clone()), record)]);
+            self.records.committed(self.live.read().space, vec![(Key::Account(account.id.clone()), record)]);
         }
     }
 }
@@ -407,20 +404,20 @@ struct Watchers(Senders);
 
 impl Watchers {
     fn watch(&self, aggregate: Aggregate) -> Watching {
-        let mut senders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut senders = self.0.lock();
         let sender = senders.entry(aggregate.clone()).or_insert_with(|| watch::Sender::new(0));
         Watching { changes: sender.subscribe(), senders: self.0.clone(), aggregate }
     }
 
     fn touch(&self, touched: &[Aggregate]) {
-        let senders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let senders = self.0.lock();
         for sender in touched.iter().filter_map(|aggregate| senders.get(aggregate)) {
             sender.send_modify(|n| *n += 1);
         }
     }
 
     fn touch_all(&self) {
-        let senders = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let senders = self.0.lock();
         senders.values().for_each(|sender| sender.send_modify(|n| *n += 1));
     }
 }
@@ -443,7 +440,7 @@ impl Watching {
 
 impl Drop for Watching {
     fn drop(&mut self) {
-        let mut senders = self.senders.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut senders = self.senders.lock();
         if senders.get(&self.aggregate).is_some_and(|sender| sender.receiver_count() <= 1) {
             senders.remove(&self.aggregate);
         }

@@ -5,8 +5,9 @@
 //! **Invariant:** every key of a covered slot is returned once, and again after each later write.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
+use parking_lot::{Mutex, MutexGuard};
 use kindred_core::id::Slot;
 use kindred_core::slots::Slots;
 use kindred_core::state::{Key, ReadError};
@@ -34,25 +35,21 @@ struct Found {
     count: usize,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Tap {
     /// Must be called before the batch becomes visible.
     pub(crate) fn writes(&self, batch: &[Write]) {
-        let Some(found) = lock(&self.0).upgrade() else { return };
+        let Some(found) = self.0.lock().upgrade() else { return };
         let written = batch.iter().filter_map(|write| match write {
             Write::Put(Column::State, key, _) => Some(keys::parse_state(key).ok()?.2),
             _ => None,
         });
-        lock(&found).note(written, KEYS_MAX);
+        found.lock().note(written, KEYS_MAX);
     }
 
     /// Invalidates the scan after a snapshot install, whose changes are unknown.
     pub(crate) fn void(&self) {
-        if let Some(found) = lock(&self.0).upgrade() {
-            *lock(&found) = Found::default();
+        if let Some(found) = self.0.lock().upgrade() {
+            *found.lock() = Found::default();
         }
     }
 }
@@ -77,7 +74,7 @@ impl Survey {
     /// Scans for `slots`, or as many of the lowest as fit in memory. Only one scan per state may run at a time.
     pub(crate) async fn of(state: &State, slots: Slots) -> Result<Self, ReadError> {
         let found = Arc::new(Mutex::new(Found { covered: slots, ..Found::default() }));
-        *lock(&state.tap.0) = Arc::downgrade(&found);
+        *state.tap.0.lock() = Arc::downgrade(&found);
         let mut after = None;
         loop {
             let keys = state.read(|view, _| view.stored().keys(after.as_ref(), KEYS_READ))?;
@@ -85,14 +82,14 @@ impl Survey {
             if after.is_none() {
                 return Ok(Self(found));
             }
-            lock(&found).note(keys, KEYS_MAX);
+            found.lock().note(keys, KEYS_MAX);
             tokio::task::yield_now().await;
         }
     }
 
     /// The lowest covered slots among `slots`, stopping at `keys_max` keys or `slots_max` slots.
     pub(crate) fn lowest(&self, slots: &Slots, keys_max: usize, slots_max: usize) -> Slots {
-        let (found, mut count) = (lock(&self.0), 0);
+        let (found, mut count) = (self.0.lock(), 0);
         let fits = |slot: &Slot| {
             let fits = count < keys_max && found.covered.contains(*slot);
             count += found.keys.get(slot).map_or(0, BTreeSet::len);
@@ -104,7 +101,7 @@ impl Survey {
     /// Returns the keys of `slots` not returned since their last write, or `None` unless all are covered. Key indexes
     /// and account records come last, so that a reader that finds them also finds the rest.
     pub(crate) fn take(&self, slots: &Slots) -> Option<Vec<Key>> {
-        let mut found = lock(&self.0);
+        let mut found = self.0.lock();
         if !slots.without(&found.covered).is_empty() {
             return None;
         }
@@ -151,7 +148,7 @@ mod tests {
     fn slots_that_do_not_fit_are_left_out_whole() {
         let slots = Slots::range(0..8);
         let (survey, _tap) = survey(slots);
-        lock(&survey.0).note([ticket(1, 1), ticket(1, 2), ticket(3, 1), ticket(5, 1), ticket(5, 2)], 4);
+        survey.0.lock().note([ticket(1, 1), ticket(1, 2), ticket(3, 1), ticket(5, 1), ticket(5, 2)], 4);
         assert_eq!(survey.take(&slots), None);
         assert_eq!(survey.lowest(&slots, 100, 100), Slots::range(0..5));
         assert_eq!(survey.lowest(&slots, 1, 100), Slots::range(0..2));

@@ -2,9 +2,10 @@
 //! region until it is decided there, then lifts the suspension.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use kindred_core::command::{Answer, Command, Envelope, Outcome, Proven, Query, SessionStatus, Submission};
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::incarnation::of;
@@ -66,13 +67,13 @@ pub(crate) async fn send_home(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
 /// Lifts the suspension if the home region has decided. Safe to repeat, because it uses the device's request id.
 async fn settle(replica: &Replica, shards: &dyn Shards, held: &Held, deaf: &Mutex<BTreeSet<ShardId>>) {
     let (account, session, unlink) = held;
-    let is_deaf = |home: &ShardId| deaf.lock().unwrap_or_else(PoisonError::into_inner).contains(home);
+    let is_deaf = |home: &ShardId| deaf.lock().contains(home);
     let entry = timeout(PERFORM_WITHIN, homes::entry(shards, account)).await;
     let Ok(Ok(Some(entry))) = entry else { return };
     let Some(home) = shards.map().account(entry.home, account).filter(|home| !is_deaf(home)) else { return };
     let word = timeout(PERFORM_WITHIN, ask(shards, &entry, held)).await.ok().flatten();
     if word.is_none() {
-        deaf.lock().unwrap_or_else(PoisonError::into_inner).insert(home);
+        deaf.lock().insert(home);
     }
     #[cfg(kindred_mutants)]
     let word = word.or_else(|| kindred_core::mutants::is("suspension-lost").then_some(Word::Refused));

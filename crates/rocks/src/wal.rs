@@ -105,13 +105,12 @@ fn is_record(bytes: &[u8]) -> bool {
     (1..=4).contains(&header[6]) && header[..4] == sum.to_le_bytes()
 }
 
-#[cfg(test)]
-#[path = "../../../tests/support/fuzz.rs"]
-mod mangled;
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+    use kindred_test_support::fuzz;
+
     use super::*;
 
     /// Encodes a record as RocksDB does.
@@ -129,7 +128,7 @@ mod tests {
             assert_eq!(damage(&whole[..end]).unwrap(), None, "torn at {end}");
         }
         let long = [record(&vec![9; BLOCK - 2 * HEADER]), vec![0; HEADER], record(b"next block")].concat();
-        mangled::run(1, vec![whole, long], 300, |bytes| {
+        fuzz::run(1, vec![whole, long], 300, |bytes| {
             let _ = damage(bytes).unwrap();
         });
     }

@@ -11,8 +11,9 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 
 use crate::engine::{Batch, Column, Durability, Engine, Error, Pair, Read, Write};
@@ -79,13 +80,13 @@ impl SimEngine {
 
     /// The number of batches that are visible but not durable.
     pub fn unsynced(&self) -> usize {
-        self.disk().unsynced.len()
+        self.disk.lock().unsynced.len()
     }
 
     /// Simulates a power loss: drops up to `lose` of the newest unsynced batches and makes the rest durable. Returns
     /// the number dropped. All users of the engine must have stopped.
     pub fn crash(&self, lose: usize) -> usize {
-        let mut disk = self.disk();
+        let mut disk = self.disk.lock();
         let unsynced = std::mem::take(&mut disk.unsynced);
         let lost = lose.min(unsynced.len());
         for batch in &unsynced[..unsynced.len() - lost] {
@@ -104,12 +105,12 @@ impl SimEngine {
 
     /// Reads the state that would survive if all unsynced batches were lost now.
     pub fn durable<T>(&self, look: impl FnOnce(&dyn Read) -> T) -> T {
-        look(&self.disk().durable)
+        look(&self.disk.lock().durable)
     }
 
     /// Simulates a process restart without a power loss. Unsynced batches stay visible and unsynced.
     pub fn reopen(&self) {
-        let mut disk = self.disk();
+        let mut disk = self.disk.lock();
         disk.fail_next_sync = false;
         disk.tear_next_sync = false;
         self.cut.store(false, Ordering::SeqCst);
@@ -118,7 +119,7 @@ impl SimEngine {
     /// Makes the next synced commit fail with [`Error::SyncFailed`]. Its batch is visible, but nothing becomes durable
     /// until the next crash, whatever later syncs report.
     pub fn fail_next_sync(&self) {
-        self.disk().fail_next_sync = true;
+        self.disk.lock().fail_next_sync = true;
     }
 
     /// Cuts the power: all commits fail until [`Self::crash`].
@@ -129,27 +130,27 @@ impl SimEngine {
     /// Cuts the power during the next synced commit, whose batch becomes the last unsynced one. A write-ahead log keeps
     /// batches atomic, so the following crash must drop this batch and may drop any number before it.
     pub fn tear_next_sync(&self) {
-        self.disk().tear_next_sync = true;
+        self.disk.lock().tear_next_sync = true;
     }
 
     /// Whether that torn sync has happened.
     pub fn is_torn(&self) -> bool {
-        self.disk().torn
+        self.disk.lock().torn
     }
 
     /// Replaces any previous observer.
     pub fn observe(&self, observer: Arc<dyn Observer>) {
-        self.disk().observer = Some(observer);
+        self.disk.lock().observer = Some(observer);
     }
 
     /// `None` is unlimited. Puts consume their key and value size; deletes free nothing.
     pub fn set_free_bytes(&self, free: Option<u64>) {
-        self.disk().free_bytes = free;
+        self.disk.lock().free_bytes = free;
     }
 
     /// Flips `bit` (modulo the length) of the value under `key`. Returns false if the value is missing or empty.
     pub fn damage(&self, column: Column, key: &[u8], bit: usize) -> bool {
-        let mut disk = self.disk();
+        let mut disk = self.disk.lock();
         let hit = disk.visible.damage(column, key, bit);
         if hit {
             disk.durable.damage(column, key, bit);
@@ -159,26 +160,21 @@ impl SimEngine {
     }
 
     pub fn faults(&self) -> Faults {
-        self.disk().faults
-    }
-
-    /// Ignores poisoning, which only means that a test panicked elsewhere.
-    fn disk(&self) -> MutexGuard<'_, Disk> {
-        self.disk.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disk.lock().faults
     }
 }
 
 impl Read for SimEngine {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.disk().visible.get(column, key)
+        self.disk.lock().visible.get(column, key)
     }
 
     fn scan(&self, column: Column, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, Error> {
-        self.disk().visible.scan(column, from, to, limit)
+        self.disk.lock().visible.scan(column, from, to, limit)
     }
 
     fn last(&self, column: Column, from: &[u8], to: &[u8]) -> Result<Option<Pair>, Error> {
-        self.disk().visible.last(column, from, to)
+        self.disk.lock().visible.last(column, from, to)
     }
 }
 
@@ -187,7 +183,7 @@ impl Engine for SimEngine {
         if self.cut.load(Ordering::SeqCst) {
             return Err(Error::Io("simulated power loss".into()));
         }
-        let mut disk = self.disk();
+        let mut disk = self.disk.lock();
         if let Some(observer) = &disk.observer {
             observer.committing(&batch);
             if self.cut.load(Ordering::SeqCst) {
@@ -205,11 +201,11 @@ impl Engine for SimEngine {
     }
 
     fn snapshot(&self) -> Result<Box<dyn Read>, Error> {
-        Ok(Box::new(self.disk().visible.clone()))
+        Ok(Box::new(self.disk.lock().visible.clone()))
     }
 
     fn free_bytes(&self) -> Result<Option<u64>, Error> {
-        Ok(self.disk().free_bytes)
+        Ok(self.disk.lock().free_bytes)
     }
 }
 

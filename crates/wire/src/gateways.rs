@@ -1,9 +1,10 @@
 //! Tracks the gateways subscribed to this node's revocation feed and the log positions they have acknowledged.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use kindred_core::id::ShardId;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -85,7 +86,7 @@ pub struct Seat {
 
 impl Gateways {
     fn lock(&self) -> MutexGuard<'_, Streams> {
-        self.streams.lock().unwrap_or_else(PoisonError::into_inner)
+        self.streams.lock()
     }
 
     /// Registers a stream for `shards`. `all_shards` means that the gateway asked for all shards instead of naming

@@ -197,7 +197,8 @@ where
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use std::collections::BTreeMap;
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
+    use parking_lot::Mutex;
 
     use kindred_core::command::{Aggregate, Command, Envelope, Outcome, Proven};
     use kindred_core::id::{ClaimId, ClusterId, RequestId};
@@ -239,7 +240,7 @@ mod tests {
                 Submission { envelope, proof: None, possession: None, reference: None, propose_within_ms: 1 };
             let ann = AccountId::new(b"ann").unwrap();
             let told = submit(self, (&ann, RegionIndex(0)), &submission, Duration::from_secs(1)).await;
-            (Said::of_command(&told), std::mem::take(&mut *self.asked.lock().unwrap()))
+            (Said::of_command(&told), std::mem::take(&mut *self.asked.lock()))
         }
     }
 
@@ -258,8 +259,8 @@ mod tests {
             RegionIndex(0)
         }
         fn submit(&self, shard: ShardId, _: Submission) -> BoxFuture<'_, Result<Committed, ShardError>> {
-            self.asked.lock().unwrap().push(shard.0);
-            let mut said = self.said.lock().unwrap();
+            self.asked.lock().push(shard.0);
+            let mut said = self.said.lock();
             let left = said.get_mut(&shard).unwrap();
             let now = if left.len() > 1 { left.remove(0) } else { left[0] };
             let reply = match now {

@@ -229,9 +229,9 @@ fn token_vectors() -> String {
 
 #[test]
 fn the_document_has_the_vectors_of_the_code() {
-    let document = include_str!("../../../docs/encoding.md");
+    let document = include_str!("../../../docs/reference/encoding.md");
     for vectors in [vectors(), code_vectors(), chain_vectors(), token_vectors()] {
-        assert!(document.contains(&vectors), "docs/encoding.md must contain exactly:\n{vectors}");
+        assert!(document.contains(&vectors), "docs/reference/encoding.md must contain exactly:\n{vectors}");
     }
     for method in [
         arguments::METHOD_REGISTER,

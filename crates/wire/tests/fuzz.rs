@@ -1,6 +1,8 @@
 //! Fuzzes the decoders of public messages, statuses, tokens and certificates.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use kindred_test_support::allocation::{bounded, within};
+use kindred_test_support::fuzz;
 use bytes::Bytes;
 use kindred_core::bundle::Bundle;
 use kindred_core::id::{AccountId, DeviceKey, Digest, RegionIndex, SessionId, TicketId};
@@ -19,16 +21,11 @@ use kindred_wire::token::{Audience, Claims, Subject, account, named, sign, subje
 use prost::Message;
 use tonic::{Code, Status};
 
-#[path = "../../../tests/support/allocation.rs"]
-mod allocation;
-#[path = "../../../tests/support/fuzz.rs"]
-mod fuzz;
 #[path = "../../store/tests/store/samples.rs"]
 #[allow(dead_code)]
 mod samples;
 mod support;
 
-use allocation::{bounded, within};
 
 const ROUNDS: usize = 3_000;
 

@@ -1,7 +1,7 @@
 //! Digest of all simulated network traffic. Two runs with equal digests exchanged the same messages.
 
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use kindred_core::id::hex;
 use sha2::{Digest as _, Sha256};
 
@@ -12,7 +12,7 @@ pub struct Trace(Mutex<(Sha256, u64)>);
 impl Trace {
     /// Records one message with its time, sender and receiver.
     pub fn note(&self, at_us: u64, from: u64, to: u64, parts: &[&[u8]]) {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let (hasher, messages) = &mut *state;
         *messages += 1;
         let mut head = [0; 24];
@@ -25,12 +25,12 @@ impl Trace {
 
     /// Number of messages recorded.
     pub fn messages(&self) -> u64 {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).1
+        self.0.lock().1
     }
 
     /// The hex digest of the traffic so far, followed by `more`.
     pub fn with(&self, more: &[&[u8]]) -> String {
-        let mut hasher = self.0.lock().unwrap_or_else(PoisonError::into_inner).0.clone();
+        let mut hasher = self.0.lock().0.clone();
         more.iter().for_each(|part| hasher.update(part));
         hex(hasher.finalize().as_ref())
     }

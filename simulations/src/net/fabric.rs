@@ -6,8 +6,9 @@
 //! loses a message, as a connection would.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 use http::HeaderMap;
 use kindred_wire::calls::ServedCalls;
@@ -122,13 +123,9 @@ impl Fabric {
         Arc::new(Self { core: Mutex::new(core), trace })
     }
 
-    fn core(&self) -> MutexGuard<'_, Core> {
-        self.core.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adds a host whose tasks run in the runtime of `group`.
     pub fn add(&self, name: &str, group: usize) -> Host {
-        let mut core = self.core();
+        let mut core = self.core.lock();
         let host = core.machines.len();
         core.names.insert(name.to_owned(), host);
         core.machines.push(Machine {
@@ -147,26 +144,26 @@ impl Fabric {
     }
 
     pub fn host(&self, name: &str) -> Option<Host> {
-        self.core().names.get(name).copied()
+        self.core.lock().names.get(name).copied()
     }
 
     pub fn hosts(&self) -> usize {
-        self.core().machines.len()
+        self.core.lock().machines.len()
     }
 
     /// Gives access to the active network faults.
     pub fn rules<T>(&self, change: impl FnOnce(&mut Rules) -> T) -> T {
-        change(&mut self.core().rules)
+        change(&mut self.core.lock().rules)
     }
 
     /// Drops everything that the host sends from now on, for a process that has crashed but whose tasks still run.
     pub fn cut(&self, host: Host) {
-        self.core().machines[host].cut = true;
+        self.core.lock().machines[host].cut = true;
     }
 
     /// Stops the host's process. With `silent`, the machine is down too, so peers get no prompt reset.
     pub fn down(&self, host: Host, silent: bool) {
-        let mut core = self.core();
+        let mut core = self.core.lock();
         let machine = &mut core.machines[host];
         machine.cut = true;
         machine.state = if silent { State::Silent } else { State::Refuses };
@@ -183,13 +180,13 @@ impl Fabric {
 
     /// Marks the host's process as started.
     pub fn up(&self, host: Host) {
-        let machine = &mut self.core().machines[host];
+        let machine = &mut self.core.lock().machines[host];
         (machine.state, machine.cut, machine.replies_lost) = (State::Up, false, 0);
     }
 
     /// Resets all of the host's connections. Returns whether there were any.
     pub fn reset(&self, host: Host) -> bool {
-        let mut core = self.core();
+        let mut core = self.core.lock();
         let streams = core.streams_of(host);
         streams.iter().for_each(|(stream, _)| core.break_stream(*stream, false));
         !streams.is_empty()
@@ -197,7 +194,7 @@ impl Fabric {
 
     /// Makes all of the host's connections half-open, so that both ends notice late. Returns whether there were any.
     pub fn half_open(&self, host: Host) -> bool {
-        let mut core = self.core();
+        let mut core = self.core.lock();
         let streams = core.streams_of(host);
         streams.iter().for_each(|(stream, _)| core.break_stream(*stream, true));
         !streams.is_empty()
@@ -205,30 +202,30 @@ impl Fabric {
 
     /// Drops the host's next successful replies to client mutations.
     pub fn lose_replies(&self, host: Host, answers: u32) {
-        self.core().machines[host].replies_lost += answers;
+        self.core.lock().machines[host].replies_lost += answers;
     }
 
     /// Cancels all pending reply loss.
     pub fn keep_replies(&self) {
-        self.core().machines.iter_mut().for_each(|machine| machine.replies_lost = 0);
+        self.core.lock().machines.iter_mut().for_each(|machine| machine.replies_lost = 0);
     }
 
     pub(super) fn listen(&self, host: Host, port: u16, service: ServedCalls) {
-        self.core().machines[host].listeners.insert(port, service);
+        self.core.lock().machines[host].listeners.insert(port, service);
     }
 
     pub(super) fn unlisten(&self, host: Host, port: u16) {
-        let gone = self.core().machines[host].listeners.remove(&port);
+        let gone = self.core.lock().machines[host].listeners.remove(&port);
         drop(gone);
     }
 
     pub(super) fn service(&self, host: Host, port: u16) -> Option<ServedCalls> {
-        self.core().machines[host].listeners.get(&port).cloned()
+        self.core.lock().machines[host].listeners.get(&port).cloned()
     }
 
     /// Opens a stream and returns its id.
     pub(super) fn open(&self, client: Host, server: Host, path: &str, hears: UnboundedSender<Item>) -> u64 {
-        let mut core = self.core();
+        let mut core = self.core.lock();
         core.numbers += 1;
         let number = core.numbers;
         let stream = Stream {
@@ -246,12 +243,12 @@ impl Fabric {
     }
 
     pub(super) fn serve(&self, host: Host, stream: u64, end: End) {
-        self.core().machines[host].ends.insert((stream, true), end);
+        self.core.lock().machines[host].ends.insert((stream, true), end);
     }
 
     /// Removes an endpoint. Returns whether it existed.
     pub(super) fn close(&self, host: Host, stream: u64, is_server: bool) -> bool {
-        let mut core = self.core();
+        let mut core = self.core.lock();
         let gone = core.machines[host].ends.remove(&(stream, is_server));
         core.forget(stream);
         drop(core);
@@ -260,7 +257,7 @@ impl Fabric {
 
     pub(super) fn send(&self, stream: u64, to_server: bool, kind: Kind) {
         let at_us = clock::now_us();
-        let mut core = self.core();
+        let mut core = self.core.lock();
         let Some(Stream { client, server, between_nodes, is_feed, changes_something, dead, .. }) =
             core.streams.get(&stream)
         else {
@@ -308,24 +305,24 @@ impl Fabric {
     /// Moves packets that are due into their groups' inboxes. Returns true if the network is idle: the inboxes are
     /// empty and only resets are in flight.
     pub(super) fn sort(&self, now_us: u64) -> bool {
-        let mut core = self.core();
+        let mut core = self.core.lock();
         core.arrive(now_us);
         let awaited = |packet: &Packet| !matches!(packet.kind, Kind::Reset);
         !core.flights.values().any(awaited) && core.inboxes.iter().all(VecDeque::is_empty)
     }
 
     pub(super) fn has_mail(&self, group: usize) -> bool {
-        !self.core().inboxes[group].is_empty()
+        !self.core.lock().inboxes[group].is_empty()
     }
 
     pub(super) fn take_mail(&self, group: usize) -> VecDeque<Packet> {
-        std::mem::take(&mut self.core().inboxes[group])
+        std::mem::take(&mut self.core.lock().inboxes[group])
     }
 
     /// Applies `with` to the packet's destination endpoint, and removes the endpoint if this is its last packet.
     pub(super) fn end<T>(&self, packet: &Packet, with: impl FnOnce(&End) -> T) -> Option<T> {
         let key = (packet.stream, packet.to_server);
-        let mut core = self.core();
+        let mut core = self.core.lock();
         let machine = &mut core.machines[packet.to];
         let is_last = matches!(packet.kind, Kind::Reset)
             || (!packet.to_server && matches!(packet.kind, Kind::End(_) | Kind::Head { end: Some(_), .. }));
@@ -340,11 +337,11 @@ impl Fabric {
     }
 
     pub(super) fn is_open(&self, host: Host, stream: u64) -> bool {
-        self.core().machines[host].ends.contains_key(&(stream, false))
+        self.core.lock().machines[host].ends.contains_key(&(stream, false))
     }
 
     pub(super) fn name(&self, host: Host) -> String {
-        self.core().machines[host].name.clone()
+        self.core.lock().machines[host].name.clone()
     }
 }
 

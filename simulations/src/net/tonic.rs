@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use kindred_core::canonical::sha256;
 use kindred_core::id::hex;
 use kindred_wire::net::{Listener, Net, Stream};
@@ -61,7 +62,7 @@ impl Streams {
     }
 
     fn process(&self, host: &str) -> Arc<Process> {
-        let mut hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut hosts = self.hosts.lock();
         hosts.entry(host.to_owned()).or_default().clone()
     }
 
@@ -77,7 +78,7 @@ impl Streams {
 
     /// Cancels all pending reply loss.
     pub fn keep_replies(&self) {
-        let hosts = self.hosts.lock().unwrap_or_else(PoisonError::into_inner);
+        let hosts = self.hosts.lock();
         hosts.values().for_each(|process| process.replies_lost.store(0, Ordering::Relaxed));
     }
 
@@ -88,12 +89,12 @@ impl Streams {
 
     /// Resets every stream of the host, or with `dead` makes it hang. Returns whether there were any.
     pub fn strike(&self, host: &str, dead: bool) -> bool {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         open.retain(|_, ends| ends.strong_count() > 0);
         let mut struck = false;
         for ends in open.values().filter_map(Weak::upgrade).filter(|ends| ends.host == host) {
             struck = true;
-            let mut state = ends.state.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut state = ends.state.lock();
             state.dead |= dead;
             state.broken |= !dead;
             state.wakers.drain(..).for_each(Waker::wake);
@@ -105,9 +106,9 @@ impl Streams {
         let end = |address: io::Result<std::net::SocketAddr>| address.map_or_else(|_| "?".into(), |a| a.to_string());
         let text = format!("{} -> {}", end(stream.local_addr()), end(stream.peer_addr()));
         let ends = Arc::new(Ends { host: host.to_owned(), state: Mutex::default() });
-        let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut numbers = self.numbers.lock();
         *numbers += 1;
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         if open.len() >= OPEN_LOOKED_AT {
             open.retain(|_, ends| ends.strong_count() > 0);
         }
@@ -199,7 +200,7 @@ enum Now {
 
 impl Wrapped {
     fn now(&self, cx: &Context<'_>) -> Now {
-        let mut state = self.ends.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.ends.state.lock();
         if state.broken {
             return Now::Broken;
         }
@@ -217,7 +218,7 @@ impl Wrapped {
         }
         armed.fetch_sub(1, Ordering::Relaxed);
         self.process.replies_gone.fetch_add(1, Ordering::Relaxed);
-        self.ends.state.lock().unwrap_or_else(PoisonError::into_inner).broken = true;
+        self.ends.state.lock().broken = true;
         true
     }
 }

@@ -1,9 +1,10 @@
 //! Gateways that verify tokens locally with the production client. Each is replaced after a while by one with empty
 //! state; a scripted run keeps a single gateway. Verdicts are recorded in the history and checked there.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use kindred_client::gateway::{Gateway, Options, Verdict};
 use kindred_core::id::{AccountId, SessionId};
 use kindred_recorder::driver::KnownSession;
@@ -35,11 +36,11 @@ pub struct AtTheEdge(Mutex<Option<Edge>>);
 
 impl AtTheEdge {
     fn now(&self) -> Option<Edge> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 
     fn begins(&self, edge: Edge) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(edge);
+        *self.0.lock() = Some(edge);
     }
 }
 

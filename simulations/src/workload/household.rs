@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use kindred_client::{Device, Member};
 use kindred_core::id::{RequestId, SessionId, TicketId};
 use kindred_recorder::Token;
@@ -90,58 +91,54 @@ impl Household {
     }
 
     pub fn pending(&self) -> Option<Pending> {
-        self.lock().pending.clone()
+        self.inner.lock().pending.clone()
     }
 
     pub fn set_pending(&self, pending: Option<Pending>) {
-        self.lock().pending = pending;
+        self.inner.lock().pending = pending;
     }
 
     /// Whether the account is or may be locked.
     pub fn is_locked(&self) -> bool {
-        self.lock().is_locked
+        self.inner.lock().is_locked
     }
 
     pub fn set_locked(&self, is_locked: bool) {
-        self.lock().is_locked = is_locked;
+        self.inner.lock().is_locked = is_locked;
     }
 
     /// Retains a token so that it can be presented again, even after its session ends.
     pub fn keep_token(&self, session: SessionId, token: Token) {
-        push_bounded(&mut self.lock().tokens, (session, token));
+        push_bounded(&mut self.inner.lock().tokens, (session, token));
     }
 
     pub fn old_tokens(&self) -> Vec<(SessionId, Token)> {
-        self.lock().tokens.iter().cloned().collect()
+        self.inner.lock().tokens.iter().cloned().collect()
     }
 
     pub fn keep_abandoned(&self, name: String, device: Device, ticket: TicketId) {
-        self.lock().abandoned.push(Abandoned { name, device, ticket });
+        self.inner.lock().abandoned.push(Abandoned { name, device, ticket });
     }
 
     pub fn abandoned(&self) -> Vec<Abandoned> {
-        self.lock().abandoned.clone()
+        self.inner.lock().abandoned.clone()
     }
 
     pub fn hears(&self, version: u64) {
-        self.lock().heard = Some(version);
+        self.inner.lock().heard = Some(version);
     }
 
     pub fn heard(&self) -> Option<u64> {
-        self.lock().heard
+        self.inner.lock().heard
     }
 
     /// Multiplies the account's request rate for the duration of the fault.
     pub fn heat_up(&self, trouble: Trouble) {
-        self.lock().hot_until = Some((Instant::now() + Duration::from_millis(trouble.for_ms), trouble.amount));
+        self.inner.lock().hot_until = Some((Instant::now() + Duration::from_millis(trouble.for_ms), trouble.amount));
     }
 
     /// The current request rate multiplier.
     pub fn heat(&self) -> u64 {
-        self.lock().hot_until.filter(|(until, _)| Instant::now() < *until).map_or(1, |(_, times)| times)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().hot_until.filter(|(until, _)| Instant::now() < *until).map_or(1, |(_, times)| times)
     }
 }

@@ -1,8 +1,9 @@
 //! The clients of a simulated run: the shared workload driver, the accounts and the gateways.
 
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use kindred_client::Error;
 use kindred_core::env::Env;
 use kindred_recorder::driver::{Connections, Driver, NodeSelector, Timing};
@@ -77,14 +78,10 @@ impl People {
     }
 
     pub fn moves_in(&self, household: &Arc<Household>) {
-        lock(&self.households).push(household.clone());
+        self.households.lock().push(household.clone());
     }
 
     pub fn households(&self) -> Vec<Arc<Household>> {
-        lock(&self.households).clone()
+        self.households.lock().clone()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,9 +2,9 @@
 //! Their events are recorded in the history and checked there.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use futures::future::join_all;
 use kindred_client::revocations::News;
 use kindred_core::id::SessionId;
@@ -29,13 +29,13 @@ pub struct Heard(Mutex<BTreeMap<usize, BTreeSet<SessionId>>>);
 impl Heard {
     /// Number of subscribers that have received the session's revocation.
     fn of(&self, session: &SessionId) -> usize {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let all = self.0.lock();
         all.values().filter(|heard| heard.contains(session)).count()
     }
 
     fn hears(&self, gateway: usize, news: &News) {
         if let News::Ended { sessions, .. } | News::Snapshot { sessions, .. } = news {
-            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.0.lock();
             all.entry(gateway).or_default().extend(sessions.iter().map(|ended| ended.session));
         }
     }

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use kindred_check::Recorder;
 use tokio::sync::oneshot;
 use tokio::sync::watch;
@@ -109,31 +110,31 @@ impl Stage {
     /// Records a violation, at the current time unless it has one.
     pub fn violates(&self, mut violation: Violation) {
         violation.at_us.get_or_insert(self.now_us.load(Ordering::Relaxed));
-        lock(&self.found).push(violation);
+        self.found.lock().push(violation);
     }
 
     pub fn found(&self) -> Vec<Violation> {
-        lock(&self.found).clone()
+        self.found.lock().clone()
     }
 
     /// Counts a fault that clients injected.
     pub fn fired(&self, fault: Fault) {
-        lock(&self.faults).add(fault);
+        self.faults.lock().add(fault);
     }
 
     /// Counts of the faults that clients injected.
     pub fn faults(&self) -> Counts {
-        lock(&self.faults).clone()
+        self.faults.lock().clone()
     }
 
     /// Queues a client fault with its plan index.
     pub fn errand(&self, index: usize, trouble: Trouble) {
-        lock(&self.errands).push((index, trouble));
+        self.errands.lock().push((index, trouble));
     }
 
     /// Takes the next queued fault of an account.
     pub fn take_errand(&self, account: usize) -> Option<(usize, Trouble)> {
-        let mut errands = lock(&self.errands);
+        let mut errands = self.errands.lock();
         let at = errands.iter().position(|(_, trouble)| trouble.account == account)?;
         Some(errands.remove(at))
     }
@@ -154,29 +155,25 @@ impl Stage {
     /// Waits until the world has handled the command. Returns false if it was refused.
     pub async fn order(&self, order: Order) -> bool {
         let (done, is_done) = oneshot::channel();
-        lock(&self.orders).open.push((order, done));
+        self.orders.lock().open.push((order, done));
         is_done.await.unwrap_or(false)
     }
 
     /// Takes the queued commands, each with the channel for its result.
     pub fn take_orders(&self) -> Vec<(Order, oneshot::Sender<bool>)> {
-        std::mem::take(&mut lock(&self.orders).open)
+        std::mem::take(&mut self.orders.lock().open)
     }
 
     pub fn story_is_over(&self) {
-        lock(&self.orders).is_told = true;
+        self.orders.lock().is_told = true;
     }
 
     pub fn is_story_over(&self) -> bool {
-        lock(&self.orders).is_told
+        self.orders.lock().is_told
     }
 
     /// Sets the history's clock, which is constant within a step of the world.
     pub fn set_now_us(&self, now_us: u64) {
         self.now_us.store(now_us, Ordering::Relaxed);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

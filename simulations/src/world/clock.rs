@@ -1,9 +1,10 @@
 //! Simulated time, per-node clocks with their faults, and seeded randomness.
 
 use std::cell::Cell;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use kindred_core::env::{Clock, Entropy, Env};
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::Instant;
@@ -79,20 +80,16 @@ impl Dials {
 }
 
 impl NodeClock {
-    fn dials(&self) -> std::sync::MutexGuard<'_, Dials> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Sets the wall clock's offset from true time.
     pub fn skew(&self, by_ms: i64) {
-        let mut dials = self.dials();
+        let mut dials = self.0.lock();
         let drifted_us = dials.monotonic_us() - i64::try_from(now().as_micros()).unwrap_or(i64::MAX);
         dials.skew_us = by_ms.saturating_mul(1_000) - drifted_us;
     }
 
     /// Speeds up both clocks by `ppm` parts per million.
     pub fn drift(&self, ppm: i64) {
-        let mut dials = self.dials();
+        let mut dials = self.0.lock();
         dials.shown_us = dials.monotonic_us();
         dials.since = now();
         dials.ppm = ppm;
@@ -100,7 +97,7 @@ impl NodeClock {
 
     /// Steps the wall clock. With `monotonic`, a forward step also moves the monotonic clock.
     pub fn jump(&self, by_ms: i64, monotonic: bool) {
-        let mut dials = self.dials();
+        let mut dials = self.0.lock();
         let by_us = by_ms.saturating_mul(1_000);
         if monotonic && by_us > 0 {
             dials.shown_us = dials.monotonic_us() + by_us;
@@ -119,11 +116,11 @@ impl NodeClock {
 
 impl Clock for NodeClock {
     fn monotonic_ms(&self) -> u64 {
-        u64::try_from(self.dials().monotonic_us() / 1_000).unwrap_or(0)
+        u64::try_from(self.0.lock().monotonic_us() / 1_000).unwrap_or(0)
     }
 
     fn wall_ms(&self) -> u64 {
-        let mut dials = self.dials();
+        let mut dials = self.0.lock();
         let us = dials.monotonic_us() + dials.skew_us;
         EPOCH_MS.saturating_add_signed(us / 1_000)
     }
@@ -133,7 +130,7 @@ struct SimEntropy(Mutex<StdRng>);
 
 impl Entropy for SimEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).fill_bytes(bytes);
+        self.0.lock().fill_bytes(bytes);
     }
 }
 

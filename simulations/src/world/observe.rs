@@ -5,8 +5,9 @@
 //! them with the entry's commands.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 use kindred_core::id::{AccountId, ClusterId, Digest, ShardId};
 use kindred_core::state::Key;
@@ -74,14 +75,14 @@ impl Watch {
 
     /// Attaches a tap to the node's current disk.
     pub(super) fn attach(&self, seat: &Seat) {
-        lock(&self.seen).generations.retain(|(node, _), _| *node != seat.node);
+        self.seen.lock().generations.retain(|(node, _), _| *node != seat.node);
         let tap =
             Tap { node: seat.node, name: seat.name.clone(), killer: seat.killer.clone(), seen: self.seen.clone() };
         seat.disk().observe(Arc::new(tap));
     }
 
     pub(super) fn figures(&self) -> Figures {
-        Figures { leader_changes: self.leader_changes, ..lock(&self.seen).figures }
+        Figures { leader_changes: self.leader_changes, ..self.seen.lock().figures }
     }
 
     /// Records a node's claim to lead, and returns whether it is new. Claims from older terms are ignored. Two leaders
@@ -102,24 +103,20 @@ impl Watch {
     }
 }
 
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
-    seen.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl World {
     /// Starts recording applied entries for [`Self::applied`].
     pub fn tap(&mut self) {
-        lock(&self.watch.seen).tells = true;
+        self.watch.seen.lock().tells = true;
     }
 
     /// Takes the records since the last call: one per replica, entry and affected account.
     pub fn applied(&mut self) -> Vec<Applied> {
-        std::mem::take(&mut lock(&self.watch.seen).applied)
+        std::mem::take(&mut self.watch.seen.lock().applied)
     }
 
     /// Runs after each step. Collects the taps' events and periodically polls the leaders.
     pub(super) fn observe(&mut self) {
-        let installed = std::mem::take(&mut lock(&self.watch.seen).installed);
+        let installed = std::mem::take(&mut self.watch.seen.lock().installed);
         self.watch.events.extend(installed);
         let now_us = self.now_us();
         if now_us < self.watch.looked_at_us + LOOK_EVERY_US {
@@ -181,7 +178,7 @@ impl Observer for Tap {
     }
 
     fn committed(&self, batch: &[Write], visible: &dyn Read) {
-        let mut seen = lock(&self.seen);
+        let mut seen = self.seen.lock();
         for write in batch {
             match write {
                 Write::Put(Column::Log, key, value) if seen.tells => seen.keep(key, value),
@@ -286,7 +283,7 @@ impl Tap {
     /// Whether the key belongs to a snapshot being received, that is, not to the live generation.
     fn is_staged(&self, key: &[u8]) -> bool {
         let (Some(shard), Some(generation)) = (key.first_chunk::<4>(), key.get(4..8)) else { return false };
-        let live = lock(&self.seen).generations.get(&(self.node, u32::from_be_bytes(*shard))).copied();
+        let live = self.seen.lock().generations.get(&(self.node, u32::from_be_bytes(*shard))).copied();
         live.unwrap_or(FIRST_GENERATION).to_be_bytes() != *generation
     }
 }

@@ -1,9 +1,10 @@
 //! One simulated node: the state that outlives its processes, and how a process starts and dies.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use kindred_core::id::AccountId;
 use kindred_node::{NamedPoints, Node, Options};
 use kindred_replica::Replicas;
@@ -60,16 +61,12 @@ pub(super) struct Killer {
     armed: Mutex<Option<(String, u32)>>,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Killer {
     fn die(&self, death: Death) {
-        let mut slot = lock(&self.death);
+        let mut slot = self.death.lock();
         if slot.is_none() {
             *slot = Some(death);
-            lock(&self.disk).cut();
+            self.disk.lock().cut();
             match &self.wire {
                 Wire::Messages(fabric, host) => fabric.cut(*host),
                 Wire::Tonic(streams, host) => streams.cut(host, true),
@@ -79,7 +76,7 @@ impl Killer {
 
     /// Kills the process if this failpoint is armed and has no hits left to skip.
     pub(super) fn pass(&self, point: &str, log_index: u64) {
-        let mut armed = lock(&self.armed);
+        let mut armed = self.armed.lock();
         match &mut *armed {
             Some((name, skip)) if name == point && *skip == 0 => {
                 *armed = None;
@@ -92,15 +89,15 @@ impl Killer {
     }
 
     pub(super) fn arm(&self, point: &str, skip: u32) {
-        *lock(&self.armed) = Some((point.to_owned(), skip));
+        *self.armed.lock() = Some((point.to_owned(), skip));
     }
 
     pub(super) fn disarm(&self) {
-        *lock(&self.armed) = None;
+        *self.armed.lock() = None;
     }
 
     pub(super) fn take_death(&self) -> Option<Death> {
-        lock(&self.death).take()
+        self.death.lock().take()
     }
 }
 
@@ -112,7 +109,7 @@ impl Points for Killer {
     }
 
     fn is_armed(&self) -> bool {
-        lock(&self.armed).is_some()
+        self.armed.lock().is_some()
     }
 }
 
@@ -162,16 +159,16 @@ impl Seat {
     }
 
     pub(super) fn disk(&self) -> Arc<SimEngine> {
-        lock(&self.killer.disk).clone()
+        self.killer.disk.lock().clone()
     }
 
     pub(super) fn replace_disk(&self, disk: Arc<SimEngine>) {
-        *lock(&self.killer.disk) = disk;
+        *self.killer.disk.lock() = disk;
     }
 
     /// Whether the process has died and the world has not cleaned it up yet.
     pub(super) fn has_died(&self) -> bool {
-        lock(&self.killer.disk).is_torn() || lock(&self.killer.death).is_some()
+        self.killer.disk.lock().is_torn() || self.killer.death.lock().is_some()
     }
 
     /// Delays each sync by up to `sync_ms_max`.
@@ -181,18 +178,18 @@ impl Seat {
 
     /// The replicas of the running process.
     pub(super) fn replicas(&self) -> Option<Arc<Replicas>> {
-        lock(&self.replicas).upgrade()
+        self.replicas.lock().upgrade()
     }
 
     pub(super) fn order(&self, order: Order) -> bool {
-        lock(&self.orders).as_ref().is_some_and(|orders| orders.send(order).is_ok())
+        self.orders.lock().as_ref().is_some_and(|orders| orders.send(order).is_ok())
     }
 
     /// Clears the state of a dead process. Call it before starting the next one.
     pub(super) fn vacate(&self) {
         self.up.store(false, Ordering::Relaxed);
-        *lock(&self.replicas) = Weak::new();
-        *lock(&self.orders) = None;
+        *self.replicas.lock() = Weak::new();
+        *self.orders.lock() = None;
         self.killer.disarm();
         let _ = self.killer.take_death();
     }
@@ -200,7 +197,7 @@ impl Seat {
     /// Runs one process until its runtime is dropped.
     pub(super) async fn run(self: Arc<Self>, setup: Setup) {
         let (sender, mut orders) = unbounded_channel();
-        *lock(&self.orders) = Some(sender);
+        *self.orders.lock() = Some(sender);
         let node = match Node::start(self.options(&setup)).await {
             Ok(node) => node,
             Err(error) => {
@@ -208,7 +205,7 @@ impl Seat {
                 return std::future::pending().await;
             }
         };
-        *lock(&self.replicas) = Arc::downgrade(node.replicas());
+        *self.replicas.lock() = Arc::downgrade(node.replicas());
         self.obey(node.replicas(), &mut orders).await;
         std::future::pending().await
     }
@@ -268,7 +265,7 @@ impl Seat {
         let (most, chance) = (self.sync_ms_max.clone(), self.chance.clone());
         let pace = move || match most.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
-            most => Duration::from_millis(lock(&chance).random_range(0..=most)),
+            most => Duration::from_millis(chance.lock().random_range(0..=most)),
         };
         LogWriter::run_paced_task(engine, Some(on_failure), Arc::new(pace))
     }

@@ -1,10 +1,10 @@
 //! Graceful shutdown on SIGTERM, as in a rolling restart.
 
 use std::collections::BTreeSet;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use kindred_cli::launcher::Signal;
 use kindred_core::id::{AccountId, SessionId};
 use kindred_tests::people::{Level, validate};
@@ -91,7 +91,7 @@ impl Verdicts {
                 Told::Valid => self.valid.fetch_add(1, Ordering::Relaxed),
                 Told::SignedOut => panic!("{session} was reported as signed out"),
                 Told::Undetermined(why) => {
-                    self.doubts.lock().unwrap().insert(why);
+                    self.doubts.lock().insert(why);
                     self.doubtful.fetch_add(1, Ordering::Relaxed)
                 }
                 Told::Nothing(why) => panic!("a running node gave no verdict: {why}"),

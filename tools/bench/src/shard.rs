@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use anyhow::{Context as _, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use kindred_core::id::ShardId;
@@ -75,13 +76,13 @@ impl ShardDoor {
     pub(super) async fn submit(&self, payload: Bytes) -> Result<Bytes, String> {
         let correlation = self.correlation.fetch_add(1, Ordering::Relaxed);
         let (answer, answered) = oneshot::channel();
-        lock(&self.waiting).insert(correlation, answer);
+        self.waiting.lock().insert(correlation, answer);
         let sent = self.queue.send(frame(self.shard.0, correlation, Kind::Submit, payload)).await;
         let frame = match sent {
             Ok(()) => tokio::time::timeout(ANSWER_WITHIN, answered).await,
             Err(_) => return Err("stream broken".to_owned()),
         };
-        lock(&self.waiting).remove(&correlation);
+        self.waiting.lock().remove(&correlation);
         match frame {
             Ok(Ok(frame)) if frame.failure() == Failure::None => Ok(frame.payload),
             Ok(Ok(frame)) => Err(frame.failure().as_str_name().to_owned()),
@@ -89,10 +90,6 @@ impl ShardDoor {
             Err(_) => Err("no answer in time".to_owned()),
         }
     }
-}
-
-fn lock(waiting: &Waiting) -> std::sync::MutexGuard<'_, BTreeMap<u64, oneshot::Sender<Frame>>> {
-    waiting.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn frame(shard: u32, correlation: u64, kind: Kind, payload: Bytes) -> Frame {
@@ -111,12 +108,12 @@ fn packed(queue: mpsc::Receiver<Frame>) -> impl futures::Stream<Item = Frames> +
 /// Dispatches replies by correlation id. When the stream ends, all pending submissions fail.
 async fn receive(mut answers: Streaming<Frames>, waiting: Waiting) {
     while let Ok(Some(frames)) = answers.message().await {
-        let mut waiting = lock(&waiting);
+        let mut waiting = waiting.lock();
         for frame in frames.frames {
             if let Some(answer) = waiting.remove(&frame.correlation) {
                 let _ = answer.send(frame);
             }
         }
     }
-    lock(&waiting).clear();
+    waiting.lock().clear();
 }

@@ -11,9 +11,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use futures::StreamExt as _;
 use futures::stream;
 use kindred_core::env::Env;
@@ -117,7 +118,7 @@ impl Connections {
     }
 
     fn held(&self) -> MutexGuard<'_, BTreeMap<SessionId, Held>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 
     /// Registers the connection with the cluster and starts tracking it.

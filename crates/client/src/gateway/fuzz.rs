@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
+use kindred_test_support::allocation::bounded;
+use kindred_test_support::fuzz;
 use kindred_core::canonical::sha256;
 use kindred_core::id::{Digest, SessionId};
 use kindred_wire::convert::raw;
@@ -13,9 +15,8 @@ use prost::Message as _;
 use super::keys::Keys;
 use super::knowledge::Knowledge;
 use super::stored;
-use crate::allocation::bounded;
 use crate::revocations::{EndReason, Ended, News, Position};
-use crate::{env, mangled};
+use crate::env;
 
 const SHARD: u32 = 100;
 
@@ -40,7 +41,7 @@ fn files_of_gateways() {
     stored::write(&whole, &path).unwrap();
 
     let message = std::fs::read(&path).unwrap().split_off(Digest::LEN);
-    mangled::run(1, vec![message], 500, |message| {
+    fuzz::run(1, vec![message], 500, |message| {
         // Recompute the checksum, so that the fuzzed bytes reach the decoder.
         std::fs::write(&path, [sha256(&[message]).as_bytes(), message].concat()).unwrap();
         let knowledge = begun();
@@ -54,7 +55,7 @@ fn files_of_gateways() {
 #[test]
 fn keys_of_tokens() {
     let present = Keys::default().next(keys(3)).unwrap();
-    mangled::run(2, vec![keys(4).encode_to_vec()], 3_000, |bytes| {
+    fuzz::run(2, vec![keys(4).encode_to_vec()], 3_000, |bytes| {
         let Ok(told) = GetKeysReply::decode(bytes) else { return };
         let (version, is_other) = (told.version, told.issuer != present.set.issuer);
         if let Some(next) = bounded(bytes, || present.next(told)) {

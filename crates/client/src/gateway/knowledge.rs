@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::Arc;
 
+use parking_lot::{RwLock, RwLockReadGuard};
 use arc_swap::ArcSwap;
 use kindred_core::env::Env;
 use kindred_core::id::{DeviceKey, SessionId};
@@ -234,7 +235,7 @@ impl Knowledge {
     }
 
     pub(crate) fn change(&self, change: impl FnOnce(&mut Revoked, i64)) {
-        let mut revoked = self.revoked.write().unwrap_or_else(PoisonError::into_inner);
+        let mut revoked = self.revoked.write();
         change(&mut revoked, self.now_ms());
         let (complete_ms, heard_ms) = revoked.complete_ms().unwrap_or((NEVER_MS, NEVER_MS));
         self.complete_ms.store(complete_ms, Ordering::Release);
@@ -244,7 +245,7 @@ impl Knowledge {
     }
 
     pub(crate) fn revoked(&self) -> RwLockReadGuard<'_, Revoked> {
-        self.revoked.read().unwrap_or_else(PoisonError::into_inner)
+        self.revoked.read()
     }
 
     pub(crate) fn keys(&self) -> Arc<Keys> {

@@ -10,8 +10,8 @@
 //! **Invariant:** a lookup matches only on the hash of the whole verified token, and never returns a torn entry.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering, fence};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use kindred_core::env::Env;
 use kindred_core::id::SessionId;
 use kindred_wire::token::{Subject, part_of, session_part};
@@ -125,7 +125,7 @@ impl Tokens {
     /// Inserts a token. It replaces the session's previous token, or else takes a free or expired line, or else evicts
     /// the entry that expires first.
     pub(crate) fn put(&self, at: At, known: &Known, now_s: u64) {
-        let mut writing = self.writing();
+        let mut writing = self.writing.lock();
         let halved = self.halved.load(Ordering::Relaxed);
         let ([low, high], session) = (halves(at.tag), halves(u128::from_be_bytes(known.session.0)));
         let line = self.best(at.place, halved, session, now_s);
@@ -192,12 +192,8 @@ impl Tokens {
         self.places_max.checked_shr(halved).unwrap_or_default()
     }
 
-    fn writing(&self) -> MutexGuard<'_, Writing> {
-        self.writing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn len(&self) -> usize {
-        self.writing().taken
+        self.writing.lock().taken
     }
 }
 

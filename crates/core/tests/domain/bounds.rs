@@ -65,7 +65,7 @@ fn the_limits_are_those_that_operators_read() {
         PARCEL_BYTES_MAX,
         INCARNATIONS_MAX
     ];
-    let rows = include_str!("../../../../docs/limits.md").lines().filter(|line| line.ends_with("` |"));
+    let rows = include_str!("../../../../docs/reference/limits.md").lines().filter(|line| line.ends_with("` |"));
     let told = rows.map(|row| {
         let cells: Vec<_> = row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect();
         let (number, unit) = cells[2].split_once(' ').unwrap_or((cells[2], ""));

@@ -105,7 +105,7 @@ async fn a_watch_tells_every_step_and_only_the_device_key_opens_the_envelope() {
         assert_eq!(watch.next().await.unwrap(), None);
     }
     assert_eq!(
-        *cluster.seen.0.lock().unwrap(),
+        *cluster.seen.0.lock(),
         ["ticket.approved", "link.committed", "ticket.settled", "ticket.settled"]
     );
 

@@ -67,10 +67,10 @@ fn told(answer: Answer) -> pb::CheckResponse {
 
 #[cfg(test)]
 mod tests {
+    use kindred_test_support::fuzz;
     use prost::Message as _;
 
     use super::*;
-    use crate::fuzz::mangled;
 
     fn request(headers: &[(&str, &str)], raw: &[(&str, &str)]) -> pb::CheckRequest {
         let headers = headers.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
@@ -98,7 +98,7 @@ mod tests {
     fn mangled_requests_are_none_or_show_what_they_hold() {
         let samples = [request(&[("authorization", "Bearer a")], &[]), request(&[], &[("authorization", "Bearer b")])];
         let samples = samples.iter().map(pb::CheckRequest::encode_to_vec).collect();
-        mangled::run(8, samples, 3_000, |bytes| {
+        fuzz::run(8, samples, 3_000, |bytes| {
             let Some(shown) = pb::CheckRequest::decode(bytes).ok().and_then(authorization) else { return };
             assert!(bytes.windows(shown.len().max(1)).any(|part| part.starts_with(shown.as_bytes())));
         });

@@ -107,8 +107,9 @@ fn told(verdict: &Verdict) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
+    use kindred_test_support::fuzz;
+
     use super::*;
-    use crate::fuzz::mangled;
 
     #[test]
     fn a_form_has_one_token_or_none() {
@@ -120,7 +121,7 @@ mod tests {
 
     #[test]
     fn mangled_forms_have_no_token_or_one_that_is_no_longer_than_they_are() {
-        mangled::run(9, vec![b"client_id=x&token=a%2Eb.c&token_type_hint=y".to_vec()], 3_000, |form| {
+        fuzz::run(9, vec![b"client_id=x&token=a%2Eb.c&token_type_hint=y".to_vec()], 3_000, |form| {
             // Each invalid UTF-8 byte becomes a three-byte replacement character.
             assert!(token(form).is_none_or(|token| token.len() <= 3 * form.len()));
         });

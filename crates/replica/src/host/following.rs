@@ -1,7 +1,7 @@
 //! Creates and deletes local replicas to match the shard map.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use kindred_core::id::ShardId;
 use kindred_core::incarnation;
@@ -61,7 +61,7 @@ impl Replicas {
     async fn remove(&self, shard: ShardId) -> Result<(), Error> {
         let _opening = self.opening.lock().await;
         self.discard(shard).await?;
-        self.broken.lock().unwrap_or_else(PoisonError::into_inner).remove(&shard);
+        self.broken.lock().remove(&shard);
         tracing::info!(shard = shard.0, "deleted the replica of a removed shard");
         Ok(())
     }

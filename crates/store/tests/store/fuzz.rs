@@ -3,6 +3,8 @@
 
 use std::fmt::Debug;
 
+use kindred_test_support::allocation::bounded;
+use kindred_test_support::fuzz;
 use bytes::Bytes;
 use kindred_core::command::{Command, Committed, Proven};
 use kindred_core::id::ShardId;
@@ -12,12 +14,7 @@ use kindred_store::keys;
 
 use crate::{registry, samples, transfer};
 
-#[path = "../../../../tests/support/allocation.rs"]
-mod allocation;
-#[path = "../../../../tests/support/fuzz.rs"]
-mod mangled;
 
-use allocation::bounded;
 
 const ROUNDS: usize = 3_000;
 
@@ -29,7 +26,7 @@ fn holds<T: PartialEq + Debug>(
     decode: impl Fn(&Bytes) -> Result<T, Malformed>,
 ) {
     let samples = values.iter().map(|value| encode(value).to_vec()).collect();
-    mangled::run(seed, samples, ROUNDS, |bytes| {
+    fuzz::run(seed, samples, ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
         if let Ok(read) = bounded(bytes, || decode(&shared)) {
             assert_eq!(decode(&encode(&read)), Ok(read));
@@ -48,7 +45,7 @@ fn mangled_records_of_every_kind_are_malformed_or_values() {
     let kinds: Vec<_> = records.iter().map(|(_, record)| codec::encode_record(record)[1]).collect();
     for ((seed, (key, _)), kind) in (0..).zip(&records).zip(kinds) {
         // Recompute the checksum, or no mutation would reach the decoder.
-        mangled::run(seed, payloads.clone(), ROUNDS / 10, |payload| {
+        fuzz::run(seed, payloads.clone(), ROUNDS / 10, |payload| {
             let sealed = resealed(kind, payload);
             if let Ok(read) = bounded(&sealed, || codec::decode_record(key, &sealed)) {
                 assert_eq!(codec::decode_record(key, &codec::encode_record(&read)), Ok(read));
@@ -67,7 +64,7 @@ fn resealed(kind: u8, payload: &[u8]) -> Bytes {
 #[test]
 fn mangled_seals_do_not_open() {
     let sealed = codec::seal(Kind::Chunk, b"a chunk of a snapshot");
-    mangled::run(40, vec![sealed.to_vec()], ROUNDS, |bytes| {
+    fuzz::run(40, vec![sealed.to_vec()], ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
         assert_eq!(bounded(bytes, || codec::open(Kind::Chunk, &shared)).is_ok(), sealed == bytes);
     });
@@ -94,7 +91,7 @@ fn mangled_queries_and_answers_are_malformed_or_values() {
 #[test]
 fn mangled_nodes_are_malformed_or_values() {
     let record = codec::encode_record(&Record::Registry(registry::registry()));
-    mangled::run(48, vec![record[2..record.len() - 4].to_vec()], ROUNDS, |payload| {
+    fuzz::run(48, vec![record[2..record.len() - 4].to_vec()], ROUNDS, |payload| {
         let sealed = resealed(record[1], payload);
         if let Ok(read) = bounded(&sealed, || codec::decode_record(&Key::Registry, &sealed)) {
             assert_eq!(codec::decode_record(&Key::Registry, &codec::encode_record(&read)), Ok(read));
@@ -115,7 +112,7 @@ fn mangled_keys_are_malformed_or_exactly_what_is_written() {
     let shard = ShardId(258);
     let mut samples: Vec<_> = samples::records().iter().map(|(key, _)| keys::state(shard, 1, key)).collect();
     samples.push(keys::log(shard, 7));
-    mangled::run(47, samples, 3 * ROUNDS, |bytes| {
+    fuzz::run(47, samples, 3 * ROUNDS, |bytes| {
         if let Ok((shard, generation, key)) = bounded(bytes, || keys::parse_state(bytes)) {
             assert_eq!(keys::state(shard, generation, &key), bytes);
         }

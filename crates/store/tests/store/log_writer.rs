@@ -1,6 +1,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, mpsc};
 
+use parking_lot::Mutex;
 use bytes::Bytes;
 use kindred_store::engine::{Batch, Column, Durability, Engine, Error, Pair, Read, Write};
 use kindred_store::log_writer::{LogWriter, Stats};
@@ -22,12 +23,12 @@ fn what_queues_while_nobody_looks_becomes_one_sync() {
         let order = Arc::new(Mutex::new(Vec::new()));
         for n in 0..100 {
             let order = order.clone();
-            writer.submit(put(n, 4), Box::new(move |result| order.lock().unwrap().push((n, result.is_ok()))));
+            writer.submit(put(n, 4), Box::new(move |result| order.lock().push((n, result.is_ok()))));
         }
         writer.write(put(100, 4)).await.unwrap();
         assert_eq!(writer.stats(), Stats { syncs: 1, batches: 101, bytes: 808 });
         let expected: Vec<_> = (0..100).map(|n| (n, true)).collect();
-        assert_eq!(*order.lock().unwrap(), expected, "callbacks run in submission order");
+        assert_eq!(*order.lock(), expected, "callbacks run in submission order");
         assert_eq!(engine.unsynced(), 0);
     });
 }

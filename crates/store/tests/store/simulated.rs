@@ -115,14 +115,14 @@ fn a_sync_that_is_torn_never_returns_and_takes_a_tail_of_whole_batches() {
 
 #[test]
 fn an_observer_sees_every_commit_that_came_to_be_visible_and_no_other() {
-    struct Seen(std::sync::Mutex<Vec<(usize, usize)>>);
+    struct Seen(parking_lot::Mutex<Vec<(usize, usize)>>);
     impl kindred_store::simulated::Observer for Seen {
         fn committed(&self, batch: &[Write], visible: &dyn Read) {
             let there = visible.scan(Column::Log, b"", b"\xFF", 100).unwrap().len();
-            self.0.lock().unwrap().push((batch.len(), there));
+            self.0.lock().push((batch.len(), there));
         }
     }
-    let (engine, seen) = (SimEngine::new(), std::sync::Arc::new(Seen(std::sync::Mutex::default())));
+    let (engine, seen) = (SimEngine::new(), std::sync::Arc::new(Seen(parking_lot::Mutex::default())));
     engine.observe(seen.clone());
     engine.commit(put(b"1"), Durability::Buffered).unwrap();
     engine.commit([put(b"2"), put(b"3")].concat(), Durability::Synced).unwrap();
@@ -131,5 +131,5 @@ fn an_observer_sees_every_commit_that_came_to_be_visible_and_no_other() {
     engine.set_free_bytes(None);
     engine.cut();
     assert!(engine.commit(put(b"5"), Durability::Synced).is_err());
-    assert_eq!(*seen.0.lock().unwrap(), [(1, 1), (2, 3)]);
+    assert_eq!(*seen.0.lock(), [(1, 1), (2, 3)]);
 }

@@ -1,15 +1,16 @@
 //! A test account: its devices as the clients know them, and the operations on its sessions.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use kindred_client::{Error, Member, request_id};
 use kindred_core::id::{AccountId, RequestId, SessionId, TicketId};
 use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::pb::session::v1::{Tombstone, UnlinkReply};
 use kindred_wire::reason::Reason;
 
-use super::{Actor, Driver, Reply, Route, WriteTarget, lock};
+use super::{Actor, Driver, Reply, Route, WriteTarget};
 use crate::{Ask, Asked, Shown};
 
 /// How many past requests of each kind are kept for replay.
@@ -221,7 +222,7 @@ impl TestAccount {
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 }
 

@@ -11,9 +11,10 @@ mod linking;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use parking_lot::{Mutex, MutexGuard};
 use kindred_check::Recorder;
 use kindred_client::{Client, Device, Error, Patience};
 use kindred_core::env::Env;
@@ -301,7 +302,7 @@ impl Driver {
 
     /// Lists a write as in flight until the returned handle is dropped.
     fn track(&self, node: usize, target: WriteTarget) -> Arc<(usize, WriteTarget)> {
-        let (write, mut all) = (Arc::new((node, target)), lock(&self.in_flight));
+        let (write, mut all) = (Arc::new((node, target)), self.in_flight.lock());
         all.retain(|write| write.strong_count() > 0);
         all.push(Arc::downgrade(&write));
         write
@@ -309,12 +310,12 @@ impl Driver {
 
     /// The registrations, scans, approvals and unlinks that are in flight, each with the node that it was sent to.
     pub fn writes_in_flight(&self) -> Vec<(usize, WriteTarget)> {
-        lock(&self.in_flight).iter().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone).collect()
+        self.in_flight.lock().iter().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone).collect()
     }
 
     /// Adds an acknowledged session to those that the workload validates.
     pub fn add_session(&self, account: &AccountId, session: SessionId) {
-        let mut sessions = lock(&self.sessions);
+        let mut sessions = self.sessions.lock();
         // The other side of the same link may have just added it.
         if sessions.iter().rev().take(256).all(|known| known.session != session) {
             sessions.push(KnownSession { account: account.clone(), session });
@@ -323,31 +324,27 @@ impl Driver {
 
     /// Every acknowledged session, oldest first.
     pub fn sessions(&self) -> Vec<KnownSession> {
-        lock(&self.sessions).clone()
+        self.sessions.lock().clone()
     }
 
     /// The number of acknowledged sessions.
     pub fn session_count(&self) -> usize {
-        lock(&self.sessions).len()
+        self.sessions.lock().len()
     }
 
     /// The session `back` places before the newest, or the oldest if there are too few.
     pub fn recent_session(&self, back: usize) -> Option<KnownSession> {
-        let sessions = lock(&self.sessions);
+        let sessions = self.sessions.lock();
         sessions.get(sessions.len().saturating_sub(back + 1)).cloned()
     }
 
     /// Notes that an unlink of this session was answered with a suspension.
     pub fn mark_suspended(&self, session: SessionId) {
-        lock(&self.suspended).insert(session);
+        self.suspended.lock().insert(session);
     }
 
     /// Whether [`Self::mark_suspended`] was ever called for this session.
     pub fn was_suspended(&self, session: &SessionId) -> bool {
-        lock(&self.suspended).contains(session)
+        self.suspended.lock().contains(session)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,12 +1,11 @@
 //! Fuzzes every RPC with mutations of a valid request.
 
+use kindred_test_support::fuzz;
 use kindred_wire::reason::Reason;
 
 use super::table::{Case, TABLE};
 use super::world::World;
 
-#[path = "../../../../../tests/support/fuzz.rs"]
-mod fuzz;
 
 #[tokio::test]
 async fn a_mangled_request_is_refused_with_a_reason_or_is_another_good_one() {

@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use kindred_client::{Approve, Client, Device, Member, Qr};
 use kindred_core::admit::{Gate, admit};
 use kindred_core::apply::apply;
@@ -135,7 +136,7 @@ impl Groups {
     }
 
     pub fn region_keys(&self) -> RegionKeys {
-        match self.groups.lock().unwrap()[&self.map.directory[0]].memory.records.get(&Key::RegionKeys) {
+        match self.groups.lock()[&self.map.directory[0]].memory.records.get(&Key::RegionKeys) {
             Some(Record::RegionKeys(keys)) => keys.clone(),
             _ => RegionKeys::default(),
         }
@@ -151,7 +152,7 @@ impl Groups {
     /// A ticket's first QR reference.
     pub fn reference(&self, ticket: &TicketId) -> Vec<u8> {
         let (shard, key) = (self.ticket_shard(ticket), Key::Ticket(*ticket));
-        let found = self.groups.lock().unwrap()[&shard].memory.records.get(&key).cloned();
+        let found = self.groups.lock()[&shard].memory.records.get(&key).cloned();
         let Some(Record::Ticket(found)) = found else { panic!("there is no such ticket") };
         self.keys_of(shard).of(&found).unwrap().reference(ticket, 0)
     }
@@ -171,7 +172,7 @@ impl Groups {
 
     /// Advances the shard's idle clock, as if other sessions had stayed active.
     pub fn idle_for(&self, shard: ShardId, ms: u64) {
-        let mut groups = self.groups.lock().unwrap();
+        let mut groups = self.groups.lock();
         if let Some(Record::Shard(clock)) = groups.get_mut(&shard).unwrap().memory.records.get_mut(&Key::Shard) {
             clock.idle_ms += ms;
         }
@@ -183,7 +184,7 @@ impl Groups {
 
     /// Copies every record of every shard.
     pub fn picture(&self) -> Vec<(ShardId, Memory)> {
-        self.groups.lock().unwrap().iter().map(|(id, group)| (*id, group.memory.clone())).collect()
+        self.groups.lock().iter().map(|(id, group)| (*id, group.memory.clone())).collect()
     }
 
     pub fn all(&self) -> Vec<ShardId> {
@@ -192,7 +193,7 @@ impl Groups {
 
     /// Simulates a disaster recovery: restores `snapshot` and starts the next incarnation.
     pub fn recover(&self, then: Vec<(ShardId, Memory)>) {
-        let mut groups = self.groups.lock().unwrap();
+        let mut groups = self.groups.lock();
         for (shard, mut memory) in then {
             let group = groups.get_mut(&shard).unwrap();
             let is_again = match memory.get(&Key::Shard).unwrap() {
@@ -217,21 +218,21 @@ impl Groups {
     }
 
     pub fn fail_submits(&self, shard: ShardId, errors: &[(Strike, ShardError)]) {
-        self.groups.lock().unwrap().get_mut(&shard).unwrap().submit_errors.extend(errors);
+        self.groups.lock().get_mut(&shard).unwrap().submit_errors.extend(errors);
     }
 
     pub fn fail_queries(&self, shard: ShardId, error: Option<ShardError>) {
-        self.groups.lock().unwrap().get_mut(&shard).unwrap().query_error = error;
+        self.groups.lock().get_mut(&shard).unwrap().query_error = error;
     }
 
     /// Makes the shard leaderless, with local reads of age `for_ms`. `None` restores the leader.
     pub fn silence(&self, shard: ShardId, for_ms: Option<u64>) {
-        self.groups.lock().unwrap().get_mut(&shard).unwrap().silent_for_ms = for_ms;
+        self.groups.lock().get_mut(&shard).unwrap().silent_for_ms = for_ms;
     }
 
     /// Freezes the state that local reads see. Linearizable reads still see new writes.
     pub fn keep_behind(&self, shard: ShardId) {
-        let mut groups = self.groups.lock().unwrap();
+        let mut groups = self.groups.lock();
         let group = groups.get_mut(&shard).unwrap();
         group.behind = Some(group.memory.clone());
     }
@@ -245,14 +246,14 @@ impl Groups {
     pub fn age(&self, account: &AccountId, session: &SessionId) {
         let shard = self.home(account);
         let (whole, stub) = (Key::Tombstone(account.clone(), *session), Key::Stub(account.clone(), *session));
-        let mut groups = self.groups.lock().unwrap();
+        let mut groups = self.groups.lock();
         let memory = &mut groups.get_mut(&shard).unwrap().memory;
         let Some(Record::Tombstone(tombstone)) = memory.get(&whole).unwrap() else { panic!("no tombstone") };
         memory.absorb(&[(whole, None), (stub, Some(Record::Stub(Stub::from(&tombstone))))]);
     }
 
     pub fn set_settles(&self, settles: bool) {
-        *self.settles.lock().unwrap() = settles;
+        *self.settles.lock() = settles;
         if settles {
             self.perform();
         }
@@ -268,7 +269,7 @@ impl Groups {
                 self.propose(shard, step_ms, vec![by_cluster(Command::Tick)]);
             }
             let due: Vec<_> = {
-                let groups = self.groups.lock().unwrap();
+                let groups = self.groups.lock();
                 let group = &groups[&shard];
                 let timers = group.memory.timers(group.time_ms, 100).unwrap();
                 timers
@@ -285,7 +286,7 @@ impl Groups {
 
     fn propose(&self, shard: ShardId, elapsed_ms: u64, commands: Vec<Envelope>) -> Vec<Committed> {
         let region = self.region_of(shard);
-        let mut groups = self.groups.lock().unwrap();
+        let mut groups = self.groups.lock();
         let group = groups.get_mut(&shard).unwrap();
         group.index += 1;
         let entry = Entry { elapsed_ms, wall_ms: 1_700_000_000_000, entropy: [7; 32], gives_places: true, commands };
@@ -309,7 +310,7 @@ impl Groups {
     /// The account's shard. For an unknown account, the directory shard, which ignores the command.
     fn home(&self, account: &AccountId) -> ShardId {
         let directory = self.map.directory(account).unwrap();
-        let groups = self.groups.lock().unwrap();
+        let groups = self.groups.lock();
         match groups[&directory].memory.get(&Key::Directory(account.clone())).unwrap() {
             Some(Record::Directory(entry)) => self.map.account(entry.home, account).unwrap(),
             _ => directory,
@@ -318,7 +319,7 @@ impl Groups {
 
     /// Lets account migrations run `steps` more steps and then pause. They are unlimited by default.
     pub fn move_by(&self, steps: usize) {
-        *self.steps.lock().unwrap() = steps;
+        *self.steps.lock() = steps;
         self.perform();
     }
 
@@ -326,15 +327,15 @@ impl Groups {
     fn see_off(&self, shard: ShardId, account: &AccountId, home_epoch: u64) -> bool {
         loop {
             let left = {
-                let groups = self.groups.lock().unwrap();
+                let groups = self.groups.lock();
                 errands(&groups[&shard].memory, self.region_of(shard), account, home_epoch).unwrap()
             };
             if left.is_empty() {
                 return true;
             }
             for (place, step) in left {
-                let Some(steps) = self.steps.lock().unwrap().checked_sub(1) else { return false };
-                *self.steps.lock().unwrap() = steps;
+                let Some(steps) = self.steps.lock().checked_sub(1) else { return false };
+                *self.steps.lock() = steps;
                 let at = match place {
                     Place::Here => shard,
                     Place::Directory => self.map.directory(account).unwrap(),
@@ -347,11 +348,11 @@ impl Groups {
 
     /// Delivers all outbox effects, as leaders would.
     fn perform(&self) {
-        if !*self.settles.lock().unwrap() {
+        if !*self.settles.lock() {
             return;
         }
         for shard in self.all() {
-            let items: Vec<OutboxItem> = self.groups.lock().unwrap()[&shard].memory.outbox(0, 100).unwrap();
+            let items: Vec<OutboxItem> = self.groups.lock()[&shard].memory.outbox(0, 100).unwrap();
             for item in items {
                 let (target, command) = match item.effect {
                     Effect::MoveHome { account, home_epoch } => {
@@ -450,17 +451,17 @@ impl Shards for MemoryShards {
 
     fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<Committed, ShardError>> {
         Box::pin(async move {
-            if self.groups.groups.lock().unwrap()[&shard].silent_for_ms.is_some() {
+            if self.groups.groups.lock()[&shard].silent_for_ms.is_some() {
                 return Err(ShardError::Unavailable { retry_after_ms: 1 });
             }
-            let strike = self.groups.groups.lock().unwrap().get_mut(&shard).unwrap().submit_errors.pop_front();
+            let strike = self.groups.groups.lock().get_mut(&shard).unwrap().submit_errors.pop_front();
             if let Some((Strike::Before, error)) = strike {
                 return Err(error);
             }
             let keys = self.groups.keys_of(shard);
             let gate = |now_ms| Gate { cluster: &CLUSTER, shard, keys: &keys, now_ms };
             let admitted = {
-                let groups = self.groups.groups.lock().unwrap();
+                let groups = self.groups.groups.lock();
                 let group = &groups[&shard];
                 admit(&group.memory, &gate(group.time_ms), &submission).unwrap()
             };
@@ -483,7 +484,7 @@ impl Shards for MemoryShards {
     fn query(&self, shard: ShardId, query: Query, level: Consistency) -> BoxFuture<'_, Result<Observed, ShardError>> {
         Box::pin(async move {
             let keys = self.groups.keys_of(shard);
-            let groups = self.groups.groups.lock().unwrap();
+            let groups = self.groups.groups.lock();
             let group = &groups[&shard];
             if let Some(error) = group.query_error {
                 return Err(error);
@@ -518,7 +519,7 @@ impl Shards for MemoryShards {
     }
 
     fn suspending(&self) -> Vec<ShardId> {
-        let groups = self.groups.groups.lock().unwrap();
+        let groups = self.groups.groups.lock();
         let holds = |group: &Group| !group.memory.suspensions(None, 1).unwrap().is_empty();
         groups.iter().filter(|(_, group)| holds(group)).map(|(shard, _)| *shard).collect()
     }
@@ -557,7 +558,7 @@ pub struct Seen(pub Mutex<Vec<&'static str>>);
 
 impl Points for Seen {
     fn reach(&self, point: &'static str, _: &AccountId, _: u64) -> BoxFuture<'static, ()> {
-        self.0.lock().unwrap().push(point);
+        self.0.lock().push(point);
         Box::pin(std::future::ready(()))
     }
 }
@@ -581,7 +582,7 @@ impl Listener for Accept {
 
 impl Net for Wires {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>> {
-        let to = self.0.lock().unwrap().get(&address).cloned();
+        let to = self.0.lock().get(&address).cloned();
         Box::pin(async move {
             let (near, far) = tokio::io::duplex(1 << 20);
             match to.map(|to| to.send(Stream::new(far))) {
@@ -592,7 +593,7 @@ impl Net for Wires {
     }
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
         let (tx, rx) = mpsc::unbounded_channel();
-        self.0.lock().unwrap().insert(address.clone(), tx);
+        self.0.lock().insert(address.clone(), tx);
         Box::pin(async move { Ok(Box::new(Accept(rx, address)) as Box<dyn Listener>) })
     }
 }
@@ -634,7 +635,7 @@ impl Cluster {
             let counted = calls.clone();
             let counting = tower::util::MapRequestLayer::new(move |request: http::Request<_>| {
                 let method = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
-                *counted.lock().unwrap().entry(method).or_default() += 1;
+                *counted.lock().entry(method).or_default() += 1;
                 request
             });
             let routes = tonic::service::Routes::from(routes.into_axum_router().layer(counting));
@@ -650,7 +651,7 @@ impl Cluster {
 
     /// The number of calls to `method`, including failed ones.
     pub fn calls(&self, method: &str) -> usize {
-        self.calls.lock().unwrap().get(method).copied().unwrap_or_default()
+        self.calls.lock().get(method).copied().unwrap_or_default()
     }
 
     /// A client that tries these regions' nodes in order.

@@ -1,5 +1,4 @@
 //! Assertions that bound the memory a decoder allocates.
-#![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
 /// Bytes allowed per input byte. An empty message in a list takes two bytes and decodes to a whole struct, in a vector
 /// that doubles and is copied as it grows.

@@ -3,7 +3,9 @@
 use std::fs::File;
 use std::io::Write;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::Error;
 use crate::history::{Answer, Body, EVENTS_MAX, Event, Note, Operation, Outcome, Refusal, Tombstone};
@@ -108,7 +110,7 @@ impl Recorder {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

@@ -1,6 +1,5 @@
 //! Mutation fuzzer for decoders. Seeds are fixed, so failures are reproducible. `FUZZ_ROUNDS` multiplies the number of
 //! iterations and `FUZZ_SEED` selects a different run (see `make fuzz`).
-#![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
 /// The splitmix64 generator.
 pub struct Random(u64);
