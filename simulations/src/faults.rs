@@ -21,7 +21,7 @@ macro_rules! faults {
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
             /// The name used in histories, summaries and on the command line.
-            pub fn word(self) -> &'static str {
+            pub fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$name => $word,)*
                 }
@@ -114,12 +114,12 @@ faults! {
 }
 
 impl Fault {
-    pub fn from_word(word: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|fault| fault.word() == word)
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|fault| fault.word() == name)
     }
 
     /// Whether the workload injects this fault, as opposed to the world.
-    pub fn is_clients(self) -> bool {
+    pub fn is_client_fault(self) -> bool {
         self >= Self::Stampede
     }
 }
@@ -285,23 +285,23 @@ impl Injection {
 
     /// Retargets the fault at current cluster members. A single target that is not a member is mapped to one. A list
     /// drops its non-members but keeps at least one node.
-    pub fn among(&mut self, serving: &[usize]) {
-        let there =
-            |node: &mut usize| *node = if serving.contains(node) { *node } else { serving[*node % serving.len()] };
+    pub fn retarget(&mut self, members: &[usize]) {
+        let retarget =
+            |node: &mut usize| *node = if members.contains(node) { *node } else { members[*node % members.len()] };
         match self {
             Self::Partition { nodes, .. }
             | Self::OneWayPartition { nodes, .. }
             | Self::PowerLoss { nodes, .. }
             | Self::RestartStorm { nodes, .. } => {
-                if !nodes.iter().any(|node| serving.contains(node)) {
-                    nodes.iter_mut().take(1).for_each(there);
+                if !nodes.iter().any(|node| members.contains(node)) {
+                    nodes.iter_mut().take(1).for_each(retarget);
                 }
-                nodes.retain(|node| serving.contains(node));
+                nodes.retain(|node| members.contains(node));
             }
             Self::PartialPartition { a, b, .. } | Self::LeaderTransfer { node: a, to: b } => {
-                [a, b].into_iter().for_each(there)
+                [a, b].into_iter().for_each(retarget)
             }
-            single_node!(node) => there(node),
+            single_node!(node) => retarget(node),
             _ => {}
         }
     }
@@ -326,7 +326,7 @@ impl Injection {
 /// - `*.mid`: detected by the disk tap. A committed entry's result is not written yet; a snapshot is partly received;
 ///   the log is about to be purged.
 /// - `move.*`: between the steps of an account migration.
-pub const POINTS: [&str; 16] = [
+pub const FAILPOINTS: [&str; 16] = [
     "link.proposed",
     "link.appended",
     "link.synced",
@@ -347,7 +347,7 @@ pub const POINTS: [&str; 16] = [
 
 /// Why a fault was not injected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum InjectError {
     /// The network does not support the fault. See `docs/testing/simulation.md`.
     #[error("{0} is not supported on this network")]
     Network(Fault),
@@ -360,9 +360,9 @@ pub enum Refused {
 
 /// How often each kind of fault has fired.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Counts(BTreeMap<Fault, u64>);
+pub struct FaultCounts(BTreeMap<Fault, u64>);
 
-impl Counts {
+impl FaultCounts {
     pub fn add(&mut self, fault: Fault) {
         self.add_many(fault, 1);
     }
@@ -373,12 +373,12 @@ impl Counts {
         }
     }
 
-    pub fn of(&self, fault: Fault) -> u64 {
+    pub fn get(&self, fault: Fault) -> u64 {
         self.0.get(&fault).copied().unwrap_or(0)
     }
 
     /// The kinds that have fired, in declaration order.
-    pub fn all(&self) -> impl Iterator<Item = (Fault, u64)> {
+    pub fn iter(&self) -> impl Iterator<Item = (Fault, u64)> {
         self.0.iter().map(|(fault, times)| (*fault, *times))
     }
 }

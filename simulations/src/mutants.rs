@@ -34,7 +34,7 @@ pub struct Mutant {
 /// A required bug that has no mutant, because the affected feature does not exist yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Waiting {
+pub struct PendingMutant {
     /// The entry of the required-bug list.
     pub listed: String,
     /// The missing feature.
@@ -52,7 +52,7 @@ pub struct Registry {
     #[serde(default, rename = "mutant")]
     pub mutants: Vec<Mutant>,
     #[serde(default)]
-    pub waiting: Vec<Waiting>,
+    pub waiting: Vec<PendingMutant>,
 }
 
 impl Registry {
@@ -70,8 +70,8 @@ impl Registry {
             all.waiting.append(&mut one.waiting);
         }
         for (at, mutant) in all.mutants.iter().enumerate() {
-            let is_double = all.mutants[..at].iter().any(|earlier| earlier.name == mutant.name);
-            anyhow::ensure!(!is_double, "duplicate mutant name {}", mutant.name);
+            let is_duplicate = all.mutants[..at].iter().any(|earlier| earlier.name == mutant.name);
+            anyhow::ensure!(!is_duplicate, "duplicate mutant name {}", mutant.name);
         }
         Ok(all)
     }
@@ -88,12 +88,12 @@ pub const COMPILED_IN: bool = cfg!(kindred_mutants);
 /// Activates the named mutant for this process. Call it before anything else runs. Fails if the name is unknown or
 /// another mutant is active.
 #[cfg(kindred_mutants)]
-pub fn choose(name: &str) -> Result<(), String> {
+pub fn activate(name: &str) -> Result<(), String> {
     kindred_core::mutants::choose(name).map_err(|error| error.to_string())
 }
 
 /// Always fails, because this build contains no mutants.
 #[cfg(not(kindred_mutants))]
-pub fn choose(name: &str) -> Result<(), String> {
+pub fn activate(name: &str) -> Result<(), String> {
     Err(format!("cannot activate {name}: this build has no mutants; build with --cfg kindred_mutants"))
 }

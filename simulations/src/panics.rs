@@ -10,17 +10,17 @@ thread_local! {
 }
 
 /// Runs the closure. Returns its result and a one-line description of the first panic on this thread meanwhile.
-pub fn during<T>(play: impl FnOnce() -> T) -> (T, Option<String>) {
+pub fn capture<T>(run: impl FnOnce() -> T) -> (T, Option<String>) {
     static HOOKED: Once = Once::new();
     HOOKED.call_once(|| {
-        let prints = std::panic::take_hook();
+        let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             FIRST.with_borrow_mut(|first| _ = first.get_or_insert_with(|| panic.to_string().replace('\n', " ")));
-            prints(panic);
+            previous_hook(panic);
         }));
     });
     FIRST.take();
-    (play(), FIRST.take())
+    (run(), FIRST.take())
 }
 
 #[cfg(test)]
@@ -28,14 +28,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_panic_of_a_task_that_nobody_waits_for_is_told_once() -> std::io::Result<()> {
+    fn detached_task_panic_is_reported_once() -> std::io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
-        let ((), told) = during(|| {
+        let ((), message) = capture(|| {
             runtime.spawn(async { panic!("unheard") });
             runtime.block_on(tokio::task::yield_now());
         });
-        assert!(told.is_some_and(|told| told.contains("panics.rs") && told.ends_with("unheard")));
-        assert_eq!(during(|| 1), (1, None));
+        assert!(message.is_some_and(|message| message.contains("panics.rs") && message.ends_with("unheard")));
+        assert_eq!(capture(|| 1), (1, None));
         Ok(())
     }
 }

@@ -8,18 +8,18 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use kindred_check::{Body, Event, Note, Operation, Outcome};
-use kindred_machine::Simulated;
+use kindred_machine::SimulatedClock;
 
 use crate::scenarios;
 use crate::scenarios::file::Scenario;
-use crate::summary::{self, Counts, Summary, Violation};
-use crate::workload::design::Design;
-use crate::workload::drive::Play;
-use crate::workload::looking::Witness;
-use crate::workload::plan::{self, Filter, Planned, Trouble};
-use crate::workload::stage::Stage;
-use crate::workload::{self, Doors};
-use crate::world::{Failed, World};
+use crate::summary::{self, OutcomeCounts, Summary, Violation};
+use crate::workload::design::WorkloadSpec;
+use crate::workload::drive::Runner;
+use crate::workload::looking::LogObserver;
+use crate::workload::plan::{self, Filter, PlannedFault, ClientFault};
+use crate::workload::stage::RunState;
+use crate::workload::{self, NodeClients};
+use crate::world::{SimError, World};
 
 pub use crate::world::Network;
 
@@ -41,46 +41,46 @@ pub struct Args {
     pub until_ms: Option<u64>,
 }
 
-fn summarize(planned: &Planned) -> summary::Planned {
+fn summarize(planned: &PlannedFault) -> summary::PlannedFaultSummary {
     let detail = match &planned.event {
         plan::Event::World(injection) => serde_json::to_string(injection).unwrap_or_default(),
-        plan::Event::Clients(Trouble { account, amount, for_ms, .. }) => {
+        plan::Event::Clients(ClientFault { account, amount, for_ms, .. }) => {
             format!("account a{account} amount {amount} for ms {for_ms}")
         }
     };
     let fault = planned.fault().word().to_owned();
-    summary::Planned { index: Some(planned.index as u64), at_ms: planned.at_ms, fault, detail: Some(detail) }
+    summary::PlannedFaultSummary { index: Some(planned.index as u64), at_ms: planned.at_ms, fault, detail: Some(detail) }
 }
 
 /// Runs the seed in this process. Call it at most once per process.
 pub fn run(args: &Args) -> Summary {
     // Libraries read the system clock (h2 expires streams by it), which must not reveal the machine's speed.
-    let _clocks = Simulated::begin();
-    let (played, panic) = crate::panics::during(|| begin(args));
-    let mut outcome = match played {
+    let _clocks = SimulatedClock::begin();
+    let (result, panic) = crate::panics::capture(|| run_scenario(args));
+    let mut outcome = match result {
         Ok(outcome) => Summary { broken: panic.or(outcome.broken), ..outcome },
         Err(error) => Summary { misuse: Some(format!("{error:#}")), ..Summary::default() },
     };
     outcome.scenario.clone_from(&args.scenario);
-    (outcome.seed, outcome.network) = (args.seed, args.network.word().to_owned());
+    (outcome.seed, outcome.network) = (args.seed, args.network.as_str().to_owned());
     outcome.mutant.clone_from(&args.mutant);
     outcome.ok = outcome.exit_code() == 0;
-    if let Err(error) = write_down(args, &outcome) {
+    if let Err(error) = write_summary(args, &outcome) {
         outcome.broken.get_or_insert(format!("{error:#}"));
         outcome.ok = false;
     }
     outcome
 }
 
-fn write_down(args: &Args, outcome: &Summary) -> anyhow::Result<()> {
+fn write_summary(args: &Args, outcome: &Summary) -> anyhow::Result<()> {
     let Some(out) = args.out.as_ref().filter(|_| outcome.misuse.is_none()) else { return Ok(()) };
     let path = out.join("summary.json");
     let text = serde_json::to_string_pretty(outcome)?;
     std::fs::write(&path, text + "\n").with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn begin(args: &Args) -> anyhow::Result<Summary> {
-    choose_mutant(args)?;
+fn run_scenario(args: &Args) -> anyhow::Result<Summary> {
+    activate_mutant(args)?;
     let filter =
         Filter { only: args.only_faults.clone(), without: args.without_faults.clone(), until_ms: args.until_ms };
     if let Some(word) = filter.unknown().first() {
@@ -90,14 +90,14 @@ fn begin(args: &Args) -> anyhow::Result<Summary> {
         std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
     }
     let history = args.out.as_ref().map(|out| out.join("history.jsonl"));
-    match scenarios::told(&args.scenario) {
-        Some(told) => by_itself(told, args, history.as_deref()),
-        None => played(args, &filter, history.as_deref()),
+    match scenarios::find_script(&args.scenario) {
+        Some(script) => run_rust_scenario(script, args, history.as_deref()),
+        None => run_file_scenario(args, &filter, history.as_deref()),
     }
 }
 
 #[cfg(kindred_mutants)]
-fn choose_mutant(args: &Args) -> anyhow::Result<()> {
+fn activate_mutant(args: &Args) -> anyhow::Result<()> {
     match &args.mutant {
         Some(name) => kindred_core::mutants::choose(name).map_err(|error| anyhow::anyhow!("{error}")),
         None => Ok(()),
@@ -105,84 +105,84 @@ fn choose_mutant(args: &Args) -> anyhow::Result<()> {
 }
 
 #[cfg(not(kindred_mutants))]
-fn choose_mutant(args: &Args) -> anyhow::Result<()> {
+fn activate_mutant(args: &Args) -> anyhow::Result<()> {
     anyhow::ensure!(args.mutant.is_none(), "this build has no mutants; `sim mutants` builds one that has");
     Ok(())
 }
 
 /// Runs a scenario written in Rust. It checks its own results and records no history.
-fn by_itself(told: scenarios::Told, args: &Args, history: Option<&Path>) -> anyhow::Result<Summary> {
+fn run_rust_scenario(script: scenarios::Script, args: &Args, history: Option<&Path>) -> anyhow::Result<Summary> {
     anyhow::ensure!(args.network == Network::Tonic, "scenario {} needs --network tonic", args.scenario);
     if let Some(path) = history {
         std::fs::write(path, "")?;
     }
-    let violations = match told(args.seed) {
+    let violations = match script(args.seed) {
         Ok(()) => Vec::new(),
-        Err(failed) => vec![Violation::new("scenario", failed.to_string())],
+        Err(error) => vec![Violation::new("scenario", error.to_string())],
     };
     Ok(Summary { violations, ..Summary::default() })
 }
 
-fn played(args: &Args, filter: &Filter, history: Option<&Path>) -> anyhow::Result<Summary> {
+fn run_file_scenario(args: &Args, filter: &Filter, history: Option<&Path>) -> anyhow::Result<Summary> {
     let scenario = Scenario::find(&args.scenario)?;
-    let design = Rc::new(scenario.design(args.seed, filter)?);
+    let spec = Rc::new(scenario.workload_spec(args.seed, filter)?);
     let mut world = scenario.build((args.seed, args.network), filter)?;
-    let stage = Stage::new(history)?;
-    settle(&mut world, &stage, &design).map_err(|failed| anyhow::anyhow!("{failed}"))?;
-    let mut witness = Witness::new(&mut world);
-    let played = Play { world: &mut world, stage: &stage, witness: &mut witness }.play(&design);
-    witness.finish(&mut world, &stage);
+    let stage = RunState::new(history)?;
+    start_cluster_and_clients(&mut world, &stage, &spec).map_err(|error| anyhow::anyhow!("{error}"))?;
+    let mut log_checker = LogObserver::new(&mut world);
+    let result = Runner { world: &mut world, run_state: &stage, observer: &mut log_checker }.run(&spec);
+    log_checker.finish(&mut world, &stage);
     stage.recorder.finish()?;
-    let plan = design.plan.iter().map(summarize).collect();
-    let judged = judged(&world, &stage, &design);
+    let plan = spec.plan.iter().map(summarize).collect();
+    let summary = check_run(&world, &stage, &spec);
     // A scripted scenario checks the result of each step, so it is not vacuous however many calls failed.
-    let vacuous = judged.vacuous && design.story.is_empty();
-    Ok(Summary { broken: played.err().map(|failed| failed.to_string()), plan, vacuous, ..judged })
+    let vacuous = summary.vacuous && spec.script.is_empty();
+    Ok(Summary { broken: result.err().map(|error| error.to_string()), plan, vacuous, ..summary })
 }
 
 /// Starts the nodes, and the workload on its own host.
-fn settle(world: &mut World, stage: &Arc<Stage>, design: &Rc<Design>) -> Result<(), Failed> {
+fn start_cluster_and_clients(world: &mut World, stage: &Arc<RunState>, spec: &Rc<WorkloadSpec>) -> Result<(), SimError> {
     let all: Vec<usize> = (0..world.setup().nodes).collect();
-    let nodes = all.iter().map(|node| world.entrance(DEVICES, &[*node])).collect();
-    let doors = Doors { nodes, anybody: world.entrance(DEVICES, &all) };
-    let (stage, design, env) = (stage.clone(), design.clone(), world.env(CLIENTS));
+    let nodes = all.iter().map(|node| world.connector(CLIENT_HOST, &[*node])).collect();
+    let clients = NodeClients { nodes, any_node: world.connector(CLIENT_HOST, &all) };
+    let (stage, spec, env) = (stage.clone(), spec.clone(), world.env(CLIENT_RNG_STREAM));
     world.start_all()?;
-    stage.set_serving(world.serving());
-    world.client(DEVICES, async move { workload::main(stage, env, doors, design).await });
+    stage.set_members(world.members());
+    world.client(CLIENT_HOST, async move { workload::main(stage, env, clients, spec).await });
     Ok(())
 }
 
 /// Host name of the clients.
-const DEVICES: &str = "devices";
+const CLIENT_HOST: &str = "devices";
 /// The clients' random stream, distinct from every node's.
-const CLIENTS: u64 = 100;
+const CLIENT_RNG_STREAM: u64 = 100;
 
-fn judged(world: &World, stage: &Stage, design: &Design) -> Summary {
+fn check_run(world: &World, stage: &RunState, spec: &WorkloadSpec) -> Summary {
     let events = stage.recorder.events();
-    let report = kindred_check::judge(&events);
-    let mut violations = stage.found();
-    violations.extend(report.violations.iter().map(|violation| described(violation, &events)));
-    let operations = tally(&events);
+    let report = kindred_check::check_history(&events);
+    let mut violations = stage.violations();
+    violations.extend(report.violations.iter().map(|violation| convert_violation(violation, &events)));
+    let operations = count_operations(&events);
     // Checks that a gateway answers locally succeed during any outage, so they do not count.
-    let of_nodes = || operations.iter().filter(|(op, _)| !Operation::AT_GATEWAYS.contains(&op.as_str()));
-    let asked: u64 = of_nodes().map(|(_, tally)| tally.total()).sum();
-    let answered: u64 = of_nodes().map(|(_, tally)| tally.ok).sum();
-    let mut counts = world.counts();
-    for (fault, times) in stage.faults().all() {
+    let node_operations = || operations.iter().filter(|(op, _)| !Operation::GATEWAY_LOCAL.contains(&op.as_str()));
+    let calls: u64 = node_operations().map(|(_, tally)| tally.total()).sum();
+    let answered: u64 = node_operations().map(|(_, tally)| tally.ok).sum();
+    let mut counts = world.fault_counts();
+    for (fault, times) in stage.faults().iter() {
         counts.add_many(fault, times);
     }
     let steps = |word| {
         events.iter().filter(|event| matches!(&event.body, Body::Note(Note::Step { name, .. }) if name == word)).count()
     };
-    let upheavals = design.upheavals.iter().map(|kind| (kind.word().to_owned(), steps(kind.word()) as u64));
-    let figures = world.figures();
+    let topology_events = spec.topology_events.iter().map(|kind| (kind.name().to_owned(), steps(kind.name()) as u64));
+    let figures = world.stats();
     Summary {
-        vacuous: answered * 2 < asked,
+        vacuous: answered * 2 < calls,
         violations,
         simulated_ms: u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX),
         operations,
-        faults: counts.all().map(|(fault, times)| (fault.word().to_owned(), times)).chain(upheavals).collect(),
-        points: world.points().clone(),
+        faults: counts.iter().map(|(fault, times)| (fault.word().to_owned(), times)).chain(topology_events).collect(),
+        points: world.failpoint_crashes().clone(),
         leader_changes: figures.leader_changes,
         snapshots_installed: figures.snapshots_installed,
         restarts: figures.restarts,
@@ -193,7 +193,7 @@ fn judged(world: &World, stage: &Stage, design: &Design) -> Summary {
 }
 
 /// Converts a checker's violation, dating it by the last event that it cites.
-fn described(found: &kindred_check::Violation, events: &[Event]) -> Violation {
+fn convert_violation(found: &kindred_check::Violation, events: &[Event]) -> Violation {
     let last = found.events.iter().max();
     let at_us = last.and_then(|id| events.iter().rev().find(|event| event.id == *id)).map(|event| event.at_us);
     let is_session = found.subject.len() == 32 && found.subject.bytes().all(|b| b.is_ascii_hexdigit());
@@ -202,8 +202,8 @@ fn described(found: &kindred_check::Violation, events: &[Event]) -> Violation {
     Violation { rule: found.checker.clone(), detail: found.text.clone(), account, session, at_us, events: Vec::new() }
 }
 
-fn tally(events: &[Event]) -> BTreeMap<String, Counts> {
-    let mut operations: BTreeMap<String, Counts> = BTreeMap::new();
+fn count_operations(events: &[Event]) -> BTreeMap<String, OutcomeCounts> {
+    let mut operations: BTreeMap<String, OutcomeCounts> = BTreeMap::new();
     for event in events {
         match &event.body {
             // A call counts as unknown until it returns.
@@ -237,19 +237,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_without_a_return_is_unknown_in_the_tally() {
-        let stage = Stage::new(None).unwrap_or_else(|error| panic!("{error}"));
+    fn call_without_return_counts_as_unknown() {
+        let stage = RunState::new(None).unwrap_or_else(|error| panic!("{error}"));
         let op = || kindred_check::Operation::Cancel { ticket: "t".into() };
         drop(stage.recorder.call("a", op()));
         let answered = stage.recorder.call("b", op());
         stage.recorder.ok(answered, kindred_check::Answer::default());
         let refused = stage.recorder.call("c", op());
         stage.recorder.refused(refused, "TICKET_EXPIRED", None);
-        assert_eq!(tally(&stage.recorder.events())["cancel"], Counts { ok: 1, refused: 1, unknown: 1 });
+        assert_eq!(count_operations(&stage.recorder.events())["cancel"], OutcomeCounts { ok: 1, refused: 1, unknown: 1 });
     }
 
     #[test]
-    fn a_violation_outweighs_a_run_that_broke() {
+    fn violation_takes_precedence_over_failed_run() {
         let broken = Summary { broken: Some("timed out".into()), ..Summary::default() };
         assert_eq!(broken.exit_code(), 3);
         let both = Summary { violations: vec![Violation::new("x", "y")], ..broken };

@@ -27,7 +27,7 @@ pub struct Summary {
     pub violations: Vec<Violation>,
     pub simulated_ms: u64,
     /// Outcomes by operation name.
-    pub operations: BTreeMap<String, Counts>,
+    pub operations: BTreeMap<String, OutcomeCounts>,
     /// How often each kind of fault fired.
     pub faults: BTreeMap<String, u64>,
     /// Crashes per failpoint.
@@ -39,7 +39,7 @@ pub struct Summary {
     pub entries_applied: u64,
     /// The planned faults, in time order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub plan: Vec<Planned>,
+    pub plan: Vec<PlannedFaultSummary>,
     /// SHA-256 of the history, the network traffic and the final disk contents.
     pub digest: String,
 }
@@ -72,7 +72,7 @@ impl Violation {
 /// Outcome counts for one kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Counts {
+pub struct OutcomeCounts {
     pub ok: u64,
     /// Refused without effect.
     pub refused: u64,
@@ -80,7 +80,7 @@ pub struct Counts {
     pub unknown: u64,
 }
 
-impl Counts {
+impl OutcomeCounts {
     pub fn total(self) -> u64 {
         self.ok + self.refused + self.unknown
     }
@@ -95,7 +95,7 @@ impl Counts {
 /// A planned fault: a timed event, or a fault that lasts the whole run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Planned {
+pub struct PlannedFaultSummary {
     /// The plan index, as in `--only-faults #N`. `None` for a fault that lasts the whole run, such as `knobs`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
@@ -107,9 +107,9 @@ pub struct Planned {
     pub detail: Option<String>,
 }
 
-impl Planned {
+impl PlannedFaultSummary {
     /// The value that selects this fault in `--only-faults`.
-    pub fn word(&self) -> String {
+    pub fn selector(&self) -> String {
         self.index.map_or_else(|| self.fault.clone(), |index| format!("#{index}"))
     }
 }
@@ -125,8 +125,8 @@ impl Summary {
         }
     }
 
-    pub fn operations_total(&self) -> Counts {
-        let mut total = Counts::default();
+    pub fn operations_total(&self) -> OutcomeCounts {
+        let mut total = OutcomeCounts::default();
         self.operations.values().for_each(|counts| total.add(*counts));
         total
     }
@@ -138,11 +138,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_summary_of_another_build_can_be_read() {
+    fn summary_of_another_build_parses() {
         let text = r#"{"scenario":"default","seed":7,"ok":false,"violations":[{"rule":"siblings_lost","detail":"d"}],
             "operations":{"list":{"ok":3,"unknown":1}},"new_field":[1]}"#;
         let summary: Summary = serde_json::from_str(text).unwrap();
-        assert_eq!(summary.operations_total(), Counts { ok: 3, refused: 0, unknown: 1 });
+        assert_eq!(summary.operations_total(), OutcomeCounts { ok: 3, refused: 0, unknown: 1 });
         assert_eq!(summary.violations[0].rule, "siblings_lost");
         assert_eq!(summary.leader_changes, 0);
     }

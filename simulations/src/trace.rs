@@ -18,11 +18,11 @@ impl FormatTime for VirtualTime {
 }
 
 /// Whether tracing is enabled. Otherwise standard output must carry only the result, for programs that parse it.
-static IS_ON: AtomicBool = AtomicBool::new(false);
+static ENABLED: AtomicBool = AtomicBool::new(false);
 
 /// Prints events that match `filter` to standard output, for the whole process.
 pub fn init(filter: &str) {
-    IS_ON.store(true, Ordering::Relaxed);
+    ENABLED.store(true, Ordering::Relaxed);
     tracing_subscriber::fmt()
         .with_ansi(false)
         .with_timer(VirtualTime)
@@ -33,7 +33,7 @@ pub fn init(filter: &str) {
 
 /// Prints a line with the simulated time, if tracing is enabled.
 pub fn line(text: impl fmt::Display) {
-    if IS_ON.load(Ordering::Relaxed) {
+    if ENABLED.load(Ordering::Relaxed) {
         let _ = writeln!(std::io::stdout(), "{:>9.3} {text}", crate::world::now().as_secs_f64());
     }
 }

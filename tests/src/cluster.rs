@@ -11,23 +11,23 @@ pub use kindred_cli::certificates::files;
 pub use kindred_cli::cluster::REGIONS;
 use kindred_cli::config::Listen;
 use kindred_cli::launcher::{self, NodeProcess, free_ports};
-use kindred_client::{Client, Patience};
+use kindred_client::{Client, RetryPolicy};
 use kindred_core::map::ShardMap;
 use kindred_wire::net::{Net, Tcp};
 use kindred_wire::tls::{Files, Tls};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::points::{self, Replicas};
-use crate::{SOON, eventually, trace};
+use crate::{WAIT_TIMEOUT, eventually, trace};
 
 /// Name of the node that [`Cluster::add`] starts. Every test cluster has a certificate for it.
-pub const NEWCOMER: &str = "amsterdam-1";
+pub const EXTRA_NODE: &str = "amsterdam-1";
 
 /// Limits concurrent clusters per test process. Each needs about one core, and starving them only slows the tests.
-static TURNS: Semaphore = Semaphore::const_new(2);
+static CLUSTER_PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// Retries long enough to outlast restarts and elections.
-const PATIENT: Patience = Patience {
+const RETRY_POLICY: RetryPolicy = RetryPolicy {
     attempts: 150,
     attempt: Duration::from_secs(10),
     pause: Duration::from_millis(50),
@@ -58,7 +58,7 @@ pub struct Cluster {
     pub net: Arc<dyn Net>,
     options: Options,
     root: tempfile::TempDir,
-    _turn: SemaphorePermit<'static>,
+    _permit: SemaphorePermit<'static>,
 }
 
 /// A [`NodeProcess`] with the probes that tests need.
@@ -85,93 +85,93 @@ impl Cluster {
     /// Starts three nodes and waits until each serves and leads its region's shard, so no leadership transfer is
     /// pending.
     pub async fn start(options: Options) -> anyhow::Result<Self> {
-        let turn = TURNS.acquire().await?;
+        let permit = CLUSTER_PERMITS.acquire().await?;
         let root = tempfile::Builder::new().prefix("kindred-test-").tempdir()?;
         make_secrets(root.path())?;
         let net = gateway_net(root.path(), options)?;
         let names = REGIONS.map(|region| format!("{region}-0"));
         let mut ports = free_ports(4 * REGIONS.len())?;
         let peers = ports.split_off(3 * REGIONS.len());
-        let book: Vec<_> =
+        let peer_addresses: Vec<_> =
             names.iter().zip(&peers).map(|(name, port)| (&**name, format!("127.0.0.1:{port}"))).collect();
-        let mut cluster = Self { nodes: Vec::new(), net, options, root, _turn: turn };
-        for ((region, mine), (name, peer)) in REGIONS.iter().zip(ports.chunks_exact(3)).zip(&book) {
-            let node = cluster.make(Place { name, home: name, region, peer, book: &book }, mine)?;
+        let mut cluster = Self { nodes: Vec::new(), net, options, root, _permit: permit };
+        for ((region, node_ports), (name, peer)) in REGIONS.iter().zip(ports.chunks_exact(3)).zip(&peer_addresses) {
+            let node = cluster.prepare_node(NodeSpec { name, dir_name: name, region, peer, peers: &peer_addresses }, node_ports)?;
             cluster.nodes.push(node);
         }
         for node in &mut cluster.nodes {
             node.spawn()?;
         }
-        cluster.rests().await?;
+        cluster.wait_stable().await?;
         Ok(cluster)
     }
 
     /// Starts the extra node, with one existing node as its only peer. Does not wait until it serves.
-    pub fn add(&mut self, region: &str, known: usize) -> anyhow::Result<()> {
+    pub fn add(&mut self, region: &str, seed: usize) -> anyhow::Result<()> {
         let ports = free_ports(4)?;
-        let (peer, known) = (format!("127.0.0.1:{}", ports[3]), &self.nodes[known]);
-        let book = [(&*known.name, known.peer.clone())];
-        let place = Place { name: NEWCOMER, home: NEWCOMER, region, peer: &peer, book: &book };
-        let mut node = self.make(place, &ports[..3])?;
+        let (peer, seed) = (format!("127.0.0.1:{}", ports[3]), &self.nodes[seed]);
+        let peer_addresses = [(&*seed.name, seed.peer.clone())];
+        let spec = NodeSpec { name: EXTRA_NODE, dir_name: EXTRA_NODE, region, peer: &peer, peers: &peer_addresses };
+        let mut node = self.prepare_node(spec, &ports[..3])?;
         node.spawn()?;
         self.nodes.push(node);
         Ok(())
     }
 
     /// Starts a second process under the name of `node`, with its own directory and ports and one configured peer.
-    pub fn imitate(&mut self, node: usize, known: usize) -> anyhow::Result<()> {
+    pub fn add_duplicate(&mut self, node: usize, seed: usize) -> anyhow::Result<()> {
         let ports = free_ports(4)?;
-        let (peer, known, name) = (format!("127.0.0.1:{}", ports[3]), &self.nodes[known], &self.nodes[node].name);
-        let book = [(&*known.name, known.peer.clone())];
-        let place = Place { name, home: "duplicate", region: REGIONS[node], peer: &peer, book: &book };
-        let mut imitation = self.make(place, &ports[..3])?;
-        imitation.spawn()?;
-        self.nodes.push(imitation);
+        let (peer, seed, name) = (format!("127.0.0.1:{}", ports[3]), &self.nodes[seed], &self.nodes[node].name);
+        let peer_addresses = [(&*seed.name, seed.peer.clone())];
+        let spec = NodeSpec { name, dir_name: "duplicate", region: REGIONS[node], peer: &peer, peers: &peer_addresses };
+        let mut duplicate = self.prepare_node(spec, &ports[..3])?;
+        duplicate.spawn()?;
+        self.nodes.push(duplicate);
         Ok(())
     }
 
     /// Writes a node's configuration and prepares its process. The ports are for gateway, operations and web.
-    fn make(&self, place: Place<'_>, mine: &[u16]) -> anyhow::Result<Node> {
-        let dir = self.root.path().join(place.home);
+    fn prepare_node(&self, spec: NodeSpec<'_>, node_ports: &[u16]) -> anyhow::Result<Node> {
+        let dir = self.root.path().join(spec.dir_name);
         std::fs::create_dir_all(&dir)?;
-        std::fs::write(dir.join("kindred.toml"), configuration(self.root.path(), &place, mine, self.options))?;
-        let [gateway, operations, web] = [0, 1, 2].map(|at| format!("127.0.0.1:{}", mine[at]));
-        let listen = Listen { gateway, node: place.peer.to_owned(), operations, web };
+        std::fs::write(dir.join("kindred.toml"), config_toml(self.root.path(), &spec, node_ports, self.options))?;
+        let [gateway, operations, web] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", node_ports[index]));
+        let listen = Listen { gateway, node: spec.peer.to_owned(), operations, web };
         let mut command = crate::kindred()?;
         if self.options.is_traced {
             command = trace::under_strace(&command, &dir);
         }
-        let mut process = NodeProcess::new(place.name, place.region, listen, dir, command);
+        let mut process = NodeProcess::new(spec.name, spec.region, listen, dir, command);
         process.is_wrapped = self.options.is_traced;
         Ok(Node { process, net: self.net.clone() })
     }
 
     /// Waits until every started node is serving.
-    pub async fn serves(&mut self) -> anyhow::Result<()> {
+    pub async fn wait_serving(&mut self) -> anyhow::Result<()> {
         for node in self.nodes.iter_mut().filter(|node| node.pid().is_some()) {
-            eventually(&format!("{} to serve", node.name), SOON, async || node.check_health().await).await?;
+            eventually(&format!("{} to serve", node.name), WAIT_TIMEOUT, async || node.check_health().await).await?;
         }
         Ok(())
     }
 
     /// Waits until all three nodes are serving and each leads its region's shard.
-    async fn rests(&mut self) -> anyhow::Result<()> {
-        self.serves().await?;
+    async fn wait_stable(&mut self) -> anyhow::Result<()> {
+        self.wait_serving().await?;
         for node in 0..REGIONS.len() {
-            self.leads_at_home(node).await?;
+            self.wait_home_leader(node).await?;
         }
-        self.serves().await
+        self.wait_serving().await
     }
 
     /// Returns a client that tries these nodes in order and retries until one responds.
     pub fn client(&self, nodes: &[usize]) -> anyhow::Result<Client> {
-        Ok(self.connect(nodes)?.with_patience(PATIENT))
+        Ok(self.connect(nodes)?.with_retry_policy(RETRY_POLICY))
     }
 
     /// Returns a client that makes a single attempt, on this node.
-    pub fn once(&self, node: usize) -> anyhow::Result<Client> {
-        let patience = Patience { attempts: 1, attempt: Duration::from_secs(30), ..PATIENT };
-        Ok(self.connect(&[node])?.with_patience(patience))
+    pub fn single_attempt_client(&self, node: usize) -> anyhow::Result<Client> {
+        let policy = RetryPolicy { attempts: 1, attempt: Duration::from_secs(30), ..RETRY_POLICY };
+        Ok(self.connect(&[node])?.with_retry_policy(policy))
     }
 
     fn connect(&self, nodes: &[usize]) -> anyhow::Result<Client> {
@@ -180,8 +180,8 @@ impl Cluster {
     }
 
     /// Returns the initial shard map.
-    pub fn map(&self) -> ShardMap {
-        ShardMap::fixed(&REGIONS.map(String::from), 1)
+    pub fn shard_map(&self) -> ShardMap {
+        ShardMap::initial(&REGIONS.map(String::from), 1)
     }
 
     /// Simulates a power failure: sends SIGKILL to all nodes at once.
@@ -190,17 +190,17 @@ impl Cluster {
     }
 
     /// Waits until these nodes agree on each shard's leader, term and applied index, and all cluster nodes are voters.
-    pub async fn level(&self, nodes: &[usize]) -> anyhow::Result<Vec<Replicas>> {
-        let shards = self.map().shards().len();
+    pub async fn wait_converged(&self, nodes: &[usize]) -> anyhow::Result<Vec<Replicas>> {
+        let shards = self.shard_map().shards().len();
         let mut names: Vec<_> = self.nodes.iter().map(|node| &node.name).collect();
         names.sort();
-        eventually("the replicas to converge", SOON, async || {
-            let asked = nodes.iter().map(|node| self.nodes[*node].status());
-            let seen: Vec<Replicas> = futures::future::try_join_all(asked).await?;
-            let is_level = seen.iter().all(|replicas| {
+        eventually("the replicas to converge", WAIT_TIMEOUT, async || {
+            let requests = nodes.iter().map(|node| self.nodes[*node].status());
+            let statuses: Vec<Replicas> = futures::future::try_join_all(requests).await?;
+            let is_converged = statuses.iter().all(|replicas| {
                 replicas.len() == shards
                     && replicas.iter().all(|(shard, replica)| {
-                        let first = &seen[0][shard];
+                        let first = &statuses[0][shard];
                         let mut voters = replica.voters.clone();
                         voters.sort();
                         !replica.leader.is_empty()
@@ -209,17 +209,17 @@ impl Cluster {
                             && voters.iter().eq(names.iter().copied())
                     })
             });
-            if is_level { Ok(seen) } else { Err(format!("{seen:?}")) }
+            if is_converged { Ok(statuses) } else { Err(format!("{statuses:?}")) }
         })
         .await
     }
 
     /// Waits until the node leads its own region's shard.
-    pub async fn leads_at_home(&self, node: usize) -> anyhow::Result<()> {
-        let home = self.map().regions[node].shards[0].0;
-        eventually("the node to lead its region's shard", SOON, async || {
-            let seen = self.level(&[0, 1, 2]).await.map_err(|error| error.to_string())?;
-            let leader = &seen[node][&home.0].leader;
+    pub async fn wait_home_leader(&self, node: usize) -> anyhow::Result<()> {
+        let home = self.shard_map().regions[node].shards[0].0;
+        eventually("the node to lead its region's shard", WAIT_TIMEOUT, async || {
+            let statuses = self.wait_converged(&[0, 1, 2]).await.map_err(|error| error.to_string())?;
+            let leader = &statuses[node][&home.0].leader;
             if *leader == self.nodes[node].name { Ok(()) } else { Err(format!("{leader} leads shard {home}")) }
         })
         .await
@@ -234,7 +234,7 @@ impl Cluster {
     }
 
     /// Returns the certificate directory.
-    pub fn tls(&self) -> PathBuf {
+    pub fn tls_dir(&self) -> PathBuf {
         self.root.path().join("tls")
     }
 
@@ -253,7 +253,7 @@ impl Drop for Cluster {
         for node in &mut self.nodes {
             node.kill();
             if std::thread::panicking() {
-                eprintln!("--- tail of {}'s log ---\n{}", node.name, node.log_end(40));
+                eprintln!("--- tail of {}'s log ---\n{}", node.name, node.log_tail(40));
             }
         }
     }
@@ -261,8 +261,8 @@ impl Drop for Cluster {
 
 impl Node {
     /// Waits for the process to exit by itself.
-    pub async fn ended(&mut self, within: Duration) -> anyhow::Result<ExitStatus> {
-        eventually(&format!("{} to exit", self.name), within, async || {
+    pub async fn wait_exit(&mut self, timeout: Duration) -> anyhow::Result<ExitStatus> {
+        eventually(&format!("{} to exit", self.name), timeout, async || {
             self.try_wait().map_err(|error| error.to_string())?.ok_or_else(|| "it is still running".to_owned())
         })
         .await
@@ -270,7 +270,7 @@ impl Node {
 
     /// Deletes the node's data directory.
     pub fn wipe(&mut self) -> anyhow::Result<()> {
-        anyhow::ensure!(!self.running(), "{} is still running", self.name);
+        anyhow::ensure!(!self.is_running(), "{} is still running", self.name);
         std::fs::remove_dir_all(self.dir.join("data")).with_context(|| format!("wipe {}", self.name))
     }
 
@@ -281,13 +281,13 @@ impl Node {
 
     /// Succeeds if the node reports `SERVING`.
     pub async fn check_health(&mut self) -> Result<(), String> {
-        if !self.running() {
-            return Err(format!("the process has exited\n{}", self.log_end(20)));
+        if !self.is_running() {
+            return Err(format!("the process has exited\n{}", self.log_tail(20)));
         }
         self.health(self.net.clone()).await.map_err(|error| format!("{error:#}"))
     }
 
-    fn log_end(&self, lines: usize) -> String {
+    fn log_tail(&self, lines: usize) -> String {
         let text = std::fs::read_to_string(self.log()).unwrap_or_default();
         let all: Vec<_> = text.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
@@ -296,18 +296,18 @@ impl Node {
 
 /// Creates a new CA in `dir`, with certificates for all nodes, a gateway and an operator.
 pub fn make_certificates(dir: &Path) -> anyhow::Result<()> {
-    let nodes = format!("{},{NEWCOMER}", REGIONS.map(|region| format!("{region}-0")).join(","));
-    let ran = crate::kindred()?.args(["certificates", "--nodes", &nodes, "--out"]).arg(dir).output()?;
-    anyhow::ensure!(ran.status.success(), "{ran:?}");
+    let nodes = format!("{},{EXTRA_NODE}", REGIONS.map(|region| format!("{region}-0")).join(","));
+    let output = crate::kindred()?.args(["certificates", "--nodes", &nodes, "--out"]).arg(dir).output()?;
+    anyhow::ensure!(output.status.success(), "{output:?}");
     Ok(())
 }
 
 /// Creates the key file and certificates through the CLI.
 fn make_secrets(root: &Path) -> anyhow::Result<()> {
     let mut command = crate::kindred()?;
-    let ran =
+    let output =
         command.args(["keys", "new", "--regions", &REGIONS.join(","), "--out"]).arg(root.join("keys")).output()?;
-    anyhow::ensure!(ran.status.success(), "{ran:?}");
+    anyhow::ensure!(output.status.success(), "{output:?}");
     make_certificates(&root.join("tls"))
 }
 
@@ -319,18 +319,18 @@ fn gateway_net(root: &Path, options: Options) -> anyhow::Result<Arc<dyn Net>> {
 }
 
 /// A node's identity and configured peers.
-struct Place<'a> {
+struct NodeSpec<'a> {
     name: &'a str,
-    home: &'a str,
+    dir_name: &'a str,
     region: &'a str,
     peer: &'a str,
-    book: &'a [(&'a str, String)],
+    peers: &'a [(&'a str, String)],
 }
 
 /// Renders a node's configuration. The ports are for gateway, operations and web.
-fn configuration(root: &Path, place: &Place<'_>, mine: &[u16], options: Options) -> String {
-    let Place { name, home, region, peer, book } = place;
-    let book = book.iter().map(|(name, address)| format!("{name} = {address:?}\n"));
+fn config_toml(root: &Path, spec: &NodeSpec<'_>, node_ports: &[u16], options: Options) -> String {
+    let NodeSpec { name, dir_name, region, peer, peers: peer_addresses } = spec;
+    let peer_addresses = peer_addresses.iter().map(|(name, address)| format!("{name} = {address:?}\n"));
     let Files { certificate, key, trust } = files(&root.join("tls"), name);
     let tls = match options.is_plaintext {
         true => "mode = \"plaintext\"\n".to_owned(),
@@ -348,12 +348,12 @@ fn configuration(root: &Path, place: &Place<'_>, mine: &[u16], options: Options)
          [cluster.peers]\n{book}\n[tls]\n{tls}\n\
          [raft]\nsnapshot_every_entries = {snapshots}\n\n\
          [telemetry]\nlog = \"info,openraft=error\"\n\n[testing]\npoints = true\n",
-        data = root.join(home).join("data"),
-        gateway = mine[0],
-        operations = mine[1],
-        web = mine[2],
+        data = root.join(dir_name).join("data"),
+        gateway = node_ports[0],
+        operations = node_ports[1],
+        web = node_ports[2],
         keys = root.join("keys"),
-        book = book.collect::<String>(),
+        book = peer_addresses.collect::<String>(),
         snapshots = options.snapshot_every,
     )
 }

@@ -4,28 +4,28 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the status code and body of a GET.
 pub async fn get(address: &str, path: &str) -> Result<(u16, String), String> {
-    let (head, body) = ask(address, &format!("GET {path}"), "").await?;
+    let (head, body) = send_request(address, &format!("GET {path}"), "").await?;
     let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or("missing status code")?;
     Ok((code, body))
 }
 
 /// Returns the response head and body. The request is given as `METHOD /path` and CRLF-terminated header lines.
-pub async fn ask(address: &str, what: &str, headers: &str) -> Result<(String, String), String> {
+pub async fn send_request(address: &str, method_and_path: &str, headers: &str) -> Result<(String, String), String> {
     let exchange = async {
         let mut stream = tokio::net::TcpStream::connect(address).await?;
-        let request = format!("{what} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n{headers}\r\n");
+        let request = format!("{method_and_path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n{headers}\r\n");
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        Ok::<_, std::io::Error>(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        Ok::<_, std::io::Error>(response)
     };
-    let answer = tokio::time::timeout(ANSWER_WITHIN, exchange).await;
-    let answer = answer.map_err(|_| format!("request to {address} timed out"))?.map_err(|error| error.to_string())?;
-    let (head, body) = answer.split_once("\r\n\r\n").ok_or("incomplete response headers")?;
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;
+    let response = response.map_err(|_| format!("request to {address} timed out"))?.map_err(|error| error.to_string())?;
+    let (head, body) = response.split_once("\r\n\r\n").ok_or("incomplete response headers")?;
     Ok((head.to_owned(), body.to_owned()))
 }
 

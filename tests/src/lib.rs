@@ -26,55 +26,55 @@ use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use cluster::{Cluster, Options, REGIONS};
-pub use people::{People, Told};
+pub use people::{TestUsers, ValidationResult};
 
 /// Default timeout for [`eventually`], long enough for a busy two-core machine.
-pub const SOON: Duration = Duration::from_secs(45);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Lets a timing-sensitive test run alone by taking the write lock. `run_test` holds the read lock, so it must not be
 /// nested.
-pub static MACHINE: RwLock<()> = RwLock::const_new(());
+pub static MACHINE_LOCK: RwLock<()> = RwLock::const_new(());
 
-const LOOK_AGAIN: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-const STORY_WITHIN: Duration = Duration::from_secs(150);
+const TEST_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// Runs a test body and panics if it times out.
-pub async fn story<T>(story: impl Future<Output = T>) -> T {
-    long_story(1, story).await
+pub async fn run_test<T>(body: impl Future<Output = T>) -> T {
+    run_long_test(1, body).await
 }
 
 /// Like `run_test`, with the timeout multiplied by the given factor.
-pub async fn long_story<T>(times: u32, story: impl Future<Output = T>) -> T {
+pub async fn run_long_test<T>(factor: u32, body: impl Future<Output = T>) -> T {
     // Taken before the timeout starts.
-    let _shared = MACHINE.read().await;
-    let within = STORY_WITHIN * times;
-    let mut story = std::pin::pin!(story);
+    let _shared = MACHINE_LOCK.read().await;
+    let timeout = TEST_TIMEOUT * factor;
+    let mut body = std::pin::pin!(body);
     tokio::select! {
         biased;
-        told = &mut story => told,
+        result = &mut body => result,
         // Panic while the body is alive, so that dropping its cluster prints the node logs.
-        () = sleep(within) => panic!("the test did not finish within {} s", within.as_secs()),
+        () = sleep(timeout) => panic!("the test did not finish within {} s", timeout.as_secs()),
     }
 }
 
 /// Polls until the check succeeds. On timeout, the error includes the last failure.
 pub async fn eventually<T>(
     what: &str,
-    within: Duration,
-    mut look: impl AsyncFnMut() -> Result<T, String>,
+    timeout: Duration,
+    mut check: impl AsyncFnMut() -> Result<T, String>,
 ) -> anyhow::Result<T> {
-    let deadline = Instant::now() + within;
+    let deadline = Instant::now() + timeout;
     loop {
-        let seen = match timeout_at(deadline, look()).await {
+        let last_error = match timeout_at(deadline, check()).await {
             Ok(Ok(value)) => return Ok(value),
-            Ok(Err(seen)) => seen,
+            Ok(Err(last_error)) => last_error,
             Err(_) => "the check did not return".to_owned(),
         };
         if Instant::now() >= deadline {
-            bail!("waited {} s for {what}: {seen}", within.as_secs());
+            bail!("waited {} s for {what}: {last_error}", timeout.as_secs());
         }
-        sleep(LOOK_AGAIN).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -87,7 +87,7 @@ pub fn binary() -> anyhow::Result<PathBuf> {
     if !binary.is_file() {
         bail!("{} is missing; build it first: cargo build --workspace", binary.display());
     }
-    if let Some(newer) = newer_than(&binary)? {
+    if let Some(newer) = newer_source(&binary)? {
         // `cargo test --workspace` rebuilds it, but `--test NAME` does not. The warning is shown if a test fails.
         eprintln!("{} is older than {}; run cargo build --workspace", binary.display(), newer.display());
     }
@@ -95,20 +95,20 @@ pub fn binary() -> anyhow::Result<PathBuf> {
 }
 
 /// Returns a source file that was modified after the binary was built.
-fn newer_than(binary: &Path) -> anyhow::Result<Option<PathBuf>> {
+fn newer_source(binary: &Path) -> anyhow::Result<Option<PathBuf>> {
     let built = binary.metadata()?.modified()?;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("tests/ is inside the workspace")?;
-    let mut open = vec![root.join("proto")];
+    let mut pending = vec![root.join("proto")];
     for entry in std::fs::read_dir(root.join("crates"))? {
-        open.push(entry?.path().join("src"));
+        pending.push(entry?.path().join("src"));
     }
-    while let Some(dir) = open.pop() {
+    while let Some(dir) = pending.pop() {
         for entry in std::fs::read_dir(&dir)? {
             let path = entry?.path();
             match path.is_dir() {
-                true => open.push(path),
+                true => pending.push(path),
                 // An editor's temporary file may have been deleted by now.
-                false if path.metadata().is_ok_and(|is| is.modified().is_ok_and(|at| at > built)) => {
+                false if path.metadata().is_ok_and(|metadata| metadata.modified().is_ok_and(|modified| modified > built)) => {
                     return Ok(Some(path));
                 }
                 false => {}

@@ -11,7 +11,7 @@ pub mod pb {
     tonic::include_proto!("kindred.testing.v1");
 }
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Status of a node's replicas, by shard id.
 pub type Replicas = BTreeMap<u32, pb::ShardStatus>;
@@ -21,7 +21,7 @@ pub async fn status(net: Arc<dyn Net>, gateway: &str) -> Result<Replicas, String
     // Use a new connection: an earlier one may point to a killed process.
     let channel = channel(net, gateway).map_err(|error| error.to_string())?;
     let mut client = pb::points_client::PointsClient::new(channel);
-    let answer = tokio::time::timeout(ANSWER_WITHIN, client.status(pb::StatusRequest {})).await;
-    let reply = answer.map_err(|_| format!("request to {gateway} timed out"))?.map_err(|status| status.to_string())?;
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, client.status(pb::StatusRequest {})).await;
+    let reply = response.map_err(|_| format!("request to {gateway} timed out"))?.map_err(|status| status.to_string())?;
     Ok(reply.into_inner().shards.into_iter().map(|shard| (shard.shard, shard)).collect())
 }

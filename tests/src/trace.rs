@@ -20,7 +20,7 @@ pub struct Call {
     pub path: String,
     /// The data written.
     pub bytes: Vec<u8>,
-    pub is_done: bool,
+    pub succeeded: bool,
     /// Start time, in microseconds since the Unix epoch.
     pub began_us: u64,
     /// Return time, or slightly later.
@@ -29,7 +29,7 @@ pub struct Call {
 
 /// When a log entry was written and synced on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Synced {
+pub struct SyncTimes {
     /// When the write returned.
     pub written_us: u64,
     /// When a later sync of the same file started.
@@ -39,12 +39,12 @@ pub struct Synced {
 }
 
 /// Fails with instructions if strace is missing or cannot trace.
-pub fn check() -> anyhow::Result<()> {
+pub fn check_strace() -> anyhow::Result<()> {
     match Command::new("strace").args(["-f", "-o", "/dev/null", "true"]).output() {
-        Ok(ran) if ran.status.success() => Ok(()),
-        Ok(ran) => bail!(
+        Ok(output) if output.status.success() => Ok(()),
+        Ok(output) => bail!(
             "strace cannot trace here; if a sandbox or seccomp forbids ptrace, allow it (docker run --cap-add SYS_PTRACE): {}",
-            String::from_utf8_lossy(&ran.stderr).trim()
+            String::from_utf8_lossy(&output.stderr).trim()
         ),
         Err(_) => {
             bail!("strace is missing; install it (Debian, Ubuntu: apt-get install strace; Fedora: dnf install strace)")
@@ -96,7 +96,7 @@ fn parse(line: &str) -> Option<Call> {
         name: name.to_owned(),
         path: String::from_utf8_lossy(&unescape(path)).into_owned(),
         bytes: strings(arguments),
-        is_done: !result.starts_with('-'),
+        succeeded: !result.starts_with('-'),
         began_us,
         ended_us: began_us + took_us,
     })
@@ -117,19 +117,19 @@ fn micros(seconds: &str) -> Option<u64> {
 }
 
 /// Finds the first write of this log entry to a WAL file, and the first sync of that file that started after it.
-pub fn synced(calls: &[Call], shard: ShardId, index: u64) -> Option<Synced> {
+pub fn sync_times(calls: &[Call], shard: ShardId, index: u64) -> Option<SyncTimes> {
     // RocksDB's WAL stores keys verbatim after their length. A log entry's key is shard ‖ index, big-endian
     // (crates/store/src/keys.rs); that format is stable.
     let mut key = vec![12];
     key.extend_from_slice(&shard.0.to_be_bytes());
     key.extend_from_slice(&index.to_be_bytes());
-    let is_write = |call: &&Call| call.name.contains("write") && call.path.ends_with(".log") && call.is_done;
+    let is_write = |call: &&Call| call.name.contains("write") && call.path.ends_with(".log") && call.succeeded;
     let holds_key = |call: &&Call| call.bytes.windows(key.len()).any(|bytes| bytes == key);
     let written = calls.iter().filter(is_write).filter(holds_key).min_by_key(|call| call.began_us)?;
-    let is_sync = |call: &&Call| call.name.ends_with("sync") && call.path == written.path && call.is_done;
+    let is_sync = |call: &&Call| call.name.ends_with("sync") && call.path == written.path && call.succeeded;
     let after = calls.iter().filter(is_sync).filter(|call| call.began_us >= written.ended_us);
     let sync = after.min_by_key(|call| call.ended_us)?;
-    Some(Synced { written_us: written.ended_us, sync_began_us: sync.began_us, synced_us: sync.ended_us })
+    Some(SyncTimes { written_us: written.ended_us, sync_began_us: sync.began_us, synced_us: sync.ended_us })
 }
 
 /// Returns microseconds since the Unix epoch, on the same clock as strace's `-ttt`.
@@ -145,9 +145,9 @@ mod tests {
 
     const KEY: &str = r"\x0c\x00\x00\x00\x64\x00\x00\x00\x00\x00\x00\x00\x07";
 
-    fn synced_in(lines: &[String]) -> Option<Synced> {
+    fn synced_in(lines: &[String]) -> Option<SyncTimes> {
         let calls: Vec<_> = lines.iter().map(|line| parse(line).unwrap()).collect();
-        synced(&calls, ShardId(100), 7)
+        sync_times(&calls, ShardId(100), 7)
     }
 
     fn escape(text: &str) -> String {
@@ -163,17 +163,17 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_is_synced_by_the_first_sync_of_its_file_that_began_after_it_was_written() {
+    fn only_a_sync_after_the_write_counts() {
         let good = sync("5.000020", "000004.log", "0");
         let found = synced_in(&[write("5.000000"), good.clone()]).unwrap();
-        assert_eq!(found, Synced { written_us: 5_000_010, sync_began_us: 5_000_020, synced_us: 5_000_220 });
+        assert_eq!(found, SyncTimes { written_us: 5_000_010, sync_began_us: 5_000_020, synced_us: 5_000_220 });
         let early = sync("5.000005", "000004.log", "0");
         assert_eq!(synced_in(&[write("5.000000"), early.clone()]), None, "the sync started before the write returned");
         assert_eq!(synced_in(&[early, write("5.000000"), good]), Some(found));
     }
 
     #[test]
-    fn a_failed_sync_another_file_and_another_entry_are_no_evidence() {
+    fn failed_or_unrelated_syncs_do_not_count() {
         assert_eq!(synced_in(&[write("5.000000"), sync("5.000020", "000004.log", "-1 EIO (x)")]), None);
         assert_eq!(synced_in(&[write("5.000000"), sync("5.000020", "000005.log", "0")]), None);
         let other = write("5.000000").replace(r"\x07", r"\x08");
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_are_no_calls_are_passed_over() {
+    fn other_lines_are_skipped() {
         for line in ["", "5.1 +++ exited with 0 +++", "5.1 write(9</d/000004.log>, \"\\x01\" <unfinished ...>"] {
             assert_eq!(parse(line), None, "{line}");
         }

@@ -45,16 +45,16 @@ fn crates_use_only_what_the_architecture_allows() {
             problems.push(format!("{name}: missing from ALLOWED_DEPENDENCIES in tests/tests/tidy.rs"));
             continue;
         };
-        for dependency in package["dependencies"].as_array().unwrap().iter().filter(|on| on["path"].is_string()) {
-            let on = dependency["name"].as_str().unwrap().trim_start_matches("kindred-");
+        for dependency in package["dependencies"].as_array().unwrap().iter().filter(|target| target["path"].is_string()) {
+            let target = dependency["name"].as_str().unwrap().trim_start_matches("kindred-");
             // Dev-dependencies may cross layers: the frontend's tests run on the replica.
             let is_for_tests = dependency["kind"] == "dev" && name != "tests";
-            if TOP_LEVEL_CRATES.contains(&on) || !(is_for_tests || allowed.split(' ').any(|allowed| allowed == on)) {
-                problems.push(format!("{name} may not depend on {on}"));
+            if TOP_LEVEL_CRATES.contains(&target) || !(is_for_tests || allowed.split(' ').any(|allowed| allowed == target)) {
+                problems.push(format!("{name} may not depend on {target}"));
             }
         }
     }
-    verdict(problems);
+    assert_no_problems(problems);
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn the_server_build_has_no_benchmark_or_test_dependencies() {
     let tree = cargo("tree --offline --package kindred --no-default-features --edges normal,features --prefix none");
     assert!(tree.contains("tokio feature"), "unexpected output of cargo tree: {tree}");
     let banned = ["redis", "tokio-postgres", "kindred-check", "test-util"];
-    verdict(banned.iter().filter(|name| tree.contains(**name)).map(|name| format!("kindred uses {name}")).collect());
+    assert_no_problems(banned.iter().filter(|name| tree.contains(**name)).map(|name| format!("kindred uses {name}")).collect());
 }
 
 #[test]
@@ -71,13 +71,13 @@ fn only_rocks_links_rocksdb() {
     for package in packages() {
         let name = package["name"].as_str().unwrap();
         for dependency in package["dependencies"].as_array().unwrap() {
-            let on = dependency["name"].as_str().unwrap();
-            if on.contains("rocksdb") && name != "kindred-rocks" {
-                problems.push(format!("{name} -> {on}: only kindred-rocks may depend on RocksDB"));
+            let target = dependency["name"].as_str().unwrap();
+            if target.contains("rocksdb") && name != "kindred-rocks" {
+                problems.push(format!("{name} -> {target}: only kindred-rocks may depend on RocksDB"));
             }
         }
     }
-    verdict(problems);
+    assert_no_problems(problems);
 }
 
 #[test]
@@ -87,14 +87,14 @@ fn files_are_short_enough_to_read() {
         let lines = text.lines().count();
         (lines > max).then(|| format!("{}: {lines} lines, at most {max}", path.display()))
     });
-    verdict(long.collect());
+    assert_no_problems(long.collect());
 }
 
 #[test]
-fn nothing_is_left_for_later() {
+fn no_unfinished_code_or_ignored_tests() {
     // Split so that this file does not match itself.
     let banned = [concat!("todo", "!("), concat!("unimplemented", "!("), concat!("#[", "ignore"), concat!("FIX", "ME")];
-    verdict(lines_with(&sources(), &banned, |line| line.to_owned()));
+    assert_no_problems(lines_with(&sources(), &banned, |line| line.to_owned()));
 }
 
 #[test]
@@ -118,28 +118,28 @@ fn core_is_pure() {
     ];
     let core: Vec<_> = sources().into_iter().filter(|(path, _)| path.starts_with("crates/core/src")).collect();
     assert!(!core.is_empty(), "crates/core/src was not found");
-    verdict(lines_with(&core, &banned, without_comment));
+    assert_no_problems(lines_with(&core, &banned, without_comment));
 }
 
 #[test]
-fn sockets_come_through_the_seam() {
-    let behind = ["core", "store", "rocks", "replica", "frontend", "node", "client", "check", "recorder"];
+fn libraries_open_sockets_only_through_net() {
+    let libraries = ["core", "store", "rocks", "replica", "frontend", "node", "client", "check", "recorder"];
     let banned = ["TcpListener::bind", "TcpStream::connect", "UdpSocket::bind", "UnixListener::bind"];
     let is_in =
         |path: &Path, name| ["crates", "testing"].iter().any(|top| path.starts_with(format!("{top}/{name}/src")));
-    let files: Vec<_> = sources().into_iter().filter(|(path, _)| behind.iter().any(|name| is_in(path, name))).collect();
-    verdict(lines_with(&files, &banned, without_comment));
+    let files: Vec<_> = sources().into_iter().filter(|(path, _)| libraries.iter().any(|name| is_in(path, name))).collect();
+    assert_no_problems(lines_with(&files, &banned, without_comment));
 }
 
 #[test]
 fn every_rpc_and_every_field_is_documented() {
     let protos = files("proto", "proto");
     assert!(!protos.is_empty(), "proto/ contains no .proto file");
-    verdict(protos.iter().flat_map(|(path, text)| undocumented(path, text)).collect());
+    assert_no_problems(protos.iter().flat_map(|(path, text)| undocumented(path, text)).collect());
 }
 
 #[test]
-fn the_tidy_rules_for_protobuf_see_what_they_should() {
+fn proto_lint_finds_undocumented_items() {
     let text = "service S {\n  // Does it.\n  rpc Do(A) returns (B);\n  rpc Bare(A)\n      returns (B);\n}\n\
                 message A {\n  // One.\n  string one = 1;\n  map<string, bytes> two = 2;\n  reserved 9;\n  oneof kind {\n    B b = 3;\n  }\n\
                 \n  enum E { E_UNSPECIFIED = 0; }\n  enum F {\n    F_A = 0;\n  }\n  B after = 4;  // Trails.\n}\n";
@@ -149,7 +149,7 @@ fn the_tidy_rules_for_protobuf_see_what_they_should() {
 }
 
 #[test]
-fn the_readme_and_ci_name_the_commands() {
+fn readme_and_ci_mention_the_make_targets() {
     let mut problems = Vec::new();
     for (path, needle) in [("README.md", "make demo"), ("README.md", "make test"), (".ci/run", "make test")] {
         let text = fs::read_to_string(root().join(path)).unwrap_or_default();
@@ -157,11 +157,11 @@ fn the_readme_and_ci_name_the_commands() {
             problems.push(format!("{path} does not mention `{needle}`"));
         }
     }
-    verdict(problems);
+    assert_no_problems(problems);
 }
 
 #[track_caller]
-fn verdict(problems: Vec<String>) {
+fn assert_no_problems(problems: Vec<String>) {
     assert!(problems.is_empty(), "\n  {}\n", problems.join("\n  "));
 }
 
@@ -196,13 +196,13 @@ fn sources() -> Vec<(PathBuf, String)> {
 
 fn files(dir: &str, extension: &str) -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
-    let mut open = vec![root().join(dir)];
-    while let Some(dir) = open.pop() {
+    let mut pending = vec![root().join(dir)];
+    while let Some(dir) = pending.pop() {
         for entry in fs::read_dir(&dir).into_iter().flatten() {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 if path.file_name().is_some_and(|name| name != "target") {
-                    open.push(path);
+                    pending.push(path);
                 }
             } else if path.extension().is_some_and(|e| e == extension) {
                 let text = fs::read_to_string(&path).unwrap();

@@ -52,7 +52,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> anyhow::Result<()> {
-    make(&args.out, &args.trust_domain, &args.nodes, &kindred_client::env::real())?;
+    generate(&args.out, &args.trust_domain, &args.nodes, &kindred_client::env::real())?;
     if args.output == Output::Json {
         let holders: Vec<_> = args.nodes.iter().map(String::as_str).chain(["gateway", "operator"]).collect();
         return output::json(&json!({ "out": args.out, "trust_domain": args.trust_domain, "holders": holders }));
@@ -67,14 +67,14 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Creates the CA if it is missing and reissues all other certificates.
-pub fn make(dir: &Path, trust_domain: &str, nodes: &[String], env: &Env) -> anyhow::Result<()> {
+pub fn generate(dir: &Path, trust_domain: &str, nodes: &[String], env: &Env) -> anyhow::Result<()> {
     if let Some(name) = nodes.iter().find(|name| [AUTHORITY, "gateway", "operator"].contains(&name.as_str())) {
         bail!("node name `{name}` is reserved for another certificate; choose a different name");
     }
     std::fs::create_dir_all(dir).with_context(|| dir.display().to_string())?;
     let now = i64::try_from(env.clock.wall_ms() / 1_000)?;
     let now = OffsetDateTime::from_unix_timestamp(now)?;
-    let issuer = authority(dir, now)?;
+    let issuer = load_or_create_authority(dir, now)?;
     let nodes = nodes.iter().map(|name| (Role::Node, name.as_str()));
     for (role, name) in nodes.chain([(Role::Gateway, "gateway"), (Role::Operator, "operator")]) {
         let identity = Identity::new(trust_domain, role, name);
@@ -84,7 +84,7 @@ pub fn make(dir: &Path, trust_domain: &str, nodes: &[String], env: &Env) -> anyh
     Ok(())
 }
 
-fn authority(dir: &Path, now: OffsetDateTime) -> anyhow::Result<Issuer<'static, KeyPair>> {
+fn load_or_create_authority(dir: &Path, now: OffsetDateTime) -> anyhow::Result<Issuer<'static, KeyPair>> {
     let mut params = CertificateParams::default();
     params.distinguished_name = name("Kindred development authority");
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -97,8 +97,8 @@ fn authority(dir: &Path, now: OffsetDateTime) -> anyhow::Result<Issuer<'static, 
         return Ok(Issuer::new(params, pair));
     }
     let pair = KeyPair::generate()?;
-    replace(&path, &pair.serialize_pem(), 0o600)?;
-    replace(&pem(dir, AUTHORITY), &params.self_signed(&pair)?.pem(), 0o644)?;
+    write_atomically(&path, &pair.serialize_pem(), 0o600)?;
+    write_atomically(&pem(dir, AUTHORITY), &params.self_signed(&pair)?.pem(), 0o644)?;
     Ok(Issuer::new(params, pair))
 }
 
@@ -124,8 +124,8 @@ fn issue(
     (params.not_before, params.not_after) = (now - Duration::days(1), now + Duration::days(CERTIFICATE_DAYS));
     let pair = KeyPair::generate()?;
     let certificate = params.signed_by(&pair, issuer)?;
-    replace(&key(dir, &identity.name), &pair.serialize_pem(), 0o600)?;
-    replace(&pem(dir, &identity.name), &certificate.pem(), 0o644)
+    write_atomically(&key(dir, &identity.name), &pair.serialize_pem(), 0o600)?;
+    write_atomically(&pem(dir, &identity.name), &certificate.pem(), 0o644)
 }
 
 fn name(common: &str) -> DistinguishedName {
@@ -136,7 +136,7 @@ fn name(common: &str) -> DistinguishedName {
 }
 
 /// Writes a file atomically.
-fn replace(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::PermissionsExt as _;
     let dir = path.parent().context("certificate path has no parent directory")?;

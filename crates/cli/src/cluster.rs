@@ -22,45 +22,45 @@ const PORTS: [u16; 4] = [7400, 7401, 7402, 7403];
 
 /// Where the nodes run.
 #[derive(Debug, Clone)]
-pub enum Ground {
+pub enum Topology {
     /// On free loopback ports.
-    Here,
+    Loopback,
     /// In separate network namespaces, in region order, with cross-region Raft timings.
-    Apart(Vec<Site>),
+    Namespaces(Vec<NodeNetwork>),
 }
 
 /// The network namespace and addresses of one node.
 #[derive(Debug, Clone)]
-pub struct Site {
+pub struct NodeNetwork {
     /// The name used with `ip netns`.
     pub namespace: String,
     /// The node's address for clients.
-    pub near: String,
+    pub client_host: String,
     /// The node's address for other nodes.
-    pub far: String,
+    pub peer_host: String,
 }
 
-impl Ground {
+impl Topology {
     /// Returns the listen addresses of each node, in region order.
-    fn listens(&self) -> anyhow::Result<Vec<config::Listen>> {
+    fn listen_addresses(&self) -> anyhow::Result<Vec<config::Listen>> {
         let count = REGIONS.len();
         let (hosts, ports) = match self {
-            Self::Here => (vec![("127.0.0.1", "127.0.0.1"); count], free_ports(PORTS.len() * count)?),
-            Self::Apart(sites) => {
-                (sites.iter().map(|site| (&*site.near, &*site.far)).collect(), PORTS.repeat(sites.len()))
+            Self::Loopback => (vec![("127.0.0.1", "127.0.0.1"); count], free_ports(PORTS.len() * count)?),
+            Self::Namespaces(networks) => {
+                (networks.iter().map(|network| (&*network.client_host, &*network.peer_host)).collect(), PORTS.repeat(networks.len()))
             }
         };
         let mut ports = ports.into_iter();
-        let mut on = |host: &str| format!("{host}:{}", ports.next().unwrap_or_default());
+        let mut next_address = |host: &str| format!("{host}:{}", ports.next().unwrap_or_default());
         let listen =
-            |(near, far)| config::Listen { gateway: on(near), node: on(far), operations: on(near), web: on(near) };
+            |(client_host, peer_host)| config::Listen { gateway: next_address(client_host), node: next_address(peer_host), operations: next_address(client_host), web: next_address(client_host) };
         Ok(hosts.into_iter().map(listen).collect())
     }
 
     fn namespace(&self, node: usize) -> Option<&str> {
         match self {
-            Self::Here => None,
-            Self::Apart(sites) => sites.get(node).map(|site| &*site.namespace),
+            Self::Loopback => None,
+            Self::Namespaces(networks) => networks.get(node).map(|network| &*network.namespace),
         }
     }
 }
@@ -71,7 +71,7 @@ pub struct Options {
     /// Root directory for all nodes. `None` uses a temporary directory.
     pub data: Option<PathBuf>,
     /// Enables failpoints.
-    pub points: bool,
+    pub failpoints: bool,
     /// The nodes' log filter. Each node logs to `node.log` in its directory.
     pub log: String,
     pub shards_per_region: u32,
@@ -81,7 +81,7 @@ pub struct Options {
     pub is_plaintext: bool,
     /// Worker threads per node.
     pub worker_threads: usize,
-    pub ground: Ground,
+    pub topology: Topology,
 }
 
 pub struct Cluster {
@@ -106,9 +106,9 @@ impl Cluster {
             }
         };
         std::fs::create_dir_all(&root)?;
-        let secrets = Secrets::make(&root, options.is_plaintext, env)?;
+        let secrets = Secrets::create(&root, options.is_plaintext, env)?;
         let net = crate::connect::net(secrets.tls.as_deref(), Role::Gateway.name())?;
-        let listens = options.ground.listens()?;
+        let listens = options.topology.listen_addresses()?;
         let peers: BTreeMap<String, String> =
             REGIONS.iter().zip(&listens).map(|(region, listen)| (format!("{region}-0"), listen.node.clone())).collect();
         let mut nodes = Vec::new();
@@ -139,20 +139,20 @@ impl Cluster {
                 }),
                 tokens: config::Tokens::default(),
                 limits: config::Limits::default(),
-                raft: raft(&options),
+                raft: raft_config(&options),
                 placement: config::Placement::default(),
                 telemetry: config::Telemetry { log: options.log.clone(), ..config::Telemetry::default() },
-                testing: config::Testing { points: options.points },
+                testing: config::Testing { points: options.failpoints },
             };
             std::fs::write(dir.join("kindred.toml"), toml_text(&config))?;
-            let command = launcher::command(&options.binary, options.ground.namespace(index));
+            let command = launcher::command(&options.binary, options.topology.namespace(index));
             nodes.push(NodeProcess::new(&name, region, config.listen, dir, command));
         }
         let mut cluster = Self { nodes, tls: secrets.tls, net, _temporary: temporary };
         for index in 0..cluster.nodes.len() {
             cluster.nodes[index].spawn()?;
         }
-        cluster.ready(Duration::from_secs(60)).await?;
+        cluster.wait_ready(Duration::from_secs(60)).await?;
         Ok(cluster)
     }
 
@@ -162,13 +162,13 @@ impl Cluster {
     }
 
     /// Waits until every started node reports `SERVING` over gRPC health.
-    pub async fn ready(&mut self, within: Duration) -> anyhow::Result<()> {
-        let deadline = tokio::time::Instant::now() + within;
+    pub async fn wait_ready(&mut self, timeout: Duration) -> anyhow::Result<()> {
+        let deadline = tokio::time::Instant::now() + timeout;
         for node in self.nodes.iter_mut().filter(|node| node.pid().is_some()) {
-            match tokio::time::timeout_at(deadline, serving(node, &self.net)).await {
+            match tokio::time::timeout_at(deadline, wait_serving(node, &self.net)).await {
                 Ok(serving) => serving?,
                 Err(_) => {
-                    bail!("waited {} s for node {} to serve; see {}", within.as_secs(), node.name, node.log().display())
+                    bail!("waited {} s for node {} to serve; see {}", timeout.as_secs(), node.name, node.log().display())
                 }
             }
         }
@@ -181,14 +181,14 @@ impl Cluster {
     }
 
     /// Sends SIGTERM to all nodes, and kills those that are still running when the timeout expires.
-    pub async fn stop(&mut self, within: Duration) {
+    pub async fn stop(&mut self, timeout: Duration) {
         for node in &mut self.nodes {
             let _ = node.signal(Signal::TERM);
         }
         let nodes = &mut self.nodes;
-        let _ = tokio::time::timeout(within, async {
+        let _ = tokio::time::timeout(timeout, async {
             for node in nodes.iter_mut() {
-                while node.running() {
+                while node.is_running() {
                     tokio::time::sleep(Duration::from_millis(20)).await;
                 }
             }
@@ -199,9 +199,9 @@ impl Cluster {
 }
 
 /// Polls a node's health until it is serving. Fails if the process exits.
-async fn serving(node: &mut NodeProcess, net: &Arc<dyn Net>) -> anyhow::Result<()> {
+async fn wait_serving(node: &mut NodeProcess, net: &Arc<dyn Net>) -> anyhow::Result<()> {
     loop {
-        if !node.running() {
+        if !node.is_running() {
             bail!("node {} exited during startup; see {}", node.name, node.log().display());
         }
         if node.health(net.clone()).await.is_ok() {
@@ -220,31 +220,31 @@ struct Secrets {
 impl Secrets {
     /// Reuses an existing key file and regenerates the certificates. Reopening the bootstrap window is safe here,
     /// because the data of all nodes is stored beside the key file.
-    fn make(root: &Path, is_plaintext: bool, env: &Env) -> anyhow::Result<Self> {
+    fn create(root: &Path, is_plaintext: bool, env: &Env) -> anyhow::Result<Self> {
         let keks = root.join("key-encryption-key");
         let regions: Vec<_> = REGIONS.map(String::from).to_vec();
         if keks.exists() {
             KekFile::extend(&keks, env)?;
         } else {
-            KekFile::fresh(&regions, env).write(&keks)?;
+            KekFile::generate(&regions, env).write(&keks)?;
         }
         let tls = (!is_plaintext).then(|| root.join("tls"));
         if let Some(dir) = &tls {
             let nodes: Vec<_> = regions.iter().map(|region| format!("{region}-0")).collect();
-            certificates::make(dir, certificates::TRUST_DOMAIN, &nodes, env)?;
+            certificates::generate(dir, certificates::TRUST_DOMAIN, &nodes, env)?;
         }
         Ok(Self { keks, tls })
     }
 }
 
-fn raft(options: &Options) -> config::Raft {
-    let usual = match options.ground {
-        Ground::Here => config::Raft::default(),
-        Ground::Apart(_) => config::Raft::across_regions(),
+fn raft_config(options: &Options) -> config::Raft {
+    let defaults = match options.topology {
+        Topology::Loopback => config::Raft::default(),
+        Topology::Namespaces(_) => config::Raft::across_regions(),
     };
     config::Raft {
-        snapshot_every_entries: options.snapshot_every_entries.unwrap_or(usual.snapshot_every_entries),
-        ..usual
+        snapshot_every_entries: options.snapshot_every_entries.unwrap_or(defaults.snapshot_every_entries),
+        ..defaults
     }
 }
 

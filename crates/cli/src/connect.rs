@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_client::{Client, Device, Error, Patience};
+use kindred_client::{Client, Device, Error, RetryPolicy};
 use kindred_core::model;
 use kindred_wire::caller::Role;
 use kindred_wire::net::{Net, Tcp};
@@ -20,7 +20,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Flags that select the cluster.
 #[derive(Debug, Clone, clap::Args)]
-pub struct Nodes {
+pub struct ClusterArgs {
     /// Gateway addresses of the nodes, comma-separated. If one does not respond, the next is tried.
     #[arg(
         long,
@@ -32,12 +32,12 @@ pub struct Nodes {
     )]
     address: Vec<String>,
     #[command(flatten)]
-    access: Access,
+    access: TlsArgs,
 }
 
 /// Flags that select the client's credentials.
 #[derive(Debug, Clone, clap::Args)]
-pub struct Access {
+pub struct TlsArgs {
     /// Directory with the TLS files, as written by `kindred dev` or `kindred certificates`.
     ///
     /// It must contain ca.pem, gateway.pem and gateway.key. `kindred ctl` uses operator.pem and operator.key instead of
@@ -49,7 +49,7 @@ pub struct Access {
     plaintext: bool,
 }
 
-impl Access {
+impl TlsArgs {
     /// Returns a transport that authenticates as `role`.
     pub fn net(&self, role: Role) -> anyhow::Result<Arc<dyn Net>> {
         match &self.tls {
@@ -77,11 +77,11 @@ pub fn net(dir: Option<&Path>, holder: &str) -> anyhow::Result<Arc<dyn Net>> {
     let Some(dir) = dir else { return Ok(tcp) };
     let tls = Arc::new(Tls::new(tcp, crate::certificates::files(dir, holder))?);
     // A long-running command may outlive its certificate.
-    tokio::spawn(tls.clone().follow(RELOAD_INTERVAL, Arc::default()));
+    tokio::spawn(tls.clone().reload_loop(RELOAD_INTERVAL, Arc::default()));
     Ok(tls)
 }
 
-impl Nodes {
+impl ClusterArgs {
     /// Returns a client with the gateway role. Its calls give up after about ten seconds if no node is reachable.
     pub fn client(&self) -> anyhow::Result<Client> {
         self.client_as(Role::Gateway)
@@ -89,7 +89,7 @@ impl Nodes {
 
     /// Like [`Self::client`], with the given role.
     pub fn client_as(&self, role: Role) -> anyhow::Result<Client> {
-        let patience = Patience {
+        let retry_policy = RetryPolicy {
             attempts: 12,
             attempt: Duration::from_secs(10),
             pause: Duration::from_millis(100),
@@ -99,13 +99,13 @@ impl Nodes {
         let client = client.map_err(|error| {
             Exit::error(exit::USAGE, format!("--address {}: {error}; expected host:port", self.address.join(",")))
         })?;
-        Ok(client.with_patience(patience))
+        Ok(client.with_retry_policy(retry_policy))
     }
 }
 
 /// Returns the device of a key file. The first use pins the cluster id in the file; other clusters are then rejected.
 pub async fn device(client: &Client, file: &mut KeyFile) -> anyhow::Result<Device> {
-    let (cluster, _) = client.cluster().await.map_err(|error| failed("get cluster info", &error))?;
+    let (cluster, _) = client.cluster().await.map_err(|error| rpc_error("get cluster info", &error))?;
     match &file.cluster {
         None => {
             file.cluster = Some(cluster.to_string());
@@ -127,7 +127,7 @@ pub async fn device(client: &Client, file: &mut KeyFile) -> anyhow::Result<Devic
 }
 
 /// Returns the self-reported description of a device created by the CLI.
-pub fn about(platform: &str, name: Option<&str>, keys: &Path) -> model::Device {
+pub fn device_info(platform: &str, name: Option<&str>, keys: &Path) -> model::Device {
     let stem = keys.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default();
     model::Device {
         platform: platform.to_owned(),
@@ -137,47 +137,47 @@ pub fn about(platform: &str, name: Option<&str>, keys: &Path) -> model::Device {
 }
 
 /// Converts a failed call into an exit code and a message with the next step.
-pub fn failed(doing: &str, error: &Error) -> anyhow::Error {
+pub fn rpc_error(operation: &str, error: &Error) -> anyhow::Error {
     let Some(reason) = error.reason() else {
         return match error {
             Error::Status(status) => Exit::error(
                 exit::UNAVAILABLE,
                 format!(
-                    "{doing}: no response from the cluster ({}); check that it is running and that --address (or \
+                    "{operation}: no response from the cluster ({}); check that it is running and that --address (or \
                      KINDRED_ADDRESS) and --tls (or KINDRED_TLS) are correct, then retry",
-                    cause(status)
+                    root_cause(status)
                 ),
             ),
             Error::Malformed(_) => Exit::error(
                 exit::FAILED,
-                format!("{doing}: malformed reply ({error}); the node may run a different version"),
+                format!("{operation}: malformed reply ({error}); the node may run a different version"),
             ),
-            Error::Address(_) | Error::NoAddress => Exit::error(exit::USAGE, format!("{doing}: {error}")),
+            Error::Address(_) | Error::NoAddress => Exit::error(exit::USAGE, format!("{operation}: {error}")),
         };
     };
-    let waits = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
-    let code = if waits { exit::UNAVAILABLE } else { exit::REFUSED };
+    let is_retryable = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
+    let code = if is_retryable { exit::UNAVAILABLE } else { exit::REFUSED };
     // Prefer the node's specific explanation to the generic advice for the reason.
-    if let Some(why) = error.status().and_then(|status| metadata(status).remove("why")) {
-        return Exit::error(code, format!("{doing}: {}: {why}", reason.name()));
+    if let Some(explanation) = error.status().and_then(|status| metadata(status).remove("why")) {
+        return Exit::error(code, format!("{operation}: {}: {explanation}", reason.name()));
     }
-    Exit::error(code, format!("{doing}: {}{}: {}", reason.name(), details(error), reason.advice()))
+    Exit::error(code, format!("{operation}: {}{}: {}", reason.name(), details(error), reason.advice()))
 }
 
 /// Returns the innermost error message, such as a TLS failure.
-fn cause(status: &tonic::Status) -> String {
+fn root_cause(status: &tonic::Status) -> String {
     let mut cause = std::error::Error::source(status);
-    let mut told = status.message().to_owned();
+    let mut message = status.message().to_owned();
     while let Some(error) = cause {
-        told = error.to_string();
+        message = error.to_string();
         cause = error.source();
     }
-    told
+    message
 }
 
 /// Converts a refusal that arrived in a reply body.
-pub fn refused(doing: &str, refusal: &kindred_wire::pb::error::v1::Refusal) -> anyhow::Error {
-    Exit::error(exit::REFUSED, format!("{doing}: {}: {}", refusal.reason().as_str_name(), refusal.advice))
+pub fn refusal_error(operation: &str, refusal: &kindred_wire::pb::error::v1::Refusal) -> anyhow::Error {
+    Exit::error(exit::REFUSED, format!("{operation}: {}: {}", refusal.reason().as_str_name(), refusal.advice))
 }
 
 /// Whether the call's outcome is definite, so that the next attempt needs a new request id.
@@ -188,7 +188,7 @@ pub fn is_final(error: &Error) -> bool {
 fn details(error: &Error) -> String {
     let Some(status) = error.status() else { return String::new() };
     if error.reason() == Some(Reason::SignedOut) {
-        return tombstone(status).map_or_else(String::new, |t| format!(" ({})", crate::records::why(&t)));
+        return tombstone(status).map_or_else(String::new, |t| format!(" ({})", crate::records::describe_tombstone(&t)));
     }
     let pairs: Vec<_> = metadata(status).iter().map(|(key, value)| format!("{key} {value}")).collect();
     if pairs.is_empty() { String::new() } else { format!(" ({})", pairs.join(", ")) }
@@ -202,11 +202,11 @@ mod tests {
 
     #[track_caller]
     fn code(error: &Error) -> u8 {
-        failed("test", error).downcast_ref::<Exit>().unwrap().code
+        rpc_error("test", error).downcast_ref::<Exit>().unwrap().code
     }
 
     #[test]
-    fn what_waiting_helps_is_exit_four_and_a_refusal_is_exit_three() {
+    fn retryable_errors_exit_4_and_refusals_exit_3() {
         let status = |reason| Error::from(tonic::Status::from(Failure::new(reason)));
         for reason in [Reason::ShardUnavailable, Reason::OutcomeUnknown, Reason::RateLimited] {
             assert_eq!((code(&status(reason)), is_final(&status(reason))), (exit::UNAVAILABLE, false));
@@ -214,14 +214,14 @@ mod tests {
         for reason in [Reason::TicketExpired, Reason::AccountExists, Reason::CompanionLimitReached] {
             assert_eq!((code(&status(reason)), is_final(&status(reason))), (exit::REFUSED, true));
         }
-        let broken = Error::from(tonic::Status::unavailable("connection refused"));
-        assert_eq!((code(&broken), is_final(&broken)), (exit::UNAVAILABLE, false));
+        let unreachable = Error::from(tonic::Status::unavailable("connection refused"));
+        assert_eq!((code(&unreachable), is_final(&unreachable)), (exit::UNAVAILABLE, false));
     }
 
     #[test]
-    fn a_refusal_tells_its_numbers() {
+    fn refusal_message_includes_metadata() {
         let full = Failure::new(Reason::CompanionLimitReached).with("now", 4).with("max", 4);
         let error = Error::from(tonic::Status::from(full));
-        assert!(failed("approve", &error).to_string().starts_with("approve: COMPANION_LIMIT_REACHED (max 4, now 4): "));
+        assert!(rpc_error("approve", &error).to_string().starts_with("approve: COMPANION_LIMIT_REACHED (max 4, now 4): "));
     }
 }

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kindred_client::Client;
-use kindred_wire::bundle::import_request;
+use kindred_wire::bundle::import_request_id;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::import_result::Result as Outcome;
 use kindred_wire::reason::{Reason, Retry};
 
-use crate::connect::failed;
+use crate::connect::rpc_error;
 use crate::output::{Exit, exit};
 
 /// Attempts per account; about 30 seconds in total.
@@ -26,46 +26,46 @@ pub async fn install(
     export_id: &[u8],
     page: anyhow::Result<Vec<pb::AccountBundle>>,
 ) -> anyhow::Result<Vec<(bytes::Bytes, Outcome)>> {
-    let mut left: Vec<_> = page?
+    let mut pending: Vec<_> = page?
         .into_iter()
         .map(|account| pb::ImportItem {
-            request_id: raw(import_request(export_id, &account.account).as_bytes()),
+            request_id: raw(import_request_id(export_id, &account.account).as_bytes()),
             home_region: home.to_owned(),
             account: Some(account),
         })
         .collect();
-    let mut answered = Vec::with_capacity(left.len());
+    let mut outcomes = Vec::with_capacity(pending.len());
     for attempt in 1.. {
-        let reply = client.import_accounts(left.clone()).await.map_err(|error| failed("import", &error))?;
+        let reply = client.import_accounts(pending.clone()).await.map_err(|error| rpc_error("import", &error))?;
         anyhow::ensure!(
-            reply.results.len() == left.len(),
+            reply.results.len() == pending.len(),
             "import: received {} results for {} accounts",
             reply.results.len(),
-            left.len()
+            pending.len()
         );
-        let mut again = Vec::new();
-        for (item, result) in left.into_iter().zip(reply.results) {
+        let mut retry = Vec::new();
+        for (item, result) in pending.into_iter().zip(reply.results) {
             let outcome = result.result.context("import: empty result; the node may run a different version")?;
             if is_retryable(&outcome) {
-                again.push(item);
+                retry.push(item);
             } else {
-                answered.push((item.account.unwrap_or_default().account, outcome));
+                outcomes.push((item.account.unwrap_or_default().account, outcome));
             }
         }
-        left = again;
-        if left.is_empty() {
+        pending = retry;
+        if pending.is_empty() {
             break;
         }
         if attempt >= ATTEMPTS {
             let message = format!(
                 "import: {} accounts in a page have no final result; run the command again to resume",
-                left.len()
+                pending.len()
             );
             return Err(Exit::error(exit::UNAVAILABLE, message));
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
-    Ok(answered)
+    Ok(outcomes)
 }
 
 /// Whether repeating the same request can succeed.

@@ -97,7 +97,7 @@ impl KeyFile {
     }
 
     /// Clears the pending operation and saves the file.
-    pub fn answered(&mut self) -> anyhow::Result<()> {
+    pub fn complete(&mut self) -> anyhow::Result<()> {
         self.pending = None;
         self.save()
     }
@@ -124,11 +124,11 @@ impl KeyFile {
     }
 
     /// Completes a rotation by making the replacement key current.
-    pub fn take_next_secret(&mut self) -> anyhow::Result<()> {
+    pub fn promote_next_secret(&mut self) -> anyhow::Result<()> {
         if let Some(next) = self.next_secret.take() {
             self.secret = next;
         }
-        self.answered()
+        self.complete()
     }
 
     pub fn account(&self) -> anyhow::Result<AccountId> {
@@ -171,31 +171,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_act_keeps_its_request_id_until_it_is_answered() {
+    fn pending_operation_reuses_request_id() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("phone.json");
         let first = KeyFile::open_or_create(&path).unwrap().begin("unlink a").unwrap();
-        let mut again = KeyFile::open(&path).unwrap();
-        assert_eq!(again.begin("unlink a").unwrap(), first);
-        again.answered().unwrap();
+        let mut reopened = KeyFile::open(&path).unwrap();
+        assert_eq!(reopened.begin("unlink a").unwrap(), first);
+        reopened.complete().unwrap();
         assert_ne!(KeyFile::open(&path).unwrap().begin("unlink a").unwrap(), first);
     }
 
     #[test]
-    fn the_next_key_is_kept_until_it_is_the_key() {
+    fn next_key_persists_until_promoted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("phone.json");
         let first = KeyFile::open_or_create(&path).unwrap().secret().unwrap();
         let next = KeyFile::open(&path).unwrap().next_secret().unwrap();
-        let mut again = KeyFile::open(&path).unwrap();
-        assert_eq!((again.next_secret().unwrap(), again.secret().unwrap()), (next, first));
-        again.take_next_secret().unwrap();
+        let mut reopened = KeyFile::open(&path).unwrap();
+        assert_eq!((reopened.next_secret().unwrap(), reopened.secret().unwrap()), (next, first));
+        reopened.promote_next_secret().unwrap();
         assert_eq!(KeyFile::open(&path).unwrap().secret().unwrap(), next);
         assert!(!std::fs::read_to_string(&path).unwrap().contains("next_secret"));
     }
 
     #[test]
-    fn another_act_has_another_request_id() {
+    fn different_operations_get_different_request_ids() {
         let dir = tempfile::tempdir().unwrap();
         let mut file = KeyFile::open_or_create(&dir.path().join("phone.json")).unwrap();
         assert_ne!(file.begin("unlink a").unwrap(), file.begin("unlink b").unwrap());

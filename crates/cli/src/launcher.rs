@@ -77,7 +77,7 @@ impl NodeProcess {
     }
 
     /// Whether the process was started and has not exited.
-    pub fn running(&mut self) -> bool {
+    pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 

@@ -79,8 +79,8 @@ pub fn lines(table: &Table) -> String {
 }
 
 /// Formats a number with thousands separators: `1,234,567`.
-pub fn thousands(figure: u64) -> String {
-    let digits = figure.to_string();
+pub fn thousands(number: u64) -> String {
+    let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
     for (index, digit) in digits.chars().enumerate() {
         if index > 0 && (digits.len() - index).is_multiple_of(3) {
@@ -92,7 +92,7 @@ pub fn thousands(figure: u64) -> String {
 }
 
 /// Formats a duration: `3.2 s`, `4 min 20 s`, `2 h 5 min`.
-pub fn span(ms: u64) -> String {
+pub fn duration(ms: u64) -> String {
     let s = ms / 1000;
     match s {
         0..60 => format!("{}.{} s", s, ms % 1000 / 100),
@@ -108,7 +108,7 @@ pub fn fields(rows: &[(&str, String)]) -> String {
 }
 
 /// Formats Unix milliseconds as `2026-11-27 20:46:16Z`, or 0 as `-`.
-pub fn wall(ms: u64) -> String {
+pub fn timestamp(ms: u64) -> String {
     if ms == 0 {
         return "-".to_owned();
     }
@@ -137,11 +137,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wall_clock_reads_as_a_date() {
-        assert_eq!(wall(1_000), "1970-01-01 00:00:01Z");
-        assert_eq!(wall(951_782_400_000), "2000-02-29 00:00:00Z");
-        assert_eq!(wall(1_795_812_376_000), "2026-11-27 20:46:16Z");
-        assert_eq!(wall(0), "-");
+    fn formats_timestamps() {
+        assert_eq!(timestamp(1_000), "1970-01-01 00:00:01Z");
+        assert_eq!(timestamp(951_782_400_000), "2000-02-29 00:00:00Z");
+        assert_eq!(timestamp(1_795_812_376_000), "2026-11-27 20:46:16Z");
+        assert_eq!(timestamp(0), "-");
     }
 
     #[test]
@@ -155,9 +155,9 @@ mod tests {
             ["0", "999", "1,000", "1,234,567"],
             [0, 999, 1_000, 1_234_567].map(thousands).each_ref().map(|s| &**s)
         );
-        assert_eq!(span(3_250), "3.2 s");
-        assert_eq!(span(260_000), "4 min 20 s");
-        assert_eq!(span(7_500_000), "2 h 5 min");
+        assert_eq!(duration(3_250), "3.2 s");
+        assert_eq!(duration(260_000), "4 min 20 s");
+        assert_eq!(duration(7_500_000), "2 h 5 min");
     }
 
     #[test]

@@ -4,14 +4,14 @@ use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
 use serde_json::{Value, json};
 
-use crate::output::{fields, wall};
+use crate::output::{fields, timestamp};
 
 /// Describes a tombstone in one line.
-pub fn why(tombstone: &pb::Tombstone) -> String {
+pub fn describe_tombstone(tombstone: &pb::Tombstone) -> String {
     if tombstone.stub {
         return format!("{} (details are no longer retained)", tombstone.reason().as_str_name());
     }
-    format!("{} by {} at {}", tombstone.reason().as_str_name(), actor(tombstone), wall(tombstone.wall_ms))
+    format!("{} by {} at {}", tombstone.reason().as_str_name(), actor(tombstone), timestamp(tombstone.wall_ms))
 }
 
 /// Describes who ended the session.
@@ -27,7 +27,7 @@ pub fn print_tombstone(tombstone: &pb::Tombstone) {
     let session = tombstone.session.clone().unwrap_or_default();
     if tombstone.stub {
         let index = tombstone.log_index.to_string();
-        let rows = [("session", hex(&session.session)), ("signed out", why(tombstone)), ("log index", index)];
+        let rows = [("session", hex(&session.session)), ("signed out", describe_tombstone(tombstone)), ("log index", index)];
         print!("{}", fields(&rows));
         return;
     }
@@ -35,8 +35,8 @@ pub fn print_tombstone(tombstone: &pb::Tombstone) {
         "{}",
         fields(&[
             ("session", hex(&session.session)),
-            ("device", describe(&session.device.unwrap_or_default())),
-            ("signed out", why(tombstone)),
+            ("device", describe_device(&session.device.unwrap_or_default())),
+            ("signed out", describe_tombstone(tombstone)),
             ("command", hex(&tombstone.command)),
             ("set version", tombstone.set_version.to_string()),
             ("log index", tombstone.log_index.to_string()),
@@ -53,7 +53,7 @@ pub fn role(session: &pb::SessionRecord) -> &'static str {
 }
 
 /// Formats a device as `Ann's laptop (web 1.2.3)`. The fields are untrusted, so control characters are removed.
-pub fn describe(device: &pb::Device) -> String {
+pub fn describe_device(device: &pb::Device) -> String {
     let name = printable(&String::from_utf8_lossy(&device.display_name));
     format!("{name} ({} {})", printable(&device.platform), printable(&device.app_version))
 }
@@ -99,7 +99,7 @@ pub fn suspension_json(suspension: &pb::Suspension) -> Value {
 }
 
 /// Describes a suspension in one line.
-pub fn suspended(suspension: &pb::Suspension) -> String {
+pub fn describe_suspension(suspension: &pb::Suspension) -> String {
     let pb::Suspension { session, since_ms, region, .. } = suspension;
     format!(
         "session {} is suspended in {} (for {} s so far) but has not ended",

@@ -17,18 +17,18 @@ use crate::output::{self, Output};
 
 /// First line of the file; the number is the format version.
 const HEAD: &str = "kindred-key-encryption-keys 1";
-const HEAD_OF_ALL: &str = "kindred-key-encryption-keys ";
+const HEAD_PREFIX: &str = "kindred-key-encryption-keys ";
 const FILE_BYTES_MAX: u64 = 64 << 10;
 /// Per region: one key that encrypts, plus older ones that are still needed to decrypt.
 const KEYS_MAX: usize = 4;
 /// How long after key generation a cluster may bootstrap. docs/how-to/manage-nodes.md and `kindred_replica` state this
 /// value.
-const FOUNDS_FOR: Duration = Duration::from_secs(24 * 3_600);
+const BOOTSTRAP_WINDOW: Duration = Duration::from_secs(24 * 3_600);
 /// Keywords of the line that holds the end of the bootstrap window.
-const FOUNDS_UNTIL: [&str; 2] = ["founds", "until"];
+const BOOTSTRAP_UNTIL_KEYWORDS: [&str; 2] = ["founds", "until"];
 
-fn a_day_from_now(env: &Env) -> u64 {
-    env.clock.wall_ms() / 1_000 + FOUNDS_FOR.as_secs()
+fn new_bootstrap_deadline(env: &Env) -> u64 {
+    env.clock.wall_ms() / 1_000 + BOOTSTRAP_WINDOW.as_secs()
 }
 
 /// Contents of a key file. It holds secrets, so it does not implement `Debug`.
@@ -37,68 +37,68 @@ pub struct KekFile {
     /// In file order. A region's first key encrypts; all of its keys decrypt.
     keys: Vec<(String, [u8; 32])>,
     /// End of the bootstrap window in Unix seconds; 0 if the file has none.
-    founds_until: u64,
+    bootstrap_until: u64,
 }
 
 impl KekFile {
     /// Generates a key for each region of a new cluster and opens the bootstrap window.
-    pub fn fresh(regions: &[String], env: &Env) -> Self {
+    pub fn generate(regions: &[String], env: &Env) -> Self {
         Self {
             keys: regions.iter().map(|region| (region.clone(), env.random())).collect(),
-            founds_until: a_day_from_now(env),
+            bootstrap_until: new_bootstrap_deadline(env),
         }
     }
 
     /// Opens a new bootstrap window in the file at `path`. The keys do not change.
     pub fn extend(path: &Path, env: &Env) -> anyhow::Result<Self> {
         use std::os::unix::fs::{MetadataExt as _, chown};
-        let file = Self { founds_until: a_day_from_now(env), ..Self::read(path)? };
+        let file = Self { bootstrap_until: new_bootstrap_deadline(env), ..Self::read(path)? };
         let before = std::fs::metadata(path)?;
-        let mut beside = path.as_os_str().to_owned();
-        beside.push(".new");
-        let beside = PathBuf::from(beside);
-        file.write(&beside)?;
+        let mut temporary = path.as_os_str().to_owned();
+        temporary.push(".new");
+        let temporary = PathBuf::from(temporary);
+        file.write(&temporary)?;
         // The node may run as a different user than this command.
-        let replaced = chown(&beside, Some(before.uid()), Some(before.gid()))
-            .and_then(|()| std::fs::set_permissions(&beside, before.permissions()))
-            .and_then(|()| std::fs::rename(&beside, path));
+        let replaced = chown(&temporary, Some(before.uid()), Some(before.gid()))
+            .and_then(|()| std::fs::set_permissions(&temporary, before.permissions()))
+            .and_then(|()| std::fs::rename(&temporary, path));
         if replaced.is_err() {
-            let _ = std::fs::remove_file(&beside);
+            let _ = std::fs::remove_file(&temporary);
         }
         replaced.with_context(|| format!("replace {}", path.display()))?;
         Ok(file)
     }
 
     /// Returns the remaining bootstrap window, capped so that a slow clock cannot stretch it.
-    pub fn founds_for(&self, env: &Env) -> Duration {
-        let left_s = self.founds_until.saturating_sub(env.clock.wall_ms() / 1_000);
-        Duration::from_secs(left_s).min(FOUNDS_FOR)
+    pub fn bootstrap_window(&self, env: &Env) -> Duration {
+        let remaining_s = self.bootstrap_until.saturating_sub(env.clock.wall_ms() / 1_000);
+        Duration::from_secs(remaining_s).min(BOOTSTRAP_WINDOW)
     }
 
     /// Reads a key file. Fails if other users can access it.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
-        let shown = path.display();
+        let file_name = path.display();
         let metadata = std::fs::metadata(path)
-            .with_context(|| format!("cannot read {shown} (`kindred keys new` creates this file, once per cluster)"))?;
+            .with_context(|| format!("cannot read {file_name} (`kindred keys new` creates this file, once per cluster)"))?;
         let mode = metadata.permissions().mode() & 0o777;
         // Kubernetes mounts secrets for non-root processes as root-owned and group-readable.
         let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
         if mode & forbidden != 0 {
-            bail!("{shown} is accessible to other users (mode {mode:04o}); run: chmod 600 {shown}");
+            bail!("{file_name} is accessible to other users (mode {mode:04o}); run: chmod 600 {file_name}");
         }
         if metadata.len() > FILE_BYTES_MAX {
-            bail!("{shown} is not a key file: it is larger than {FILE_BYTES_MAX} bytes");
+            bail!("{file_name} is not a key file: it is larger than {FILE_BYTES_MAX} bytes");
         }
-        let text = std::fs::read_to_string(path).with_context(|| shown.to_string())?;
-        Self::parse(&text).with_context(|| shown.to_string())
+        let text = std::fs::read_to_string(path).with_context(|| file_name.to_string())?;
+        Self::parse(&text).with_context(|| file_name.to_string())
     }
 
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let mut lines = text.lines();
         match lines.next() {
             Some(HEAD) => {}
-            Some(other) if other.starts_with(HEAD_OF_ALL) => {
+            Some(other) if other.starts_with(HEAD_PREFIX) => {
                 bail!("unsupported format `{other}`; this version reads `{HEAD}`")
             }
             // Do not quote the line: it may be a secret.
@@ -110,9 +110,9 @@ impl KekFile {
         let mut file = Self::default();
         for line in lines.filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
             if let [first, second, until] = line.split_whitespace().collect::<Vec<_>>()[..]
-                && [first, second] == FOUNDS_UNTIL
+                && [first, second] == BOOTSTRAP_UNTIL_KEYWORDS
             {
-                file.founds_until = until.parse().context("malformed line; expected `founds until SECONDS`")?;
+                file.bootstrap_until = until.parse().context("malformed line; expected `founds until SECONDS`")?;
                 continue;
             }
             let mut words = line.split_whitespace();
@@ -121,10 +121,10 @@ impl KekFile {
                 bail!("malformed line; expected `region key`, with a key of 64 hex digits");
             };
             check_name("region", region)?;
-            if file.of(region).any(|known| *known == key) {
+            if file.keys_of(region).any(|known| *known == key) {
                 bail!("region `{region}` has the same key twice");
             }
-            if file.of(region).count() == KEYS_MAX {
+            if file.keys_of(region).count() == KEYS_MAX {
                 bail!("region `{region}` has more than {KEYS_MAX} keys");
             }
             file.keys.push((region.to_owned(), key));
@@ -134,8 +134,8 @@ impl KekFile {
 
     fn text(&self) -> String {
         let mut text = format!("{HEAD}\n# Secret. Copy only to nodes that may lead shards of these regions.\n");
-        if self.founds_until > 0 {
-            text.push_str(&format!("{} {}\n", FOUNDS_UNTIL.join(" "), self.founds_until));
+        if self.bootstrap_until > 0 {
+            text.push_str(&format!("{} {}\n", BOOTSTRAP_UNTIL_KEYWORDS.join(" "), self.bootstrap_until));
         }
         self.keys.iter().for_each(|(region, key)| text.push_str(&format!("{region} {}\n", hex(key))));
         text
@@ -158,16 +158,16 @@ impl KekFile {
         Keks::new(self.keys.iter().map(|(region, key)| (region.as_str(), key)))
     }
 
-    fn of(&self, region: &str) -> impl Iterator<Item = &[u8; 32]> {
-        self.keys.iter().filter(move |(of, _)| of == region).map(|(_, key)| key)
+    fn keys_of(&self, region: &str) -> impl Iterator<Item = &[u8; 32]> {
+        self.keys.iter().filter(move |(key_region, _)| key_region == region).map(|(_, key)| key)
     }
 
     /// Adds a new encryption key for `region`. Its existing keys still decrypt.
     fn change(&mut self, region: &str, env: &Env) -> anyhow::Result<()> {
-        if self.of(region).count() == KEYS_MAX {
+        if self.keys_of(region).count() == KEYS_MAX {
             bail!("region `{region}` already has {KEYS_MAX} keys; run `kindred keys remove --old` first");
         }
-        let first = self.keys.iter().position(|(of, _)| of == region);
+        let first = self.keys.iter().position(|(key_region, _)| key_region == region);
         let first = first.with_context(|| format!("the file has no key for region `{region}`"))?;
         self.keys.insert(first, (region.to_owned(), env.random()));
         Ok(())
@@ -175,9 +175,9 @@ impl KekFile {
 
     /// Removes all keys of `region`, or only its decrypt-only keys.
     fn remove(&mut self, region: &str, is_old_only: bool) -> anyhow::Result<()> {
-        let kept = self.of(region).next().filter(|_| is_old_only).copied();
+        let kept = self.keys_of(region).next().filter(|_| is_old_only).copied();
         let before = self.keys.len();
-        self.keys.retain(|(of, key)| of != region || Some(*key) == kept);
+        self.keys.retain(|(key_region, key)| key_region != region || Some(*key) == kept);
         if self.keys.len() == before {
             bail!("the file has no {}key for region `{region}`", if is_old_only { "old " } else { "" });
         }
@@ -248,15 +248,15 @@ pub fn run(Args { command, output }: Args) -> anyhow::Result<()> {
     let env = kindred_client::env::real();
     let (file, out) = match command {
         Command::New { regions, out } => {
-            for (at, region) in regions.iter().enumerate() {
+            for (index, region) in regions.iter().enumerate() {
                 check_name("--regions", region)?;
-                if regions[..at].contains(region) {
+                if regions[..index].contains(region) {
                     bail!("--regions lists `{region}` twice");
                 }
             }
-            (KekFile::fresh(&regions, &env), out)
+            (KekFile::generate(&regions, &env), out)
         }
-        Command::Extend { file } => return told(&KekFile::extend(&file, &env)?, &file, output),
+        Command::Extend { file } => return print_summary(&KekFile::extend(&file, &env)?, &file, output),
         Command::Change { regions, from, out } => {
             let mut file = KekFile::read(&from)?;
             regions.iter().try_for_each(|region| file.change(region, &env))?;
@@ -269,10 +269,10 @@ pub fn run(Args { command, output }: Args) -> anyhow::Result<()> {
         }
     };
     file.write(&out)?;
-    told(&file, &out, output)
+    print_summary(&file, &out, output)
 }
 
-fn told(file: &KekFile, out: &Path, output: Output) -> anyhow::Result<()> {
+fn print_summary(file: &KekFile, out: &Path, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
         return output::json(&json!({ "out": out, "regions": file.regions() }));
     }
@@ -286,15 +286,15 @@ mod tests {
 
     fn file(keys: &[(&str, u8)]) -> KekFile {
         let keys = keys.iter().map(|(region, byte)| ((*region).to_owned(), [*byte; 32])).collect();
-        KekFile { keys, founds_until: 0 }
+        KekFile { keys, bootstrap_until: 0 }
     }
 
-    fn refused(text: &str) -> String {
+    fn parse_error(text: &str) -> String {
         format!("{:#}", KekFile::parse(text).err().unwrap())
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn file_round_trips() {
         let written = file(&[("eu", 1), ("us", 2), ("eu", 3)]);
         assert_eq!(KekFile::parse(&written.text()).unwrap().keys, written.keys);
         assert_eq!(written.regions(), ["eu", "us"]);
@@ -303,11 +303,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_as_it_must_be_is_refused_and_tells_no_secret() {
+    fn malformed_file_is_rejected_without_leaking_keys() {
         let key = "5ec2e7".repeat(11);
         let line = |line: &str| format!("{HEAD}\n{line}\n");
         let good = format!("eu {}", &key[..64]);
-        for (text, told) in [
+        for (text, message) in [
             (key[..64].to_owned(), "one key for all regions"),
             (String::new(), HEAD),
             ("kindred-key-encryption-keys 2\n".to_owned(), "kindred-key-encryption-keys 2"),
@@ -317,70 +317,70 @@ mod tests {
             (line(&format!("e/u {}", &key[..64])), "`e/u`"),
             (line(&format!("{good}\n{good}")), "the same key twice"),
         ] {
-            let error = refused(&text);
-            assert!(error.contains(told) && !error.contains("5ec2e7"), "{error}");
+            let error = parse_error(&text);
+            assert!(error.contains(message) && !error.contains("5ec2e7"), "{error}");
         }
         let many: Vec<_> = (0..5).map(|byte| ("eu", byte)).collect();
-        assert!(refused(&file(&many).text()).contains("more than 4"));
+        assert!(parse_error(&file(&many).text()).contains("more than 4"));
     }
 
     #[test]
-    fn a_changed_key_comes_first_and_the_old_one_stays_until_it_is_removed() {
+    fn change_prepends_key_and_keeps_old_until_removed() {
         let env = kindred_client::env::real();
         let mut changed = file(&[("us", 2), ("eu", 1)]);
         changed.change("eu", &env).unwrap();
-        let [fresh, old]: [[u8; 32]; 2] = changed.of("eu").copied().collect::<Vec<_>>().try_into().unwrap();
-        assert!(old == [1; 32] && fresh != old && changed.of("us").eq([&[2; 32]]));
+        let [fresh, old]: [[u8; 32]; 2] = changed.keys_of("eu").copied().collect::<Vec<_>>().try_into().unwrap();
+        assert!(old == [1; 32] && fresh != old && changed.keys_of("us").eq([&[2; 32]]));
         changed.remove("eu", true).unwrap();
-        assert!(changed.of("eu").eq([&fresh]) && changed.remove("eu", true).is_err());
+        assert!(changed.keys_of("eu").eq([&fresh]) && changed.remove("eu", true).is_err());
         changed.remove("eu", false).unwrap();
         assert_eq!(changed.regions(), ["us"]);
         assert!(changed.change("eu", &env).is_err() && changed.remove("eu", false).is_err());
     }
 
     #[test]
-    fn with_fresh_keys_a_cluster_may_be_founded_for_a_day_and_changing_them_makes_it_no_longer() {
+    fn key_change_does_not_extend_bootstrap_window() {
         let env = kindred_client::env::real();
-        let mut fresh = KekFile::fresh(&["eu".to_owned()], &env);
-        let until = fresh.founds_until;
+        let mut fresh = KekFile::generate(&["eu".to_owned()], &env);
+        let until = fresh.bootstrap_until;
         fresh.change("eu", &env).unwrap();
         fresh.remove("eu", true).unwrap();
         let mut read = KekFile::parse(&fresh.text()).unwrap();
-        assert_eq!((read.founds_until, read.keys.len()), (until, 1));
-        let left = read.founds_for(&env);
-        assert!(left <= FOUNDS_FOR && left > FOUNDS_FOR / 2, "{left:?}");
+        assert_eq!((read.bootstrap_until, read.keys.len()), (until, 1));
+        let left = read.bootstrap_window(&env);
+        assert!(left <= BOOTSTRAP_WINDOW && left > BOOTSTRAP_WINDOW / 2, "{left:?}");
         // Simulates a clock that is far behind.
-        read.founds_until = u64::MAX;
-        assert_eq!(read.founds_for(&env), FOUNDS_FOR);
-        read.founds_until = until - 2 * FOUNDS_FOR.as_secs();
-        assert_eq!((read.founds_for(&env), file(&[("eu", 1)]).founds_for(&env)), (Duration::ZERO, Duration::ZERO));
-        assert!(refused(&format!("{HEAD}\nfounds until tomorrow\n")).contains("founds until SECONDS"));
+        read.bootstrap_until = u64::MAX;
+        assert_eq!(read.bootstrap_window(&env), BOOTSTRAP_WINDOW);
+        read.bootstrap_until = until - 2 * BOOTSTRAP_WINDOW.as_secs();
+        assert_eq!((read.bootstrap_window(&env), file(&[("eu", 1)]).bootstrap_window(&env)), (Duration::ZERO, Duration::ZERO));
+        assert!(parse_error(&format!("{HEAD}\nfounds until tomorrow\n")).contains("founds until SECONDS"));
     }
 
     #[test]
-    fn keys_that_were_made_long_before_the_first_start_found_a_cluster_once_they_are_extended() {
+    fn extend_reopens_bootstrap_window() {
         let (env, dir) = (kindred_client::env::real(), tempfile::tempdir().unwrap());
         let path = dir.path().join("keys");
-        let old = KekFile { founds_until: 1, ..file(&[("eu", 1), ("us", 2)]) };
+        let old = KekFile { bootstrap_until: 1, ..file(&[("eu", 1), ("us", 2)]) };
         old.write(&path).unwrap();
-        assert_eq!(KekFile::read(&path).unwrap().founds_for(&env), Duration::ZERO);
+        assert_eq!(KekFile::read(&path).unwrap().bootstrap_window(&env), Duration::ZERO);
         for _ in 0..2 {
             KekFile::extend(&path, &env).unwrap();
             let now = KekFile::read(&path).unwrap();
-            assert!(now.keys == old.keys && now.founds_for(&env) > FOUNDS_FOR / 2);
+            assert!(now.keys == old.keys && now.bootstrap_window(&env) > BOOTSTRAP_WINDOW / 2);
         }
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "a temporary file was left behind");
     }
 
     #[test]
-    fn a_file_that_others_may_read_is_refused() {
+    fn world_readable_file_is_rejected() {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("keys");
         file(&[("eu", 1)]).write(&path).unwrap();
         assert!(KekFile::read(&path).is_ok() && file(&[("eu", 1)]).write(&path).is_err());
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o604)).unwrap();
-        let told = format!("{:#}", KekFile::read(&path).err().unwrap());
-        assert!(told.contains("chmod 600"), "{told}");
+        let message = format!("{:#}", KekFile::read(&path).err().unwrap());
+        assert!(message.contains("chmod 600"), "{message}");
     }
 }

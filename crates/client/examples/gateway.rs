@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_client::gateway::{Gateway, Lost, Options, Verdict};
+use kindred_client::gateway::{Gateway, CloseReason, Options, Verdict};
 use kindred_client::{Client, env};
 use kindred_wire::net::Tcp;
 use kindred_wire::tls::{Files, Tls};
@@ -28,7 +28,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         match gateway.check(token.trim()) {
             Verdict::Valid(session) => {
                 println!("accepted: {}, session {}", session.account, session.id);
-                tokio::spawn(connected(gateway.clone(), token));
+                tokio::spawn(hold_connection(gateway.clone(), token));
             }
             Verdict::SignedOut(ended) => println!("signed out ({}): link the device again", ended.reason.as_str_name()),
             other => println!("not accepted, keep the credentials: {other:?}"),
@@ -38,7 +38,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
 }
 
 /// Registers the device's connection and waits until it must close.
-async fn connected(gateway: Gateway, token: String) {
+async fn hold_connection(gateway: Gateway, token: String) {
     let mut connection = loop {
         match gateway.connect(token.trim(), 0).await {
             Ok(connection) => break connection,
@@ -49,8 +49,8 @@ async fn connected(gateway: Gateway, token: String) {
             Err(error) => return println!("cannot register the connection: {error}"),
         }
     };
-    match connection.lost().await {
-        Lost::Replaced { gateway, .. } => println!("connection taken over by {gateway}; the session is still valid"),
-        Lost::SignedOut(ended) => println!("signed out ({})", ended.reason.as_str_name()),
+    match connection.closed().await {
+        CloseReason::Replaced { gateway, .. } => println!("connection taken over by {gateway}; the session is still valid"),
+        CloseReason::SignedOut(ended) => println!("signed out ({})", ended.reason.as_str_name()),
     }
 }

@@ -16,7 +16,7 @@ use kindred_wire::reason::Reason;
 
 use crate::device::ticket_of;
 use crate::nonces::Topic;
-use crate::{Client, Device, Error, Member, signed};
+use crate::{Client, Device, Error, LinkedDevice, signed};
 
 /// The link that the account's owner approves.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ impl Client {
         about: &About,
         home_region: &str,
         request: RequestId,
-    ) -> Result<(Member, account::RegisterReply), Error> {
+    ) -> Result<(LinkedDevice, account::RegisterReply), Error> {
         let message = || account::RegisterRequest {
             proof: Some(device.sign_register(request, id, about)),
             account: raw(id.as_bytes()),
@@ -56,9 +56,9 @@ impl Client {
             device: Some(convert::device(about)),
             home_region: home_region.to_owned(),
         };
-        let by = [device.signing(Topic::Account(id.clone()))];
-        let reply = self.signed(&by, message, async |c, r| AccountClient::new(c).register(r).await).await?;
-        let member = Member {
+        let signers = [device.signing(Topic::Account(id.clone()))];
+        let reply = self.signed(&signers, message, async |c, r| AccountClient::new(c).register(r).await).await?;
+        let member = LinkedDevice {
             device: device.clone(),
             account: id.clone(),
             session: convert::session_id(&reply.session, "session")?,
@@ -87,10 +87,10 @@ impl Client {
             requester: Some(convert::requester(requester)),
             ..pairing::OpenTicketRequest::default()
         };
-        let by = [device.signing(Topic::Opening)];
-        let reply = self.signed(&by, message, async |c, r| PairingClient::new(c).open_ticket(r).await).await?;
+        let signers = [device.signing(Topic::NewTicket)];
+        let reply = self.signed(&signers, message, async |c, r| PairingClient::new(c).open_ticket(r).await).await?;
         if let Some(ticket) = TicketId::from_slice(&reply.ticket) {
-            device.about_ticket(&Topic::Opening, &ticket);
+            device.copy_nonce_to_ticket(&Topic::NewTicket, &ticket);
         }
         Ok(reply)
     }
@@ -99,19 +99,19 @@ impl Client {
     /// again and retries once.
     pub async fn scan(
         &self,
-        member: &mut Member,
+        member: &mut LinkedDevice,
         reference: &[u8],
         request: RequestId,
     ) -> Result<pairing::ScanTicketReply, Error> {
-        let attempt = async |member: &Member| {
+        let attempt = async |member: &LinkedDevice| {
             let message = || pairing::ScanTicketRequest {
                 proof: Some(member.sign_scan(request, reference)),
                 reference: raw(reference),
                 home_region: member.home_region.clone(),
                 code: String::new(),
             };
-            let by = [member.device.signing(Topic::Ticket(ticket_of(reference)))];
-            self.signed(&by, message, async |c, r| PairingClient::new(c).scan_ticket(r).await).await
+            let signers = [member.device.signing(Topic::Ticket(ticket_of(reference)))];
+            self.signed(&signers, message, async |c, r| PairingClient::new(c).scan_ticket(r).await).await
         };
         let reply = match attempt(member).await {
             Err(error) if error.reason() == Some(Reason::EpochChanged) => {
@@ -125,46 +125,46 @@ impl Client {
     }
 
     /// Builds a signed approval for a scanned ticket. It can be sent any number of times.
-    pub fn approval(&self, member: &Member, what: &Approve, request: RequestId) -> pairing::ApproveTicketRequest {
-        approving(member, what, None, request)
+    pub fn approval(&self, member: &LinkedDevice, what: &Approve, request: RequestId) -> pairing::ApproveTicketRequest {
+        approval_request(member, what, None, request)
     }
 
     /// Sends a signed approval. Every retry returns the same receipt. Fails with NONCE_STALE if the nonce has expired,
     /// because this method cannot sign again.
     pub async fn send_approval(&self, message: pairing::ApproveTicketRequest) -> Result<Receipt, Error> {
-        let reply = self.approved(message).await?.into_inner();
-        Ok(convert::receipt_in(reply.receipt)?)
+        let reply = self.send_batched(message).await?.into_inner();
+        Ok(convert::decode_receipt(reply.receipt)?)
     }
 
     /// Sends the approval, batched with any concurrent ones.
-    async fn approved(
+    async fn send_batched(
         &self,
         message: pairing::ApproveTicketRequest,
     ) -> Result<tonic::Response<pairing::ApproveTicketReply>, Error> {
-        self.insisted(|at, channel| self.together[at].approve(channel, message.clone())).await
+        self.call_with_retries(|at, channel| self.batchers[at].approve(channel, message.clone())).await
     }
 
     /// Approves a scanned ticket. Concurrent approvals share one stream, even across accounts.
-    pub async fn approve(&self, member: &Member, what: &Approve, request: RequestId) -> Result<Receipt, Error> {
+    pub async fn approve(&self, member: &LinkedDevice, what: &Approve, request: RequestId) -> Result<Receipt, Error> {
         self.approve_as(member, what, None, request).await
     }
 
     pub(crate) async fn approve_as(
         &self,
-        member: &Member,
+        member: &LinkedDevice,
         what: &Approve,
         number: Option<MatchNumber>,
         request: RequestId,
     ) -> Result<Receipt, Error> {
-        let by = [member.device.signing(Topic::Ticket(what.ticket))];
-        let reply = signed(&by, || self.approved(approving(member, what, number, request))).await?;
-        Ok(convert::receipt_in(reply.receipt)?)
+        let signers = [member.device.signing(Topic::Ticket(what.ticket))];
+        let reply = signed(&signers, || self.send_batched(approval_request(member, what, number, request))).await?;
+        Ok(convert::decode_receipt(reply.receipt)?)
     }
 
     /// Denies a scanned ticket.
     pub async fn deny(
         &self,
-        member: &Member,
+        member: &LinkedDevice,
         ticket: &TicketId,
         request: RequestId,
     ) -> Result<pairing::DenyTicketReply, Error> {
@@ -172,8 +172,8 @@ impl Client {
             proof: Some(member.sign_deny(request, ticket)),
             ticket: raw(ticket.as_bytes()),
         };
-        let by = [member.device.signing(Topic::Ticket(*ticket))];
-        self.signed(&by, message, async |c, r| PairingClient::new(c).deny_ticket(r).await).await
+        let signers = [member.device.signing(Topic::Ticket(*ticket))];
+        self.signed(&signers, message, async |c, r| PairingClient::new(c).deny_ticket(r).await).await
     }
 
     /// Cancels a ticket that `device` opened.
@@ -187,8 +187,8 @@ impl Client {
             proof: Some(device.sign_cancel(request, ticket)),
             ticket: raw(ticket.as_bytes()),
         };
-        let by = [device.signing(Topic::Ticket(*ticket))];
-        self.signed(&by, message, async |c, r| PairingClient::new(c).cancel_ticket(r).await).await
+        let signers = [device.signing(Topic::Ticket(*ticket))];
+        self.signed(&signers, message, async |c, r| PairingClient::new(c).cancel_ticket(r).await).await
     }
 
     /// Validates a session or token at a node.
@@ -201,12 +201,12 @@ impl Client {
         &self,
         message: session::ValidateStreamRequest,
     ) -> Result<session::ValidateStreamReply, Error> {
-        let ask = async |channel, message| {
+        let call = async |channel, message| {
             let mut answers = SessionClient::new(channel).validate_stream(tokio_stream::iter([message])).await?;
             let answer = answers.get_mut().message().await?;
             answer.map(tonic::Response::new).ok_or_else(|| tonic::Status::unavailable("the stream ended"))
         };
-        self.call(message, ask).await
+        self.call(message, call).await
     }
 
     /// Lists the account's live sessions.
@@ -218,7 +218,7 @@ impl Client {
     /// Ends the session `target`.
     pub async fn unlink(
         &self,
-        member: &Member,
+        member: &LinkedDevice,
         target: &SessionId,
         request: RequestId,
     ) -> Result<session::UnlinkReply, Error> {
@@ -242,7 +242,7 @@ impl Client {
     /// companions also stay.
     pub async fn unlink_others(
         &self,
-        member: &mut Member,
+        member: &mut LinkedDevice,
         request: RequestId,
     ) -> Result<session::UnlinkOthersReply, Error> {
         let hash = arguments::unlink_others(&member.account, &member.session);
@@ -251,8 +251,8 @@ impl Client {
             home_region: member.home_region.clone(),
             ..session::UnlinkOthersRequest::default()
         };
-        let by = [member.signing()];
-        let reply = self.signed(&by, message, async |c, r| SessionClient::new(c).unlink_others(r).await).await?;
+        let signers = [member.signing()];
+        let reply = self.signed(&signers, message, async |c, r| SessionClient::new(c).unlink_others(r).await).await?;
         member.auth_epoch = reply.auth_epoch;
         Ok(reply)
     }
@@ -273,8 +273,8 @@ impl Client {
 }
 
 /// Builds the signed approval, including the match number if the owner compared one.
-pub(crate) fn approving(
-    member: &Member,
+pub(crate) fn approval_request(
+    member: &LinkedDevice,
     what: &Approve,
     number: Option<MatchNumber>,
     request: RequestId,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use kindred_core::digest;
 use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId};
-use kindred_core::reconcile::{Believed, Set};
+use kindred_core::reconcile::{ClientView, Set};
 use kindred_wire::convert::{self, Decoded, Invalid};
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::reconcile_reply::Result as Reconciled;
@@ -16,7 +16,7 @@ use kindred_wire::pb::session::v1::watch_account_reply::Event;
 
 /// Why a reply is inconsistent with a [`View`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Broken {
+pub enum ChainError {
     /// The reply has an older version than the view.
     #[error("set_version went back from {held} to {told}")]
     WentBack {
@@ -63,28 +63,28 @@ pub enum Broken {
 }
 
 /// Computes the value that `change.digest` must have. Fails if the change cannot be decoded.
-pub fn follows(before: &Digest, change: &pb::SetChange) -> Decoded<Digest> {
-    let added = change.added.iter().map(added).collect::<Decoded<Vec<_>>>()?;
+pub fn next_digest(before: &Digest, change: &pb::SetChange) -> Decoded<Digest> {
+    let added = change.added.iter().map(decode_added).collect::<Decoded<Vec<_>>>()?;
     let ended = change.ended.iter().map(ended).collect::<Decoded<Vec<_>>>()?;
-    Ok(digest::next_of(before, change.version, added, ended))
+    Ok(digest::next_from_parts(before, change.version, added, ended))
 }
 
 /// Verifies that `changes` extend the chain from `(version, digest)`, and returns the final version and digest. Fails
 /// at the first change that is out of sequence, empty, malformed or has the wrong digest.
-pub fn verify(version: u64, digest: &Digest, changes: &[pb::SetChange]) -> Result<(u64, Digest), Broken> {
+pub fn verify(version: u64, digest: &Digest, changes: &[pb::SetChange]) -> Result<(u64, Digest), ChainError> {
     changes.iter().try_fold((version, *digest), |(version, digest), change| {
         if Some(change.version) != version.checked_add(1) {
-            return Err(Broken::Gap { expected: version.saturating_add(1), told: change.version });
+            return Err(ChainError::Gap { expected: version.saturating_add(1), told: change.version });
         }
         if change.added.is_empty() && change.ended.is_empty() {
-            return Err(Broken::Empty { version: change.version });
+            return Err(ChainError::Empty { version: change.version });
         }
-        let expected = follows(&digest, change)?;
-        let told = convert::digest(&change.digest, "change.digest")?;
-        if told != expected {
-            return Err(Broken::OtherDigest { version: change.version, expected, told });
+        let expected = next_digest(&digest, change)?;
+        let received = convert::digest(&change.digest, "change.digest")?;
+        if received != expected {
+            return Err(ChainError::OtherDigest { version: change.version, expected, told: received });
         }
-        Ok((change.version, told))
+        Ok((change.version, received))
     })
 }
 
@@ -104,7 +104,7 @@ impl View {
     }
 
     /// Restores a view that the caller has stored.
-    pub fn held(account: &AccountId, version: u64, digest: Digest, sessions: BTreeMap<SessionId, u64>) -> Self {
+    pub fn from_parts(account: &AccountId, version: u64, digest: Digest, sessions: BTreeMap<SessionId, u64>) -> Self {
         Self { account: account.clone(), version, digest, sessions }
     }
 
@@ -129,29 +129,29 @@ impl View {
     }
 
     /// The view as a `Reconcile` argument, identified by its digest.
-    pub fn by_digest(&self) -> Believed {
-        Believed { set_version: self.version, set: Set::Digest(self.digest) }
+    pub fn by_digest(&self) -> ClientView {
+        ClientView { set_version: self.version, set: Set::Digest(self.digest) }
     }
 
     /// The view as a `Reconcile` argument, listing its sessions in `seq` order.
-    pub fn by_list(&self) -> Believed {
+    pub fn by_list(&self) -> ClientView {
         let mut sessions: Vec<_> = self.sessions.iter().map(|(id, seq)| (*id, *seq)).collect();
         sessions.sort_by_key(|(_, seq)| *seq);
-        Believed { set_version: self.version, set: Set::Sessions(sessions) }
+        ClientView { set_version: self.version, set: Set::Sessions(sessions) }
     }
 
     /// Applies all changes or none. Fails like [`verify`], or with [`ChainError::OtherSessions`].
-    pub fn advance(&mut self, changes: &[pb::SetChange]) -> Result<(), Broken> {
+    pub fn advance(&mut self, changes: &[pb::SetChange]) -> Result<(), ChainError> {
         let (version, digest) = verify(self.version, &self.digest, changes)?;
         let mut sessions = self.sessions.clone();
         for change in changes {
-            let other = |session| Broken::OtherSessions { version: change.version, session };
+            let other = |session| ChainError::OtherSessions { version: change.version, session };
             for (id, seq, _) in change.ended.iter().map(ended).collect::<Decoded<Vec<_>>>()? {
                 if sessions.remove(&id) != Some(seq) {
                     return Err(other(id));
                 }
             }
-            for (id, seq, _) in change.added.iter().map(added).collect::<Decoded<Vec<_>>>()? {
+            for (id, seq, _) in change.added.iter().map(decode_added).collect::<Decoded<Vec<_>>>()? {
                 if sessions.insert(id, seq).is_some() {
                     return Err(other(id));
                 }
@@ -163,48 +163,48 @@ impl View {
 
     /// Replaces the view with a snapshot. Fails if the snapshot is malformed, is older than the view, or differs from
     /// it at the same version.
-    pub fn replace(&mut self, snapshot: &pb::Snapshot) -> Result<(), Broken> {
+    pub fn replace(&mut self, snapshot: &pb::Snapshot) -> Result<(), ChainError> {
         let digest = convert::digest(&snapshot.set_digest, "set_digest")?;
-        let sessions = pairs(&snapshot.sessions)?;
-        self.is_not_before(snapshot.set_version, &digest)?;
+        let sessions = seqs_by_id(&snapshot.sessions)?;
+        self.check_not_stale(snapshot.set_version, &digest)?;
         if snapshot.set_version == self.version
-            && let Some((session, _)) = differing(&self.sessions, &sessions)
+            && let Some((session, _)) = first_difference(&self.sessions, &sessions)
         {
-            return Err(Broken::OtherSessions { version: self.version, session });
+            return Err(ChainError::OtherSessions { version: self.version, session });
         }
         (self.version, self.digest, self.sessions) = (snapshot.set_version, digest, sessions);
         Ok(())
     }
 
     /// Applies a watch event with [`Self::advance`] or [`Self::replace`]. A heartbeat must match the view.
-    pub fn event(&mut self, event: &Event) -> Result<(), Broken> {
+    pub fn event(&mut self, event: &Event) -> Result<(), ChainError> {
         match event {
             Event::Change(change) => self.advance(std::slice::from_ref(change)),
             Event::Snapshot(snapshot) => self.replace(snapshot),
-            Event::Heartbeat(beat) if beat.set_version > self.version => {
-                Err(Broken::Gap { expected: self.version, told: beat.set_version })
+            Event::Heartbeat(heartbeat) if heartbeat.set_version > self.version => {
+                Err(ChainError::Gap { expected: self.version, told: heartbeat.set_version })
             }
-            Event::Heartbeat(beat) => {
-                self.is_not_before(beat.set_version, &convert::digest(&beat.set_digest, "set_digest")?)
+            Event::Heartbeat(heartbeat) => {
+                self.check_not_stale(heartbeat.set_version, &convert::digest(&heartbeat.set_digest, "set_digest")?)
             }
-            Event::Records(records) => self.records(records),
+            Event::Records(records) => self.check_records(records),
             Event::LinkRequested(_) | Event::LinkRequestOver(_) | Event::Deleted(_) => Ok(()),
         }
     }
 
     /// A record update must not change the membership.
-    fn records(&self, records: &pb::Records) -> Result<(), Broken> {
+    fn check_records(&self, records: &pb::Records) -> Result<(), ChainError> {
         if records.set_version != self.version {
-            return Err(Broken::Gap { expected: self.version, told: records.set_version });
+            return Err(ChainError::Gap { expected: self.version, told: records.set_version });
         }
-        match differing(&self.sessions, &pairs(&records.sessions)?) {
-            Some((session, _)) => Err(Broken::OtherSessions { version: self.version, session }),
+        match first_difference(&self.sessions, &seqs_by_id(&records.sessions)?) {
+            Some((session, _)) => Err(ChainError::OtherSessions { version: self.version, session }),
             None => Ok(()),
         }
     }
 
     /// Applies a `ListSessions` reply with [`Self::replace`].
-    pub fn list(&mut self, list: &pb::ListSessionsReply) -> Result<(), Broken> {
+    pub fn list(&mut self, list: &pb::ListSessionsReply) -> Result<(), ChainError> {
         self.replace(&pb::Snapshot {
             sessions: list.sessions.clone(),
             set_version: list.set_version,
@@ -215,7 +215,7 @@ impl View {
     /// Applies the `Reconcile` reply for this view: changes or a snapshot if the view is behind. Fails if the result
     /// does not match the reply's version and digest. DIVERGED leaves the view unchanged; call [`Self::adopt`] to
     /// accept the cluster's set.
-    pub fn reconciled(&mut self, reply: &pb::ReconcileReply) -> Result<(), Broken> {
+    pub fn apply_reconcile(&mut self, reply: &pb::ReconcileReply) -> Result<(), ChainError> {
         let digest = convert::digest(&reply.set_digest, "set_digest")?;
         let mut next = self.clone();
         match reply.result.as_ref().ok_or(Invalid("result"))? {
@@ -225,9 +225,9 @@ impl View {
             Reconciled::Behind(behind) => next.advance(&behind.changes)?,
         }
         if next.version != reply.set_version {
-            return Err(Broken::Gap { expected: next.version, told: reply.set_version });
+            return Err(ChainError::Gap { expected: next.version, told: reply.set_version });
         }
-        next.is_not_before(reply.set_version, &digest)?;
+        next.check_not_stale(reply.set_version, &digest)?;
         *self = next;
         Ok(())
     }
@@ -235,34 +235,34 @@ impl View {
     /// Replaces the view without verification, for use after a person has reviewed the differences. Fails only if the
     /// snapshot cannot be decoded.
     pub fn adopt(&mut self, snapshot: &pb::Snapshot) -> Decoded<()> {
-        let (digest, sessions) = (convert::digest(&snapshot.set_digest, "set_digest")?, pairs(&snapshot.sessions)?);
+        let (digest, sessions) = (convert::digest(&snapshot.set_digest, "set_digest")?, seqs_by_id(&snapshot.sessions)?);
         (self.version, self.digest, self.sessions) = (snapshot.set_version, digest, sessions);
         Ok(())
     }
 
-    fn is_not_before(&self, version: u64, digest: &Digest) -> Result<(), Broken> {
+    fn check_not_stale(&self, version: u64, digest: &Digest) -> Result<(), ChainError> {
         if version < self.version {
-            return Err(Broken::WentBack { held: self.version, told: version });
+            return Err(ChainError::WentBack { held: self.version, told: version });
         }
         if version == self.version && *digest != self.digest {
-            return Err(Broken::OtherDigest { version, expected: self.digest, told: *digest });
+            return Err(ChainError::OtherDigest { version, expected: self.digest, told: *digest });
         }
         Ok(())
     }
 }
 
-fn differing(a: &BTreeMap<SessionId, u64>, b: &BTreeMap<SessionId, u64>) -> Option<(SessionId, u64)> {
+fn first_difference(a: &BTreeMap<SessionId, u64>, b: &BTreeMap<SessionId, u64>) -> Option<(SessionId, u64)> {
     let only = |x: &BTreeMap<SessionId, u64>, y: &BTreeMap<SessionId, u64>| {
         x.iter().find(|(id, seq)| y.get(*id) != Some(*seq)).map(|(id, seq)| (*id, *seq))
     };
     only(a, b).or_else(|| only(b, a))
 }
 
-fn pairs(sessions: &[pb::SessionRecord]) -> Decoded<BTreeMap<SessionId, u64>> {
+fn seqs_by_id(sessions: &[pb::SessionRecord]) -> Decoded<BTreeMap<SessionId, u64>> {
     sessions.iter().map(|s| Ok((convert::session_id(&s.session, "session.session")?, s.seq))).collect()
 }
 
-fn added(session: &pb::SessionRecord) -> Decoded<(SessionId, u64, DeviceKey)> {
+fn decode_added(session: &pb::SessionRecord) -> Decoded<(SessionId, u64, DeviceKey)> {
     let id = convert::session_id(&session.session, "added.session")?;
     Ok((id, session.seq, convert::device_key(&session.device_key, "added.device_key")?))
 }

@@ -10,9 +10,9 @@ use kindred_wire::pb::pairing::v1 as pairing;
 use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;
 use kindred_wire::reason::Reason;
 
-use crate::calls::approving;
+use crate::calls::approval_request;
 use crate::nonces::Topic;
-use crate::{Approve, Client, Device, Error, Member};
+use crate::{Approve, Client, Device, Error, LinkedDevice};
 
 impl Client {
     /// Opens a ticket for `device` that the primary of `account` looks up by a typed code.
@@ -25,16 +25,16 @@ impl Client {
     ) -> Result<pairing::OpenTicketReply, Error> {
         let hash = arguments::open_code(&device.key(), requester, account);
         let message = || pairing::OpenTicketRequest {
-            proof: Some(device.sign_alone(&Topic::Opening, arguments::METHOD_OPEN, request, &hash)),
+            proof: Some(device.sign_without_session(&Topic::NewTicket, arguments::METHOD_OPEN, request, &hash)),
             device_key: raw(device.key().as_bytes()),
             requester: Some(convert::requester(requester)),
             method: pairing::Method::Code.into(),
             account: raw(account.as_bytes()),
         };
-        let by = [device.signing(Topic::Opening)];
-        let reply = self.signed(&by, message, async |c, r| PairingClient::new(c).open_ticket(r).await).await?;
+        let signers = [device.signing(Topic::NewTicket)];
+        let reply = self.signed(&signers, message, async |c, r| PairingClient::new(c).open_ticket(r).await).await?;
         if let Some(ticket) = TicketId::from_slice(&reply.ticket) {
-            device.about_ticket(&Topic::Opening, &ticket);
+            device.copy_nonce_to_ticket(&Topic::NewTicket, &ticket);
         }
         Ok(reply)
     }
@@ -44,20 +44,20 @@ impl Client {
     /// a new request id. Signing again after a stale nonce does not use up an attempt.
     pub async fn scan_code(
         &self,
-        member: &mut Member,
+        member: &mut LinkedDevice,
         code: &Code,
         request: RequestId,
     ) -> Result<pairing::ScanTicketReply, Error> {
-        let topic = Topic::Typing(member.account.clone());
-        let attempt = async |member: &Member| {
+        let topic = Topic::TypedCode(member.account.clone());
+        let attempt = async |member: &LinkedDevice| {
             let message = || pairing::ScanTicketRequest {
                 proof: Some(member.sign_scan_code(request, code)),
                 home_region: member.home_region.clone(),
-                code: code.shown(),
+                code: code.formatted(),
                 ..pairing::ScanTicketRequest::default()
             };
-            let by = [member.device.signing(topic.clone())];
-            self.signed(&by, message, async |c, r| PairingClient::new(c).scan_ticket(r).await).await
+            let signers = [member.device.signing(topic.clone())];
+            self.signed(&signers, message, async |c, r| PairingClient::new(c).scan_ticket(r).await).await
         };
         let reply = match attempt(member).await {
             Err(error) if error.reason() == Some(Reason::EpochChanged) => {
@@ -68,7 +68,7 @@ impl Client {
         };
         member.auth_epoch = reply.auth_epoch;
         if let Some(ticket) = TicketId::from_slice(&reply.ticket) {
-            member.device.about_ticket(&topic, &ticket);
+            member.device.copy_nonce_to_ticket(&topic, &ticket);
         }
         Ok(reply)
     }
@@ -76,18 +76,18 @@ impl Client {
     /// Builds a signed approval that includes the match number the owner compared on both screens.
     pub fn approval_with_number(
         &self,
-        member: &Member,
+        member: &LinkedDevice,
         what: &Approve,
         number: MatchNumber,
         request: RequestId,
     ) -> pairing::ApproveTicketRequest {
-        approving(member, what, Some(number), request)
+        approval_request(member, what, Some(number), request)
     }
 
     /// Approves a scanned ticket with the match number the owner compared on both screens.
     pub async fn approve_with_number(
         &self,
-        member: &Member,
+        member: &LinkedDevice,
         what: &Approve,
         number: MatchNumber,
         request: RequestId,

@@ -29,13 +29,13 @@ pub struct Device {
 }
 
 /// The signer of a call, and the topic under which the call's nonce is read and the next one stored.
-pub(crate) struct Signing<'a> {
+pub(crate) struct SigningContext<'a> {
     pub(crate) device: &'a Device,
     pub(crate) topic: Topic,
 }
 
-impl Signing<'_> {
-    pub(crate) fn keep(&self, nonce: &[u8]) {
+impl SigningContext<'_> {
+    pub(crate) fn store_nonce(&self, nonce: &[u8]) {
         self.device.nonces.put(&self.topic, nonce);
     }
 }
@@ -58,17 +58,17 @@ impl Device {
 
     /// Signs an `OpenTicket` request.
     pub fn sign_open(&self, request: RequestId, requester: &Requester) -> pb::DeviceProof {
-        self.sign_alone(&Topic::Opening, arguments::METHOD_OPEN, request, &arguments::open(&self.key(), requester))
+        self.sign_without_session(&Topic::NewTicket, arguments::METHOD_OPEN, request, &arguments::open(&self.key(), requester))
     }
 
     /// Signs a `WatchTicket` request, which gives the watch access to the envelope.
     pub fn sign_watch(&self, request: RequestId, ticket: &TicketId) -> pb::DeviceProof {
-        self.sign_alone(&Topic::Ticket(*ticket), arguments::METHOD_WATCH, request, &arguments::watch(ticket))
+        self.sign_without_session(&Topic::Ticket(*ticket), arguments::METHOD_WATCH, request, &arguments::watch(ticket))
     }
 
     /// Signs a `CancelTicket` request.
     pub fn sign_cancel(&self, request: RequestId, ticket: &TicketId) -> pb::DeviceProof {
-        self.sign_alone(&Topic::Ticket(*ticket), arguments::METHOD_CANCEL, request, &arguments::cancel(ticket))
+        self.sign_without_session(&Topic::Ticket(*ticket), arguments::METHOD_CANCEL, request, &arguments::cancel(ticket))
     }
 
     /// Signs the registration of `account` with this device as its primary.
@@ -95,17 +95,17 @@ impl Device {
         self.sign(method, unsigned(Some(account.clone()), None, request, 0, self.nonces.get(&topic)), hash)
     }
 
-    pub(crate) fn sign_alone(&self, topic: &Topic, method: &str, request: RequestId, hash: &Digest) -> pb::DeviceProof {
+    pub(crate) fn sign_without_session(&self, topic: &Topic, method: &str, request: RequestId, hash: &Digest) -> pb::DeviceProof {
         self.sign(method, unsigned(None, None, request, 0, self.nonces.get(topic)), hash)
     }
 
     /// Copies the nonce of `topic` to the ticket that its call produced, for the next call about that ticket.
-    pub(crate) fn about_ticket(&self, topic: &Topic, ticket: &TicketId) {
+    pub(crate) fn copy_nonce_to_ticket(&self, topic: &Topic, ticket: &TicketId) {
         self.nonces.put(&Topic::Ticket(*ticket), &self.nonces.get(topic));
     }
 
-    pub(crate) fn signing(&self, topic: Topic) -> Signing<'_> {
-        Signing { device: self, topic }
+    pub(crate) fn signing(&self, topic: Topic) -> SigningContext<'_> {
+        SigningContext { device: self, topic }
     }
 
     fn sign(&self, method: &str, mut proof: DeviceProof, hash: &Digest) -> pb::DeviceProof {
@@ -130,7 +130,7 @@ fn unsigned(
 
 /// A device together with its session.
 #[derive(Clone)]
-pub struct Member {
+pub struct LinkedDevice {
     /// The device's key and nonces.
     pub device: Device,
     /// The account.
@@ -143,37 +143,37 @@ pub struct Member {
     pub home_region: String,
 }
 
-impl Member {
+impl LinkedDevice {
     /// Signs a call of `method` on this device's account. `arguments` is the hash of the request's arguments.
     pub fn sign(&self, method: &str, request: RequestId, arguments: &Digest) -> pb::DeviceProof {
-        self.sign_about(&Topic::Account(self.account.clone()), method, request, arguments)
+        self.sign_with_topic(&Topic::Account(self.account.clone()), method, request, arguments)
     }
 
     /// Signs a `DenyTicket` request.
     pub fn sign_deny(&self, request: RequestId, ticket: &TicketId) -> pb::DeviceProof {
-        self.sign_about(&Topic::Ticket(*ticket), arguments::METHOD_DENY, request, &arguments::deny(ticket))
+        self.sign_with_topic(&Topic::Ticket(*ticket), arguments::METHOD_DENY, request, &arguments::deny(ticket))
     }
 
     /// Signs a `ScanTicket` request for a typed code.
     pub fn sign_scan_code(&self, request: RequestId, code: &Code) -> pb::DeviceProof {
-        let topic = Topic::Typing(self.account.clone());
-        self.sign_about(&topic, arguments::METHOD_SCAN, request, &arguments::scan_code(code))
+        let topic = Topic::TypedCode(self.account.clone());
+        self.sign_with_topic(&topic, arguments::METHOD_SCAN, request, &arguments::scan_code(code))
     }
 
-    fn sign_about(&self, topic: &Topic, method: &str, request: RequestId, arguments: &Digest) -> pb::DeviceProof {
+    fn sign_with_topic(&self, topic: &Topic, method: &str, request: RequestId, arguments: &Digest) -> pb::DeviceProof {
         let (account, nonce) = (self.account.clone(), self.device.nonces.get(topic));
         let proof = unsigned(Some(account), Some(self.session), request, self.auth_epoch, nonce);
         self.device.sign(method, proof, arguments)
     }
 
-    pub(crate) fn signing(&self) -> Signing<'_> {
+    pub(crate) fn signing(&self) -> SigningContext<'_> {
         self.device.signing(Topic::Account(self.account.clone()))
     }
 
     /// Signs a `ScanTicket` request for a QR reference.
     pub fn sign_scan(&self, request: RequestId, reference: &[u8]) -> pb::DeviceProof {
         let topic = Topic::Ticket(ticket_of(reference));
-        self.sign_about(&topic, arguments::METHOD_SCAN, request, &arguments::scan(reference))
+        self.sign_with_topic(&topic, arguments::METHOD_SCAN, request, &arguments::scan(reference))
     }
 
     /// Signs an approval. All its other fields must be set.
@@ -195,7 +195,7 @@ impl Member {
         number: Option<MatchNumber>,
     ) -> pb::DeviceProof {
         let topic = Topic::Ticket(approval.ticket);
-        self.sign_about(&topic, arguments::METHOD_APPROVE, request, &arguments::approve_with(approval, number))
+        self.sign_with_topic(&topic, arguments::METHOD_APPROVE, request, &arguments::approve_with(approval, number))
     }
 }
 
@@ -237,14 +237,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_qr_payload_reads_back_and_nothing_else_does() {
+    fn only_valid_qr_payloads_parse() {
         let (reference, key) = (vec![7; REF_LEN], [9; 32]);
         let (r, k) = (URL_SAFE_NO_PAD.encode(&reference), URL_SAFE_NO_PAD.encode(key));
         let qr = Qr::parse(&format!("kindred://link/1?r={r}&k={k}&g=north\n")).unwrap();
         assert_eq!(qr, Qr { reference, device_key: DeviceKey(key), region: "north".into() });
         assert_eq!(qr.ticket(), Some(TicketId([7; 16])));
-        for broken in ["", "https://link/1?r=AA", "kindred://link/1?r=AA&k=AA", &format!("kindred://link/1?k={k}")] {
-            assert_eq!(Qr::parse(broken), None, "{broken}");
+        for invalid in ["", "https://link/1?r=AA", "kindred://link/1?r=AA&k=AA", &format!("kindred://link/1?k={k}")] {
+            assert_eq!(Qr::parse(invalid), None, "{invalid}");
         }
     }
 }

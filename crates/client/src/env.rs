@@ -7,7 +7,7 @@ use rand::TryRng as _;
 
 /// Returns an [`Env`] backed by the operating system.
 pub fn real() -> Env {
-    Env { clock: Arc::new(Machine(start())), entropy: Arc::new(Os) }
+    Env { clock: Arc::new(SystemClock(start())), entropy: Arc::new(SystemEntropy) }
 }
 
 #[allow(clippy::disallowed_methods)] // the one permitted use of the system clock
@@ -15,9 +15,9 @@ fn start() -> std::time::Instant {
     std::time::Instant::now()
 }
 
-struct Machine(std::time::Instant);
+struct SystemClock(std::time::Instant);
 
-impl Clock for Machine {
+impl Clock for SystemClock {
     #[allow(clippy::disallowed_methods)] // the one permitted use of the system clock
     fn monotonic_ms(&self) -> u64 {
         u64::try_from(self.0.elapsed().as_millis()).unwrap_or(u64::MAX)
@@ -30,9 +30,9 @@ impl Clock for Machine {
     }
 }
 
-struct Os;
+struct SystemEntropy;
 
-impl Entropy for Os {
+impl Entropy for SystemEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         if let Err(error) = rand::rngs::SysRng.try_fill_bytes(bytes) {
             // Predictable ids and keys would be worse than an outage.

@@ -40,39 +40,39 @@ use kindred_core::limits::{FAILSTATIC_MS_MAX, REVOCATION_TTL_MS};
 use kindred_wire::convert::Invalid;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::validate_reply::Verdict as Told;
-use kindred_wire::token::Problem;
+use kindred_wire::token::TokenError;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status as Failed;
 
 use self::connections::Connections;
-use self::knowledge::Knowledge;
-use self::reminders::Reminders;
+use self::knowledge::GatewayState;
+use self::reminders::RevocationReplay;
 use crate::revocations::Feed;
-use crate::{Client, Error, Patience};
+use crate::{Client, Error, RetryPolicy};
 
-pub use connections::{Connection, Lost};
+pub use connections::{Connection, CloseReason};
 pub use verdict::{Session, SignedOut, Verdict};
 
 /// Key refresh interval. Keys are published at least an hour before use, and heartbeats announce changes.
-const KEYS_EVERY: Duration = Duration::from_secs(5 * 60);
+const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Minimum interval between refreshes triggered by unknown key ids, which bounds the load that forged tokens cause.
-pub(crate) const KEYS_COOL_DOWN: Duration = Duration::from_secs(30);
+pub(crate) const KEY_REFRESH_COOLDOWN: Duration = Duration::from_secs(30);
 /// Retry interval if no node replied or none had the latest keys.
-const KEYS_AGAIN: Duration = Duration::from_secs(1);
-const KEYS_PATIENCE: Patience = Patience {
+const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const KEY_RETRY_POLICY: RetryPolicy = RetryPolicy {
     attempts: 4,
     attempt: Duration::from_secs(5),
     pause: Duration::from_millis(50),
     pause_max: Duration::from_secs(1),
 };
 /// Interval between writes of the state file.
-const SAVE_EVERY: Duration = Duration::from_secs(60);
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum concurrent [`Gateway::confirm`] calls.
 const CONFIRMS_MAX: usize = 256;
 /// Deadline for [`Gateway::confirm`] and [`Gateway::connect`], including retries.
-const CONFIRM_WITHIN: Duration = Duration::from_secs(2);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The retry hint in [`Verdict::Undetermined`].
 pub(crate) const RETRY_AFTER_MS: u64 = 1_000;
 
@@ -103,7 +103,7 @@ impl Default for Options {
 /// Checks tokens locally. Background tasks keep its keys and revocations current until the last clone is dropped.
 #[derive(Clone)]
 pub struct Gateway {
-    knowledge: Arc<Knowledge>,
+    state: Arc<GatewayState>,
     client: Client,
     options: Arc<Options>,
     confirms: Arc<Semaphore>,
@@ -136,9 +136,9 @@ impl Gateway {
     /// file is logged and ignored.
     pub fn start(client: &Client, env: &Env, options: Options) -> io::Result<Self> {
         let failstatic_ms = u64::try_from(options.failstatic.min(FAILSTATIC_MAX).as_millis()).unwrap_or(u64::MAX);
-        let knowledge = Arc::new(Knowledge::new(env.clone(), failstatic_ms, options.tokens_max));
+        let state = Arc::new(GatewayState::new(env.clone(), failstatic_ms, options.tokens_max));
         if let Some(path) = &options.file {
-            match stored::read(&knowledge, path) {
+            match stored::read(&state, path) {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     tracing::warn!(%error, path = %path.display(), "ignoring corrupt gateway state file; starting with empty state");
                 }
@@ -148,58 +148,58 @@ impl Gateway {
         let options = Arc::new(options);
         let connections = Arc::new(Connections::new(options.name.clone(), env));
         let mut tasks = JoinSet::new();
-        tasks.spawn(connections::follow(connections.clone(), client.clone()));
-        tasks.spawn(follow_keys(knowledge.clone(), client.clone().with_patience(KEYS_PATIENCE)));
-        tasks.spawn(follow_revocations(knowledge.clone(), connections.clone(), client.clone()));
-        tasks.spawn(keep_saved(knowledge.clone(), options.clone()));
+        tasks.spawn(connections::poll_takeovers(connections.clone(), client.clone()));
+        tasks.spawn(refresh_keys(state.clone(), client.clone().with_retry_policy(KEY_RETRY_POLICY)));
+        tasks.spawn(follow_revocations(state.clone(), connections.clone(), client.clone()));
+        tasks.spawn(save_periodically(state.clone(), options.clone()));
         let (client, confirms) = (client.clone(), Arc::new(Semaphore::new(CONFIRMS_MAX)));
-        Ok(Self { knowledge, client, options, confirms, connections, _tasks: Arc::new(tasks) })
+        Ok(Self { state, client, options, confirms, connections, _tasks: Arc::new(tasks) })
     }
 
     /// Waits until the gateway has keys and revocations, from a node or from the state file.
     pub async fn ready(&self) {
         // Cannot fail: `self` owns the sender.
-        let _ = self.knowledge.is_ready().wait_for(|is_ready| *is_ready).await;
+        let _ = self.state.is_ready().wait_for(|is_ready| *is_ready).await;
     }
 
     /// Checks a token locally. Gateways are not notified of account locks, so this returns [`Verdict::Suspended`] only
     /// for a session that was unlinked while its home region was unreachable.
     pub fn check(&self, token: &str) -> Verdict {
-        self.knowledge.check(token, None)
+        self.state.check(token, None)
     }
 
     /// Like [`Self::check`], and also requires the token to be bound to `holder`, a key the device has proved it holds.
-    pub fn check_held(&self, token: &str, holder: &DeviceKey) -> Verdict {
-        self.knowledge.check(token, Some(holder))
+    pub fn check_with_key(&self, token: &str, holder: &DeviceKey) -> Verdict {
+        self.state.check(token, Some(holder))
     }
 
     /// Verifies the token locally, then validates its session at a node and records a sign-out. Returns within two
     /// seconds. If no node replies or too many confirmations are in flight, the verdict is [`Verdict::Undetermined`],
     /// and the caller can fall back to [`Self::check`].
     pub async fn confirm(&self, token: &str, level: pb::Level) -> Verdict {
-        let session = match self.knowledge.session(token) {
+        let session = match self.state.session(token) {
             Ok(session) => session,
             Err(verdict) => return verdict,
         };
-        let doubt = Verdict::Undetermined { retry_after_ms: RETRY_AFTER_MS };
-        let Ok(_permit) = self.confirms.try_acquire() else { return doubt };
-        let question = pb::ValidateRequest { token: token.to_owned(), level: level.into(), ..Default::default() };
-        let Ok(Ok(reply)) = timeout(CONFIRM_WITHIN, self.client.validate(question)).await else { return doubt };
+        let undetermined = Verdict::Undetermined { retry_after_ms: RETRY_AFTER_MS };
+        let Ok(_permit) = self.confirms.try_acquire() else { return undetermined };
+        let request = pb::ValidateRequest { token: token.to_owned(), level: level.into(), ..Default::default() };
+        let Ok(Ok(reply)) = timeout(CONFIRM_TIMEOUT, self.client.validate(request)).await else { return undetermined };
         match reply.verdict {
             // A lagging replica must not override a known revocation.
-            Some(Told::Valid(_)) => self.knowledge.denied(&session.id).unwrap_or(Verdict::Valid(session)),
-            Some(Told::SignedOut(told)) => match tombstone(told.tombstone.as_ref(), &session.id) {
+            Some(Told::Valid(_)) => self.state.denied(&session.id).unwrap_or(Verdict::Valid(session)),
+            Some(Told::SignedOut(received)) => match tombstone(received.tombstone.as_ref(), &session.id) {
                 Some(ended) => {
-                    self.knowledge.take_ended(ended, reply.shard, REVOCATION_TTL_MS);
+                    self.state.record_sign_out(ended, reply.shard, REVOCATION_TTL_MS);
                     Verdict::SignedOut(ended)
                 }
-                None => doubt,
+                None => undetermined,
             },
-            Some(Told::Suspended(told)) => Verdict::Suspended { since_ms: told.since_ms },
-            Some(Told::Undetermined(told)) => Verdict::Undetermined { retry_after_ms: told.retry_after_ms },
-            Some(Told::Stale(told)) => Problem::read(told.problem()).map_or(doubt, Verdict::Stale),
-            Some(Told::Malformed(told)) => Problem::read(told.problem()).map_or(doubt, Verdict::Malformed),
-            None => doubt,
+            Some(Told::Suspended(received)) => Verdict::Suspended { since_ms: received.since_ms },
+            Some(Told::Undetermined(received)) => Verdict::Undetermined { retry_after_ms: received.retry_after_ms },
+            Some(Told::Stale(received)) => TokenError::from_proto(received.problem()).map_or(undetermined, Verdict::Stale),
+            Some(Told::Malformed(received)) => TokenError::from_proto(received.problem()).map_or(undetermined, Verdict::Malformed),
+            None => undetermined,
         }
     }
 
@@ -213,106 +213,106 @@ impl Gateway {
     /// Fails with UNAVAILABLE if no node replies within two seconds. Keep retrying with the same `continues` while the
     /// device is connected: until registration succeeds, this gateway cannot detect a takeover.
     pub async fn connect(&self, token: &str, continues: u64) -> Result<Connection, Error> {
-        let nobody = || Error::from(Failed::unavailable("cannot register the connection: no node is reachable; retry later"));
-        let session = match self.knowledge.session(token) {
+        let unavailable = || Error::from(Failed::unavailable("cannot register the connection: no node is reachable; retry later"));
+        let session = match self.state.session(token) {
             Ok(session) => session,
-            Err(Verdict::Undetermined { .. }) => return Err(nobody()),
+            Err(Verdict::Undetermined { .. }) => return Err(unavailable()),
             Err(_) => return Err(Invalid("token").into()),
         };
         let acquired = self.connections.acquire(&self.client, &session, token, continues);
-        let connection = timeout(CONFIRM_WITHIN, acquired).await.unwrap_or_else(|_| Err(nobody()))?;
+        let connection = timeout(CONFIRM_TIMEOUT, acquired).await.unwrap_or_else(|_| Err(unavailable()))?;
         // The revocation may have arrived before the connection was registered.
-        self.connections.end(self.knowledge.ended(&session.id).into_iter().collect());
+        self.connections.end(self.state.ended(&session.id).into_iter().collect());
         Ok(connection)
     }
 
     /// Reports the freshness and size of the local state.
     pub fn status(&self) -> Status {
-        let now_ms = self.knowledge.now_ms();
-        let revoked = self.knowledge.revoked();
+        let now_ms = self.state.now_ms();
+        let revoked = self.state.revoked();
         let age = |at_ms: i64| u64::try_from(now_ms.saturating_sub(at_ms)).unwrap_or_default();
         Status {
-            is_ready: *self.knowledge.is_ready().borrow() && self.knowledge.is_fresh(),
-            age_ms: self.knowledge.age_ms(),
+            is_ready: *self.state.is_ready().borrow() && self.state.is_fresh(),
+            age_ms: self.state.age_ms(),
             shards: revoked.shards().iter().map(|(shard, at_ms)| (*shard, at_ms.map(age))).collect(),
-            key_set_version: self.knowledge.keys().set.version,
+            key_set_version: self.state.keys().set.version,
             revoked: revoked.len(),
-            tokens: self.knowledge.tokens(),
-            clock_ahead_ms: self.knowledge.clock_ahead_ms(),
+            tokens: self.state.tokens(),
+            clock_ahead_ms: self.state.clock_ahead_ms(),
         }
     }
 
     /// Writes the state file now. The gateway also does this once a minute.
     pub async fn save(&self) -> io::Result<()> {
-        save(&self.knowledge, &self.options).await
+        save(&self.state, &self.options).await
     }
 }
 
 /// Converts the tombstone if it belongs to session `id`.
-fn tombstone(told: Option<&pb::Tombstone>, id: &SessionId) -> Option<SignedOut> {
-    let record = told?.session.as_ref().filter(|record| record.session == id.as_bytes())?;
-    let (reason, log_index) = (told?.reason(), told?.log_index);
+fn tombstone(received: Option<&pb::Tombstone>, id: &SessionId) -> Option<SignedOut> {
+    let record = received?.session.as_ref().filter(|record| record.session == id.as_bytes())?;
+    let (reason, log_index) = (received?.reason(), received?.log_index);
     Some(SignedOut { session: *id, seq: record.seq, reason, log_index })
 }
 
-async fn save(knowledge: &Arc<Knowledge>, options: &Arc<Options>) -> io::Result<()> {
-    if options.file.is_none() || !*knowledge.is_ready().borrow() {
+async fn save(state: &Arc<GatewayState>, options: &Arc<Options>) -> io::Result<()> {
+    if options.file.is_none() || !*state.is_ready().borrow() {
         return Ok(());
     }
-    let _saving = knowledge.saving.lock().await;
-    let (knowledge, options) = (knowledge.clone(), options.clone());
+    let _saving = state.saving.lock().await;
+    let (state, options) = (state.clone(), options.clone());
     let written = tokio::task::spawn_blocking(move || match &options.file {
-        Some(path) => stored::write(&knowledge, path),
+        Some(path) => stored::write(&state, path),
         None => Ok(()),
     });
     written.await.map_err(io::Error::other)?
 }
 
-async fn keep_saved(knowledge: Arc<Knowledge>, options: Arc<Options>) {
+async fn save_periodically(state: Arc<GatewayState>, options: Arc<Options>) {
     loop {
-        sleep(SAVE_EVERY).await;
-        if let Err(error) = save(&knowledge, &options).await {
+        sleep(SAVE_INTERVAL).await;
+        if let Err(error) = save(&state, &options).await {
             tracing::warn!(%error, "cannot write the gateway state file; keeping the previous one");
         }
     }
 }
 
 /// Refreshes the keys periodically, when a heartbeat announces a newer set, and when a token has an unknown key id.
-async fn follow_keys(knowledge: Arc<Knowledge>, client: Client) {
+async fn refresh_keys(state: Arc<GatewayState>, client: Client) {
     loop {
-        let begun = Instant::now();
-        let answer = client.signing_keys_dated(knowledge.keys().set.version).await;
+        let started = Instant::now();
+        let answer = client.signing_keys_with_clock(state.keys().set.version).await;
         let is_answered = answer.is_ok();
-        if let Ok((told, wall_ms)) = answer {
-            wall_ms.into_iter().for_each(|wall_ms| knowledge.set_clock(wall_ms));
-            knowledge.take_keys(told);
+        if let Ok((received, wall_ms)) = answer {
+            wall_ms.into_iter().for_each(|wall_ms| state.set_clock(wall_ms));
+            state.apply_keys(received);
         }
-        let mut due = begun + if is_answered && knowledge.has_latest_keys() { KEYS_EVERY } else { KEYS_AGAIN };
+        let mut due = started + if is_answered && state.has_latest_keys() { KEY_REFRESH_INTERVAL } else { KEY_RETRY_INTERVAL };
         loop {
             tokio::select! {
                 biased;
                 () = sleep_until(due) => break,
-                () = knowledge.wanted.notified() => {
-                    let soon = if knowledge.has_latest_keys() { KEYS_COOL_DOWN } else { KEYS_AGAIN };
-                    due = due.min(begun + soon);
+                () = state.key_refresh.notified() => {
+                    let interval = if state.has_latest_keys() { KEY_REFRESH_COOLDOWN } else { KEY_RETRY_INTERVAL };
+                    due = due.min(started + interval);
                 }
             }
         }
     }
 }
 
-async fn follow_revocations(knowledge: Arc<Knowledge>, connections: Arc<Connections>, client: Client) {
-    let after = knowledge.revoked().positions.clone();
-    let (mut feed, mut reminders) = (Feed::follow(&client, after), Reminders::default());
+async fn follow_revocations(state: Arc<GatewayState>, connections: Arc<Connections>, client: Client) {
+    let after = state.revoked().positions.clone();
+    let (mut feed, mut replay) = (Feed::follow(&client, after), RevocationReplay::default());
     loop {
-        let news = tokio::select! {
+        let event = tokio::select! {
             biased;
-            news = feed.next() => news,
-            () = reminders.send() => continue,
+            event = feed.next() => event,
+            () = replay.drive() => continue,
         };
-        reminders.hear(&news, &knowledge, &client);
-        let ended = connections::ended(&news);
-        knowledge.take_news(news, feed.positions(), feed.shards());
+        replay.observe(&event, &state, &client);
+        let ended = connections::revoked_sessions(&event);
+        state.apply_event(event, feed.positions(), feed.shards());
         connections.end(ended);
         feed.applied();
     }

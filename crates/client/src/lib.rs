@@ -60,7 +60,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kindred_core::env::Env;
-use kindred_wire::calls::{Calls, calls};
+use kindred_wire::calls::{RpcChannel, calls};
 use kindred_wire::convert::Invalid;
 use kindred_wire::net::Net;
 use kindred_wire::nonce;
@@ -68,14 +68,14 @@ use kindred_wire::reason::{Reason, Retry};
 use kindred_wire::status::{Failure, metadata, retry_after};
 use tonic::{Code, Status};
 
-use crate::device::Signing;
-use crate::retries::Retries;
-use crate::together::Together;
+use crate::device::SigningContext;
+use crate::retries::RetryBudget;
+use crate::together::ApprovalBatcher;
 
 pub use admin::AccountExport;
 pub use calls::Approve;
-pub use chain::{Broken, View};
-pub use device::{Device, Member, Qr, request_id};
+pub use chain::{ChainError, View};
+pub use device::{Device, LinkedDevice, Qr, request_id};
 pub use gateway::{Gateway, Verdict};
 pub use operator::Operator;
 
@@ -128,7 +128,7 @@ impl From<Status> for Error {
 
 /// Attempts, timeout and backoff for each call.
 #[derive(Debug, Clone, Copy)]
-pub struct Patience {
+pub struct RetryPolicy {
     /// Maximum attempts per call.
     pub attempts: u32,
     /// Timeout per attempt. After it, the outcome is unknown.
@@ -140,7 +140,7 @@ pub struct Patience {
     pub pause_max: Duration,
 }
 
-impl Default for Patience {
+impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
             attempts: 30,
@@ -158,12 +158,12 @@ impl Default for Patience {
 /// with the same request id.
 #[derive(Clone)]
 pub struct Client {
-    channels: Vec<Calls>,
+    channels: Vec<RpcChannel>,
     /// One per node.
-    together: Arc<[Together]>,
+    batchers: Arc<[ApprovalBatcher]>,
     preferred: Arc<AtomicUsize>,
-    patience: Patience,
-    retries: Arc<Retries>,
+    retry_policy: RetryPolicy,
+    retries: Arc<RetryBudget>,
 }
 
 impl Client {
@@ -173,115 +173,115 @@ impl Client {
             return Err(Error::NoAddress);
         }
         let channels = addresses.iter().map(|a| calls(net.clone(), a)).collect::<Result<Vec<_>, _>>()?;
-        let together = addresses.iter().map(|_| Together::default()).collect();
-        let retries = Arc::new(Retries::new(env::real()));
-        Ok(Self { channels, together, preferred: Arc::default(), patience: Patience::default(), retries })
+        let batchers = addresses.iter().map(|_| ApprovalBatcher::default()).collect();
+        let retries = Arc::new(RetryBudget::new(env::real()));
+        Ok(Self { channels, batchers, preferred: Arc::default(), retry_policy: RetryPolicy::default(), retries })
     }
 
     /// Takes backoff jitter from `env` and starts a new retry budget. For deterministic simulations.
     #[must_use]
     pub fn with_env(mut self, env: &Env) -> Self {
-        self.retries = Arc::new(Retries::new(env.clone()));
+        self.retries = Arc::new(RetryBudget::new(env.clone()));
         self
     }
 
     /// Sets the retry policy.
     #[must_use]
-    pub fn with_patience(mut self, patience: Patience) -> Self {
-        self.patience = patience;
+    pub fn with_retry_policy(mut self, retry_policy: RetryPolicy) -> Self {
+        self.retry_policy = retry_policy;
         self
     }
 
     /// The currently preferred node.
-    fn channel(&self) -> (usize, Calls) {
-        let at = self.preferred.load(Ordering::Relaxed) % self.channels.len();
-        (at, self.channels[at].clone())
+    fn channel(&self) -> (usize, RpcChannel) {
+        let node = self.preferred.load(Ordering::Relaxed) % self.channels.len();
+        (node, self.channels[node].clone())
     }
 
     /// The node at `number`, modulo the number of nodes.
-    fn nth(&self, number: usize) -> Calls {
+    fn nth(&self, number: usize) -> RpcChannel {
         self.channels[number % self.channels.len()].clone()
     }
 
     /// Prefers the node after `failed`, unless another call has already failed over.
-    fn leave(&self, failed: usize) {
+    fn fail_over(&self, failed: usize) {
         let next = (failed + 1) % self.channels.len();
         let _ = self.preferred.compare_exchange(failed, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     /// Retries until success, a non-retryable error or the last attempt.
-    async fn call<Req, Rep, F>(&self, request: Req, call: impl Fn(Calls, Req) -> F) -> Result<Rep, Error>
+    async fn call<Req, Rep, F>(&self, request: Req, call: impl Fn(RpcChannel, Req) -> F) -> Result<Rep, Error>
     where
         Req: Clone,
         F: Future<Output = Result<tonic::Response<Rep>, Status>>,
     {
-        self.answered(request, &call).await.map(tonic::Response::into_inner)
+        self.call_with_metadata(request, &call).await.map(tonic::Response::into_inner)
     }
 
     /// Like [`Self::call`] for a signed request. If the cluster asks for a new nonce, signs again under the same
     /// request id. Stores the nonce from the reply for the next call.
     async fn signed<Req, Rep, F>(
         &self,
-        by: &[Signing<'_>],
+        signers: &[SigningContext<'_>],
         sign: impl Fn() -> Req,
-        call: impl Fn(Calls, Req) -> F,
+        call: impl Fn(RpcChannel, Req) -> F,
     ) -> Result<Rep, Error>
     where
         Req: Clone,
         F: Future<Output = Result<tonic::Response<Rep>, Status>>,
     {
-        signed(by, || self.answered(sign(), &call)).await
+        signed(signers, || self.call_with_metadata(sign(), &call)).await
     }
 
-    async fn answered<Req, Rep, F>(
+    async fn call_with_metadata<Req, Rep, F>(
         &self,
         request: Req,
-        call: &impl Fn(Calls, Req) -> F,
+        call: &impl Fn(RpcChannel, Req) -> F,
     ) -> Result<tonic::Response<Rep>, Error>
     where
         Req: Clone,
         F: Future<Output = Result<tonic::Response<Rep>, Status>>,
     {
-        self.insisted(|_, channel| call(channel, request.clone())).await
+        self.call_with_retries(|_, channel| call(channel, request.clone())).await
     }
 
     /// The retry loop. `attempt` receives the node's index and channel.
-    async fn insisted<Rep, F>(&self, attempt: impl Fn(usize, Calls) -> F) -> Result<tonic::Response<Rep>, Error>
+    async fn call_with_retries<Rep, F>(&self, attempt: impl Fn(usize, RpcChannel) -> F) -> Result<tonic::Response<Rep>, Error>
     where
         F: Future<Output = Result<tonic::Response<Rep>, Status>>,
     {
         let mut attempts = 0;
         loop {
-            let (at, channel) = self.channel();
-            let answer = tokio::time::timeout(self.patience.attempt, attempt(at, channel)).await;
+            let (node, channel) = self.channel();
+            let answer = tokio::time::timeout(self.retry_policy.attempt, attempt(node, channel)).await;
             let status = match answer {
                 Ok(Ok(reply)) => {
-                    self.retries.answered();
+                    self.retries.record_success();
                     return Ok(reply);
                 }
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded("the attempt timed out"),
             };
             attempts += 1;
-            if !may_retry(&status) || attempts >= self.patience.attempts || !self.retries.take() {
+            if !may_retry(&status) || attempts >= self.retry_policy.attempts || !self.retries.take() {
                 return Err(status.into());
             }
-            self.leave(at);
-            tokio::time::sleep(self.pause(&status, attempts)).await;
+            self.fail_over(node);
+            tokio::time::sleep(self.backoff(&status, attempts)).await;
         }
     }
 
     /// Backoff grows per pass over all nodes and not per attempt, because one node being down implies nothing about the
     /// next.
-    fn pause(&self, status: &Status, attempt: u32) -> Duration {
+    fn backoff(&self, status: &Status, attempt: u32) -> Duration {
         let rounds = attempt.saturating_sub(1) as usize / self.channels.len();
-        let doubled = self.patience.pause.saturating_mul(1 << rounds.min(10));
-        self.retries.spread(retry_after(status).unwrap_or(doubled).min(self.patience.pause_max))
+        let doubled = self.retry_policy.pause.saturating_mul(1 << rounds.min(10));
+        self.retries.jitter(retry_after(status).unwrap_or(doubled).min(self.retry_policy.pause_max))
     }
 }
 
 /// Runs `call`, which signs the request, and repeats it if the cluster asks for a new nonce.
-async fn signed<Rep, F>(by: &[Signing<'_>], call: impl Fn() -> F) -> Result<Rep, Error>
+async fn signed<Rep, F>(signers: &[SigningContext<'_>], call: impl Fn() -> F) -> Result<Rep, Error>
 where
     F: Future<Output = Result<tonic::Response<Rep>, Error>>,
 {
@@ -289,15 +289,15 @@ where
     loop {
         match call().await {
             Ok(reply) => {
-                if let Some(nonce) = nonce::of_reply(reply.metadata()) {
-                    by.iter().for_each(|signing| signing.keep(&nonce));
+                if let Some(nonce) = nonce::from_reply(reply.metadata()) {
+                    signers.iter().for_each(|signing| signing.store_nonce(&nonce));
                 }
                 return Ok(reply.into_inner());
             }
-            Err(error) => match error.status().and_then(nonce::of_status) {
+            Err(error) => match error.status().and_then(nonce::from_status) {
                 Some(nonce) if stale < RESIGNS_MAX => {
                     stale += 1;
-                    by.iter().for_each(|signing| signing.keep(&nonce));
+                    signers.iter().for_each(|signing| signing.store_nonce(&nonce));
                 }
                 // Not a definite refusal: an earlier attempt of an unlink may be reaching the home region while another
                 // region asks for its own nonce in order to hold it.
@@ -325,8 +325,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_call_for_which_no_nonce_will_do_is_not_taken_for_refused() {
-        let told = signed::<(), _>(&[], || async { Err(Status::from(nonce::stale(&[1; 24])).into()) }).await;
-        assert_eq!(told.map_err(|error| error.reason()), Err(Some(Reason::OutcomeUnknown)));
+    async fn repeated_stale_nonce_is_an_unknown_outcome() {
+        let result = signed::<(), _>(&[], || async { Err(Status::from(nonce::stale(&[1; 24])).into()) }).await;
+        assert_eq!(result.map_err(|error| error.reason()), Err(Some(Reason::OutcomeUnknown)));
     }
 }

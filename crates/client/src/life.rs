@@ -8,15 +8,15 @@ use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::{account::v1 as account, session::v1 as session};
 
-use crate::device::Signing;
+use crate::device::SigningContext;
 use crate::nonces::Topic;
-use crate::{Client, Device, Error, Member};
+use crate::{Client, Device, Error, LinkedDevice};
 
 impl Client {
     /// Changes the companion limit.
     pub async fn set_limit(
         &self,
-        member: &Member,
+        member: &LinkedDevice,
         limit: u32,
         request: RequestId,
     ) -> Result<account::SetLimitReply, Error> {
@@ -34,12 +34,12 @@ impl Client {
     /// sessions.
     pub async fn replace_primary(
         &self,
-        member: &Member,
+        member: &LinkedDevice,
         device: &Device,
         about: &About,
         keep_companions: bool,
         request: RequestId,
-    ) -> Result<(Member, account::ReplacePrimaryReply), Error> {
+    ) -> Result<(LinkedDevice, account::ReplacePrimaryReply), Error> {
         let hash = arguments::replace_primary(&member.account, &device.key(), about, keep_companions);
         let message = || account::ReplacePrimaryRequest {
             proof: Some(member.sign(arguments::METHOD_REPLACE_PRIMARY, request, &hash)),
@@ -55,10 +55,10 @@ impl Client {
             home_region: member.home_region.clone(),
             ..account::ReplacePrimaryRequest::default()
         };
-        let new = Signing { device, topic: Topic::Account(member.account.clone()) };
+        let new = SigningContext { device, topic: Topic::Account(member.account.clone()) };
         let call = async |c, r| AccountClient::new(c).replace_primary(r).await;
         let reply = self.signed(&[member.signing(), new], message, call).await?;
-        let successor = Member {
+        let successor = LinkedDevice {
             device: device.clone(),
             account: member.account.clone(),
             session: convert::session_id(&reply.session, "session")?,
@@ -69,7 +69,7 @@ impl Client {
     }
 
     /// Deletes the account permanently. `member` must be the primary.
-    pub async fn delete_account(&self, member: &Member, request: RequestId) -> Result<account::DeleteReply, Error> {
+    pub async fn delete_account(&self, member: &LinkedDevice, request: RequestId) -> Result<account::DeleteReply, Error> {
         let hash = arguments::delete(&member.account);
         let message = || account::DeleteRequest {
             proof: Some(member.sign(arguments::METHOD_DELETE, request, &hash)),
@@ -82,7 +82,7 @@ impl Client {
     /// Pins or unpins a companion.
     pub async fn pin(
         &self,
-        member: &Member,
+        member: &LinkedDevice,
         target: &SessionId,
         pinned: bool,
         request: RequestId,
@@ -101,10 +101,10 @@ impl Client {
     /// Replaces the key of `member`'s session with that of `device`. Persist the new key before calling this.
     pub async fn rotate_key(
         &self,
-        member: &Member,
+        member: &LinkedDevice,
         device: &Device,
         request: RequestId,
-    ) -> Result<(Member, session::RotateDeviceKeyReply), Error> {
+    ) -> Result<(LinkedDevice, session::RotateDeviceKeyReply), Error> {
         let hash = arguments::rotate(&member.account, &member.session, &device.key());
         let message = || session::RotateDeviceKeyRequest {
             proof: Some(member.sign(arguments::METHOD_ROTATE, request, &hash)),
@@ -112,9 +112,9 @@ impl Client {
             device_key: raw(device.key().as_bytes()),
             home_region: member.home_region.clone(),
         };
-        let new = Signing { device, topic: Topic::Account(member.account.clone()) };
+        let new = SigningContext { device, topic: Topic::Account(member.account.clone()) };
         let call = async |c, r| SessionClient::new(c).rotate_device_key(r).await;
         let reply = self.signed(&[member.signing(), new], message, call).await?;
-        Ok((Member { device: device.clone(), ..member.clone() }, reply))
+        Ok((LinkedDevice { device: device.clone(), ..member.clone() }, reply))
     }
 }

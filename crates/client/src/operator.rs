@@ -8,9 +8,9 @@ use kindred_wire::pb::admin::v1::admin_client::AdminClient;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::{account::v1 as account, admin::v1 as admin, session::v1 as session};
 
-use crate::device::Signing;
+use crate::device::SigningContext;
 use crate::nonces::Topic;
-use crate::{Client, Device, Error, Member};
+use crate::{Client, Device, Error, LinkedDevice};
 
 /// One operator action on one account. Reuse the request id until the action has a reply.
 pub struct Operator<'a> {
@@ -54,7 +54,7 @@ impl Operator<'_> {
         device: &Device,
         about: &About,
         keep_companions: bool,
-    ) -> Result<(Member, account::ReplacePrimaryReply), Error> {
+    ) -> Result<(LinkedDevice, account::ReplacePrimaryReply), Error> {
         use kindred_core::arguments::{METHOD_REPLACE_PRIMARY, replace_primary};
         let hash = replace_primary(self.account, &device.key(), about, keep_companions);
         let message = || {
@@ -70,10 +70,10 @@ impl Operator<'_> {
                 ..account::ReplacePrimaryRequest::default()
             }
         };
-        let new = Signing { device, topic: Topic::Account(self.account.clone()) };
+        let new = SigningContext { device, topic: Topic::Account(self.account.clone()) };
         let call = async |c, r| AccountClient::new(c).replace_primary(r).await;
         let reply = self.client.signed(&[new], message, call).await?;
-        let member = Member {
+        let member = LinkedDevice {
             device: device.clone(),
             account: self.account.clone(),
             session: convert::session_id(&reply.session, "session")?,

@@ -2,20 +2,20 @@
 
 use kindred_core::arguments;
 use kindred_core::id::{AccountId, RequestId};
-use kindred_core::reconcile::Believed;
+use kindred_core::reconcile::ClientView;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
-use kindred_wire::reconcile::believed;
+use kindred_wire::reconcile::client_view;
 
-use crate::{Client, Error, Member};
+use crate::{Client, Error, LinkedDevice};
 
 impl Client {
     /// Compares a view with the account's session set. A gateway may call this for any account.
     pub async fn reconcile(
         &self,
         account: &AccountId,
-        view: &Believed,
+        view: &ClientView,
         home_region: &str,
     ) -> Result<pb::ReconcileReply, Error> {
         self.send_view(account, view, home_region, None).await
@@ -25,8 +25,8 @@ impl Client {
     /// omits a live session fails with WOULD_DROP_SIBLINGS.
     pub async fn reconcile_signed(
         &self,
-        member: &Member,
-        view: &Believed,
+        member: &LinkedDevice,
+        view: &ClientView,
         request: RequestId,
     ) -> Result<pb::ReconcileReply, Error> {
         let hash = arguments::reconcile(&member.account, view);
@@ -37,7 +37,7 @@ impl Client {
     async fn send_view(
         &self,
         account: &AccountId,
-        view: &Believed,
+        view: &ClientView,
         home_region: &str,
         proof: Option<pb::DeviceProof>,
     ) -> Result<pb::ReconcileReply, Error> {
@@ -45,7 +45,7 @@ impl Client {
             account: raw(account.as_bytes()),
             home_region: home_region.to_owned(),
             set_version: view.set_version,
-            view: Some(believed(view)),
+            view: Some(client_view(view)),
             proof,
         };
         self.call(message, async |c, r| SessionClient::new(c).reconcile(r).await).await

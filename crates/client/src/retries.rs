@@ -11,51 +11,51 @@ use tokio::time::Instant;
 
 /// Capacity and initial level of the bucket. It equals the number of calls in flight on one connection, so all of them
 /// can fail over when their node dies.
-const SAVED_MAX: f64 = 1_024.0;
+const BUDGET_MAX: f64 = 1_024.0;
 /// Refill per second.
 const PER_SECOND: f64 = 10.0;
 /// Refill per successful call.
-const PER_ANSWER: f64 = 0.1;
+const PER_SUCCESS: f64 = 0.1;
 
 /// Shared by all clones of a client.
-pub(crate) struct Retries {
+pub(crate) struct RetryBudget {
     env: Env,
-    saved: Mutex<Saved>,
+    bucket: Mutex<Bucket>,
 }
 
-struct Saved {
+struct Bucket {
     retries: f64,
     /// Time of the last refill.
-    at: Instant,
+    refilled_at: Instant,
 }
 
-impl Retries {
+impl RetryBudget {
     pub(crate) fn new(env: Env) -> Self {
-        Self { env, saved: Mutex::new(Saved { retries: SAVED_MAX, at: Instant::now() }) }
+        Self { env, bucket: Mutex::new(Bucket { retries: BUDGET_MAX, refilled_at: Instant::now() }) }
     }
 
-    pub(crate) fn answered(&self) {
-        self.saved.lock().retries += PER_ANSWER;
+    pub(crate) fn record_success(&self) {
+        self.bucket.lock().retries += PER_SUCCESS;
     }
 
     /// Takes one retry from the budget. Returns false if it is empty.
     pub(crate) fn take(&self) -> bool {
-        let mut saved = self.saved.lock();
+        let mut bucket = self.bucket.lock();
         let now = Instant::now();
-        let brought = PER_SECOND * now.saturating_duration_since(saved.at).as_secs_f64();
-        (saved.retries, saved.at) = ((saved.retries + brought).min(SAVED_MAX), now);
-        let is_there = saved.retries >= 1.0;
-        if is_there {
-            saved.retries -= 1.0;
+        let refill = PER_SECOND * now.saturating_duration_since(bucket.refilled_at).as_secs_f64();
+        (bucket.retries, bucket.refilled_at) = ((bucket.retries + refill).min(BUDGET_MAX), now);
+        let is_available = bucket.retries >= 1.0;
+        if is_available {
+            bucket.retries -= 1.0;
         }
-        is_there
+        is_available
     }
 
     /// Adds up to 50% random jitter.
-    pub(crate) fn spread(&self, pause: Duration) -> Duration {
-        const WHOLE: u32 = 1 << 16;
-        let drawn = u32::from(u16::from_be_bytes(self.env.random()));
-        pause.saturating_add(pause.saturating_mul(drawn) / (2 * WHOLE))
+    pub(crate) fn jitter(&self, backoff: Duration) -> Duration {
+        const SCALE: u32 = 1 << 16;
+        let random = u32::from(u16::from_be_bytes(self.env.random()));
+        backoff.saturating_add(backoff.saturating_mul(random) / (2 * SCALE))
     }
 }
 
@@ -76,38 +76,38 @@ mod tests {
     use crate::{Client, env};
 
     /// Entropy that always returns this byte.
-    struct Drawn(u8);
+    struct FixedEntropy(u8);
 
-    impl Entropy for Drawn {
+    impl Entropy for FixedEntropy {
         fn fill(&self, bytes: &mut [u8]) {
             bytes.fill(self.0);
         }
     }
 
-    fn drawing(byte: u8) -> Retries {
-        Retries::new(Env { entropy: Arc::new(Drawn(byte)), ..env::real() })
+    fn with_entropy(byte: u8) -> RetryBudget {
+        RetryBudget::new(Env { entropy: Arc::new(FixedEntropy(byte)), ..env::real() })
     }
 
     #[tokio::test]
-    async fn pauses_differ_by_chance_and_are_never_shorter_than_asked() {
-        let pause = Duration::from_millis(100);
-        let pauses = [0, 64, 255].map(|byte| drawing(byte).spread(pause).as_micros());
-        assert_eq!(pauses, [100_000, 112_548, 149_999]);
-        assert_eq!(drawing(255).spread(Duration::MAX), Duration::MAX);
+    async fn jitter_only_lengthens_the_backoff() {
+        let backoff = Duration::from_millis(100);
+        let backoffs = [0, 64, 255].map(|byte| with_entropy(byte).jitter(backoff).as_micros());
+        assert_eq!(backoffs, [100_000, 112_548, 149_999]);
+        assert_eq!(with_entropy(255).jitter(Duration::MAX), Duration::MAX);
     }
 
     /// A network whose nodes all return UNAVAILABLE. Counts the requests.
-    struct Broken(Arc<AtomicU64>);
+    struct UnavailableNodes(Arc<AtomicU64>);
 
-    impl Net for Broken {
+    impl Net for UnavailableNodes {
         fn dial(&self, _: String) -> BoxFuture<'static, std::io::Result<Stream>> {
             Box::pin(std::future::ready(Err(std::io::ErrorKind::Unsupported.into())))
         }
 
         fn calls(&self, _: &str) -> Option<CallService> {
-            let asked = self.0.clone();
+            let requests = self.0.clone();
             Some(CallService::new(tower::service_fn(move |_: Request<Body>| {
-                asked.fetch_add(1, Ordering::Relaxed);
+                requests.fetch_add(1, Ordering::Relaxed);
                 std::future::ready(Ok::<_, BoxError>(Status::unavailable("broken").into_http::<Body>()))
             })))
         }
@@ -118,18 +118,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn many_callers_of_broken_nodes_ask_little_more_often_than_one_by_one() {
+    async fn budget_bounds_retries_across_callers() {
         const CALLERS: u64 = 3_000;
-        let asked = Arc::new(AtomicU64::new(0));
-        let client = Client::connect(Arc::new(Broken(asked.clone())), &["a:1".into(), "b:1".into()]).unwrap();
+        let requests = Arc::new(AtomicU64::new(0));
+        let client = Client::connect(Arc::new(UnavailableNodes(requests.clone())), &["a:1".into(), "b:1".into()]).unwrap();
         let began = Instant::now();
         let calls = (0..CALLERS).map(|_| {
             let client = client.clone();
             async move { client.cluster().await.is_err() }
         });
         assert!(futures::future::join_all(calls).await.into_iter().all(|failed| failed));
-        let retries = asked.load(Ordering::Relaxed) - CALLERS;
-        let bound = SAVED_MAX + PER_SECOND * began.elapsed().as_secs_f64();
+        let retries = requests.load(Ordering::Relaxed) - CALLERS;
+        let bound = BUDGET_MAX + PER_SECOND * began.elapsed().as_secs_f64();
         assert!(retries >= 1_024 && retries as f64 <= bound, "{retries} retries, at most {bound}");
     }
 }

@@ -17,7 +17,7 @@ fn at(log_index: u64) -> Position {
 }
 
 #[tokio::test]
-async fn a_mangled_message_moves_nothing_or_follows_on_the_last_one() {
+async fn fuzzed_message_is_rejected_or_advances_the_position() {
     let client = Client::connect(Arc::new(Tcp), &["127.0.0.1:1".to_owned()]).unwrap();
     let revocations = vec![pb::Revocation { session: raw(&[2; 16]), seq: 3, log_index: 9, ..Default::default() }];
     let suspensions = vec![pb::SuspensionNotice { session: raw(&[4; 16]), since_ms: 1, keep_ms: 2 }];
@@ -34,9 +34,9 @@ async fn a_mangled_message_moves_nothing_or_follows_on_the_last_one() {
         let Ok(reply) = pb::WatchReply::decode(bytes) else { return };
         let is_snapshot = matches!(reply.event, Some(Event::Snapshot(_)));
         let mut feed = Feed::follow(&client, BTreeMap::from([(SHARD, at(5))]));
-        let taken = allocation::bounded(bytes, || feed.take(reply));
+        let result = allocation::bounded(bytes, || feed.process(reply));
         let now = &feed.positions()[&SHARD];
-        assert!(taken.is_ok() || *now == at(5), "{taken:?} moved the position to {now:?}");
-        assert!(is_snapshot || order(now) >= order(&at(5)), "{taken:?} moved the position back to {now:?}");
+        assert!(result.is_ok() || *now == at(5), "{result:?} moved the position to {now:?}");
+        assert!(is_snapshot || order(now) >= order(&at(5)), "{result:?} moved the position back to {now:?}");
     });
 }

@@ -18,8 +18,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use futures::Stream;
 use kindred_core::limits::APPROVALS_MAX;
-use kindred_wire::approvals::answered;
-use kindred_wire::calls::{Calls, REQUEST_BYTES_MAX};
+use kindred_wire::approvals::decode_answer;
+use kindred_wire::calls::{RpcChannel, REQUEST_BYTES_MAX};
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;
 use prost::Message as _;
@@ -30,48 +30,48 @@ use tonic::{Response, Status};
 /// A new stream starts after this many approvals, so that no stream delays a node's shutdown for long.
 const STREAM_APPROVALS_MAX: usize = 4_096;
 /// Upper bound on the encoding overhead per approval.
-const AROUND_BYTES: usize = 32;
+const OVERHEAD_BYTES: usize = 32;
 /// A stream without a reply for this long is abandoned. No node works on a request for longer.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Answer = Result<Response<pb::ApproveTicketReply>, Status>;
-type Asked = Box<(pb::ApproveTicketRequest, oneshot::Sender<Answer>)>;
+type PendingApproval = Box<(pb::ApproveTicketRequest, oneshot::Sender<Answer>)>;
 
 /// The batcher for one node.
 #[derive(Default)]
-pub(crate) struct Together {
+pub(crate) struct ApprovalBatcher {
     /// Callers waiting for a reply, whether unary or on a stream.
     callers: AtomicUsize,
-    stream: Mutex<Option<Arc<Shared>>>,
+    stream: Mutex<Option<Arc<SharedStream>>>,
 }
 
 /// The state of one stream, shared by its callers and its task.
 #[derive(Default)]
-struct Shared {
+struct SharedStream {
     state: Mutex<State>,
-    more: Notify,
+    wake: Notify,
 }
 
 #[derive(Default)]
 struct State {
     /// Not sent yet.
-    waiting: VecDeque<(u64, pb::ApproveTicketRequest)>,
+    queue: VecDeque<(u64, pb::ApproveTicketRequest)>,
     /// Indexed by approval number.
     callers: Vec<Option<oneshot::Sender<Answer>>>,
     unanswered: usize,
     /// The stream accepts no new approvals.
     is_closed: bool,
     /// No caller is waiting, so the request stream ends.
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl State {
     /// Removes a caller. Finishes the stream if it was the last one.
-    fn leaves(&mut self, number: u64) -> Option<oneshot::Sender<Answer>> {
+    fn remove_caller(&mut self, number: u64) -> Option<oneshot::Sender<Answer>> {
         let caller = self.callers.get_mut(index(number))?.take()?;
         self.unanswered -= 1;
         if self.unanswered == 0 {
-            (self.is_closed, self.is_over) = (true, true);
+            (self.is_closed, self.is_finished) = (true, true);
         }
         Some(caller)
     }
@@ -83,127 +83,127 @@ fn index(number: u64) -> usize {
 
 /// Guard for a waiting caller. If it is dropped before its reply, the stream may be dead, so the next caller opens a
 /// new one.
-struct Caller<'a> {
+struct CallerGuard<'a> {
     callers: &'a AtomicUsize,
-    on: Option<Arc<Shared>>,
+    stream: Option<Arc<SharedStream>>,
 }
 
-impl Drop for Caller<'_> {
+impl Drop for CallerGuard<'_> {
     fn drop(&mut self) {
         self.callers.fetch_sub(1, Ordering::Relaxed);
-        if let Some(shared) = &self.on {
+        if let Some(shared) = &self.stream {
             shared.lock().is_closed = true;
         }
     }
 }
 
-impl Together {
+impl ApprovalBatcher {
     /// Makes one attempt: a unary call if there is no other caller, otherwise on the shared stream.
-    pub(crate) async fn approve(&self, calls: Calls, request: pb::ApproveTicketRequest) -> Answer {
+    pub(crate) async fn approve(&self, calls: RpcChannel, request: pb::ApproveTicketRequest) -> Answer {
         let is_alone = self.callers.fetch_add(1, Ordering::Relaxed) == 0;
-        let mut caller = Caller { callers: &self.callers, on: None };
+        let mut caller = CallerGuard { callers: &self.callers, stream: None };
         // An oversized approval would fail the stream for all callers.
-        if is_alone || request.encoded_len() + AROUND_BYTES > REQUEST_BYTES_MAX {
+        if is_alone || request.encoded_len() + OVERHEAD_BYTES > REQUEST_BYTES_MAX {
             return PairingClient::new(calls).approve_ticket(request).await;
         }
         let (shared, answer) = self.join(calls, request);
-        caller.on = Some(shared);
+        caller.stream = Some(shared);
         let answer = answer.await;
-        caller.on = None;
+        caller.stream = None;
         answer.unwrap_or_else(|_| Err(Status::unavailable("the approval stream failed")))
     }
 
-    fn join(&self, calls: Calls, request: pb::ApproveTicketRequest) -> (Arc<Shared>, oneshot::Receiver<Answer>) {
+    fn join(&self, calls: RpcChannel, request: pb::ApproveTicketRequest) -> (Arc<SharedStream>, oneshot::Receiver<Answer>) {
         let mut stream = self.stream.lock();
         let (caller, answer) = oneshot::channel();
-        let mut asked = Box::new((request, caller));
+        let mut pending = Box::new((request, caller));
         if let Some(shared) = stream.as_ref() {
-            match shared.add(asked) {
+            match shared.add(pending) {
                 Ok(()) => return (shared.clone(), answer),
-                Err(refused) => asked = refused,
+                Err(refused) => pending = refused,
             }
         }
-        let shared = Arc::<Shared>::default();
+        let shared = Arc::<SharedStream>::default();
         // Cannot fail: a new stream is not closed.
-        let _ = shared.add(asked);
+        let _ = shared.add(pending);
         tokio::spawn(shared.clone().run(calls));
         *stream = Some(shared.clone());
         (shared, answer)
     }
 }
 
-impl Shared {
+impl SharedStream {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
 
     /// Queues an approval, or returns it if the stream is closed.
-    fn add(&self, asked: Asked) -> Result<(), Asked> {
+    fn add(&self, pending: PendingApproval) -> Result<(), PendingApproval> {
         let mut state = self.lock();
         if state.is_closed {
-            return Err(asked);
+            return Err(pending);
         }
-        let ((request, caller), number) = (*asked, state.callers.len());
-        state.waiting.push_back((number as u64, request));
+        let ((request, caller), number) = (*pending, state.callers.len());
+        state.queue.push_back((number as u64, request));
         state.callers.push(Some(caller));
         state.unanswered += 1;
         state.is_closed = state.callers.len() >= STREAM_APPROVALS_MAX;
         drop(state);
-        self.more.notify_one();
+        self.wake.notify_one();
         Ok(())
     }
 
     /// Runs the stream, then fails any callers that are still waiting.
-    async fn run(self: Arc<Self>, calls: Calls) {
-        let why = match self.talk(calls).await {
+    async fn run(self: Arc<Self>, calls: RpcChannel) {
+        let error = match self.exchange(calls).await {
             Ok(()) => Status::unavailable("the approval stream ended before the reply"),
             Err(status) => status,
         };
         let mut state = self.lock();
-        (state.is_closed, state.is_over) = (true, true);
-        state.waiting.clear();
+        (state.is_closed, state.is_finished) = (true, true);
+        state.queue.clear();
         for caller in state.callers.drain(..).flatten() {
-            let _ = caller.send(Err(why.clone()));
+            let _ = caller.send(Err(error.clone()));
         }
         drop(state);
-        self.more.notify_one();
+        self.wake.notify_one();
     }
 
-    async fn talk(self: &Arc<Self>, calls: Calls) -> Result<(), Status> {
-        let silent = |_| Status::deadline_exceeded("timed out waiting for a reply on the approval stream");
-        let begun = PairingClient::new(calls).approve_stream(messages(self.clone())).await;
-        let mut replies = begun?.into_inner();
-        while let Some(reply) = timeout(SILENCE_MAX, replies.message()).await.map_err(silent)?? {
-            self.tell(reply.answers);
+    async fn exchange(self: &Arc<Self>, calls: RpcChannel) -> Result<(), Status> {
+        let timed_out = |_| Status::deadline_exceeded("timed out waiting for a reply on the approval stream");
+        let opened = PairingClient::new(calls).approve_stream(messages(self.clone())).await;
+        let mut replies = opened?.into_inner();
+        while let Some(reply) = timeout(IDLE_TIMEOUT, replies.message()).await.map_err(timed_out)?? {
+            self.deliver(reply.answers);
         }
         Ok(())
     }
 
-    fn tell(&self, answers: Vec<pb::ApprovalAnswer>) {
+    fn deliver(&self, answers: Vec<pb::ApprovalAnswer>) {
         let mut state = self.lock();
         for answer in answers {
-            if let Some(caller) = state.leaves(answer.number) {
-                let _ = caller.send(answered(answer));
+            if let Some(caller) = state.remove_caller(answer.number) {
+                let _ = caller.send(decode_answer(answer));
             }
         }
-        if state.is_over {
-            self.more.notify_one();
+        if state.is_finished {
+            self.wake.notify_one();
         }
     }
 
     /// Takes as many queued approvals as fit in one message; `None` if there are none.
-    fn gathered(&self) -> Option<pb::ApproveStreamRequest> {
+    fn next_batch(&self) -> Option<pb::ApproveStreamRequest> {
         let mut state = self.lock();
         let (mut approvals, mut bytes) = (Vec::new(), 0);
-        while let Some((number, request)) = state.waiting.pop_front() {
-            bytes += request.encoded_len() + AROUND_BYTES;
+        while let Some((number, request)) = state.queue.pop_front() {
+            bytes += request.encoded_len() + OVERHEAD_BYTES;
             if approvals.len() == APPROVALS_MAX || bytes > REQUEST_BYTES_MAX {
-                state.waiting.push_front((number, request));
+                state.queue.push_front((number, request));
                 break;
             }
             // Skip a caller that gave up; it has probably retried on another node.
             if state.callers[index(number)].as_ref().is_none_or(oneshot::Sender::is_closed) {
-                state.leaves(number);
+                state.remove_caller(number);
                 continue;
             }
             approvals.push(pb::NumberedApproval { number, request: Some(Box::new(request)) });
@@ -213,16 +213,16 @@ impl Shared {
 }
 
 /// The request stream: one batch per poll, until the stream is finished.
-fn messages(shared: Arc<Shared>) -> impl Stream<Item = pb::ApproveStreamRequest> {
+fn messages(shared: Arc<SharedStream>) -> impl Stream<Item = pb::ApproveStreamRequest> {
     futures::stream::unfold(shared, |shared| async move {
         loop {
-            if let Some(message) = shared.gathered() {
+            if let Some(message) = shared.next_batch() {
                 return Some((message, shared));
             }
-            if shared.lock().is_over {
+            if shared.lock().is_finished {
                 return None;
             }
-            shared.more.notified().await;
+            shared.wake.notified().await;
         }
     })
 }

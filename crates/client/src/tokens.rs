@@ -18,102 +18,102 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use crate::{Client, Error, Member, may_retry, request_id};
+use crate::{Client, Error, LinkedDevice, may_retry, request_id};
 
 /// Delay after a failed renewal.
-const AGAIN_AFTER: Duration = Duration::from_secs(20);
+const RETRY_INTERVAL: Duration = Duration::from_secs(20);
 /// Minimum delay between renewals, however often gateways reject the token.
-const APART: Duration = Duration::from_secs(1);
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Renews one device's token in the background until the last clone is dropped.
 ///
 /// If a renewal fails, the old token is kept: gateways accept it past its expiry while no node is reachable.
 #[derive(Clone)]
-pub struct Keeper {
-    held: watch::Receiver<Held>,
-    wanted: Arc<Notify>,
+pub struct TokenRefresher {
+    state: watch::Receiver<TokenState>,
+    renew_now: Arc<Notify>,
     _task: Arc<JoinSet<()>>,
 }
 
 #[derive(Clone, Default)]
-struct Held {
+struct TokenState {
     token: Option<session::Token>,
     /// Why the last renewal was refused. Cleared by a successful one.
-    refused: Option<Arc<Error>>,
+    error: Option<Arc<Error>>,
 }
 
-impl Keeper {
+impl TokenRefresher {
     /// Renews immediately, then at a random point in the last third of each renewal interval, so that devices that
     /// started together do not renew together. Must be called inside a Tokio runtime.
-    pub fn start(client: &Client, env: &Env, member: Member, audience: Audience) -> Self {
-        let (tell, held) = watch::channel(Held::default());
-        let (wanted, mut task) = (Arc::new(Notify::new()), JoinSet::new());
-        task.spawn(keep((client.clone(), env.clone()), member, audience, tell, wanted.clone()));
-        Self { held, wanted, _task: Arc::new(task) }
+    pub fn start(client: &Client, env: &Env, member: LinkedDevice, audience: Audience) -> Self {
+        let (sender, state) = watch::channel(TokenState::default());
+        let (renew_now, mut task) = (Arc::new(Notify::new()), JoinSet::new());
+        task.spawn(refresh_loop((client.clone(), env.clone()), member, audience, sender, renew_now.clone()));
+        Self { state, renew_now, _task: Arc::new(task) }
     }
 
     /// Returns the latest token, waiting for the first one if necessary. Fails if the cluster refused to issue one:
     /// with SIGNED_OUT and the tombstone if the session has ended.
     pub async fn token(&self) -> Result<session::Token, Arc<Error>> {
-        self.other_than("").await
+        self.replace_rejected("").await
     }
 
     /// Returns a replacement for a token that a gateway rejected as STALE or MALFORMED, renewing early if necessary.
-    pub async fn other_than(&self, refused: &str) -> Result<session::Token, Arc<Error>> {
-        let is_it = |token: &session::Token| token.jwt == refused;
-        let mut held = self.held.clone();
-        if held.borrow().token.as_ref().is_some_and(is_it) {
-            self.wanted.notify_one();
+    pub async fn replace_rejected(&self, rejected: &str) -> Result<session::Token, Arc<Error>> {
+        let is_match = |token: &session::Token| token.jwt == rejected;
+        let mut state = self.state.clone();
+        if state.borrow().token.as_ref().is_some_and(is_match) {
+            self.renew_now.notify_one();
         }
-        let is_news = |held: &Held| held.refused.is_some() || held.token.as_ref().is_some_and(|token| !is_it(token));
-        let told = held.wait_for(is_news).await.map(|held| held.clone());
-        match told {
-            Ok(Held { token: Some(token), .. }) if token.jwt != refused => Ok(token),
-            Ok(Held { refused: Some(why), .. }) => Err(why),
+        let is_ready = |state: &TokenState| state.error.is_some() || state.token.as_ref().is_some_and(|token| !is_match(token));
+        let result = state.wait_for(is_ready).await.map(|state| state.clone());
+        match result {
+            Ok(TokenState { token: Some(token), .. }) if token.jwt != rejected => Ok(token),
+            Ok(TokenState { error: Some(error), .. }) => Err(error),
             _ => Err(Arc::new(Status::cancelled("the token renewal task has stopped").into())),
         }
     }
 }
 
 /// Renews until the session ends.
-async fn keep(
+async fn refresh_loop(
     (client, env): (Client, Env),
-    member: Member,
+    member: LinkedDevice,
     audience: Audience,
-    tell: watch::Sender<Held>,
-    wanted: Arc<Notify>,
+    sender: watch::Sender<TokenState>,
+    renew_now: Arc<Notify>,
 ) {
     loop {
         let wall_ms = || env.clock.wall_ms();
         let mut renewed = client.renew_token(&member, audience, wall_ms, request_id(&env)).await;
         if renewed.as_ref().is_err_and(|error| error.reason() == Some(Reason::ProofInvalid)) {
             // A disaster recovery may have lost the session. The last token lets the cluster readmit it.
-            let last = tell.borrow().token.as_ref().map(|token| token.jwt.clone());
+            let last = sender.borrow().token.as_ref().map(|token| token.jwt.clone());
             if let Some(last) = last {
-                renewed = client.renew_token_by(&member, audience, &last, wall_ms, request_id(&env)).await;
+                renewed = client.renew_token_with_previous(&member, audience, &last, wall_ms, request_id(&env)).await;
             }
         }
         let due = match renewed {
             Ok(reply) => {
                 let token = reply.token.unwrap_or_default();
                 let due = Duration::from_millis(token.renew_after_ms);
-                tell.send_replace(Held { token: Some(token), refused: None });
+                sender.send_replace(TokenState { token: Some(token), error: None });
                 due
             }
             Err(error) if error.reason() == Some(Reason::SignedOut) => {
-                tell.send_replace(Held { token: None, refused: Some(Arc::new(error)) });
+                sender.send_replace(TokenState { token: None, error: Some(Arc::new(error)) });
                 return;
             }
             Err(error) => {
                 // Retryable errors are not reported to callers.
                 if error.status().is_some_and(|status| !may_retry(status)) {
-                    tell.send_modify(|held| held.refused = Some(Arc::new(error)));
+                    sender.send_modify(|state| state.error = Some(Arc::new(error)));
                 }
-                AGAIN_AFTER
+                RETRY_INTERVAL
             }
         };
-        sleep(APART).await;
-        let _ = timeout(client.retries.spread(due * 2 / 3), wanted.notified()).await;
+        sleep(RENEWAL_INTERVAL_MIN).await;
+        let _ = timeout(client.retries.jitter(due * 2 / 3), renew_now.notified()).await;
     }
 }
 
@@ -122,20 +122,20 @@ impl Client {
     /// device's clock in ms since the Unix epoch; return 0 to get no report of clock skew.
     pub async fn renew_token(
         &self,
-        member: &Member,
+        member: &LinkedDevice,
         audience: Audience,
         wall_ms: impl Fn() -> u64,
         request: RequestId,
     ) -> Result<session::RenewTokenReply, Error> {
-        self.renew_token_by(member, audience, "", wall_ms, request).await
+        self.renew_token_with_previous(member, audience, "", wall_ms, request).await
     }
 
     /// Like [`Self::renew_token`], for use after it failed with PROOF_INVALID. `last` is the device's previous token,
     /// which may have expired. If a disaster recovery lost the session and no revocation of it is known, the cluster
     /// readmits it.
-    pub async fn renew_token_by(
+    pub async fn renew_token_with_previous(
         &self,
-        member: &Member,
+        member: &LinkedDevice,
         audience: Audience,
         last: &str,
         wall_ms: impl Fn() -> u64,
@@ -175,14 +175,14 @@ impl Client {
 
     /// Fetches the public token-signing keys. The reply omits the keys if `version` is current.
     pub async fn signing_keys(&self, version: u64) -> Result<edge::GetKeysReply, Error> {
-        Ok(self.signing_keys_dated(version).await?.0)
+        Ok(self.signing_keys_with_clock(version).await?.0)
     }
 
     /// Also returns the node's wall clock from the `date` header, if present, in ms since the Unix epoch with
     /// one-second precision.
-    pub(crate) async fn signing_keys_dated(&self, version: u64) -> Result<(edge::GetKeysReply, Option<u64>), Error> {
+    pub(crate) async fn signing_keys_with_clock(&self, version: u64) -> Result<(edge::GetKeysReply, Option<u64>), Error> {
         let message = edge::GetKeysRequest { version };
-        let reply = self.answered(message, &async |c, r| KeysClient::new(c).get_keys(r).await).await?;
+        let reply = self.call_with_metadata(message, &async |c, r| KeysClient::new(c).get_keys(r).await).await?;
         let date = reply.metadata().get("date").and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
         let since = date.and_then(|date| date.duration_since(UNIX_EPOCH).ok());
         let wall_ms = since.and_then(|since| u64::try_from(since.as_millis()).ok());

@@ -71,11 +71,11 @@ impl Client {
     /// Fails over and backs off before a watch resumes. Fails on a non-retryable error or after the last attempt.
     pub(crate) async fn resume(&self, node: usize, failures: &mut u32, status: Status) -> Result<(), Error> {
         *failures += 1;
-        if !may_retry(&status) || *failures >= self.patience.attempts {
+        if !may_retry(&status) || *failures >= self.retry_policy.attempts {
             return Err(status.into());
         }
-        self.leave(node);
-        tokio::time::sleep(self.pause(&status, *failures)).await;
+        self.fail_over(node);
+        tokio::time::sleep(self.backoff(&status, *failures)).await;
         Ok(())
     }
 }
@@ -96,8 +96,8 @@ impl TicketWatch {
                     match PairingClient::new(channel).watch_ticket(self.request.clone()).await {
                         Ok(reply) => {
                             self.stale = 0;
-                            if let Some(nonce) = nonce::of_reply(reply.metadata()) {
-                                self.keep(&nonce);
+                            if let Some(nonce) = nonce::from_reply(reply.metadata()) {
+                                self.store_nonce(&nonce);
                             }
                             self.stream = Some(reply.into_inner());
                             continue;
@@ -110,7 +110,7 @@ impl TicketWatch {
                 Ok(Some(reply)) => {
                     self.failures = 0;
                     // A resumed watch starts with the current state, which may be a duplicate.
-                    if told(self.last.as_ref(), reply.event.as_ref()) {
+                    if is_duplicate(self.last.as_ref(), reply.event.as_ref()) {
                         continue;
                     }
                     self.last.clone_from(&reply.event);
@@ -120,11 +120,11 @@ impl TicketWatch {
                 Err(status) => status,
             };
             self.stream = None;
-            if let Some(nonce) = nonce::of_status(&status).filter(|_| self.stale < RESIGNS_MAX)
+            if let Some(nonce) = nonce::from_status(&status).filter(|_| self.stale < RESIGNS_MAX)
                 && self.device.is_some()
             {
                 self.stale += 1;
-                self.keep(&nonce);
+                self.store_nonce(&nonce);
                 continue;
             }
             self.client.resume(self.node, &mut self.failures, status).await?;
@@ -137,14 +137,14 @@ impl TicketWatch {
         }
     }
 
-    fn keep(&self, nonce: &[u8]) {
+    fn store_nonce(&self, nonce: &[u8]) {
         if let (Some((device, _)), Some(ticket)) = (&self.device, TicketId::from_slice(&self.request.ticket)) {
-            device.signing(Topic::Ticket(ticket)).keep(nonce);
+            device.signing(Topic::Ticket(ticket)).store_nonce(nonce);
         }
     }
 }
 
-fn told(last: Option<&TicketEvent>, now: Option<&TicketEvent>) -> bool {
+fn is_duplicate(last: Option<&TicketEvent>, now: Option<&TicketEvent>) -> bool {
     match (last, now) {
         (Some(TicketEvent::Offered(a)), Some(TicketEvent::Offered(b))) => {
             (&a.reference, &a.code) == (&b.reference, &b.code)
@@ -210,7 +210,7 @@ impl AccountWatch {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
-    use crate::{Approve, Member};
+    use crate::{Approve, LinkedDevice};
     use kindred_core::id::{ClusterId, DeviceKey, SessionId};
     use kindred_core::model::Requester;
 
@@ -219,14 +219,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_call_can_be_spawned_and_gives_up_when_nobody_listens() {
-        let patience = crate::Patience { attempts: 2, ..crate::Patience::default() };
-        let nobody = std::sync::Arc::new(kindred_wire::net::Tcp);
-        let client = Client::connect(nobody, &["127.0.0.1:1".to_owned()]).unwrap().with_patience(patience);
+    async fn calls_are_send_and_fail_without_a_server() {
+        let retry_policy = crate::RetryPolicy { attempts: 2, ..crate::RetryPolicy::default() };
+        let net = std::sync::Arc::new(kindred_wire::net::Tcp);
+        let client = Client::connect(net, &["127.0.0.1:1".to_owned()]).unwrap().with_retry_policy(retry_policy);
         let device = Device::new(&[1; 32], ClusterId([2; 16]));
         let (request, ticket, session) = (RequestId([3; 16]), TicketId([4; 16]), SessionId([5; 16]));
         let account = AccountId::new(b"ann").unwrap();
-        let mut member = Member {
+        let mut member = LinkedDevice {
             device: device.clone(),
             account: account.clone(),
             session,

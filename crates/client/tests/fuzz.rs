@@ -18,7 +18,7 @@ mod samples;
 const ROUNDS: usize = 3_000;
 
 #[test]
-fn a_qr_payload_has_a_ref_and_a_key_of_their_lengths_or_is_none() {
+fn fuzzed_qr_payload_is_rejected_or_well_formed() {
     let payload = format!("kindred://link/1?r={}&k={}&g=north", "A".repeat(46), "A".repeat(43));
     assert!(Qr::parse(&payload).is_some());
     fuzz::run_text(1, &[&payload, "kindred://link/1?&&==&r=&k"], ROUNDS, |text| {
@@ -30,7 +30,7 @@ fn a_qr_payload_has_a_ref_and_a_key_of_their_lengths_or_is_none() {
 }
 
 #[test]
-fn a_view_goes_on_only_by_what_follows_from_it() {
+fn fuzzed_change_cannot_alter_the_membership() {
     let change = SetChange {
         version: 1,
         digest: Digest([0; 32]),
@@ -42,7 +42,7 @@ fn a_view_goes_on_only_by_what_follows_from_it() {
     };
     let mut first = convert::change(&change);
     let start = View::empty(&samples::account_id());
-    first.digest = convert::raw(kindred_client::chain::follows(start.digest(), &first).unwrap().as_bytes());
+    first.digest = convert::raw(kindred_client::chain::next_digest(start.digest(), &first).unwrap().as_bytes());
     assert!(start.clone().advance(std::slice::from_ref(&first)).is_ok());
     fuzz::run(2, vec![first.encode_to_vec()], ROUNDS, |bytes| {
         let Ok(change) = pb::SetChange::decode(bytes) else { return };
@@ -58,7 +58,7 @@ fn a_view_goes_on_only_by_what_follows_from_it() {
 }
 
 #[test]
-fn snapshots_and_answers_are_taken_whole_or_not_at_all() {
+fn snapshots_and_replies_apply_atomically() {
     let record = convert::session(&samples::session(3));
     let snapshot = pb::Snapshot { sessions: vec![record], set_version: 4, set_digest: convert::raw(&[7; 32]) };
     let behind = pb::Behind { snapshot: Some(snapshot.clone()), ..pb::Behind::default() };
@@ -77,7 +77,7 @@ fn snapshots_and_answers_are_taken_whole_or_not_at_all() {
         }
         let mut view = start.clone();
         if let Ok(reply) = pb::ReconcileReply::decode(bytes)
-            && bounded(bytes, || view.reconciled(&reply)).is_err()
+            && bounded(bytes, || view.apply_reconcile(&reply)).is_err()
         {
             assert_eq!(view.version(), 0);
         }

@@ -31,29 +31,29 @@ impl Keys for Node {
 /// A machine that runs a node until its power is cut.
 #[derive(Clone)]
 struct Machine {
-    door: mpsc::UnboundedSender<Stream>,
+    listener: mpsc::UnboundedSender<Stream>,
     power: watch::Receiver<()>,
 }
 
 impl Machine {
     fn start(number: u64) -> (Self, watch::Sender<()>) {
-        let ((door, entering), (plug, power)) = (mpsc::unbounded_channel(), watch::channel(()));
-        let connections = UnboundedReceiverStream::new(entering).map(Ok::<_, io::Error>);
+        let ((listener, incoming), (plug, power)) = (mpsc::unbounded_channel(), watch::channel(()));
+        let connections = UnboundedReceiverStream::new(incoming).map(Ok::<_, io::Error>);
         let node = tonic::transport::Server::builder().add_service(KeysServer::new(Node(number)));
         tokio::spawn(node.serve_with_incoming(connections));
-        (Self { door, power }, plug)
+        (Self { listener, power }, plug)
     }
 }
 
 /// A network with one host name. While the name resolves to no machine, connection attempts hang.
 #[derive(Clone, Default)]
-struct Name(Arc<Mutex<Option<Machine>>>);
+struct FakeDns(Arc<Mutex<Option<Machine>>>);
 
-impl Net for Name {
+impl Net for FakeDns {
     fn dial(&self, _: String) -> BoxFuture<'static, io::Result<Stream>> {
         let machine = self.0.lock().clone();
         Box::pin(async move {
-            let Some(Machine { door, mut power }) = machine else { return pending().await };
+            let Some(Machine { listener, mut power }) = machine else { return pending().await };
             let ((near, mut line), (mut socket, far)) = (duplex(1 << 16), duplex(1 << 16));
             tokio::spawn(async move {
                 tokio::select! {
@@ -62,7 +62,7 @@ impl Net for Name {
                     _ = power.changed() => pending().await,
                 }
             });
-            door.send(Stream::new(far)).map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
+            listener.send(Stream::new(far)).map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
             Ok(Stream::new(near))
         })
     }
@@ -73,8 +73,8 @@ impl Net for Name {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_vanished_is_found_again_where_its_name_leads_by_then() {
-    let name = Name::default();
+async fn client_reconnects_after_address_change() {
+    let name = FakeDns::default();
     let client = Client::connect(Arc::new(name.clone()), &["node:7400".to_owned()]).unwrap();
     let (first, plug) = Machine::start(1);
     *name.0.lock() = Some(first);

@@ -4,23 +4,23 @@
 //! confirm with ReadIndex and run `admit` again. A stored reply can be returned immediately. So can NonceStale, which
 //! decides nothing, except for an Unlink: without a confirmed leader, another region turns that into a suspension.
 
-use crate::apply::{closed, fingerprint, repeat, reply_key};
+use crate::apply::{rejection_for, fingerprint, stored_reply, reply_key};
 use crate::arguments;
 use crate::canonical::{DeviceProof, approval_bytes, proof_bytes};
 use crate::code::Code;
-use crate::command::{Command, Committed, Envelope, Outcome, Proven, Submission};
+use crate::command::{Command, CommitResult, Envelope, Outcome, Principal, Submission};
 use crate::id::{AccountId, ClusterId, DeviceKey, Digest, ShardId, Signature, TicketId};
 use crate::model::{Method, Rejection, Ticket, TicketState};
-use crate::moving::elsewhere;
+use crate::moving::redirect_for;
 use crate::query::window;
-use crate::rules::{self, Act};
-use crate::signatures::{Signed, verify_all};
+use crate::rules::{self, Action};
+use crate::signatures::{SignedMessage, verify_all};
 use crate::state::{Key, ReadError, Record, Shard, View};
 use crate::ticket_keys::TicketKeys;
 
 /// Leader state that admission needs besides the shard's records.
 #[derive(Clone, Copy)]
-pub struct Gate<'a> {
+pub struct AdmissionContext<'a> {
     pub cluster: &'a ClusterId,
     pub shard: ShardId,
     /// The region's ticket keys. No proof is admitted without an active key. Directory shards have none and take no
@@ -30,20 +30,20 @@ pub struct Gate<'a> {
     pub now_ms: u64,
 }
 
-impl Gate<'_> {
+impl AdmissionContext<'_> {
     /// The nonce for the caller's next proof; empty if the submission has no proof or there is no key.
     pub fn next_nonce(&self, submission: &Submission) -> Vec<u8> {
-        let is_asked = submission.proof.is_some() || submission.possession.is_some();
-        if is_asked { self.keys.nonce(self.shard, self.now_ms) } else { Vec::new() }
+        let has_proof = submission.proof.is_some() || submission.possession.is_some();
+        if has_proof { self.keys.nonce(self.shard, self.now_ms) } else { Vec::new() }
     }
 
     /// An Unlink forwarded from a suspension ([`crate::account::suspension`]) is exempt: the suspending shard checked
     /// its nonce, under a key that this region may not have.
-    fn fresh(&self, submission: &Submission, proof: &DeviceProof) -> Result<(), Rejection> {
-        let Envelope { proven, command, .. } = &submission.envelope;
-        let was_held = *proven == Proven::Cluster && matches!(command, Command::Unlink { .. });
-        let good = was_held || self.keys.made(&proof.nonce, self.shard, self.now_ms);
-        if good { Ok(()) } else { Err(Rejection::NonceStale { nonce: self.next_nonce(submission) }) }
+    fn check_nonce(&self, submission: &Submission, proof: &DeviceProof) -> Result<(), Rejection> {
+        let Envelope { principal, command, .. } = &submission.envelope;
+        let is_from_suspension = *principal == Principal::Cluster && matches!(command, Command::Unlink { .. });
+        let is_fresh = is_from_suspension || self.keys.accepts_nonce(&proof.nonce, self.shard, self.now_ms);
+        if is_fresh { Ok(()) } else { Err(Rejection::NonceStale { nonce: self.next_nonce(submission) }) }
     }
 }
 
@@ -53,45 +53,45 @@ impl Gate<'_> {
 /// Combines [`examine`] and [`PendingAdmission::decide`], for callers that do not batch signatures across submissions.
 pub fn admit(
     view: &dyn View,
-    gate: &Gate<'_>,
+    context: &AdmissionContext<'_>,
     submission: &Submission,
-) -> Result<Result<Envelope, Committed>, ReadError> {
-    Ok(match examine(view, gate, submission)? {
+) -> Result<Result<Envelope, CommitResult>, ReadError> {
+    Ok(match examine(view, context, submission)? {
         Ok(pending) => {
-            let hold = verify_all(pending.signatures());
-            pending.decide(&hold).map_err(|refused| *refused)
+            let valid = verify_all(pending.signatures());
+            pending.decide(&valid).map_err(|rejected| *rejected)
         }
-        Err(kept) => Err(kept),
+        Err(stored) => Err(stored),
     })
 }
 
 /// A submission that only awaits signature verification. It does not borrow the state, so verification blocks nothing.
-pub struct Pending {
+pub struct PendingAdmission {
     envelope: Envelope,
-    signatures: Vec<Signed>,
+    signatures: Vec<SignedMessage>,
     /// The rejection for each signature, should it be invalid.
-    refusals: Vec<Rejection>,
+    rejections: Vec<Rejection>,
     /// The result if all signatures are valid.
-    then: Result<Proven, Rejection>,
+    result: Result<Principal, Rejection>,
     /// Template for a rejection.
-    answer: Committed,
+    answer: CommitResult,
 }
 
-impl Pending {
-    pub fn signatures(&self) -> &[Signed] {
+impl PendingAdmission {
+    pub fn signatures(&self) -> &[SignedMessage] {
         &self.signatures
     }
 
     /// Completes admission, given the validity of each of [`Self::signatures`].
-    pub fn decide(self, hold: &[bool]) -> Result<Envelope, Box<Committed>> {
-        let broken = (0..self.signatures.len()).find(|at| hold.get(*at) != Some(&true));
-        let proven = match broken.and_then(|at| self.refusals.get(at)) {
-            Some(refusal) => Err(refusal.clone()),
-            None => self.then,
+    pub fn decide(self, valid: &[bool]) -> Result<Envelope, Box<CommitResult>> {
+        let invalid = (0..self.signatures.len()).find(|at| valid.get(*at) != Some(&true));
+        let principal = match invalid.and_then(|at| self.rejections.get(at)) {
+            Some(rejection) => Err(rejection.clone()),
+            None => self.result,
         };
-        match proven {
-            Ok(proven) => Ok(Envelope { proven, ..self.envelope }),
-            Err(refusal) => Err(Box::new(Committed { reply: Err(refusal), ..self.answer })),
+        match principal {
+            Ok(principal) => Ok(Envelope { principal, ..self.envelope }),
+            Err(rejection) => Err(Box::new(CommitResult { reply: Err(rejection), ..self.answer })),
         }
     }
 }
@@ -104,61 +104,61 @@ impl Pending {
 /// principals are trusted, because the frontend verified the certificate or token.
 pub fn examine(
     view: &dyn View,
-    gate: &Gate<'_>,
+    context: &AdmissionContext<'_>,
     submission: &Submission,
-) -> Result<Result<Pending, Committed>, ReadError> {
-    let nonce = gate.next_nonce(submission);
-    let answer = |reply, log_index| Committed { reply, log_index, shard_time_ms: gate.now_ms, nonce, shard: None };
-    if !Shard::of(view)?.changes(|| submission.envelope.command.slot()) {
+) -> Result<Result<PendingAdmission, CommitResult>, ReadError> {
+    let nonce = context.next_nonce(submission);
+    let answer = |reply, log_index| CommitResult { reply, log_index, shard_time_ms: context.now_ms, nonce, shard: None };
+    if !Shard::of(view)?.accepts_writes(|| submission.envelope.command.slot()) {
         return Ok(Err(answer(Err(Rejection::WrongShard), 0)));
     }
-    let completed = match completed(view, gate, submission)? {
+    let completed = match fill_leader_fields(view, context, submission)? {
         Ok(completed) => completed,
         Err(rejection) => return Ok(Err(answer(Err(rejection), 0))),
     };
     let submission = completed.as_ref().unwrap_or(submission);
     let envelope = &submission.envelope;
     if let Some((key, _)) = reply_key(envelope)
-        && let Some(Record::Reply(kept)) = view.get(&key)?
+        && let Some(Record::Reply(stored)) = view.get(&key)?
     {
-        let (reply, log_index) = repeat(&kept, &fingerprint(&envelope.command), &envelope.command, |k| view.get(k))?;
-        return Ok(Err(Committed { shard: kept.shard, ..answer(reply, log_index) }));
+        let (reply, log_index) = stored_reply(&stored, &fingerprint(&envelope.command), &envelope.command, |k| view.get(k))?;
+        return Ok(Err(CommitResult { shard: stored.shard, ..answer(reply, log_index) }));
     }
-    if let Some(account) = envelope.command.at_home()
-        && let Some(whereabouts) = elsewhere(view, account, true)?
+    if let Some(account) = envelope.command.home_account()
+        && let Some(redirect) = redirect_for(view, account, true)?
     {
-        return Ok(Err(answer(Err(Rejection::AccountElsewhere(whereabouts)), 0)));
+        return Ok(Err(answer(Err(Rejection::AccountElsewhere(redirect)), 0)));
     }
-    let mut checks = Checks::default();
-    let then = proven(view, gate, submission, &mut checks)?;
-    Ok(Ok(Pending {
+    let mut checks = SignatureChecks::default();
+    let result = authenticate(view, context, submission, &mut checks)?;
+    Ok(Ok(PendingAdmission {
         envelope: envelope.clone(),
         signatures: checks.signatures,
-        refusals: checks.refusals,
-        then,
+        rejections: checks.rejections,
+        result,
         answer: answer(Ok(Outcome::Done), 0),
     }))
 }
 
 /// Signatures in order of precedence: a later rejection is revealed only if all earlier signatures are valid.
 #[derive(Default)]
-struct Checks {
-    signatures: Vec<Signed>,
-    refusals: Vec<Rejection>,
+struct SignatureChecks {
+    signatures: Vec<SignedMessage>,
+    rejections: Vec<Rejection>,
 }
 
-impl Checks {
-    fn push(&mut self, key: &DeviceKey, message: Vec<u8>, signature: &Signature, refusal: Rejection) {
-        self.signatures.push(Signed { key: *key, message, signature: *signature });
-        self.refusals.push(refusal);
+impl SignatureChecks {
+    fn push(&mut self, key: &DeviceKey, message: Vec<u8>, signature: &Signature, rejection: Rejection) {
+        self.signatures.push(SignedMessage { key: *key, message, signature: *signature });
+        self.rejections.push(rejection);
     }
 }
 
 /// Fills in the fields that only a leader can compute: the ticket key of an Open and the code check of a ScanCode.
 /// `None` for other commands, and for a ScanCode without a code, which is rejected later.
-fn completed(
+fn fill_leader_fields(
     view: &dyn View,
-    gate: &Gate<'_>,
+    context: &AdmissionContext<'_>,
     submission: &Submission,
 ) -> Result<Result<Option<Submission>, Rejection>, ReadError> {
     let command = match &submission.envelope.command {
@@ -167,17 +167,17 @@ fn completed(
             device_key: *device_key,
             method: method.clone(),
             requester: requester.clone(),
-            key: gate.keys.present(),
+            key: context.keys.active(),
         },
         Command::ScanCode { ticket: id, scan, .. } => {
             let Some(typed) = submission.reference.as_deref().and_then(Code::from_letters) else { return Ok(Ok(None)) };
             let ticket = ticket(view, id)?;
             // Without the key, the code can be neither checked nor recognized as a retry.
-            let Some(key) = ticket.as_ref().and_then(|ticket| gate.keys.of(ticket)) else {
+            let Some(key) = ticket.as_ref().and_then(|ticket| context.keys.of(ticket)) else {
                 return Ok(Err(Rejection::TicketNotFound));
             };
-            let (tried, right) = (key.tried(id, &typed), key.code(id).matches(&typed));
-            Command::ScanCode { ticket: *id, scan: scan.clone(), tried, right }
+            let (attempt_digest, is_correct) = (key.attempt_digest(id, &typed), key.code(id).matches(&typed));
+            Command::ScanCode { ticket: *id, scan: scan.clone(), attempt_digest, is_correct }
         }
         _ => return Ok(Ok(None)),
     };
@@ -186,33 +186,33 @@ fn completed(
 }
 
 /// The command's principal, provided that every signature added to `checks` is valid.
-fn proven(
+fn authenticate(
     view: &dyn View,
-    gate: &Gate<'_>,
+    context: &AdmissionContext<'_>,
     submission: &Submission,
-    checks: &mut Checks,
-) -> Result<Result<Proven, Rejection>, ReadError> {
-    let Envelope { command, proven, .. } = &submission.envelope;
-    let act = Act::of(command);
-    if act == Act::Bookkeeping {
+    checks: &mut SignatureChecks,
+) -> Result<Result<Principal, Rejection>, ReadError> {
+    let Envelope { command, principal, .. } = &submission.envelope;
+    let action = Action::of(command);
+    if action == Action::Bookkeeping {
         // Only cluster nodes may submit these.
-        let is_cluster = *proven == Proven::Cluster;
-        return Ok(if is_cluster { Ok(Proven::Cluster) } else { Err(Rejection::CallerNotAllowed) });
+        let is_cluster = *principal == Principal::Cluster;
+        return Ok(if is_cluster { Ok(Principal::Cluster) } else { Err(Rejection::CallerNotAllowed) });
     }
-    if let Proven::Token(shown) = proven {
-        let is_its_own = matches!(
+    if let Principal::Token(presented) = principal {
+        let is_own_session = matches!(
             command,
-            Command::Unlink { session, .. } | Command::Connect { session, .. } if session == shown
+            Command::Unlink { session, .. } | Command::Connect { session, .. } if session == presented
         );
-        return Ok(if is_its_own { Ok(Proven::Token(*shown)) } else { Err(Rejection::CallerNotAllowed) });
+        return Ok(if is_own_session { Ok(Principal::Token(*presented)) } else { Err(Rejection::CallerNotAllowed) });
     }
     let signed = arguments::of_command(command, submission.reference.as_deref());
-    if let Proven::Operator(name) = proven {
-        if !rules::is_for_operators(act) {
+    if let Principal::Operator(name) = principal {
+        if !rules::is_for_operators(action) {
             return Ok(Err(Rejection::CallerNotAllowed));
         }
-        let possessed = signed.map_or(Ok(()), |(method, hash)| possesses(gate, submission, (method, &hash), checks));
-        return Ok(possessed.map(|()| Proven::Operator(name.clone())));
+        let possessed = signed.map_or(Ok(()), |(method, hash)| check_possession(context, submission, (method, &hash), checks));
+        return Ok(possessed.map(|()| Principal::Operator(name.clone())));
     }
     let Some((method, hash)) = signed else {
         return Ok(Err(match command {
@@ -222,42 +222,42 @@ fn proven(
         }));
     };
     let Some(proof) = &submission.proof else { return Ok(Err(Rejection::ProofInvalid)) };
-    let key = match key_for(view, gate, submission)? {
+    let key = match signing_key(view, context, submission)? {
         Ok(key) => key,
         Err(rejection) => return Ok(Err(rejection)),
     };
-    let asked = (method, &hash);
-    Ok(signed_by(gate, submission, asked, (proof, &key), checks)
-        .and_then(|()| possesses(gate, submission, asked, checks))
-        .and_then(|()| proven_by(command, proof, key)))
+    let request = (method, &hash);
+    Ok(check_proof(context, submission, request, (proof, &key), checks)
+        .and_then(|()| check_possession(context, submission, request, checks))
+        .and_then(|()| principal_of(command, proof, key)))
 }
 
 /// Checks the proof, then any approval, then the nonce. Only the key's holder learns that a nonce is stale.
-fn signed_by(
-    gate: &Gate<'_>,
+fn check_proof(
+    context: &AdmissionContext<'_>,
     submission: &Submission,
     (method, hash): (&str, &Digest),
     (proof, key): (&DeviceProof, &DeviceKey),
-    checks: &mut Checks,
+    checks: &mut SignatureChecks,
 ) -> Result<(), Rejection> {
     let envelope = &submission.envelope;
     if proof.request != envelope.request {
         return Err(Rejection::ProofInvalid);
     }
-    checks.push(key, proof_bytes(gate.cluster, method, proof, hash), &proof.signature, Rejection::ProofInvalid);
+    checks.push(key, proof_bytes(context.cluster, method, proof, hash), &proof.signature, Rejection::ProofInvalid);
     if let Command::Approve { approval, .. } = &envelope.command {
-        let bytes = approval_bytes(gate.cluster, approval);
+        let bytes = approval_bytes(context.cluster, approval);
         checks.push(key, bytes, &approval.signature, Rejection::ApprovalInvalid);
     }
-    gate.fresh(submission, proof)
+    context.check_nonce(submission, proof)
 }
 
 /// A command that introduces a device key needs a second proof, by that key, over the same arguments.
-fn possesses(
-    gate: &Gate<'_>,
+fn check_possession(
+    context: &AdmissionContext<'_>,
     submission: &Submission,
-    asked: (&str, &Digest),
-    checks: &mut Checks,
+    request: (&str, &Digest),
+    checks: &mut SignatureChecks,
 ) -> Result<(), Rejection> {
     let (account, key): (&AccountId, &DeviceKey) = match &submission.envelope.command {
         Command::ReplacePrimary { account, device_key, .. } | Command::RotateDeviceKey { account, device_key, .. } => {
@@ -269,24 +269,24 @@ fn possesses(
     if proof.account.as_ref() != Some(account) || proof.session.is_some() {
         return Err(Rejection::ProofInvalid);
     }
-    signed_by(gate, submission, asked, (proof, key), checks)
+    check_proof(context, submission, request, (proof, key), checks)
 }
 
 /// The principal that a verified proof establishes.
-fn proven_by(command: &Command, proof: &DeviceProof, key: DeviceKey) -> Result<Proven, Rejection> {
+fn principal_of(command: &Command, proof: &DeviceProof, key: DeviceKey) -> Result<Principal, Rejection> {
     match command {
-        Command::Open { .. } | Command::Register { .. } | Command::Cancel { .. } => Ok(Proven::Key(key)),
+        Command::Open { .. } | Command::Register { .. } | Command::Cancel { .. } => Ok(Principal::Key(key)),
         _ => {
             let session = proof.session.ok_or(Rejection::ProofInvalid)?;
-            Ok(Proven::Session { session, key, auth_epoch: proof.auth_epoch })
+            Ok(Principal::Session { session, key, auth_epoch: proof.auth_epoch })
         }
     }
 }
 
 /// The key that must have signed.
-fn key_for(
+fn signing_key(
     view: &dyn View,
-    gate: &Gate<'_>,
+    context: &AdmissionContext<'_>,
     submission: &Submission,
 ) -> Result<Result<DeviceKey, Rejection>, ReadError> {
     let proof_account = submission.proof.as_ref().and_then(|p| p.account.as_ref());
@@ -295,7 +295,7 @@ fn key_for(
         // The stored unlink must be the proof that is verified.
         Command::Suspend { account, key, unlink, .. } if submission.proof == Some(unlink.proof(account)) => Ok(*key),
         Command::Suspend { .. } => Err(Rejection::ProofInvalid),
-        Command::ScanCode { ticket, scan, .. } if !is_for(view, ticket, &scan.account)? => {
+        Command::ScanCode { ticket, scan, .. } if !is_code_ticket_of(view, ticket, &scan.account)? => {
             Err(Rejection::TicketNotFound)
         }
         Command::ScanCode { scan, .. } if proof_account != Some(&scan.account) => Err(Rejection::ProofInvalid),
@@ -305,11 +305,11 @@ fn key_for(
                 return Ok(Err(Rejection::TicketNotFound));
             };
             let reference = submission.reference.as_deref().unwrap_or_default();
-            let key = gate.keys.of(&ticket);
-            let shown = key.is_some_and(|key| key.accepts(id, reference, window(&ticket, gate.now_ms).0));
-            if !shown {
+            let key = context.keys.of(&ticket);
+            let presented = key.is_some_and(|key| key.accepts(id, reference, window(&ticket, context.now_ms).0));
+            if !presented {
                 // The ref has expired or was never valid.
-                Err(if gate.now_ms >= ticket.deadline_ms {
+                Err(if context.now_ms >= ticket.deadline_ms {
                     Rejection::TicketExpired
                 } else {
                     Rejection::TicketNotFound
@@ -330,7 +330,7 @@ fn key_for(
                         Err(Rejection::ProofInvalid)
                     }
                 }
-                other => Err(closed(other)),
+                other => Err(rejection_for(other)),
             }
         }
         Command::Cancel { ticket: id } => {
@@ -367,7 +367,7 @@ fn key_for(
 }
 
 /// Whether this is a CODE ticket of the account.
-fn is_for(view: &dyn View, id: &TicketId, scanning: &AccountId) -> Result<bool, ReadError> {
+fn is_code_ticket_of(view: &dyn View, id: &TicketId, scanning: &AccountId) -> Result<bool, ReadError> {
     let of_account = |t: Ticket| matches!(t.method, Method::Code { account, .. } if account == *scanning);
     Ok(ticket(view, id)?.is_some_and(of_account))
 }

@@ -17,36 +17,36 @@ mod suspensions;
 mod ticket;
 mod transfer;
 
-pub(crate) use revoked::revoked;
-pub(crate) use ticket::{closed, oversized};
+pub(crate) use revoked::revocations_after;
+pub(crate) use ticket::{rejection_for, oversized_field};
 
 use std::collections::BTreeMap;
 
 use crate::arguments;
 use crate::canonical::{Canonical, sha256};
-use crate::command::{Aggregate, Command, Effect, Entry, Envelope, KeptReply, OutboxItem, Outcome, Proven, Reply};
+use crate::command::{Aggregate, Command, Effect, Entry, Envelope, IdempotencyRecord, OutboxItem, Outcome, Principal, Reply};
 use crate::id::{Digest, RegionIndex, RequestId};
 use crate::limits;
 use crate::model::{Method, Rejection, Stub, Ticket, TicketState};
-use crate::state::{self, Applied, Key, ReadError, Record, Shard, Timer, View};
-use crate::suspension::Notice;
+use crate::state::{self, ApplyResult, Key, ReadError, Record, Shard, Timer, View};
+use crate::suspension::SuspensionNotice;
 
 /// Result of one command: a reply, unless the state could not be read.
-type Step = Result<Reply, ReadError>;
+type StepResult = Result<Reply, ReadError>;
 
 /// Applies one entry. `region` is the shard's home region (any value for a directory shard).
 ///
 /// # Panics
 /// If the entry would violate an invariant ([`crate::state_machine::invariants`]). The replica must stop rather than
 /// continue with a corrupt session set.
-pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex) -> Result<Applied, ReadError> {
+pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex) -> Result<ApplyResult, ReadError> {
     let shard = Shard::of(view)?;
     let elapsed_ms = entry.elapsed_ms.min(limits::SHARD_TIME_STEP_MS_MAX);
     #[cfg(kindred_mutants)]
     let elapsed_ms = if crate::mutants::is("apply-uncapped-wall") { entry.elapsed_ms } else { elapsed_ms };
     let time_ms = shard.time_ms + elapsed_ms;
-    let is_heard = time_ms <= shard.heard_ms + limits::SILENCE_MS;
-    let idle_ms = shard.idle_ms + if is_heard { elapsed_ms } else { 0 };
+    let has_activity = time_ms <= shard.last_activity_ms + limits::SILENCE_MS;
+    let idle_ms = shard.idle_ms + if has_activity { elapsed_ms } else { 0 };
     #[cfg(kindred_mutants)]
     let idle_ms = if crate::mutants::is("idle-clock-uncapped") { shard.idle_ms + entry.elapsed_ms } else { idle_ms };
     let mut tx = Tx {
@@ -54,7 +54,7 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
         writes: BTreeMap::new(),
         removals: BTreeMap::new(),
         revoked: Vec::new(),
-        places: Vec::new(),
+        status_indexes: Vec::new(),
         notices: Vec::new(),
         touched: Vec::new(),
         effects: false,
@@ -63,20 +63,20 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
         wall_ms: entry.wall_ms,
         region,
         entropy: Digest(entry.entropy),
-        gives_places: entry.gives_places,
+        assigns_status_indexes: entry.assigns_status_indexes,
     };
     let mut replies = Vec::with_capacity(entry.commands.len());
     for (position, envelope) in (0u64..).zip(&entry.commands) {
         tx.entropy = sha256(&[&entry.entropy, &log_index.to_be_bytes(), &position.to_be_bytes()]);
-        replies.push(tx.once(envelope)?);
+        replies.push(tx.run_once(envelope)?);
     }
-    tx.write_revoked();
+    tx.write_revocations();
     tx.write_removals();
     let shard = Record::Shard(tx.shard.clone());
     tx.put(Key::Shard, shard);
     tx.touched.sort();
     tx.touched.dedup();
-    Ok(Applied {
+    Ok(ApplyResult {
         changes: tx.writes.into_iter().collect(),
         replies,
         touched: tx.touched,
@@ -86,12 +86,12 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
 }
 
 /// Builds the Link command for an APPROVED ticket; `None` in any other state. Every caller gets the same envelope.
-pub fn link_of(ticket: &Ticket) -> Option<Envelope> {
+pub fn link_command(ticket: &Ticket) -> Option<Envelope> {
     let TicketState::Approved { approval, scan, .. } = &ticket.state else { return None };
     Some(Envelope {
         request: RequestId(ticket.id.0),
         policy_version: 0,
-        proven: Proven::Cluster,
+        principal: Principal::Cluster,
         command: Command::Link {
             ticket: ticket.id,
             device_key: ticket.device_key,
@@ -111,9 +111,9 @@ struct Tx<'a> {
     /// Sessions that this entry has ended so far.
     revoked: Vec<Stub>,
     /// Status-list indexes of sessions that ended after migrating away.
-    places: Vec<u64>,
+    status_indexes: Vec<u64>,
     /// Suspension notices for gateways.
-    notices: Vec<Notice>,
+    notices: Vec<SuspensionNotice>,
     touched: Vec<Aggregate>,
     effects: bool,
     shard: Shard,
@@ -121,7 +121,7 @@ struct Tx<'a> {
     wall_ms: u64,
     region: RegionIndex,
     entropy: Digest,
-    gives_places: bool,
+    assigns_status_indexes: bool,
 }
 
 impl Tx<'_> {
@@ -145,7 +145,7 @@ impl Tx<'_> {
     }
 
     fn set_timer(&mut self, due_ms: u64, timer: Timer) {
-        if timer.may_share() {
+        if timer.is_batchable() {
             self.removals.entry(due_ms).or_default().push(timer);
         } else {
             self.put(Key::Timer(due_ms, timer), Record::Timer);
@@ -176,8 +176,8 @@ impl Tx<'_> {
     }
 
     /// Runs the command and stores its reply, unless a reply is already stored under its request id.
-    fn once(&mut self, envelope: &Envelope) -> Result<(Reply, u64), ReadError> {
-        if !self.shard.changes(|| envelope.command.slot()) {
+    fn run_once(&mut self, envelope: &Envelope) -> Result<(Reply, u64), ReadError> {
+        if !self.shard.accepts_writes(|| envelope.command.slot()) {
             return Ok((Err(Rejection::WrongShard), self.log_index));
         }
         let Some((key, removal)) = reply_key(envelope) else {
@@ -190,28 +190,28 @@ impl Tx<'_> {
             return Ok((self.run(envelope)?, self.log_index));
         }
         let command_hash = fingerprint(&envelope.command);
-        if let Some(Record::Reply(kept)) = self.get(&key)? {
-            return repeat(&kept, &command_hash, &envelope.command, |key| self.get(key));
+        if let Some(Record::Reply(stored)) = self.get(&key)? {
+            return stored_reply(&stored, &command_hash, &envelope.command, |key| self.get(key));
         }
         let reply = self.run(envelope)?;
         if matches!(reply, Err(Rejection::AccountElsewhere(_))) {
             return Ok((reply, self.log_index));
         }
-        let kept = match &reply {
+        let stored = match &reply {
             // Do not copy the ticket and its envelope into the stored reply; a retry reads the ticket itself.
             Ok(Outcome::Ticket(_)) => Ok(Outcome::Done),
             other => other.clone(),
         };
-        self.put(key, Record::Reply(KeptReply { command_hash, log_index: self.log_index, reply: kept, shard: None }));
+        self.put(key, Record::Reply(IdempotencyRecord { command_hash, log_index: self.log_index, reply: stored, shard: None }));
         self.set_timer(self.now() + limits::RESULT_TTL_MS, removal);
         Ok((reply, self.log_index))
     }
 
-    fn run(&mut self, envelope: &Envelope) -> Step {
-        if let Some(account) = envelope.command.at_home()
-            && let Some(whereabouts) = self.elsewhere(account)?
+    fn run(&mut self, envelope: &Envelope) -> StepResult {
+        if let Some(account) = envelope.command.home_account()
+            && let Some(redirect) = self.redirect_for(account)?
         {
-            return Ok(Err(Rejection::AccountElsewhere(whereabouts)));
+            return Ok(Err(Rejection::AccountElsewhere(redirect)));
         }
         match &envelope.command {
             Command::Claim { account, claim, home } => self.claim(account, claim, *home),
@@ -243,17 +243,17 @@ impl Tx<'_> {
             Command::Settle { ticket, outcome } => self.settle(ticket, outcome),
             Command::Tick => self.tick(),
             Command::AckEffects { effects } => self.ack_effects(effects),
-            Command::ScanCode { ticket, scan, right, .. } => self.scan_code(envelope, ticket, scan, *right),
+            Command::ScanCode { ticket, scan, is_correct, .. } => self.scan_code(envelope, ticket, scan, *is_correct),
             Command::AttachCode { account, ticket, requester } => self.attach_code(account, ticket, requester),
             Command::HoldCode { account, ticket } => self.hold_code(account, ticket),
             Command::DetachCode { account, ticket } => self.detach_code(account, ticket),
             Command::Install { .. } => self.install(envelope),
-            Command::RegionKeys(step) => self.turn_region_keys(&envelope.proven, step),
-            Command::Registry(step) => self.registry(&envelope.proven, step),
+            Command::RegionKeys(step) => self.update_region_keys(&envelope.principal, step),
+            Command::Registry(step) => self.registry(&envelope.principal, step),
             Command::MoveHome { account, to } => self.move_home(envelope, account, *to),
-            Command::Move(step) => self.move_on(step),
+            Command::Move(step) => self.apply_move_step(step),
             Command::Transfer(step) => self.transfer(step),
-            Command::Recall(recall) => self.recall(envelope, recall),
+            Command::Recall(repair) => self.repair(envelope, repair),
             Command::Touch { seen } => self.touch(seen),
             Command::Sweep { sessions } => self.sweep(envelope, sessions),
             Command::Connect { account, session, gateway, continues } => {
@@ -269,10 +269,10 @@ impl Tx<'_> {
     }
 
     /// Removes expired records. Ticket deadlines are not handled here: the leader proposes Expire for them.
-    fn tick(&mut self) -> Step {
+    fn tick(&mut self) -> StepResult {
         // The view still contains timers that this entry deleted. Firing one again could remove a record written since
         // under the same key, such as a new reply to a request whose old reply just expired.
-        let due = state::due(self.view, self.now(), limits::TICK_REMOVALS_MAX, |due_ms, timer| {
+        let due = state::due_timers(self.view, self.now(), limits::TICK_REMOVALS_MAX, |due_ms, timer| {
             timer.is_removal() && !self.writes.contains_key(&Key::Timer(due_ms, timer.clone()))
         })?;
         let mut removed = 0;
@@ -284,15 +284,15 @@ impl Tx<'_> {
             let is_done = match &timer {
                 Timer::TombstoneAgeing(account, session) => {
                     removed += 1;
-                    self.age(account, session)?
+                    self.age_tombstone(account, session)?
                 }
                 Timer::Suspension(account, session) => {
                     removed += 1;
-                    self.look_at_suspension(account, session)?;
+                    self.on_suspension_timer(account, session)?;
                     true
                 }
                 Timer::Erasure(account) => {
-                    let (erased, is_last) = self.erase_some(account)?;
+                    let (erased, is_last) = self.erase_batch(account)?;
                     removed += erased;
                     is_last
                 }
@@ -313,7 +313,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    fn ack_effects(&mut self, effects: &[u64]) -> Step {
+    fn ack_effects(&mut self, effects: &[u64]) -> StepResult {
         for id in effects.iter().take(limits::ACK_EFFECTS_MAX) {
             self.delete(Key::Outbox(*id));
         }
@@ -336,16 +336,16 @@ pub(crate) fn reply_key(envelope: &Envelope) -> Option<(Key, Timer)> {
 }
 
 /// The reply to a retry: the stored one, or the ticket's current state for commands that return a ticket.
-pub(crate) fn repeat(
-    kept: &KeptReply,
+pub(crate) fn stored_reply(
+    stored: &IdempotencyRecord,
     command_hash: &Digest,
     command: &Command,
     get: impl Fn(&Key) -> Result<Option<Record>, ReadError>,
 ) -> Result<(Reply, u64), ReadError> {
-    if kept.command_hash != *command_hash {
-        return Ok((Err(Rejection::RequestIdReused), kept.log_index));
+    if stored.command_hash != *command_hash {
+        return Ok((Err(Rejection::RequestIdReused), stored.log_index));
     }
-    if let (Ok(Outcome::Done), Some(Aggregate::Ticket(ticket))) = (&kept.reply, command.aggregate()) {
+    if let (Ok(Outcome::Done), Some(Aggregate::Ticket(ticket))) = (&stored.reply, command.aggregate()) {
         let reply = match get(&Key::Ticket(ticket))? {
             Some(Record::Ticket(ticket)) => match &ticket.state {
                 TicketState::Refused { reason, .. } if matches!(command, Command::Approve { .. }) => {
@@ -355,9 +355,9 @@ pub(crate) fn repeat(
             },
             _ => Err(Rejection::TicketNotFound),
         };
-        return Ok((reply, kept.log_index));
+        return Ok((reply, stored.log_index));
     }
-    Ok((kept.reply.clone(), kept.log_index))
+    Ok((stored.reply.clone(), stored.log_index))
 }
 
 /// Hashes what the caller requested. Fields added by frontends, gateways and leaders (a fresh read, a version, a
@@ -386,11 +386,11 @@ pub(crate) fn fingerprint(command: &Command) -> Digest {
         Command::Scan { ticket, scan } => {
             c("scan").bytes(ticket.as_bytes()).bytes(scan.account.as_bytes()).bytes(scan.approver.as_bytes()).digest()
         }
-        Command::ScanCode { ticket, scan, tried, .. } => c("scan-code")
+        Command::ScanCode { ticket, scan, attempt_digest, .. } => c("scan-code")
             .bytes(ticket.as_bytes())
             .bytes(scan.account.as_bytes())
             .bytes(scan.approver.as_bytes())
-            .bytes(tried.as_bytes())
+            .bytes(attempt_digest.as_bytes())
             .digest(),
         // The approval's hash covers the envelope; a mismatch is rejected as ApprovalInvalid.
         Command::Approve { ticket, approval, number, .. } => {

@@ -13,7 +13,7 @@ use crate::code::{Code, MatchNumber};
 use crate::command::Command;
 use crate::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
 use crate::model::{Approval, ApprovalKind, Device, Method, Requester};
-use crate::reconcile::{Believed, Set};
+use crate::reconcile::{ClientView, Set};
 
 /// Domain tag of argument hashes.
 pub const TAG_ARGUMENTS: &str = "kindred/arguments/v1";
@@ -107,15 +107,15 @@ pub fn set_limit(account: &AccountId, limit: u32) -> Digest {
 
 /// OpenTicket: device key, platform, app version, display name, location.
 pub fn open(device_key: &DeviceKey, requester: &Requester) -> Digest {
-    opening(device_key, requester).digest()
+    open_fields(device_key, requester).digest()
 }
 
 /// OpenTicket for a code: as [`open`], then `code`, account.
 pub fn open_code(device_key: &DeviceKey, requester: &Requester, account: &AccountId) -> Digest {
-    opening(device_key, requester).bytes(b"code").bytes(account.as_bytes()).digest()
+    open_fields(device_key, requester).bytes(b"code").bytes(account.as_bytes()).digest()
 }
 
-fn opening(device_key: &DeviceKey, requester: &Requester) -> Canonical {
+fn open_fields(device_key: &DeviceKey, requester: &Requester) -> Canonical {
     with_device(Canonical::new(TAG_ARGUMENTS).bytes(device_key.as_bytes()), &requester.device)
         .bytes(requester.location.as_bytes())
 }
@@ -138,14 +138,14 @@ pub fn approve(approval: &Approval) -> Digest {
 
 /// ApproveTicket: as [`approve`], then the confirmed match number, if any, as four digits.
 pub fn approve_with(approval: &Approval, number: Option<MatchNumber>) -> Digest {
-    let bytes = approving(approval);
+    let bytes = approval_fields(approval);
     match number {
         Some(number) => bytes.bytes(number.to_string().as_bytes()).digest(),
         None => bytes.digest(),
     }
 }
 
-fn approving(approval: &Approval) -> Canonical {
+fn approval_fields(approval: &Approval) -> Canonical {
     let (operation, victim): (&str, Option<&[u8]>) = match &approval.kind {
         ApprovalKind::Link => ("link", None),
         ApprovalKind::LinkReplacing(victim) => ("link-replacing", Some(victim.as_bytes())),
@@ -190,9 +190,9 @@ pub fn unlink_others(account: &AccountId, keep: &SessionId) -> Digest {
 
 /// Reconcile: account, set_version, then `digest` and the digest, or `list` and for each session, in the order of the
 /// request, its id and its seq.
-pub fn reconcile(account: &AccountId, believed: &Believed) -> Digest {
-    let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).u64(believed.set_version);
-    match &believed.set {
+pub fn reconcile(account: &AccountId, view: &ClientView) -> Digest {
+    let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).u64(view.set_version);
+    match &view.set {
         Set::Digest(digest) => bytes.bytes(b"digest").bytes(digest.as_bytes()).digest(),
         Set::Sessions(sessions) => {
             let each = |bytes: Canonical, (id, seq): &(SessionId, u64)| bytes.bytes(id.as_bytes()).u64(*seq);

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::apply::oversized;
+use crate::apply::oversized_field;
 use crate::canonical::Canonical;
-use crate::clocks::Clocks;
+use crate::clocks::TimeRebase;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
-use crate::incarnation::are_all;
+use crate::incarnation::is_complete_sequence;
 use crate::invariants::check_account;
 use crate::limits::{
     BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_MAX, COMPANION_LIMIT_MIN, COUNTER_MAX, EXPORT_ACCOUNTS_MAX,
@@ -29,7 +29,7 @@ pub struct Bundle {
     pub stubs: Vec<Stub>,
     /// Sorted key index entries ([`crate::state_machine::state::key_hash`]) that point to stubs. Those that point to
     /// tombstones can be derived.
-    pub key_marks: Vec<(Digest, SessionId)>,
+    pub key_hashes: Vec<(Digest, SessionId)>,
     /// Retained receipts of linked tickets, ordered by ticket id.
     pub linked: Vec<(TicketId, Receipt)>,
     /// The shard time that the bundle's timestamps are relative to.
@@ -40,7 +40,7 @@ pub struct Bundle {
 
 /// One page of a shard's accounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Page {
+pub struct ExportPage {
     /// In order of account id.
     pub bundles: Vec<Bundle>,
     /// Accounts that are too large for a bundle.
@@ -50,8 +50,8 @@ pub struct Page {
 }
 
 /// Exports the accounts after `after`: at most [`EXPORT_ACCOUNTS_MAX`] and [`BUNDLE_BYTES_MAX`], but at least one.
-pub(crate) fn page(view: &dyn View, after: Option<&AccountId>, now_ms: u64) -> Result<Page, ReadError> {
-    let (mut page, mut bytes) = (Page::default(), 0);
+pub(crate) fn export_page(view: &dyn View, after: Option<&AccountId>, now_ms: u64) -> Result<ExportPage, ReadError> {
+    let (mut page, mut bytes) = (ExportPage::default(), 0);
     let idle_ms = match view.get(&Key::Shard)? {
         Some(Record::Shard(shard)) => shard.idle_ms,
         _ => 0,
@@ -60,7 +60,7 @@ pub(crate) fn page(view: &dyn View, after: Option<&AccountId>, now_ms: u64) -> R
         let id = account.id.clone();
         match read(view, account, (now_ms, idle_ms))? {
             Some(bundle) => {
-                bytes += bundle.weight();
+                bytes += bundle.size_estimate();
                 if bytes > BUNDLE_BYTES_MAX && !page.bundles.is_empty() {
                     return Ok(page);
                 }
@@ -79,13 +79,13 @@ fn read(view: &dyn View, account: Account, (time_ms, idle_ms): (u64, u64)) -> Re
     let mut stubs = view.stubs(&account.id, BUNDLE_RECORDS_MAX + 1)?;
     let outcomes = view.outcomes(&account.id, BUNDLE_RECORDS_MAX + 1)?;
     // At most one per ended session.
-    let key_marks_max = if stubs.is_empty() { 0 } else { 2 * BUNDLE_RECORDS_MAX };
-    let mut key_marks = view.key_marks(&account.id, key_marks_max)?;
+    let key_hashes_max = if stubs.is_empty() { 0 } else { 2 * BUNDLE_RECORDS_MAX };
+    let mut key_hashes = view.key_hashes(&account.id, key_hashes_max)?;
     if tombstones.len().max(stubs.len()).max(outcomes.len()) > BUNDLE_RECORDS_MAX {
         return Ok(None);
     }
-    let old: BTreeSet<_> = stubs.iter().map(|stub| stub.session).collect();
-    key_marks.retain(|(_, session)| old.contains(session));
+    let stubbed: BTreeSet<_> = stubs.iter().map(|stub| stub.session).collect();
+    key_hashes.retain(|(_, session)| stubbed.contains(session));
     tombstones.sort_by_key(|tombstone| tombstone.session.seq);
     stubs.sort_by_key(|stub| stub.seq);
     let linked = outcomes.into_iter().filter_map(|(ticket, outcome)| match outcome {
@@ -93,9 +93,9 @@ fn read(view: &dyn View, account: Account, (time_ms, idle_ms): (u64, u64)) -> Re
         _ => None,
     });
     // The audit trail refers to this cluster's commands and log positions, so it is not exported.
-    let account = Account { past: Vec::new(), ..account };
-    let bundle = Bundle { account, tombstones, stubs, key_marks, linked: linked.collect(), time_ms, idle_ms };
-    Ok((bundle.weight() <= BUNDLE_BYTES_MAX).then_some(bundle))
+    let account = Account { audit_trail: Vec::new(), ..account };
+    let bundle = Bundle { account, tombstones, stubs, key_hashes, linked: linked.collect(), time_ms, idle_ms };
+    Ok((bundle.size_estimate() <= BUNDLE_BYTES_MAX).then_some(bundle))
 }
 
 impl Bundle {
@@ -114,14 +114,14 @@ impl Bundle {
     }
 
     /// Upper bound on the encoded size, in bytes.
-    pub fn weight(&self) -> usize {
-        const PLAIN: usize = 512;
-        let session = |s: &Session| PLAIN + s.device.platform.len() + s.device.display_name.len();
+    pub fn size_estimate(&self) -> usize {
+        const BASE: usize = 512;
+        let session = |s: &Session| BASE + s.device.platform.len() + s.device.display_name.len();
         let receipt = |r: &Receipt| 128 + 20 * (r.sessions_before.len() + r.sessions_after.len());
-        PLAIN
+        BASE
             + self.account.sessions.iter().map(session).sum::<usize>()
             + self.tombstones.iter().map(|t| 256 + session(&t.session)).sum::<usize>()
-            + 64 * (self.stubs.len() + self.key_marks.len())
+            + 64 * (self.stubs.len() + self.key_hashes.len())
             + self.linked.iter().map(|(_, r)| receipt(r)).sum::<usize>()
     }
 
@@ -130,8 +130,8 @@ impl Bundle {
     /// The digest cannot be checked without the change history. A client that has a view of the account can check it
     /// with Reconcile.
     pub fn check(&self) -> Result<(), &'static str> {
-        let most = self.tombstones.len().max(self.stubs.len()).max(self.key_marks.len()).max(self.linked.len());
-        if self.weight() > BUNDLE_BYTES_MAX || most > BUNDLE_RECORDS_MAX {
+        let most = self.tombstones.len().max(self.stubs.len()).max(self.key_hashes.len()).max(self.linked.len());
+        if self.size_estimate() > BUNDLE_BYTES_MAX || most > BUNDLE_RECORDS_MAX {
             return Err("size");
         }
         self.check_set()?;
@@ -160,7 +160,7 @@ impl Bundle {
         if primaries > 1 || companions > COMPANION_LIMIT_MAX || check_account(account).is_err() {
             return Err("sessions");
         }
-        if account.sessions.iter().any(|s| oversized(&s.device).is_some()) {
+        if account.sessions.iter().any(|s| oversized_field(&s.device).is_some()) {
             return Err("sessions.device");
         }
         Ok(())
@@ -176,7 +176,7 @@ impl Bundle {
             if !known || !numbers.insert(session.seq) || !ids.insert(session.id) {
                 return Err("session.seq");
             }
-            if oversized(&session.device).is_some() {
+            if oversized_field(&session.device).is_some() {
                 return Err("tombstones.device");
             }
         }
@@ -186,21 +186,21 @@ impl Bundle {
                 return Err("session.seq");
             }
         }
-        let given = u64::try_from(numbers.len()).unwrap_or(u64::MAX);
+        let issued = u64::try_from(numbers.len()).unwrap_or(u64::MAX);
         // A larger value could overflow in the next recovery.
         let is_bounded = account.next_session_seq <= COUNTER_MAX;
-        if given == 0 || !is_bounded || !are_all(&numbers, account.next_session_seq) {
+        if issued == 0 || !is_bounded || !is_complete_sequence(&numbers, account.next_session_seq) {
             return Err("next_session_seq");
         }
         // Each change adds at most one session, and ends at least one if it adds none (I5).
         let ended = u64::try_from(self.tombstones.len() + self.stubs.len()).unwrap_or(u64::MAX);
         let changes = account.set_version % INCARNATION_NUMBERS;
-        if changes < given || changes > given + ended || account.set_version > COUNTER_MAX {
+        if changes < issued || changes > issued + ended || account.set_version > COUNTER_MAX {
             return Err("set_version");
         }
-        let old: BTreeSet<_> = self.stubs.iter().map(|stub| stub.session).collect();
-        let in_order = self.key_marks.windows(2).all(|two| two[0].0 < two[1].0);
-        if !in_order || !self.key_marks.iter().all(|(_, session)| old.contains(session)) {
+        let stubbed: BTreeSet<_> = self.stubs.iter().map(|stub| stub.session).collect();
+        let in_order = self.key_hashes.windows(2).all(|two| two[0].0 < two[1].0);
+        if !in_order || !self.key_hashes.iter().all(|(_, session)| stubbed.contains(session)) {
             return Err("key_marks");
         }
         if self.tombstones.iter().any(|t| t.set_version < 2 || t.set_version > account.set_version) {
@@ -228,22 +228,22 @@ impl Bundle {
     /// Each receipt must match a session linked by that ticket. A stub has no ticket id, so any ticket matches it.
     fn check_linked(&self) -> Result<(), &'static str> {
         let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
-        let came: BTreeSet<_> = self.account.sessions.iter().chain(ended).map(|s| (s.ticket, s.id, s.seq)).collect();
-        let old: BTreeSet<_> = self.stubs.iter().map(|stub| (stub.session, stub.seq)).collect();
-        let is_lawful = |(ticket, receipt): &(TicketId, Receipt)| {
-            (came.contains(&(Some(*ticket), receipt.session, receipt.seq))
-                || old.contains(&(receipt.session, receipt.seq)))
+        let linked_sessions: BTreeSet<_> = self.account.sessions.iter().chain(ended).map(|s| (s.ticket, s.id, s.seq)).collect();
+        let stubbed: BTreeSet<_> = self.stubs.iter().map(|stub| (stub.session, stub.seq)).collect();
+        let is_valid = |(ticket, receipt): &(TicketId, Receipt)| {
+            (linked_sessions.contains(&(Some(*ticket), receipt.session, receipt.seq))
+                || stubbed.contains(&(receipt.session, receipt.seq)))
                 && receipt.version_after <= self.account.set_version
         };
         let in_order = self.linked.windows(2).all(|two| two[0].0 < two[1].0);
-        if in_order && self.linked.iter().all(is_lawful) { Ok(()) } else { Err("linked") }
+        if in_order && self.linked.iter().all(is_valid) { Ok(()) } else { Err("linked") }
     }
 
     /// Converts timestamps to a clock that reads `now_ms`, preserving ages and remaining quarantine.
     pub(crate) fn rebased(mut self, now_ms: u64) -> Self {
-        let clocks = Clocks { from_ms: self.time_ms, now_ms, idle: None };
-        clocks.account(&mut self.account);
-        self.tombstones.iter_mut().for_each(|tombstone| clocks.tombstone(tombstone));
+        let rebase = TimeRebase { from_ms: self.time_ms, now_ms, idle: None };
+        rebase.account(&mut self.account);
+        self.tombstones.iter_mut().for_each(|tombstone| rebase.tombstone(tombstone));
         self.time_ms = now_ms;
         self
     }

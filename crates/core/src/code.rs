@@ -25,9 +25,9 @@ pub const TAG_NUMBER: &str = "kindred/number/v1";
 pub const NUMBERS: u16 = 10_000;
 
 /// Rejection-sampling bound: bytes from this value up would bias the code toward the first letters.
-const UNBIASED: u8 = 240;
+const UNBIASED_BOUND: u8 = 240;
 
-const _: () = assert!((UNBIASED as usize).is_multiple_of(ALPHABET.len()) && UNBIASED as usize + ALPHABET.len() > 256);
+const _: () = assert!((UNBIASED_BOUND as usize).is_multiple_of(ALPHABET.len()) && UNBIASED_BOUND as usize + ALPHABET.len() > 256);
 
 /// An eight-letter pairing code. It is secret while its ticket is open, so it has neither `Debug` nor `PartialEq`;
 /// compare with [`Self::matches`].
@@ -59,7 +59,7 @@ impl Code {
     }
 
     /// Formats the code for display: `XXXX-XXXX`.
-    pub fn shown(&self) -> String {
+    pub fn formatted(&self) -> String {
         let (left, right) = self.0.split_at(CODE_LEN / 2);
         [left, b"-", right].concat().into_iter().map(char::from).collect()
     }
@@ -76,17 +76,17 @@ impl TicketKey {
         let first = std::iter::once(hmac(&self.0, &[b"code", ticket.as_bytes()]));
         let later = (1..=u8::MAX).map(|block| hmac(&self.0, &[b"code", ticket.as_bytes(), &[block]]));
         // The first block has too few usable bytes for one ticket in 10^23.
-        let letters = first.chain(later).flat_map(|block| block.0).filter(|byte| *byte < UNBIASED);
+        let letters = first.chain(later).flat_map(|block| block.0).filter(|byte| *byte < UNBIASED_BOUND);
         let mut code = [ALPHABET[0]; CODE_LEN];
-        for (place, byte) in code.iter_mut().zip(letters) {
-            *place = ALPHABET[usize::from(byte % 20)];
+        for (position, byte) in code.iter_mut().zip(letters) {
+            *position = ALPHABET[usize::from(byte % 20)];
         }
         Code(code)
     }
 
     /// Identifies a code attempt in the Raft log without revealing it. The digest is keyed, so it cannot be
     /// brute-forced from the log.
-    pub fn tried(&self, ticket: &TicketId, typed: &Code) -> Digest {
+    pub fn attempt_digest(&self, ticket: &TicketId, typed: &Code) -> Digest {
         hmac(&self.0, &[b"tried", ticket.as_bytes(), typed.letters()])
     }
 }
@@ -150,12 +150,12 @@ pub struct AttachedCode {
     /// When it was attached, in the time of the account's shard.
     pub attached_at_ms: u64,
     /// Decides whether a newer code may replace this one.
-    pub standing: Standing,
+    pub standing: CodeState,
 }
 
 /// State of an attached code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum CodeState {
     /// Not typed yet. A newer code replaces it.
     Waiting,
     /// Typed and awaiting approval. Newer codes are not attached.
@@ -171,9 +171,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_code_is_read_whatever_its_case_and_spacing_and_nothing_else_is() {
+    fn parse_ignores_case_and_spacing_and_rejects_other_input() {
         let code = Code::from_letters(b"BCDFGHJK").unwrap();
-        assert_eq!(code.shown(), "BCDF-GHJK");
+        assert_eq!(code.formatted(), "BCDF-GHJK");
         for typed in ["BCDF-GHJK", "bcdfghjk", " b c d f - g h j k ", "BcDf--GhJk", "BCDF\u{a0}\u{2013}GHJK"] {
             assert!(Code::parse(typed).is_some_and(|typed| code.matches(&typed)), "{typed}");
         }
@@ -185,25 +185,25 @@ mod tests {
     }
 
     #[test]
-    fn codes_use_every_letter_at_every_place_about_equally_often() {
+    fn letters_are_uniform_at_every_position() {
         let key = TicketKey([7; 32]);
         let mut counts = [[0u32; 20]; CODE_LEN];
         for n in 0u64..20_000 {
             let mut id = [0; 16];
             id[8..].copy_from_slice(&n.to_be_bytes());
-            for (place, letter) in key.code(&TicketId(id)).letters().iter().enumerate() {
-                counts[place][ALPHABET.iter().position(|l| l == letter).unwrap()] += 1;
+            for (position, letter) in key.code(&TicketId(id)).letters().iter().enumerate() {
+                counts[position][ALPHABET.iter().position(|l| l == letter).unwrap()] += 1;
             }
         }
         // Each count has mean 1,000 and standard deviation 31. A biased `% 20` would average 1,016 for the first 16
         // letters and 938 for the last four, which the sum over all positions detects.
         assert!(counts.iter().flatten().all(|n| (800..1_200).contains(n)), "{counts:?}");
-        let last_four: u32 = counts.iter().flat_map(|of_place| &of_place[16..]).sum();
+        let last_four: u32 = counts.iter().flat_map(|at_position| &at_position[16..]).sum();
         assert!((31_200..32_800).contains(&last_four), "expected a fifth of 160,000, got {last_four}");
     }
 
     #[test]
-    fn a_number_is_four_digits() {
+    fn match_number_has_four_digits() {
         let number = MatchNumber::of(&DeviceKey([1; 32]), &TicketId([2; 16]));
         assert_eq!(MatchNumber::parse(&number.to_string()), Some(number));
         assert_eq!(MatchNumber::new(number.number()), Some(number));

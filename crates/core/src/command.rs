@@ -1,22 +1,22 @@
 //! Inputs and outputs of the state machine: log entries, commands, replies, effects, queries and answers.
 
-use crate::bundle::{Bundle, Page};
-use crate::code::{MatchNumber, Standing};
+use crate::bundle::{Bundle, ExportPage};
+use crate::code::{MatchNumber, CodeState};
 use crate::id::{
     AccountId, ClaimId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestId, SessionId, ShardId, Signature, TicketId,
 };
 use crate::map::ShardMap;
 use crate::model::{
-    Account, Approval, Deletion, Device, DirectoryEntry, Method, Receipt, Rejection, Requester, Revoked, Scan, Session,
+    Account, Approval, Deletion, Device, DirectoryEntry, Method, Receipt, Rejection, Requester, RevocationBatch, Scan, Session,
     SetChange, Stub, Ticket, TicketOutcome, Tombstone,
 };
-use crate::moving::{MoveStep, Whereabouts};
-use crate::recall::Recall;
-use crate::reconcile::{Believed, Verdict};
+use crate::moving::{MoveStep, Redirect};
+use crate::recall::Repair;
+use crate::reconcile::{ClientView, Verdict};
 use crate::region_keys::{KeyStep, RegionKeys};
 use crate::registry::{Registry, RegistryStep};
 use crate::suspension::{SignedUnlink, Suspension};
-use crate::transfer::TransferStep;
+use crate::transfer::SlotMigrationStep;
 
 /// One Raft log entry: a batch of commands, plus the time and randomness that the proposing leader supplied.
 ///
@@ -32,7 +32,7 @@ pub struct Entry {
     pub entropy: [u8; 32],
     /// Whether new sessions get a status-list index. False in entries that predate status lists, which another replica
     /// may have applied with an older release.
-    pub gives_places: bool,
+    pub assigns_status_indexes: bool,
     /// At most [`crate::limits::ENTRY_COMMANDS_MAX`].
     pub commands: Vec<Envelope>,
 }
@@ -45,13 +45,13 @@ pub struct Envelope {
     /// Linking policy in force at the frontend.
     pub policy_version: u64,
     /// Verified once, by the leader, before it proposes.
-    pub proven: Proven,
+    pub principal: Principal,
     pub command: Command,
 }
 
 /// The authenticated author of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Proven {
+pub enum Principal {
     /// The cluster itself (Tick, AckEffects, Expire, Settle, DecideTicket by expiry, Claim, Link).
     Cluster,
     /// A device key without a session (Open, Register, Cancel).
@@ -142,7 +142,7 @@ pub enum Command {
     AckEffects { effects: Vec<u64> },
     /// Binds a CODE ticket to its account if the code was correct, and otherwise counts a failed attempt. The leader
     /// sets `attempt_digest` and `is_correct`, because only it can derive the code.
-    ScanCode { ticket: TicketId, scan: Scan, tried: Digest, right: bool },
+    ScanCode { ticket: TicketId, scan: Scan, attempt_digest: Digest, is_correct: bool },
     /// Account's shard: registers an open CODE ticket, replacing an older one that has not been scanned.
     AttachCode { account: AccountId, ticket: TicketId, requester: Requester },
     /// Account's shard: the ticket's code was typed, so no newer code may replace it.
@@ -163,7 +163,7 @@ pub enum Command {
     /// Directory shard: changes the node registry or shard placement.
     Registry(RegistryStep),
     /// Repairs state that a recovery lost ([`crate::recovery::repair`]).
-    Recall(Recall),
+    Recall(Repair),
     /// Operator: starts migrating the account to another home region ([`crate::migration::account`]).
     MoveHome { account: AccountId, to: RegionIndex },
     /// One step of an account migration.
@@ -174,7 +174,7 @@ pub enum Command {
     /// Resolves the suspension stored under `request` with the home region's decision.
     Lift { account: AccountId, session: SessionId, request: RequestId, has_ended: bool },
     /// One step of a split or merge.
-    Transfer(TransferStep),
+    Transfer(SlotMigrationStep),
 }
 
 /// Why an approved ticket must not be linked.
@@ -214,14 +214,14 @@ pub enum Outcome {
     /// The account was deleted; `stubs` are the sessions that were live.
     Deleted { stubs: Vec<Stub>, set_version: u64 },
     /// One result per session of the Sweep, in order.
-    Swept(Vec<Swept>),
+    Swept(Vec<SweepResult>),
     /// The session has been suspended since this shard time.
     Suspended { since_ms: u64 },
 }
 
 /// What a sweep did to one session.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Swept {
+pub enum SweepResult {
     /// Nothing is due, or the session is not live in this shard.
     Nothing,
     /// The owner was warned that the session will expire unless it is used.
@@ -254,7 +254,7 @@ pub enum Effect {
     MoveHome { account: AccountId, home_epoch: u64 },
     /// Account's shard → its shard in a former home region: see [`MoveStep::RevokeStatusIndexes`], and
     /// [`crate::migration::account::FormerStatusIndex`] for `shard`.
-    EndPlaces { account: AccountId, home: RegionIndex, shard: Option<ShardId>, places: Vec<u64> },
+    RevokeStatusIndexes { account: AccountId, home: RegionIndex, shard: Option<ShardId>, status_indexes: Vec<u64> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -268,7 +268,7 @@ pub struct OutboxItem {
 
 /// The reply stored under a request id.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeptReply {
+pub struct IdempotencyRecord {
     /// Hash of the command. A different command under the same id gets REQUEST_ID_REUSED.
     pub command_hash: Digest,
     /// Log index of the entry that produced the reply.
@@ -300,13 +300,13 @@ pub enum Query {
     /// A page of accounts in id order, starting after the given id.
     Export(Option<AccountId>),
     /// Compares a client's view with the session set.
-    Reconcile(AccountId, Believed),
+    Reconcile(AccountId, ClientView),
     RegionKeys,
     /// Revocations after this log index.
     Revoked(u64),
     Registry,
     /// Searches one page of accounts, starting after the given id, for these live sessions.
-    Holders(Option<AccountId>, Vec<SessionId>),
+    FindSessions(Option<AccountId>, Vec<SessionId>),
     /// The account's suspensions, stored in a shard outside its home region.
     Suspensions(AccountId),
     Map,
@@ -315,7 +315,7 @@ pub enum Query {
     Sign {
         key: RegionKeyId,
         /// The encrypted private key.
-        sealed: Vec<u8>,
+        encrypted: Vec<u8>,
         message: Vec<u8>,
     },
 }
@@ -338,7 +338,7 @@ pub enum SessionStatus {
 
 /// A [`SessionStatus`] without the session's record, for [`Query::Sessions`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Brief {
+pub enum SessionStatusSummary {
     Active {
         /// Number of the latest connection; 0 if there was none.
         connection: u64,
@@ -363,7 +363,7 @@ pub enum Answer {
     /// `set_version` is `None` if the account is not in this shard.
     Session { status: SessionStatus, set_version: Option<u64> },
     /// Status and `set_version` of each session, in query order.
-    Sessions(Vec<(Brief, Option<u64>)>),
+    Sessions(Vec<(SessionStatusSummary, Option<u64>)>),
     /// The current account and the requested consecutive changes. `changes` is empty if they are no longer retained.
     Changes { account: Option<Box<Account>>, changes: Vec<SetChange> },
     /// The ticket, with its current ref and watch secret if this replica has its key.
@@ -375,9 +375,9 @@ pub enum Answer {
     /// `next` is the nonce to use next; empty if this replica lacks the region's keys.
     Nonce { is_fresh: bool, next: Vec<u8> },
     Code(Option<Box<CodeAnswer>>),
-    Export(Box<Page>),
+    Export(Box<ExportPage>),
     /// `None` if the account is not in this shard.
-    Reconcile(Option<Box<Compared>>),
+    Reconcile(Option<Box<Comparison>>),
     /// The keys of all regions. Only the first directory shard has them.
     RegionKeys(RegionKeys),
     /// Revocations in log order. An entry is never split across answers.
@@ -386,19 +386,19 @@ pub enum Answer {
         /// it is beyond the queried index and `entries` is empty, the revocations are no longer retained.
         last: u64,
         /// Highest status-list index assigned so far.
-        places: u64,
-        entries: Vec<(u64, Revoked)>,
+        last_status_index: u64,
+        entries: Vec<(u64, RevocationBatch)>,
     },
     /// Only the first directory shard has the registry.
     Registry(Registry),
     /// The live sessions found, and the last account scanned; `last` is `None` when no accounts remain.
-    Holders { held: Vec<(AccountId, SessionId)>, last: Option<AccountId> },
+    FindSessions { found: Vec<(AccountId, SessionId)>, last: Option<AccountId> },
     /// Oldest first.
     Suspensions(Vec<Suspension>),
     /// `None` if this replica cannot decrypt the key.
     Signed(Option<Signature>),
     /// Answers any single-account query if the account is migrating or has migrated.
-    Elsewhere(Whereabouts),
+    Redirect(Redirect),
     /// The latest shard map in this shard's log, if any.
     Map(Option<Box<ShardMap>>),
     /// Answers any query for a slot that this shard does not own. The router retries at the owner; clients never see
@@ -408,7 +408,7 @@ pub enum Answer {
 
 /// Result of [`Query::Reconcile`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Compared {
+pub struct Comparison {
     pub account: Account,
     pub verdict: Verdict,
 }
@@ -422,7 +422,7 @@ pub struct CodeAnswer {
     pub age_ms: u64,
     /// Upper bound on the time left to type it; 0 once it is closed.
     pub ttl_ms: u64,
-    pub standing: Standing,
+    pub state: CodeState,
 }
 
 /// A ticket with the values derived from its ticket key.
@@ -459,7 +459,7 @@ pub struct Submission {
 
 /// A command's reply with the log position that produced it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Committed {
+pub struct CommitResult {
     pub reply: Reply,
     pub log_index: u64,
     /// The shard that `log_index` refers to; `None` for the shard that received the command.

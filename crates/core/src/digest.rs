@@ -13,21 +13,21 @@ pub fn empty(account: &AccountId) -> Digest {
 /// each added session and ("-", id, seq, reason number) for each ended one.
 pub fn next(before: &Digest, version: u64, added: &[Session], ended: &[Tombstone]) -> Digest {
     let added = added.iter().map(|s| (s.id, s.seq, s.device_key));
-    next_of(before, version, added, ended.iter().map(|t| (t.session.id, t.session.seq, reason_number(t.reason))))
+    next_from_parts(before, version, added, ended.iter().map(|t| (t.session.id, t.session.seq, reason_number(t.reason))))
 }
 
 /// Like [`next`], but takes only the hashed fields. The last field of `ended` is a [`reason_number`].
-pub fn next_of(
+pub fn next_from_parts(
     before: &Digest,
     version: u64,
     added: impl IntoIterator<Item = (SessionId, u64, DeviceKey)>,
     ended: impl IntoIterator<Item = (SessionId, u64, u64)>,
 ) -> Digest {
-    chained(before, version, added, ended).digest()
+    preimage(before, version, added, ended).digest()
 }
 
 /// The bytes that [`next_from_parts`] hashes.
-pub fn chained(
+pub fn preimage(
     before: &Digest,
     version: u64,
     added: impl IntoIterator<Item = (SessionId, u64, DeviceKey)>,

@@ -111,16 +111,16 @@ impl TicketId {
 
 /// Owner of a session set: an opaque id of 1 to 64 bytes, chosen by the operator.
 #[derive(Clone)]
-pub struct AccountId(Text);
+pub struct AccountId(Repr);
 
 /// Longest id stored inline. UUIDs, numbers and short names need no allocation.
-const NEAR: usize = 38;
+const INLINE_LEN: usize = 38;
 
 /// The length determines the variant.
 #[derive(Clone)]
-enum Text {
-    Near(u8, [u8; NEAR]),
-    Far(Arc<[u8]>),
+enum Repr {
+    Inline(u8, [u8; INLINE_LEN]),
+    Heap(Arc<[u8]>),
 }
 
 impl AccountId {
@@ -129,21 +129,21 @@ impl AccountId {
         if bytes.is_empty() || bytes.len() > crate::limits::ACCOUNT_ID_BYTES_MAX {
             return None;
         }
-        let mut near = [0; NEAR];
-        Some(Self(match (near.get_mut(..bytes.len()), u8::try_from(bytes.len())) {
-            (Some(place), Ok(len)) => {
-                place.copy_from_slice(bytes);
-                Text::Near(len, near)
+        let mut inline = [0; INLINE_LEN];
+        Some(Self(match (inline.get_mut(..bytes.len()), u8::try_from(bytes.len())) {
+            (Some(prefix), Ok(len)) => {
+                prefix.copy_from_slice(bytes);
+                Repr::Inline(len, inline)
             }
-            _ => Text::Far(bytes.into()),
+            _ => Repr::Heap(bytes.into()),
         }))
     }
 
     /// The raw bytes.
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
-            Text::Near(len, bytes) => bytes.get(..usize::from(*len)).unwrap_or(bytes),
-            Text::Far(bytes) => bytes,
+            Repr::Inline(len, bytes) => bytes.get(..usize::from(*len)).unwrap_or(bytes),
+            Repr::Heap(bytes) => bytes,
         }
     }
 }
@@ -223,9 +223,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn accounts_are_told_apart_and_ordered_by_their_bytes_however_long() {
+    fn account_ids_compare_by_bytes_at_any_length() {
         let texts: Vec<_> =
-            [1, 2, NEAR - 1, NEAR, NEAR + 1, 64].into_iter().flat_map(|len| [vec![0; len], vec![7; len]]).collect();
+            [1, 2, INLINE_LEN - 1, INLINE_LEN, INLINE_LEN + 1, 64].into_iter().flat_map(|len| [vec![0; len], vec![7; len]]).collect();
         for one in &texts {
             let id = AccountId::new(one).unwrap();
             assert_eq!(id.as_bytes(), one);
@@ -237,13 +237,13 @@ mod tests {
     }
 
     #[test]
-    fn hexadecimal_is_read_in_either_case_and_in_whole_bytes_only() {
+    fn unhex_accepts_either_case_and_rejects_bad_input() {
         assert_eq!(unhex("00a7Ff"), Some(vec![0, 0xa7, 0xff]));
         assert_eq!([unhex("a7f"), unhex("ag"), unhex("ä")], [None, None, None]);
     }
 
     #[test]
-    fn an_account_that_could_forge_a_line_of_a_log_is_shown_in_hexadecimal() {
+    fn unprintable_account_id_displays_as_hex() {
         let [plain, broken] = [&b"ann"[..], b"a\nb"].map(|bytes| AccountId::new(bytes).unwrap());
         assert_eq!(format!("{plain} {broken:?} {}", ShardId(100)), "ann AccountId(0x610a62) 100");
     }

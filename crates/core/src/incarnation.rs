@@ -16,9 +16,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::limits::{INCARNATION_NUMBERS, REVOCATION_TTL_MS, STATUS_PLACES_SKIPPED};
+use crate::limits::{INCARNATION_NUMBERS, REVOCATION_TTL_MS, STATUS_INDEXES_SKIPPED};
 use crate::model::Account;
-use crate::moving::{Luggage, Moves};
+use crate::moving::{AccountPayload, MigrationState};
 use crate::region_keys::RegionKeys;
 use crate::registry::{NodeState, Registry};
 use crate::state::{Key, Record, Shard};
@@ -29,38 +29,38 @@ pub const fn of(number: u64) -> u64 {
 }
 
 /// Moves a log index or term into `incarnation`, above every value of earlier incarnations.
-pub const fn place(number: u64, incarnation: u64) -> u64 {
+pub const fn with_incarnation(number: u64, incarnation: u64) -> u64 {
     incarnation * INCARNATION_NUMBERS + number % INCARNATION_NUMBERS
 }
 
 /// Initial value of a counter for an account created at `log_index`: `number`, offset by the incarnation, because a
 /// recovery may have lost an account with the same id.
-pub const fn begun(number: u64, log_index: u64) -> u64 {
+pub const fn initial(number: u64, log_index: u64) -> u64 {
     number.saturating_add(of(log_index) * INCARNATION_NUMBERS)
 }
 
 /// Moves a counter into the next incarnation.
-const fn raised(number: u64) -> u64 {
+const fn next_incarnation(number: u64) -> u64 {
     number.saturating_add(INCARNATION_NUMBERS)
 }
 
 /// Whether the last recovery is so recent that tokens and revocations from before it may still be in use.
-pub const fn is_recalling(shard: &Shard) -> bool {
+pub const fn is_in_repair_window(shard: &Shard) -> bool {
     shard.recovered_ms > 0 && shard.time_ms < shard.recovered_ms.saturating_add(REVOCATION_TTL_MS)
 }
 
 /// Whether lost sessions may be readmitted: the account existed at the recovery and has had no UnlinkOthers, Lock or
 /// ReplacePrimary since.
-pub const fn is_open(account: &Account) -> bool {
+pub const fn allows_readmission(account: &Account) -> bool {
     account.auth_epoch.is_multiple_of(INCARNATION_NUMBERS)
 }
 
 /// Whether `numbers` are all the session numbers issued before `next`. Recoveries leave gaps in the high bits, but the
 /// low bits must count up without any.
-pub fn are_all(numbers: &BTreeSet<u64>, next: u64) -> bool {
+pub fn is_complete_sequence(numbers: &BTreeSet<u64>, next: u64) -> bool {
     let counted = (1_u64..).zip(numbers).all(|(count, number)| number % INCARNATION_NUMBERS == count);
-    let given = u64::try_from(numbers.len()).unwrap_or(u64::MAX);
-    counted && next % INCARNATION_NUMBERS == given + 1 && numbers.last().is_none_or(|last| *last < next)
+    let issued = u64::try_from(numbers.len()).unwrap_or(u64::MAX);
+    counted && next % INCARNATION_NUMBERS == issued + 1 && numbers.last().is_none_or(|last| *last < next)
 }
 
 /// The account after a recovery: same sessions, all counters in the next incarnation, and any outbound migration
@@ -68,7 +68,7 @@ pub fn are_all(numbers: &BTreeSet<u64>, next: u64) -> bool {
 /// since then stay locked out.
 #[must_use]
 pub fn account(account: Account, is_again: bool) -> Account {
-    let next_session_seq = raised(account.next_session_seq);
+    let next_session_seq = next_incarnation(account.next_session_seq);
     #[cfg(kindred_mutants)]
     let next_session_seq = match crate::mutants::is("recovery-reuses-seq") {
         true => account.next_session_seq,
@@ -76,28 +76,28 @@ pub fn account(account: Account, is_again: bool) -> Account {
     };
     Account {
         next_session_seq,
-        set_version: raised(account.set_version),
-        home_epoch: raised(account.home_epoch),
-        auth_epoch: raised(account.auth_epoch) - if is_again { 0 } else { account.auth_epoch % INCARNATION_NUMBERS },
-        record_version: raised(account.record_version),
-        moves: Moves { leaving: None, ..account.moves },
+        set_version: next_incarnation(account.set_version),
+        home_epoch: next_incarnation(account.home_epoch),
+        auth_epoch: next_incarnation(account.auth_epoch) - if is_again { 0 } else { account.auth_epoch % INCARNATION_NUMBERS },
+        record_version: next_incarnation(account.record_version),
+        migration: MigrationState { outbound: None, ..account.migration },
         ..account
     }
 }
 
 /// Applies [`account`] to a staged migration payload.
 #[must_use]
-pub fn luggage(luggage: Luggage, is_again: bool) -> Luggage {
-    let mut records = luggage.records;
+pub fn payload(staged: AccountPayload, is_again: bool) -> AccountPayload {
+    let mut records = staged.records;
     records.retain(|(key, _)| !matches!(key, Key::Change(..)));
     for (_, record) in &mut records {
         if let Record::Account(packed) = record {
-            let leaving = packed.moves.leaving.clone();
+            let outbound = packed.migration.outbound.clone();
             *packed = account(packed.clone(), is_again);
-            packed.moves.leaving = leaving;
+            packed.migration.outbound = outbound;
         }
     }
-    Luggage { home_epoch: raised(luggage.home_epoch), records, ..luggage }
+    AccountPayload { home_epoch: next_incarnation(staged.home_epoch), records, ..staged }
 }
 
 /// The shard record after a recovery. Time resumes 1 ms after its last known value, so that new records are strictly
@@ -105,27 +105,27 @@ pub fn luggage(luggage: Luggage, is_again: bool) -> Luggage {
 #[must_use]
 pub fn shard(shard: Shard) -> Shard {
     let time_ms = shard.time_ms + 1;
-    let last_status_index = shard.last_status_index.saturating_add(STATUS_PLACES_SKIPPED);
+    let last_status_index = shard.last_status_index.saturating_add(STATUS_INDEXES_SKIPPED);
     Shard { time_ms, recovered_ms: time_ms, last_status_index, ..shard }
 }
 
 /// The region keys after a recovery. The version rises so that gateways that saw a lost version accept this one.
 #[must_use]
 pub fn region_keys(keys: RegionKeys) -> RegionKeys {
-    RegionKeys { version: raised(keys.version), ..keys }
+    RegionKeys { version: next_incarnation(keys.version), ..keys }
 }
 
 /// The registry after a recovery: the survivor and the decommissioned nodes. Other nodes are removed so that they can
 /// rejoin with an empty data directory; the incarnation fences their old ones.
 #[must_use]
 pub fn registry(mut registry: Registry, survivor: &str) -> Registry {
-    registry.nodes.retain(|name, known| name == survivor || known.state == NodeState::Gone);
-    if let Some(known) = registry.nodes.get_mut(survivor) {
-        known.state = NodeState::Active;
+    registry.nodes.retain(|name, node| name == survivor || node.state == NodeState::Gone);
+    if let Some(node) = registry.nodes.get_mut(survivor) {
+        node.state = NodeState::Active;
     }
     registry.placed.values_mut().for_each(|voters| voters.retain(|voter| voter == survivor));
     registry.placed.retain(|_, voters| !voters.is_empty());
-    registry.version = raised(registry.version);
+    registry.version = next_incarnation(registry.version);
     registry
 }
 
@@ -134,21 +134,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_of_later_incarnations_are_greater_whatever_was_reached_before() {
-        let lost = place(7_000_000, 0);
-        let first = place(12, 1);
+    fn later_incarnations_have_greater_numbers() {
+        let lost = with_incarnation(7_000_000, 0);
+        let first = with_incarnation(12, 1);
         assert_eq!((lost, of(lost), of(first)), (7_000_000, 0, 1));
-        assert!(first > lost && place(3, 2) > place(INCARNATION_NUMBERS - 1, 1));
-        assert_eq!((begun(1, 12), begun(1, first)), (1, INCARNATION_NUMBERS + 1));
+        assert!(first > lost && with_incarnation(3, 2) > with_incarnation(INCARNATION_NUMBERS - 1, 1));
+        assert_eq!((initial(1, 12), initial(1, first)), (1, INCARNATION_NUMBERS + 1));
     }
 
     #[test]
-    fn numbers_go_on_over_a_gap_and_none_may_be_missing() {
-        let late = |number| place(number, 1);
+    fn sequence_is_complete_across_incarnations() {
+        let late = |number| with_incarnation(number, 1);
         let numbers = BTreeSet::from([1, 2, late(3), late(4)]);
-        assert!(are_all(&numbers, late(5)) && are_all(&BTreeSet::from([1, 2]), late(3)));
-        assert!(!are_all(&numbers, late(6)), "last number is missing");
-        assert!(!are_all(&BTreeSet::from([1, late(3)]), late(4)), "a number before the gap is missing");
-        assert!(!are_all(&numbers, 5), "`next` is not above all numbers");
+        assert!(is_complete_sequence(&numbers, late(5)) && is_complete_sequence(&BTreeSet::from([1, 2]), late(3)));
+        assert!(!is_complete_sequence(&numbers, late(6)), "last number is missing");
+        assert!(!is_complete_sequence(&BTreeSet::from([1, late(3)]), late(4)), "a number before the gap is missing");
+        assert!(!is_complete_sequence(&numbers, 5), "`next` is not above all numbers");
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use crate::id::SessionId;
 use crate::limits::CODE_TRIES_MAX;
 use crate::model::{Account, Method, Role, Session, SetChange, Ticket, TicketState};
-use crate::past::follows;
+use crate::past::is_append_only;
 
 /// Checks a membership change (I1–I5, I8): the sets differ by exactly what `change` names, siblings are unchanged, ids
 /// and numbers are new, version and digest follow the chain, and the companion limit holds.
@@ -16,8 +16,8 @@ pub fn check_change(before: &Account, after: &Account, change: &SetChange) -> Re
     if new.len() != after.sessions.len() {
         return Err("two sessions share an id (I4)".into());
     }
-    check_departures(&old, &new, change)?;
-    check_arrivals(before, after, &old, &new, change)?;
+    check_removed(&old, &new, change)?;
+    check_added(before, after, &old, &new, change)?;
     if (&after.id, after.home, after.claim) != (&before.id, before.home, before.claim) {
         return Err("the account's id, home region or claim changed".into());
     }
@@ -38,7 +38,7 @@ pub fn check_change(before: &Account, after: &Account, change: &SetChange) -> Re
 }
 
 /// Each removed session has exactly one matching tombstone, and every other session is unchanged.
-fn check_departures(
+fn check_removed(
     old: &BTreeMap<SessionId, &Session>,
     new: &BTreeMap<SessionId, &Session>,
     change: &SetChange,
@@ -54,15 +54,15 @@ fn check_departures(
             (Some(_), Some(_)) => return Err(format!("session {id} has a tombstone and is live (I3)")),
         }
     }
-    let left = old.keys().filter(|id| !new.contains_key(*id)).count();
-    if change.ended.len() != left {
+    let removed = old.keys().filter(|id| !new.contains_key(*id)).count();
+    if change.ended.len() != removed {
         return Err("a tombstone is duplicated or names a session that was not live (I3)".into());
     }
     Ok(())
 }
 
 /// At most one session was added. The change lists it, its number is new, and it is within the limit.
-fn check_arrivals(
+fn check_added(
     before: &Account,
     after: &Account,
     old: &BTreeMap<SessionId, &Session>,
@@ -76,14 +76,14 @@ fn check_arrivals(
     if after.next_session_seq < before.next_session_seq {
         return Err("next_session_seq decreased (I4)".into());
     }
-    let came: Vec<_> = new.iter().filter(|(id, _)| !old.contains_key(*id)).map(|(_, session)| *session).collect();
-    if change.added.len() > 1 || came.len() > 1 {
+    let added: Vec<_> = new.iter().filter(|(id, _)| !old.contains_key(*id)).map(|(_, session)| *session).collect();
+    if change.added.len() > 1 || added.len() > 1 {
         return Err("more than one session was added (I1)".into());
     }
-    if came.first().copied() != change.added.first() {
+    if added.first().copied() != change.added.first() {
         return Err("the added session does not match the change record (I1)".into());
     }
-    let Some(session) = came.first() else { return Ok(()) };
+    let Some(session) = added.first() else { return Ok(()) };
     if session.seq < before.next_session_seq || session.seq >= after.next_session_seq {
         return Err(format!("session {} reuses seq {} (I4)", session.id, session.seq));
     }
@@ -98,19 +98,19 @@ fn check_arrivals(
 /// the `named` session may differ, and only in its key (with the next generation, I11), pin, activity, connection (I21)
 /// or first status-list index.
 pub fn check_records(before: &Account, after: &Account, named: Option<&SessionId>) -> Result<(), String> {
-    let whole = |a: &Account| Account { sessions: Vec::new(), ..a.clone() };
+    let without_sessions = |a: &Account| Account { sessions: Vec::new(), ..a.clone() };
     let allowed = Account {
         auth_epoch: after.auth_epoch,
         companion_limit: after.companion_limit,
         locked_at_ms: after.locked_at_ms,
         record_version: before.record_version + 1,
-        past: after.past.clone(),
-        ..whole(before)
+        audit_trail: after.audit_trail.clone(),
+        ..without_sessions(before)
     };
-    if whole(after) != allowed || after.auth_epoch < before.auth_epoch {
+    if without_sessions(after) != allowed || after.auth_epoch < before.auth_epoch {
         return Err("a non-membership change modified a protected account field".into());
     }
-    if !follows(&before.past, &after.past, after.record_version) {
+    if !is_append_only(&before.audit_trail, &after.audit_trail, after.record_version) {
         return Err("the audit trail was rewritten".into());
     }
     if before.sessions.len() != after.sessions.len() {
@@ -125,7 +125,7 @@ pub fn check_records(before: &Account, after: &Account, named: Option<&SessionId
             device_key: new.device_key,
             key_generation: old.key_generation + u64::from(rotated),
             pinned: new.pinned,
-            presence: new.presence,
+            activity: new.activity,
             connection: new.connection.clone(),
             status_index: if old.status_index == 0 { new.status_index } else { old.status_index },
             record_version: old.record_version + 1,
@@ -156,26 +156,26 @@ pub fn check_account(account: &Account) -> Result<(), String> {
         return Err("an account has two primaries".into());
     }
     let keys: std::collections::BTreeSet<_> = account.sessions.iter().map(|s| s.device_key).collect();
-    let is_one_each = keys.len() == account.sessions.len();
+    let keys_are_unique = keys.len() == account.sessions.len();
     #[cfg(kindred_mutants)]
-    let is_one_each = is_one_each || crate::mutants::is("link-twice");
-    if !is_one_each {
+    let keys_are_unique = keys_are_unique || crate::mutants::is("link-twice");
+    if !keys_are_unique {
         return Err("two sessions share a device key (I6)".into());
     }
     Ok(())
 }
 
 /// Checks a ticket's state transition. Terminal states are final, and only the account's decision leaves APPROVED.
-pub fn check_step(before: &TicketState, after: &TicketState) -> Result<(), String> {
+pub fn check_transition(before: &TicketState, after: &TicketState) -> Result<(), String> {
     use TicketState as T;
-    let is_lawful = match before {
+    let is_valid = match before {
         T::Open => matches!(after, T::Open | T::Scanned(_) | T::Expired | T::Cancelled | T::Locked),
         // A ticket in its account's shard is approved and settled in one step.
         T::Scanned(_) => !matches!(after, T::Open),
         T::Approved { .. } => matches!(after, T::Linked { .. } | T::Refused { .. } | T::Cancelled | T::Expired),
         T::Linked { .. } | T::Refused { .. } | T::Expired | T::Denied | T::Cancelled | T::Locked => false,
     };
-    if is_lawful { Ok(()) } else { Err(format!("invalid ticket transition from {before:?} to {after:?}")) }
+    if is_valid { Ok(()) } else { Err(format!("invalid ticket transition from {before:?} to {after:?}")) }
 }
 
 /// Checks that failed attempts never exceed the limit and that the ticket is LOCKED exactly when they reach it.

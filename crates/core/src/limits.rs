@@ -86,9 +86,9 @@ pub const SUSPENSIONS_MAX: usize = COMPANION_LIMIT_MAX as usize;
 /// Longest suspension. After it, the primary must repeat the unlink.
 pub const SUSPENSION_MS_MAX: u64 = 30 * DAY_MS;
 /// Validity of a suspension notice at gateways.
-pub const SUSPENSION_TOLD_FOR_MS: u64 = 36 * HOUR_MS;
+pub const SUSPENSION_NOTICE_TTL_MS: u64 = 36 * HOUR_MS;
 /// Interval at which a suspension notice is renewed.
-pub const SUSPENSION_TOLD_EVERY_MS: u64 = 24 * HOUR_MS;
+pub const SUSPENSION_NOTICE_INTERVAL_MS: u64 = 24 * HOUR_MS;
 /// How long a session stays suspended after its home region ended it, so that the revocation can propagate.
 pub const SUSPENSION_LINGERS_MS: u64 = HOUR_MS;
 /// How long a region key is published before it signs, so that every gateway and node has it.
@@ -96,7 +96,7 @@ pub const REGION_KEY_AHEAD_MS: u64 = 48 * HOUR_MS;
 /// Minimum publication time in an operator's early rotation. Longer than any cache of the published keys.
 pub const REGION_KEY_AHEAD_MS_MIN: u64 = HOUR_MS;
 /// How long a region key is active.
-pub const REGION_KEY_TURN_MS: u64 = 24 * HOUR_MS;
+pub const REGION_KEY_ROTATION_MS: u64 = 24 * HOUR_MS;
 /// How long a key is kept after it stops signing, until everything that it signed has expired.
 pub const REGION_KEY_PASSIVE_MS: u64 = TOKEN_TTL_MS + HOUR_MS;
 /// Maximum age of a token signer's copy of the region keys.
@@ -155,7 +155,7 @@ pub const COUNTER_MAX: u64 = 1 << 62;
 /// Most sessions in a list passed to Reconcile.
 pub const VIEW_SESSIONS_MAX: usize = 256;
 /// Most sessions in one validation batch or multi-session query.
-pub const SESSIONS_ASKED_MAX: usize = 512;
+pub const SESSIONS_PER_QUERY_MAX: usize = 512;
 
 /// Most approvals in one batch message.
 pub const APPROVALS_MAX: usize = 128;
@@ -183,12 +183,12 @@ pub const INCARNATION_NUMBERS: u64 = 1 << 40;
 /// Most lossy recoveries of one cluster.
 pub const INCARNATIONS_MAX: u64 = (1 << 12) - 1;
 /// Status-list indexes that a recovery skips, because tokens of lost sessions may refer to them.
-pub const STATUS_PLACES_SKIPPED: u64 = 1 << 20;
+pub const STATUS_INDEXES_SKIPPED: u64 = 1 << 20;
 
 /// Most replayed revocations in one command.
 pub const REMINDERS_MAX: usize = 64;
 /// Most accounts that one query scans for sessions.
-pub const HOLDERS_SEEN_MAX: usize = 1_024;
+pub const ACCOUNTS_SCANNED_MAX: usize = 1_024;
 
 /// Most accounts in one page of an export.
 pub const EXPORT_ACCOUNTS_MAX: usize = 64;
@@ -198,17 +198,17 @@ pub const BUNDLE_RECORDS_MAX: usize = 2_048;
 pub const BUNDLE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Most records of an account that can migrate to another region.
-pub const LUGGAGE_RECORDS_MAX: usize = 8_192;
+pub const ACCOUNT_PAYLOAD_RECORDS_MAX: usize = 8_192;
 /// Largest estimated size of such an account. Membership changes do not count: the latest ones fill the space left.
-pub const LUGGAGE_BYTES_MAX: usize = 3 * 1024 * 1024;
+pub const ACCOUNT_PAYLOAD_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// A migration is aborted if the destination or the directory shard does not respond within this time.
-pub const MOVE_PATIENCE_MS: u64 = 20_000;
+pub const MOVE_TIMEOUT_MS: u64 = 20_000;
 /// After this long, the destination asks the directory shard for the outcome of a staged migration.
 pub const MOVE_TAKEOVER_MS: u64 = 5_000;
 /// After this long, the destination asks the source about a staged payload, and discards it if the attempt was aborted.
-pub const LUGGAGE_KEPT_MS: u64 = HOUR_MS;
+pub const ACCOUNT_PAYLOAD_KEPT_MS: u64 = HOUR_MS;
 /// Most status-list indexes from former home regions per account. They are needed for a day; the oldest are dropped.
-pub const PLACES_LISTED_MAX: usize = 512;
+pub const FORMER_STATUS_INDEXES_MAX: usize = 512;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -232,7 +232,7 @@ const _: () = assert!(CODE_TRIES_MAX >= 1 && CODE_TRIES_MAX <= 10);
 // With daily rotation, a region has the published keys, the active key and one or two passive keys. The rest is
 // headroom for early rotations.
 const _: () = assert!(REGION_KEYS_MAX >= REGION_KEYS_AHEAD + 4);
-const _: () = assert!(REGION_KEY_AHEAD_MS >= REGION_KEY_TURN_MS && REGION_KEY_AHEAD_MS_MIN <= REGION_KEY_AHEAD_MS);
+const _: () = assert!(REGION_KEY_AHEAD_MS >= REGION_KEY_ROTATION_MS && REGION_KEY_AHEAD_MS_MIN <= REGION_KEY_AHEAD_MS);
 // A signer with stale keys may still use a key after rotation, and a gateway with a slow clock may accept its last
 // token slightly longer.
 const _: () = assert!(REGION_KEY_PASSIVE_MS >= TOKEN_TTL_MS + SIGNER_AGE_MS_MAX + 5 * 60_000);
@@ -242,7 +242,7 @@ const _: () = assert!(CODE_TICKET_TTL_MS >= QR_TICKET_TTL_MS && TICKET_KEPT_MS >
 // The margin covers a minute of clock skew at gateways, and a token signed while its session was ending.
 const _: () = assert!(REVOCATION_TTL_MS >= TOKEN_TTL_MS + FAILSTATIC_MS_MAX + 10 * 60_000);
 // A new subscriber must find the latest notice of every suspension, and notices must overlap.
-const _: () = assert!(REVOCATION_TTL_MS > SUSPENSION_TOLD_FOR_MS && SUSPENSION_TOLD_FOR_MS > SUSPENSION_TOLD_EVERY_MS);
+const _: () = assert!(REVOCATION_TTL_MS > SUSPENSION_NOTICE_TTL_MS && SUSPENSION_NOTICE_TTL_MS > SUSPENSION_NOTICE_INTERVAL_MS);
 // A device must have time for many renewal attempts.
 const _: () = assert!(TOKEN_TTL_MS > 10 * (TOKEN_RENEW_MS + TOKEN_RENEW_JITTER_MS));
 const _: () = assert!(TOKEN_RENEW_MS > TOKEN_RENEW_JITTER_MS);
@@ -259,9 +259,9 @@ const _: () = assert!((INCARNATIONS_MAX + 1) * INCARNATION_NUMBERS <= 1 << 53);
 // A bundle must fit in one entry along with other commands.
 const _: () = assert!(ENTRY_BYTES_MAX >= 2 * BUNDLE_BYTES_MAX);
 // So must a migrating account.
-const _: () = assert!(ENTRY_BYTES_MAX >= LUGGAGE_BYTES_MAX + LUGGAGE_BYTES_MAX / 4);
+const _: () = assert!(ENTRY_BYTES_MAX >= ACCOUNT_PAYLOAD_BYTES_MAX + ACCOUNT_PAYLOAD_BYTES_MAX / 4);
 // An election alone must cause neither an abort nor a takeover.
-const _: () = assert!(MOVE_PATIENCE_MS > 2 * MOVE_TAKEOVER_MS && MOVE_TAKEOVER_MS >= SHARD_TIME_STEP_MS_MAX);
+const _: () = assert!(MOVE_TIMEOUT_MS > 2 * MOVE_TAKEOVER_MS && MOVE_TAKEOVER_MS >= SHARD_TIME_STEP_MS_MAX);
 // Every live set must fit in a Reconcile list.
 const _: () = assert!(VIEW_SESSIONS_MAX > COMPANION_LIMIT_MAX as usize + 1);
 // A filtered timer scan must reach further than a single read.
@@ -277,7 +277,7 @@ const _: () = assert!(SHARD_TIME_STEP_MS_MAX < REF_WINDOW_MS);
 /// Most shards in one region, including those that no longer own slots.
 pub const SHARDS_PER_REGION_MAX: u32 = 100;
 /// Most records that one step of a slot migration copies or clears.
-pub const PARCEL_RECORDS_MAX: usize = 512;
+pub const SLOT_BATCH_RECORDS_MAX: usize = 512;
 /// Estimated size at which a slot batch is full. Its last record may be a whole account payload.
-pub const PARCEL_BYTES_MAX: usize = 512 * 1024;
-const _: () = assert!(PARCEL_BYTES_MAX + LUGGAGE_BYTES_MAX < ENTRY_BYTES_MAX);
+pub const SLOT_BATCH_BYTES_MAX: usize = 512 * 1024;
+const _: () = assert!(SLOT_BATCH_BYTES_MAX + ACCOUNT_PAYLOAD_BYTES_MAX < ENTRY_BYTES_MAX);

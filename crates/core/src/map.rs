@@ -4,12 +4,12 @@
 use crate::id::{AccountId, RegionIndex, ShardId, Slot, TicketId};
 use crate::limits::SHARDS_PER_REGION_MAX;
 use crate::slots::Slots;
-use crate::transfer::{Stage, Transfer};
+use crate::transfer::{Stage, SlotMigration};
 
 /// Epoch of the initial map.
 pub const FIRST_EPOCH: u64 = 1;
 /// Lowest id of a shard created by a split, unless the initial shards reach this far.
-const FIRST_MADE: u32 = 10_000;
+const FIRST_SPLIT_ID: u32 = 10_000;
 
 /// The shards of every region, and the directory shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,11 +21,11 @@ pub struct ShardMap {
     /// Regions by index.
     pub regions: Vec<RegionShards>,
     /// Shards per region in the initial map.
-    pub first_per_region: u32,
+    pub initial_per_region: u32,
     /// Id of the next new shard. Ids are never reused.
     pub next_shard: ShardId,
     /// The slot migration in progress. Only one runs at a time.
-    pub transfer: Option<Transfer>,
+    pub transfer: Option<SlotMigration>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct RegionShards {
 /// Why a split or merge is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the error messages describe the variants")]
-pub enum Unchanged {
+pub enum ReshardError {
     #[error("slots are migrating from shard {0} to shard {1}; wait for that to finish")]
     Busy(ShardId, ShardId),
     #[error("shard {0} does not exist or owns no slots")]
@@ -49,28 +49,28 @@ pub enum Unchanged {
     #[error("a region can have at most {SHARDS_PER_REGION_MAX} shards")]
     TooMany,
     #[error("a shard can only be merged into another shard of the same region")]
-    Apart,
+    InvalidTarget,
     #[error("the first shard of a region cannot be removed; merge the other shard into it")]
-    First,
+    FirstShard,
 }
 
 impl ShardMap {
     /// The initial map: `shards_per_region` shards in each region and one directory shard (id 1). The ids of region `r`
     /// start at `max(100, shards_per_region) * (r + 1)`.
-    pub fn fixed(regions: &[String], shards_per_region: u32) -> Self {
-        let first = |region, slot| first_owner(shards_per_region, RegionIndex(region), slot);
+    pub fn initial(regions: &[String], shards_per_region: u32) -> Self {
+        let first = |region, slot| initial_owner(shards_per_region, RegionIndex(region), slot);
         let of_region = |(region, name): (u16, &String)| {
             let ids = (first(region, Slot(0)).0..).take(shards_per_region as usize).map(ShardId);
             let slots = |id| (0..Slot::COUNT).map(Slot).filter(|slot| first(region, *slot) == id).collect();
             RegionShards { name: name.clone(), shards: ids.map(|id| (id, slots(id))).collect() }
         };
         let regions: Vec<_> = (0..).zip(regions).map(of_region).collect();
-        let behind = regions.iter().flat_map(|region| &region.shards).map(|(id, _)| id.0 + 1);
+        let next_ids = regions.iter().flat_map(|region| &region.shards).map(|(id, _)| id.0 + 1);
         Self {
             epoch: FIRST_EPOCH,
             directory: vec![ShardId(1)],
-            first_per_region: shards_per_region,
-            next_shard: ShardId(behind.fold(FIRST_MADE, u32::max)),
+            initial_per_region: shards_per_region,
+            next_shard: ShardId(next_ids.fold(FIRST_SPLIT_ID, u32::max)),
             regions,
             transfer: None,
         }
@@ -92,14 +92,14 @@ impl ShardMap {
     }
 
     /// Owner of the account under the initial map.
-    pub fn first_account(&self, home: RegionIndex, account: &AccountId) -> ShardId {
-        first_owner(self.first_per_region, home, account.slot())
+    pub fn initial_account_owner(&self, home: RegionIndex, account: &AccountId) -> ShardId {
+        initial_owner(self.initial_per_region, home, account.slot())
     }
 
     /// False for a shard created by a split.
-    pub fn is_first(&self, shard: ShardId) -> bool {
+    pub fn is_initial(&self, shard: ShardId) -> bool {
         let last = RegionIndex(u16::try_from(self.regions.len().saturating_sub(1)).unwrap_or(u16::MAX));
-        shard <= first_owner(self.first_per_region, last, Slot(Slot::COUNT - 1))
+        shard <= initial_owner(self.initial_per_region, last, Slot(Slot::COUNT - 1))
     }
 
     /// Owner of the ticket.
@@ -146,29 +146,29 @@ impl ShardMap {
     /// The shards that every node hosts: [`Self::shards`] plus one that is being bootstrapped.
     pub fn hosted(&self) -> Vec<(ShardId, Option<RegionIndex>)> {
         let mut all = self.shards();
-        all.extend(self.founding().map(|transfer| (transfer.to, self.home(transfer.from))));
+        all.extend(self.bootstrapping().map(|transfer| (transfer.to, self.home(transfer.from))));
         all
     }
 
     /// The shards, in all regions, that may have held an account of this shard; empty for a directory shard.
-    pub fn alike(&self, shard: ShardId) -> Vec<ShardId> {
+    pub fn overlapping(&self, shard: ShardId) -> Vec<ShardId> {
         let own = self.slots(shard);
-        let is_alike = |slots: &Slots| self.home(shard).is_some() && (self.epoch > FIRST_EPOCH || *slots == own);
-        self.owners().filter(|(.., slots)| is_alike(slots)).map(|(id, ..)| id).collect()
+        let overlaps = |slots: &Slots| self.home(shard).is_some() && (self.epoch > FIRST_EPOCH || *slots == own);
+        self.owners().filter(|(.., slots)| overlaps(slots)).map(|(id, ..)| id).collect()
     }
 
     /// The migration, while its destination shard is being bootstrapped.
-    pub fn founding(&self) -> Option<Transfer> {
+    pub fn bootstrapping(&self) -> Option<SlotMigration> {
         self.transfer.filter(|transfer| transfer.stage != Stage::Moving)
     }
 
     /// The migration, while its source shard is the writer of the map.
-    pub fn moving(&self) -> Option<Transfer> {
+    pub fn moving(&self) -> Option<SlotMigration> {
         self.transfer.filter(|transfer| transfer.stage == Stage::Moving)
     }
 
     /// The slots that have not migrated yet.
-    pub fn to_go(&self) -> Slots {
+    pub fn remaining_slots(&self) -> Slots {
         self.transfer.map(|transfer| transfer.slots.without(&self.slots(transfer.to))).unwrap_or_default()
     }
 }
@@ -176,46 +176,46 @@ impl ShardMap {
 /// Transitions to the next map.
 impl ShardMap {
     /// Starts migrating the upper half of the shard's slots to a new shard.
-    pub fn split(&self, from: ShardId) -> Result<Self, Unchanged> {
-        let (home, owned) = self.at_rest(from)?;
+    pub fn split(&self, from: ShardId) -> Result<Self, ReshardError> {
+        let (home, owned) = self.idle_shard(from)?;
         let slots: Slots = owned.iter().rev().take(owned.count() as usize / 2).collect();
         if slots.is_empty() {
-            return Err(Unchanged::OneSlot);
+            return Err(ReshardError::OneSlot);
         }
         if self.owners().filter(|(_, of, _)| *of == home).count() >= SHARDS_PER_REGION_MAX as usize {
-            return Err(Unchanged::TooMany);
+            return Err(ReshardError::TooMany);
         }
-        Ok(self.wanting(from, slots))
+        Ok(self.with_new_shard(from, slots))
     }
 
     /// Starts migrating all slots of `from` to `to`. If `from` is still being bootstrapped by a split of `to`, cancels
     /// that split.
-    pub fn merge(&self, from: ShardId, to: ShardId) -> Result<Self, Unchanged> {
-        if self.founding().is_some_and(|split| (split.to, split.from) == (from, to)) {
+    pub fn merge(&self, from: ShardId, to: ShardId) -> Result<Self, ReshardError> {
+        if self.bootstrapping().is_some_and(|split| (split.to, split.from) == (from, to)) {
             return Ok(self.finished());
         }
-        let ((home, slots), (other, _)) = (self.at_rest(from)?, self.at_rest(to)?);
+        let ((home, slots), (other, _)) = (self.idle_shard(from)?, self.idle_shard(to)?);
         if home != other || from == to {
-            return Err(Unchanged::Apart);
+            return Err(ReshardError::InvalidTarget);
         }
-        if from == first_owner(self.first_per_region, home, Slot(0)) {
-            return Err(Unchanged::First);
+        if from == initial_owner(self.initial_per_region, home, Slot(0)) {
+            return Err(ReshardError::FirstShard);
         }
-        Ok(self.next(Some(Transfer { from, to, slots, since: self.epoch + 1, stage: Stage::Moving })))
+        Ok(self.next(Some(SlotMigration { from, to, slots, start_epoch: self.epoch + 1, stage: Stage::Moving })))
     }
 
     /// Starts migrating `slots` to a shard with a new id. Also used to replace a shard whose bootstrap replica is dead.
     #[must_use]
-    pub fn wanting(&self, from: ShardId, slots: Slots) -> Self {
-        let transfer = Transfer { from, to: self.next_shard, slots, since: self.epoch + 1, stage: Stage::Wanted };
+    pub fn with_new_shard(&self, from: ShardId, slots: Slots) -> Self {
+        let transfer = SlotMigration { from, to: self.next_shard, slots, start_epoch: self.epoch + 1, stage: Stage::Requested };
         Self { next_shard: ShardId(self.next_shard.0 + 1), ..self.next(Some(transfer)) }
     }
 
     /// Advances the new shard's bootstrap to `stage`. The shard serves from [`Stage::Moving`] on.
     #[must_use]
-    pub fn at(&self, stage: Stage) -> Self {
-        let mut next = self.next(self.transfer.map(|transfer| Transfer { stage, ..transfer }));
-        if let Some(split) = self.founding().filter(|_| stage == Stage::Moving)
+    pub fn with_stage(&self, stage: Stage) -> Self {
+        let mut next = self.next(self.transfer.map(|transfer| SlotMigration { stage, ..transfer }));
+        if let Some(split) = self.bootstrapping().filter(|_| stage == Stage::Moving)
             && let Some(region) = self.home(split.from).and_then(|home| next.regions.get_mut(usize::from(home.0)))
         {
             region.shards.push((split.to, Slots::default()));
@@ -224,13 +224,13 @@ impl ShardMap {
     }
 
     /// Reassigns `moved` from the source to the destination.
-    pub(crate) fn given(&self, transfer: &Transfer, gone: &Slots) -> Self {
+    pub(crate) fn with_slots_moved(&self, transfer: &SlotMigration, moved: &Slots) -> Self {
         let mut next = self.next(self.transfer);
         for (id, slots) in next.regions.iter_mut().flat_map(|region| &mut region.shards) {
             if *id == transfer.from {
-                *slots = slots.without(gone);
+                *slots = slots.without(moved);
             } else if *id == transfer.to {
-                *slots = slots.with(gone);
+                *slots = slots.with(moved);
             }
         }
         next
@@ -250,20 +250,20 @@ impl ShardMap {
         (at > 0 && self.transfer.is_none()).then_some(next)
     }
 
-    fn at_rest(&self, shard: ShardId) -> Result<(RegionIndex, Slots), Unchanged> {
-        if let Some(Transfer { from, to, .. }) = self.transfer {
-            return Err(Unchanged::Busy(from, to));
+    fn idle_shard(&self, shard: ShardId) -> Result<(RegionIndex, Slots), ReshardError> {
+        if let Some(SlotMigration { from, to, .. }) = self.transfer {
+            return Err(ReshardError::Busy(from, to));
         }
         let found = self.owners().find(|(id, _, slots)| *id == shard && !slots.is_empty());
-        found.map(|(_, home, slots)| (home, *slots)).ok_or(Unchanged::Empty(shard))
+        found.map(|(_, home, slots)| (home, *slots)).ok_or(ReshardError::Empty(shard))
     }
 
-    fn next(&self, transfer: Option<Transfer>) -> Self {
+    fn next(&self, transfer: Option<SlotMigration>) -> Self {
         Self { epoch: self.epoch + 1, transfer, ..self.clone() }
     }
 }
 
-fn first_owner(per_region: u32, region: RegionIndex, slot: Slot) -> ShardId {
+fn initial_owner(per_region: u32, region: RegionIndex, slot: Slot) -> ShardId {
     let within = u32::from(slot.0) * per_region / u32::from(Slot::COUNT);
     ShardId(per_region.max(100) * (u32::from(region.0) + 1) + within)
 }

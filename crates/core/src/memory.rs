@@ -5,8 +5,8 @@ use std::ops::Bound;
 
 use crate::command::OutboxItem;
 use crate::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
-use crate::model::{Account, Revoked, Stub, TicketOutcome, Tombstone};
-use crate::state::{Change, Key, ReadError, Record, Timer, View, key_mark};
+use crate::model::{Account, RevocationBatch, Stub, TicketOutcome, Tombstone};
+use crate::state::{Change, Key, ReadError, Record, Timer, View, key_hash};
 use crate::suspension::Suspension;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,19 +18,19 @@ pub struct Memory {
 
 impl Memory {
     /// Applies the writes of one entry.
-    pub fn absorb(&mut self, changes: &[Change]) {
+    pub fn write(&mut self, changes: &[Change]) {
         for (key, record) in changes {
             match (key, record) {
                 // Overrides this entry's tombstones; any later tombstone overrides it.
-                (Key::KeyIndex(account, mark), Some(Record::KeyIndex(session))) => {
-                    self.keys.insert((account.clone(), *mark), (0, *session));
+                (Key::KeyIndex(account, hash), Some(Record::KeyIndex(session))) => {
+                    self.keys.insert((account.clone(), *hash), (0, *session));
                     continue;
                 }
-                (Key::KeyIndex(account, mark), None) => {
-                    self.keys.remove(&(account.clone(), *mark));
+                (Key::KeyIndex(account, hash), None) => {
+                    self.keys.remove(&(account.clone(), *hash));
                 }
                 (Key::Tombstone(account, session), Some(Record::Tombstone(tombstone))) => {
-                    let at = (account.clone(), key_mark(account, &tombstone.session.device_key));
+                    let at = (account.clone(), key_hash(account, &tombstone.session.device_key));
                     let latest = self.keys.entry(at).or_insert((tombstone.set_version, *session));
                     if latest.0 <= tombstone.set_version {
                         *latest = (tombstone.set_version, *session);
@@ -93,12 +93,12 @@ impl View for Memory {
     }
 
     fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError> {
-        Ok(self.keys.get(&(account.clone(), key_mark(account, key))).map(|(_, session)| *session))
+        Ok(self.keys.get(&(account.clone(), key_hash(account, key))).map(|(_, session)| *session))
     }
 
-    fn key_marks(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError> {
+    fn key_hashes(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError> {
         let all = self.keys.iter().filter(|((of, _), _)| of == account);
-        Ok(all.map(|((_, mark), (_, session))| (*mark, *session)).take(limit).collect())
+        Ok(all.map(|((_, hash), (_, session))| (*hash, *session)).take(limit).collect())
     }
 
     fn tombstones(&self, account: &AccountId, limit: usize) -> Result<Vec<Tombstone>, ReadError> {
@@ -111,21 +111,21 @@ impl View for Memory {
         Ok(found.take(limit).collect())
     }
 
-    fn belongings(&self, account: &AccountId, limit: usize) -> Result<Vec<(Key, Record)>, ReadError> {
+    fn account_records(&self, account: &AccountId, limit: usize) -> Result<Vec<(Key, Record)>, ReadError> {
         let kept = self.records.iter().filter(|(key, _)| key.belongs_to() == Some(account));
         let kept = kept.map(|(key, record)| (key.clone(), record.clone()));
-        let marks = self.keys.iter().filter(|((of, _), _)| of == account);
-        let marks =
-            marks.map(|((of, mark), (_, session))| (Key::KeyIndex(of.clone(), *mark), Record::KeyIndex(*session)));
-        let mut all: Vec<_> = kept.chain(marks).collect();
+        let hashes = self.keys.iter().filter(|((of, _), _)| of == account);
+        let hashes =
+            hashes.map(|((of, hash), (_, session))| (Key::KeyIndex(of.clone(), *hash), Record::KeyIndex(*session)));
+        let mut all: Vec<_> = kept.chain(hashes).collect();
         all.sort_by(|a, b| a.0.cmp(&b.0));
         all.truncate(limit);
         Ok(all)
     }
 
-    fn revoked(&self, after: u64, limit: usize) -> Result<Vec<(u64, Revoked)>, ReadError> {
-        let behind = (Bound::Excluded(Key::Revoked(after)), Bound::Included(Key::Revoked(u64::MAX)));
-        let all = self.records.range(behind).filter_map(|(key, record)| match (key, record) {
+    fn revoked(&self, after: u64, limit: usize) -> Result<Vec<(u64, RevocationBatch)>, ReadError> {
+        let range = (Bound::Excluded(Key::Revoked(after)), Bound::Included(Key::Revoked(u64::MAX)));
+        let all = self.records.range(range).filter_map(|(key, record)| match (key, record) {
             (Key::Revoked(log_index), Record::Revoked(revoked)) => Some((*log_index, revoked.clone())),
             _ => None,
         });

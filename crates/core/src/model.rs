@@ -3,10 +3,10 @@
 use crate::id::{
     AccountId, ClaimId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId,
 };
-use crate::moving::{Moves, Whereabouts};
-use crate::past::RecordChange;
-use crate::presence::Presence;
-use crate::suspension::Notice;
+use crate::moving::{MigrationState, Redirect};
+use crate::past::AuditEvent;
+use crate::presence::Activity;
+use crate::suspension::SuspensionNotice;
 
 /// An account and its session set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,9 +38,9 @@ pub struct Account {
     /// Raised by every non-membership change, such as a lock, limit, pin or key rotation.
     pub record_version: u64,
     /// State of the current and past migrations.
-    pub moves: Moves,
+    pub migration: MigrationState,
     /// Recent non-membership changes, oldest first.
-    pub past: Vec<RecordChange>,
+    pub audit_trail: Vec<AuditEvent>,
 }
 
 /// Role of a device in its account.
@@ -95,7 +95,7 @@ pub struct Session {
     /// If set, other companions cannot end the session.
     pub pinned: bool,
     /// When it was last seen, and the idle warnings since.
-    pub presence: Presence,
+    pub activity: Activity,
     /// Index in its shard's status lists (`docs/reference/tokens.md`), never reused; 0 if it has none.
     pub status_index: u64,
     /// The device's latest gateway connection; `None` if no gateway has reported one.
@@ -223,7 +223,7 @@ impl From<&Tombstone> for Stub {
 
 /// The revocations and suspensions of one log entry, for gateways that verify tokens locally.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Revoked {
+pub struct RevocationBatch {
     /// Log index of the previous batch; 0 if there is none.
     pub previous: u64,
     /// Shard time of the entry.
@@ -231,15 +231,15 @@ pub struct Revoked {
     /// Ended sessions, in order.
     pub sessions: Vec<Stub>,
     /// Status-list indexes of sessions that ended after migrating away from this shard.
-    pub places: Vec<u64>,
+    pub status_indexes: Vec<u64>,
     /// Suspension notices, in order.
-    pub notices: Vec<Notice>,
+    pub notices: Vec<SuspensionNotice>,
 }
 
-impl Revoked {
+impl RevocationBatch {
     /// Total number of items in the batch.
     pub fn count(&self) -> usize {
-        self.sessions.len() + self.places.len() + self.notices.len()
+        self.sessions.len() + self.status_indexes.len() + self.notices.len()
     }
 }
 
@@ -572,7 +572,7 @@ pub enum Rejection {
         needed: u32,
     },
     /// The account is migrating or has migrated. Never stored: retry with the same request id at the new location.
-    AccountElsewhere(Whereabouts),
+    AccountElsewhere(Redirect),
     /// The slot is frozen or owned by another shard, or the shard map has changed. Never stored; clients never see it.
     WrongShard,
 }

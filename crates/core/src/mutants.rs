@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_has_one_mutant_that_is_listed_or_none() {
+    fn only_one_listed_mutant_can_be_enabled() {
         assert_eq!(choose("no-such-bug"), Err(Error::Unknown("no-such-bug".into())));
         assert!(ALL.iter().all(|mutant| !is(mutant.name)));
         let (first, second) = (ALL[0].name, ALL[1].name);

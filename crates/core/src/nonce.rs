@@ -42,8 +42,8 @@ mod tests {
     const SHARD: ShardId = ShardId(300);
 
     #[test]
-    fn a_nonce_is_fresh_for_five_minutes_at_its_own_shard() {
-        let made = nonce(&KEY, SHARD, 1_000_000);
+    fn nonce_is_fresh_for_its_ttl_at_its_own_shard() {
+        let issued = nonce(&KEY, SHARD, 1_000_000);
         for (now_ms, fresh) in [
             (1_000_000 - NONCE_AHEAD_MS_MAX - 1, false),
             (1_000_000 - NONCE_AHEAD_MS_MAX, true),
@@ -52,24 +52,24 @@ mod tests {
             (1_000_001 + NONCE_TTL_MS, false),
             (u64::MAX, false),
         ] {
-            assert_eq!(is_fresh(&KEY, SHARD, now_ms, &made), fresh, "at {now_ms}");
+            assert_eq!(is_fresh(&KEY, SHARD, now_ms, &issued), fresh, "at {now_ms}");
         }
-        assert!(!is_fresh(&KEY, ShardId(301), 1_000_000, &made));
-        assert!(!is_fresh(&TicketKey([8; 32]), SHARD, 1_000_000, &made));
+        assert!(!is_fresh(&KEY, ShardId(301), 1_000_000, &issued));
+        assert!(!is_fresh(&TicketKey([8; 32]), SHARD, 1_000_000, &issued));
     }
 
     #[test]
-    fn no_other_bytes_are_fresh() {
-        let made = nonce(&KEY, SHARD, 5);
+    fn corrupted_nonce_is_rejected() {
+        let issued = nonce(&KEY, SHARD, 5);
         for bit in 0..8 * NONCE_LEN {
-            let mut spoilt = made;
-            spoilt[bit / 8] ^= 1 << (bit % 8);
-            assert!(!is_fresh(&KEY, SHARD, 5, &spoilt), "bit {bit}");
+            let mut corrupted = issued;
+            corrupted[bit / 8] ^= 1 << (bit % 8);
+            assert!(!is_fresh(&KEY, SHARD, 5, &corrupted), "bit {bit}");
         }
         for length in 0..NONCE_LEN {
-            assert!(!is_fresh(&KEY, SHARD, 5, &made[..length]));
+            assert!(!is_fresh(&KEY, SHARD, 5, &issued[..length]));
         }
-        assert!(!is_fresh(&KEY, SHARD, 5, &[&made[..], &[0]].concat()));
+        assert!(!is_fresh(&KEY, SHARD, 5, &[&issued[..], &[0]].concat()));
         assert!(!is_fresh(&KEY, SHARD, u64::MAX, &[0xFF; NONCE_LEN]));
     }
 }

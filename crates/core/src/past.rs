@@ -10,10 +10,10 @@ use crate::model::{Account, Actor};
 
 /// One non-membership change of an account.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RecordChange {
+pub struct AuditEvent {
     /// The account's `record_version` after the change.
     pub version: u64,
-    pub what: Changed,
+    pub kind: AuditKind,
     /// `None` if the change concerns the whole account.
     pub session: Option<SessionId>,
     /// The new companion limit, key generation or warning number, depending on `kind`; otherwise 0.
@@ -28,7 +28,7 @@ pub struct RecordChange {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Changed {
+pub enum AuditKind {
     Locked,
     Unlocked,
     /// The companion limit changed.
@@ -44,15 +44,15 @@ pub enum Changed {
 
 impl Account {
     /// Appends an event and drops the oldest ones beyond [`RECORD_CHANGES_KEPT`].
-    pub(crate) fn note(&mut self, change: RecordChange) {
-        self.past.push(change);
-        let old = self.past.len().saturating_sub(RECORD_CHANGES_KEPT);
-        self.past.drain(..old);
+    pub(crate) fn push_audit_event(&mut self, change: AuditEvent) {
+        self.audit_trail.push(change);
+        let old = self.audit_trail.len().saturating_sub(RECORD_CHANGES_KEPT);
+        self.audit_trail.drain(..old);
     }
 }
 
 /// Whether `after` is `before` plus at most one event of this `version`, less any oldest events dropped for space.
-pub(crate) fn follows(before: &[RecordChange], after: &[RecordChange], version: u64) -> bool {
+pub(crate) fn is_append_only(before: &[AuditEvent], after: &[AuditEvent], version: u64) -> bool {
     let (new, kept) = match after.split_last() {
         Some((latest, kept)) if latest.version == version => (1, kept),
         _ => (0, after),

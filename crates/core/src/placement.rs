@@ -12,9 +12,9 @@ use crate::registry::{Policy, Site, Survival};
 
 /// Sort key of a candidate; the lowest ranks vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Turn {
+struct Rank {
     /// Not listed in an operator's placement.
-    is_unnamed: bool,
+    is_unlisted: bool,
     /// Its region gets votes only if the home region has too few nodes.
     is_last_resort: bool,
     /// Another node of its region ranks before it.
@@ -24,7 +24,7 @@ struct Turn {
     /// Position within its region.
     in_region: usize,
     /// Outside the home region.
-    is_abroad: bool,
+    is_remote: bool,
     /// Rendezvous hash of the region, as the tie-break.
     region: u64,
 }
@@ -48,29 +48,29 @@ pub fn voters<'a>(
         let ranked = nodes.into_iter().enumerate().map(|(in_zone, (_, name))| (in_zone, zone, name));
         regions.entry(site.region).or_default().extend(ranked);
     }
-    let mut turns = Vec::with_capacity(sites.len());
+    let mut ranks = Vec::with_capacity(sites.len());
     for (region, mut nodes) in regions {
         nodes.sort_unstable();
-        let is_abroad = home != Some(region);
+        let is_remote = home != Some(region);
         for (in_region, (in_zone, _, name)) in nodes.into_iter().enumerate() {
-            let turn = Turn {
-                is_unnamed: !placed.iter().any(|wanted| wanted == name),
-                is_last_resort: policy.survives == Survival::Zone && is_abroad,
+            let rank = Rank {
+                is_unlisted: !placed.iter().any(|wanted| wanted == name),
+                is_last_resort: policy.survives == Survival::Zone && is_remote,
                 is_another_of_region: in_region > 0,
                 in_zone,
                 in_region,
-                is_abroad,
+                is_remote,
                 region: weight(shard, "region", &region.0.to_be_bytes()),
             };
-            turns.push((turn, name));
+            ranks.push((rank, name));
         }
     }
-    turns.sort_unstable();
-    turns.into_iter().map(|(_, name)| name).take(usize::from(policy.voters)).collect()
+    ranks.sort_unstable();
+    ranks.into_iter().map(|(_, name)| name).take(usize::from(policy.voters)).collect()
 }
 
-fn weight(shard: ShardId, what: &str, name: &[u8]) -> u64 {
-    let digest = sha256(&[&shard.0.to_be_bytes(), what.as_bytes(), &[0], name]);
+fn weight(shard: ShardId, level: &str, name: &[u8]) -> u64 {
+    let digest = sha256(&[&shard.0.to_be_bytes(), level.as_bytes(), &[0], name]);
     digest.0.first_chunk().map_or(0, |head| u64::from_be_bytes(*head))
 }
 
@@ -94,8 +94,8 @@ mod tests {
             .unwrap()
     }
 
-    fn site(place: usize) -> Site {
-        Site { region: RegionIndex(u16::try_from(place / 2).unwrap()), zone: ["a", "b"][place % 2].into() }
+    fn site(zone_index: usize) -> Site {
+        Site { region: RegionIndex(u16::try_from(zone_index / 2).unwrap()), zone: ["a", "b"][zone_index % 2].into() }
     }
 
     /// Every topology of up to six nodes in three regions of two zones, ignoring node order.
@@ -103,15 +103,15 @@ mod tests {
         let mut all = vec![vec![]];
         let mut last: Vec<Vec<usize>> = vec![vec![]];
         for _ in 0..6 {
-            let more = |places: &Vec<usize>| {
-                let least = places.last().copied().unwrap_or(0);
-                (least..6).map(|place| [places.as_slice(), &[place]].concat()).collect::<Vec<_>>()
+            let more = |zone_indexes: &Vec<usize>| {
+                let least = zone_indexes.last().copied().unwrap_or(0);
+                (least..6).map(|zone_index| [zone_indexes.as_slice(), &[zone_index]].concat()).collect::<Vec<_>>()
             };
             last = last.iter().flat_map(more).collect();
             all.extend(last.clone());
         }
-        let named = |places: Vec<usize>| {
-            places.into_iter().enumerate().map(|(number, place)| (format!("n{number}"), site(place))).collect()
+        let named = |zone_indexes: Vec<usize>| {
+            zone_indexes.into_iter().enumerate().map(|(number, zone_index)| (format!("n{number}"), site(zone_index))).collect()
         };
         all.into_iter().map(named).collect()
     }
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn one_node_in_each_of_three_regions_is_three_votes_wherever_home_is() {
+    fn three_nodes_in_three_regions_all_vote() {
         let sites: Sites = (0..3).map(|n| (format!("n{n}"), site(2 * n))).collect();
         for shard in SHARDS {
             for home in [None, Some(RegionIndex(0)), Some(RegionIndex(2))] {
@@ -137,29 +137,29 @@ mod tests {
     }
 
     #[test]
-    fn votes_are_as_many_as_there_can_be_and_as_far_apart() {
+    fn voters_span_the_most_failure_domains() {
         for sites in clusters() {
             let (mut regions, mut zones) = (BTreeSet::new(), BTreeSet::new());
             for site in sites.values() {
                 regions.insert(site.region);
                 zones.insert(site.clone());
             }
-            let at_home: Sites = sites.clone().into_iter().filter(|(_, site)| site.region == HOME).collect();
+            let home_sites: Sites = sites.clone().into_iter().filter(|(_, site)| site.region == HOME).collect();
             for policy in policies() {
                 let most = usize::from(policy.voters);
                 let chosen = chosen(&sites, 100, policy);
                 assert_eq!(chosen.len(), sites.len().min(most), "{sites:?}");
-                let here = chosen.iter().filter(|name| at_home.contains_key(*name)).count();
-                let zones_of_home = at_home.values().collect::<BTreeSet<_>>().len();
+                let here = chosen.iter().filter(|name| home_sites.contains_key(*name)).count();
+                let zones_of_home = home_sites.values().collect::<BTreeSet<_>>().len();
                 match policy.survives {
                     Survival::Region => {
                         assert_eq!(count(&sites, &chosen, |site| site.region), regions.len().min(most), "{sites:?}");
                         assert_eq!(count(&sites, &chosen, Site::clone), zones.len().min(most), "{sites:?}");
-                        assert!(here > 0 || at_home.is_empty(), "{sites:?}");
+                        assert!(here > 0 || home_sites.is_empty(), "{sites:?}");
                     }
                     Survival::Zone => {
-                        assert_eq!(here, at_home.len().min(most), "{sites:?}");
-                        let of_home = chosen.into_iter().filter(|name| at_home.contains_key(name)).collect();
+                        assert_eq!(here, home_sites.len().min(most), "{sites:?}");
+                        let of_home = chosen.into_iter().filter(|name| home_sites.contains_key(name)).collect();
                         assert_eq!(count(&sites, &of_home, Site::clone), zones_of_home.min(most), "{sites:?}");
                     }
                 }
@@ -168,22 +168,22 @@ mod tests {
     }
 
     #[test]
-    fn one_node_more_moves_one_vote_of_a_shard_at_most() {
+    fn adding_a_node_moves_at_most_one_vote() {
         for sites in clusters() {
-            for (place, policy) in (0..6).flat_map(|place| policies().map(|policy| (place, policy))) {
+            for (zone_index, policy) in (0..6).flat_map(|zone_index| policies().map(|policy| (zone_index, policy))) {
                 let mut more = sites.clone();
-                more.insert("new".into(), site(place));
+                more.insert("new".into(), site(zone_index));
                 for shard in SHARDS {
                     let (before, after) = (chosen(&sites, shard, policy), chosen(&more, shard, policy));
-                    let came: Vec<_> = after.difference(&before).collect();
-                    assert!(came.is_empty() || came == ["new"], "{sites:?} and {place}: {before:?}, {after:?}");
+                    let added: Vec<_> = after.difference(&before).collect();
+                    assert!(added.is_empty() || added == ["new"], "{sites:?} and {zone_index}: {before:?}, {after:?}");
                 }
             }
         }
     }
 
     #[test]
-    fn every_node_gets_its_share() {
+    fn votes_are_balanced_across_nodes() {
         let mut sites: Sites = (0..6).map(|n| (format!("n{n}"), site(0))).collect();
         let shares = |sites: &Sites| {
             let mut shares = BTreeMap::<String, usize>::new();
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_named_votes_and_the_rest_fills_up() {
+    fn placed_nodes_vote_and_others_fill_the_rest() {
         let sites: Sites = (0..6).map(|n| (format!("n{n}"), site(n))).collect();
         let placed = ["n5".to_owned(), "n4".into(), "nobody".into()];
         let chosen = voters(&sites, (ShardId(100), Some(HOME)), Policy::default(), &placed);

@@ -8,7 +8,7 @@ use crate::model::{Role, Session};
 
 /// When a session was last seen, and the idle warnings issued since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Presence {
+pub struct Activity {
     /// On the idle clock, with a granularity of one day.
     pub seen_ms: u64,
     /// The same instant on the leader's wall clock. Informational only.
@@ -21,7 +21,7 @@ pub struct Presence {
 
 /// What a sweep may do to a session now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Due {
+pub enum IdleAction {
     /// Always the case for a pinned session.
     Nothing,
     /// Warn the owner that the session will expire unless it is used.
@@ -35,12 +35,12 @@ pub enum Due {
 
 /// Advances at most one step, however late the sweep runs. The owner therefore always gets the full notice that a
 /// warning promised, and the session is found idle at every step (I18).
-pub fn due(session: &Session, idle_ms: u64) -> Due {
+pub fn due_action(session: &Session, idle_ms: u64) -> IdleAction {
     if session.pinned {
-        return Due::Nothing;
+        return IdleAction::Nothing;
     }
-    let Presence { seen_ms, warnings, warned_ms, .. } = session.presence;
-    let silent_ms = idle_ms.saturating_sub(seen_ms);
+    let Activity { seen_ms, warnings, warned_ms, .. } = session.activity;
+    let unseen_ms = idle_ms.saturating_sub(seen_ms);
     let limit_ms = match session.role {
         Role::Primary => PRIMARY_IDLE_MS,
         Role::Companion => COMPANION_IDLE_MS,
@@ -48,13 +48,13 @@ pub fn due(session: &Session, idle_ms: u64) -> Due {
     let before = |warning: usize| IDLE_WARNINGS_MS.get(warning).copied().unwrap_or(0);
     let step = usize::from(warnings);
     // The full interval between the previous step and this one must have passed.
-    let is_fair = step == 0 || idle_ms.saturating_sub(warned_ms) >= before(step - 1) - before(step);
-    if !is_fair || silent_ms + before(step) < limit_ms {
-        return Due::Nothing;
+    let has_waited = step == 0 || idle_ms.saturating_sub(warned_ms) >= before(step - 1) - before(step);
+    if !has_waited || unseen_ms + before(step) < limit_ms {
+        return IdleAction::Nothing;
     }
     match (IDLE_WARNINGS_MS.get(step), session.role) {
-        (Some(ends_in_ms), _) => Due::Warning { ends_in_ms: *ends_in_ms },
-        (None, Role::Companion) => Due::End,
-        (None, Role::Primary) => Due::Nothing,
+        (Some(ends_in_ms), _) => IdleAction::Warning { ends_in_ms: *ends_in_ms },
+        (None, Role::Companion) => IdleAction::End,
+        (None, Role::Primary) => IdleAction::Nothing,
     }
 }

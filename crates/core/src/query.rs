@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use crate::apply::revoked;
-use crate::bundle::page;
-use crate::code::{AttachedCode, Codes, Standing};
-use crate::command::{Answer, Brief, CodeAnswer, Compared, Query, SessionStatus, TicketAnswer};
+use crate::apply::revocations_after;
+use crate::bundle::export_page;
+use crate::code::{AttachedCode, Codes, CodeState};
+use crate::command::{Answer, SessionStatusSummary, CodeAnswer, Comparison, Query, SessionStatus, TicketAnswer};
 use crate::id::{AccountId, Digest, SessionId};
 use crate::limits::{
-    CHANGES_KEPT, CODE_TICKET_TTL_MS, HOLDERS_SEEN_MAX, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, SESSIONS_ASKED_MAX,
+    CHANGES_KEPT, CODE_TICKET_TTL_MS, ACCOUNTS_SCANNED_MAX, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, SESSIONS_PER_QUERY_MAX,
 };
 use crate::map::ShardMap;
 use crate::model::{Account, Deletion, Method, Session, SetChange, Ticket};
-use crate::moving::elsewhere;
+use crate::moving::redirect_for;
 use crate::reconcile::compare;
 use crate::region_keys::RegionKeys;
 use crate::registry::Registry;
@@ -26,9 +26,9 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
         return Ok(Answer::WrongShard);
     }
     if let Some(id) = query.account()
-        && let Some(whereabouts) = elsewhere(view, id, false)?
+        && let Some(redirect) = redirect_for(view, id, false)?
     {
-        return Ok(Answer::Elsewhere(whereabouts));
+        return Ok(Answer::Redirect(redirect));
     }
     Ok(match query {
         Query::Account(id) => match (account(view, id)?, deletion(view, id)?) {
@@ -36,12 +36,12 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
             (account, _) => Answer::Account(account.map(Box::new)),
         },
         Query::Session(id, session) => session_answer(view, id, Some(*session))?,
-        Query::Sessions(asked) => {
+        Query::Sessions(requested) => {
             let one = |(id, session): &(AccountId, SessionId)| match shard.owns(|| Some(id.slot())) {
-                true => brief(view, id, *session),
-                false => Ok((Brief::Unknown, None)),
+                true => session_summary(view, id, *session),
+                false => Ok((SessionStatusSummary::Unknown, None)),
             };
-            Answer::Sessions(asked.iter().take(SESSIONS_ASKED_MAX).map(one).collect::<Result<_, _>>()?)
+            Answer::Sessions(requested.iter().take(SESSIONS_PER_QUERY_MAX).map(one).collect::<Result<_, _>>()?)
         }
         Query::SessionByKey(id, key) => {
             let live = account(view, id)?.and_then(|a| a.sessions.into_iter().find(|s| s.device_key == *key));
@@ -71,11 +71,11 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
             Some(Record::Outcome(outcome)) => Some(outcome),
             _ => None,
         }),
-        Query::Export(after) => Answer::Export(Box::new(page(view, after.as_ref(), now_ms)?)),
-        Query::Reconcile(id, believed) => Answer::Reconcile(match account(view, id)? {
+        Query::Export(after) => Answer::Export(Box::new(export_page(view, after.as_ref(), now_ms)?)),
+        Query::Reconcile(id, client_view) => Answer::Reconcile(match account(view, id)? {
             Some(account) => {
-                let verdict = compare(view, &account, believed)?;
-                Some(Box::new(Compared { account, verdict }))
+                let verdict = compare(view, &account, client_view)?;
+                Some(Box::new(Comparison { account, verdict }))
             }
             None => None,
         }),
@@ -84,22 +84,22 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
             _ => RegionKeys::default(),
         }),
         Query::Map => Answer::Map(ShardMap::of(view)?.map(Box::new)),
-        Query::Revoked(after) => revoked(view, *after)?,
+        Query::Revoked(after) => revocations_after(view, *after)?,
         Query::Registry => Answer::Registry(match view.get(&Key::Registry)? {
             Some(Record::Registry(registry)) => registry,
             _ => Registry::default(),
         }),
-        Query::Holders(after, sessions) => {
-            let accounts = view.accounts(after.as_ref(), HOLDERS_SEEN_MAX)?;
-            let wanted: BTreeSet<_> = sessions.iter().take(SESSIONS_ASKED_MAX).copied().collect();
-            let held = accounts.iter().flat_map(|account| {
+        Query::FindSessions(after, sessions) => {
+            let accounts = view.accounts(after.as_ref(), ACCOUNTS_SCANNED_MAX)?;
+            let wanted: BTreeSet<_> = sessions.iter().take(SESSIONS_PER_QUERY_MAX).copied().collect();
+            let matches = accounts.iter().flat_map(|account| {
                 let found = account.sessions.iter().filter(|session| wanted.contains(&session.id));
                 found.map(|session| (account.id.clone(), session.id))
             });
-            Answer::Holders { held: held.collect(), last: accounts.last().map(|account| account.id.clone()) }
+            Answer::FindSessions { found: matches.collect(), last: accounts.last().map(|account| account.id.clone()) }
         }
-        Query::Nonce(shard, asked) => {
-            Answer::Nonce { is_fresh: keys.made(asked, *shard, now_ms), next: keys.nonce(*shard, now_ms) }
+        Query::Nonce(shard, requested) => {
+            Answer::Nonce { is_fresh: keys.accepts_nonce(requested, *shard, now_ms), next: keys.nonce(*shard, now_ms) }
         }
         Query::Suspensions(id) => Answer::Suspensions(match view.get(&Key::Suspensions(id.clone()))? {
             Some(Record::Suspensions(all)) => all,
@@ -117,11 +117,11 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
 /// Derives expiry from the code's age, so the account's shard needs no notification of it.
 fn code_answer(code: AttachedCode, now_ms: u64) -> CodeAnswer {
     let age_ms = now_ms.saturating_sub(code.attached_at_ms);
-    let (ttl_ms, standing) = match CODE_TICKET_TTL_MS.checked_sub(age_ms) {
-        Some(left_ms) if left_ms > 0 && code.standing != Standing::Over => (left_ms, code.standing),
-        _ => (0, Standing::Over),
+    let (ttl_ms, state) = match CODE_TICKET_TTL_MS.checked_sub(age_ms) {
+        Some(left_ms) if left_ms > 0 && code.standing != CodeState::Over => (left_ms, code.standing),
+        _ => (0, CodeState::Over),
     };
-    CodeAnswer { ticket: code.ticket, requester: code.requester, age_ms, ttl_ms, standing }
+    CodeAnswer { ticket: code.ticket, requester: code.requester, age_ms, ttl_ms, state }
 }
 
 /// The ref window at `now_ms`, and the time left in it.
@@ -152,7 +152,7 @@ fn ticket_answer(ticket: Ticket, keys: &TicketKeys, now_ms: u64) -> TicketAnswer
         reference_ttl_ms: left_ms.min(ticket_ttl_ms),
         ticket_ttl_ms,
         watch_secret,
-        is_keyless: keys.lost(&ticket),
+        is_keyless: keys.is_key_removed(&ticket),
         ticket,
     }
 }
@@ -181,33 +181,33 @@ fn session_answer(view: &dyn View, id: &AccountId, session: Option<SessionId>) -
     let (Some(session), Some(_)) = (session, set_version) else {
         return Ok(Answer::Session { status: SessionStatus::Unknown, set_version });
     };
-    let status = match account.and_then(|account| live(account, &session)) {
+    let status = match account.and_then(|account| live_status(account, &session)) {
         Some(status) => status,
-        None => ended(view, id, session)?,
+        None => ended_status(view, id, session)?,
     };
     Ok(Answer::Session { status, set_version })
 }
 
 /// Like [`session_answer`], without copying the account or the session record.
-fn brief(view: &dyn View, id: &AccountId, session: SessionId) -> Result<(Brief, Option<u64>), ReadError> {
-    let found = view.glance(id, session)?.map(|glance| (glance.set_version, glance.connection, glance.locked_at_ms));
+fn session_summary(view: &dyn View, id: &AccountId, session: SessionId) -> Result<(SessionStatusSummary, Option<u64>), ReadError> {
+    let found = view.validation_view(id, session)?.map(|validation| (validation.set_version, validation.connection, validation.locked_at_ms));
     let status = match found {
-        Some((set_version, Some(connection), None)) => return Ok((Brief::Active { connection }, Some(set_version))),
-        Some((set_version, Some(_), Some(since_ms))) => return Ok((Brief::Suspended { since_ms }, Some(set_version))),
-        Some((set_version, None, _)) => (ended(view, id, session)?, Some(set_version)),
+        Some((set_version, Some(connection), None)) => return Ok((SessionStatusSummary::Active { connection }, Some(set_version))),
+        Some((set_version, Some(_), Some(since_ms))) => return Ok((SessionStatusSummary::Suspended { since_ms }, Some(set_version))),
+        Some((set_version, None, _)) => (ended_status(view, id, session)?, Some(set_version)),
         None => match deletion(view, id)? {
-            Some(deletion) => (ended(view, id, session)?, Some(deletion.set_version)),
+            Some(deletion) => (ended_status(view, id, session)?, Some(deletion.set_version)),
             None => (SessionStatus::Unknown, None),
         },
     };
     Ok(match status {
-        (SessionStatus::Ended(tombstone), set_version) => (Brief::Ended(tombstone), set_version),
-        (SessionStatus::Stub(stub), set_version) => (Brief::Stub(stub), set_version),
-        (_, set_version) => (Brief::Unknown, set_version),
+        (SessionStatus::Ended(tombstone), set_version) => (SessionStatusSummary::Ended(tombstone), set_version),
+        (SessionStatus::Stub(stub), set_version) => (SessionStatusSummary::Stub(stub), set_version),
+        (_, set_version) => (SessionStatusSummary::Unknown, set_version),
     })
 }
 
-fn live(account: Account, session: &SessionId) -> Option<SessionStatus> {
+fn live_status(account: Account, session: &SessionId) -> Option<SessionStatus> {
     let locked_at_ms = account.locked_at_ms;
     let session: Box<Session> = account.sessions.into_iter().find(|s| s.id == *session).map(Box::new)?;
     Some(match locked_at_ms {
@@ -216,7 +216,7 @@ fn live(account: Account, session: &SessionId) -> Option<SessionStatus> {
     })
 }
 
-fn ended(view: &dyn View, id: &AccountId, session: SessionId) -> Result<SessionStatus, ReadError> {
+fn ended_status(view: &dyn View, id: &AccountId, session: SessionId) -> Result<SessionStatus, ReadError> {
     if let Some(Record::Tombstone(tombstone)) = view.get(&Key::Tombstone(id.clone(), session))? {
         return Ok(SessionStatus::Ended(Box::new(tombstone)));
     }

@@ -16,11 +16,11 @@ use crate::model::Stub;
 
 /// One repair step. All are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Recall {
+pub enum Repair {
     /// Records revocations that a gateway had received; at most [`crate::limits::REMINDERS_MAX`].
-    Note(Vec<Stub>),
+    Record(Vec<Stub>),
     /// Ends those recorded sessions that are live.
-    End {
+    Revoke {
         /// The reporting gateway's name, from its certificate.
         gateway: String,
         /// At most [`crate::limits::REMINDERS_MAX`].
@@ -28,14 +28,14 @@ pub enum Recall {
     },
     /// Publishes recorded revocations to gateways, once none of the sessions is live; at most
     /// [`crate::limits::REMINDERS_MAX`].
-    Tell(Vec<SessionId>),
+    Publish(Vec<SessionId>),
     /// Restores a lost session. The frontend has verified its token and proof.
-    Readmit(Box<Forgotten>),
+    Readmit(Box<LostSession>),
 }
 
 /// A session as described by its token.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Forgotten {
+pub struct LostSession {
     pub account: AccountId,
     pub session: SessionId,
     pub device_key: DeviceKey,

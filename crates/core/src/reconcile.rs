@@ -8,7 +8,7 @@ use crate::state::{Key, ReadError, Record, View};
 
 /// The session set that a client claims to have.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Believed {
+pub struct ClientView {
     /// The set_version that the view belongs to.
     pub set_version: u64,
     /// The set at that version.
@@ -46,7 +46,7 @@ pub enum Verdict {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Differences {
     /// Sessions in the view that are not live under that sequence number.
-    pub unexpected: Vec<Unexpected>,
+    pub unexpected: Vec<UnexpectedSession>,
     /// Live sessions that the view lacks. Only for [`Set::Sessions`].
     pub missing: Vec<SessionId>,
     /// The first comparable version and its actual digest, if the view contradicts it.
@@ -55,18 +55,18 @@ pub struct Differences {
 
 /// A session that is in the view but not in the set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Unexpected {
+pub struct UnexpectedSession {
     /// The id in the view.
     pub session: SessionId,
     /// The sequence number in the view.
     pub seq: u64,
     /// What the account records about it.
-    pub standing: Standing,
+    pub state: StoredState,
 }
 
 /// The stored state of an [`UnexpectedSession`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum StoredState {
     /// It has ended.
     Ended(Box<Tombstone>),
     /// It ended long ago; only its stub remains.
@@ -77,24 +77,24 @@ pub enum Standing {
     Unknown,
 }
 
-pub(crate) fn compare(view: &dyn View, account: &Account, believed: &Believed) -> Result<Verdict, ReadError> {
-    match &believed.set {
-        Set::Digest(digest) => by_digest(view, account, believed.set_version, digest),
-        Set::Sessions(sessions) => by_list(view, account, believed.set_version, sessions),
+pub(crate) fn compare(view: &dyn View, account: &Account, claimed: &ClientView) -> Result<Verdict, ReadError> {
+    match &claimed.set {
+        Set::Digest(digest) => by_digest(view, account, claimed.set_version, digest),
+        Set::Sessions(sessions) => by_list(view, account, claimed.set_version, sessions),
     }
 }
 
-fn by_digest(view: &dyn View, account: &Account, version: u64, believed: &Digest) -> Result<Verdict, ReadError> {
+fn by_digest(view: &dyn View, account: &Account, version: u64, claimed: &Digest) -> Result<Verdict, ReadError> {
     let differs = |at: u64, digest: &Digest| {
         Verdict::Diverged(Differences { digest: Some((at, *digest)), ..Differences::default() })
     };
     if version >= account.set_version {
-        let same = version == account.set_version && *believed == account.set_digest;
+        let same = version == account.set_version && *claimed == account.set_digest;
         return Ok(if same { Verdict::InSync } else { differs(account.set_version, &account.set_digest) });
     }
     let changes = changes(view, account, version)?;
     if let Some(first) = changes.first()
-        && digest::next(believed, first.version, &first.added, &first.ended) != first.digest
+        && digest::next(claimed, first.version, &first.added, &first.ended) != first.digest
     {
         return Ok(differs(first.version, &first.digest));
     }
@@ -105,55 +105,55 @@ fn by_list(
     view: &dyn View,
     account: &Account,
     version: u64,
-    believed: &[(SessionId, u64)],
+    claimed: &[(SessionId, u64)],
 ) -> Result<Verdict, ReadError> {
     let live = pairs(&account.sessions);
-    let in_order = sorted(believed.to_vec());
+    let in_order = sorted(claimed.to_vec());
     if version == account.set_version && in_order == live {
         return Ok(Verdict::InSync);
     }
-    let unexpected = unexpected(view, account, believed)?;
-    let is_known = |u: &Unexpected| matches!(u.standing, Standing::Ended(_) | Standing::EndedBefore(_));
+    let unexpected = unexpected(view, account, claimed)?;
+    let is_known = |u: &UnexpectedSession| matches!(u.state, StoredState::Ended(_) | StoredState::EndedBefore(_));
     if version < account.set_version && unexpected.iter().all(is_known) {
         let changes = changes(view, account, version)?;
         // Without the changes the old set cannot be rebuilt, so it suffices that every listed session once existed.
         if changes.is_empty() || set_before(account, &changes) == in_order {
             let (mut ended, mut stubs) = (Vec::new(), Vec::new());
             for known in unexpected {
-                match known.standing {
-                    Standing::Ended(tombstone) => ended.push(*tombstone),
-                    Standing::EndedBefore(stub) => stubs.push(stub),
-                    Standing::OtherSeq(_) | Standing::Unknown => {}
+                match known.state {
+                    StoredState::Ended(tombstone) => ended.push(*tombstone),
+                    StoredState::EndedBefore(stub) => stubs.push(stub),
+                    StoredState::OtherSeq(_) | StoredState::Unknown => {}
                 }
             }
             return Ok(Verdict::Behind { changes, ended, stubs });
         }
     }
-    let missing = account.sessions.iter().map(|s| s.id).filter(|id| !believed.iter().any(|(b, _)| b == id));
+    let missing = account.sessions.iter().map(|s| s.id).filter(|id| !claimed.iter().any(|(b, _)| b == id));
     let digest = (version > account.set_version).then_some((account.set_version, account.set_digest));
     Ok(Verdict::Diverged(Differences { missing: missing.collect(), unexpected, digest }))
 }
 
 /// Live sessions that a list omits, ordered by seq.
-pub fn omitted<'a>(account: &'a Account, believed: &[(SessionId, u64)]) -> Vec<&'a Session> {
-    account.sessions.iter().filter(|s| !believed.contains(&(s.id, s.seq))).collect()
+pub fn omitted<'a>(account: &'a Account, claimed: &[(SessionId, u64)]) -> Vec<&'a Session> {
+    account.sessions.iter().filter(|s| !claimed.contains(&(s.id, s.seq))).collect()
 }
 
-fn unexpected(view: &dyn View, account: &Account, believed: &[(SessionId, u64)]) -> Result<Vec<Unexpected>, ReadError> {
+fn unexpected(view: &dyn View, account: &Account, claimed: &[(SessionId, u64)]) -> Result<Vec<UnexpectedSession>, ReadError> {
     let mut found = Vec::new();
-    for (session, seq) in believed {
-        let standing = match account.sessions.iter().find(|s| s.id == *session) {
+    for (session, seq) in claimed {
+        let state = match account.sessions.iter().find(|s| s.id == *session) {
             Some(live) if live.seq == *seq => continue,
-            Some(live) => Standing::OtherSeq(live.seq),
+            Some(live) => StoredState::OtherSeq(live.seq),
             None => match view.get(&Key::Tombstone(account.id.clone(), *session))? {
-                Some(Record::Tombstone(t)) if t.session.seq == *seq => Standing::Ended(Box::new(t)),
+                Some(Record::Tombstone(t)) if t.session.seq == *seq => StoredState::Ended(Box::new(t)),
                 _ => match view.get(&Key::Stub(account.id.clone(), *session))? {
-                    Some(Record::Stub(stub)) if stub.seq == *seq => Standing::EndedBefore(stub),
-                    _ => Standing::Unknown,
+                    Some(Record::Stub(stub)) if stub.seq == *seq => StoredState::EndedBefore(stub),
+                    _ => StoredState::Unknown,
                 },
             },
         };
-        found.push(Unexpected { session: *session, seq: *seq, standing });
+        found.push(UnexpectedSession { session: *session, seq: *seq, state });
     }
     Ok(found)
 }

@@ -12,7 +12,7 @@
 
 use crate::id::{RegionIndex, RegionKeyId};
 use crate::limits::{
-    REGION_KEY_AHEAD_MS, REGION_KEY_AHEAD_MS_MIN, REGION_KEY_PASSIVE_MS, REGION_KEY_TURN_MS, REGION_KEYS_AHEAD,
+    REGION_KEY_AHEAD_MS, REGION_KEY_AHEAD_MS_MIN, REGION_KEY_PASSIVE_MS, REGION_KEY_ROTATION_MS, REGION_KEYS_AHEAD,
     REGION_KEYS_MAX,
 };
 
@@ -37,10 +37,10 @@ pub enum KeyStep {
         region: RegionIndex,
         id: RegionKeyId,
         /// The secret, encrypted under the region's key-encryption key.
-        sealed: Vec<u8>,
+        encrypted: Vec<u8>,
     },
     /// Performs the rotations and removals that are due.
-    Turn,
+    Advance,
     /// Rotates to the next key early. No effect unless `from` is active.
     Rotate {
         from: RegionKeyId,
@@ -56,7 +56,7 @@ pub struct RegionKey {
     pub id: RegionKeyId,
     pub purpose: Purpose,
     pub region: RegionIndex,
-    pub sealed: Vec<u8>,
+    pub encrypted: Vec<u8>,
     pub stage: KeyStage,
 }
 
@@ -95,7 +95,7 @@ impl RegionKeys {
     }
 
     /// Whether the region needs another key for this purpose.
-    pub fn wants_key(&self, purpose: Purpose, region: RegionIndex) -> bool {
+    pub fn needs_key(&self, purpose: Purpose, region: RegionIndex) -> bool {
         let ahead = self.of(purpose, region).filter(|key| matches!(key.stage, KeyStage::Published { .. })).count();
         let ready = ahead + usize::from(self.active(purpose, region).is_some());
         ready <= REGION_KEYS_AHEAD && self.of(purpose, region).count() < REGION_KEYS_MAX
@@ -106,14 +106,14 @@ impl RegionKeys {
     pub fn after(&self, step: &KeyStep, now_ms: u64) -> Self {
         let mut next = self.clone();
         match step {
-            KeyStep::Publish { purpose, region, id, sealed } => {
-                next.publish((*purpose, *region), *id, sealed, now_ms);
+            KeyStep::Publish { purpose, region, id, encrypted } => {
+                next.publish((*purpose, *region), *id, encrypted, now_ms);
             }
-            KeyStep::Rotate { from, at_once } => next.hurry(from, *at_once, now_ms),
+            KeyStep::Rotate { from, at_once } => next.rotate_early(from, *at_once, now_ms),
             KeyStep::Retire(id) => next.keys.retain(|key| key.id != *id),
-            KeyStep::Turn => {}
+            KeyStep::Advance => {}
         }
-        next.turn(now_ms);
+        next.advance_rotation(now_ms);
         if next.keys != self.keys {
             next.version += 1;
         }
@@ -121,20 +121,20 @@ impl RegionKeys {
     }
 
     /// Schedules activations one rotation period apart, and no earlier than [`REGION_KEY_AHEAD_MS`] from now.
-    fn publish(&mut self, (purpose, region): (Purpose, RegionIndex), id: RegionKeyId, sealed: &[u8], now_ms: u64) {
-        if !self.wants_key(purpose, region) || self.keys.iter().any(|key| key.id == id) {
+    fn publish(&mut self, (purpose, region): (Purpose, RegionIndex), id: RegionKeyId, encrypted: &[u8], now_ms: u64) {
+        if !self.needs_key(purpose, region) || self.keys.iter().any(|key| key.id == id) {
             return;
         }
         let before = self.of(purpose, region).filter_map(|key| match key.stage {
-            KeyStage::Published { signs_from_ms, .. } => Some(signs_from_ms + REGION_KEY_TURN_MS),
+            KeyStage::Published { signs_from_ms, .. } => Some(signs_from_ms + REGION_KEY_ROTATION_MS),
             _ => None,
         });
         let signs_from_ms = before.max().unwrap_or_default().max(now_ms + REGION_KEY_AHEAD_MS);
         let stage = KeyStage::Published { since_ms: now_ms, signs_from_ms };
-        self.keys.push(RegionKey { id, purpose, region, sealed: sealed.to_vec(), stage });
+        self.keys.push(RegionKey { id, purpose, region, encrypted: encrypted.to_vec(), stage });
     }
 
-    fn hurry(&mut self, from: &RegionKeyId, at_once: bool, now_ms: u64) {
+    fn rotate_early(&mut self, from: &RegionKeyId, at_once: bool, now_ms: u64) {
         let Some(signs) = self.keys.iter().find(|key| key.id == *from && key.stage == KeyStage::Active) else { return };
         let kind = (signs.purpose, signs.region);
         for key in self.keys.iter_mut().filter(|key| (key.purpose, key.region) == kind) {
@@ -148,7 +148,7 @@ impl RegionKeys {
 
     /// For each region and purpose, activates the oldest published key if it is due or no key is active. Removes
     /// passive keys that have expired.
-    fn turn(&mut self, now_ms: u64) {
+    fn advance_rotation(&mut self, now_ms: u64) {
         let mut kinds: Vec<_> = self.keys.iter().map(|key| (key.purpose, key.region)).collect();
         kinds.sort_unstable();
         kinds.dedup();
@@ -167,7 +167,7 @@ impl RegionKeys {
         }
         self.keys.retain(|key| match key.stage {
             #[cfg(kindred_mutants)]
-            KeyStage::Passive { .. } if is_dropped_by_mistake(key.purpose) => false,
+            KeyStage::Passive { .. } if mutant_drops_key(key.purpose) => false,
             KeyStage::Passive { since_ms } => now_ms < since_ms + REGION_KEY_PASSIVE_MS,
             KeyStage::Published { .. } | KeyStage::Active => true,
         });
@@ -175,7 +175,7 @@ impl RegionKeys {
 }
 
 #[cfg(kindred_mutants)]
-fn is_dropped_by_mistake(purpose: Purpose) -> bool {
+fn mutant_drops_key(purpose: Purpose) -> bool {
     match purpose {
         Purpose::Token => crate::mutants::is("signing-key-dropped-early"),
         Purpose::Ticket => crate::mutants::is("ticket-key-dropped-early"),
@@ -196,15 +196,15 @@ mod tests {
     }
 
     fn publish(region: RegionIndex, number: u8) -> KeyStep {
-        KeyStep::Publish { purpose: Purpose::Token, region, id: id(number), sealed: vec![number; 60] }
+        KeyStep::Publish { purpose: Purpose::Token, region, id: id(number), encrypted: vec![number; 60] }
     }
 
     fn signing(keys: &RegionKeys, region: RegionIndex) -> Option<RegionKeyId> {
         keys.active(Purpose::Token, region).map(|key| key.id)
     }
 
-    fn wants_key(keys: &RegionKeys, region: RegionIndex) -> bool {
-        keys.wants_key(Purpose::Token, region)
+    fn needs_key(keys: &RegionKeys, region: RegionIndex) -> bool {
+        keys.needs_key(Purpose::Token, region)
     }
 
     fn of(keys: &RegionKeys, region: RegionIndex) -> impl Iterator<Item = &RegionKey> {
@@ -212,75 +212,75 @@ mod tests {
     }
 
     /// EU with one active and two published keys, all added at time 0.
-    fn three() -> RegionKeys {
+    fn three_keys() -> RegionKeys {
         (1..=3).fold(RegionKeys::default(), |keys, number| keys.after(&publish(EU, number), 0))
     }
 
     #[test]
-    fn the_first_key_of_a_region_signs_at_once_and_later_ones_wait_their_turn() {
-        let keys = three();
+    fn first_key_is_active_and_later_keys_rotate_on_schedule() {
+        let keys = three_keys();
         assert_eq!((signing(&keys, EU), signing(&keys, US), keys.version), (Some(id(1)), None, 3));
-        assert!(!wants_key(&keys, EU) && wants_key(&keys, US));
+        assert!(!needs_key(&keys, EU) && needs_key(&keys, US));
         assert_eq!(keys.after(&publish(EU, 4), 0), keys, "enough keys are already published");
-        assert_eq!(keys.after(&KeyStep::Turn, 48 * HOUR_MS - 1), keys);
-        let turned = keys.after(&KeyStep::Turn, 48 * HOUR_MS);
-        assert_eq!((signing(&turned, EU), turned.version), (Some(id(2)), 4));
-        assert!(wants_key(&turned, EU));
-        let turned = turned.after(&publish(EU, 4), 48 * HOUR_MS).after(&KeyStep::Turn, 72 * HOUR_MS);
-        assert_eq!(signing(&turned, EU), Some(id(3)));
-        assert_eq!(signing(&turned.after(&KeyStep::Turn, 96 * HOUR_MS), EU), Some(id(4)), "keys rotate daily from then on");
+        assert_eq!(keys.after(&KeyStep::Advance, 48 * HOUR_MS - 1), keys);
+        let rotated = keys.after(&KeyStep::Advance, 48 * HOUR_MS);
+        assert_eq!((signing(&rotated, EU), rotated.version), (Some(id(2)), 4));
+        assert!(needs_key(&rotated, EU));
+        let rotated = rotated.after(&publish(EU, 4), 48 * HOUR_MS).after(&KeyStep::Advance, 72 * HOUR_MS);
+        assert_eq!(signing(&rotated, EU), Some(id(3)));
+        assert_eq!(signing(&rotated.after(&KeyStep::Advance, 96 * HOUR_MS), EU), Some(id(4)), "keys rotate daily from then on");
     }
 
     #[test]
-    fn a_key_stays_until_its_last_token_has_expired() {
-        let turned = three().after(&KeyStep::Rotate { from: id(1), at_once: true }, HOUR_MS);
-        assert_eq!(signing(&turned, EU), Some(id(2)));
-        let is_there = |now_ms| of(&turned.after(&KeyStep::Turn, now_ms), EU).any(|key| key.id == id(1));
-        assert!(is_there(HOUR_MS + TOKEN_TTL_MS) && is_there(HOUR_MS + REGION_KEY_PASSIVE_MS - 1));
-        assert!(!is_there(HOUR_MS + REGION_KEY_PASSIVE_MS));
+    fn key_is_kept_until_its_last_token_expires() {
+        let rotated = three_keys().after(&KeyStep::Rotate { from: id(1), at_once: true }, HOUR_MS);
+        assert_eq!(signing(&rotated, EU), Some(id(2)));
+        let is_kept = |now_ms| of(&rotated.after(&KeyStep::Advance, now_ms), EU).any(|key| key.id == id(1));
+        assert!(is_kept(HOUR_MS + TOKEN_TTL_MS) && is_kept(HOUR_MS + REGION_KEY_PASSIVE_MS - 1));
+        assert!(!is_kept(HOUR_MS + REGION_KEY_PASSIVE_MS));
     }
 
     #[test]
-    fn a_rotation_that_is_asked_for_waits_for_the_caches_and_happens_once() {
-        let keys = three();
-        let asked = keys.after(&KeyStep::Rotate { from: id(1), at_once: false }, 60_000);
-        assert_eq!(signing(&asked, EU), Some(id(1)));
-        assert_eq!(signing(&asked.after(&KeyStep::Turn, HOUR_MS), EU), Some(id(2)));
-        let turned = keys.after(&KeyStep::Rotate { from: id(1), at_once: true }, 60_000);
-        assert_eq!(turned.after(&KeyStep::Rotate { from: id(1), at_once: true }, 60_000), turned, "a repeat has no effect");
-        assert_eq!(turned.after(&KeyStep::Rotate { from: id(9), at_once: true }, 60_000), turned);
+    fn early_rotation_waits_for_caches_and_is_idempotent() {
+        let keys = three_keys();
+        let requested = keys.after(&KeyStep::Rotate { from: id(1), at_once: false }, 60_000);
+        assert_eq!(signing(&requested, EU), Some(id(1)));
+        assert_eq!(signing(&requested.after(&KeyStep::Advance, HOUR_MS), EU), Some(id(2)));
+        let rotated = keys.after(&KeyStep::Rotate { from: id(1), at_once: true }, 60_000);
+        assert_eq!(rotated.after(&KeyStep::Rotate { from: id(1), at_once: true }, 60_000), rotated, "a repeat has no effect");
+        assert_eq!(rotated.after(&KeyStep::Rotate { from: id(9), at_once: true }, 60_000), rotated);
     }
 
     #[test]
-    fn a_retired_key_goes_at_once_and_the_next_one_signs() {
-        let keys = three().after(&KeyStep::Retire(id(1)), 5);
+    fn retiring_a_key_activates_the_next() {
+        let keys = three_keys().after(&KeyStep::Retire(id(1)), 5);
         assert_eq!((signing(&keys, EU), of(&keys, EU).count()), (Some(id(2)), 2));
         assert_eq!(keys.after(&KeyStep::Retire(id(1)), 5), keys);
         let bare = keys.after(&KeyStep::Retire(id(2)), 5).after(&KeyStep::Retire(id(3)), 5);
-        assert_eq!((signing(&bare, EU), wants_key(&bare, EU)), (None, true));
+        assert_eq!((signing(&bare, EU), needs_key(&bare, EU)), (None, true));
         assert_eq!(signing(&bare.after(&publish(EU, 4), 6), EU), Some(id(4)));
     }
 
     #[test]
-    fn the_keys_of_tickets_go_the_same_way_and_neither_kind_minds_the_other() {
+    fn ticket_and_token_keys_rotate_independently() {
         let of_tickets = |number| KeyStep::Publish {
             purpose: Purpose::Ticket,
             region: EU,
             id: id(number),
-            sealed: vec![number; 60],
+            encrypted: vec![number; 60],
         };
-        let keys = (11..=13).fold(three(), |keys, number| keys.after(&of_tickets(number), 0));
+        let keys = (11..=13).fold(three_keys(), |keys, number| keys.after(&of_tickets(number), 0));
         let signing_tickets = |keys: &RegionKeys| keys.active(Purpose::Ticket, EU).map(|key| key.id);
         assert_eq!((signing(&keys, EU), signing_tickets(&keys)), (Some(id(1)), Some(id(11))));
-        let turned = keys.after(&KeyStep::Rotate { from: id(11), at_once: true }, 5);
-        assert_eq!((signing(&turned, EU), signing_tickets(&turned)), (Some(id(1)), Some(id(12))));
-        assert!(turned.wants_key(Purpose::Ticket, EU) && !wants_key(&turned, EU));
-        let retired = turned.after(&KeyStep::Retire(id(1)), 6);
+        let rotated = keys.after(&KeyStep::Rotate { from: id(11), at_once: true }, 5);
+        assert_eq!((signing(&rotated, EU), signing_tickets(&rotated)), (Some(id(1)), Some(id(12))));
+        assert!(rotated.needs_key(Purpose::Ticket, EU) && !needs_key(&rotated, EU));
+        let retired = rotated.after(&KeyStep::Retire(id(1)), 6);
         assert_eq!((signing(&retired, EU), signing_tickets(&retired)), (Some(id(2)), Some(id(12))));
     }
 
     #[test]
-    fn a_region_never_has_more_than_its_share() {
+    fn key_count_is_bounded() {
         let mut keys = RegionKeys::default();
         for number in 0..=u8::MAX {
             keys = keys.after(&publish(EU, number), 0);

@@ -52,17 +52,17 @@ pub enum NodeState {
 
 /// Why the cluster rejects a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Barred {
+pub enum BanReason {
     /// An operator decommissioned it.
-    Left,
+    Decommissioned,
     /// Another data directory has taken its name.
     Displaced,
 }
 
-impl std::fmt::Display for Barred {
+impl std::fmt::Display for BanReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Self::Left => {
+            Self::Decommissioned => {
                 "this node was decommissioned; run `kindred ctl node undrain` with its name to let a node of that name rejoin"
             }
             Self::Displaced => {
@@ -73,7 +73,7 @@ impl std::fmt::Display for Barred {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Registered {
+pub struct NodeRecord {
     /// Its latest announcement.
     pub node: Node,
     pub state: NodeState,
@@ -107,13 +107,13 @@ impl Default for Policy {
 
 /// Node state requested by an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum DesiredState {
     /// Participates normally. For a decommissioned node, frees the name.
-    Stay,
+    Active,
     /// Neither leads nor votes.
     Drain,
     /// Leaves the cluster permanently.
-    Leave,
+    Decommission,
 }
 
 /// A change to the registry.
@@ -124,12 +124,12 @@ pub enum RegistryStep {
         name: String,
         node: Node,
     },
-    Wish {
+    SetState {
         name: String,
-        wish: Wish,
+        desired: DesiredState,
     },
     /// Completes a decommission, once no shard has a replica on the node.
-    Close {
+    FinishDecommission {
         name: String,
         /// The data directory that was checked. No effect if the node has since returned with another.
         id: u64,
@@ -153,7 +153,7 @@ pub struct Registry {
     /// Incremented by every change.
     pub version: u64,
     /// By name.
-    pub nodes: BTreeMap<String, Registered>,
+    pub nodes: BTreeMap<String, NodeRecord>,
     /// Only regions whose policy is not the default.
     pub policies: BTreeMap<RegionIndex, Policy>,
     /// Voters chosen by an operator, by shard.
@@ -163,7 +163,7 @@ pub struct Registry {
 impl Registry {
     /// `None` if no node of that name is registered.
     pub fn state(&self, name: &str) -> Option<NodeState> {
-        self.nodes.get(name).map(|known| known.state)
+        self.nodes.get(name).map(|record| record.state)
     }
 
     /// False for a node that is leaving or has left.
@@ -172,17 +172,17 @@ impl Registry {
     }
 
     /// Why the node with this name and data directory id is rejected, if it is.
-    pub fn barred(&self, name: &str, id: u64) -> Option<Barred> {
-        let known = self.nodes.get(name)?;
-        match known.state {
-            NodeState::Gone => Some(Barred::Left),
-            _ => known.former.contains(&id).then_some(Barred::Displaced),
+    pub fn ban_reason(&self, name: &str, id: u64) -> Option<BanReason> {
+        let record = self.nodes.get(name)?;
+        match record.state {
+            NodeState::Gone => Some(BanReason::Decommissioned),
+            _ => record.former.contains(&id).then_some(BanReason::Displaced),
         }
     }
 
     /// Whether the name is registered to a different data directory.
-    pub fn is_anothers(&self, name: &str, id: u64) -> bool {
-        self.nodes.get(name).is_some_and(|known| known.node.id != id)
+    pub fn is_name_taken(&self, name: &str, id: u64) -> bool {
+        self.nodes.get(name).is_some_and(|record| record.node.id != id)
     }
 
     /// The policy for shards of this home region. Directory shards (`None`) get the strongest policy in use.
@@ -199,8 +199,8 @@ impl Registry {
     }
 
     /// Number of Active nodes other than `name`.
-    fn others(&self, name: &str) -> usize {
-        let active = |(other, known): &(&String, &Registered)| *other != name && known.state == NodeState::Active;
+    fn other_active_count(&self, name: &str) -> usize {
+        let active = |(other, record): &(&String, &NodeRecord)| *other != name && record.state == NodeState::Active;
         self.nodes.iter().filter(active).count()
     }
 
@@ -209,8 +209,8 @@ impl Registry {
         let mut next = self.clone();
         match step {
             RegistryStep::Announce { name, node } => next.announce(name, node)?,
-            RegistryStep::Wish { name, wish } => next.wish(name, *wish)?,
-            RegistryStep::Close { name, id } => next.close(name, *id),
+            RegistryStep::SetState { name, desired } => next.set_state(name, *desired)?,
+            RegistryStep::FinishDecommission { name, id } => next.finish_decommission(name, *id),
             RegistryStep::Policy { region, policy } => next.set_policy(*region, *policy)?,
             RegistryStep::Place { shard, voters } => next.place(*shard, voters)?,
         }
@@ -222,21 +222,21 @@ impl Registry {
 
     fn announce(&mut self, name: &str, node: &Node) -> Result<(), Rejection> {
         check(name, node)?;
-        if self.barred(name, node.id).is_some() {
+        if self.ban_reason(name, node.id).is_some() {
             return Err(Rejection::CallerNotAllowed);
         }
-        let Some(known) = self.nodes.get_mut(name) else {
+        let Some(record) = self.nodes.get_mut(name) else {
             self.make_room()?;
-            let known = Registered { node: node.clone(), state: NodeState::Active, former: Vec::new() };
-            self.nodes.insert(name.to_owned(), known);
+            let record = NodeRecord { node: node.clone(), state: NodeState::Active, former: Vec::new() };
+            self.nodes.insert(name.to_owned(), record);
             return Ok(());
         };
-        if known.node.id != node.id {
-            known.former.push(known.node.id);
-            let surplus = known.former.len().saturating_sub(FORMER_MAX);
-            known.former.drain(..surplus);
+        if record.node.id != node.id {
+            record.former.push(record.node.id);
+            let surplus = record.former.len().saturating_sub(FORMER_MAX);
+            record.former.drain(..surplus);
         }
-        known.node = node.clone();
+        record.node = node.clone();
         Ok(())
     }
 
@@ -245,34 +245,34 @@ impl Registry {
         if self.nodes.len() < NODES_MAX {
             return Ok(());
         }
-        let gone = self.nodes.iter().find(|(_, known)| known.state == NodeState::Gone).map(|(name, _)| name.clone());
+        let gone = self.nodes.iter().find(|(_, record)| record.state == NodeState::Gone).map(|(name, _)| name.clone());
         gone.and_then(|name| self.nodes.remove(&name)).map(drop).ok_or(Rejection::InvalidRequest("node"))
     }
 
-    fn wish(&mut self, name: &str, wish: Wish) -> Result<(), Rejection> {
+    fn set_state(&mut self, name: &str, desired: DesiredState) -> Result<(), Rejection> {
         let now = self.state(name).ok_or(Rejection::InvalidRequest("node"))?;
-        let next = match (now, wish) {
-            (NodeState::Gone, Wish::Leave) => NodeState::Gone,
-            (NodeState::Gone, Wish::Stay) => {
+        let next = match (now, desired) {
+            (NodeState::Gone, DesiredState::Decommission) => NodeState::Gone,
+            (NodeState::Gone, DesiredState::Active) => {
                 self.nodes.remove(name);
                 return Ok(());
             }
-            (NodeState::Gone, Wish::Drain) => return Err(Rejection::InvalidRequest("node")),
-            (_, Wish::Stay) => NodeState::Active,
-            (NodeState::Leaving, Wish::Drain) | (_, Wish::Leave) => NodeState::Leaving,
-            (_, Wish::Drain) => NodeState::Draining,
+            (NodeState::Gone, DesiredState::Drain) => return Err(Rejection::InvalidRequest("node")),
+            (_, DesiredState::Active) => NodeState::Active,
+            (NodeState::Leaving, DesiredState::Drain) | (_, DesiredState::Decommission) => NodeState::Leaving,
+            (_, DesiredState::Drain) => NodeState::Draining,
         };
         if next != now && next != NodeState::Active {
-            self.needs(self.others(name), self.voters_max())?;
+            self.require_voters(self.other_active_count(name), self.voters_max())?;
         }
-        if let Some(known) = self.nodes.get_mut(name) {
-            known.state = next;
+        if let Some(record) = self.nodes.get_mut(name) {
+            record.state = next;
         }
         Ok(())
     }
 
     /// Rejects a change that would leave fewer than `needed` nodes able to vote.
-    fn needs(&self, left: usize, needed: u8) -> Result<(), Rejection> {
+    fn require_voters(&self, left: usize, needed: u8) -> Result<(), Rejection> {
         #[cfg(kindred_mutants)]
         if crate::mutants::is("drained-below-the-count") {
             return Ok(());
@@ -283,11 +283,11 @@ impl Registry {
         Err(Rejection::TooFewNodes { left: u32::try_from(left).unwrap_or(u32::MAX), needed: needed.into() })
     }
 
-    fn close(&mut self, name: &str, id: u64) {
-        if let Some(known) = self.nodes.get_mut(name).filter(|known| known.node.id == id)
-            && known.state == NodeState::Leaving
+    fn finish_decommission(&mut self, name: &str, id: u64) {
+        if let Some(record) = self.nodes.get_mut(name).filter(|record| record.node.id == id)
+            && record.state == NodeState::Leaving
         {
-            known.state = NodeState::Gone;
+            record.state = NodeState::Gone;
             self.placed.values_mut().for_each(|voters| voters.retain(|voter| voter != name));
             self.placed.retain(|_, voters| !voters.is_empty());
         }
@@ -298,7 +298,7 @@ impl Registry {
             return Err(Rejection::InvalidRequest("voters"));
         }
         if policy.voters > self.voters_max() {
-            self.needs(self.others(""), policy.voters)?;
+            self.require_voters(self.other_active_count(""), policy.voters)?;
         }
         self.policies.insert(region, policy);
         self.policies.retain(|_, policy| *policy != Policy::default());
@@ -306,9 +306,9 @@ impl Registry {
     }
 
     fn place(&mut self, shard: ShardId, voters: &[String]) -> Result<(), Rejection> {
-        let is_good =
+        let is_valid =
             |(at, name): (usize, &String)| self.state(name) == Some(NodeState::Active) && !voters[..at].contains(name);
-        if voters.len() > usize::from(VOTERS_MAX) || !voters.iter().enumerate().all(is_good) {
+        if voters.len() > usize::from(VOTERS_MAX) || !voters.iter().enumerate().all(is_valid) {
             return Err(Rejection::InvalidRequest("voters"));
         }
         if voters.is_empty() {
@@ -321,10 +321,10 @@ impl Registry {
 }
 
 fn check(name: &str, node: &Node) -> Result<(), Rejection> {
-    let is_good = (1..=NODE_NAME_BYTES_MAX).contains(&name.len())
+    let is_valid = (1..=NODE_NAME_BYTES_MAX).contains(&name.len())
         && node.site.zone.len() <= NODE_NAME_BYTES_MAX
         && (1..=ADDRESS_BYTES_MAX).contains(&node.address.len());
-    if is_good { Ok(()) } else { Err(Rejection::InvalidRequest("node")) }
+    if is_valid { Ok(()) } else { Err(Rejection::InvalidRequest("node")) }
 }
 
 #[cfg(test)]
@@ -340,22 +340,22 @@ mod tests {
         RegistryStep::Announce { name: name.into(), node: node(id) }
     }
 
-    fn wish(name: &str, wish: Wish) -> RegistryStep {
-        RegistryStep::Wish { name: name.into(), wish }
+    fn set_state(name: &str, desired: DesiredState) -> RegistryStep {
+        RegistryStep::SetState { name: name.into(), desired }
     }
 
     /// A registry of nodes n1, n2, ...
-    fn of(count: u64) -> Registry {
+    fn with_nodes(count: u64) -> Registry {
         (1..=count).fold(Registry::default(), |all, id| all.after(&announce(&format!("n{id}"), id)).unwrap())
     }
 
-    fn few(left: u32, needed: u32) -> Result<Registry, Rejection> {
+    fn too_few(left: u32, needed: u32) -> Result<Registry, Rejection> {
         Err(Rejection::TooFewNodes { left, needed })
     }
 
     #[test]
-    fn a_node_that_says_the_same_again_changes_nothing() {
-        let three = of(3);
+    fn repeated_announcement_changes_nothing() {
+        let three = with_nodes(3);
         assert_eq!((three.version, three.state("n2")), (3, Some(NodeState::Active)));
         assert_eq!(three.after(&announce("n2", 2)), Ok(three.clone()));
         let moved = three.after(&announce("n2", 9)).unwrap();
@@ -363,103 +363,103 @@ mod tests {
     }
 
     #[test]
-    fn two_processes_of_one_name_do_not_take_it_from_each_other_in_turn() {
-        let taken = of(3).after(&announce("n2", 9)).unwrap();
-        assert!(taken.is_anothers("n2", 2) && !taken.is_anothers("n2", 9) && !taken.is_anothers("n9", 2));
-        assert_eq!((taken.barred("n2", 2), taken.barred("n2", 9)), (Some(Barred::Displaced), None));
+    fn displaced_node_cannot_reclaim_its_name() {
+        let taken = with_nodes(3).after(&announce("n2", 9)).unwrap();
+        assert!(taken.is_name_taken("n2", 2) && !taken.is_name_taken("n2", 9) && !taken.is_name_taken("n9", 2));
+        assert_eq!((taken.ban_reason("n2", 2), taken.ban_reason("n2", 9)), (Some(BanReason::Displaced), None));
         assert_eq!(taken.after(&announce("n2", 2)), Err(Rejection::CallerNotAllowed));
         // A repeatedly wiped node is readmitted each time, and its list of former ids stays bounded.
-        let worn = (10..30).fold(taken, |all, id| all.after(&announce("n2", id)).unwrap());
-        assert_eq!(worn.nodes["n2"].former, [25, 26, 27, 28]);
+        let rewiped = (10..30).fold(taken, |all, id| all.after(&announce("n2", id)).unwrap());
+        assert_eq!(rewiped.nodes["n2"].former, [25, 26, 27, 28]);
     }
 
     #[test]
-    fn nobody_goes_whose_vote_has_nowhere_to_go() {
-        assert_eq!(of(3).after(&wish("n1", Wish::Drain)), few(2, 3));
-        assert_eq!(of(3).after(&wish("n1", Wish::Leave)), few(2, 3));
-        let four = of(4).after(&wish("n1", Wish::Drain)).unwrap();
-        assert_eq!(four.after(&wish("n2", Wish::Drain)), few(2, 3));
-        assert_eq!(four.after(&wish("n1", Wish::Stay)).unwrap().state("n1"), Some(NodeState::Active));
-        let leaving = four.after(&wish("n1", Wish::Leave)).unwrap();
+    fn drain_needs_enough_remaining_nodes() {
+        assert_eq!(with_nodes(3).after(&set_state("n1", DesiredState::Drain)), too_few(2, 3));
+        assert_eq!(with_nodes(3).after(&set_state("n1", DesiredState::Decommission)), too_few(2, 3));
+        let four = with_nodes(4).after(&set_state("n1", DesiredState::Drain)).unwrap();
+        assert_eq!(four.after(&set_state("n2", DesiredState::Drain)), too_few(2, 3));
+        assert_eq!(four.after(&set_state("n1", DesiredState::Active)).unwrap().state("n1"), Some(NodeState::Active));
+        let leaving = four.after(&set_state("n1", DesiredState::Decommission)).unwrap();
         assert_eq!(leaving.state("n1"), Some(NodeState::Leaving));
-        assert_eq!(leaving.after(&wish("n1", Wish::Drain)), Ok(leaving.clone()), "already leaving");
-        assert_eq!(leaving.after(&wish("n9", Wish::Drain)), Err(Rejection::InvalidRequest("node")));
+        assert_eq!(leaving.after(&set_state("n1", DesiredState::Drain)), Ok(leaving.clone()), "already leaving");
+        assert_eq!(leaving.after(&set_state("n9", DesiredState::Drain)), Err(Rejection::InvalidRequest("node")));
     }
 
     #[test]
-    fn who_has_left_is_shut_out_whatever_directory_it_has_until_an_operator_frees_the_name() {
-        let close = |id| RegistryStep::Close { name: "n4".into(), id };
-        let four = of(4);
+    fn decommissioned_name_is_refused_until_freed() {
+        let close = |id| RegistryStep::FinishDecommission { name: "n4".into(), id };
+        let four = with_nodes(4);
         assert_eq!(four.after(&close(4)), Ok(four.clone()), "not leaving");
-        let leaving = four.after(&wish("n4", Wish::Leave)).unwrap();
-        assert!(!leaving.may_have_replicas("n4") && leaving.barred("n4", 4).is_none());
+        let leaving = four.after(&set_state("n4", DesiredState::Decommission)).unwrap();
+        assert!(!leaving.may_have_replicas("n4") && leaving.ban_reason("n4", 4).is_none());
         assert_eq!(leaving.after(&close(9)), Ok(leaving.clone()), "different data directory");
         let gone = leaving.after(&close(4)).unwrap();
         for id in [4, 5] {
-            assert_eq!(gone.barred("n4", id), Some(Barred::Left));
+            assert_eq!(gone.ban_reason("n4", id), Some(BanReason::Decommissioned));
             assert_eq!(gone.after(&announce("n4", id)), Err(Rejection::CallerNotAllowed));
         }
-        assert_eq!(gone.after(&wish("n4", Wish::Drain)), Err(Rejection::InvalidRequest("node")));
-        let free = gone.after(&wish("n4", Wish::Stay)).unwrap();
+        assert_eq!(gone.after(&set_state("n4", DesiredState::Drain)), Err(Rejection::InvalidRequest("node")));
+        let free = gone.after(&set_state("n4", DesiredState::Active)).unwrap();
         assert_eq!((free.version, free.state("n4")), (gone.version + 1, None));
         assert_eq!(free.after(&announce("n4", 5)).unwrap().state("n4"), Some(NodeState::Active));
     }
 
     #[test]
-    fn a_node_that_loses_its_directory_while_it_leaves_goes_on_leaving() {
-        let leaving = of(4).after(&wish("n4", Wish::Leave)).unwrap();
+    fn wiped_node_keeps_leaving() {
+        let leaving = with_nodes(4).after(&set_state("n4", DesiredState::Decommission)).unwrap();
         let wiped = leaving.after(&announce("n4", 5)).unwrap();
         assert_eq!((wiped.state("n4"), wiped.may_have_replicas("n4")), (Some(NodeState::Leaving), false));
-        let close = |id| RegistryStep::Close { name: "n4".into(), id };
+        let close = |id| RegistryStep::FinishDecommission { name: "n4".into(), id };
         assert_eq!(wiped.after(&close(4)), Ok(wiped.clone()), "returned with a new data directory");
         assert_eq!(wiped.after(&close(5)).unwrap().state("n4"), Some(NodeState::Gone));
-        assert_eq!(wiped.after(&wish("n4", Wish::Stay)).unwrap().state("n4"), Some(NodeState::Active));
+        assert_eq!(wiped.after(&set_state("n4", DesiredState::Active)).unwrap().state("n4"), Some(NodeState::Active));
     }
 
     #[test]
-    fn five_votes_need_five_nodes_and_then_nobody_goes() {
+    fn five_voters_need_five_nodes() {
         let five = |voters| RegistryStep::Policy {
             region: RegionIndex(1),
             policy: Policy { survives: Survival::Zone, voters },
         };
-        assert_eq!(of(4).after(&five(5)), few(4, 5));
-        assert_eq!(of(9).after(&five(4)), Err(Rejection::InvalidRequest("voters")));
-        let set = of(5).after(&five(5)).unwrap();
+        assert_eq!(with_nodes(4).after(&five(5)), too_few(4, 5));
+        assert_eq!(with_nodes(9).after(&five(4)), Err(Rejection::InvalidRequest("voters")));
+        let set = with_nodes(5).after(&five(5)).unwrap();
         assert_eq!(set.policy(Some(RegionIndex(1))), Policy { survives: Survival::Zone, voters: 5 });
         assert_eq!(set.policy(Some(RegionIndex(0))), Policy::default());
         assert_eq!(set.policy(None), Policy { survives: Survival::Region, voters: 5 });
-        assert_eq!(set.after(&wish("n1", Wish::Drain)), few(4, 5));
+        assert_eq!(set.after(&set_state("n1", DesiredState::Drain)), too_few(4, 5));
         let usual = RegistryStep::Policy { region: RegionIndex(1), policy: Policy::default() };
         assert!(set.after(&usual).unwrap().policies.is_empty());
     }
 
     #[test]
-    fn a_shard_is_placed_on_nodes_that_are_there_and_each_only_once() {
+    fn placement_needs_distinct_active_nodes() {
         let place = |voters: &[&str]| RegistryStep::Place {
             shard: ShardId(100),
             voters: voters.iter().map(|name| (*name).to_owned()).collect(),
         };
-        let four = of(4);
+        let four = with_nodes(4);
         for wrong in [&["n1", "n1"][..], &["n9"], &["n1", "n2", "n3", "n4", "n1", "n2"]] {
             assert_eq!(four.after(&place(wrong)), Err(Rejection::InvalidRequest("voters")), "{wrong:?}");
         }
         let placed = four.after(&place(&["n4", "n1"])).unwrap();
-        let left = placed.after(&wish("n4", Wish::Leave)).unwrap();
-        let gone = left.after(&RegistryStep::Close { name: "n4".into(), id: 4 }).unwrap();
+        let left = placed.after(&set_state("n4", DesiredState::Decommission)).unwrap();
+        let gone = left.after(&RegistryStep::FinishDecommission { name: "n4".into(), id: 4 }).unwrap();
         assert_eq!(gone.placed[&ShardId(100)], ["n1"]);
         assert!(placed.after(&place(&[])).unwrap().placed.is_empty());
     }
 
     #[test]
-    fn there_is_an_end_to_nodes_and_who_has_left_makes_room() {
-        let full = of(NODES_MAX as u64);
+    fn full_registry_evicts_a_decommissioned_node() {
+        let full = with_nodes(NODES_MAX as u64);
         assert_eq!(full.after(&announce("one more", 999)), Err(Rejection::InvalidRequest("node")));
-        let left = full.after(&wish("n7", Wish::Leave)).unwrap();
-        let left = left.after(&RegistryStep::Close { name: "n7".into(), id: 7 }).unwrap();
+        let left = full.after(&set_state("n7", DesiredState::Decommission)).unwrap();
+        let left = left.after(&RegistryStep::FinishDecommission { name: "n7".into(), id: 7 }).unwrap();
         let next = left.after(&announce("one more", 999)).unwrap();
         assert_eq!((next.nodes.len(), next.state("n7")), (NODES_MAX, None));
         let long = RegistryStep::Announce { name: "n".repeat(NODE_NAME_BYTES_MAX + 1), node: node(1) };
-        assert_eq!(of(1).after(&long), Err(Rejection::InvalidRequest("node")));
+        assert_eq!(with_nodes(1).after(&long), Err(Rejection::InvalidRequest("node")));
     }
 
     fn place(shard: u32, voters: std::ops::RangeInclusive<u8>) -> RegistryStep {
@@ -467,25 +467,25 @@ mod tests {
     }
 
     #[test]
-    fn policies_and_placements_are_taken_up_to_their_bounds() {
+    fn policies_and_placements_are_bounded() {
         let taken = |step: fn(u16) -> RegistryStep| {
-            (0..1_000).scan(of(6), |all, n| all.after(&step(n)).ok().map(|next| *all = next)).count()
+            (0..1_000).scan(with_nodes(6), |all, n| all.after(&step(n)).ok().map(|next| *all = next)).count()
         };
         const ZONE: Policy = Policy { survives: Survival::Zone, voters: VOTERS_DEFAULT };
         assert_eq!(taken(|n| RegistryStep::Policy { region: RegionIndex(n), policy: ZONE }), POLICIES_MAX);
         assert_eq!(taken(|n| place(n.into(), 1..=1)), PLACED_MAX);
-        assert_eq!([0, 1].map(|more| of(6).after(&place(1, 1..=VOTERS_MAX + more)).is_ok()), [true, false]);
+        assert_eq!([0, 1].map(|more| with_nodes(6).after(&place(1, 1..=VOTERS_MAX + more)).is_ok()), [true, false]);
     }
 
     #[test]
-    fn a_recovery_keeps_the_survivor_and_who_was_sent_away() {
+    fn recovery_keeps_survivor_and_decommissioned_nodes() {
         let steps = [
             place(1, 1..=2),
             place(2, 2..=3),
-            wish("n4", Wish::Leave),
-            RegistryStep::Close { name: "n4".into(), id: 4 },
+            set_state("n4", DesiredState::Decommission),
+            RegistryStep::FinishDecommission { name: "n4".into(), id: 4 },
         ];
-        let before = steps.iter().fold(of(4), |all, step| all.after(step).unwrap());
+        let before = steps.iter().fold(with_nodes(4), |all, step| all.after(step).unwrap());
         let after = crate::incarnation::registry(before, "n1");
         assert_eq!(
             ["n1", "n2", "n4"].map(|name| after.state(name)),

@@ -10,11 +10,11 @@ use crate::registry::RegistryStep;
 
 /// The actor, relative to the target. One table column each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Who {
+pub enum ActorKind {
     /// The target session itself, quarantined or not.
     Itself,
     /// Another companion, in quarantine (I20).
-    Young,
+    Quarantined,
     /// Another companion.
     Companion,
     Primary,
@@ -24,15 +24,15 @@ pub enum Who {
     Cluster,
 }
 
-impl Who {
+impl ActorKind {
     /// Every column, in order.
     pub const ALL: [Self; 7] =
-        [Self::Itself, Self::Young, Self::Companion, Self::Primary, Self::Operator, Self::Key, Self::Cluster];
+        [Self::Itself, Self::Quarantined, Self::Companion, Self::Primary, Self::Operator, Self::Key, Self::Cluster];
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "named after the commands")]
-pub enum Act {
+pub enum Action {
     Unlink,
     LinkReplacing,
     UnlinkOthers,
@@ -55,7 +55,7 @@ pub enum Act {
     /// Records a device's gateway connection. Ends no session (I21).
     Connect,
     /// Rotates or retires a region key. Ends no session: devices renew tokens and reopen tickets.
-    TurnKeys,
+    RotateKeys,
     /// Drains or decommissions nodes, or changes shard placement.
     PlaceNodes,
     /// Migrates an account to another region. Ends no session.
@@ -66,7 +66,7 @@ pub enum Act {
     Bookkeeping,
 }
 
-impl Act {
+impl Action {
     pub const ALL: [Self; 21] = [
         Self::Unlink,
         Self::LinkReplacing,
@@ -84,7 +84,7 @@ impl Act {
         Self::Install,
         Self::Sweep,
         Self::Connect,
-        Self::TurnKeys,
+        Self::RotateKeys,
         Self::PlaceNodes,
         Self::MoveHome,
         Self::Suspend,
@@ -111,9 +111,9 @@ impl Act {
             Command::Sweep { .. } => Self::Sweep,
             Command::Connect { .. } => Self::Connect,
             Command::Suspend { .. } => Self::Suspend,
-            Command::RegionKeys(KeyStep::Rotate { .. } | KeyStep::Retire(_)) => Self::TurnKeys,
-            Command::RegionKeys(KeyStep::Publish { .. } | KeyStep::Turn) => Self::Bookkeeping,
-            Command::Registry(RegistryStep::Announce { .. } | RegistryStep::Close { .. }) => Self::Bookkeeping,
+            Command::RegionKeys(KeyStep::Rotate { .. } | KeyStep::Retire(_)) => Self::RotateKeys,
+            Command::RegionKeys(KeyStep::Publish { .. } | KeyStep::Advance) => Self::Bookkeeping,
+            Command::Registry(RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. }) => Self::Bookkeeping,
             Command::Registry(_) => Self::PlaceNodes,
             Command::MoveHome { .. } => Self::MoveHome,
             Command::Claim { .. }
@@ -165,158 +165,158 @@ impl Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
     /// Allowed; ends no session.
-    May,
+    Allow,
     /// Allowed; ends the target with this reason.
     Ends(EndReason),
     /// Allowed; skips this session.
-    Spared,
+    Skip,
     /// CALLER_NOT_ALLOWED.
-    No,
+    Deny,
     /// QUARANTINED_ACTOR.
-    TooYoung,
+    Quarantine,
     /// SESSION_PINNED.
     IsPinned,
     /// PROOF_INVALID: no session of the account signed the request.
-    Unproved,
+    NoProof,
 }
 
 /// Rows of action, target and one cell per [`ActorKind::ALL`]. An action without a row is denied.
 #[rustfmt::skip]
-pub const TABLE: &[(Act, Target, [Rule; 7])] = {
-    use {Act as A, EndReason as E, Rule::*, Target as T};
+pub const TABLE: &[(Action, Target, [Rule; 7])] = {
+    use {Action as A, EndReason as E, Rule::*, Target as T};
     const SIBLING: Rule = Ends(E::UserUnlinkedFromSibling);
-    const PHONE: Rule = Ends(E::UserUnlinkedFromPrimary);
+    const PRIMARY: Rule = Ends(E::UserUnlinkedFromPrimary);
     const ADMIN: Rule = Ends(E::AdminRevoked);
     const REPLACED: Rule = Ends(E::ReplacedByLink);
     const OTHERS: Rule = Ends(E::LogoutOthers);
-    const PHONE_REPLACED: Rule = Ends(E::PrimaryReplaced);
+    const NEW_PRIMARY: Rule = Ends(E::PrimaryReplaced);
     const DELETED: Rule = Ends(E::AccountDeleted);
-    const STOLEN: Rule = Ends(E::CredentialCompromised);
+    const COMPROMISED: Rule = Ends(E::CredentialCompromised);
     const IDLE: Rule = Ends(E::CompanionIdle);
     &[
         // itself               quarantined companion primary         operator        key       cluster
-        (A::Unlink,          T::Primary,   [No,                  No,       No,        No,             ADMIN,          Unproved, Unproved]),
-        (A::Unlink,          T::Companion, [Ends(E::SelfLogout), TooYoung, SIBLING,   PHONE,          ADMIN,          Unproved, Unproved]),
-        (A::Unlink,          T::Pinned,    [Ends(E::SelfLogout), TooYoung, IsPinned,  PHONE,          ADMIN,          Unproved, Unproved]),
+        (A::Unlink,          T::Primary,   [Deny,                  Deny,       Deny,        Deny,             ADMIN,          NoProof, NoProof]),
+        (A::Unlink,          T::Companion, [Ends(E::SelfLogout), Quarantine, SIBLING,   PRIMARY,          ADMIN,          NoProof, NoProof]),
+        (A::Unlink,          T::Pinned,    [Ends(E::SelfLogout), Quarantine, IsPinned,  PRIMARY,          ADMIN,          NoProof, NoProof]),
         // The actor is the approver. Operators cannot approve.
-        (A::LinkReplacing,   T::Primary,   [No,                  No,       No,        No,             No,             No,       No]),
-        (A::LinkReplacing,   T::Companion, [REPLACED,            TooYoung, REPLACED,  REPLACED,       No,             No,       No]),
-        (A::LinkReplacing,   T::Pinned,    [REPLACED,            TooYoung, IsPinned,  REPLACED,       No,             No,       No]),
+        (A::LinkReplacing,   T::Primary,   [Deny,                  Deny,       Deny,        Deny,             Deny,             Deny,       Deny]),
+        (A::LinkReplacing,   T::Companion, [REPLACED,            Quarantine, REPLACED,  REPLACED,       Deny,             Deny,       Deny]),
+        (A::LinkReplacing,   T::Pinned,    [REPLACED,            Quarantine, IsPinned,  REPLACED,       Deny,             Deny,       Deny]),
         // The Whole row permits the action; the others say who ends. The kept session and the primary never do.
-        (A::UnlinkOthers,    T::Whole,     [No,                  TooYoung, May,       May,            May,            Unproved, Unproved]),
-        (A::UnlinkOthers,    T::Primary,   [Spared,              No,       Spared,    Spared,         Spared,         Unproved, Unproved]),
-        (A::UnlinkOthers,    T::Companion, [Spared,              No,       OTHERS,    OTHERS,         OTHERS,         Unproved, Unproved]),
-        (A::UnlinkOthers,    T::Pinned,    [Spared,              No,       Spared,    OTHERS,         OTHERS,         Unproved, Unproved]),
-        (A::Revoke,          T::Primary,   [No,                  No,       No,        No,             STOLEN,         Unproved, Unproved]),
-        (A::Revoke,          T::Companion, [No,                  No,       No,        No,             STOLEN,         Unproved, Unproved]),
-        (A::Revoke,          T::Pinned,    [No,                  No,       No,        No,             STOLEN,         Unproved, Unproved]),
+        (A::UnlinkOthers,    T::Whole,     [Deny,                  Quarantine, Allow,       Allow,            Allow,            NoProof, NoProof]),
+        (A::UnlinkOthers,    T::Primary,   [Skip,              Deny,       Skip,    Skip,         Skip,         NoProof, NoProof]),
+        (A::UnlinkOthers,    T::Companion, [Skip,              Deny,       OTHERS,    OTHERS,         OTHERS,         NoProof, NoProof]),
+        (A::UnlinkOthers,    T::Pinned,    [Skip,              Deny,       Skip,    OTHERS,         OTHERS,         NoProof, NoProof]),
+        (A::Revoke,          T::Primary,   [Deny,                  Deny,       Deny,        Deny,             COMPROMISED,         NoProof, NoProof]),
+        (A::Revoke,          T::Companion, [Deny,                  Deny,       Deny,        Deny,             COMPROMISED,         NoProof, NoProof]),
+        (A::Revoke,          T::Pinned,    [Deny,                  Deny,       Deny,        Deny,             COMPROMISED,         NoProof, NoProof]),
         // The Whole row permits the action; the others give the reason for sessions that end.
-        (A::ReplacePrimary,  T::Whole,     [No,                  No,       No,        May,            May,            Unproved, Unproved]),
-        (A::ReplacePrimary,  T::Primary,   [PHONE_REPLACED,      No,       No,        No,             PHONE_REPLACED, Unproved, Unproved]),
-        (A::ReplacePrimary,  T::Companion, [No,                  No,       No,        PHONE_REPLACED, PHONE_REPLACED, Unproved, Unproved]),
-        (A::ReplacePrimary,  T::Pinned,    [No,                  No,       No,        PHONE_REPLACED, PHONE_REPLACED, Unproved, Unproved]),
-        (A::Delete,          T::Whole,     [No,                  No,       No,        May,            May,            Unproved, Unproved]),
-        (A::Delete,          T::Primary,   [DELETED,             No,       No,        No,             DELETED,        Unproved, Unproved]),
-        (A::Delete,          T::Companion, [No,                  No,       No,        DELETED,        DELETED,        Unproved, Unproved]),
-        (A::Delete,          T::Pinned,    [No,                  No,       No,        DELETED,        DELETED,        Unproved, Unproved]),
-        (A::Link,            T::Whole,     [No,                  May,      May,       May,            No,             No,       No]),
-        (A::SetLimit,        T::Whole,     [No,                  No,       No,        May,            May,            Unproved, Unproved]),
-        (A::Lock,            T::Whole,     [No,                  No,       No,        No,             May,            Unproved, Unproved]),
+        (A::ReplacePrimary,  T::Whole,     [Deny,                  Deny,       Deny,        Allow,            Allow,            NoProof, NoProof]),
+        (A::ReplacePrimary,  T::Primary,   [NEW_PRIMARY,      Deny,       Deny,        Deny,             NEW_PRIMARY, NoProof, NoProof]),
+        (A::ReplacePrimary,  T::Companion, [Deny,                  Deny,       Deny,        NEW_PRIMARY, NEW_PRIMARY, NoProof, NoProof]),
+        (A::ReplacePrimary,  T::Pinned,    [Deny,                  Deny,       Deny,        NEW_PRIMARY, NEW_PRIMARY, NoProof, NoProof]),
+        (A::Delete,          T::Whole,     [Deny,                  Deny,       Deny,        Allow,            Allow,            NoProof, NoProof]),
+        (A::Delete,          T::Primary,   [DELETED,             Deny,       Deny,        Deny,             DELETED,        NoProof, NoProof]),
+        (A::Delete,          T::Companion, [Deny,                  Deny,       Deny,        DELETED,        DELETED,        NoProof, NoProof]),
+        (A::Delete,          T::Pinned,    [Deny,                  Deny,       Deny,        DELETED,        DELETED,        NoProof, NoProof]),
+        (A::Link,            T::Whole,     [Deny,                  Allow,      Allow,       Allow,            Deny,             Deny,       Deny]),
+        (A::SetLimit,        T::Whole,     [Deny,                  Deny,       Deny,        Allow,            Allow,            NoProof, NoProof]),
+        (A::Lock,            T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Allow,            NoProof, NoProof]),
         // Only companions can be pinned: no companion can end the primary anyway.
-        (A::Pin,             T::Primary,   [No,                  No,       No,        No,             No,             Unproved, Unproved]),
-        (A::Pin,             T::Companion, [No,                  No,       No,        May,            May,            Unproved, Unproved]),
-        (A::Pin,             T::Pinned,    [No,                  No,       No,        May,            May,            Unproved, Unproved]),
-        (A::RotateDeviceKey, T::Primary,   [May,                 No,       No,        No,             No,             Unproved, Unproved]),
-        (A::RotateDeviceKey, T::Companion, [May,                 No,       No,        No,             No,             Unproved, Unproved]),
-        (A::RotateDeviceKey, T::Pinned,    [May,                 No,       No,        No,             No,             Unproved, Unproved]),
-        (A::Decide,          T::Whole,     [No,                  May,      May,       May,            No,             Unproved, Unproved]),
-        (A::Begin,           T::Whole,     [No,                  Unproved, Unproved,  Unproved,       No,             May,      Unproved]),
-        (A::Install,         T::Whole,     [No,                  No,       No,        No,             May,            No,       No]),
+        (A::Pin,             T::Primary,   [Deny,                  Deny,       Deny,        Deny,             Deny,             NoProof, NoProof]),
+        (A::Pin,             T::Companion, [Deny,                  Deny,       Deny,        Allow,            Allow,            NoProof, NoProof]),
+        (A::Pin,             T::Pinned,    [Deny,                  Deny,       Deny,        Allow,            Allow,            NoProof, NoProof]),
+        (A::RotateDeviceKey, T::Primary,   [Allow,                 Deny,       Deny,        Deny,             Deny,             NoProof, NoProof]),
+        (A::RotateDeviceKey, T::Companion, [Allow,                 Deny,       Deny,        Deny,             Deny,             NoProof, NoProof]),
+        (A::RotateDeviceKey, T::Pinned,    [Allow,                 Deny,       Deny,        Deny,             Deny,             NoProof, NoProof]),
+        (A::Decide,          T::Whole,     [Deny,                  Allow,      Allow,       Allow,            Deny,             NoProof, NoProof]),
+        (A::Begin,           T::Whole,     [Deny,                  NoProof, NoProof,  NoProof,       Deny,             Allow,      NoProof]),
+        (A::Install,         T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Allow,            Deny,       Deny]),
         // Idle expiry never ends the primary or a pinned session.
-        (A::Sweep,           T::Whole,     [No,                  No,       No,        No,             May,            No,       No]),
-        (A::Sweep,           T::Primary,   [No,                  No,       No,        No,             Spared,         No,       No]),
-        (A::Sweep,           T::Companion, [No,                  No,       No,        No,             IDLE,           No,       No]),
-        (A::Sweep,           T::Pinned,    [No,                  No,       No,        No,             Spared,         No,       No]),
+        (A::Sweep,           T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Allow,            Deny,       Deny]),
+        (A::Sweep,           T::Primary,   [Deny,                  Deny,       Deny,        Deny,             Skip,         Deny,       Deny]),
+        (A::Sweep,           T::Companion, [Deny,                  Deny,       Deny,        Deny,             IDLE,           Deny,       Deny]),
+        (A::Sweep,           T::Pinned,    [Deny,                  Deny,       Deny,        Deny,             Skip,         Deny,       Deny]),
         // Authenticated by the session's own token.
-        (A::Connect,         T::Primary,   [May,                 No,       No,        No,             No,             No,       No]),
-        (A::Connect,         T::Companion, [May,                 No,       No,        No,             No,             No,       No]),
-        (A::Connect,         T::Pinned,    [May,                 No,       No,        No,             No,             No,       No]),
-        (A::TurnKeys,        T::Whole,     [No,                  No,       No,        No,             May,            No,       No]),
-        (A::PlaceNodes,      T::Whole,     [No,                  No,       No,        No,             May,            No,       No]),
-        (A::MoveHome,        T::Whole,     [No,                  No,       No,        No,             May,            Unproved, Unproved]),
+        (A::Connect,         T::Primary,   [Allow,                 Deny,       Deny,        Deny,             Deny,             Deny,       Deny]),
+        (A::Connect,         T::Companion, [Allow,                 Deny,       Deny,        Deny,             Deny,             Deny,       Deny]),
+        (A::Connect,         T::Pinned,    [Allow,                 Deny,       Deny,        Deny,             Deny,             Deny,       Deny]),
+        (A::RotateKeys,        T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Allow,            Deny,       Deny]),
+        (A::PlaceNodes,      T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Allow,            Deny,       Deny]),
+        (A::MoveHome,        T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Allow,            NoProof, NoProof]),
         // Checked against the last known account state (`suspension::suspend_command`). The home region checks the
         // Unlink.
-        (A::Suspend,         T::Companion, [No,                  No,       No,        May,            No,             Unproved, Unproved]),
-        (A::Suspend,         T::Pinned,    [No,                  No,       No,        May,            No,             Unproved, Unproved]),
-        (A::Bookkeeping,     T::Whole,     [No,                  No,       No,        No,             No,             No,       May]),
+        (A::Suspend,         T::Companion, [Deny,                  Deny,       Deny,        Allow,            Deny,             NoProof, NoProof]),
+        (A::Suspend,         T::Pinned,    [Deny,                  Deny,       Deny,        Allow,            Deny,             NoProof, NoProof]),
+        (A::Bookkeeping,     T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Deny,             Deny,       Allow]),
     ]
 };
 
 /// Looks up a cell; [`Rule::Deny`] if there is no row.
-pub fn rule(act: Act, target: Target, who: Who) -> Rule {
-    let column = Who::ALL.iter().position(|w| *w == who);
-    let row = TABLE.iter().find(|(a, t, _)| (*a, *t) == (act, target));
-    row.zip(column).map_or(Rule::No, |((_, _, cells), column)| cells[column])
+pub fn rule(action: Action, target: Target, kind: ActorKind) -> Rule {
+    let column = ActorKind::ALL.iter().position(|w| *w == kind);
+    let row = TABLE.iter().find(|(a, t, _)| (*a, *t) == (action, target));
+    row.zip(column).map_or(Rule::Deny, |((_, _, cells), column)| cells[column])
 }
 
 /// Whether the action is permitted on a locked account: for operators, for a session ending itself, and for ticket
 /// steps, which the account's shard does not decide (the link itself is refused).
-pub fn is_open_while_locked(act: Act, who: Who) -> bool {
-    matches!(who, Who::Operator | Who::Cluster | Who::Key)
-        || (act, who) == (Act::Unlink, Who::Itself)
-        || matches!(act, Act::Decide | Act::Begin | Act::Bookkeeping)
+pub fn is_allowed_while_locked(action: Action, kind: ActorKind) -> bool {
+    matches!(kind, ActorKind::Operator | ActorKind::Cluster | ActorKind::Key)
+        || (action, kind) == (Action::Unlink, ActorKind::Itself)
+        || matches!(action, Action::Decide | Action::Begin | Action::Bookkeeping)
 }
 
 /// Whether an operator may perform the action on any target. If not, `admit` rejects it early.
-pub fn is_for_operators(act: Act) -> bool {
-    Target::ALL.iter().any(|target| matches!(rule(act, *target, Who::Operator), Rule::May | Rule::Ends(_)))
+pub fn is_for_operators(action: Action) -> bool {
+    Target::ALL.iter().any(|target| matches!(rule(action, *target, ActorKind::Operator), Rule::Allow | Rule::Ends(_)))
 }
 
 /// What a permitted action does to its target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    May,
+pub enum Permission {
+    Allow,
     Ends(EndReason),
     /// The action skips the target.
-    Spared,
+    Skip,
 }
 
 /// Checks an action against the table. `actor` is a live session, or `None` for an operator. `target` is a live
 /// session, or `None` for the whole account.
-pub fn judge(
+pub fn authorize(
     account: &Account,
-    act: Act,
+    action: Action,
     actor: Option<&Session>,
     target: Option<&Session>,
     now_ms: u64,
-) -> Result<Verdict, Rejection> {
-    let who = who(actor, target, now_ms);
-    let verdict = match rule(act, Target::of(target), who) {
-        Rule::May => Verdict::May,
-        Rule::Ends(reason) => Verdict::Ends(reason),
-        Rule::Spared => Verdict::Spared,
-        Rule::No => return Err(Rejection::CallerNotAllowed),
-        Rule::TooYoung => {
+) -> Result<Permission, Rejection> {
+    let kind = actor_kind(actor, target, now_ms);
+    let permission = match rule(action, Target::of(target), kind) {
+        Rule::Allow => Permission::Allow,
+        Rule::Ends(reason) => Permission::Ends(reason),
+        Rule::Skip => Permission::Skip,
+        Rule::Deny => return Err(Rejection::CallerNotAllowed),
+        Rule::Quarantine => {
             let until_ms = actor.map_or(0, |session| session.quarantine_until_ms);
             return Err(Rejection::QuarantinedActor { until_ms });
         }
         Rule::IsPinned => {
             return Err(target.map_or(Rejection::CallerNotAllowed, |s| Rejection::SessionPinned { session: s.id }));
         }
-        Rule::Unproved => return Err(Rejection::ProofInvalid),
+        Rule::NoProof => return Err(Rejection::ProofInvalid),
     };
-    if account.locked_at_ms.is_some() && !is_open_while_locked(act, who) {
+    if account.locked_at_ms.is_some() && !is_allowed_while_locked(action, kind) {
         return Err(Rejection::AccountLocked);
     }
-    Ok(verdict)
+    Ok(permission)
 }
 
-fn who(actor: Option<&Session>, target: Option<&Session>, now_ms: u64) -> Who {
+fn actor_kind(actor: Option<&Session>, target: Option<&Session>, now_ms: u64) -> ActorKind {
     match actor {
-        None => Who::Operator,
-        Some(actor) if target.is_some_and(|target| target.id == actor.id) => Who::Itself,
-        Some(Session { role: Role::Primary, .. }) => Who::Primary,
-        Some(actor) if now_ms < actor.quarantine_until_ms => Who::Young,
-        Some(_) => Who::Companion,
+        None => ActorKind::Operator,
+        Some(actor) if target.is_some_and(|target| target.id == actor.id) => ActorKind::Itself,
+        Some(Session { role: Role::Primary, .. }) => ActorKind::Primary,
+        Some(actor) if now_ms < actor.quarantine_until_ms => ActorKind::Quarantined,
+        Some(_) => ActorKind::Companion,
     }
 }

@@ -91,20 +91,20 @@ impl Command {
     pub fn slot(&self) -> Option<Slot> {
         match self {
             Self::Settle { ticket, .. } => Some(ticket.slot()),
-            Self::Move(MoveStep::Bring(luggage)) => Some(luggage.account.slot()),
+            Self::Move(MoveStep::Stage(payload)) => Some(payload.account.slot()),
             Self::Suspend { account, .. }
             | Self::Lift { account, .. }
             | Self::Move(
                 MoveStep::Fence { account, .. }
-                | MoveStep::GiveUp { account, .. }
-                | MoveStep::Enter { account, .. }
-                | MoveStep::Leave { account, .. }
-                | MoveStep::Forget { account, .. },
+                | MoveStep::Abort { account, .. }
+                | MoveStep::Activate { account, .. }
+                | MoveStep::Release { account, .. }
+                | MoveStep::DiscardStaged { account, .. },
             ) => Some(account.slot()),
             _ => match self.aggregate() {
                 Some(Aggregate::Ticket(ticket)) => Some(ticket.slot()),
                 Some(Aggregate::Account(account)) => Some(account.slot()),
-                _ => self.at_home().map(AccountId::slot),
+                _ => self.home_account().map(AccountId::slot),
             },
         }
     }

@@ -2,18 +2,18 @@
 
 use crate::canonical::Canonical;
 use crate::code::Codes;
-use crate::command::{KeptReply, OutboxItem};
+use crate::command::{IdempotencyRecord, OutboxItem};
 use crate::id::{AccountId, DeviceKey, Digest, RequestId, SessionId, TicketId};
 use crate::limits::TIMERS_PASSED_MAX;
 use crate::map::ShardMap;
 use crate::model::{
-    Account, Deletion, DirectoryEntry, Revoked, Session, SetChange, Stub, Ticket, TicketOutcome, Tombstone,
+    Account, Deletion, DirectoryEntry, RevocationBatch, Session, SetChange, Stub, Ticket, TicketOutcome, Tombstone,
 };
-use crate::moving::{Luggage, Moved, waits};
+use crate::moving::{AccountPayload, ForwardingRecord, is_blocked};
 use crate::region_keys::RegionKeys;
 use crate::registry::Registry;
 use crate::suspension::Suspension;
-use crate::transfer::Holding;
+use crate::transfer::SlotOwnership;
 
 /// Key of a record within a shard. The order of the variants is the order on disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -136,7 +136,7 @@ impl Timer {
 
     /// Whether the timer can be batched into [`Self::Removals`]. `CodesRemoval` cannot: it is rescheduled when the
     /// codes change, so it needs its own key.
-    pub fn may_share(&self) -> bool {
+    pub fn is_batchable(&self) -> bool {
         self.removes().is_some() && !matches!(self, Self::CodesRemoval(_))
     }
 
@@ -172,15 +172,15 @@ pub struct Shard {
     /// The idle clock: shard time, excluding periods in which no session was seen ([`crate::account::activity`]).
     pub idle_ms: u64,
     /// Shard time at which any session was last seen.
-    pub heard_ms: u64,
+    pub last_activity_ms: u64,
     /// Highest status-list index assigned so far.
     pub last_status_index: u64,
     /// Shard time at which the current incarnation began; 0 before the first recovery.
     pub recovered_ms: u64,
     /// Number of accounts with suspensions stored here.
-    pub suspending: u64,
+    pub suspended_accounts: u64,
     /// `None` until a split or merge has involved this shard.
-    pub holding: Option<Holding>,
+    pub ownership: Option<SlotOwnership>,
 }
 
 /// A record's value. Unless noted, it belongs to the [`Key`] variant of the same name.
@@ -195,7 +195,7 @@ pub enum Record {
     Outcome(TicketOutcome),
     Ticket(Ticket),
     /// For [`Key::AccountReply`] and [`Key::TicketReply`].
-    Reply(KeptReply),
+    Reply(IdempotencyRecord),
     /// The key holds all the data.
     Timer,
     /// For [`Timer::Removals`]; each timer removes one record.
@@ -207,10 +207,10 @@ pub enum Record {
     Deleted(Deletion),
     Codes(Codes),
     RegionKeys(RegionKeys),
-    Revoked(Revoked),
+    Revoked(RevocationBatch),
     Registry(Registry),
-    Luggage(Box<Luggage>),
-    Moved(Moved),
+    Luggage(Box<AccountPayload>),
+    Moved(ForwardingRecord),
     /// Never empty.
     Suspensions(Vec<Suspension>),
     Map(Box<ShardMap>),
@@ -218,7 +218,7 @@ pub enum Record {
 
 /// Represents a device key in [`Key::KeyIndex`]. The key's holder can find its session even after account deletion, but
 /// the key cannot be recovered or correlated across accounts.
-pub fn key_mark(account: &AccountId, key: &DeviceKey) -> Digest {
+pub fn key_hash(account: &AccountId, key: &DeviceKey) -> Digest {
     Canonical::new("kindred/key-mark/v1").bytes(account.as_bytes()).bytes(key.as_bytes()).digest()
 }
 
@@ -228,12 +228,12 @@ pub fn key_mark(account: &AccountId, key: &DeviceKey) -> Digest {
 pub struct ReadError {
     pub what: String,
     /// The stored bytes are corrupt. False if another release, or more memory, might be able to read them.
-    pub damaged: bool,
+    pub is_corrupt: bool,
 }
 
 /// The account fields needed to validate one session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Glance {
+pub struct ValidationView {
     pub set_version: u64,
     /// Shard time at which the account was locked.
     pub locked_at_ms: Option<u64>,
@@ -241,12 +241,12 @@ pub struct Glance {
     pub connection: Option<u64>,
 }
 
-impl Glance {
+impl ValidationView {
     /// `None` while the account is fenced for a migration.
-    pub fn at(account: &Account, session: SessionId) -> Option<Self> {
+    pub fn of(account: &Account, session: SessionId) -> Option<Self> {
         let Account { set_version, locked_at_ms, .. } = *account;
         let connection = account.sessions.iter().find(|live| live.id == session).map(Session::connection_number);
-        (!waits(account, false)).then_some(Self { set_version, locked_at_ms, connection })
+        (!is_blocked(account, false)).then_some(Self { set_version, locked_at_ms, connection })
     }
 }
 
@@ -255,17 +255,17 @@ pub trait View {
     fn get(&self, key: &Key) -> Result<Option<Record>, ReadError>;
 
     /// Calls `visit` with the account, if it exists. Implementations can override this to avoid a copy.
-    fn look_at_account(&self, id: &AccountId, look: &mut dyn FnMut(&Account)) -> Result<(), ReadError> {
+    fn with_account(&self, id: &AccountId, visit: &mut dyn FnMut(&Account)) -> Result<(), ReadError> {
         if let Some(Record::Account(account)) = self.get(&Key::Account(id.clone()))? {
-            look(&account);
+            visit(&account);
         }
         Ok(())
     }
 
     /// `None` if this shard does not serve the account. Implementations can override this to use a faster index.
-    fn glance(&self, id: &AccountId, session: SessionId) -> Result<Option<Glance>, ReadError> {
+    fn validation_view(&self, id: &AccountId, session: SessionId) -> Result<Option<ValidationView>, ReadError> {
         let mut found = None;
-        self.look_at_account(id, &mut |account| found = Glance::at(account, session))?;
+        self.with_account(id, &mut |account| found = ValidationView::of(account, session))?;
         Ok(found)
     }
 
@@ -281,7 +281,7 @@ pub trait View {
     fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError>;
 
     /// Up to `limit` [`Key::KeyIndex`] entries of `account`, in order.
-    fn key_marks(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError>;
+    fn key_hashes(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError>;
 
     /// Tombstones of `account` in order of session id, at most `limit`.
     fn tombstones(&self, account: &AccountId, limit: usize) -> Result<Vec<Tombstone>, ReadError>;
@@ -293,10 +293,10 @@ pub trait View {
     fn outcomes(&self, account: &AccountId, limit: usize) -> Result<Vec<(TicketId, TicketOutcome)>, ReadError>;
 
     /// Up to `limit` records that [`Key::belongs_to`] assigns to `account`, in key order.
-    fn belongings(&self, account: &AccountId, limit: usize) -> Result<Vec<(Key, Record)>, ReadError>;
+    fn account_records(&self, account: &AccountId, limit: usize) -> Result<Vec<(Key, Record)>, ReadError>;
 
     /// Up to `limit` revocation batches after log index `after`, in order.
-    fn revoked(&self, after: u64, limit: usize) -> Result<Vec<(u64, Revoked)>, ReadError>;
+    fn revoked(&self, after: u64, limit: usize) -> Result<Vec<(u64, RevocationBatch)>, ReadError>;
 
     /// The suspensions of up to `limit` accounts in id order, starting after `after`.
     fn suspensions(
@@ -308,21 +308,21 @@ pub trait View {
 
 /// The first `limit` due timers that match `wanted`. Other timers are skipped, because Saga timers stay due while a
 /// region is down and must not block removals or other tickets. Scans at most [`TIMERS_PASSED_MAX`] timers.
-pub fn due(
+pub fn due_timers(
     view: &dyn View,
     until_ms: u64,
     limit: usize,
     wanted: impl Fn(u64, &Timer) -> bool,
 ) -> Result<Vec<(u64, Timer)>, ReadError> {
-    let mut look = limit.clamp(1, TIMERS_PASSED_MAX);
+    let mut visit = limit.clamp(1, TIMERS_PASSED_MAX);
     loop {
-        let seen = view.timers(until_ms, look)?;
-        let all = seen.len() < look || look == TIMERS_PASSED_MAX;
+        let seen = view.timers(until_ms, visit)?;
+        let all = seen.len() < visit || visit == TIMERS_PASSED_MAX;
         let found: Vec<_> = seen.into_iter().filter(|(due_ms, timer)| wanted(*due_ms, timer)).take(limit).collect();
         if all || found.len() == limit {
             return Ok(found);
         }
-        look = look.saturating_mul(4).min(TIMERS_PASSED_MAX);
+        visit = visit.saturating_mul(4).min(TIMERS_PASSED_MAX);
     }
 }
 
@@ -331,7 +331,7 @@ pub type Change = (Key, Option<Record>);
 
 /// Result of applying one entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
+pub struct ApplyResult {
     /// Writes in key order, one per key. Must be committed atomically with the applied index.
     pub changes: Vec<Change>,
     /// One reply per command, in order, with the log index that produced it (an earlier one for a retry).

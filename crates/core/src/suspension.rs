@@ -13,13 +13,13 @@ use crate::canonical::DeviceProof;
 use crate::command::Command;
 use crate::id::{AccountId, RequestId, SessionId, Signature};
 use crate::model::Account;
-use crate::rules::{self, Act};
+use crate::rules::{self, Action};
 
 /// The parts of a signed unlink that a [`Suspension`] needs in order to submit it to the home region later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SignedUnlink {
     /// The requesting session.
-    pub by: SessionId,
+    pub signer: SessionId,
     pub request: RequestId,
     /// The `auth_epoch` that the primary signed.
     pub auth_epoch: u64,
@@ -33,13 +33,13 @@ impl SignedUnlink {
     /// `None` if the proof names no session.
     pub fn new(proof: &DeviceProof) -> Option<Self> {
         let DeviceProof { session, request, auth_epoch, nonce, signature, .. } = proof.clone();
-        Some(Self { by: session?, request, auth_epoch, nonce, signature })
+        Some(Self { signer: session?, request, auth_epoch, nonce, signature })
     }
 
     /// Rebuilds the original proof.
     pub fn proof(&self, account: &AccountId) -> DeviceProof {
-        let Self { by, request, auth_epoch, nonce, signature } = self.clone();
-        DeviceProof { account: Some(account.clone()), session: Some(by), request, auth_epoch, nonce, signature }
+        let Self { signer, request, auth_epoch, nonce, signature } = self.clone();
+        DeviceProof { account: Some(account.clone()), session: Some(signer), request, auth_epoch, nonce, signature }
     }
 }
 
@@ -57,7 +57,7 @@ pub struct Suspension {
 
 /// A suspension as published to gateways.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Notice {
+pub struct SuspensionNotice {
     pub session: SessionId,
     /// Shard time.
     pub since_ms: u64,
@@ -67,14 +67,14 @@ pub struct Notice {
 
 /// Builds the Suspend command if, in the last known state of `account`, the signer is the primary and may end the
 /// session. The home region later checks the unlink against the current state.
-pub fn held(account: &Account, session: &SessionId, proof: &DeviceProof, now_ms: u64) -> Option<Command> {
+pub fn suspend_command(account: &Account, session: &SessionId, proof: &DeviceProof, now_ms: u64) -> Option<Command> {
     let unlink = SignedUnlink::new(proof)?;
     let live = |id: &SessionId| account.sessions.iter().find(|session| session.id == *id);
-    let (actor, target) = (live(&unlink.by)?, live(session)?);
+    let (actor, target) = (live(&unlink.signer)?, live(session)?);
     // The home region would reject an older epoch too. A newer one may be current.
     if proof.account.as_ref() != Some(&account.id) || unlink.auth_epoch < account.auth_epoch {
         return None;
     }
-    rules::judge(account, Act::Suspend, Some(actor), Some(target), now_ms).ok()?;
+    rules::authorize(account, Action::Suspend, Some(actor), Some(target), now_ms).ok()?;
     Some(Command::Suspend { account: account.id.clone(), session: *session, key: actor.device_key, unlink })
 }

@@ -13,20 +13,20 @@ use crate::nonce::{NONCE_LEN, is_fresh, nonce};
 /// Keys by id. Secret, so it has no `Debug`.
 #[derive(Clone, Default)]
 pub struct TicketKeys {
-    present: Option<RegionKeyId>,
+    active: Option<RegionKeyId>,
     keys: BTreeMap<RegionKeyId, TicketKey>,
 }
 
 impl TicketKeys {
     /// New tickets and nonces use `active`, if it is among `keys`.
-    pub fn new(present: Option<RegionKeyId>, keys: impl IntoIterator<Item = TicketKey>) -> Self {
+    pub fn new(active: Option<RegionKeyId>, keys: impl IntoIterator<Item = TicketKey>) -> Self {
         let keys: BTreeMap<_, _> = keys.into_iter().map(|key| (key.id(), key)).collect();
-        Self { present: present.filter(|id| keys.contains_key(id)), keys }
+        Self { active: active.filter(|id| keys.contains_key(id)), keys }
     }
 
     /// The key for new tickets. `None` if this replica lacks the region's keys or has not loaded them yet.
-    pub fn present(&self) -> Option<RegionKeyId> {
-        self.present
+    pub fn active(&self) -> Option<RegionKeyId> {
+        self.active
     }
 
     /// The ticket's key, if this replica has it.
@@ -35,19 +35,19 @@ impl TicketKeys {
     }
 
     /// Whether the ticket's key has been removed, so that its refs can no longer be derived.
-    pub fn lost(&self, ticket: &Ticket) -> bool {
-        self.present.is_some() && self.of(ticket).is_none()
+    pub fn is_key_removed(&self, ticket: &Ticket) -> bool {
+        self.active.is_some() && self.of(ticket).is_none()
     }
 
     /// The nonce that a leader of `shard` issues at this shard time; empty without a key.
     pub fn nonce(&self, shard: ShardId, time_ms: u64) -> Vec<u8> {
-        let key = self.present.and_then(|id| self.keys.get(&id));
+        let key = self.active.and_then(|id| self.keys.get(&id));
         key.map(|key| nonce(key, shard, time_ms).to_vec()).unwrap_or_default()
     }
 
     /// Whether `nonce` is fresh under any of the keys. Successive leaders may see a rotation at different times.
-    pub fn made(&self, nonce: &[u8], shard: ShardId, now_ms: u64) -> bool {
-        let mut latest_first = self.present.iter().chain(self.keys.keys().filter(|id| Some(**id) != self.present));
+    pub fn accepts_nonce(&self, nonce: &[u8], shard: ShardId, now_ms: u64) -> bool {
+        let mut latest_first = self.active.iter().chain(self.keys.keys().filter(|id| Some(**id) != self.active));
         nonce.len() == NONCE_LEN
             && latest_first.any(|id| self.keys.get(id).is_some_and(|key| is_fresh(key, shard, now_ms, nonce)))
     }
@@ -65,22 +65,22 @@ mod tests {
     }
 
     #[test]
-    fn a_nonce_outlives_the_turn_of_its_key_and_not_the_key() {
+    fn nonce_survives_rotation_but_not_retirement() {
         let before = TicketKeys::new(Some(key(1).id()), [key(1), key(2)]);
         let after = TicketKeys::new(Some(key(2).id()), [key(1), key(2)]);
         let retired = TicketKeys::new(Some(key(2).id()), [key(2)]);
-        let made = before.nonce(SHARD, 1_000);
-        assert_ne!(made, after.nonce(SHARD, 1_000));
-        assert!(before.made(&made, SHARD, 1_000) && after.made(&made, SHARD, 1_000 + NONCE_TTL_MS));
-        assert!(before.made(&after.nonce(SHARD, 1_000), SHARD, 1_000), "a key that is not yet active here is accepted");
-        assert!(!after.made(&made, SHARD, 1_001 + NONCE_TTL_MS) && !retired.made(&made, SHARD, 1_000));
-        assert!(!after.made(&made, ShardId(301), 1_000));
+        let issued = before.nonce(SHARD, 1_000);
+        assert_ne!(issued, after.nonce(SHARD, 1_000));
+        assert!(before.accepts_nonce(&issued, SHARD, 1_000) && after.accepts_nonce(&issued, SHARD, 1_000 + NONCE_TTL_MS));
+        assert!(before.accepts_nonce(&after.nonce(SHARD, 1_000), SHARD, 1_000), "a key that is not yet active here is accepted");
+        assert!(!after.accepts_nonce(&issued, SHARD, 1_001 + NONCE_TTL_MS) && !retired.accepts_nonce(&issued, SHARD, 1_000));
+        assert!(!after.accepts_nonce(&issued, ShardId(301), 1_000));
     }
 
     #[test]
-    fn without_a_present_key_there_are_no_nonces() {
+    fn no_nonces_without_an_active_key() {
         let lacking = TicketKeys::new(Some(key(1).id()), [key(2)]);
-        assert_eq!((lacking.present(), lacking.nonce(SHARD, 5)), (None, Vec::new()));
-        assert!(!TicketKeys::default().made(&[], SHARD, 0));
+        assert_eq!((lacking.active(), lacking.nonce(SHARD, 5)), (None, Vec::new()));
+        assert!(!TicketKeys::default().accepts_nonce(&[], SHARD, 0));
     }
 }

@@ -21,13 +21,13 @@ use crate::state::{Key, ReadError, Record, Shard, View};
 
 /// A slot migration in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Transfer {
+pub struct SlotMigration {
     pub from: ShardId,
     pub to: ShardId,
     /// All slots of the migration, including those already moved.
     pub slots: Slots,
     /// Epoch of the map that started it.
-    pub since: u64,
+    pub start_epoch: u64,
     pub stage: Stage,
 }
 
@@ -35,16 +35,16 @@ pub struct Transfer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// The destination is a new shard, and no replica has been chosen to bootstrap it.
-    Wanted,
+    Requested,
     /// Only the replica with this id may bootstrap the destination. The others join it.
-    Founding(u64),
+    Bootstrapping(u64),
     /// The source drives the remaining steps.
     Moving,
 }
 
 /// The slots that a shard serves. A shard that has no such record serves its initial slots, and is sent no others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Holding {
+pub struct SlotOwnership {
     pub shard: ShardId,
     pub owned: Slots,
     /// Owned slots that are read-only while being copied.
@@ -55,7 +55,7 @@ pub struct Holding {
 
 /// A batch of records of frozen slots, sent to the destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Parcel {
+pub struct SlotBatch {
     /// Epoch of the map under which they are frozen.
     pub epoch: u64,
     /// The source's shard time, which the records' timestamps are relative to.
@@ -70,7 +70,7 @@ pub struct Parcel {
 /// rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "fields are named after domain terms")]
-pub enum TransferStep {
+pub enum SlotMigrationStep {
     /// Directory shard: commits the next map, if it succeeds the current one and no slots are moving.
     Decide(Box<ShardMap>),
     /// Any shard: adopts a committed map. `shard` is the receiver's own id.
@@ -78,7 +78,7 @@ pub enum TransferStep {
     /// Source: makes these slots read-only. No effect if others are already frozen.
     Freeze { epoch: u64, slots: Slots },
     /// Destination: stores the records without serving them.
-    Bring(Box<Parcel>),
+    Stage(Box<SlotBatch>),
     /// Source: assigns the frozen, fully copied slots to the destination in the next epoch. The commit point.
     Fence { epoch: u64 },
     /// Deletes records of slots that this shard does not own.
@@ -87,10 +87,10 @@ pub enum TransferStep {
     Finish { epoch: u64 },
 }
 
-impl Parcel {
+impl SlotBatch {
     /// Upper bound on the encoded size, in bytes.
-    pub fn weight(&self) -> usize {
-        self.records.iter().map(|(_, record)| record.weight()).sum()
+    pub fn size_estimate(&self) -> usize {
+        self.records.iter().map(|(_, record)| record.size_estimate()).sum()
     }
 }
 
@@ -109,15 +109,15 @@ impl Shard {
         if crate::mutants::is("stale-map") {
             return true;
         }
-        self.holding.as_ref().is_none_or(|holding| slot().is_none_or(|slot| holding.owned.contains(slot)))
+        self.ownership.as_ref().is_none_or(|ownership| slot().is_none_or(|slot| ownership.owned.contains(slot)))
     }
 
     /// Whether the shard accepts writes for a slot.
-    pub fn changes(&self, slot: impl FnOnce() -> Option<Slot>) -> bool {
-        let Some((holding, slot)) = self.holding.as_ref().and_then(|holding| Some((holding, slot()?))) else {
+    pub fn accepts_writes(&self, slot: impl FnOnce() -> Option<Slot>) -> bool {
+        let Some((ownership, slot)) = self.ownership.as_ref().and_then(|ownership| Some((ownership, slot()?))) else {
             return true;
         };
-        let is_frozen = holding.frozen.contains(slot);
+        let is_frozen = ownership.frozen.contains(slot);
         #[cfg(kindred_mutants)]
         let is_frozen = is_frozen && !crate::mutants::is("slots-copied-before-freeze");
         self.owns(|| Some(slot)) && !is_frozen

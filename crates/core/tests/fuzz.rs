@@ -11,11 +11,11 @@ use kindred_core::signatures::verify;
 
 
 #[test]
-fn a_code_that_was_typed_is_eight_letters_or_none() {
+fn code_round_trips() {
     fuzz::run_text(1, &["BCDF-GHJK", "bcdf ghjk", "ZZZZ-ZZZZ", ""], 4_000, |text| {
         if let Some(code) = bounded(text.as_bytes(), || Code::parse(text)) {
             // `Code` has no `Debug`, so `assert_eq!` is not available.
-            assert!(Code::parse(&code.shown()).is_some_and(|again| again.matches(&code)));
+            assert!(Code::parse(&code.formatted()).is_some_and(|again| again.matches(&code)));
             assert!(Code::from_letters(code.letters()).is_some_and(|again| again.matches(&code)));
         }
         let _ = Code::from_letters(text.as_bytes());
@@ -23,7 +23,7 @@ fn a_code_that_was_typed_is_eight_letters_or_none() {
 }
 
 #[test]
-fn a_number_is_four_digits_or_none() {
+fn match_number_round_trips() {
     fuzz::run_text(2, &["0000", "4765", "9999", "+123", "٣٣٣٣"], 4_000, |text| {
         if let Some(number) = bounded(text.as_bytes(), || MatchNumber::parse(text)) {
             assert_eq!(number.to_string(), text);
@@ -33,7 +33,7 @@ fn a_number_is_four_digits_or_none() {
 }
 
 #[test]
-fn hexadecimal_reads_as_it_is_written() {
+fn hex_round_trips() {
     fuzz::run_text(3, &["00ff", "DEADBEEF", "5ec2e7", "0", "é0"], 4_000, |text| {
         if let Some(bytes) = bounded(text.as_bytes(), || unhex(text)) {
             assert_eq!(hex(&bytes), text.to_lowercase());
@@ -42,7 +42,7 @@ fn hexadecimal_reads_as_it_is_written() {
 }
 
 #[test]
-fn ids_have_their_length() {
+fn ids_accept_only_valid_lengths() {
     fuzz::run(4, vec![vec![7; 16], vec![7; 32], vec![7; 64], b"ann".to_vec()], 4_000, |bytes| {
         assert_eq!(AccountId::new(bytes).map(|id| id.as_bytes().to_vec()).is_some(), (1..=64).contains(&bytes.len()));
         assert_eq!(SessionId::from_slice(bytes).is_some(), bytes.len() == 16);
@@ -54,7 +54,7 @@ fn ids_have_their_length() {
 }
 
 #[test]
-fn no_ref_but_the_ones_on_screen_is_taken() {
+fn only_current_refs_are_accepted() {
     let (key, ticket) = (TicketKey([0x44; 32]), TicketId([9; 16]));
     let shown = [key.reference(&ticket, 3), key.reference(&ticket, 4)];
     fuzz::run(5, shown.to_vec(), 2_000, |bytes| {
@@ -64,11 +64,11 @@ fn no_ref_but_the_ones_on_screen_is_taken() {
 }
 
 #[test]
-fn whatever_stands_for_a_key_or_a_signature_verifies_nothing() {
+fn arbitrary_signatures_do_not_verify() {
     // A valid key, the identity point, and bytes that are not a point.
     let key = unhex("8a88e3dd7409f195fd52db2d3cba5d72ca6709bf1d94121bf3748801b40f6f5c").unwrap();
-    let neutral = [&[1][..], &[0; 31]].concat();
-    fuzz::run(6, vec![key, neutral, vec![0xFF; 32]], 1_000, |bytes| {
+    let identity = [&[1][..], &[0; 31]].concat();
+    fuzz::run(6, vec![key, identity, vec![0xFF; 32]], 1_000, |bytes| {
         let mut wide = [0; 64];
         let len = bytes.len().min(64);
         wide[..len].copy_from_slice(&bytes[..len]);

@@ -12,13 +12,13 @@ use http::{Request, Response};
 use kindred_core::env::Env;
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::reason::Reason;
-use kindred_wire::status::{Failure, explained};
+use kindred_wire::status::{Failure, with_reason};
 use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use crate::metrics;
-use crate::seldom::Seldom;
+use crate::seldom::LogLimiter;
 
 const NODES: &[Role] = &[Role::Node];
 /// Methods that devices call through gateways. Operators may call them too.
@@ -29,96 +29,96 @@ const ALL: &[Role] = &Role::ALL;
 
 /// A method and the roles that may call it.
 #[derive(Clone, Copy, Debug)]
-pub struct Row(pub &'static str, pub &'static [Role]);
+pub struct MethodRule(pub &'static str, pub &'static [Role]);
 
 /// Every public and internal method. Must be sorted by name, for binary search.
-pub const METHODS: &[Row] = &[
-    Row("grpc.health.v1.Health/Check", ALL),
-    Row("grpc.health.v1.Health/List", ALL),
-    Row("grpc.health.v1.Health/Watch", ALL),
-    Row("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", DEVICES),
-    Row("kindred.account.v1.Account/Delete", DEVICES),
-    Row("kindred.account.v1.Account/GetAccount", DEVICES),
-    Row("kindred.account.v1.Account/GetCluster", DEVICES),
-    Row("kindred.account.v1.Account/Lock", OPERATORS),
-    Row("kindred.account.v1.Account/Register", DEVICES),
-    Row("kindred.account.v1.Account/ReplacePrimary", DEVICES),
-    Row("kindred.account.v1.Account/SetLimit", DEVICES),
-    Row("kindred.account.v1.Account/Unlock", OPERATORS),
-    Row("kindred.admin.v1.Admin/ExportAccounts", OPERATORS),
-    Row("kindred.admin.v1.Admin/GetTopology", OPERATORS),
-    Row("kindred.admin.v1.Admin/ImportAccounts", OPERATORS),
-    Row("kindred.admin.v1.Admin/ListRegionKeys", OPERATORS),
-    Row("kindred.admin.v1.Admin/MoveAccount", OPERATORS),
-    Row("kindred.admin.v1.Admin/MoveShard", OPERATORS),
-    Row("kindred.admin.v1.Admin/MoveSlots", OPERATORS),
-    Row("kindred.admin.v1.Admin/RetireRegionKey", OPERATORS),
-    Row("kindred.admin.v1.Admin/RotateRegionKey", OPERATORS),
-    Row("kindred.admin.v1.Admin/SetNodeState", OPERATORS),
-    Row("kindred.admin.v1.Admin/SetRegionPolicy", OPERATORS),
-    Row("kindred.admin.v1.Admin/SweepSessions", OPERATORS),
-    Row("kindred.admin.v1.Admin/TransferLeader", OPERATORS),
-    Row("kindred.edge.v1.Keys/GetKeys", DEVICES),
-    Row("kindred.edge.v1.Revocations/Await", DEVICES),
-    Row("kindred.edge.v1.Revocations/Remind", DEVICES),
-    Row("kindred.edge.v1.Revocations/Watch", DEVICES),
-    Row("kindred.pairing.v1.Pairing/ApproveStream", DEVICES),
-    Row("kindred.pairing.v1.Pairing/ApproveTicket", DEVICES),
-    Row("kindred.pairing.v1.Pairing/CancelTicket", DEVICES),
-    Row("kindred.pairing.v1.Pairing/DenyTicket", DEVICES),
-    Row("kindred.pairing.v1.Pairing/OpenTicket", DEVICES),
-    Row("kindred.pairing.v1.Pairing/ScanTicket", DEVICES),
-    Row("kindred.pairing.v1.Pairing/WatchTicket", DEVICES),
-    Row("kindred.raft.v1.Peer/Exchange", NODES),
-    Row("kindred.session.v1.Session/AcquireConnection", DEVICES),
-    Row("kindred.session.v1.Session/ListSessions", DEVICES),
-    Row("kindred.session.v1.Session/Pin", DEVICES),
-    Row("kindred.session.v1.Session/Reconcile", DEVICES),
-    Row("kindred.session.v1.Session/RenewToken", DEVICES),
-    Row("kindred.session.v1.Session/RotateDeviceKey", DEVICES),
-    Row("kindred.session.v1.Session/Unlink", DEVICES),
-    Row("kindred.session.v1.Session/UnlinkOthers", DEVICES),
-    Row("kindred.session.v1.Session/Validate", DEVICES),
-    Row("kindred.session.v1.Session/ValidateStream", DEVICES),
-    Row("kindred.session.v1.Session/WatchAccount", DEVICES),
-    Row("kindred.session.v1.Session/WhySignedOut", DEVICES),
-    Row("kindred.testing.v1.Points/Hold", DEVICES),
-    Row("kindred.testing.v1.Points/Status", DEVICES),
+pub const METHODS: &[MethodRule] = &[
+    MethodRule("grpc.health.v1.Health/Check", ALL),
+    MethodRule("grpc.health.v1.Health/List", ALL),
+    MethodRule("grpc.health.v1.Health/Watch", ALL),
+    MethodRule("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", DEVICES),
+    MethodRule("kindred.account.v1.Account/Delete", DEVICES),
+    MethodRule("kindred.account.v1.Account/GetAccount", DEVICES),
+    MethodRule("kindred.account.v1.Account/GetCluster", DEVICES),
+    MethodRule("kindred.account.v1.Account/Lock", OPERATORS),
+    MethodRule("kindred.account.v1.Account/Register", DEVICES),
+    MethodRule("kindred.account.v1.Account/ReplacePrimary", DEVICES),
+    MethodRule("kindred.account.v1.Account/SetLimit", DEVICES),
+    MethodRule("kindred.account.v1.Account/Unlock", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/ExportAccounts", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/GetTopology", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/ImportAccounts", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/ListRegionKeys", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/MoveAccount", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/MoveShard", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/MoveSlots", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/RetireRegionKey", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/RotateRegionKey", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/SetNodeState", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/SetRegionPolicy", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/SweepSessions", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/TransferLeader", OPERATORS),
+    MethodRule("kindred.edge.v1.Keys/GetKeys", DEVICES),
+    MethodRule("kindred.edge.v1.Revocations/Await", DEVICES),
+    MethodRule("kindred.edge.v1.Revocations/Remind", DEVICES),
+    MethodRule("kindred.edge.v1.Revocations/Watch", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/ApproveStream", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/ApproveTicket", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/CancelTicket", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/DenyTicket", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/OpenTicket", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/ScanTicket", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/WatchTicket", DEVICES),
+    MethodRule("kindred.raft.v1.Peer/Exchange", NODES),
+    MethodRule("kindred.session.v1.Session/AcquireConnection", DEVICES),
+    MethodRule("kindred.session.v1.Session/ListSessions", DEVICES),
+    MethodRule("kindred.session.v1.Session/Pin", DEVICES),
+    MethodRule("kindred.session.v1.Session/Reconcile", DEVICES),
+    MethodRule("kindred.session.v1.Session/RenewToken", DEVICES),
+    MethodRule("kindred.session.v1.Session/RotateDeviceKey", DEVICES),
+    MethodRule("kindred.session.v1.Session/Unlink", DEVICES),
+    MethodRule("kindred.session.v1.Session/UnlinkOthers", DEVICES),
+    MethodRule("kindred.session.v1.Session/Validate", DEVICES),
+    MethodRule("kindred.session.v1.Session/ValidateStream", DEVICES),
+    MethodRule("kindred.session.v1.Session/WatchAccount", DEVICES),
+    MethodRule("kindred.session.v1.Session/WhySignedOut", DEVICES),
+    MethodRule("kindred.testing.v1.Points/Hold", DEVICES),
+    MethodRule("kindred.testing.v1.Points/Status", DEVICES),
 ];
 
 /// Looks up the rule for `package.Service/Method`.
-pub fn row(method: &str) -> Option<&'static Row> {
-    METHODS.binary_search_by(|row| row.0.cmp(method)).ok().and_then(|at| METHODS.get(at))
+pub fn rule_for(method: &str) -> Option<&'static MethodRule> {
+    METHODS.binary_search_by(|rule| rule.0.cmp(method)).ok().and_then(|at| METHODS.get(at))
 }
 
 /// Wraps `routes` in the authorization layer. Every request must carry a [`Caller`] in its extensions.
-pub fn guarded(routes: Routes, env: Env) -> Routes {
-    let told = Arc::new(Seldom::new(env.clone()));
-    Routes::from(routes.into_axum_router().layer(Guard { env, told }))
+pub fn with_authz(routes: Routes, env: Env) -> Routes {
+    let log_limiter = Arc::new(LogLimiter::new(env.clone()));
+    Routes::from(routes.into_axum_router().layer(AuthzLayer { env, log_limiter }))
 }
 
 #[derive(Clone)]
-pub struct Guard {
+pub struct AuthzLayer {
     env: Env,
-    told: Arc<Seldom>,
+    log_limiter: Arc<LogLimiter>,
 }
 
-impl<S> Layer<S> for Guard {
-    type Service = Guarded<S>;
+impl<S> Layer<S> for AuthzLayer {
+    type Service = AuthzService<S>;
 
     fn layer(&self, inner: S) -> Self::Service {
-        Guarded { inner, guard: self.clone() }
+        AuthzService { inner, layer: self.clone() }
     }
 }
 
 /// Authorizes each request and records its latency.
 #[derive(Clone)]
-pub struct Guarded<S> {
+pub struct AuthzService<S> {
     inner: S,
-    guard: Guard,
+    layer: AuthzLayer,
 }
 
-impl<S, Req, Res> Service<Request<Req>> for Guarded<S>
+impl<S, Req, Res> Service<Request<Req>> for AuthzService<S>
 where
     S: Service<Request<Req>, Response = Response<Res>>,
     S::Future: Send + 'static,
@@ -135,25 +135,25 @@ where
 
     fn call(&mut self, request: Request<Req>) -> Self::Future {
         let method = request.uri().path().strip_prefix('/').unwrap_or_default();
-        let (row, caller) = match self.guard.allowed(method, request.extensions().get::<Caller>()) {
+        let (rule, caller) = match self.layer.authorize(method, request.extensions().get::<Caller>()) {
             Ok(allowed) => allowed,
             Err(status) => return Box::pin(std::future::ready(Ok(status.into_http()))),
         };
-        let (clock, started_ms) = (self.guard.env.clock.clone(), self.guard.env.clock.monotonic_ms());
-        let answer = self.inner.call(request);
+        let (clock, started_ms) = (self.layer.env.clock.clone(), self.layer.env.clock.monotonic_ms());
+        let future = self.inner.call(request);
         Box::pin(async move {
-            let answered = answer.await;
-            let took = metrics::seconds(clock.monotonic_ms().saturating_sub(started_ms));
-            ::metrics::histogram!(metrics::CALL_SECONDS, "method" => row.0, "role" => caller.name()).record(took);
-            answered
+            let response = future.await;
+            let elapsed = metrics::seconds(clock.monotonic_ms().saturating_sub(started_ms));
+            ::metrics::histogram!(metrics::CALL_SECONDS, "method" => rule.0, "role" => caller.name()).record(elapsed);
+            response
         })
     }
 }
 
-impl Guard {
-    fn allowed(&self, method: &str, caller: Option<&Caller>) -> Result<(&'static Row, Role), Box<Status>> {
+impl AuthzLayer {
+    fn authorize(&self, method: &str, caller: Option<&Caller>) -> Result<(&'static MethodRule, Role), Box<Status>> {
         let role = caller.map(|caller| caller.role);
-        let refused = |status| {
+        let refuse = |status| {
             let reason = Reason::of(&status).map_or("none", Reason::name);
             ::metrics::counter!(metrics::REFUSALS, "reason" => reason).increment(1);
             Box::new(status)
@@ -162,25 +162,25 @@ impl Guard {
             let role = role.map_or("none", Role::name);
             Status::from(Failure::new(Reason::CallerNotAllowed).with("role", role))
         };
-        match (row(method), role) {
-            (_, None) => Err(refused(forbidden())),
+        match (rule_for(method), role) {
+            (_, None) => Err(refuse(forbidden())),
             // Tools that probe for methods expect UNIMPLEMENTED.
             (None, Some(_)) => {
                 let status = Status::unimplemented("no such method");
-                Err(refused(explained(&status, Code::Unimplemented, Reason::InvalidRequest)))
+                Err(refuse(with_reason(&status, Code::Unimplemented, Reason::InvalidRequest)))
             }
-            (Some(row), Some(role)) if row.1.contains(&role) => Ok((row, role)),
-            (Some(row), Some(role)) => {
+            (Some(rule), Some(role)) if rule.1.contains(&role) => Ok((rule, role)),
+            (Some(rule), Some(role)) => {
                 let name = caller.map(|caller| &*caller.name).unwrap_or_default();
-                if self.told.may() {
+                if self.log_limiter.allow() {
                     tracing::warn!(
-                        method = row.0,
+                        method = rule.0,
                         role = role.name(),
                         name,
                         "denied a call that the caller's role does not allow"
                     );
                 }
-                Err(refused(forbidden()))
+                Err(refuse(forbidden()))
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use kindred_core::arguments::{METHOD_REGISTER, register};
 use kindred_core::canonical::{Canonical, DeviceProof};
-use kindred_core::command::{Command, Envelope, Outcome, Proven};
+use kindred_core::command::{Command, Envelope, Outcome, Principal};
 use kindred_core::id::{AccountId, ClaimId, DeviceKey, RegionIndex, RequestId};
 use kindred_core::model::{DirectoryState, Role};
 use kindred_wire::convert;
@@ -12,12 +12,12 @@ use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
 
-use crate::by::operator;
-use crate::front::{Answered, Asked, Front, by_cluster, invalid, reply, unexpected};
+use crate::by::require_operator;
+use crate::front::{NonceResult, SignedRequest, ServiceContext, trusted_submission, invalid, reply, unexpected};
 use crate::suspensions::without_request;
 
 #[tonic::async_trait]
-impl pb::account_server::Account for Front {
+impl pb::account_server::Account for ServiceContext {
     async fn get_cluster(&self, _: Request<pb::GetClusterRequest>) -> Result<Response<pb::GetClusterReply>, Status> {
         let map = self.shards().map();
         // Never return a placeholder: proofs signed for the wrong cluster id are rejected permanently.
@@ -39,7 +39,7 @@ impl pb::account_server::Account for Front {
     ) -> Result<Response<pb::GetAccountReply>, Status> {
         let (_, extensions, request) = request.into_parts();
         let mut reply = self.read_account(request).await?;
-        if operator(&extensions).is_err() {
+        if require_operator(&extensions).is_err() {
             reply.suspensions = reply.suspensions.into_iter().map(without_request).collect();
         }
         Ok(Response::new(reply))
@@ -55,7 +55,7 @@ impl pb::account_server::Account for Front {
         request: Request<pb::ReplacePrimaryRequest>,
     ) -> Result<Response<pb::ReplacePrimaryReply>, Status> {
         let (_, extensions, request) = request.into_parts();
-        reply(self.replace(&extensions, request).await)
+        reply(self.change_primary(&extensions, request).await)
     }
 
     async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockReply>, Status> {
@@ -78,35 +78,35 @@ impl pb::account_server::Account for Front {
     }
 }
 
-impl Front {
+impl ServiceContext {
     /// Claims the id at the directory shard, then registers the account in its home region. A retry with the same
     /// request id and key derives the same claim, so it resumes an interrupted attempt.
-    async fn register_account(&self, request: pb::RegisterRequest) -> Answered<pb::RegisterReply> {
-        let (proof, key) = convert::proof_in(request.proof)?;
+    async fn register_account(&self, request: pb::RegisterRequest) -> NonceResult<pb::RegisterReply> {
+        let (proof, key) = convert::decode_proof(request.proof)?;
         let account = convert::account_id(&request.account, "account")?;
         let device_key = convert::device_key(&request.device_key, "device_key")?;
-        let device = convert::device_in(request.device)?;
+        let device = convert::decode_device(request.device)?;
         if proof.account.as_ref() != Some(&account) || proof.session.is_some() || key != device_key {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         // The proof covers the cluster id, so a node that has not joined a cluster cannot verify it.
         self.shards().cluster().ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
         // The directory shard does not verify claims, so verify the proof first.
-        if !self.verifies(&device_key, METHOD_REGISTER, &proof, &register(&account, &device_key, &device)) {
+        if !self.is_valid_proof(&device_key, METHOD_REGISTER, &proof, &register(&account, &device_key, &device)) {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         let home = match request.home_region.as_str() {
             "" => self.shards().region(),
             name => self.shards().map().region(name).ok_or_else(|| invalid("home_region"))?,
         };
-        let claim = claim_of(&proof.request, &device_key);
-        let (claim, home) = match self.claimed(&account, claim, home, &proof).await {
-            Err(taken) if taken.reason == Reason::AccountExists => self.unused(&account, &device_key).await?,
+        let claim = derive_claim_id(&proof.request, &device_key);
+        let (claim, home) = match self.claim_if_fresh(&account, claim, home, &proof).await {
+            Err(exists) if exists.reason == Reason::AccountExists => self.reusable_claim(&account, &device_key).await?,
             claimed => (claim, claimed?),
         };
 
         let command = Command::Register { account: account.clone(), claim, home, device_key, device };
-        let submission = Asked { proof, key }.submission(command);
+        let submission = SignedRequest { proof, key }.submission(command);
         // The claim is committed, so later failures must not report that the request had no effect.
         let unknown = |_| Failure::new(Reason::OutcomeUnknown);
         let committed = self.submit(self.account_shard(home, &account)?, submission).await.map_err(unknown)?;
@@ -130,16 +130,16 @@ impl Front {
 
     /// Claims the id only if the nonce is fresh, so that a replayed request claims nothing. A retry with a stale nonce
     /// continues to the home region of its existing claim, which returns the stored reply or a new nonce.
-    async fn claimed(
+    async fn claim_if_fresh(
         &self,
         account: &AccountId,
         claim: ClaimId,
         home: RegionIndex,
         proof: &DeviceProof,
     ) -> Result<RegionIndex, Failure> {
-        match self.fresh(self.account_shard(home, account)?, &proof.nonce).await {
+        match self.check_nonce(self.account_shard(home, account)?, &proof.nonce).await {
             Ok(_) => self.claim(account, claim, home, proof.request).await,
-            Err(stale) if stale.reason == Reason::NonceStale => match self.directory(account).await {
+            Err(stale) if stale.reason == Reason::NonceStale => match self.directory_entry(account).await {
                 Ok(entry) if entry.claim == claim => Ok(entry.home),
                 Ok(_) => Err(Failure::new(Reason::AccountExists)),
                 Err(missing) if missing.reason == Reason::AccountNotFound => Err(stale),
@@ -152,15 +152,15 @@ impl Front {
     /// Returns an existing claim and its home region if it produced no account, so that an abandoned registration does
     /// not reserve the id permanently. The claim never changes; the first `Register` to commit in the home region wins.
     /// Also succeeds if `device_key` already registered under the claim and only the reply was lost.
-    async fn unused(&self, account: &AccountId, device_key: &DeviceKey) -> Result<(ClaimId, RegionIndex), Failure> {
-        let entry = self.directory(account).await?;
-        let taken = || Failure::new(Reason::AccountExists);
+    async fn reusable_claim(&self, account: &AccountId, device_key: &DeviceKey) -> Result<(ClaimId, RegionIndex), Failure> {
+        let entry = self.directory_entry(account).await?;
+        let exists = || Failure::new(Reason::AccountExists);
         if entry.state == DirectoryState::Deleted {
-            return Err(taken());
+            return Err(exists());
         }
         match self.account(account, &self.region_name(entry.home)).await {
-            Ok((_, found, _)) if found.sessions.iter().all(|s| s.device_key != *device_key) => Err(taken()),
-            Err(missing) if missing.reason != Reason::AccountNotFound => Err(missing),
+            Ok((_, found, _)) if found.sessions.iter().all(|s| s.device_key != *device_key) => Err(exists()),
+            Err(failure) if failure.reason != Reason::AccountNotFound => Err(failure),
             _ => Ok((entry.claim, entry.home)),
         }
     }
@@ -175,8 +175,8 @@ impl Front {
     ) -> Result<RegionIndex, Failure> {
         let shard = self.shards().map().directory(account).ok_or_else(unexpected)?;
         let command = Command::Claim { account: account.clone(), claim, home };
-        let envelope = Envelope { request, policy_version: 0, proven: Proven::Cluster, command };
-        match self.submit(shard, by_cluster(envelope)).await?.reply {
+        let envelope = Envelope { request, policy_version: 0, principal: Principal::Cluster, command };
+        match self.submit(shard, trusted_submission(envelope)).await?.reply {
             Ok(Outcome::Claimed(entry)) if entry.claim == claim => Ok(entry.home),
             Ok(Outcome::Claimed(_)) => Err(Failure::new(Reason::AccountExists)),
             Ok(_) => Err(unexpected()),
@@ -186,7 +186,7 @@ impl Front {
 
     async fn read_account(&self, request: pb::GetAccountRequest) -> Result<pb::GetAccountReply, Failure> {
         let id = convert::account_id(&request.account, "account")?;
-        let (home, account, observed) = self.account(&id, &request.home_region).await?;
+        let (home, account, read) = self.account(&id, &request.home_region).await?;
         let companions = account.sessions.iter().filter(|s| s.role == Role::Companion).count();
         Ok(pb::GetAccountReply {
             account: request.account,
@@ -195,29 +195,29 @@ impl Front {
             auth_epoch: account.auth_epoch,
             set_version: account.set_version,
             set_digest: convert::raw(account.set_digest.as_bytes()),
-            sessions: count(account.sessions.len()),
-            companions: count(companions),
+            sessions: saturating_u32(account.sessions.len()),
+            companions: saturating_u32(companions),
             companion_limit: account.companion_limit,
-            shard_time_ms: observed.shard_time_ms,
-            applied_index: observed.applied_index,
+            shard_time_ms: read.shard_time_ms,
+            applied_index: read.applied_index,
             locked: account.locked_at_ms.is_some(),
-            locked_for_ms: account.locked_at_ms.map_or(0, |since| observed.shard_time_ms.saturating_sub(since)),
+            locked_for_ms: account.locked_at_ms.map_or(0, |since| read.shard_time_ms.saturating_sub(since)),
             record_version: account.record_version,
-            moves: Some(self.moves(&account, &observed)),
-            past: account.past.iter().map(past::record_change).collect(),
-            suspensions: self.undecided(&id).await,
+            moves: Some(self.migration_status(&account, &read)),
+            past: account.audit_trail.iter().map(past::record_change).collect(),
+            suspensions: self.pending_suspensions(&id).await,
         })
     }
 }
 
 /// Derives a claim id that is the same for every attempt of one registration and unique to it.
-fn claim_of(request: &RequestId, key: &DeviceKey) -> ClaimId {
+fn derive_claim_id(request: &RequestId, key: &DeviceKey) -> ClaimId {
     let digest = Canonical::new("kindred/claim/v1").bytes(request.as_bytes()).bytes(key.as_bytes()).digest();
     let mut claim = [0; ClaimId::LEN];
     claim.copy_from_slice(&digest.0[..ClaimId::LEN]);
     ClaimId(claim)
 }
 
-pub(crate) fn count(len: usize) -> u32 {
+pub(crate) fn saturating_u32(len: usize) -> u32 {
     u32::try_from(len).unwrap_or(u32::MAX)
 }

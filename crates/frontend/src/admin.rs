@@ -3,11 +3,11 @@
 use std::pin::Pin;
 
 use futures::{Stream, StreamExt as _};
-use kindred_core::bundle::Page;
-use kindred_core::command::{Answer, Command, Envelope, Outcome, Proven, Query};
+use kindred_core::bundle::ExportPage;
+use kindred_core::command::{Answer, Command, Envelope, Outcome, Principal, Query};
 use kindred_core::id::{AccountId, RegionIndex, RequestId, ShardId};
 use kindred_core::map::FIRST_EPOCH;
-use kindred_wire::bundle::{bundle, bundle_in, cursor_in};
+use kindred_wire::bundle::{bundle, decode_bundle, decode_cursor};
 use kindred_wire::caller::Caller;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::admin::v1 as pb;
@@ -16,36 +16,36 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
 
-use crate::by::operator;
-use crate::front::{Front, by_cluster, invalid, unexpected};
+use crate::by::require_operator;
+use crate::front::{ServiceContext, trusted_submission, invalid, unexpected};
 
 /// Maximum number of accounts in one import request.
 const IMPORT_ITEMS_MAX: usize = 256;
 /// Accounts of one request that are imported concurrently, so that their commands are batched into few log entries.
-const IMPORT_AT_ONCE: usize = 128;
+const IMPORT_CONCURRENCY: usize = 128;
 
-type Exported = Pin<Box<dyn Stream<Item = Result<pb::ExportAccountsReply, Status>> + Send>>;
+type ExportStream = Pin<Box<dyn Stream<Item = Result<pb::ExportAccountsReply, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl pb::admin_server::Admin for Front {
-    type ExportAccountsStream = Exported;
+impl pb::admin_server::Admin for ServiceContext {
+    type ExportAccountsStream = ExportStream;
 
-    async fn export_accounts(&self, request: Request<pb::ExportAccountsRequest>) -> Result<Response<Exported>, Status> {
+    async fn export_accounts(&self, request: Request<pb::ExportAccountsRequest>) -> Result<Response<ExportStream>, Status> {
         let (cursor, map) = (request.into_inner().after, self.shards().map());
         let epoch = cursor.as_ref().map_or(map.epoch, |cursor| cursor.map_epoch.max(FIRST_EPOCH));
-        let (shard, after) = cursor_in(cursor).map_err(Failure::from)?;
+        let (shard, after) = decode_cursor(cursor).map_err(Failure::from)?;
         if epoch > map.epoch {
             return Err(Failure::new(Reason::ShardUnavailable).into());
         }
         if epoch < map.epoch || map.moving().is_some() {
-            return Err(slots_move().into());
+            return Err(resharding_failure().into());
         }
         let all = map.shards().into_iter();
-        let left = all.filter_map(|(id, home)| home.map(|home| (id, home))).filter(|(id, _)| id.0 >= shard);
-        let left: Vec<_> = left.collect();
+        let shards = all.filter_map(|(id, home)| home.map(|home| (id, home))).filter(|(id, _)| id.0 >= shard);
+        let shards: Vec<_> = shards.collect();
         // If the cursor's shard no longer exists, read the next shard from its start.
-        let after = after.filter(|_| left.first().is_some_and(|(id, _)| id.0 == shard));
-        let export = Export { front: self.clone(), epoch, left, at: 0, after, over: false };
+        let after = after.filter(|_| shards.first().is_some_and(|(id, _)| id.0 == shard));
+        let export = Export { ctx: self.clone(), epoch, shards, index: 0, after, done: false };
         Ok(Response::new(Box::pin(futures::stream::unfold(export, Export::step))))
     }
 
@@ -59,7 +59,7 @@ impl pb::admin_server::Admin for Front {
             return Err(invalid("items").into());
         }
         let work = items.into_iter().map(|item| self.import(item, &operator));
-        let results = futures::stream::iter(work).buffered(IMPORT_AT_ONCE).collect().await;
+        let results = futures::stream::iter(work).buffered(IMPORT_CONCURRENCY).collect().await;
         Ok(Response::new(pb::ImportAccountsReply { results }))
     }
 
@@ -67,7 +67,7 @@ impl pb::admin_server::Admin for Front {
         &self,
         request: Request<pb::SweepSessionsRequest>,
     ) -> Result<Response<pb::SweepSessionsReply>, Status> {
-        let operator = operator(request.extensions())?;
+        let operator = require_operator(request.extensions())?;
         Ok(Response::new(self.sweep(&operator, request.into_inner()).await?))
     }
 
@@ -82,8 +82,8 @@ impl pb::admin_server::Admin for Front {
         &self,
         request: Request<pb::RotateRegionKeyRequest>,
     ) -> Result<Response<pb::RotateRegionKeyReply>, Status> {
-        let operator = operator(request.extensions())?;
-        let keys = self.next_region_key(&operator, request.into_inner()).await?;
+        let operator = require_operator(request.extensions())?;
+        let keys = self.start_key_rotation(&operator, request.into_inner()).await?;
         Ok(Response::new(pb::RotateRegionKeyReply { keys }))
     }
 
@@ -91,8 +91,8 @@ impl pb::admin_server::Admin for Front {
         &self,
         request: Request<pb::RetireRegionKeyRequest>,
     ) -> Result<Response<pb::RetireRegionKeyReply>, Status> {
-        let operator = operator(request.extensions())?;
-        let keys = self.without_region_key(&operator, &request.into_inner().name).await?;
+        let operator = require_operator(request.extensions())?;
+        let keys = self.retire_key(&operator, &request.into_inner().name).await?;
         Ok(Response::new(pb::RetireRegionKeyReply { keys }))
     }
 
@@ -104,20 +104,20 @@ impl pb::admin_server::Admin for Front {
         &self,
         request: Request<pb::SetNodeStateRequest>,
     ) -> Result<Response<pb::SetNodeStateReply>, Status> {
-        let operator = operator(request.extensions())?;
+        let operator = require_operator(request.extensions())?;
         self.set_state(&operator, request.into_inner()).await?;
         Ok(Response::new(pb::SetNodeStateReply {}))
     }
 
     async fn move_shard(&self, request: Request<pb::MoveShardRequest>) -> Result<Response<pb::MoveShardReply>, Status> {
-        let operator = operator(request.extensions())?;
-        self.place(&operator, request.into_inner()).await?;
+        let operator = require_operator(request.extensions())?;
+        self.place_shard(&operator, request.into_inner()).await?;
         Ok(Response::new(pb::MoveShardReply {}))
     }
 
     async fn move_slots(&self, request: Request<pb::MoveSlotsRequest>) -> Result<Response<pb::MoveSlotsReply>, Status> {
-        let operator = operator(request.extensions())?;
-        self.begin_transfer(&operator, request.into_inner()).await?;
+        let operator = require_operator(request.extensions())?;
+        self.start_slot_migration(&operator, request.into_inner()).await?;
         Ok(Response::new(pb::MoveSlotsReply {}))
     }
 
@@ -125,7 +125,7 @@ impl pb::admin_server::Admin for Front {
         &self,
         request: Request<pb::TransferLeaderRequest>,
     ) -> Result<Response<pb::TransferLeaderReply>, Status> {
-        self.transfer(request.into_inner()).await?;
+        self.request_leader_transfer(request.into_inner()).await?;
         Ok(Response::new(pb::TransferLeaderReply {}))
     }
 
@@ -133,7 +133,7 @@ impl pb::admin_server::Admin for Front {
         &self,
         request: Request<pb::SetRegionPolicyRequest>,
     ) -> Result<Response<pb::SetRegionPolicyReply>, Status> {
-        let operator = operator(request.extensions())?;
+        let operator = require_operator(request.extensions())?;
         self.set_policy(&operator, request.into_inner()).await?;
         Ok(Response::new(pb::SetRegionPolicyReply {}))
     }
@@ -142,62 +142,62 @@ impl pb::admin_server::Admin for Front {
         &self,
         request: Request<pb::MoveAccountRequest>,
     ) -> Result<Response<pb::MoveAccountReply>, Status> {
-        let operator = operator(request.extensions())?;
-        self.rehome(&operator, request.into_inner()).await?;
+        let operator = require_operator(request.extensions())?;
+        self.start_account_migration(&operator, request.into_inner()).await?;
         Ok(Response::new(pb::MoveAccountReply {}))
     }
 }
 
-fn slots_move() -> Failure {
+fn resharding_failure() -> Failure {
     invalid("after")
         .with("why", "a shard split or merge could make the export miss accounts; start a new export when it has finished")
 }
 
 /// An export in progress. Holds one page at a time.
 struct Export {
-    front: Front,
+    ctx: ServiceContext,
     /// The shard map epoch when the export began.
     epoch: u64,
-    left: Vec<(ShardId, RegionIndex)>,
+    shards: Vec<(ShardId, RegionIndex)>,
     /// Index of the current shard in `shards`.
-    at: usize,
+    index: usize,
     /// The last account exported from that shard.
     after: Option<AccountId>,
-    over: bool,
+    done: bool,
 }
 
 impl Export {
     async fn step(mut self) -> Option<(Result<pb::ExportAccountsReply, Status>, Self)> {
-        if self.over {
+        if self.done {
             return None;
         }
         let reply = self.next().await;
-        self.over = reply.as_ref().map_or(true, |reply| reply.done);
+        self.done = reply.as_ref().map_or(true, |reply| reply.done);
         Some((reply.map_err(Status::from), self))
     }
 
     async fn next(&mut self) -> Result<pb::ExportAccountsReply, Failure> {
-        while let Some((shard, home)) = self.left.get(self.at).copied() {
+        while let Some((shard, home)) = self.shards.get(self.index).copied() {
             let query = Query::Export(self.after.clone());
-            let page = match self.front.query(shard, query, Consistency::Linearizable).await?.answer {
+            let page = match self.ctx.query(shard, query, Consistency::Linearizable).await?.answer {
                 Answer::Export(page) => page,
                 _ => return Err(unexpected()),
             };
-            if self.front.map_at(shard).await?.is_some_and(|map| map.epoch > self.epoch) {
-                return Err(slots_move());
+            if self.ctx.map_at(shard).await?.is_some_and(|map| map.epoch > self.epoch) {
+                return Err(resharding_failure());
             }
             if let Some(last) = page.last.clone() {
                 self.after = Some(last);
                 return Ok(self.reply(shard, home, &page));
             }
-            self.at += 1;
+            self.index += 1;
             self.after = None;
         }
         Ok(pb::ExportAccountsReply { done: true, ..pb::ExportAccountsReply::default() })
     }
 
-    fn reply(&self, shard: ShardId, home: RegionIndex, page: &Page) -> pb::ExportAccountsReply {
-        let region = self.front.region_name(home);
+    fn reply(&self, shard: ShardId, home: RegionIndex, page: &ExportPage) -> pb::ExportAccountsReply {
+        let region = self.ctx.region_name(home);
         let last = page.last.as_ref().map(|last| raw(last.as_bytes())).unwrap_or_default();
         pb::ExportAccountsReply {
             accounts: page.bundles.iter().map(|b| bundle(b, region.clone())).collect(),
@@ -208,7 +208,7 @@ impl Export {
     }
 }
 
-impl Front {
+impl ServiceContext {
     async fn import(&self, item: pb::ImportItem, operator: &str) -> pb::ImportResult {
         let result = match self.import_one(item, operator).await {
             Ok(installed) => pb::import_result::Result::Installed(installed),
@@ -220,16 +220,16 @@ impl Front {
     /// Claims the id at the directory shard, then installs the account in its home region, as registration does.
     async fn import_one(&self, item: pb::ImportItem, operator: &str) -> Result<pb::Installed, Failure> {
         let request = convert::request_id(&item.request_id, "request_id")?;
-        let told = item.account.ok_or_else(|| invalid("account"))?;
-        let home_region = if item.home_region.is_empty() { &told.home_region } else { &item.home_region };
+        let encoded = item.account.ok_or_else(|| invalid("account"))?;
+        let home_region = if item.home_region.is_empty() { &encoded.home_region } else { &item.home_region };
         let home = self.shards().map().region(home_region).ok_or_else(|| invalid("home_region"))?;
-        let bundle = bundle_in(told, home)?;
+        let bundle = decode_bundle(encoded, home)?;
         // Validate first: an unused claim would reserve the id permanently.
         bundle.check().map_err(invalid)?;
         let (account, claim) = (bundle.account.id.clone(), bundle.claim(&request, home));
         let home = self.claim(&account, claim, home, request).await?;
         let command = Command::Install { bundle: Box::new(bundle), claim, home };
-        let committed = self.submit(self.account_shard(home, &account)?, by_operator(request, operator, command));
+        let committed = self.submit(self.account_shard(home, &account)?, operator_submission(request, operator, command));
         // The claim is committed, so later failures must not report that the request had no effect.
         let unknown = |_| Failure::new(Reason::OutcomeUnknown);
         match committed.await.map_err(unknown)?.reply {
@@ -242,6 +242,6 @@ impl Front {
     }
 }
 
-pub(crate) fn by_operator(request: RequestId, name: &str, command: Command) -> kindred_core::command::Submission {
-    by_cluster(Envelope { request, policy_version: 0, proven: Proven::Operator(name.to_owned()), command })
+pub(crate) fn operator_submission(request: RequestId, name: &str, command: Command) -> kindred_core::command::Submission {
+    trusted_submission(Envelope { request, policy_version: 0, principal: Principal::Operator(name.to_owned()), command })
 }

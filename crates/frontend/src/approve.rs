@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kindred_core::apply::link_of;
+use kindred_core::apply::link_command;
 use kindred_core::command::{Command, Outcome};
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::ENVELOPE_BYTES_MAX;
@@ -15,54 +15,54 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 use kindred_wire::status::Failure;
 
-use crate::front::{Answered, Asked, Front, invalid, unexpected};
+use crate::front::{NonceResult, SignedRequest, ServiceContext, invalid, unexpected};
 use crate::metrics;
 
 /// Failpoint: the ticket is approved, but the link is not committed.
-pub(crate) const POINT_APPROVED: &str = "ticket.approved";
+pub(crate) const FAILPOINT_APPROVED: &str = "ticket.approved";
 /// Failpoint: the link is committed, but the ticket is not settled.
-pub(crate) const POINT_LINKED: &str = "link.committed";
+pub(crate) const FAILPOINT_LINKED: &str = "link.committed";
 /// Failpoint: the ticket is settled, but the companion is not notified.
-pub(crate) const POINT_SETTLED: &str = "ticket.settled";
+pub(crate) const FAILPOINT_SETTLED: &str = "ticket.settled";
 
 /// How long `Link` is retried. This bounds only the caller's wait; the cluster completes the link regardless.
-const LINK_WITHIN: Duration = Duration::from_secs(10);
+const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl Front {
-    pub(crate) async fn approve(&self, request: pb::ApproveTicketRequest) -> Answered<pb::ApproveTicketReply> {
+impl ServiceContext {
+    pub(crate) async fn approve(&self, request: pb::ApproveTicketRequest) -> NonceResult<pb::ApproveTicketReply> {
         let started_ms = self.env().clock.monotonic_ms();
-        let (proof, key) = convert::proof_in(request.proof)?;
-        let approval = convert::approval_in(request.approval)?;
+        let (proof, key) = convert::decode_proof(request.proof)?;
+        let approval = convert::decode_approval(request.approval)?;
         if request.envelope.len() > ENVELOPE_BYTES_MAX {
             return Err(invalid("envelope"));
         }
-        let asked = Asked { proof, key };
-        let (account, caller, id) = (asked.account()?, asked.session()?, approval.ticket);
+        let signed = SignedRequest { proof, key };
+        let (account, caller, id) = (signed.account()?, signed.session()?, approval.ticket);
         if account != approval.account || caller != approval.approver {
             return Err(Failure::new(Reason::ApprovalInvalid));
         }
-        let number = convert::number_in(&request.number)?;
+        let number = convert::decode_match_number(&request.number)?;
         let command = Command::Approve { ticket: id, approval, envelope: request.envelope.to_vec(), number };
-        let (ticket, committed) = self.submit_ticket(&id, asked.submission(command)).await?;
+        let (ticket, committed) = self.submit_ticket(&id, signed.submission(command)).await?;
 
         let receipt = match &ticket.state {
             TicketState::Approved { .. } => {
-                self.reach(POINT_APPROVED, &account, committed.log_index).await;
+                self.failpoint(FAILPOINT_APPROVED, &account, committed.log_index).await;
                 let (receipt, log_index) = match self.link(&ticket, &caller).await {
                     Ok(linked) => linked,
-                    Err(refused) => return Err(self.or_signed_out(refused, &account, Some(&caller)).await),
+                    Err(failure) => return Err(self.or_signed_out(failure, &account, Some(&caller)).await),
                 };
-                self.reach(POINT_LINKED, &account, log_index).await;
+                self.failpoint(FAILPOINT_LINKED, &account, log_index).await;
                 receipt
             }
             // This is a retry, or the leader completed the saga first.
             TicketState::Linked { receipt, .. } => {
-                self.reach(POINT_SETTLED, &account, committed.log_index).await;
+                self.failpoint(FAILPOINT_SETTLED, &account, committed.log_index).await;
                 receipt.clone()
             }
             TicketState::Refused { reason, .. } => {
-                let refused = Failure::rejected(reason, Some(&caller));
-                return Err(self.or_signed_out(refused, &account, Some(&caller)).await);
+                let failure = Failure::rejected(reason, Some(&caller));
+                return Err(self.or_signed_out(failure, &account, Some(&caller)).await);
             }
             TicketState::Expired => return Err(Failure::new(Reason::TicketExpired)),
             TicketState::Denied => return Err(Failure::new(Reason::TicketDenied)),
@@ -70,8 +70,8 @@ impl Front {
             TicketState::Locked => return Err(Failure::new(Reason::TicketLocked)),
             TicketState::Open | TicketState::Scanned(_) => return Err(Failure::new(Reason::TicketNotReady)),
         };
-        let took_ms = self.env().clock.monotonic_ms().saturating_sub(started_ms);
-        ::metrics::histogram!(metrics::LINK_SECONDS).record(metrics::seconds(took_ms));
+        let elapsed_ms = self.env().clock.monotonic_ms().saturating_sub(started_ms);
+        ::metrics::histogram!(metrics::LINK_SECONDS).record(metrics::seconds(elapsed_ms));
         Ok((pb::ApproveTicketReply { receipt: Some(convert::receipt(&receipt)) }, committed.nonce))
     }
 
@@ -79,10 +79,10 @@ impl Front {
     /// outcome is unknown, because the cluster continues the saga.
     async fn link(&self, ticket: &Ticket, caller: &SessionId) -> Result<(Receipt, u64), Failure> {
         let TicketState::Approved { scan, .. } = &ticket.state else { return Err(unexpected()) };
-        let envelope = link_of(ticket).ok_or_else(unexpected)?;
-        let tried = tokio::time::timeout(LINK_WITHIN, async {
+        let envelope = link_command(ticket).ok_or_else(unexpected)?;
+        let attempts = tokio::time::timeout(LINK_TIMEOUT, async {
             loop {
-                let pause_ms = match self.submit_home(&scan.account, scan.home, envelope.clone()).await {
+                let backoff_ms = match self.submit_home(&scan.account, scan.home, envelope.clone()).await {
                     Ok(committed) => return committed,
                     Err(ShardError::Unavailable { retry_after_ms } | ShardError::Overloaded { retry_after_ms }) => {
                         retry_after_ms
@@ -90,13 +90,13 @@ impl Front {
                     Err(ShardError::OutcomeUnknown) => 50,
                     Err(ShardError::DiskFull) => 1_000,
                 };
-                tokio::time::sleep(Duration::from_millis(pause_ms.clamp(20, 1_000))).await;
+                tokio::time::sleep(Duration::from_millis(backoff_ms.clamp(20, 1_000))).await;
             }
         });
-        let Ok(committed) = tried.await else { return Err(Failure::new(Reason::OutcomeUnknown)) };
+        let Ok(committed) = attempts.await else { return Err(Failure::new(Reason::OutcomeUnknown)) };
         match committed.reply {
             Ok(Outcome::Decided(outcome)) => {
-                decided(&outcome, Some(caller)).map(|receipt| (receipt, committed.log_index))
+                outcome_to_result(&outcome, Some(caller)).map(|receipt| (receipt, committed.log_index))
             }
             Ok(_) => Err(unexpected()),
             Err(rejection) => Err(Failure::rejected(&rejection, Some(caller))),
@@ -105,7 +105,7 @@ impl Front {
 }
 
 /// Converts the account shard's decision into a result for `caller`.
-pub(crate) fn decided(outcome: &TicketOutcome, caller: Option<&SessionId>) -> Result<Receipt, Failure> {
+pub(crate) fn outcome_to_result(outcome: &TicketOutcome, caller: Option<&SessionId>) -> Result<Receipt, Failure> {
     match outcome {
         TicketOutcome::Linked(receipt) => Ok(receipt.clone()),
         TicketOutcome::Refused(reason) => Err(Failure::rejected(reason, caller)),
@@ -115,7 +115,7 @@ pub(crate) fn decided(outcome: &TicketOutcome, caller: Option<&SessionId>) -> Re
 }
 
 /// Builds the LINKED message. Pass `envelope` only for a caller that has proved possession of the device key.
-pub(crate) fn linked(account: &AccountId, receipt: &Receipt, envelope: Option<&[u8]>) -> pb::Linked {
+pub(crate) fn linked_message(account: &AccountId, receipt: &Receipt, envelope: Option<&[u8]>) -> pb::Linked {
     pb::Linked {
         account: convert::raw(account.as_bytes()),
         session: convert::raw(receipt.session.as_bytes()),

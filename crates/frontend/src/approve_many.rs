@@ -8,104 +8,104 @@ use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, Fuse, FuturesUnordered};
 use kindred_core::limits::APPROVALS_MAX;
-use kindred_wire::approvals::answer;
+use kindred_wire::approvals::encode_answer;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Status, Streaming};
 
-use crate::front::{Answered, Front, invalid};
+use crate::front::{NonceResult, ServiceContext, invalid};
 use crate::metrics;
 
 /// Maximum approvals in flight per stream. At the limit, the stream stops reading requests.
-const UNDER_WAY_MAX: usize = 1_024;
+const IN_FLIGHT_MAX: usize = 1_024;
 /// The same limit in bytes, which one message may exceed. Bounds the memory held for a caller that reads no answers.
-const UNDER_WAY_BYTES: usize = 1 << 20;
+const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 /// Approximate size of an approval without its envelope.
 const APPROVAL_BYTES: usize = 1_024;
 
-pub(crate) type Replies = BoxStream<'static, Result<pb::ApproveStreamReply, Status>>;
+pub(crate) type ReplyStream = BoxStream<'static, Result<pb::ApproveStreamReply, Status>>;
 
 /// Runs the approvals in `messages`. Each reply holds all the answers that are ready.
-pub(crate) fn replies(front: Front, messages: Streaming<pb::ApproveStreamRequest>) -> Replies {
-    let course = Course {
-        front,
+pub(crate) fn replies(ctx: ServiceContext, messages: Streaming<pb::ApproveStreamRequest>) -> ReplyStream {
+    let state = StreamState {
+        ctx,
         messages: messages.fuse(),
-        refused: None,
-        under_way_bytes: 0,
+        error: None,
+        in_flight_bytes: 0,
         answers: FuturesUnordered::new(),
     };
-    let answers = stream::unfold(Some(course), |course| async {
-        let mut course = course?;
-        let answer = course.next().await?;
-        let goes_on = answer.is_ok();
-        Some((answer, goes_on.then_some(course)))
+    let answers = stream::unfold(Some(state), |state| async {
+        let mut state = state?;
+        let answer = state.next().await?;
+        let is_ok = answer.is_ok();
+        Some((answer, is_ok.then_some(state)))
     });
-    answers.ready_chunks(APPROVALS_MAX).flat_map(|done| stream::iter(packed(done))).boxed()
+    answers.ready_chunks(APPROVALS_MAX).flat_map(|done| stream::iter(pack_answers(done))).boxed()
 }
 
 /// Packs answers into one reply, followed by the stream's terminal error if there is one.
-fn packed(
+fn pack_answers(
     done: Vec<Result<pb::ApprovalAnswer, Status>>,
 ) -> impl Iterator<Item = Result<pb::ApproveStreamReply, Status>> {
-    let (mut answers, mut refused) = (Vec::with_capacity(done.len()), None);
+    let (mut answers, mut error) = (Vec::with_capacity(done.len()), None);
     for answer in done {
         match answer {
             Ok(answer) => answers.push(answer),
-            Err(status) => refused = Some(Err(status)),
+            Err(status) => error = Some(Err(status)),
         }
     }
     let reply = (!answers.is_empty()).then(|| Ok(pb::ApproveStreamReply { answers }));
-    reply.into_iter().chain(refused)
+    reply.into_iter().chain(error)
 }
 
 /// An answer and the size of its request.
-type Done = (pb::ApprovalAnswer, usize);
+type SizedAnswer = (pb::ApprovalAnswer, usize);
 
-struct Course {
-    front: Front,
+struct StreamState {
+    ctx: ServiceContext,
     messages: Fuse<Streaming<pb::ApproveStreamRequest>>,
     /// The error that stopped reading. Returned after all approvals in flight have been answered.
-    refused: Option<Status>,
-    under_way_bytes: usize,
-    answers: FuturesUnordered<BoxFuture<'static, Done>>,
+    error: Option<Status>,
+    in_flight_bytes: usize,
+    answers: FuturesUnordered<BoxFuture<'static, SizedAnswer>>,
 }
 
-impl Course {
+impl StreamState {
     /// Returns the next answer, and finally the terminal error if there is one.
     async fn next(&mut self) -> Option<Result<pb::ApprovalAnswer, Status>> {
         loop {
-            let has_room = self.answers.len() < UNDER_WAY_MAX && self.under_way_bytes < UNDER_WAY_BYTES;
+            let has_room = self.answers.len() < IN_FLIGHT_MAX && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX;
             tokio::select! {
                 biased;
                 Some((answer, bytes)) = self.answers.next() => {
-                    self.under_way_bytes -= bytes;
+                    self.in_flight_bytes -= bytes;
                     return Some(Ok(answer));
                 }
-                Some(message) = self.messages.next(), if has_room && self.refused.is_none() => {
-                    self.refused = message.and_then(|message| self.begin(message).map_err(Status::from)).err();
+                Some(message) = self.messages.next(), if has_room && self.error.is_none() => {
+                    self.error = message.and_then(|message| self.start_batch(message).map_err(Status::from)).err();
                 }
-                else => return self.refused.take().map(Err),
+                else => return self.error.take().map(Err),
             }
         }
     }
 
-    fn begin(&mut self, message: pb::ApproveStreamRequest) -> Result<(), Failure> {
+    fn start_batch(&mut self, message: pb::ApproveStreamRequest) -> Result<(), Failure> {
         if message.approvals.is_empty() || message.approvals.len() > APPROVALS_MAX {
             return Err(invalid("approvals"));
         }
         // Each approval gets the same deadline as a unary call.
-        let until = Instant::now() + self.front.call_within();
+        let deadline = Instant::now() + self.ctx.call_timeout();
         for approval in message.approvals {
             let bytes = APPROVAL_BYTES + approval.request.as_ref().map_or(0, |request| request.envelope.len());
-            self.under_way_bytes += bytes;
-            let (front, number) = (self.front.clone(), approval.number);
+            self.in_flight_bytes += bytes;
+            let (ctx, number) = (self.ctx.clone(), approval.number);
             self.answers.push(Box::pin(async move {
-                let answered = front.approve(approval.request.map(|request| *request).unwrap_or_default());
+                let result = ctx.approve(approval.request.map(|request| *request).unwrap_or_default());
                 // The cluster continues the saga after a timeout.
-                let late = |_| Err(Failure::new(Reason::OutcomeUnknown));
-                (told(number, timeout_at(until, answered).await.unwrap_or_else(late)), bytes)
+                let timed_out = |_| Err(Failure::new(Reason::OutcomeUnknown));
+                (count_and_encode(number, timeout_at(deadline, result).await.unwrap_or_else(timed_out)), bytes)
             }));
         }
         Ok(())
@@ -113,9 +113,9 @@ impl Course {
 }
 
 /// Encodes an answer. Counts refusals here, because the middleware cannot see those inside a stream message.
-fn told(number: u64, answered: Answered<pb::ApproveTicketReply>) -> pb::ApprovalAnswer {
-    if let Err(failure) = &answered {
+fn count_and_encode(number: u64, result: NonceResult<pb::ApproveTicketReply>) -> pb::ApprovalAnswer {
+    if let Err(failure) = &result {
         ::metrics::counter!(metrics::REFUSALS, "reason" => failure.reason.name()).increment(1);
     }
-    answer(number, answered)
+    encode_answer(number, result)
 }

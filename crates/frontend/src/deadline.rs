@@ -17,28 +17,28 @@ const GRPC_TIMEOUT: &str = "grpc-timeout";
 /// Maximum number of digits in `grpc-timeout`, per the gRPC specification.
 const DIGITS_MAX: usize = 8;
 
-pub(crate) fn bounded(routes: Routes, within: Duration) -> Routes {
-    Routes::from(routes.into_axum_router().layer(Deadline(within)))
+pub(crate) fn with_deadline(routes: Routes, timeout: Duration) -> Routes {
+    Routes::from(routes.into_axum_router().layer(DeadlineLayer(timeout)))
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Deadline(Duration);
+struct DeadlineLayer(Duration);
 
-impl<S> Layer<S> for Deadline {
-    type Service = Bounded<S>;
+impl<S> Layer<S> for DeadlineLayer {
+    type Service = DeadlineService<S>;
 
     fn layer(&self, inner: S) -> Self::Service {
-        Bounded { inner, within: self.0 }
+        DeadlineService { inner, timeout: self.0 }
     }
 }
 
 #[derive(Clone, Debug)]
-struct Bounded<S> {
+struct DeadlineService<S> {
     inner: S,
-    within: Duration,
+    timeout: Duration,
 }
 
-impl<S, Req, Res> Service<Request<Req>> for Bounded<S>
+impl<S, Req, Res> Service<Request<Req>> for DeadlineService<S>
 where
     S: Service<Request<Req>, Response = Response<Res>>,
     S::Future: Send + 'static,
@@ -53,11 +53,11 @@ where
     }
 
     fn call(&mut self, request: Request<Req>) -> Self::Future {
-        let within = asked(request.headers()).map_or(self.within, |asked| asked.min(self.within));
-        let answer = self.inner.call(request);
+        let timeout = parse_grpc_timeout(request.headers()).map_or(self.timeout, |requested| requested.min(self.timeout));
+        let response = self.inner.call(request);
         Box::pin(async move {
-            match tokio::time::timeout(within, answer).await {
-                Ok(answered) => answered,
+            match tokio::time::timeout(timeout, response).await {
+                Ok(result) => result,
                 // The command may have been proposed. A retry with the same request id returns the outcome.
                 Err(_) => Ok(Status::from(Failure::new(Reason::OutcomeUnknown)).into_http()),
             }
@@ -66,7 +66,7 @@ where
 }
 
 /// Parses the `grpc-timeout` header. Returns `None` if it is missing or malformed.
-fn asked(headers: &HeaderMap) -> Option<Duration> {
+fn parse_grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(GRPC_TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > DIGITS_MAX || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -89,27 +89,27 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_call_that_takes_too_long_has_an_unknown_outcome() {
+    async fn timeout_returns_outcome_unknown() {
         let endless = tower::service_fn(|_: Request<()>| std::future::pending::<Result<Response<()>, ()>>());
-        for (header, within_ms) in [(None, 30_000), (Some("250m"), 250), (Some("1H"), 30_000), (Some("soon"), 30_000)] {
+        for (header, timeout_ms) in [(None, 30_000), (Some("250m"), 250), (Some("1H"), 30_000), (Some("soon"), 30_000)] {
             let mut request = Request::new(());
             if let Some(header) = header {
                 request.headers_mut().insert(GRPC_TIMEOUT, http::HeaderValue::from_static(header));
             }
             let started = tokio::time::Instant::now();
-            let answer = Deadline(Duration::from_secs(30)).layer(endless).call(request).await.unwrap();
-            let status = Status::from_header_map(answer.headers()).unwrap();
+            let response = DeadlineLayer(Duration::from_secs(30)).layer(endless).call(request).await.unwrap();
+            let status = Status::from_header_map(response.headers()).unwrap();
             assert_eq!(Reason::of(&status), Some(Reason::OutcomeUnknown));
             // Time is paused, so the elapsed time is exact.
-            assert_eq!(started.elapsed().as_millis(), within_ms, "{header:?}");
+            assert_eq!(started.elapsed().as_millis(), timeout_ms, "{header:?}");
         }
     }
 
     #[test]
-    fn a_timeout_is_read_as_the_protocol_says() {
+    fn parses_grpc_timeout_header() {
         let read = |text: &str| {
             let value = http::HeaderValue::from_str(text).unwrap();
-            asked(&[(http::HeaderName::from_static(GRPC_TIMEOUT), value)].into_iter().collect())
+            parse_grpc_timeout(&[(http::HeaderName::from_static(GRPC_TIMEOUT), value)].into_iter().collect())
         };
         assert_eq!(read("5S"), Some(Duration::from_secs(5)));
         assert_eq!(read("250m"), Some(Duration::from_millis(250)));

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use http::{HeaderMap, Request, Response};
 use hyper::body::{Body, Bytes, Frame, SizeHint};
 use kindred_wire::reason::Reason;
-use kindred_wire::status::explained;
+use kindred_wire::status::with_reason;
 use tonic::service::Routes;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
@@ -18,31 +18,31 @@ use crate::metrics;
 const GRPC_STATUS: &str = "grpc-status";
 const GRPC_DETAILS: &str = "grpc-status-details-bin";
 
-pub fn mandatory(routes: Routes) -> Routes {
-    Routes::from(routes.into_axum_router().layer(Mandatory))
+pub fn with_error_details(routes: Routes) -> Routes {
+    Routes::from(routes.into_axum_router().layer(ErrorDetailsLayer))
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Mandatory;
+pub struct ErrorDetailsLayer;
 
-impl<S> Layer<S> for Mandatory {
-    type Service = Explaining<S>;
+impl<S> Layer<S> for ErrorDetailsLayer {
+    type Service = ErrorDetailsService<S>;
 
     fn layer(&self, inner: S) -> Self::Service {
-        Explaining(inner)
+        ErrorDetailsService(inner)
     }
 }
 
 #[derive(Clone, Debug)]
-pub struct Explaining<S>(S);
+pub struct ErrorDetailsService<S>(S);
 
-impl<S, Req, Res> Service<Request<Req>> for Explaining<S>
+impl<S, Req, Res> Service<Request<Req>> for ErrorDetailsService<S>
 where
     S: Service<Request<Req>, Response = Response<Res>>,
     S::Future: Send + 'static,
     Res: Body<Data = Bytes> + Unpin,
 {
-    type Response = Response<Explained<Res>>;
+    type Response = Response<ErrorDetailsBody<Res>>;
     type Error = S::Error;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
@@ -51,27 +51,27 @@ where
     }
 
     fn call(&mut self, request: Request<Req>) -> Self::Future {
-        let answer = self.0.call(request);
+        let future = self.0.call(request);
         Box::pin(async move {
-            let mut response = answer.await?;
-            explain(response.headers_mut());
-            Ok(response.map(Explained))
+            let mut response = future.await?;
+            add_details(response.headers_mut());
+            Ok(response.map(ErrorDetailsBody))
         })
     }
 }
 
 /// A response body that adds error details to its trailers.
 #[derive(Debug)]
-pub struct Explained<B>(B);
+pub struct ErrorDetailsBody<B>(B);
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Explained<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for ErrorDetailsBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
         Pin::new(&mut self.0).poll_frame(cx).map_ok(|frame| match frame.into_trailers() {
             Ok(mut trailers) => {
-                explain(&mut trailers);
+                add_details(&mut trailers);
                 Frame::trailers(trailers)
             }
             Err(data) => data,
@@ -88,7 +88,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Explained<B> {
 }
 
 /// Adds details to a status that has none, and counts every refusal.
-fn explain(headers: &mut HeaderMap) {
+fn add_details(headers: &mut HeaderMap) {
     let failed = headers.get(GRPC_STATUS).is_some_and(|code| code.as_bytes() != b"0");
     if !failed {
         return;
@@ -96,7 +96,7 @@ fn explain(headers: &mut HeaderMap) {
     let Some(mut status) = Status::from_header_map(headers) else { return };
     if !headers.contains_key(GRPC_DETAILS) {
         let (code, reason) = classify(status.code());
-        status = explained(&status, code, reason);
+        status = with_reason(&status, code, reason);
         // Cannot fail: the message came from a header, and the details are base64.
         let _ = status.add_header(headers);
     }

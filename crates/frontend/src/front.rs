@@ -4,38 +4,38 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::canonical::{DeviceProof, proof_bytes};
-use kindred_core::command::{Answer, Command, Committed, Envelope, Outcome, Proven, Query, SessionStatus, Submission};
+use kindred_core::command::{Answer, Command, CommitResult, Envelope, Outcome, Principal, Query, SessionStatus, Submission};
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, DeviceKey, Digest, RegionIndex, SessionId, ShardId, TicketId};
 use kindred_core::limits::PROPOSE_WITHIN_MS_MAX;
 use kindred_core::model::{Account, DirectoryEntry, Rejection, Stub, Ticket};
 use kindred_core::signatures::verify;
 use kindred_wire::convert;
-use kindred_wire::homes::{self, Said, Search};
+use kindred_wire::homes::{self, Lookup, HomeSearch};
 use kindred_wire::nonce;
 use kindred_wire::pb::session::v1::ShardPosition;
 use kindred_wire::reason::Reason;
-use kindred_wire::shards::{Consistency, Observed, Points, ShardError, Shards};
+use kindred_wire::shards::{Consistency, ReadResult, FailpointHook, ShardError, Shards};
 use kindred_wire::status::Failure;
-use kindred_wire::turnstile::Turnstile;
+use kindred_wire::turnstile::BulkThrottle;
 use tokio::sync::Semaphore;
 use tonic::{Response, Status};
 
 use crate::homes::Homes;
-use crate::presence::Seen;
-use crate::revocations::position;
-use crate::signing::Signing;
-use crate::suspensions::Silences;
+use crate::presence::ActivityTracker;
+use crate::revocations::position_to_proto;
+use crate::signing::TokenSigner;
+use crate::suspensions::UnreachableShards;
 
 /// A submission is dropped if no leader has proposed it within this time.
 pub(crate) const PROPOSE_WITHIN_MS: u64 = 5_000;
 /// After this time a submission's outcome is unknown.
-const SUBMIT_WITHIN: Duration = Duration::from_secs(10);
-const QUERY_WITHIN: Duration = Duration::from_secs(5);
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for a migrating account.
-const PATIENCE: Duration = Duration::from_secs(2);
+const MIGRATION_WAIT: Duration = Duration::from_secs(2);
 /// Retry delay suggested for a migrating account.
-const MOVING_RETRY_MS: u64 = 100;
+const MIGRATION_RETRY_MS: u64 = 100;
 /// The linking policy version. There is only one policy.
 pub(crate) const POLICY_VERSION: u64 = 0;
 
@@ -43,29 +43,29 @@ const _: () = assert!(PROPOSE_WITHIN_MS <= PROPOSE_WITHIN_MS_MAX);
 
 /// State shared by all services. Clones are cheap handles.
 #[derive(Clone)]
-pub(crate) struct Front(Arc<Inner>);
+pub(crate) struct ServiceContext(Arc<Inner>);
 
 struct Inner {
     shards: Arc<dyn Shards>,
-    points: Arc<dyn Points>,
+    failpoints: Arc<dyn FailpointHook>,
     env: Env,
-    homes: Homes,
-    seen: Seen,
-    signing: Arc<Signing>,
-    silences: Silences,
-    call_within: Duration,
+    home_cache: Homes,
+    activity: ActivityTracker,
+    signing: Arc<TokenSigner>,
+    unreachable_shards: UnreachableShards,
+    call_timeout: Duration,
     /// Limits concurrent `Await` calls.
-    waiting: Semaphore,
-    bulk: Turnstile,
+    await_permits: Semaphore,
+    bulk_throttle: BulkThrottle,
 }
 
 /// A device's proof, and the key that it claims to be signed by.
-pub(crate) struct Asked {
+pub(crate) struct SignedRequest {
     pub(crate) proof: DeviceProof,
     pub(crate) key: DeviceKey,
 }
 
-impl Asked {
+impl SignedRequest {
     pub(crate) fn account(&self) -> Result<AccountId, Failure> {
         self.proof.account.clone().ok_or_else(|| invalid("proof.account"))
     }
@@ -76,26 +76,26 @@ impl Asked {
 
     /// Attaches this proof to `command`. The principal is unverified until the leader checks the proof.
     pub(crate) fn submission(&self, command: Command) -> Submission {
-        let proven = match self.proof.session {
-            Some(session) => Proven::Session { session, key: self.key, auth_epoch: self.proof.auth_epoch },
-            None => Proven::Key(self.key),
+        let principal = match self.proof.session {
+            Some(session) => Principal::Session { session, key: self.key, auth_epoch: self.proof.auth_epoch },
+            None => Principal::Key(self.key),
         };
-        let envelope = Envelope { request: self.proof.request, policy_version: POLICY_VERSION, proven, command };
+        let envelope = Envelope { request: self.proof.request, policy_version: POLICY_VERSION, principal, command };
         let (proof, within) = (Some(self.proof.clone()), PROPOSE_WITHIN_MS);
         Submission { envelope, proof, possession: None, reference: None, propose_within_ms: within }
     }
 }
 
 /// Builds a submission without a device proof, for a principal that this node vouches for.
-pub(crate) fn by_cluster(envelope: Envelope) -> Submission {
+pub(crate) fn trusted_submission(envelope: Envelope) -> Submission {
     Submission { envelope, proof: None, possession: None, reference: None, propose_within_ms: PROPOSE_WITHIN_MS }
 }
 
 /// A reply and the nonce for the caller's next proof.
-pub(crate) type Answered<T> = Result<(T, Vec<u8>), Failure>;
+pub(crate) type NonceResult<T> = Result<(T, Vec<u8>), Failure>;
 
 /// Builds the response, with the nonce in its metadata.
-pub(crate) fn reply<T>(answer: Answered<T>) -> Result<Response<T>, Status> {
+pub(crate) fn reply<T>(answer: NonceResult<T>) -> Result<Response<T>, Status> {
     let (message, next) = answer?;
     Ok(nonce::reply(message, &next))
 }
@@ -110,39 +110,39 @@ pub(crate) fn unexpected() -> Failure {
     Failure::new(Reason::OutcomeUnknown)
 }
 
-impl Front {
+impl ServiceContext {
     pub(crate) fn new(
         shards: Arc<dyn Shards>,
-        points: Arc<dyn Points>,
+        failpoints: Arc<dyn FailpointHook>,
         env: Env,
-        signing: Arc<Signing>,
-        call_within: Duration,
+        signing: Arc<TokenSigner>,
+        call_timeout: Duration,
     ) -> Self {
-        let waiting = Semaphore::new(crate::heard::WAITING_MAX);
-        let (homes, seen, silences) = (Homes::default(), Seen::default(), Silences::default());
-        let bulk = Turnstile::default();
-        Self(Arc::new(Inner { shards, points, env, homes, seen, signing, silences, call_within, waiting, bulk }))
+        let await_permits = Semaphore::new(crate::heard::CONCURRENT_AWAITS_MAX);
+        let (home_cache, activity, unreachable_shards) = (Homes::default(), ActivityTracker::default(), UnreachableShards::default());
+        let bulk_throttle = BulkThrottle::default();
+        Self(Arc::new(Inner { shards, failpoints, env, home_cache, activity, signing, unreachable_shards, call_timeout, await_permits, bulk_throttle }))
     }
 
-    pub(crate) fn signing(&self) -> &Signing {
+    pub(crate) fn signing(&self) -> &TokenSigner {
         &self.0.signing
     }
 
-    pub(crate) fn seen(&self) -> &Seen {
-        &self.0.seen
+    pub(crate) fn activity(&self) -> &ActivityTracker {
+        &self.0.activity
     }
 
-    pub(crate) fn silences(&self) -> &Silences {
-        &self.0.silences
+    pub(crate) fn unreachable_shards(&self) -> &UnreachableShards {
+        &self.0.unreachable_shards
     }
 
-    pub(crate) fn waiting(&self) -> &Semaphore {
-        &self.0.waiting
+    pub(crate) fn await_permits(&self) -> &Semaphore {
+        &self.0.await_permits
     }
 
     /// The throttle for batch work on streams.
-    pub(crate) fn bulk(&self) -> &Turnstile {
-        &self.0.bulk
+    pub(crate) fn bulk_throttle(&self) -> &BulkThrottle {
+        &self.0.bulk_throttle
     }
 
     pub(crate) fn shards(&self) -> &dyn Shards {
@@ -154,12 +154,12 @@ impl Front {
     }
 
     /// The maximum duration of one call.
-    pub(crate) fn call_within(&self) -> Duration {
-        self.0.call_within
+    pub(crate) fn call_timeout(&self) -> Duration {
+        self.0.call_timeout
     }
 
-    pub(crate) async fn reach(&self, point: &'static str, account: &AccountId, log_index: u64) {
-        self.0.points.reach(point, account, log_index).await;
+    pub(crate) async fn failpoint(&self, point: &'static str, account: &AccountId, log_index: u64) {
+        self.0.failpoints.reach(point, account, log_index).await;
     }
 
     /// Returns a region's name, or an empty string if it is not in the shard map.
@@ -169,31 +169,31 @@ impl Front {
     }
 
     /// Returns true if `key` signed `proof` for `method` and `arguments`.
-    pub(crate) fn verifies(&self, key: &DeviceKey, method: &str, proof: &DeviceProof, arguments: &Digest) -> bool {
+    pub(crate) fn is_valid_proof(&self, key: &DeviceKey, method: &str, proof: &DeviceProof, arguments: &Digest) -> bool {
         let Some(cluster) = self.shards().cluster() else { return false };
         verify(key, &proof_bytes(&cluster, method, proof, arguments), &proof.signature)
     }
 
-    pub(crate) async fn submit(&self, shard: ShardId, submission: Submission) -> Result<Committed, ShardError> {
+    pub(crate) async fn submit(&self, shard: ShardId, submission: Submission) -> Result<CommitResult, ShardError> {
         let submit = self.shards().submit(shard, submission);
-        let committed = tokio::time::timeout(SUBMIT_WITHIN, submit).await.unwrap_or(Err(ShardError::OutcomeUnknown))?;
-        Ok(Committed { shard: committed.shard.or(Some(shard)), ..committed })
+        let committed = tokio::time::timeout(SUBMIT_TIMEOUT, submit).await.unwrap_or(Err(ShardError::OutcomeUnknown))?;
+        Ok(CommitResult { shard: committed.shard.or(Some(shard)), ..committed })
     }
 
     /// Queries a specific shard. If the account has migrated away, the shard is reported as unavailable.
-    pub(crate) async fn query(&self, shard: ShardId, query: Query, level: Consistency) -> Result<Observed, ShardError> {
+    pub(crate) async fn query(&self, shard: ShardId, query: Query, level: Consistency) -> Result<ReadResult, ShardError> {
         match self.query_once(shard, query, level).await {
-            Ok(Observed { answer: Answer::Elsewhere(_), .. }) => {
-                Err(ShardError::Unavailable { retry_after_ms: MOVING_RETRY_MS })
+            Ok(ReadResult { answer: Answer::Redirect(_), .. }) => {
+                Err(ShardError::Unavailable { retry_after_ms: MIGRATION_RETRY_MS })
             }
-            told => told,
+            result => result,
         }
     }
 
-    async fn query_once(&self, shard: ShardId, query: Query, level: Consistency) -> Result<Observed, ShardError> {
+    async fn query_once(&self, shard: ShardId, query: Query, level: Consistency) -> Result<ReadResult, ShardError> {
         let query = self.shards().query(shard, query, level);
-        let late = ShardError::Unavailable { retry_after_ms: 500 };
-        tokio::time::timeout(QUERY_WITHIN, query).await.unwrap_or(Err(late))
+        let timed_out = ShardError::Unavailable { retry_after_ms: 500 };
+        tokio::time::timeout(QUERY_TIMEOUT, query).await.unwrap_or(Err(timed_out))
     }
 
     /// Submits a cluster command to an account's home region, starting at `home` and following redirects.
@@ -202,12 +202,12 @@ impl Front {
         account: &AccountId,
         home: RegionIndex,
         envelope: Envelope,
-    ) -> Result<Committed, ShardError> {
-        let submission = by_cluster(envelope);
-        let submit = homes::submit(self.shards(), (account, home), &submission, PATIENCE);
-        let committed = tokio::time::timeout(SUBMIT_WITHIN, submit).await.unwrap_or(Err(ShardError::OutcomeUnknown))?;
+    ) -> Result<CommitResult, ShardError> {
+        let submission = trusted_submission(envelope);
+        let submit = homes::submit(self.shards(), (account, home), &submission, MIGRATION_WAIT);
+        let committed = tokio::time::timeout(SUBMIT_TIMEOUT, submit).await.unwrap_or(Err(ShardError::OutcomeUnknown))?;
         match committed.reply {
-            Err(Rejection::AccountElsewhere(_)) => Err(ShardError::Unavailable { retry_after_ms: MOVING_RETRY_MS }),
+            Err(Rejection::AccountElsewhere(_)) => Err(ShardError::Unavailable { retry_after_ms: MIGRATION_RETRY_MS }),
             _ => Ok(committed),
         }
     }
@@ -225,10 +225,10 @@ impl Front {
         &self,
         ticket: &TicketId,
         submission: Submission,
-    ) -> Result<(Ticket, Committed), Failure> {
+    ) -> Result<(Ticket, CommitResult), Failure> {
         let caller = caller(&submission);
         let committed = self.submit(self.ticket_shard(ticket)?, submission).await?;
-        Ok((ticket_in(&committed, caller.as_ref())?.clone(), committed))
+        Ok((committed_ticket(&committed, caller.as_ref())?.clone(), committed))
     }
 
     /// Submits a command to an account's home region. A stale `hint` is corrected by following redirects.
@@ -237,18 +237,18 @@ impl Front {
         account: &AccountId,
         hint: &str,
         submission: Submission,
-    ) -> Result<(Outcome, Committed), Failure> {
+    ) -> Result<(Outcome, CommitResult), Failure> {
         let caller = caller(&submission);
         let mut search = self.search(account, hint).await?;
-        let committed = homes::submit_along(&mut search, |shard| self.submit(shard, submission.clone())).await?;
+        let committed = homes::submit_with_search(&mut search, |shard| self.submit(shard, submission.clone())).await?;
         match &committed.reply {
             Ok(outcome) => {
-                self.0.homes.put(account, search.home());
+                self.0.home_cache.put(account, search.home());
                 Ok((outcome.clone(), committed))
             }
             Err(rejection) => {
-                let refused = Failure::rejected(rejection, caller.as_ref());
-                Err(self.or_signed_out(refused, account, caller.as_ref()).await)
+                let failure = Failure::rejected(rejection, caller.as_ref());
+                Err(self.or_signed_out(failure, account, caller.as_ref()).await)
             }
         }
     }
@@ -260,32 +260,32 @@ impl Front {
         hint: &str,
         query: Query,
         level: Consistency,
-    ) -> Result<(RegionIndex, Observed), Failure> {
+    ) -> Result<(RegionIndex, ReadResult), Failure> {
         let mut search = self.search(account, hint).await?;
         loop {
             let shard = self.account_shard(search.home(), account)?;
-            let told = self.query_once(shard, query.clone(), level).await;
-            let said = Said::of_query(&told);
-            if search.goes_on(said).await? {
+            let result = self.query_once(shard, query.clone(), level).await;
+            let lookup = Lookup::from_query(&result);
+            if search.advance(lookup).await? {
                 continue;
             }
-            if search.is_on_its_way(said) {
-                return Err(Failure::new(Reason::AccountMoving).after(MOVING_RETRY_MS));
+            if search.is_migrating(lookup) {
+                return Err(Failure::new(Reason::AccountMoving).after(MIGRATION_RETRY_MS));
             }
-            if said == Said::Here {
-                self.0.homes.put(account, search.home());
+            if lookup == Lookup::Found {
+                self.0.home_cache.put(account, search.home());
             }
-            return Ok((search.home(), told?));
+            return Ok((search.home(), result?));
         }
     }
 
     /// Starts a search at the hinted or cached home region, or else at the one in the directory shard.
-    async fn search<'a>(&'a self, account: &'a AccountId, hint: &str) -> Result<Search<'a>, Failure> {
-        if let Some(home) = self.hinted(account, hint) {
-            return Ok(Search::new(self.shards(), account, home, PATIENCE));
+    async fn search<'a>(&'a self, account: &'a AccountId, hint: &str) -> Result<HomeSearch<'a>, Failure> {
+        if let Some(home) = self.likely_home(account, hint) {
+            return Ok(HomeSearch::new(self.shards(), account, home, MIGRATION_WAIT));
         }
-        let entry = self.directory(account).await?;
-        Ok(Search::new(self.shards(), account, entry.home, PATIENCE).as_told(&entry))
+        let entry = self.directory_entry(account).await?;
+        Ok(HomeSearch::new(self.shards(), account, entry.home, MIGRATION_WAIT).with_entry(&entry))
     }
 
     /// Reads the account linearizably.
@@ -293,28 +293,28 @@ impl Front {
         &self,
         account: &AccountId,
         hint: &str,
-    ) -> Result<(RegionIndex, Account, Observed), Failure> {
+    ) -> Result<(RegionIndex, Account, ReadResult), Failure> {
         let query = Query::Account(account.clone());
         let level = Consistency::Linearizable;
         #[cfg(kindred_mutants)]
         let level = if kindred_core::mutants::is("account-reads-locally") { Consistency::Local } else { level };
-        let (home, observed) = self.query_account(account, hint, query, level).await?;
-        match &observed.answer {
-            Answer::Account(Some(found)) => Ok((home, found.as_ref().clone(), observed)),
+        let (home, read) = self.query_account(account, hint, query, level).await?;
+        match &read.answer {
+            Answer::Account(Some(found)) => Ok((home, found.as_ref().clone(), read)),
             Answer::Account(None) | Answer::Deleted(_) => Err(Failure::new(Reason::AccountNotFound)),
             _ => Err(unexpected()),
         }
     }
 
     /// Like [`Self::account`], but returns SIGNED_OUT to a `caller` whose account was deleted.
-    pub(crate) async fn account_for(
+    pub(crate) async fn account_for_caller(
         &self,
         caller: Option<&SessionId>,
         account: &AccountId,
         hint: &str,
-    ) -> Result<(RegionIndex, Account, Observed), Failure> {
+    ) -> Result<(RegionIndex, Account, ReadResult), Failure> {
         match self.account(account, hint).await {
-            Err(refused) => Err(self.or_signed_out(refused, account, caller).await),
+            Err(failure) => Err(self.or_signed_out(failure, account, caller).await),
             found => found,
         }
     }
@@ -324,30 +324,30 @@ impl Front {
     /// reveals only how the session ended, which any gateway may query.
     pub(crate) async fn or_signed_out(
         &self,
-        refused: Failure,
+        failure: Failure,
         account: &AccountId,
         caller: Option<&SessionId>,
     ) -> Failure {
-        let is_gone = refused.reason == Reason::AccountNotFound;
-        let Some(caller) = caller.filter(|_| is_gone || refused.reason == Reason::ProofInvalid) else { return refused };
+        let account_missing = failure.reason == Reason::AccountNotFound;
+        let Some(caller) = caller.filter(|_| account_missing || failure.reason == Reason::ProofInvalid) else { return failure };
         let query = Query::Session(account.clone(), *caller);
         let stub = match self.query_account(account, "", query, Consistency::Linearizable).await {
-            Ok((_, Observed { answer: Answer::Session { status, .. }, .. })) => match status {
+            Ok((_, ReadResult { answer: Answer::Session { status, .. }, .. })) => match status {
                 SessionStatus::Stub(stub) => stub,
                 // The tombstone is about to be reduced to a stub.
-                SessionStatus::Ended(tombstone) if is_gone => Stub::from(&*tombstone),
-                _ => return refused,
+                SessionStatus::Ended(tombstone) if account_missing => Stub::from(&*tombstone),
+                _ => return failure,
             },
             // The status cannot be read now, so have the caller retry.
-            Err(unread) if unread.retry_after_ms.is_some() => return unread,
-            _ => return refused,
+            Err(read_error) if read_error.retry_after_ms.is_some() => return read_error,
+            _ => return failure,
         };
         Failure::signed_out(convert::stub(&stub))
     }
 
     /// Checks `nonce` at `shard` and returns the next one, or fails with NONCE_STALE. For proofs that no leader
     /// verifies.
-    pub(crate) async fn fresh(&self, shard: ShardId, nonce: &[u8]) -> Result<Vec<u8>, Failure> {
+    pub(crate) async fn check_nonce(&self, shard: ShardId, nonce: &[u8]) -> Result<Vec<u8>, Failure> {
         let query = Query::Nonce(shard, nonce.to_vec());
         match self.query(shard, query, Consistency::Linearizable).await?.answer {
             // This replica lacks the region keys. A retry may reach one that has them.
@@ -360,16 +360,16 @@ impl Front {
 
     /// Builds the failure for a session that is not live: SIGNED_OUT if it has ended and the proof matches its key (or
     /// only a stub remains), otherwise PROOF_INVALID.
-    pub(crate) async fn not_live(&self, home: RegionIndex, asked: &Asked, method: &str, arguments: &Digest) -> Failure {
+    pub(crate) async fn not_live_failure(&self, home: RegionIndex, signed: &SignedRequest, method: &str, arguments: &Digest) -> Failure {
         let status = async {
-            let (account, session) = (asked.account()?, asked.session()?);
+            let (account, session) = (signed.account()?, signed.session()?);
             let shard = self.account_shard(home, &account)?;
             let query = Query::Session(account, session);
             Ok::<_, Failure>(self.query(shard, query, Consistency::Linearizable).await?.answer)
         };
         match status.await {
             Ok(Answer::Session { status: SessionStatus::Ended(tombstone), .. })
-                if self.verifies(&tombstone.session.device_key, method, &asked.proof, arguments) =>
+                if self.is_valid_proof(&tombstone.session.device_key, method, &signed.proof, arguments) =>
             {
                 Failure::signed_out(convert::tombstone(&tombstone))
             }
@@ -380,33 +380,33 @@ impl Front {
     }
 
     /// Reads the account's directory entry. It may be stale, but the region that it names can redirect.
-    pub(crate) async fn directory(&self, account: &AccountId) -> Result<DirectoryEntry, Failure> {
-        let entry = homes::entry(self.shards(), account).await?;
+    pub(crate) async fn directory_entry(&self, account: &AccountId) -> Result<DirectoryEntry, Failure> {
+        let entry = homes::directory_entry(self.shards(), account).await?;
         let entry = entry.ok_or_else(|| Failure::new(Reason::AccountNotFound))?;
-        self.0.homes.put(account, entry.home);
+        self.0.home_cache.put(account, entry.home);
         Ok(entry)
     }
 
     /// The account's probable shard. `None` if there is no hint or cached home region.
     pub(crate) fn likely_shard(&self, account: &AccountId, hint: &str) -> Option<ShardId> {
-        let home = self.hinted(account, hint)?;
+        let home = self.likely_home(account, hint)?;
         self.shards().map().account(home, account)
     }
 
     /// The home region from the caller's hint or, without a hint, from the cache.
-    fn hinted(&self, account: &AccountId, hint: &str) -> Option<RegionIndex> {
+    fn likely_home(&self, account: &AccountId, hint: &str) -> Option<RegionIndex> {
         let map = self.shards().map();
-        if hint.is_empty() { self.0.homes.get(account) } else { map.region(hint) }
+        if hint.is_empty() { self.0.home_cache.get(account) } else { map.region(hint) }
     }
 }
 
 /// The position of a committed command in the revocation feed.
-pub(crate) fn position_of(committed: &Committed) -> Option<ShardPosition> {
-    Some(ShardPosition { shard: committed.shard?.0, position: Some(position(committed.log_index)) })
+pub(crate) fn feed_position(committed: &CommitResult) -> Option<ShardPosition> {
+    Some(ShardPosition { shard: committed.shard?.0, position: Some(position_to_proto(committed.log_index)) })
 }
 
 /// Extracts the ticket from a command's reply.
-pub(crate) fn ticket_in<'a>(committed: &'a Committed, caller: Option<&SessionId>) -> Result<&'a Ticket, Failure> {
+pub(crate) fn committed_ticket<'a>(committed: &'a CommitResult, caller: Option<&SessionId>) -> Result<&'a Ticket, Failure> {
     match &committed.reply {
         Ok(Outcome::Ticket(ticket)) => Ok(ticket),
         Ok(_) => Err(unexpected()),
@@ -416,8 +416,8 @@ pub(crate) fn ticket_in<'a>(committed: &'a Committed, caller: Option<&SessionId>
 
 /// The session that made the submission, if any.
 fn caller(submission: &Submission) -> Option<SessionId> {
-    match &submission.envelope.proven {
-        Proven::Session { session, .. } | Proven::Token(session) => Some(*session),
+    match &submission.envelope.principal {
+        Principal::Session { session, .. } | Principal::Token(session) => Some(*session),
         _ => None,
     }
 }

@@ -7,100 +7,100 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kindred_wire::gateways::{Asked, GatewayId, Heard, reached};
+use kindred_wire::gateways::{AckQuery, GatewayId, AckReport, count_acked};
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::front::{Front, invalid};
-use crate::revocations::{followed, place_in};
+use crate::front::{ServiceContext, invalid};
+use crate::revocations::{subscribed_shards, decode_position};
 
 /// Maximum wait that a caller may request.
 const WAIT_MS_MAX: u64 = 10_000;
 /// Extra time that nodes get for their first answer, however short the caller's wait.
-const FIRST_WITHIN: Duration = Duration::from_millis(500);
+const FIRST_REPLY_GRACE: Duration = Duration::from_millis(500);
 /// Delay before querying a node again after it failed to answer.
-const SILENT_PAUSE_MS: u64 = 200;
+const RETRY_DELAY_MS: u64 = 200;
 /// Long-poll time of one query. The next query also detects gateways that have disconnected.
-const ASK_WITHIN_MS: u64 = 1_000;
+const LONG_POLL_MS: u64 = 1_000;
 /// Maximum concurrent `Await` calls per node. Each holds a query open at every other node.
-pub(crate) const WAITING_MAX: usize = 256;
+pub(crate) const CONCURRENT_AWAITS_MAX: usize = 256;
 
 /// The latest report from one node.
 #[derive(Default)]
-struct Node {
+struct NodeAcks {
     /// `None` for the local node.
     name: Option<String>,
-    heard: Heard,
+    acks: AckReport,
     has_answered: bool,
     /// The last query got no answer.
-    is_silent: bool,
+    is_unreachable: bool,
 }
 
-impl Front {
-    pub(crate) async fn who_has_applied(&self, request: pb::AwaitRequest) -> Result<pb::AwaitReply, Failure> {
-        let (shard, place) = request.position.as_ref().and_then(place_in).ok_or_else(|| invalid("position"))?;
-        followed(self, &[shard.0]).map_err(|_| invalid("position"))?;
-        let Ok(_waits) = self.waiting().try_acquire() else {
-            return Err(Failure::new(Reason::Overloaded).after(SILENT_PAUSE_MS));
+impl ServiceContext {
+    pub(crate) async fn await_acks(&self, request: pb::AwaitRequest) -> Result<pb::AwaitReply, Failure> {
+        let (shard, position) = request.position.as_ref().and_then(decode_position).ok_or_else(|| invalid("position"))?;
+        subscribed_shards(self, &[shard.0]).map_err(|_| invalid("position"))?;
+        let Ok(_permit) = self.await_permits().try_acquire() else {
+            return Err(Failure::new(Reason::Overloaded).after(RETRY_DELAY_MS));
         };
-        let until = Instant::now() + Duration::from_millis(request.wait_ms.min(WAIT_MS_MAX));
+        let deadline = Instant::now() + Duration::from_millis(request.wait_ms.min(WAIT_MS_MAX));
         let names = std::iter::once(None).chain(self.shards().peers().into_iter().map(Some));
-        let mut nodes: Vec<_> = names.map(|name| Node { name, is_silent: true, ..Node::default() }).collect();
-        let ask = |at: usize, node: &Node| {
-            let more_than = node.has_answered.then(|| reached(&node.heard));
-            let left_ms = u64::try_from(until.saturating_duration_since(Instant::now()).as_millis());
-            let within_ms = left_ms.unwrap_or(ASK_WITHIN_MS).min(ASK_WITHIN_MS);
-            self.heard_of(at, node.name.clone(), Asked { shard, place, more_than, within_ms })
+        let mut nodes: Vec<_> = names.map(|name| NodeAcks { name, is_unreachable: true, ..NodeAcks::default() }).collect();
+        let query = |index: usize, node: &NodeAcks| {
+            let more_than = node.has_answered.then(|| count_acked(&node.acks));
+            let left_ms = u64::try_from(deadline.saturating_duration_since(Instant::now()).as_millis());
+            let timeout_ms = left_ms.unwrap_or(LONG_POLL_MS).min(LONG_POLL_MS);
+            self.query_node(index, node.name.clone(), AckQuery { shard, position, more_than, timeout_ms })
         };
-        let mut answers: FuturesUnordered<_> = nodes.iter().enumerate().map(|(at, node)| ask(at, node)).collect();
+        let mut answers: FuturesUnordered<_> = nodes.iter().enumerate().map(|(index, node)| query(index, node)).collect();
         loop {
             let is_complete = nodes.iter().all(|node| node.has_answered);
             tokio::select! {
                 biased;
-                Some((at, heard)) = answers.next() => {
-                    let Some(node) = nodes.get_mut(at) else { continue };
-                    (node.has_answered, node.is_silent) = (true, heard.is_none());
-                    if let Some(heard) = heard {
-                        node.heard = heard;
+                Some((index, acks)) = answers.next() => {
+                    let Some(node) = nodes.get_mut(index) else { continue };
+                    (node.has_answered, node.is_unreachable) = (true, acks.is_none());
+                    if let Some(acks) = acks {
+                        node.acks = acks;
                     }
-                    let reply = counted(&nodes, request.gateways);
+                    let reply = tally(&nodes, request.gateways);
                     if reply.reached {
                         return Ok(reply);
                     }
-                    if Instant::now() < until {
-                        answers.push(ask(at, &nodes[at]));
+                    if Instant::now() < deadline {
+                        answers.push(query(index, &nodes[index]));
                     }
                 }
-                () = sleep_until(if is_complete { until } else { until + FIRST_WITHIN }) => {
-                    return Ok(counted(&nodes, request.gateways));
+                () = sleep_until(if is_complete { deadline } else { deadline + FIRST_REPLY_GRACE }) => {
+                    return Ok(tally(&nodes, request.gateways));
                 }
             }
         }
     }
 
-    async fn heard_of(&self, at: usize, node: Option<String>, asked: Asked) -> (usize, Option<Heard>) {
-        let heard = match node {
-            Some(peer) => self.shards().heard_at(peer, asked).await,
-            None if self.shards().gateways().is_new() => None,
-            None => Some(self.shards().gateways().heard(asked).await),
+    async fn query_node(&self, index: usize, node: Option<String>, query: AckQuery) -> (usize, Option<AckReport>) {
+        let acks = match node {
+            Some(peer) => self.shards().peer_acks(peer, query).await,
+            None if self.shards().subscribers().is_starting() => None,
+            None => Some(self.shards().subscribers().acks(query).await),
         };
-        if heard.is_none() {
-            sleep(Duration::from_millis(SILENT_PAUSE_MS)).await;
+        if acks.is_none() {
+            sleep(Duration::from_millis(RETRY_DELAY_MS)).await;
         }
-        (at, heard)
+        (index, acks)
     }
 }
 
-fn counted(nodes: &[Node], wanted: u32) -> pb::AwaitReply {
+fn tally(nodes: &[NodeAcks], wanted: u32) -> pb::AwaitReply {
     let mut gateways = BTreeMap::<GatewayId, bool>::new();
-    for (gateway, has_applied) in nodes.iter().flat_map(|node| &node.heard) {
+    for (gateway, has_applied) in nodes.iter().flat_map(|node| &node.acks) {
         *gateways.entry(*gateway).or_default() |= has_applied;
     }
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let applied = count(gateways.values().filter(|has_applied| **has_applied).count());
-    let (watching, silent_nodes) = (count(gateways.len()), count(nodes.iter().filter(|node| node.is_silent).count()));
+    let (watching, silent_nodes) = (count(gateways.len()), count(nodes.iter().filter(|node| node.is_unreachable).count()));
     let reached = if wanted == 0 { applied == watching && silent_nodes == 0 } else { applied >= wanted };
     pb::AwaitReply { applied, watching, reached, silent_nodes }
 }
@@ -109,20 +109,20 @@ fn counted(nodes: &[Node], wanted: u32) -> pb::AwaitReply {
 mod tests {
     use super::*;
 
-    fn node(heard: &[(u8, bool)], is_silent: bool) -> Node {
-        let heard = heard.iter().map(|(gateway, has_applied)| ([*gateway; 16], *has_applied)).collect();
-        Node { name: None, heard, has_answered: true, is_silent }
+    fn node(acks: &[(u8, bool)], is_unreachable: bool) -> NodeAcks {
+        let acks = acks.iter().map(|(gateway, has_applied)| ([*gateway; 16], *has_applied)).collect();
+        NodeAcks { name: None, acks, has_answered: true, is_unreachable }
     }
 
     #[test]
-    fn a_gateway_that_has_moved_counts_once_and_a_silent_node_is_never_all() {
+    fn gateway_counts_once_and_unreachable_node_blocks_all() {
         let moved = [node(&[(1, true), (2, false)], false), node(&[(1, true)], false)];
-        let reply = counted(&moved, 2);
+        let reply = tally(&moved, 2);
         assert_eq!((reply.applied, reply.watching, reply.reached), (1, 2, false));
         let stale = [node(&[(1, false)], false), node(&[(1, true)], false)];
-        assert!(counted(&stale, 0).reached, "the gateway's stale stream is ignored");
-        let silent = [node(&[(1, true)], false), node(&[], true)];
-        let (all, one) = (counted(&silent, 0), counted(&silent, 1));
+        assert!(tally(&stale, 0).reached, "the gateway's stale stream is ignored");
+        let unreachable = [node(&[(1, true)], false), node(&[], true)];
+        let (all, one) = (tally(&unreachable, 0), tally(&unreachable, 1));
         assert_eq!((all.reached, all.silent_nodes, one.reached), (false, 1, true));
     }
 }

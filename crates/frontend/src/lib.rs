@@ -61,55 +61,55 @@ use kindred_wire::pb::edge::v1::keys_server::KeysServer;
 use kindred_wire::pb::edge::v1::revocations_server::RevocationsServer;
 use kindred_wire::pb::pairing::v1::pairing_server::PairingServer;
 use kindred_wire::pb::session::v1::session_server::SessionServer;
-use kindred_wire::shards::{Points, Shards};
+use kindred_wire::shards::{FailpointHook, Shards};
 use tonic::service::Routes;
 
-use crate::signing::{NoVault, Signing};
+use crate::signing::{NoVault, TokenSigner};
 
 /// Maximum size of an import request, which only operators can send.
 pub const IMPORT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// Limits of the public services.
 #[derive(Debug, Clone, Copy)]
-pub struct Bounds {
+pub struct ServiceLimits {
     /// Maximum request size. Must be at least [`REQUEST_BYTES_MAX`], or a maximum-size envelope will not fit.
     pub request_bytes_max: usize,
     /// Maximum duration of a call. For a streaming response it applies only until the stream starts.
-    pub call_within: std::time::Duration,
+    pub call_timeout: std::time::Duration,
 }
 
-impl Default for Bounds {
+impl Default for ServiceLimits {
     fn default() -> Self {
-        Self { request_bytes_max: REQUEST_BYTES_MAX, call_within: std::time::Duration::from_secs(30) }
+        Self { request_bytes_max: REQUEST_BYTES_MAX, call_timeout: std::time::Duration::from_secs(30) }
     }
 }
 
 /// Mounts the public services and reflection, with default limits and no signing keys. The node adds the health
 /// service, the authorization layer and the limits on connections and streams.
-pub fn services(shards: Arc<dyn Shards>, points: Arc<dyn Points>, env: Env) -> Routes {
-    let signing = Signing::new(shards.clone(), env.clone(), Arc::new(NoVault), None, false);
-    services_within(shards, points, env, signing, Bounds::default())
+pub fn services(shards: Arc<dyn Shards>, failpoints: Arc<dyn FailpointHook>, env: Env) -> Routes {
+    let signing = TokenSigner::new(shards.clone(), env.clone(), Arc::new(NoVault), None, false);
+    services_with(shards, failpoints, env, signing, ServiceLimits::default())
 }
 
 /// Like [`services`], but with explicit limits and signing keys.
-pub fn services_within(
+pub fn services_with(
     shards: Arc<dyn Shards>,
-    points: Arc<dyn Points>,
+    failpoints: Arc<dyn FailpointHook>,
     env: Env,
-    signing: Arc<Signing>,
-    bounds: Bounds,
+    signing: Arc<TokenSigner>,
+    limits: ServiceLimits,
 ) -> Routes {
     metrics::describe();
-    let front = front::Front::new(shards, points, env, signing, bounds.call_within);
+    let ctx = front::ServiceContext::new(shards, failpoints, env, signing, limits.call_timeout);
     let routes = REFLECTION
         .clone()
-        .add_service(AdminServer::new(front.clone()).max_decoding_message_size(IMPORT_BYTES_MAX))
-        .add_service(AccountServer::new(front.clone()).max_decoding_message_size(bounds.request_bytes_max))
-        .add_service(PairingServer::new(front.clone()).max_decoding_message_size(bounds.request_bytes_max))
-        .add_service(KeysServer::new(front.clone()).max_decoding_message_size(bounds.request_bytes_max))
-        .add_service(RevocationsServer::new(front.clone()).max_decoding_message_size(bounds.request_bytes_max))
-        .add_service(SessionServer::new(front).max_decoding_message_size(bounds.request_bytes_max));
-    details::mandatory(deadline::bounded(routes, bounds.call_within))
+        .add_service(AdminServer::new(ctx.clone()).max_decoding_message_size(IMPORT_BYTES_MAX))
+        .add_service(AccountServer::new(ctx.clone()).max_decoding_message_size(limits.request_bytes_max))
+        .add_service(PairingServer::new(ctx.clone()).max_decoding_message_size(limits.request_bytes_max))
+        .add_service(KeysServer::new(ctx.clone()).max_decoding_message_size(limits.request_bytes_max))
+        .add_service(RevocationsServer::new(ctx.clone()).max_decoding_message_size(limits.request_bytes_max))
+        .add_service(SessionServer::new(ctx).max_decoding_message_size(limits.request_bytes_max));
+    details::with_error_details(deadline::with_deadline(routes, limits.call_timeout))
 }
 
 /// The gRPC reflection service. Built once per process, because it is the slowest part of starting a node.

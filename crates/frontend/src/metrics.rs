@@ -9,7 +9,7 @@ pub const CALL_SECONDS: &str = "kindred_frontend_call_seconds";
 /// Non-OK responses, by reason.
 pub const REFUSALS: &str = "kindred_frontend_refusals_total";
 /// Unlinks turned into suspensions because the account's home region was unreachable.
-pub const HELD: &str = "kindred_frontend_unlinks_held_total";
+pub const UNLINKS_HELD: &str = "kindred_frontend_unlinks_held_total";
 
 /// Every metric of this crate: name, type, labels, help.
 pub const ALL: &[(&str, &str, &str, &str)] = &[
@@ -22,7 +22,7 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     ),
     (REFUSALS, "counter", "reason: as in kindred.error.v1, or none", "Non-OK responses, by reason"),
     (
-        HELD,
+        UNLINKS_HELD,
         "counter",
         "",
         "Unlinks turned into suspensions because the account's home region was unreachable",

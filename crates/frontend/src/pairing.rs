@@ -1,7 +1,7 @@
 //! The `kindred.pairing.v1.Pairing` service. The approval saga and the ticket watch have their own modules.
 
 use kindred_core::arguments::METHOD_SCAN;
-use kindred_core::command::{Answer, Command, Decision, Envelope, Outcome, Proven, Query, TicketAnswer};
+use kindred_core::command::{Answer, Command, Decision, Envelope, Outcome, Principal, Query, TicketAnswer};
 use kindred_core::id::{RequestId, Slot, TicketId};
 use kindred_core::model::{Method, Rejection, Role, Scan, TicketState};
 use kindred_wire::convert;
@@ -12,16 +12,16 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::account::count;
-use crate::approve::{decided, linked};
-use crate::front::{Answered, Asked, Front, reply, unexpected};
-use crate::shown::Shown;
+use crate::account::saturating_u32;
+use crate::approve::{outcome_to_result, linked_message};
+use crate::front::{NonceResult, SignedRequest, ServiceContext, reply, unexpected};
+use crate::shown::ScanInput;
 use crate::{approve_many, watch_ticket};
 
 #[tonic::async_trait]
-impl pb::pairing_server::Pairing for Front {
-    type ApproveStreamStream = approve_many::Replies;
-    type WatchTicketStream = watch_ticket::Events;
+impl pb::pairing_server::Pairing for ServiceContext {
+    type ApproveStreamStream = approve_many::ReplyStream;
+    type WatchTicketStream = watch_ticket::EventStream;
 
     async fn open_ticket(
         &self,
@@ -73,21 +73,21 @@ impl pb::pairing_server::Pairing for Front {
     }
 }
 
-impl Front {
-    async fn open(&self, request: pb::OpenTicketRequest) -> Answered<pb::OpenTicketReply> {
-        let (proof, key) = convert::proof_in(request.proof)?;
+impl ServiceContext {
+    async fn open(&self, request: pb::OpenTicketRequest) -> NonceResult<pb::OpenTicketReply> {
+        let (proof, key) = convert::decode_proof(request.proof)?;
         let device_key = convert::device_key(&request.device_key, "device_key")?;
-        let requester = convert::requester_in(request.requester)?;
+        let requester = convert::decode_requester(request.requester)?;
         if proof.account.is_some() || proof.session.is_some() || key != device_key {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         // The slot is derived from the device key, so a retry through any frontend in the region finds the same ticket.
         let slot = Slot::of(device_key.as_bytes());
         let id = TicketId::compose(self.shards().region(), slot, &device_key, &proof.request);
-        let method = convert::method_in(request.method, &request.account)?;
+        let method = convert::decode_method(request.method, &request.account)?;
         // The leader fills in the region's ticket key.
         let command = Command::Open { ticket: id, device_key, method, requester, key: None };
-        let (_, committed) = self.submit_ticket(&id, Asked { proof, key }.submission(command)).await?;
+        let (_, committed) = self.submit_ticket(&id, SignedRequest { proof, key }.submission(command)).await?;
 
         // The ticket is committed, so a failed read is an unknown outcome. A retry finds the ticket.
         let read = self.read_ticket(&id).await;
@@ -95,7 +95,7 @@ impl Front {
         if answer.is_keyless {
             return Err(Failure::new(Reason::NewTicket));
         }
-        let offered = self.offered(&answer);
+        let offered = self.ticket_offer(&answer);
         let reply = pb::OpenTicketReply {
             ticket: convert::raw(id.as_bytes()),
             watch_secret: convert::raw(answer.watch_secret.as_bytes()),
@@ -112,36 +112,36 @@ impl Front {
     /// key still exists.
     pub(crate) async fn read_ticket(&self, id: &TicketId) -> Result<(TicketAnswer, u64), Failure> {
         let shard = self.ticket_shard(id)?;
-        let observed = self.query(shard, Query::Ticket(*id), Consistency::Linearizable).await?;
-        match observed.answer {
+        let read = self.query(shard, Query::Ticket(*id), Consistency::Linearizable).await?;
+        match read.answer {
             // A replica without the region keys cannot derive references or secrets. A retry may reach one that can.
             Answer::Ticket(Some(answer)) if answer.reference.is_empty() && !answer.is_keyless => {
                 Err(Failure::new(Reason::ShardUnavailable))
             }
-            Answer::Ticket(Some(answer)) => Ok((*answer, observed.applied_index)),
+            Answer::Ticket(Some(answer)) => Ok((*answer, read.applied_index)),
             Answer::Ticket(None) => Err(Failure::new(Reason::TicketNotFound)),
             _ => Err(unexpected()),
         }
     }
 
-    async fn scan(&self, request: pb::ScanTicketRequest) -> Answered<pb::ScanTicketReply> {
-        let (proof, key) = convert::proof_in(request.proof)?;
-        let asked = Asked { proof, key };
-        let (account, approver) = (asked.account()?, asked.session()?);
-        let shown = Shown::read(&request.reference, &request.code)?;
-        if let Shown::Reference(id, _) = &shown {
+    async fn scan(&self, request: pb::ScanTicketRequest) -> NonceResult<pb::ScanTicketReply> {
+        let (proof, key) = convert::decode_proof(request.proof)?;
+        let signed = SignedRequest { proof, key };
+        let (account, approver) = (signed.account()?, signed.session()?);
+        let input = ScanInput::parse(&request.reference, &request.code)?;
+        if let ScanInput::Reference(id, _) = &input {
             self.ticket_shard(id)?;
         }
         // Do not reveal whether the account exists to a caller that has no session in it.
-        let found = self.account_for(Some(&approver), &account, &request.home_region).await;
+        let found = self.account_for_caller(Some(&approver), &account, &request.home_region).await;
         let (home, found, _) = found.map_err(|failure| match failure.reason {
             Reason::AccountNotFound => Failure::new(Reason::ProofInvalid),
             _ => failure,
         })?;
         let Some(session) = found.sessions.iter().find(|s| s.id == approver) else {
-            return Err(self.not_live(home, &asked, METHOD_SCAN, &shown.arguments()).await);
+            return Err(self.not_live_failure(home, &signed, METHOD_SCAN, &input.arguments()).await);
         };
-        if asked.proof.auth_epoch != found.auth_epoch {
+        if signed.proof.auth_epoch != found.auth_epoch {
             return Err(Failure::from(&Rejection::EpochChanged { auth_epoch: found.auth_epoch }));
         }
         // The link would be refused, so fail before the owner is asked to approve.
@@ -156,7 +156,7 @@ impl Front {
             auth_epoch: found.auth_epoch,
             scanned_at_ms: 0,
         };
-        let (id, submission) = self.scanning(&asked, scan, &shown).await?;
+        let (id, submission) = self.scan_submission(&signed, scan, &input).await?;
         let (ticket, committed) = self.submit_ticket(&id, submission).await?;
 
         let companions = found.sessions.iter().filter(|s| s.role == Role::Companion).count();
@@ -167,7 +167,7 @@ impl Front {
             ticket_ttl_ms: ticket.deadline_ms.saturating_sub(committed.shard_time_ms),
             ticket_age_ms: committed.shard_time_ms.saturating_sub(ticket.opened_at_ms),
             auth_epoch: found.auth_epoch,
-            companions: count(companions),
+            companions: saturating_u32(companions),
             companion_limit: found.companion_limit,
             log_index: committed.log_index,
             number_match: ticket.method != Method::Qr,
@@ -175,28 +175,28 @@ impl Front {
         Ok((reply, committed.nonce))
     }
 
-    async fn deny(&self, request: pb::DenyTicketRequest) -> Answered<pb::DenyTicketReply> {
-        let (proof, key) = convert::proof_in(request.proof)?;
-        let asked = Asked { proof, key };
-        asked.account()?;
-        asked.session()?;
+    async fn deny(&self, request: pb::DenyTicketRequest) -> NonceResult<pb::DenyTicketReply> {
+        let (proof, key) = convert::decode_proof(request.proof)?;
+        let signed = SignedRequest { proof, key };
+        signed.account()?;
+        signed.session()?;
         let ticket = convert::ticket_id(&request.ticket, "ticket")?;
-        let (_, committed) = self.submit_ticket(&ticket, asked.submission(Command::Deny { ticket })).await?;
+        let (_, committed) = self.submit_ticket(&ticket, signed.submission(Command::Deny { ticket })).await?;
         Ok((pb::DenyTicketReply { log_index: committed.log_index }, committed.nonce))
     }
 
-    async fn cancel(&self, request: pb::CancelTicketRequest) -> Answered<pb::CancelTicketReply> {
-        let (proof, key) = convert::proof_in(request.proof)?;
+    async fn cancel(&self, request: pb::CancelTicketRequest) -> NonceResult<pb::CancelTicketReply> {
+        let (proof, key) = convert::decode_proof(request.proof)?;
         let id = convert::ticket_id(&request.ticket, "ticket")?;
         if proof.account.is_some() || proof.session.is_some() {
             return Err(Failure::new(Reason::ProofInvalid));
         }
-        let asked = Asked { proof, key };
-        let (ticket, committed) = self.submit_ticket(&id, asked.submission(Command::Cancel { ticket: id })).await?;
+        let signed = SignedRequest { proof, key };
+        let (ticket, committed) = self.submit_ticket(&id, signed.submission(Command::Cancel { ticket: id })).await?;
         let outcome = match &ticket.state {
             TicketState::Cancelled => CancelOutcome::Cancelled(pb::Cancelled {}),
-            TicketState::Approved { scan, .. } => self.cancel_approved(&id, scan, asked.proof.request).await?,
-            TicketState::Linked { account, receipt, .. } => CancelOutcome::Linked(linked(account, receipt, None)),
+            TicketState::Approved { scan, .. } => self.cancel_approved(&id, scan, signed.proof.request).await?,
+            TicketState::Linked { account, receipt, .. } => CancelOutcome::Linked(linked_message(account, receipt, None)),
             TicketState::Refused { reason, .. } => CancelOutcome::Refused(Failure::from(reason).refusal()),
             TicketState::Expired => CancelOutcome::Refused(Failure::new(Reason::TicketExpired).refusal()),
             TicketState::Denied => CancelOutcome::Refused(Failure::new(Reason::TicketDenied).refusal()),
@@ -210,10 +210,10 @@ impl Front {
     async fn cancel_approved(&self, id: &TicketId, scan: &Scan, request: RequestId) -> Result<CancelOutcome, Failure> {
         let command =
             Command::DecideTicket { account: scan.account.clone(), ticket: *id, decision: Decision::Cancelled };
-        let envelope = Envelope { request, policy_version: 0, proven: Proven::Cluster, command };
+        let envelope = Envelope { request, policy_version: 0, principal: Principal::Cluster, command };
         match self.submit_home(&scan.account, scan.home, envelope).await?.reply {
-            Ok(Outcome::Decided(outcome)) => Ok(match decided(&outcome, None) {
-                Ok(receipt) => CancelOutcome::Linked(linked(&scan.account, &receipt, None)),
+            Ok(Outcome::Decided(outcome)) => Ok(match outcome_to_result(&outcome, None) {
+                Ok(receipt) => CancelOutcome::Linked(linked_message(&scan.account, &receipt, None)),
                 Err(failure) if failure.reason == Reason::TicketCancelled => CancelOutcome::Cancelled(pb::Cancelled {}),
                 Err(failure) => CancelOutcome::Refused(failure.refusal()),
             }),

@@ -11,46 +11,46 @@ use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::signing::thumbprint;
 use kindred_wire::status::Failure;
-use kindred_wire::status_list::Place;
+use kindred_wire::status_list::StatusReference;
 use kindred_wire::token::{Audience, Claims, unsigned};
 
-use crate::front::{Answered, Asked, Front, invalid};
+use crate::front::{NonceResult, SignedRequest, ServiceContext, invalid};
 
-impl Front {
-    pub(crate) async fn renew(&self, request: pb::RenewTokenRequest) -> Answered<pb::RenewTokenReply> {
-        let clock_ahead_ms = self.ahead_ms(request.device_wall_ms);
+impl ServiceContext {
+    pub(crate) async fn renew(&self, request: pb::RenewTokenRequest) -> NonceResult<pb::RenewTokenReply> {
+        let clock_ahead_ms = self.clock_skew_ms(request.device_wall_ms);
         let audience = match pb::Audience::try_from(request.audience) {
             Ok(pb::Audience::Edge | pb::Audience::Unspecified) => Audience::Edge,
             Ok(pb::Audience::JwtOnly) => Audience::JwtOnly,
             Err(_) => return Err(invalid("audience")),
         };
-        let (proof, key) = convert::proof_in(request.proof)?;
-        let asked = Asked { proof, key };
-        let (id, session) = (asked.account()?, asked.session()?);
+        let (proof, key) = convert::decode_proof(request.proof)?;
+        let signed = SignedRequest { proof, key };
+        let (id, session) = (signed.account()?, signed.session()?);
         let arguments = renew_arguments(&id, &session, audience.name());
-        let (mut home, mut account, mut read) = self.account_for(Some(&session), &id, &request.home_region).await?;
-        let is_held = account.sessions.iter().any(|s| s.id == session && s.device_key == asked.key);
-        if !is_held
+        let (mut home, mut account, mut read) = self.account_for_caller(Some(&session), &id, &request.home_region).await?;
+        let has_session = account.sessions.iter().any(|s| s.id == session && s.device_key == signed.key);
+        if !has_session
             && !request.token.is_empty()
-            && self.readmit(home, &asked, (&request.token, account.set_version), (METHOD_RENEW, &arguments)).await?
+            && self.readmit(home, &signed, (&request.token, account.set_version), (METHOD_RENEW, &arguments)).await?
         {
-            (home, account, read) = self.account_for(Some(&session), &id, &request.home_region).await?;
+            (home, account, read) = self.account_for_caller(Some(&session), &id, &request.home_region).await?;
         }
         let Some(session) = account.sessions.iter().find(|s| s.id == session) else {
-            return Err(self.not_live(home, &asked, METHOD_RENEW, &arguments).await);
+            return Err(self.not_live_failure(home, &signed, METHOD_RENEW, &arguments).await);
         };
-        if !self.verifies(&session.device_key, METHOD_RENEW, &asked.proof, &arguments) {
+        if !self.is_valid_proof(&session.device_key, METHOD_RENEW, &signed.proof, &arguments) {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         // Check the nonce, so that a replayed proof cannot obtain tokens indefinitely.
         let shard = read.shard;
-        let next = self.fresh(shard, &asked.proof.nonce).await?;
+        let next = self.check_nonce(shard, &signed.proof.nonce).await?;
         // A session of a locked account still counts as active.
-        self.saw_record(shard, &id, session);
+        self.record_session_activity(shard, &id, session);
         if account.locked_at_ms.is_some() {
             return Err(Failure::new(Reason::AccountLocked));
         }
-        let token = self.token((home, shard), &account, session, audience).await?;
+        let token = self.issue_token((home, shard), &account, session, audience).await?;
         let reply = pb::RenewTokenReply {
             token: Some(token),
             clock_ahead_ms,
@@ -65,26 +65,26 @@ impl Front {
     pub(crate) async fn first_token(&self, id: &AccountId, session: &SessionId) -> Option<pb::Token> {
         let (home, account, read) = self.account(id, "").await.ok()?;
         let session = account.sessions.iter().find(|s| s.id == *session).filter(|_| account.locked_at_ms.is_none())?;
-        self.token((home, read.shard), &account, session, Audience::Edge).await.ok()
+        self.issue_token((home, read.shard), &account, session, Audience::Edge).await.ok()
     }
 
     /// Issues a token. `shard` must be the shard that the session was read from, because its status list index belongs
     /// to that shard.
-    async fn token(
+    async fn issue_token(
         &self,
         (home, shard): (RegionIndex, ShardId),
         account: &Account,
         session: &Session,
         audience: Audience,
     ) -> Result<pb::Token, Failure> {
-        let (ring, key) = self.signing().signer(home).await?;
-        let names_list = audience == Audience::Edge && self.signing().names_lists();
+        let (ring, key) = self.signing().active_key(home).await?;
+        let has_status_list = audience == Audience::Edge && self.signing().has_status_lists();
         let now_ms = self.env().clock.wall_ms();
         let jitter_ms = u64::from(u16::from_be_bytes(self.env().random())) * 2 * TOKEN_RENEW_JITTER_MS / 0xFFFF;
         let renew_ms = (TOKEN_RENEW_MS - TOKEN_RENEW_JITTER_MS + jitter_ms).min(audience.ttl_ms() / 2);
         let key_generation = session.key_generation;
         #[cfg(kindred_mutants)]
-        let key_generation = key_generation.max(generation_by_mistake(&account.id, true));
+        let key_generation = key_generation.max(mutant_generation(&account.id, true));
         let claims = Claims {
             audience,
             client: session.device.platform.clone(),
@@ -98,24 +98,24 @@ impl Front {
             expires_s: (now_ms + audience.ttl_ms()) / 1_000,
             renew_s: (now_ms + renew_ms) / 1_000,
             holder: thumbprint(&session.device_key),
-            status: Place::of(&ring.set.issuer, shard.0, session.status_index).filter(|_| names_list),
+            status: StatusReference::new(&ring.set.issuer, shard.0, session.status_index).filter(|_| has_status_list),
         };
         let unsigned = unsigned(&claims, &ring.set.issuer, &key);
-        let jwt = self.signing().signed(&ring, (home, shard), unsigned).await?;
+        let jwt = self.signing().sign(&ring, (home, shard), unsigned).await?;
         Ok(pb::Token { jwt, renew_after_ms: renew_ms, expires_after_ms: audience.ttl_ms() })
     }
 
     /// How far the device's clock is ahead of this node's. `None` if the device sent no time.
-    fn ahead_ms(&self, device_ms: u64) -> Option<i64> {
-        let here_ms = self.env().clock.wall_ms();
-        let ahead_ms = i64::try_from(i128::from(device_ms) - i128::from(here_ms));
+    fn clock_skew_ms(&self, device_ms: u64) -> Option<i64> {
+        let local_ms = self.env().clock.wall_ms();
+        let ahead_ms = i64::try_from(i128::from(device_ms) - i128::from(local_ms));
         (device_ms != 0).then(|| ahead_ms.unwrap_or(i64::MAX))
     }
 }
 
 /// Mutant: detects token reuse with one generation counter per account. Returns 0 unless the mutant is enabled.
 #[cfg(kindred_mutants)]
-pub(crate) fn generation_by_mistake(account: &AccountId, is_renewal: bool) -> u64 {
+pub(crate) fn mutant_generation(account: &AccountId, is_renewal: bool) -> u64 {
     static GENERATIONS: parking_lot::Mutex<std::collections::BTreeMap<AccountId, u64>> =
         parking_lot::Mutex::new(std::collections::BTreeMap::new());
     if !kindred_core::mutants::is("renewal-voids-siblings") {

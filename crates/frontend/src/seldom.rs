@@ -4,25 +4,25 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kindred_core::env::Env;
 
-const PAUSE_MS: u64 = 1_000;
+const INTERVAL_MS: u64 = 1_000;
 
 /// Allows one log line per second.
-pub struct Seldom {
+pub struct LogLimiter {
     env: Env,
     next_ms: AtomicU64,
 }
 
-impl Seldom {
+impl LogLimiter {
     pub fn new(env: Env) -> Self {
         Self { env, next_ms: AtomicU64::new(0) }
     }
 
     /// Returns true if a line may be logged now.
-    pub fn may(&self) -> bool {
+    pub fn allow(&self) -> bool {
         let now_ms = self.env.clock.monotonic_ms();
         let next_ms = self.next_ms.load(Ordering::Relaxed);
-        let turn = |from| self.next_ms.compare_exchange(from, now_ms + PAUSE_MS, Ordering::Relaxed, Ordering::Relaxed);
-        now_ms >= next_ms && turn(next_ms).is_ok()
+        let try_claim = |from| self.next_ms.compare_exchange(from, now_ms + INTERVAL_MS, Ordering::Relaxed, Ordering::Relaxed);
+        now_ms >= next_ms && try_claim(next_ms).is_ok()
     }
 }
 
@@ -35,9 +35,9 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct World(AtomicU64);
+    struct FakeEnv(AtomicU64);
 
-    impl Clock for World {
+    impl Clock for FakeEnv {
         fn monotonic_ms(&self) -> u64 {
             self.0.load(Ordering::Relaxed)
         }
@@ -46,16 +46,16 @@ mod tests {
         }
     }
 
-    impl Entropy for World {
+    impl Entropy for FakeEnv {
         fn fill(&self, _: &mut [u8]) {}
     }
 
     #[test]
-    fn one_line_in_a_second_passes() {
-        let world = Arc::new(World::default());
-        let seldom = Seldom::new(Env { clock: world.clone(), entropy: world.clone() });
-        assert_eq!([seldom.may(), seldom.may(), seldom.may()], [true, false, false]);
-        world.0.store(PAUSE_MS, Ordering::Relaxed);
-        assert_eq!([seldom.may(), seldom.may()], [true, false]);
+    fn allows_one_line_per_second() {
+        let fake = Arc::new(FakeEnv::default());
+        let limiter = LogLimiter::new(Env { clock: fake.clone(), entropy: fake.clone() });
+        assert_eq!([limiter.allow(), limiter.allow(), limiter.allow()], [true, false, false]);
+        fake.0.store(INTERVAL_MS, Ordering::Relaxed);
+        assert_eq!([limiter.allow(), limiter.allow()], [true, false]);
     }
 }

@@ -12,22 +12,22 @@ use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
-use kindred_wire::token::named;
+use kindred_wire::token::unverified_ids;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::by::By;
-use crate::front::{Answered, Front, invalid, position_of, reply, unexpected};
-use crate::suspensions::{Unlinked, without_request};
+use crate::by::RequestPrincipal;
+use crate::front::{NonceResult, ServiceContext, invalid, feed_position, reply, unexpected};
+use crate::suspensions::{UnlinkResult, without_request};
 use crate::{validate, watch_account};
 
 /// Advice for the user of a suspended session.
-const SUSPENDED: &str = "keep the credentials and wait: the owner unlinked this device \
+const SUSPENDED_ADVICE: &str = "keep the credentials and wait: the owner unlinked this device \
     while the account's home region was unreachable";
 
 #[tonic::async_trait]
-impl pb::session_server::Session for Front {
-    type ValidateStreamStream = validate::Replies;
-    type WatchAccountStream = watch_account::Events;
+impl pb::session_server::Session for ServiceContext {
+    type ValidateStreamStream = validate::ReplyStream;
+    type WatchAccountStream = watch_account::EventStream;
 
     async fn validate(&self, request: Request<pb::ValidateRequest>) -> Result<Response<pb::ValidateReply>, Status> {
         Ok(Response::new(self.verdict(request.into_inner()).await?))
@@ -83,14 +83,14 @@ impl pb::session_server::Session for Front {
         &self,
         request: Request<pb::RotateDeviceKeyRequest>,
     ) -> Result<Response<pb::RotateDeviceKeyReply>, Status> {
-        reply(self.rotate_key(request.into_inner()).await)
+        reply(self.change_device_key(request.into_inner()).await)
     }
 
     async fn why_signed_out(
         &self,
         request: Request<pb::WhySignedOutRequest>,
     ) -> Result<Response<pb::WhySignedOutReply>, Status> {
-        Ok(Response::new(self.why(request.into_inner()).await?))
+        Ok(Response::new(self.explain_sign_out(request.into_inner()).await?))
     }
 
     async fn reconcile(&self, request: Request<pb::ReconcileRequest>) -> Result<Response<pb::ReconcileReply>, Status> {
@@ -105,7 +105,7 @@ impl pb::session_server::Session for Front {
     }
 }
 
-impl Front {
+impl ServiceContext {
     async fn list(&self, request: pb::ListSessionsRequest) -> Result<pb::ListSessionsReply, Failure> {
         let id = convert::account_id(&request.account, "account")?;
         let (home, account, _) = self.account(&id, &request.home_region).await?;
@@ -128,10 +128,10 @@ impl Front {
         if gateway.is_empty() || gateway.len() > LABEL_BYTES_MAX {
             return Err(invalid("gateway"));
         }
-        let (by, session) = self.by_token(&token).await?;
-        let account = by.account().clone();
+        let (principal, session) = self.token_principal(&token).await?;
+        let account = principal.account().clone();
         let command = Command::Connect { account: account.clone(), session, gateway, continues };
-        let mut submission = by.submission(command);
+        let mut submission = principal.submission(command);
         // Use a separate request id namespace: anyone with the token can compute the id of a logout by token.
         let id = Canonical::new("kindred/connect/v1").bytes(session.as_bytes()).bytes(request.as_bytes()).digest();
         submission.envelope.request.0.copy_from_slice(&id.0[..RequestId::LEN]);
@@ -145,14 +145,14 @@ impl Front {
         }
     }
 
-    async fn unlink_one(&self, extensions: &Extensions, request: pb::UnlinkRequest) -> Answered<pb::UnlinkReply> {
+    async fn unlink_one(&self, extensions: &Extensions, request: pb::UnlinkRequest) -> NonceResult<pb::UnlinkReply> {
         // A device's signature does not cover `compromised`, so only operators may set it.
         if request.proof.is_some() && request.compromised {
             return Err(invalid("compromised"));
         }
-        let (by, session) = if request.token.is_empty() {
-            let by = By::of(extensions, request.proof, &request.account, &request.request_id)?;
-            (by, convert::session_id(&request.session, "session")?)
+        let (principal, session) = if request.token.is_empty() {
+            let principal = RequestPrincipal::from_request(extensions, request.proof, &request.account, &request.request_id)?;
+            (principal, convert::session_id(&request.session, "session")?)
         } else {
             if request.proof.is_some()
                 || request.compromised
@@ -161,26 +161,26 @@ impl Front {
             {
                 return Err(invalid("token"));
             }
-            self.by_token(&request.token).await?
+            self.token_principal(&request.token).await?
         };
-        let account = by.account().clone();
+        let account = principal.account().clone();
         let command = match request.compromised {
             true => Command::Revoke { account, session },
             false => Command::Unlink { account, session },
         };
-        let (outcome, committed) = match self.unlink_or_hold(&by, &request.home_region, command).await? {
-            Unlinked::Decided(outcome, committed) => (outcome, committed),
-            Unlinked::Held(reply, nonce) => return Ok((reply, nonce)),
+        let (outcome, committed) = match self.unlink_or_suspend(&principal, &request.home_region, command).await? {
+            UnlinkResult::Decided(outcome, committed) => (outcome, committed),
+            UnlinkResult::Suspended(reply, nonce) => return Ok((reply, nonce)),
         };
         let (tombstone, already_ended) = match outcome {
-            Outcome::Ended(tombstone) => (convert::tombstone(&tombstone), tombstone.command != by.request()),
+            Outcome::Ended(tombstone) => (convert::tombstone(&tombstone), tombstone.command != principal.request()),
             Outcome::EndedBefore(stub) => (convert::stub(&stub), true),
             _ => return Err(unexpected()),
         };
         let set_version = tombstone.set_version;
         // Not the tombstone's log index: for an imported account, that refers to another log.
         let log_index = committed.log_index;
-        let position = position_of(&committed);
+        let position = feed_position(&committed);
         let tombstone = Some(tombstone);
         let reply =
             pb::UnlinkReply { already_ended, tombstone, log_index, position, set_version, ..Default::default() };
@@ -192,19 +192,19 @@ impl Front {
         &self,
         extensions: &Extensions,
         request: pb::UnlinkOthersRequest,
-    ) -> Answered<pb::UnlinkOthersReply> {
-        let by = By::of(extensions, request.proof, &request.account, &request.request_id)?;
-        let keep = match by.session() {
+    ) -> NonceResult<pb::UnlinkOthersReply> {
+        let principal = RequestPrincipal::from_request(extensions, request.proof, &request.account, &request.request_id)?;
+        let keep = match principal.session() {
             Some(session) => session,
             None => convert::session_id(&request.keep, "keep")?,
         };
-        let caller = by.session();
-        let (home, found, _) = self.account_for(caller.as_ref(), by.account(), &request.home_region).await?;
-        let command = Command::UnlinkOthers { account: by.account().clone(), keep, set_version: found.set_version };
-        match self.submit_account(by.account(), &self.region_name(home), by.submission(command)).await? {
+        let caller = principal.session();
+        let (home, found, _) = self.account_for_caller(caller.as_ref(), principal.account(), &request.home_region).await?;
+        let command = Command::UnlinkOthers { account: principal.account().clone(), keep, set_version: found.set_version };
+        match self.submit_account(principal.account(), &self.region_name(home), principal.submission(command)).await? {
             (Outcome::EndedOthers { tombstones, set_version, auth_epoch }, committed) => {
                 let log_index = committed.log_index;
-                let position = position_of(&committed);
+                let position = feed_position(&committed);
                 let tombstones = tombstones.iter().map(convert::tombstone).collect();
                 Ok((
                     pb::UnlinkOthersReply { tombstones, set_version, auth_epoch, log_index, position },
@@ -215,11 +215,11 @@ impl Front {
         }
     }
 
-    async fn why(&self, request: pb::WhySignedOutRequest) -> Result<pb::WhySignedOutReply, Failure> {
+    async fn explain_sign_out(&self, request: pb::WhySignedOutRequest) -> Result<pb::WhySignedOutReply, Failure> {
         let (account, query) = match request.which {
             Some(Which::Token(token)) => {
-                let named = named(&token).filter(|_| request.account.is_empty());
-                let (account, session) = named.ok_or_else(|| invalid("token"))?;
+                let subject = unverified_ids(&token).filter(|_| request.account.is_empty());
+                let (account, session) = subject.ok_or_else(|| invalid("token"))?;
                 (account.clone(), Query::Session(account, session))
             }
             which => {
@@ -234,15 +234,15 @@ impl Front {
                 (account, query)
             }
         };
-        let named = match &query {
+        let subject = match &query {
             Query::Session(_, session) => Some(*session),
             _ => None,
         };
         let read = self.query_account(&account, &request.home_region, query, Consistency::Linearizable);
-        let observed = match self.unless_silent((&account, named.as_ref()), read).await? {
+        let observed = match self.read_or_suspension((&account, subject.as_ref()), read).await? {
             Ok((_, observed)) => observed,
             Err(suspension) => {
-                let (answer, advice) = (Some(Why::Suspended(without_request(suspension))), SUSPENDED.to_owned());
+                let (answer, advice) = (Some(Why::Suspended(without_request(suspension))), SUSPENDED_ADVICE.to_owned());
                 return Ok(pb::WhySignedOutReply { answer, advice, set_version: 0 });
             }
         };
@@ -260,9 +260,9 @@ impl Front {
             SessionStatus::Unknown => return Err(Failure::new(Reason::SessionUnknown)),
         };
         let advice = match &answer {
-            Why::Ended(tombstone) => convert::what_now(tombstone.reason()),
+            Why::Ended(tombstone) => convert::end_reason_advice(tombstone.reason()),
             Why::Active(_) => "this session is live; if an app reports otherwise, renew its token",
-            Why::Suspended(_) => SUSPENDED,
+            Why::Suspended(_) => SUSPENDED_ADVICE,
         };
         Ok(pb::WhySignedOutReply { answer: Some(answer), advice: advice.to_owned(), set_version })
     }

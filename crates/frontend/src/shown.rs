@@ -14,20 +14,20 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 
-use crate::front::{Asked, Front, invalid, unexpected};
+use crate::front::{SignedRequest, ServiceContext, invalid, unexpected};
 
 /// What the approver scanned or typed.
-pub(crate) enum Shown {
+pub(crate) enum ScanInput {
     /// The reference from a QR code. It starts with the ticket id.
     Reference(TicketId, Vec<u8>),
     Code(Code),
 }
 
-impl Shown {
+impl ScanInput {
     /// Requires exactly one of `reference` and `code`.
-    pub(crate) fn read(reference: &[u8], code: &str) -> Result<Self, Failure> {
+    pub(crate) fn parse(reference: &[u8], code: &str) -> Result<Self, Failure> {
         match (reference.is_empty(), code.is_empty()) {
-            (true, false) => Ok(Self::Code(convert::code_in(code)?)),
+            (true, false) => Ok(Self::Code(convert::decode_code(code)?)),
             (false, false) => Err(invalid("code")),
             _ if reference.len() != REF_LEN => Err(invalid("reference")),
             _ => {
@@ -46,30 +46,30 @@ impl Shown {
     }
 }
 
-impl Front {
+impl ServiceContext {
     /// Resolves `input` to a ticket and builds the submission that scans it.
-    pub(crate) async fn scanning(
+    pub(crate) async fn scan_submission(
         &self,
-        asked: &Asked,
+        signed: &SignedRequest,
         scan: Scan,
-        shown: &Shown,
+        input: &ScanInput,
     ) -> Result<(TicketId, Submission), Failure> {
-        let (id, command, reference) = match shown {
-            Shown::Reference(id, reference) => (*id, Command::Scan { ticket: *id, scan }, reference.clone()),
-            Shown::Code(code) => {
-                let ticket = self.attached(asked, &scan, shown).await?;
+        let (id, command, reference) = match input {
+            ScanInput::Reference(id, reference) => (*id, Command::Scan { ticket: *id, scan }, reference.clone()),
+            ScanInput::Code(code) => {
+                let ticket = self.code_ticket(signed, &scan, input).await?;
                 // The leader of the ticket's shard checks the code and fills in `tried` and `right`.
-                let command = Command::ScanCode { ticket, scan, tried: Digest([0; 32]), right: false };
+                let command = Command::ScanCode { ticket, scan, attempt_digest: Digest([0; 32]), is_correct: false };
                 (ticket, command, code.letters().to_vec())
             }
         };
-        Ok((id, Submission { reference: Some(reference), ..asked.submission(command) }))
+        Ok((id, Submission { reference: Some(reference), ..signed.submission(command) }))
     }
 
     /// Finds the account's latest CODE ticket. If that ticket no longer accepts codes, its leader reports why. Only the
     /// account's sessions may learn of it, so the proof is verified here as well as by the leader.
-    async fn attached(&self, asked: &Asked, scan: &Scan, shown: &Shown) -> Result<TicketId, Failure> {
-        if !self.verifies(&scan.approver_key, METHOD_SCAN, &asked.proof, &shown.arguments()) {
+    async fn code_ticket(&self, signed: &SignedRequest, scan: &Scan, input: &ScanInput) -> Result<TicketId, Failure> {
+        if !self.is_valid_proof(&scan.approver_key, METHOD_SCAN, &signed.proof, &input.arguments()) {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         let shard = self.account_shard(scan.home, &scan.account)?;
@@ -82,7 +82,7 @@ impl Front {
     }
 
     /// What the companion should display now.
-    pub(crate) fn offered(&self, answer: &TicketAnswer) -> pb::Offered {
+    pub(crate) fn ticket_offer(&self, answer: &TicketAnswer) -> pb::Offered {
         let reference_ttl_ms = answer.reference_ttl_ms;
         match answer.ticket.method {
             Method::Qr => pb::Offered {
@@ -92,7 +92,7 @@ impl Front {
                 code: String::new(),
             },
             Method::Code { .. } => {
-                let code = Code::from_letters(&answer.reference).map(|code| code.shown()).unwrap_or_default();
+                let code = Code::from_letters(&answer.reference).map(|code| code.formatted()).unwrap_or_default();
                 pb::Offered { code, reference_ttl_ms, ..pb::Offered::default() }
             }
         }

@@ -11,14 +11,14 @@ use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::reason::Reason;
 use kindred_wire::signing::thumbprint;
 use kindred_wire::status::Failure;
-use kindred_wire::token::{Claims, Problem, verify};
+use kindred_wire::token::{Claims, TokenError, verify};
 
-use crate::by::By;
-use crate::front::{Front, invalid};
+use crate::by::RequestPrincipal;
+use crate::front::{ServiceContext, invalid};
 use crate::validate::{consistency, undetermined};
 
-impl Front {
-    pub(crate) async fn verdict_of_token(&self, request: pb::ValidateRequest) -> Result<pb::ValidateReply, Failure> {
+impl ServiceContext {
+    pub(crate) async fn verdict_by_token(&self, request: pb::ValidateRequest) -> Result<pb::ValidateReply, Failure> {
         if !request.account.is_empty() || !request.session.is_empty() {
             return Err(invalid("token"));
         }
@@ -27,13 +27,13 @@ impl Front {
             true => None,
             false => Some(convert::device_key(&request.holder, "holder")?),
         };
-        let claims = match self.claims(&request.token).await {
+        let claims = match self.verify_token(&request.token).await {
             Ok(Ok(claims)) => claims,
-            Ok(Err(problem)) => return Ok(told(problem)),
+            Ok(Err(error)) => return Ok(token_error_reply(error)),
             Err(failure) => return Ok(undetermined(failure.reason, failure.retry_after_ms)),
         };
         if holder.is_some_and(|holder| thumbprint(&holder) != claims.holder) {
-            return Ok(told(Problem::Holder));
+            return Ok(token_error_reply(TokenError::Holder));
         }
         let by_ids = pb::ValidateRequest {
             account: convert::raw(claims.account.as_bytes()),
@@ -43,9 +43,9 @@ impl Front {
             ..request
         };
         let subject = pb::TokenSubject { account: by_ids.account.clone(), session: by_ids.session.clone() };
-        let reply = self.verdict_of_ids(by_ids).await?;
+        let reply = self.verdict_by_ids(by_ids).await?;
         let verdict = match reply.verdict {
-            Some(Verdict::Valid(valid)) => Some(self.renewed_in_time(&claims, valid)),
+            Some(Verdict::Valid(valid)) => Some(self.check_token_current(&claims, valid)),
             verdict => verdict,
         };
         Ok(pb::ValidateReply { verdict, subject: Some(subject.into()), ..reply })
@@ -53,62 +53,62 @@ impl Front {
 
     /// Authenticates the bearer of a valid token for its own session. The request id is derived from the token, so a
     /// retry is idempotent.
-    pub(crate) async fn by_token(&self, token: &str) -> Result<(By, SessionId), Failure> {
+    pub(crate) async fn token_principal(&self, token: &str) -> Result<(RequestPrincipal, SessionId), Failure> {
         let invalid = || Failure::new(Reason::ProofInvalid);
-        let claims = self.claims(token).await?.map_err(|_| invalid())?;
-        let (_, account, _) = self.account_for(Some(&claims.session), &claims.account, &claims.region).await?;
-        let held = account.sessions.iter().find(|session| session.id == claims.session);
+        let claims = self.verify_token(token).await?.map_err(|_| invalid())?;
+        let (_, account, _) = self.account_for_caller(Some(&claims.session), &claims.account, &claims.region).await?;
+        let live = account.sessions.iter().find(|session| session.id == claims.session);
         // An ended session passes this check, so that the command can return its tombstone.
-        let is_rotated = held.is_some_and(|session| thumbprint(&session.device_key) != claims.holder);
+        let is_rotated = live.is_some_and(|session| thumbprint(&session.device_key) != claims.holder);
         if is_rotated || claims.is_expired(self.env().clock.wall_ms() / 1_000) {
             return Err(invalid());
         }
         let digest = Canonical::new("kindred/token-logout/v1").bytes(token.as_bytes()).digest();
         let mut request = RequestId([0; RequestId::LEN]);
         request.0.copy_from_slice(&digest.0[..RequestId::LEN]);
-        Ok((By::Holder { session: claims.session, account: claims.account, request }, claims.session))
+        Ok((RequestPrincipal::TokenHolder { session: claims.session, account: claims.account, request }, claims.session))
     }
 
     /// Verifies a token. Before it reports an unknown key, it rereads the keys linearizably, because this node's cache
     /// may predate the token.
-    pub(crate) async fn claims(&self, token: &str) -> Result<Result<Claims, Problem>, Failure> {
+    pub(crate) async fn verify_token(&self, token: &str) -> Result<Result<Claims, TokenError>, Failure> {
         let read = verify(token, &self.signing().ring().await?.set);
-        if read != Err(Problem::Key) {
+        if read != Err(TokenError::Key) {
             return Ok(read);
         }
-        Ok(verify(token, &self.signing().ring_now().await?.set))
+        Ok(verify(token, &self.signing().latest_ring().await?.set))
     }
 
     /// Returns STALE if a live session's token has expired or predates a device key rotation.
-    fn renewed_in_time(&self, claims: &Claims, valid: pb::Valid) -> Verdict {
+    fn check_token_current(&self, claims: &Claims, valid: pb::Valid) -> Verdict {
         let key = valid.session.as_ref().and_then(|session| DeviceKey::from_slice(&session.device_key));
         if key.is_none_or(|key| thumbprint(&key) != claims.holder) {
-            return stale(Problem::Rotated);
+            return stale(TokenError::Rotated);
         }
         #[cfg(kindred_mutants)]
-        if crate::renew::generation_by_mistake(&claims.account, false) > claims.key_generation {
-            return stale(Problem::Rotated);
+        if crate::renew::mutant_generation(&claims.account, false) > claims.key_generation {
+            return stale(TokenError::Rotated);
         }
         if claims.is_expired(self.env().clock.wall_ms() / 1_000) {
-            return stale(Problem::Expired);
+            return stale(TokenError::Expired);
         }
         Verdict::Valid(valid)
     }
 }
 
-fn stale(problem: Problem) -> Verdict {
-    Verdict::Stale(pb::Stale { problem: problem.proto().into() })
+fn stale(error: TokenError) -> Verdict {
+    Verdict::Stale(pb::Stale { problem: error.proto().into() })
 }
 
 /// The verdict for a token that does not reliably identify a session.
-fn told(problem: Problem) -> pb::ValidateReply {
+fn token_error_reply(error: TokenError) -> pb::ValidateReply {
     #[cfg(kindred_mutants)]
-    if problem == Problem::Key && kindred_core::mutants::is("token-unknown-is-signed-out") {
-        return crate::validate::signed_out_by_mistake();
+    if error == TokenError::Key && kindred_core::mutants::is("token-unknown-is-signed-out") {
+        return crate::validate::mutant_signed_out();
     }
-    let verdict = match problem.is_stale() {
-        true => stale(problem),
-        false => Verdict::Malformed(pb::Malformed { problem: problem.proto().into() }),
+    let verdict = match error.is_stale() {
+        true => stale(error),
+        false => Verdict::Malformed(pb::Malformed { problem: error.proto().into() }),
     };
     pb::ValidateReply { verdict: Some(verdict), ..pb::ValidateReply::default() }
 }

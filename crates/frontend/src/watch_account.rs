@@ -18,43 +18,43 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 use tonic::Status;
 
-use crate::front::{Front, unexpected};
-use crate::watch_requests::Requests;
+use crate::front::{ServiceContext, unexpected};
+use crate::watch_requests::LinkRequests;
 
-pub(crate) type Events = Pin<Box<dyn Stream<Item = Result<pb::WatchAccountReply, Status>> + Send>>;
+pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchAccountReply, Status>> + Send>>;
 
 pub(crate) const HEARTBEAT_MS: u64 = 30_000;
 /// Fallback poll interval, since a notification can be missed during a leader change.
-const LOOK_AGAIN_MS: u64 = 5_000;
+const POLL_INTERVAL_MS: u64 = 5_000;
 /// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
 
-struct Watch {
-    front: Front,
+struct AccountWatch {
+    ctx: ServiceContext,
     account: AccountId,
     shard: ShardId,
     // The last `set_version` sent.
     version: u64,
     // The last `record_version` sent.
-    records: u64,
+    record_version: u64,
     // Changes read but not yet sent; at most `CHANGES_KEPT`.
     pending: VecDeque<SetChange>,
     heartbeat_due_ms: u64,
-    requests: Requests,
-    over: bool,
+    requests: LinkRequests,
+    done: bool,
 }
 
-enum Seen {
+enum AccountRead {
     Account(Box<Account>, Vec<SetChange>),
     Deleted(Deletion),
 }
 
-pub(crate) async fn watch(front: Front, request: pb::WatchAccountRequest) -> Result<Events, Failure> {
+pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchAccountRequest) -> Result<EventStream, Failure> {
     let account = convert::account_id(&request.account, "account")?;
     let query = Query::Account(account.clone());
-    let (home, observed) =
-        front.query_account(&account, &request.home_region, query, Consistency::Linearizable).await?;
-    let current = match observed.answer {
+    let (home, result) =
+        ctx.query_account(&account, &request.home_region, query, Consistency::Linearizable).await?;
+    let current = match result.answer {
         Answer::Account(Some(found)) => found.set_version,
         Answer::Deleted(deletion) => deletion.set_version,
         Answer::Account(None) => return Err(Failure::new(Reason::AccountNotFound)),
@@ -64,26 +64,26 @@ pub(crate) async fn watch(front: Front, request: pb::WatchAccountRequest) -> Res
     if request.from_set_version > current {
         return Err(Failure::new(Reason::SetVersionConflict).with("current", current));
     }
-    let shard = front.account_shard(home, &account)?;
-    let heartbeat_due_ms = front.env().clock.monotonic_ms() + HEARTBEAT_MS;
-    let (version, records) = (request.from_set_version, request.from_record_version);
+    let shard = ctx.account_shard(home, &account)?;
+    let heartbeat_due_ms = ctx.env().clock.monotonic_ms() + HEARTBEAT_MS;
+    let (version, record_version) = (request.from_set_version, request.from_record_version);
     #[cfg(kindred_mutants)]
     let version = if kindred_core::mutants::is("watch-resumes-from-latest") { current } else { version };
-    let requests = Requests::new(front.clone(), account.clone(), shard);
+    let requests = LinkRequests::new(ctx.clone(), account.clone(), shard);
     let pending = VecDeque::new();
-    let watch = Watch { front, account, shard, version, records, pending, heartbeat_due_ms, requests, over: false };
+    let watch = AccountWatch { ctx, account, shard, version, record_version, pending, heartbeat_due_ms, requests, done: false };
     Ok(Box::pin(futures::stream::unfold(watch, |mut watch| async move {
-        if watch.over {
+        if watch.done {
             return None;
         }
         let event = watch.next().await;
-        watch.over = matches!(event, Err(_) | Ok(Event::Deleted(_)));
+        watch.done = matches!(event, Err(_) | Ok(Event::Deleted(_)));
         let reply = event.map(|event| pb::WatchAccountReply { event: Some(event) }).map_err(Status::from);
         Some((reply, watch))
     })))
 }
 
-impl Watch {
+impl AccountWatch {
     async fn next(&mut self) -> Result<Event, Failure> {
         loop {
             let next = self.pending.pop_front();
@@ -104,11 +104,11 @@ impl Watch {
             }
             // Subscribe before reading, or a change in between would be missed.
             let aggregate = Aggregate::Account(self.account.clone());
-            let changed = self.front.shards().changed(self.shard, aggregate, LOOK_AGAIN_MS);
+            let changed = self.ctx.shards().changed(self.shard, aggregate, POLL_INTERVAL_MS);
             let before = self.shard;
-            let (account, changes) = match self.look().await? {
-                Seen::Account(account, changes) => (account, changes),
-                Seen::Deleted(Deletion { set_version, log_index, .. }) => {
+            let (account, changes) = match self.read().await? {
+                AccountRead::Account(account, changes) => (account, changes),
+                AccountRead::Deleted(Deletion { set_version, log_index, .. }) => {
                     return Ok(Event::Deleted(pb::AccountDeleted { set_version, log_index }));
                 }
             };
@@ -128,41 +128,41 @@ impl Watch {
                 self.pending = changes.into();
                 continue;
             }
-            if account.record_version > self.records {
-                self.records = account.record_version;
+            if account.record_version > self.record_version {
+                self.record_version = account.record_version;
                 return Ok(Event::Records(records(&account)));
             }
-            if let Some(event) = self.requests.news().await {
+            if let Some(event) = self.requests.next_event().await {
                 return Ok(event);
             }
-            let now_ms = self.front.env().clock.monotonic_ms();
+            let now_ms = self.ctx.env().clock.monotonic_ms();
             if now_ms >= self.heartbeat_due_ms {
                 self.heartbeat_due_ms = now_ms + HEARTBEAT_MS;
                 let set_digest = convert::raw(account.set_digest.as_bytes());
                 return Ok(Event::Heartbeat(pb::Heartbeat { set_version: account.set_version, set_digest }));
             }
-            let silent = Duration::from_millis(self.heartbeat_due_ms - now_ms);
+            let until_heartbeat = Duration::from_millis(self.heartbeat_due_ms - now_ms);
             tokio::select! {
                 () = changed => {}
-                () = tokio::time::sleep(silent) => {}
+                () = tokio::time::sleep(until_heartbeat) => {}
             }
         }
     }
 
     /// Reads the account's changes, retrying transient failures and following migrations.
-    async fn look(&mut self) -> Result<Seen, Failure> {
+    async fn read(&mut self) -> Result<AccountRead, Failure> {
         let mut failures = 0;
         loop {
             let query = Query::Changes(self.account.clone(), self.version);
-            let failure = match self.front.query_account(&self.account, "", query, Consistency::Linearizable).await {
-                Ok((_, observed)) => {
-                    self.shard = observed.shard;
-                    self.requests.at(self.shard);
-                    match observed.answer {
+            let failure = match self.ctx.query_account(&self.account, "", query, Consistency::Linearizable).await {
+                Ok((_, result)) => {
+                    self.shard = result.shard;
+                    self.requests.set_shard(self.shard);
+                    match result.answer {
                         Answer::Changes { account: Some(account), changes } => {
-                            return Ok(Seen::Account(account, changes));
+                            return Ok(AccountRead::Account(account, changes));
                         }
-                        Answer::Deleted(deletion) => return Ok(Seen::Deleted(deletion)),
+                        Answer::Deleted(deletion) => return Ok(AccountRead::Deleted(deletion)),
                         Answer::Changes { account: None, .. } => return Err(Failure::new(Reason::AccountNotFound)),
                         _ => return Err(unexpected()),
                     }
@@ -174,8 +174,8 @@ impl Watch {
             if failures > FAILURES_MAX {
                 return Err(failure);
             }
-            let pause_ms = failure.retry_after_ms.unwrap_or_default().clamp(50, 1_000);
-            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            let backoff_ms = failure.retry_after_ms.unwrap_or_default().clamp(50, 1_000);
+            tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
         }
     }
 }

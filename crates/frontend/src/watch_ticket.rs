@@ -18,23 +18,23 @@ use kindred_wire::status::Failure;
 use subtle::ConstantTimeEq as _;
 use tonic::Status;
 
-use crate::approve::{POINT_SETTLED, linked};
-use crate::front::{Answered, Front, invalid};
+use crate::approve::{FAILPOINT_SETTLED, linked_message};
+use crate::front::{NonceResult, ServiceContext, invalid};
 
-pub(crate) type Events = Pin<Box<dyn Stream<Item = Result<pb::WatchTicketReply, Status>> + Send>>;
+pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchTicketReply, Status>> + Send>>;
 
 /// Fallback poll interval, since a notification can be missed during a leader change.
-const LOOK_AGAIN_MS: u64 = 1_000;
+const POLL_INTERVAL_MS: u64 = 1_000;
 /// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
 /// Maximum polls per call. A ticket outlives its deadline only while its shard has no leader.
-const LOOKS_MAX: u32 = 3_600;
+const POLLS_MAX: u32 = 3_600;
 /// Timeout for issuing the first token. After it, LINKED is sent without one.
-const TOKEN_WITHIN: Duration = Duration::from_secs(1);
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The last state sent. An event is due when it changes.
 #[derive(PartialEq)]
-enum Shown {
+enum SentState {
     Nothing,
     Reference(Vec<u8>),
     Scanned,
@@ -42,20 +42,20 @@ enum Shown {
     Terminal,
 }
 
-struct Watch {
-    front: Front,
+struct TicketWatch {
+    ctx: ServiceContext,
     ticket: TicketId,
     by_device: bool,
-    shown: Shown,
-    told_contested: bool,
-    seen: Option<(TicketAnswer, u64)>,
-    looks: u32,
+    sent: SentState,
+    sent_contested: bool,
+    first_read: Option<(TicketAnswer, u64)>,
+    polls: u32,
 }
 
 /// Authenticates the watcher and starts the stream.
-pub(crate) async fn watch(front: Front, request: pb::WatchTicketRequest) -> Answered<Events> {
+pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchTicketRequest) -> NonceResult<EventStream> {
     let ticket = convert::ticket_id(&request.ticket, "ticket")?;
-    let (answer, applied_index) = front.read_unless_lost(&ticket).await?;
+    let (answer, applied_index) = ctx.read_ticket_unless_outage(&ticket).await?;
     let (by_device, next) = match request.access.ok_or_else(|| invalid("access"))? {
         Access::WatchSecret(secret) => {
             // Without the ticket key the watch secret cannot be checked. The device can still use a proof.
@@ -65,44 +65,44 @@ pub(crate) async fn watch(front: Front, request: pb::WatchTicketRequest) -> Answ
             (false, Vec::new())
         }
         Access::Proof(proof) => {
-            let (proof, _) = convert::proof_in(Some(proof))?;
-            let named = proof.account.is_some() || proof.session.is_some();
+            let (proof, _) = convert::decode_proof(Some(proof))?;
+            let names_account = proof.account.is_some() || proof.session.is_some();
             let key = &answer.ticket.device_key;
-            if named || !front.verifies(key, METHOD_WATCH, &proof, &watch_arguments(&ticket)) {
+            if names_account || !ctx.is_valid_proof(key, METHOD_WATCH, &proof, &watch_arguments(&ticket)) {
                 return Err(Failure::new(Reason::ProofInvalid));
             }
             // A proof unlocks the envelope and token, so check the nonce to prevent a replay.
-            (true, front.fresh(front.ticket_shard(&ticket)?, &proof.nonce).await?)
+            (true, ctx.check_nonce(ctx.ticket_shard(&ticket)?, &proof.nonce).await?)
         }
     };
-    let seen = Some((answer, applied_index));
-    let watch = Watch { front, ticket, by_device, shown: Shown::Nothing, told_contested: false, seen, looks: 0 };
-    let events: Events = Box::pin(futures::stream::unfold(watch, |mut watch| async move {
+    let first_read = Some((answer, applied_index));
+    let watch = TicketWatch { ctx, ticket, by_device, sent: SentState::Nothing, sent_contested: false, first_read, polls: 0 };
+    let events: EventStream = Box::pin(futures::stream::unfold(watch, |mut watch| async move {
         let event = watch.next().await?;
         Some((event, watch))
     }));
     Ok((events, next))
 }
 
-impl Watch {
+impl TicketWatch {
     /// Returns the next event, or `None` after the terminal one.
     async fn next(&mut self) -> Option<Result<pb::WatchTicketReply, Status>> {
-        if self.shown == Shown::Terminal {
+        if self.sent == SentState::Terminal {
             return None;
         }
         loop {
             // Subscribe before reading, or a change in between would be missed.
             let aggregate = Aggregate::Ticket(self.ticket);
             let changed =
-                self.front.shards().changed(self.front.ticket_shard(&self.ticket).ok()?, aggregate, LOOK_AGAIN_MS);
-            let (answer, applied_index) = match self.look().await {
+                self.ctx.shards().changed(self.ctx.ticket_shard(&self.ticket).ok()?, aggregate, POLL_INTERVAL_MS);
+            let (answer, applied_index) = match self.read().await {
                 Ok(found) => found,
                 Err(failure) => {
-                    self.shown = Shown::Terminal;
+                    self.sent = SentState::Terminal;
                     return Some(Err(failure.into()));
                 }
             };
-            if let Some(event) = self.step(&answer, applied_index).await {
+            if let Some(event) = self.event_for(&answer, applied_index).await {
                 return Some(Ok(pb::WatchTicketReply {
                     event: Some(event),
                     ticket_ttl_ms: answer.ticket_ttl_ms,
@@ -110,36 +110,36 @@ impl Watch {
                 }));
             }
             // The displayed reference rotates without a write, so wake on a timer.
-            let rotates = Duration::from_millis(match answer.ticket.state {
+            let poll_after = Duration::from_millis(match answer.ticket.state {
                 TicketState::Open => answer.reference_ttl_ms.max(50),
-                _ => LOOK_AGAIN_MS,
+                _ => POLL_INTERVAL_MS,
             });
             tokio::select! {
                 () = changed => {}
-                () = tokio::time::sleep(rotates) => {}
+                () = tokio::time::sleep(poll_after) => {}
             }
         }
     }
 
     /// Reads the ticket, retrying transient failures.
-    async fn look(&mut self) -> Result<(TicketAnswer, u64), Failure> {
-        if let Some(seen) = self.seen.take() {
-            return Ok(seen);
+    async fn read(&mut self) -> Result<(TicketAnswer, u64), Failure> {
+        if let Some(first_read) = self.first_read.take() {
+            return Ok(first_read);
         }
-        self.looks += 1;
-        if self.looks > LOOKS_MAX {
+        self.polls += 1;
+        if self.polls > POLLS_MAX {
             return Err(Failure::new(Reason::OutcomeUnknown));
         }
         let mut failures = 0;
         loop {
-            match self.front.read_unless_lost(&self.ticket).await {
-                Err(lost) if lost.reason == Reason::NewTicket => {
-                    return self.front.linked_after_all(&self.ticket).await.ok_or(lost);
+            match self.ctx.read_ticket_unless_outage(&self.ticket).await {
+                Err(outage) if outage.reason == Reason::NewTicket => {
+                    return self.ctx.linked_despite_outage(&self.ticket).await.ok_or(outage);
                 }
                 Err(failure) if failure.retry_after_ms.is_some() && failures < FAILURES_MAX => {
                     failures += 1;
-                    let pause_ms = failure.retry_after_ms.unwrap_or_default().clamp(50, 1_000);
-                    tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+                    let backoff_ms = failure.retry_after_ms.unwrap_or_default().clamp(50, 1_000);
+                    tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
                 }
                 other => return other,
             }
@@ -147,27 +147,27 @@ impl Watch {
     }
 
     /// Returns the event for this state, unless it was already sent.
-    async fn step(&mut self, answer: &TicketAnswer, applied_index: u64) -> Option<Event> {
-        let (shown, event) = match &answer.ticket.state {
+    async fn event_for(&mut self, answer: &TicketAnswer, applied_index: u64) -> Option<Event> {
+        let (state, event) = match &answer.ticket.state {
             // The ticket key is gone, so the ticket can no longer be scanned.
             TicketState::Open if answer.is_keyless => refused(Failure::new(Reason::NewTicket)),
             TicketState::Open => {
-                (Shown::Reference(answer.reference.clone()), Event::Offered(self.front.offered(answer)))
+                (SentState::Reference(answer.reference.clone()), Event::Offered(self.ctx.ticket_offer(answer)))
             }
-            TicketState::Scanned(_) => (Shown::Scanned, Event::Scanned(pb::Scanned {})),
-            TicketState::Approved { .. } => (Shown::Approved, Event::Approved(pb::Approved {})),
+            TicketState::Scanned(_) => (SentState::Scanned, Event::Scanned(pb::Scanned {})),
+            TicketState::Approved { .. } => (SentState::Approved, Event::Approved(pb::Approved {})),
             TicketState::Linked { account, receipt, envelope } => {
-                self.front.reach(POINT_SETTLED, account, applied_index).await;
+                self.ctx.failpoint(FAILPOINT_SETTLED, account, applied_index).await;
                 let envelope = self.by_device.then_some(envelope.as_slice());
                 let token = match self.by_device {
                     // Best effort: LINKED must be delivered, and the device can get a token from `RenewToken`.
                     true => {
-                        let token = self.front.first_token(account, &receipt.session);
-                        tokio::time::timeout(TOKEN_WITHIN, token).await.ok().flatten()
+                        let token = self.ctx.first_token(account, &receipt.session);
+                        tokio::time::timeout(TOKEN_TIMEOUT, token).await.ok().flatten()
                     }
                     false => None,
                 };
-                (Shown::Terminal, Event::Linked(pb::Linked { token, ..linked(account, receipt, envelope) }))
+                (SentState::Terminal, Event::Linked(pb::Linked { token, ..linked_message(account, receipt, envelope) }))
             }
             // The device key was linked through an earlier ticket whose result the device missed. Name the account, so
             // that it can find that session.
@@ -182,16 +182,16 @@ impl Watch {
             TicketState::Cancelled => refused(Failure::new(Reason::TicketCancelled)),
             TicketState::Locked => refused(Failure::new(Reason::TicketLocked)),
         };
-        if self.shown == shown {
-            let news = answer.ticket.contested && !self.told_contested;
-            self.told_contested |= news;
-            return news.then_some(Event::Contested(pb::Contested {}));
+        if self.sent == state {
+            let newly_contested = answer.ticket.contested && !self.sent_contested;
+            self.sent_contested |= newly_contested;
+            return newly_contested.then_some(Event::Contested(pb::Contested {}));
         }
-        self.shown = shown;
+        self.sent = state;
         Some(event)
     }
 }
 
-fn refused(failure: Failure) -> (Shown, Event) {
-    (Shown::Terminal, Event::Refused(failure.refusal()))
+fn refused(failure: Failure) -> (SentState, Event) {
+    (SentState::Terminal, Event::Refused(failure.refusal()))
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kindred_cli::cluster::{Cluster, Ground, Options};
+use kindred_cli::cluster::{Cluster, Topology, Options};
 use kindred_cli::output::{Output, json, table};
 use kindred_cli::process::interrupted;
 
@@ -28,17 +28,17 @@ pub struct Args {
 
 /// Runs the cluster until interrupted.
 pub async fn run(args: Args) -> anyhow::Result<()> {
-    let is_kept = args.data.is_some();
+    let is_persistent = args.data.is_some();
     let options = Options {
         binary: std::env::current_exe()?,
         data: args.data,
-        points: false,
+        failpoints: false,
         log: args.log,
         shards_per_region: args.shards,
         snapshot_every_entries: None,
         is_plaintext: args.plaintext,
         worker_threads: 1,
-        ground: Ground::Here,
+        topology: Topology::Loopback,
     };
     let mut cluster = Cluster::start(options, &kindred_client::env::real()).await?;
     match args.output {
@@ -56,37 +56,37 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             json(&serde_json::json!({ "nodes": nodes, "tls": cluster.tls }))?;
         }
         Output::Table => {
-            let mut shown = table(&["node", "region", "gateway (gRPC)", "operations", "pid", "data directory"]);
+            let mut rows = table(&["node", "region", "gateway (gRPC)", "operations", "pid", "data directory"]);
             for n in &cluster.nodes {
                 let pid = n.pid().map_or_else(String::new, |p| p.to_string());
-                shown.add_row([&n.name, &n.region, &n.gateway, &n.operations, &pid, &n.dir.display().to_string()]);
+                rows.add_row([&n.name, &n.region, &n.gateway, &n.operations, &pid, &n.dir.display().to_string()]);
             }
-            println!("{shown}");
+            println!("{rows}");
             let addresses = cluster.gateways().join(",");
             println!("Try this in another terminal:");
             println!("  export KINDRED_ADDRESS={addresses}");
-            let plainly = match &cluster.tls {
+            let tls_flag = match &cluster.tls {
                 Some(dir) => {
                     println!("  export KINDRED_TLS={}", dir.display());
                     ""
                 }
                 None => " --plaintext",
             };
-            println!("  kindred phone{plainly} --keys phone.json register alice");
-            println!("  kindred companion{plainly} --keys laptop.json            # shows a QR code and its text");
-            println!("  kindred phone{plainly} --keys phone.json pair '<text>'   # scans and approves it");
+            println!("  kindred phone{tls_flag} --keys phone.json register alice");
+            println!("  kindred companion{tls_flag} --keys laptop.json            # shows a QR code and its text");
+            println!("  kindred phone{tls_flag} --keys phone.json pair '<text>'   # scans and approves it");
             if let Some(node) = cluster.nodes.first() {
                 println!("  curl http://{}/readyz                 # also /livez, /startupz, /metrics", node.operations);
                 println!("  curl http://{}/.well-known/jwks.json  # public keys for verifying tokens", node.web);
             }
             println!(
                 "Ctrl-C stops the cluster{}.",
-                if is_kept { "; restart it with the same --data to continue" } else { " and removes its data" }
+                if is_persistent { "; restart it with the same --data to continue" } else { " and removes its data" }
             );
         }
     }
     interrupted().await;
-    if is_kept {
+    if is_persistent {
         cluster.stop(Duration::from_secs(15)).await;
     }
     // Temporary data needs no graceful shutdown: dropping the cluster kills the nodes and removes it.

@@ -43,12 +43,12 @@ const CONFIG: &str = r#"
 "#;
 
 /// Writes each mutation of a valid input to a file and passes the file to `read`.
-fn files(seed: u64, whole: &[u8], rounds: usize, read: impl Fn(&Path) -> anyhow::Result<()>) {
+fn fuzz_file(seed: u64, valid: &[u8], rounds: usize, read: impl Fn(&Path) -> anyhow::Result<()>) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("file");
-    std::fs::write(&path, whole).unwrap();
+    std::fs::write(&path, valid).unwrap();
     read(&path).unwrap();
-    fuzz::run(seed, vec![whole.to_vec()], rounds, |bytes| {
+    fuzz::run(seed, vec![valid.to_vec()], rounds, |bytes| {
         std::fs::write(&path, bytes).unwrap();
         if let Err(error) = read(&path) {
             assert!(!format!("{error:#}").is_empty());
@@ -57,26 +57,26 @@ fn files(seed: u64, whole: &[u8], rounds: usize, read: impl Fn(&Path) -> anyhow:
 }
 
 #[test]
-fn configurations() {
-    files(1, CONFIG.as_bytes(), 500, |path| Config::load(path, Overrides::default()).map(drop));
+fn config_files() {
+    fuzz_file(1, CONFIG.as_bytes(), 500, |path| Config::load(path, Overrides::default()).map(drop));
 }
 
 #[test]
-fn files_of_key_encryption_keys() {
+fn kek_files() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("keys");
-    KekFile::fresh(&["eu".to_owned(), "us".to_owned()], &kindred_client::env::real()).write(&path).unwrap();
-    let whole = std::fs::read(&path).unwrap();
-    files(2, &whole, 500, |path| KekFile::parse(&std::fs::read_to_string(path)?).map(drop));
+    KekFile::generate(&["eu".to_owned(), "us".to_owned()], &kindred_client::env::real()).write(&path).unwrap();
+    let valid = std::fs::read(&path).unwrap();
+    fuzz_file(2, &valid, 500, |path| KekFile::parse(&std::fs::read_to_string(path)?).map(drop));
 }
 
 #[test]
-fn files_of_devices() {
+fn device_key_files() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("phone.json");
     KeyFile::open_or_create(&path).unwrap().begin("unlink a").unwrap();
-    let whole = std::fs::read(&path).unwrap();
-    files(4, &whole, 500, |path| {
+    let valid = std::fs::read(&path).unwrap();
+    fuzz_file(4, &valid, 500, |path| {
         let file = KeyFile::open(path)?;
         let _ = (file.secret(), file.account(), file.session());
         Ok(())
@@ -97,18 +97,18 @@ fn export_files() {
         writer.add(page).unwrap();
     }
     writer.finish().unwrap();
-    let whole = std::fs::read(&path).unwrap();
-    files(5, &whole, 500, |path| {
-        let is_whole = std::fs::read(path)? == whole;
+    let valid = std::fs::read(&path).unwrap();
+    fuzz_file(5, &valid, 500, |path| {
+        let is_unchanged = std::fs::read(path)? == valid;
         let extent = Reader::open(path)?.read_all()?;
         // The trailer's checksum covers every byte before it.
-        assert!(is_whole || !extent.is_complete, "a corrupt export was accepted as complete");
+        assert!(is_unchanged || !extent.is_complete, "a corrupt export was accepted as complete");
         Ok(())
     });
 }
 
 #[test]
-fn what_a_phone_knows_of_its_sessions() {
+fn view_files() {
     let saved = format!(
         r#"{{ "account": "ann", "set_version": 2, "set_digest": "{}", "sessions": {{ "{}": 1, "{}": 2 }} }}"#,
         "07".repeat(32),
@@ -123,12 +123,12 @@ fn what_a_phone_knows_of_its_sessions() {
 }
 
 #[test]
-fn how_far_an_import_came() {
-    let kept =
+fn import_checkpoints() {
+    let saved =
         r#"{ "export_id": "07", "cluster": "08", "pages": 3, "installed": 190, "again": 1, "refused": { "X": 1 } }"#;
     let read = |text: &str| Progress::read(text).map(|progress| progress.total());
-    assert_eq!(read(kept).unwrap(), 192);
-    fuzz::run_text(10, &[kept], 2_000, |text| {
+    assert_eq!(read(saved).unwrap(), 192);
+    fuzz::run_text(10, &[saved], 2_000, |text| {
         if let Err(error) = read(text) {
             assert!(!format!("{error:#}").is_empty());
         }
@@ -136,7 +136,7 @@ fn how_far_an_import_came() {
 }
 
 #[test]
-fn ids_on_the_command_line() {
+fn command_line_ids() {
     fuzz::run_text(6, &["ann", "0x616e6e", "0x", &"33".repeat(16), ""], 2_000, |text| {
         if let Ok(id) = account_id(text) {
             assert!((1..=64).contains(&id.as_bytes().len()));

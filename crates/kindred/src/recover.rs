@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use kindred_cli::config::{Config, Overrides};
-use kindred_cli::output::{self, Exit, Output, exit, table, wall};
+use kindred_cli::output::{self, Exit, Output, exit, table, timestamp};
 use kindred_core::map::ShardMap;
 use kindred_replica::Error;
-use kindred_replica::recovery::{self, Found, Plan, Recovered, Source};
+use kindred_replica::recovery::{self, DataDirInfo, Plan, RecoveryReport, ShardSource};
 use kindred_rocks::RocksEngine;
 use kindred_store::engine::Engine;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    what: What,
+    recovery: RecoveryArgs,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
@@ -25,7 +25,7 @@ pub struct Args {
 
 /// Flags shared with `kindred ctl recover`.
 #[derive(Debug, clap::Args)]
-pub struct What {
+pub struct RecoveryArgs {
     /// Configuration file of the surviving node, which must be stopped.
     #[arg(long, value_name = "FILE", env = "KINDRED_CONFIG")]
     config: PathBuf,
@@ -42,26 +42,26 @@ pub struct What {
 }
 
 pub fn run(args: &Args) -> anyhow::Result<()> {
-    recover(&args.what, args.output)
+    recover(&args.recovery, args.output)
 }
 
 /// Performs the recovery if the loss was accepted; otherwise prints the plan.
-pub fn recover(what: &What, output: Output) -> anyhow::Result<()> {
-    let config = Config::load(&what.config, Overrides::default());
+pub fn recover(args: &RecoveryArgs, output: Output) -> anyhow::Result<()> {
+    let config = Config::load(&args.config, Overrides::default());
     let config = config.map_err(|error| Exit::error(exit::USAGE, format!("{error:#}")))?;
-    let map = ShardMap::fixed(&config.cluster.regions, config.cluster.shards_per_region);
-    let directories: Vec<_> = std::iter::once(&config.node.data_dir).chain(&what.also).collect();
+    let map = ShardMap::initial(&config.cluster.regions, config.cluster.shards_per_region);
+    let directories: Vec<_> = std::iter::once(&config.node.data_dir).chain(&args.also).collect();
     let engines = directories.iter().map(|directory| open(directory)).collect::<anyhow::Result<Vec<_>>>()?;
     let disks: Vec<&dyn Engine> = engines.iter().map(|engine| engine.as_ref() as &dyn Engine).collect();
-    let map = recovery::latest_map(&disks, &map).map_err(told)?;
-    let looked = disks.iter().zip(&directories).map(|(disk, directory)| {
-        recovery::look(*disk, &map).map_err(told).with_context(|| directory.display().to_string())
+    let map = recovery::latest_map(&disks, &map).map_err(recovery_error)?;
+    let inspected = disks.iter().zip(&directories).map(|(disk, directory)| {
+        recovery::inspect(*disk, &map).map_err(recovery_error).with_context(|| directory.display().to_string())
     });
-    let found = looked.collect::<anyhow::Result<Vec<_>>>()?;
-    let plan = recovery::plan(&found, &map).map_err(told)?;
+    let found = inspected.collect::<anyhow::Result<Vec<_>>>()?;
+    let plan = recovery::plan(&found, &map).map_err(recovery_error)?;
     let report = Report { config: &config, found: &found, plan: &plan };
     let cluster = plan.cluster.to_string();
-    let Some(accepted) = &what.accept_loss else { return report.print(what, output) };
+    let Some(accepted) = &args.accept_loss else { return report.print_plan(args, output) };
     if *accepted != cluster {
         return Err(Exit::error(
             exit::USAGE,
@@ -69,10 +69,10 @@ pub fn recover(what: &What, output: Output) -> anyhow::Result<()> {
         ));
     }
     let progress = crate::ctl::spinner("records");
-    let done =
-        recovery::recover(&disks, &map, &kindred_client::env::real(), &mut |at| progress.set_position(at.records));
+    let result =
+        recovery::recover(&disks, &map, &kindred_client::env::real(), &mut |index| progress.set_position(index.records));
     progress.finish_and_clear();
-    report.done(&done.map_err(told)?, output)
+    report.print_result(&result.map_err(recovery_error)?, output)
 }
 
 /// Opens the store of a stopped node, without creating one.
@@ -84,9 +84,9 @@ fn open(directory: &Path) -> anyhow::Result<Arc<RocksEngine>> {
 }
 
 /// Maps unsuitable data directories to `exit::REFUSED` and other errors to a plain failure.
-fn told(error: Error) -> anyhow::Error {
+fn recovery_error(error: Error) -> anyhow::Error {
     match error {
-        Error::Unrecoverable(why) => Exit::error(exit::REFUSED, why),
+        Error::Unrecoverable(message) => Exit::error(exit::REFUSED, message),
         error => error.into(),
     }
 }
@@ -94,7 +94,7 @@ fn told(error: Error) -> anyhow::Error {
 /// Renders the recovery plan and result.
 struct Report<'a> {
     config: &'a Config,
-    found: &'a [Found],
+    found: &'a [DataDirInfo],
     plan: &'a Plan,
 }
 
@@ -103,76 +103,76 @@ impl Report<'_> {
         &self.config.node.name
     }
 
-    fn region(&self, source: &Source) -> &str {
+    fn region(&self, source: &ShardSource) -> &str {
         let home = source.home.and_then(|home| self.config.cluster.regions.get(usize::from(home.0)));
         home.map_or("directory", String::as_str)
     }
 
     fn json(&self) -> Value {
         let shards = self.plan.shards.iter().map(|source| {
-            let replicas = self.found.iter().enumerate().filter_map(|(at, found)| {
-                let kept = found.shards.get(&source.shard)?;
+            let replicas = self.found.iter().enumerate().filter_map(|(index, found)| {
+                let replica = found.shards.get(&source.shard)?;
                 Some(json!({
-                    "node": found.node, "taken": at == source.from, "last_index": kept.last, "term": kept.term,
-                    "applied_index": kept.applied, "wall_ms": kept.wall_ms, "voters": kept.voters(),
+                    "node": found.node, "taken": index == source.from, "last_index": replica.last, "term": replica.term,
+                    "applied_index": replica.applied, "wall_ms": replica.wall_ms, "voters": replica.voters(),
                 }))
             });
             json!({
-                "shard": source.shard.0, "of": self.region(source), "whole": source.is_whole,
+                "shard": source.shard.0, "of": self.region(source), "whole": source.is_lossless,
                 "replicas": replicas.collect::<Vec<_>>(),
             })
         });
         json!({
             "cluster": self.plan.cluster.to_string(), "survivor": self.survivor(), "incarnation": self.plan.incarnation,
-            "instead_of": self.plan.instead_of, "whole": self.plan.is_whole(), "shards": shards.collect::<Vec<_>>(),
+            "instead_of": self.plan.supersedes, "whole": self.plan.is_lossless(), "shards": shards.collect::<Vec<_>>(),
         })
     }
 
     /// Prints what was found and what would be lost.
-    fn print(&self, what: &What, output: Output) -> anyhow::Result<()> {
+    fn print_plan(&self, args: &RecoveryArgs, output: Output) -> anyhow::Result<()> {
         if output == Output::Json {
             return output::json(&self.json());
         }
-        let mut shown =
+        let mut rows =
             table(&["shard", "region", "node", "last index", "term", "applied", "time", "voters", "selected"]);
         for source in &self.plan.shards {
-            for (at, found) in self.found.iter().enumerate() {
-                let Some(kept) = found.shards.get(&source.shard) else { continue };
-                shown.add_row([
+            for (index, found) in self.found.iter().enumerate() {
+                let Some(replica) = found.shards.get(&source.shard) else { continue };
+                rows.add_row([
                     source.shard.to_string(),
                     self.region(source).to_owned(),
                     found.node.clone(),
-                    kept.last.to_string(),
-                    kept.term.to_string(),
-                    kept.applied.to_string(),
-                    wall(kept.wall_ms),
-                    kept.voters().join(","),
-                    if at == source.from { "yes" } else { "no" }.to_owned(),
+                    replica.last.to_string(),
+                    replica.term.to_string(),
+                    replica.applied.to_string(),
+                    timestamp(replica.wall_ms),
+                    replica.voters().join(","),
+                    if index == source.from { "yes" } else { "no" }.to_owned(),
                 ]);
             }
         }
-        println!("{shown}\n\n{}", self.verdict());
-        let also: String = what.also.iter().map(|directory| format!(" --also {}", directory.display())).collect();
+        println!("{rows}\n\n{}", self.assessment());
+        let also: String = args.also.iter().map(|directory| format!(" --also {}", directory.display())).collect();
         println!(
             "\nNothing was changed. To make {} the whole cluster and accept any loss, run:\nkindred recover --config \
              {}{also} --accept-loss {}",
             self.survivor(),
-            what.config.display(),
+            args.config.display(),
             self.plan.cluster
         );
         Ok(())
     }
 
-    fn verdict(&self) -> String {
-        if let Some(instead_of) = self.plan.instead_of {
+    fn assessment(&self) -> String {
+        if let Some(instead_of) = self.plan.supersedes {
             return format!(
                 "The cluster was already recovered without these data directories and is now in incarnation \
                  {instead_of}. If that was a mistake, recovering again restores the state found here and discards all \
                  writes since the earlier recovery. Stop all nodes first."
             );
         }
-        let lost: Vec<_> = self.plan.shards.iter().filter(|source| !source.is_whole).collect();
-        if self.plan.is_whole() {
+        let lost: Vec<_> = self.plan.shards.iter().filter(|source| !source.is_lossless).collect();
+        if self.plan.is_lossless() {
             return "These data directories hold a majority of every shard, so no acknowledged write is missing. You \
                  probably do not need a recovery: restart these nodes and the cluster will resume."
                 .into();
@@ -180,42 +180,42 @@ impl Report<'_> {
         let shards: Vec<_> =
             lost.iter().map(|source| &source.shard).chain(&self.plan.missing).map(ToString::to_string).collect();
         let times = lost.iter().filter_map(|source| self.found[source.from].shards.get(&source.shard));
-        let since = times.map(|kept| kept.wall_ms).min().unwrap_or_default();
+        let since = times.map(|replica| replica.wall_ms).min().unwrap_or_default();
         format!(
             "These data directories hold no majority of shards {}. Writes that only the lost nodes had will be lost \
              permanently: links, sign-outs and other changes since {}, or since {} began to lag. Sessions found here \
              are kept, and no device is signed out.\nDo not continue if a lost node can be restarted or its disk can \
              be read: start it, or pass its data directory with --also.",
             shards.join(", "),
-            wall(since),
+            timestamp(since),
             self.survivor()
         )
     }
 
-    fn done(&self, done: &Recovered, output: Output) -> anyhow::Result<()> {
-        let Recovered { incarnation, accounts, entries, found_again, deleted_again, missing, missing_some } = done;
+    fn print_result(&self, result: &RecoveryReport, output: Output) -> anyhow::Result<()> {
+        let RecoveryReport { incarnation, accounts, entries, entries_restored, deleted_again, missing, missing_sample } = result;
         if output == Output::Json {
-            let some: Vec<_> = missing_some.iter().map(ToString::to_string).collect();
+            let sample: Vec<_> = missing_sample.iter().map(ToString::to_string).collect();
             return output::json(&json!({
                 "cluster": self.plan.cluster.to_string(), "survivor": self.survivor(), "incarnation": incarnation,
-                "whole": self.plan.is_whole(), "accounts": accounts, "entries": entries, "found_again": found_again,
-                "deleted_again": deleted_again, "missing": missing, "missing_some": some,
+                "whole": self.plan.is_lossless(), "accounts": accounts, "entries": entries, "found_again": entries_restored,
+                "deleted_again": deleted_again, "missing": missing, "missing_some": sample,
             }));
         }
         println!(
             "{} is now the whole cluster, in incarnation {incarnation}, with {accounts} accounts.",
             self.survivor()
         );
-        for (count, what) in [
-            (found_again, "accounts missing from the directory shard were added to it again"),
+        for (count, args) in [
+            (entries_restored, "accounts missing from the directory shard were added to it again"),
             (deleted_again, "accounts whose deletion had been lost were deleted again"),
             (missing, "ids in the directory shard have no account and can be registered again"),
         ] {
             if *count > 0 {
-                println!("{count} {what}");
+                println!("{count} {args}");
             }
         }
-        for account in missing_some {
+        for account in missing_sample {
             println!("  {account}");
         }
         println!(

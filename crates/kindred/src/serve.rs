@@ -10,13 +10,13 @@ use kindred_cli::output::{Exit, Output, exit};
 use kindred_cli::process::{runtime, stop_signal, watch_parent};
 use kindred_cli::region_keys::KekFile;
 use kindred_core::map::ShardMap;
-use kindred_node::{NamedPoints, Node, Options};
+use kindred_node::{FailpointMode, Node, Options};
 use kindred_wire::net::{Net, Tcp};
 use kindred_wire::tls::Tls;
 
 /// Shutdown polls for up to three seconds until all other references to the store are dropped.
-const CLOSE_LOOKS_MAX: u32 = 300;
-const CLOSE_PAUSE: Duration = Duration::from_millis(10);
+const CLOSE_POLLS_MAX: u32 = 300;
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How often the metrics recorder drains its buffers.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -52,7 +52,7 @@ pub struct Args {
 pub fn run(args: Args) -> anyhow::Result<()> {
     let overrides =
         Overrides { name: args.name, data_dir: args.data_dir, gateway: args.listen_gateway, node: args.listen_node };
-    let (config, keks, wires) =
+    let (config, keks, transport) =
         prepare(&args.config, overrides).map_err(|error| Exit::error(exit::USAGE, format!("{error:#}")))?;
     if args.check {
         match args.output {
@@ -66,7 +66,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     }
     crate::telemetry::init(&config.telemetry)?;
     let runtime = runtime(config.node.worker_threads)?;
-    let engine = runtime.block_on(serve(config, &keks, wires))?;
+    let engine = runtime.block_on(serve(config, &keks, transport))?;
     // Dropping the runtime drops all tasks, which also stops the log writer's thread.
     drop(runtime);
     close(engine);
@@ -74,47 +74,47 @@ pub fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Loads and validates everything that startup needs, without changing anything.
-fn prepare(file: &std::path::Path, overrides: Overrides) -> anyhow::Result<(Config, KekFile, Wires)> {
+fn prepare(file: &std::path::Path, overrides: Overrides) -> anyhow::Result<(Config, KekFile, Transport)> {
     let config = Config::load(file, overrides)?;
     let keks = config.keks()?;
-    let wires = Wires::new(&config)?;
+    let transport = Transport::new(&config)?;
     config.check_data_dir()?;
-    Ok((config, keks, wires))
+    Ok((config, keks, transport))
 }
 
 /// The node's network and TLS setup.
-struct Wires {
+struct Transport {
     net: Arc<dyn Net>,
     tls: Option<Arc<Tls>>,
-    granted: Option<kindred_node::Plaintext>,
+    plaintext: Option<kindred_node::Plaintext>,
 }
 
-impl Wires {
+impl Transport {
     fn new(config: &Config) -> anyhow::Result<Self> {
         let section = config.tls.as_ref().context("missing [tls] section")?;
         if section.mode == Mode::Plaintext {
-            let granted = Some(kindred_node::Plaintext { gateway: section.granted()? });
-            return Ok(Self { net: Arc::new(Tcp), tls: None, granted });
+            let plaintext = Some(kindred_node::Plaintext { gateway: section.granted_role()? });
+            return Ok(Self { net: Arc::new(Tcp), tls: None, plaintext });
         }
         let tls = Tls::new(Arc::new(Tcp), section.files()?).context("tls")?;
         tls.for_node(&config.node.name).context("tls.certificate")?;
         let tls = Arc::new(tls);
-        Ok(Self { net: tls.clone(), tls: Some(tls), granted: None })
+        Ok(Self { net: tls.clone(), tls: Some(tls), plaintext: None })
     }
 
     /// Reloads certificates periodically and on SIGHUP. SIGHUP never terminates the process, even in plaintext mode.
-    fn follow(&self, every: Duration) -> anyhow::Result<()> {
+    fn watch_certificates(&self, interval: Duration) -> anyhow::Result<()> {
         let mut hangup = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())?;
-        let nudge = Arc::new(tokio::sync::Notify::new());
+        let reload = Arc::new(tokio::sync::Notify::new());
         if let Some(tls) = &self.tls {
             tracing::info!(identity = %tls.identity(), "mutual TLS enabled");
-            tokio::spawn(tls.clone().follow(every, nudge.clone()));
+            tokio::spawn(tls.clone().reload_loop(interval, reload.clone()));
         } else {
             tracing::warn!("TLS is disabled: every client that reaches a listener is granted its role");
         }
         tokio::spawn(async move {
             while hangup.recv().await.is_some() {
-                nudge.notify_one();
+                reload.notify_one();
             }
         });
         Ok(())
@@ -123,20 +123,20 @@ impl Wires {
 
 /// Closes the store before exit. RocksDB must not be running on another thread while static destructors run.
 fn close(engine: Arc<kindred_rocks::RocksEngine>) {
-    for _ in 0..CLOSE_LOOKS_MAX {
+    for _ in 0..CLOSE_POLLS_MAX {
         if Arc::strong_count(&engine) == 1 {
             break;
         }
-        std::thread::park_timeout(CLOSE_PAUSE);
+        std::thread::park_timeout(CLOSE_POLL_INTERVAL);
     }
     drop(engine);
     tracing::info!("stopped");
 }
 
-async fn serve(config: Config, keks: &KekFile, wires: Wires) -> anyhow::Result<Arc<kindred_rocks::RocksEngine>> {
+async fn serve(config: Config, keks: &KekFile, transport: Transport) -> anyhow::Result<Arc<kindred_rocks::RocksEngine>> {
     let env = kindred_client::env::real();
     let operations = operations(&config.listen.operations)?;
-    wires.follow(Duration::from_millis(config.tls.as_ref().map_or(5_000, |tls| tls.reload_interval_ms)))?;
+    transport.watch_certificates(Duration::from_millis(config.tls.as_ref().map_or(5_000, |tls| tls.reload_interval_ms)))?;
     std::fs::create_dir_all(&config.node.data_dir)?;
     let engine = kindred_rocks::RocksEngine::open(&config.node.data_dir)
         .with_context(|| format!("open data directory {}", config.node.data_dir.display()))?;
@@ -148,32 +148,32 @@ async fn serve(config: Config, keks: &KekFile, wires: Wires) -> anyhow::Result<A
             std::process::exit(i32::from(exit::FAILED));
         }),
     )?;
-    let map = ShardMap::fixed(&config.cluster.regions, config.cluster.shards_per_region);
+    let map = ShardMap::initial(&config.cluster.regions, config.cluster.shards_per_region);
     let node = Node::start(Options {
         engine: engine.clone(),
         log_writer,
         env: env.clone(),
-        net: wires.net.clone(),
+        net: transport.net.clone(),
         name: config.node.name.clone(),
         address: config.address().cloned().unwrap_or_default(),
         region: config.node.region.clone(),
         zone: config.node.zone.clone(),
         peers: config.cluster.peers.clone(),
-        founds_for: keks.founds_for(&env),
+        bootstrap_window: keks.bootstrap_window(&env),
         replace_after: Duration::from_millis(config.placement.replace_after_ms),
         map,
         keks: keks.keks(),
         listen_gateway: config.listen.gateway.clone(),
         listen_node: config.listen.node.clone(),
-        raft: kindred_node::Raft {
+        raft: kindred_node::RaftOptions {
             heartbeat_ms: config.raft.heartbeat_ms,
             election_min_ms: config.raft.election_min_ms,
             election_max_ms: config.raft.election_max_ms,
             snapshot_every_entries: config.raft.snapshot_every_entries,
         },
-        points: if config.testing.points { NamedPoints::Served } else { NamedPoints::Off },
+        failpoints: if config.testing.points { FailpointMode::Served } else { FailpointMode::Off },
         limits: config.limits.for_node(),
-        plaintext: wires.granted,
+        plaintext: transport.plaintext,
         operations,
         tokens: tokens(&config),
     })
@@ -189,11 +189,11 @@ async fn serve(config: Config, keks: &KekFile, wires: Wires) -> anyhow::Result<A
     Ok(engine)
 }
 
-fn tokens(config: &Config) -> kindred_node::Tokens {
+fn tokens(config: &Config) -> kindred_node::TokenOptions {
     let listen = Some(config.listen.web.clone()).filter(|listen| listen != OFF);
     let web = listen.map(|listen| kindred_node::web::Options { net: Arc::new(Tcp), listen });
     let Tokens { issuer, status_lists } = config.tokens.clone();
-    kindred_node::Tokens { issuer, status_lists, web }
+    kindred_node::TokenOptions { issuer, status_lists, web }
 }
 
 /// Installs the metrics recorder and returns the options of the operations port. Without that port no metrics are
@@ -203,12 +203,12 @@ fn operations(listen: &str) -> anyhow::Result<Option<kindred_node::operations::O
         return Ok(None);
     }
     let handle = crate::telemetry::metrics()?;
-    let kept = handle.clone();
+    let upkeep_handle = handle.clone();
     tokio::spawn(async move {
         // Histogram samples accumulate in buffers until a scrape or upkeep drains them.
         loop {
             tokio::time::sleep(UPKEEP_INTERVAL).await;
-            kept.run_upkeep();
+            upkeep_handle.run_upkeep();
         }
     });
     let render = crate::telemetry::render(handle);

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
 /// Bucket bounds of duration histograms.
-const SECONDS: [f64; 15] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
+const SECONDS_BUCKETS: [f64; 15] = [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
 /// Bucket bounds of histograms that count commands.
-const COMMANDS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
+const COMMANDS_BUCKETS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
 
 pub fn init(config: &kindred_cli::config::Telemetry) -> anyhow::Result<()> {
     let logs = tracing_subscriber::fmt().with_env_filter(config.filter()?);
@@ -19,8 +19,8 @@ pub fn init(config: &kindred_cli::config::Telemetry) -> anyhow::Result<()> {
 /// Installs the global recorder. Simulations install none, which makes the metrics macros no-ops.
 pub fn metrics() -> anyhow::Result<PrometheusHandle> {
     let recorder = PrometheusBuilder::new()
-        .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &SECONDS)?
-        .set_buckets_for_metric(Matcher::Suffix("_commands".into()), &COMMANDS)?
+        .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &SECONDS_BUCKETS)?
+        .set_buckets_for_metric(Matcher::Suffix("_commands".into()), &COMMANDS_BUCKETS)?
         .build_recorder();
     let handle = recorder.handle();
     ::metrics::set_global_recorder(recorder).map_err(|error| anyhow::anyhow!("metrics: {error}"))?;
@@ -51,28 +51,28 @@ mod tests {
     }
 
     #[test]
-    fn every_metric_is_documented_and_nothing_else_is() {
+    fn documented_metrics_match_code() {
         let text = include_str!("../../../docs/reference/metrics.md");
         let rows = text.lines().filter(|line| line.starts_with("| `kindred_"));
-        let written: BTreeSet<_> = rows.map(str::to_owned).collect();
-        let meant: BTreeSet<_> = all()
+        let documented: BTreeSet<_> = rows.map(str::to_owned).collect();
+        let expected: BTreeSet<_> = all()
             .map(|(name, kind, labels, help)| {
                 format!("| `{name}` | {kind} | {labels} | {help} |").replace("|  |", "| |")
             })
             .collect();
         let (missing, unknown): (Vec<_>, Vec<_>) =
-            (meant.difference(&written).collect(), written.difference(&meant).collect());
+            (expected.difference(&documented).collect(), documented.difference(&expected).collect());
         assert!(missing.is_empty() && unknown.is_empty(), "missing {missing:#?}, unknown {unknown:#?}");
     }
 
     #[test]
-    fn names_follow_the_house_rule() {
+    fn metric_names_follow_convention() {
         let mut problems = Vec::new();
         for (name, kind, _, help) in all() {
             let words: Vec<_> = name.split('_').collect();
-            let is_of_a_crate = matches!(words[..2], ["kindred", "wire" | "replica" | "frontend" | "node" | "edge"]);
-            let has_ending = (*kind == "counter") == name.ends_with("_total");
-            if !is_of_a_crate || !has_ending || help.is_empty() || name.ends_with("_ms") {
+            let has_crate_prefix = matches!(words[..2], ["kindred", "wire" | "replica" | "frontend" | "node" | "edge"]);
+            let has_valid_suffix = (*kind == "counter") == name.ends_with("_total");
+            if !has_crate_prefix || !has_valid_suffix || help.is_empty() || name.ends_with("_ms") {
                 problems.push(name);
             }
         }

@@ -4,17 +4,17 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use kindred_cli::connect::{self, Nodes, failed};
+use kindred_cli::connect::{self, ClusterArgs, rpc_error};
 use kindred_cli::keys::KeyFile;
 use kindred_cli::output::{self, Exit, Output, exit};
-use kindred_client::Member;
+use kindred_client::LinkedDevice;
 use kindred_wire::token::Audience;
 use serde_json::json;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: ClusterArgs,
     /// Key file of a phone or companion.
     #[arg(long, value_name = "FILE")]
     keys: PathBuf,
@@ -34,16 +34,16 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let (account, session) = (file.account().map_err(usage)?, file.session().map_err(usage)?);
     let device = connect::device(&client, &mut file).await?;
     // Renewal does not check the auth epoch, and any node can find the home region.
-    let member = Member { device, account, session, auth_epoch: 0, home_region: String::new() };
+    let member = LinkedDevice { device, account, session, auth_epoch: 0, home_region: String::new() };
     let audience = if args.jwt_only { Audience::JwtOnly } else { Audience::Edge };
     let env = kindred_client::env::real();
     let request = kindred_client::request_id(&env);
     let renewed = client.renew_token(&member, audience, || env.clock.wall_ms(), request).await;
-    let reply = renewed.map_err(|error| failed("renew the token", &error))?;
+    let reply = renewed.map_err(|error| rpc_error("renew the token", &error))?;
     let token = reply.token.unwrap_or_default();
     if args.output == Output::Json {
-        let part = |at: usize| {
-            let part = token.jwt.split('.').nth(at).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
+        let part = |index: usize| {
+            let part = token.jwt.split('.').nth(index).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
             part.and_then(|json| serde_json::from_slice::<serde_json::Value>(&json).ok())
         };
         return output::json(&json!({

@@ -5,7 +5,7 @@
 mod support;
 
 use kindred_replica::log_store::LogStore;
-use kindred_replica::machine::Machine;
+use kindred_replica::machine::StateMachine;
 use kindred_replica::types::Types;
 use kindred_rocks::RocksEngine;
 use openraft::StorageError;
@@ -13,8 +13,8 @@ use openraft::testing::log::{StoreBuilder, Suite};
 
 struct Rocks;
 
-impl StoreBuilder<Types, LogStore, Machine, tempfile::TempDir> for Rocks {
-    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, Machine), StorageError<Types>> {
+impl StoreBuilder<Types, LogStore, StateMachine, tempfile::TempDir> for Rocks {
+    async fn build(&self) -> Result<(tempfile::TempDir, LogStore, StateMachine), StorageError<Types>> {
         let dir = tempfile::tempdir().unwrap();
         let (log, machine) = support::store(RocksEngine::open(dir.path()).unwrap());
         Ok((dir, log, machine))
@@ -22,7 +22,7 @@ impl StoreBuilder<Types, LogStore, Machine, tempfile::TempDir> for Rocks {
 }
 
 #[test]
-fn log_store_and_machine_over_rocksdb_pass_the_suite_of_openraft() {
+fn rocksdb_passes_openraft_storage_suite() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(Suite::test_all(Rocks)).unwrap();
 }

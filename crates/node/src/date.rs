@@ -17,21 +17,21 @@ impl DateLayer {
 }
 
 impl<S> tower::Layer<S> for DateLayer {
-    type Service = Dated<S>;
+    type Service = DateService<S>;
 
-    fn layer(&self, inner: S) -> Dated<S> {
-        Dated { inner, env: self.0.clone() }
+    fn layer(&self, inner: S) -> DateService<S> {
+        DateService { inner, env: self.0.clone() }
     }
 }
 
 /// See [`DateLayer`].
 #[derive(Clone)]
-pub struct Dated<S> {
+pub struct DateService<S> {
     inner: S,
     env: Env,
 }
 
-impl<S, Q, B> tower::Service<Q> for Dated<S>
+impl<S, Q, B> tower::Service<Q> for DateService<S>
 where
     S: tower::Service<Q, Response = http::Response<B>>,
     S::Future: Send + 'static,

@@ -30,24 +30,24 @@ use std::time::Duration;
 use futures::future::LocalBoxFuture;
 use kindred_core::env::Env;
 use kindred_core::map::ShardMap;
-use kindred_frontend::signing::Signing;
+use kindred_frontend::signing::TokenSigner;
 use kindred_replica::{Replicas, Timings};
 use kindred_store::engine::Engine;
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::caller::Role;
 use kindred_wire::net::Net;
-use kindred_wire::shards::{NoPoints, Points, Shards};
+use kindred_wire::shards::{NoFailpoints, FailpointHook, Shards};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 pub use limits::Limits;
 
 /// Grace period for in-flight calls at shutdown.
-const FINISH_WITHIN: Duration = Duration::from_secs(1);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 /// Health poll interval while the node is not serving. Short, so that readiness is reported promptly.
-const LOOKS_SOON: Duration = Duration::from_millis(50);
+const HEALTH_POLL_UNREADY: Duration = Duration::from_millis(50);
 /// Health poll interval while the node is serving. Losing contact with a leader takes seconds anyway.
-const LOOKS_AGAIN: Duration = Duration::from_millis(500);
+const HEALTH_POLL_READY: Duration = Duration::from_millis(500);
 
 /// Dependencies and configuration of a node.
 pub struct Options {
@@ -65,7 +65,7 @@ pub struct Options {
     /// Peer addresses by node name. The listed nodes bootstrap a new cluster; an unlisted node joins it.
     pub peers: BTreeMap<String, String>,
     /// How long after start the node may bootstrap a cluster. After that it can only join one.
-    pub founds_for: Duration,
+    pub bootstrap_window: Duration,
     /// A node that is unreachable for this long is replaced as a voter.
     pub replace_after: Duration,
     pub map: ShardMap,
@@ -75,20 +75,20 @@ pub struct Options {
     pub listen_gateway: String,
     /// Listen address for other nodes.
     pub listen_node: String,
-    pub raft: Raft,
-    pub points: NamedPoints,
+    pub raft: RaftOptions,
+    pub failpoints: FailpointMode,
     /// Applies to both gRPC listeners.
     pub limits: Limits,
     /// Roles for unauthenticated connections. `None` refuses them.
     pub plaintext: Option<Plaintext>,
     /// The health and metrics port. `None` in simulations.
     pub operations: Option<operations::Options>,
-    pub tokens: Tokens,
+    pub tokens: TokenOptions,
 }
 
 /// Token issuer settings.
 #[derive(Default)]
-pub struct Tokens {
+pub struct TokenOptions {
     /// The `iss` claim. Derived from the cluster id by default.
     pub issuer: Option<String>,
     /// Whether tokens reference their status lists, which must then be served under the issuer URL.
@@ -99,13 +99,13 @@ pub struct Tokens {
 
 /// Who controls the failpoints that pause the pairing saga.
 #[derive(Clone, Default)]
-pub enum NamedPoints {
+pub enum FailpointMode {
     #[default]
     Off,
     /// Callers of the testing service (proto/kindred/testing/v1).
     Served,
     /// The code that constructs the node.
-    Given(Arc<dyn Points>),
+    Injected(Arc<dyn FailpointHook>),
 }
 
 /// Roles of unauthenticated connections. Any client of the node listener is treated as a node.
@@ -116,7 +116,7 @@ pub struct Plaintext {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub struct Raft {
+pub struct RaftOptions {
     pub heartbeat_ms: u64,
     pub election_min_ms: u64,
     pub election_max_ms: u64,
@@ -138,11 +138,11 @@ pub enum Error {
 pub struct Node {
     replicas: Arc<Replicas>,
     gateway_address: String,
-    leaving: CancellationToken,
+    shutting_down: CancellationToken,
     stop: CancellationToken,
     servers: Vec<tokio::task::JoinHandle<()>>,
     /// Health reporting and HTTP tasks, which run until shutdown completes.
-    watching: Vec<tokio::task::JoinHandle<()>>,
+    monitors: Vec<tokio::task::JoinHandle<()>>,
 }
 
 impl Node {
@@ -172,21 +172,21 @@ impl Node {
         };
         let gateway_address = gateway_listener.local_addr().unwrap_or_else(|_| options.listen_gateway.clone());
 
-        let holds = matches!(options.points, NamedPoints::Served).then(|| points::Holds::new(&options.name));
-        let points: Arc<dyn Points> = match (&holds, options.points) {
-            (Some(holds), _) => Arc::new(holds.clone()),
-            (None, NamedPoints::Given(points)) => points,
-            (None, _) => Arc::new(NoPoints),
+        let failpoints = matches!(options.failpoints, FailpointMode::Served).then(|| points::FailpointRegistry::new(&options.name));
+        let points: Arc<dyn FailpointHook> = match (&failpoints, options.failpoints) {
+            (Some(failpoints), _) => Arc::new(failpoints.clone()),
+            (None, FailpointMode::Injected(points)) => points,
+            (None, _) => Arc::new(NoFailpoints),
         };
-        let vault = Arc::new(vault::Sealed { keks: options.keks, env: options.env.clone() });
-        let Raft { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries } = options.raft;
+        let vault = Arc::new(vault::KekVault { keks: options.keks, env: options.env.clone() });
+        let RaftOptions { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries } = options.raft;
         let replicas = Replicas::start(kindred_replica::Options {
             engine: options.engine,
             log_writer: options.log_writer.clone(),
             env: options.env.clone(),
             net: options.net,
-            book: options.peers,
-            founds_for: options.founds_for,
+            seed_peers: options.peers,
+            bootstrap_window: options.bootstrap_window,
             name: options.name,
             address: options.address,
             region,
@@ -195,42 +195,42 @@ impl Node {
             map: options.map,
             timings: Timings { heartbeat_ms, election_min_ms, election_max_ms },
             snapshot_every: snapshot_every_entries,
-            points: points.clone(),
+            failpoints: points.clone(),
             vault: vault.clone(),
         })
         .await?;
-        let (issuer, names_lists) = (options.tokens.issuer, options.tokens.status_lists);
-        let signing = Signing::new(replicas.clone(), options.env.clone(), vault, issuer, names_lists);
+        let (issuer, status_lists) = (options.tokens.issuer, options.tokens.status_lists);
+        let signing = TokenSigner::new(replicas.clone(), options.env.clone(), vault, issuer, status_lists);
 
-        let (leaving, stop) = (CancellationToken::new(), CancellationToken::new());
-        let (env, limits, granted) = (options.env, options.limits, options.plaintext);
+        let (shutting_down, stop) = (CancellationToken::new(), CancellationToken::new());
+        let (env, limits, plaintext) = (options.env, options.limits, options.plaintext);
         let health = tonic_health::server::health_reporter();
-        let public = public(&replicas, (points, holds), &env, signing.clone(), limits)
+        let public = public_routes(&replicas, (points, failpoints), &env, signing.clone(), limits)
             .add_service(health.1.max_decoding_message_size(limits.request_bytes_max));
-        let role = granted.map(|granted| granted.gateway);
-        let gateways = server::Served::new("gateway", public, role, limits, &env);
+        let role = plaintext.map(|plaintext| plaintext.gateway);
+        let gateways = server::GrpcServer::new("gateway", public, role, limits, &env);
         let peers = Routes::new(replicas.peer_service());
-        let nodes = server::Served {
+        let nodes = server::GrpcServer {
             connections_max: limits.node_connections_max,
             connection_age: limits.node_connection_age,
-            ..server::Served::new("node", peers, granted.map(|_| Role::Node), limits, &env)
+            ..server::GrpcServer::new("node", peers, plaintext.map(|_| Role::Node), limits, &env)
         };
         let open = stop.child_token();
         let servers = vec![
             server::spawn(nodes, node_listener, stop.clone()),
             server::spawn(gateways, gateway_listener, open.clone()),
         ];
-        let mut watching = vec![
-            tokio::spawn(report_health(replicas.clone(), health.0, leaving.clone())),
-            tokio::spawn(close_if_left_behind(replicas.clone(), open)),
+        let mut monitors = vec![
+            tokio::spawn(report_health(replicas.clone(), health.0, shutting_down.clone())),
+            tokio::spawn(close_when_fenced(replicas.clone(), open)),
         ];
-        watching.extend(web.map(|listener| tokio::spawn(web::run(listener, signing, env.clone()))));
+        monitors.extend(web.map(|listener| tokio::spawn(web::run(listener, signing, env.clone()))));
         if let Some((listener, render)) = operations {
-            let (replicas, leaving, log_writer) = (replicas.clone(), leaving.clone(), options.log_writer);
-            let watched = operations::Watched { replicas, log_writer, env, leaving };
-            watching.push(tokio::spawn(operations::run(watched, listener, render)));
+            let (replicas, shutting_down, log_writer) = (replicas.clone(), shutting_down.clone(), options.log_writer);
+            let watched = operations::NodeHandles { replicas, log_writer, env, shutting_down };
+            monitors.push(tokio::spawn(operations::run(watched, listener, render)));
         }
-        Ok(Self { replicas, gateway_address, leaving, stop, servers, watching })
+        Ok(Self { replicas, gateway_address, shutting_down, stop, servers, monitors })
     }
 
     /// The bound address of the gateway listener.
@@ -245,71 +245,71 @@ impl Node {
     /// Shuts down gracefully: reports not ready so that no new traffic arrives, transfers leadership, sends GOAWAY,
     /// drains in-flight calls and stops the replicas. Raft membership does not change.
     pub async fn shutdown(self, within: Duration) {
-        self.leaving.cancel();
+        self.shutting_down.cancel();
         let _ = tokio::time::timeout(within, async {
-            self.replicas.hand_over().await;
+            self.replicas.transfer_leadership().await;
             self.stop.cancel();
             let aborts: Vec<_> = self.servers.iter().map(tokio::task::JoinHandle::abort_handle).collect();
             let finished = futures::future::join_all(self.servers);
             // Unary calls finish on their own. Watches do not; clients resume them on another node.
-            if tokio::time::timeout(FINISH_WITHIN, finished).await.is_err() {
+            if tokio::time::timeout(SHUTDOWN_GRACE, finished).await.is_err() {
                 aborts.iter().for_each(tokio::task::AbortHandle::abort);
             }
             self.replicas.shutdown().await;
         })
         .await;
-        self.watching.iter().for_each(tokio::task::JoinHandle::abort);
+        self.monitors.iter().for_each(tokio::task::JoinHandle::abort);
     }
 }
 
 /// The services for gateways and operators, except health.
-fn public(
+fn public_routes(
     replicas: &Arc<Replicas>,
-    (points, holds): (Arc<dyn Points>, Option<points::Holds>),
+    (points, failpoints): (Arc<dyn FailpointHook>, Option<points::FailpointRegistry>),
     env: &Env,
-    signing: Arc<Signing>,
+    signing: Arc<TokenSigner>,
     limits: Limits,
 ) -> Routes {
     let bounds =
-        kindred_frontend::Bounds { request_bytes_max: limits.request_bytes_max, call_within: limits.call_within };
+        kindred_frontend::ServiceLimits { request_bytes_max: limits.request_bytes_max, call_timeout: limits.call_timeout };
     let shards: Arc<dyn Shards> = replicas.clone();
-    let routes = kindred_frontend::services_within(shards, points, env.clone(), signing, bounds);
-    let Some(holds) = holds else { return routes };
+    let routes = kindred_frontend::services_with(shards, points, env.clone(), signing, bounds);
+    let Some(failpoints) = failpoints else { return routes };
     let watched = replicas.clone();
     let status: points::StatusSource = Arc::new(move || shard_status(&watched));
-    routes.add_service(points::Service::new(holds, status))
+    routes.add_service(points::Service::new(failpoints, status))
 }
 
 /// Reports SERVING while every hosted shard has a known leader and the node is not shutting down.
 async fn report_health(
     replicas: Arc<Replicas>,
     reporter: tonic_health::server::HealthReporter,
-    leaving: CancellationToken,
+    shutting_down: CancellationToken,
 ) {
-    let mut before = None;
+    let mut last_ready = None;
     loop {
-        let ready = replicas.ready() && !leaving.is_cancelled();
-        if before != Some(ready) {
+        let ready = replicas.is_ready() && !shutting_down.is_cancelled();
+        if last_ready != Some(ready) {
             let status =
                 if ready { tonic_health::ServingStatus::Serving } else { tonic_health::ServingStatus::NotServing };
             reporter.set_service_status("", status).await;
-            before = Some(ready);
+            last_ready = Some(ready);
         }
         tokio::select! {
             biased;
-            () = leaving.cancelled() => {
+            () = shutting_down.cancelled() => {
                 reporter.set_service_status("", tonic_health::ServingStatus::NotServing).await;
                 return;
             }
-            () = tokio::time::sleep(if ready { LOOKS_AGAIN } else { LOOKS_SOON }) => {}
+            () = tokio::time::sleep(if ready { HEALTH_POLL_READY } else { HEALTH_POLL_UNREADY }) => {}
         }
     }
 }
 
 /// Closes the gateway listener once a disaster recovery has fenced this node. It could only return UNDETERMINED, which
 /// clients accept as an answer; refusing connections makes them try another node.
-async fn close_if_left_behind(replicas: Arc<Replicas>, open: CancellationToken) {
-    replicas.left_behind().await;
+async fn close_when_fenced(replicas: Arc<Replicas>, open: CancellationToken) {
+    replicas.fenced().await;
     open.cancel();
 }
 

@@ -14,13 +14,13 @@ pub struct Limits {
     /// Size of one request to the public services.
     pub request_bytes_max: usize,
     /// Timeout for the TLS handshake, and again for the HTTP/2 preface after it.
-    pub handshake_within: Duration,
+    pub handshake_timeout: Duration,
     /// Deadline for one call. For a streaming call it applies until the stream starts.
-    pub call_within: Duration,
+    pub call_timeout: Duration,
     /// Idle time before a keepalive ping.
     pub keepalive_interval: Duration,
     /// Time allowed for the reply to a keepalive ping.
-    pub keepalive_within: Duration,
+    pub keepalive_timeout: Duration,
     /// Age (±10%) at which a gateway connection gets GOAWAY, so that its client reconnects.
     pub connection_age: Duration,
     /// Like `connection_age`, for a peer connection. Its single stream is cut.
@@ -37,10 +37,10 @@ impl Default for Limits {
             streams_per_connection_max: 1_024,
             header_bytes_max: 16 * 1024,
             request_bytes_max: kindred_frontend::REQUEST_BYTES_MAX,
-            handshake_within: Duration::from_secs(5),
-            call_within: Duration::from_secs(30),
+            handshake_timeout: Duration::from_secs(5),
+            call_timeout: Duration::from_secs(30),
             keepalive_interval: Duration::from_secs(20),
-            keepalive_within: Duration::from_secs(10),
+            keepalive_timeout: Duration::from_secs(10),
             connection_age: Duration::from_secs(30 * 60),
             node_connection_age: Duration::from_secs(24 * 60 * 60),
             connection_grace: Duration::from_secs(30),

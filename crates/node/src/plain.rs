@@ -8,7 +8,7 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use kindred_core::env::Env;
-use kindred_frontend::seldom::Seldom;
+use kindred_frontend::seldom::LogLimiter;
 use kindred_wire::caller::Role;
 use kindred_wire::net::{Listener, Stream};
 use tokio::sync::Semaphore;
@@ -20,35 +20,35 @@ use tower::Layer as _;
 
 use crate::date::DateLayer;
 use crate::limits::Limits;
-use crate::server::{Served, jittered};
+use crate::server::{GrpcServer, jittered};
 
 /// Timeout for the request headers; also the idle timeout.
-const HEAD_WITHIN: Duration = Duration::from_secs(5);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Age (±10%) after which a connection accepts no more requests.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 /// Time that an expired connection has to finish its current request.
-const FINISH_WITHIN: Duration = Duration::from_secs(5);
+const CONNECTION_GRACE: Duration = Duration::from_secs(5);
 
 /// Serves gRPC without authentication or authorization until dropped. Apart from `connections_max`, the default
 /// [`Limits`] apply.
 pub async fn serve_grpc(listener: Box<dyn Listener>, routes: Routes, connections_max: usize, env: &Env) {
     let limits = Limits::default();
-    let served = Served {
+    let served = GrpcServer {
         name: "gateway",
         routes: DateLayer::new(env.clone()).layer(routes.prepare()),
         limits,
         connections_max,
         connection_age: limits.connection_age,
-        unproven: Some(Role::Gateway),
+        plaintext_role: Some(Role::Gateway),
         env: env.clone(),
-        told: Seldom::new(env.clone()),
+        log_limiter: LogLimiter::new(env.clone()),
     };
     Arc::new(served).run(listener, CancellationToken::new()).await;
 }
 
 /// Serves HTTP/1.1 until dropped. Connections beyond `connections_max` are closed.
 pub async fn serve(mut listener: Box<dyn Listener>, router: Router, connections_max: usize, env: &Env) {
-    let room = Arc::new(Semaphore::new(connections_max));
+    let permits = Arc::new(Semaphore::new(connections_max));
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -60,7 +60,7 @@ pub async fn serve(mut listener: Box<dyn Listener>, router: Router, connections_
             sleep(Duration::from_millis(50)).await;
             continue;
         };
-        if let Ok(permit) = room.clone().try_acquire_owned() {
+        if let Ok(permit) = permits.clone().try_acquire_owned() {
             let serving = connection(stream, router.clone(), jittered(CONNECTION_AGE_MAX, env));
             connections.spawn(async move {
                 serving.await;
@@ -73,14 +73,14 @@ pub async fn serve(mut listener: Box<dyn Listener>, router: Router, connections_
 async fn connection(stream: Stream, router: Router, age: Duration) {
     let service = TowerToHyperService::new(router);
     let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(HEAD_WITHIN).max_buf_size(16 * 1024);
+    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(16 * 1024);
     let mut serving = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
     let served = tokio::select! {
         biased;
         served = &mut serving => Ok(served),
         () = sleep(age) => {
             serving.as_mut().graceful_shutdown();
-            timeout(FINISH_WITHIN, serving).await
+            timeout(CONNECTION_GRACE, serving).await
         }
     };
     if let Ok(Err(error)) = served {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use kindred_core::id::AccountId;
-use kindred_wire::shards::{BoxFuture, Points};
+use kindred_wire::shards::{BoxFuture, FailpointHook};
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status};
 
@@ -18,24 +18,24 @@ pub mod pb {
 
 const ARMED_MAX: usize = 256;
 
-type Armed = Arc<Mutex<BTreeMap<(String, AccountId), Hold>>>;
+type ArmedFailpoints = Arc<Mutex<BTreeMap<(String, AccountId), Hold>>>;
 
 struct Hold {
     number: u64,
     reached: mpsc::Sender<Result<pb::Reached, Status>>,
     // Dropping this releases the paused tasks.
-    open: watch::Sender<()>,
+    release: watch::Sender<()>,
 }
 
 /// The armed failpoints of one node.
 #[derive(Clone, Default)]
-pub struct Holds {
+pub struct FailpointRegistry {
     node: String,
-    armed: Armed,
-    numbers: Arc<std::sync::atomic::AtomicU64>,
+    armed: ArmedFailpoints,
+    next_number: Arc<std::sync::atomic::AtomicU64>,
 }
 
-impl Holds {
+impl FailpointRegistry {
     pub fn new(node: &str) -> Self {
         Self { node: node.to_owned(), ..Self::default() }
     }
@@ -44,31 +44,31 @@ impl Holds {
     pub fn arm(&self, request: pb::HoldRequest) -> Result<HoldStream, Status> {
         let account = AccountId::new(&request.account).ok_or_else(|| Status::invalid_argument("account"))?;
         let (reached, events) = mpsc::channel(64);
-        let number = self.numbers.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let mut armed = self.armed.lock();
         if armed.len() >= ARMED_MAX {
             return Err(Status::resource_exhausted("too many armed failpoints"));
         }
         let _ = reached.try_send(Ok(pb::Reached { node: String::new(), log_index: 0 }));
         let key = (request.point, account);
-        armed.insert(key.clone(), Hold { number, reached, open: watch::Sender::new(()) });
+        armed.insert(key.clone(), Hold { number, reached, release: watch::Sender::new(()) });
         drop(armed);
         Ok(HoldStream { events, armed: self.armed.clone(), key, number })
     }
 }
 
-impl Points for Holds {
+impl FailpointHook for FailpointRegistry {
     fn reach(&self, point: &'static str, account: &AccountId, log_index: u64) -> BoxFuture<'static, ()> {
         let armed = self.armed.lock();
-        let held = armed.get(&(point.to_owned(), account.clone())).map(|hold| {
+        let release = armed.get(&(point.to_owned(), account.clone())).map(|hold| {
             // If the channel is full, the event is dropped but the task still pauses.
             let _ = hold.reached.try_send(Ok(pb::Reached { node: self.node.clone(), log_index }));
-            hold.open.subscribe()
+            hold.release.subscribe()
         });
         drop(armed);
         Box::pin(async move {
-            if let Some(mut held) = held {
-                while held.changed().await.is_ok() {}
+            if let Some(mut release) = release {
+                while release.changed().await.is_ok() {}
             }
         })
     }
@@ -81,7 +81,7 @@ impl Points for Holds {
 /// Reports each hit of an armed failpoint. Dropping it disarms the failpoint.
 pub struct HoldStream {
     events: mpsc::Receiver<Result<pb::Reached, Status>>,
-    armed: Armed,
+    armed: ArmedFailpoints,
     key: (String, AccountId),
     number: u64,
 }
@@ -108,12 +108,12 @@ pub type StatusSource = Arc<dyn Fn() -> Vec<pb::ShardStatus> + Send + Sync>;
 
 /// gRPC service for [`Holds`].
 pub struct Service {
-    holds: Holds,
+    holds: FailpointRegistry,
     status: StatusSource,
 }
 
 impl Service {
-    pub fn new(holds: Holds, status: StatusSource) -> pb::points_server::PointsServer<Self> {
+    pub fn new(holds: FailpointRegistry, status: StatusSource) -> pb::points_server::PointsServer<Self> {
         pb::points_server::PointsServer::new(Self { holds, status })
     }
 }

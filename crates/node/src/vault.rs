@@ -24,20 +24,20 @@ impl Kek {
     }
 
     /// Returns nonce (12) ‖ ciphertext (32) ‖ tag (16).
-    fn seal(&self, bound_to: Canonical, secret: &[u8; 32], env: &Env) -> Vec<u8> {
+    fn seal(&self, context: Canonical, secret: &[u8; 32], env: &Env) -> Vec<u8> {
         let nonce: [u8; NONCE_LEN] = env.random();
-        let (mut sealed, aad) = (secret.to_vec(), Aad::from(bound_to.finish()));
+        let (mut sealed, aad) = (secret.to_vec(), Aad::from(context.finish()));
         let done = self.0.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), aad, &mut sealed);
         let Ok(()) = done else { unreachable!("AES-GCM cannot fail on 32 bytes") };
         [nonce.as_slice(), &sealed].concat()
     }
 
     /// Decrypts the output of [`Self::seal`]. Fails unless the key and the associated data match.
-    fn open(&self, bound_to: Canonical, sealed: &[u8]) -> Option<[u8; 32]> {
+    fn open(&self, context: Canonical, sealed: &[u8]) -> Option<[u8; 32]> {
         let (nonce, sealed) = sealed.split_at_checked(NONCE_LEN)?;
         let mut sealed = sealed.to_vec();
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        let opened = self.0.open_in_place(nonce, Aad::from(bound_to.finish()), &mut sealed).ok()?;
+        let opened = self.0.open_in_place(nonce, Aad::from(context.finish()), &mut sealed).ok()?;
         (&*opened).try_into().ok()
     }
 }
@@ -58,7 +58,7 @@ impl Keks {
 }
 
 /// Binds a ciphertext to its purpose, region and key id, so that it cannot be substituted for another.
-fn bound_to(purpose: Purpose, region: &str, id: &RegionKeyId) -> Canonical {
+fn associated_data(purpose: Purpose, region: &str, id: &RegionKeyId) -> Canonical {
     let purpose: &[u8] = match purpose {
         Purpose::Token => b"token",
         Purpose::Ticket => b"ticket",
@@ -67,26 +67,26 @@ fn bound_to(purpose: Purpose, region: &str, id: &RegionKeyId) -> Canonical {
 }
 
 /// A [`Vault`] that encrypts each region's keys under that region's KEK.
-pub(crate) struct Sealed {
+pub(crate) struct KekVault {
     pub(crate) keks: Keks,
     pub(crate) env: Env,
 }
 
-impl Vault for Sealed {
-    fn has(&self, region: &str) -> bool {
+impl Vault for KekVault {
+    fn has_region(&self, region: &str) -> bool {
         self.keks.0.contains_key(region)
     }
 
-    fn make(&self, purpose: Purpose, region: &str) -> Option<(RegionKeyId, Vec<u8>)> {
+    fn generate(&self, purpose: Purpose, region: &str) -> Option<(RegionKeyId, Vec<u8>)> {
         let kek = self.keks.0.get(region)?.first()?;
         let secret = self.env.random::<32>();
         let id = Secret::new(secret).id(purpose);
-        Some((id, kek.seal(bound_to(purpose, region, &id), &secret, &self.env)))
+        Some((id, kek.seal(associated_data(purpose, region, &id), &secret, &self.env)))
     }
 
-    fn open(&self, purpose: Purpose, region: &str, id: &RegionKeyId, sealed: &[u8]) -> Option<Secret> {
+    fn decrypt(&self, purpose: Purpose, region: &str, id: &RegionKeyId, sealed: &[u8]) -> Option<Secret> {
         let mut keks = self.keks.0.get(region)?.iter();
-        let secret = Secret::new(keks.find_map(|kek| kek.open(bound_to(purpose, region, id), sealed))?);
+        let secret = Secret::new(keks.find_map(|kek| kek.open(associated_data(purpose, region, id), sealed))?);
         Some(secret).filter(|secret| secret.id(purpose) == *id)
     }
 }
@@ -100,9 +100,9 @@ mod tests {
 
     use super::*;
 
-    struct Still;
+    struct FrozenClock;
 
-    impl Clock for Still {
+    impl Clock for FrozenClock {
         fn monotonic_ms(&self) -> u64 {
             0
         }
@@ -111,55 +111,55 @@ mod tests {
         }
     }
 
-    struct Count(AtomicU8);
+    struct CountingEntropy(AtomicU8);
 
-    impl Entropy for Count {
+    impl Entropy for CountingEntropy {
         fn fill(&self, bytes: &mut [u8]) {
             bytes.fill(self.0.fetch_add(1, Ordering::Relaxed));
         }
     }
 
-    fn vault(keks: &[(&str, u8)]) -> Sealed {
-        let env = Env { clock: Arc::new(Still), entropy: Arc::new(Count(AtomicU8::new(1))) };
+    fn vault(keks: &[(&str, u8)]) -> KekVault {
+        let env = Env { clock: Arc::new(FrozenClock), entropy: Arc::new(CountingEntropy(AtomicU8::new(1))) };
         let keks: Vec<_> = keks.iter().map(|(region, byte)| (*region, [*byte; 32])).collect();
-        Sealed { keks: Keks::new(keks.iter().map(|(region, kek)| (*region, kek))), env }
+        KekVault { keks: Keks::new(keks.iter().map(|(region, kek)| (*region, kek))), env }
     }
 
     #[test]
-    fn a_sealed_key_opens_for_its_region_its_purpose_and_under_its_name_only() {
+    fn key_is_bound_to_region_purpose_and_id() {
         let vault = self::vault(&[("eu", 9), ("us", 9)]);
         for (purpose, another) in [(Purpose::Token, Purpose::Ticket), (Purpose::Ticket, Purpose::Token)] {
-            let ((id, sealed), (other, _)) = (vault.make(purpose, "eu").unwrap(), vault.make(purpose, "eu").unwrap());
-            assert_eq!(vault.open(purpose, "eu", &id, &sealed).map(|secret| secret.id(purpose)), Some(id));
+            let ((id, sealed), (other, _)) = (vault.generate(purpose, "eu").unwrap(), vault.generate(purpose, "eu").unwrap());
+            assert_eq!(vault.decrypt(purpose, "eu", &id, &sealed).map(|secret| secret.id(purpose)), Some(id));
             assert!(
-                vault.open(purpose, "us", &id, &sealed).is_none(),
+                vault.decrypt(purpose, "us", &id, &sealed).is_none(),
                 "a key is bound to its region even if the KEK is shared"
             );
-            assert!(vault.open(another, "eu", &id, &sealed).is_none());
-            assert!(vault.open(purpose, "eu", &other, &sealed).is_none());
+            assert!(vault.decrypt(another, "eu", &id, &sealed).is_none());
+            assert!(vault.decrypt(purpose, "eu", &other, &sealed).is_none());
             let cut = [&sealed[1..], &[]];
-            assert!(cut.iter().all(|sealed| vault.open(purpose, "eu", &id, sealed).is_none()));
+            assert!(cut.iter().all(|sealed| vault.decrypt(purpose, "eu", &id, sealed).is_none()));
         }
-        let (_, sealed) = self::vault(&[("eu", 9)]).make(Purpose::Ticket, "eu").unwrap();
+        let (_, sealed) = self::vault(&[("eu", 9)]).generate(Purpose::Ticket, "eu").unwrap();
         assert!(!sealed.windows(4).any(|part| part == [1; 4]), "the plaintext secret must not appear");
     }
 
     #[test]
-    fn a_node_has_the_keys_of_those_regions_whose_key_encryption_key_it_has() {
+    fn region_keys_need_the_region_kek() {
         let (all, eu) = (vault(&[("eu", 9), ("us", 8)]), vault(&[("eu", 9)]));
-        assert!(eu.has("eu") && !eu.has("us") && eu.make(Purpose::Token, "us").is_none());
-        let (id, sealed) = all.make(Purpose::Token, "us").unwrap();
-        assert!(all.open(Purpose::Token, "us", &id, &sealed).is_some());
-        assert!(eu.open(Purpose::Token, "us", &id, &sealed).is_none());
+        assert!(eu.has_region("eu") && !eu.has_region("us") && eu.generate(Purpose::Token, "us").is_none());
+        let (id, sealed) = all.generate(Purpose::Token, "us").unwrap();
+        assert!(all.decrypt(Purpose::Token, "us", &id, &sealed).is_some());
+        assert!(eu.decrypt(Purpose::Token, "us", &id, &sealed).is_none());
     }
 
     #[test]
-    fn a_region_may_have_two_the_first_seals_and_both_open() {
+    fn first_kek_encrypts_and_all_decrypt() {
         let (before, between, after) = (vault(&[("eu", 7)]), vault(&[("eu", 8), ("eu", 7)]), vault(&[("eu", 8)]));
-        let opens = |vault: &Sealed, (id, sealed): &(RegionKeyId, Vec<u8>)| {
-            vault.open(Purpose::Ticket, "eu", id, sealed).is_some()
+        let opens = |vault: &KekVault, (id, sealed): &(RegionKeyId, Vec<u8>)| {
+            vault.decrypt(Purpose::Ticket, "eu", id, sealed).is_some()
         };
-        let (old, new) = (before.make(Purpose::Ticket, "eu").unwrap(), between.make(Purpose::Ticket, "eu").unwrap());
+        let (old, new) = (before.generate(Purpose::Ticket, "eu").unwrap(), between.generate(Purpose::Ticket, "eu").unwrap());
         assert_eq!([&before, &between, &after].map(|vault| opens(vault, &old)), [true, true, false]);
         assert_eq!([&before, &between, &after].map(|vault| opens(vault, &new)), [false, true, true]);
     }

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, Method, StatusCode, Uri, header};
 use kindred_core::env::Env;
-use kindred_frontend::signing::Signing;
+use kindred_frontend::signing::TokenSigner;
 use kindred_wire::net::{Listener, Net};
 
 const CONNECTIONS_MAX: usize = 256;
@@ -21,27 +21,27 @@ pub struct Options {
 }
 
 /// Serves until dropped.
-pub(crate) async fn run(listener: Box<dyn Listener>, signing: Arc<Signing>, env: Env) {
+pub(crate) async fn run(listener: Box<dyn Listener>, signing: Arc<TokenSigner>, env: Env) {
     let router = Router::new().fallback(document).with_state(signing);
     crate::plain::serve(listener, router, CONNECTIONS_MAX, &env).await;
 }
 
-async fn document(State(signing): State<Arc<Signing>>, method: Method, uri: Uri, headers: HeaderMap) -> Response {
+async fn document(State(signing): State<Arc<TokenSigner>>, method: Method, uri: Uri, headers: HeaderMap) -> Response {
     let document = match signing.document(uri.path()).await {
         Ok(Some(document)) => document,
         Ok(None) => return StatusCode::NOT_FOUND.into_response(),
-        Err(why) => {
-            return (StatusCode::SERVICE_UNAVAILABLE, [(header::CACHE_CONTROL, "no-store")], why).into_response();
+        Err(reason) => {
+            return (StatusCode::SERVICE_UNAVAILABLE, [(header::CACHE_CONTROL, "no-store")], reason).into_response();
         }
     };
     if ![Method::GET, Method::HEAD].contains(&method) {
         return (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "GET, HEAD")]).into_response();
     }
-    let tag = format!("\"{}\"", document.tag);
+    let tag = format!("\"{}\"", document.etag);
     let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
-    let is_known = known.flat_map(|tags| tags.split(',')).any(|known| known.trim().trim_start_matches("W/") == tag);
-    let cached = [(header::ETAG, tag), (header::CACHE_CONTROL, document.caching.to_owned())];
-    if is_known {
+    let is_unmodified = known.flat_map(|tags| tags.split(',')).any(|known| known.trim().trim_start_matches("W/") == tag);
+    let cached = [(header::ETAG, tag), (header::CACHE_CONTROL, document.cache_control.to_owned())];
+    if is_unmodified {
         return (StatusCode::NOT_MODIFIED, cached).into_response();
     }
     (cached, [(header::CONTENT_TYPE, document.media_type)], document.body).into_response()

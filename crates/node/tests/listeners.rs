@@ -13,7 +13,7 @@ use kindred_wire::net::{Net as _, Stream, Tcp, channel};
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::account::v1::{GetAccountRequest, GetClusterRequest};
 use kindred_wire::reason::Reason;
-use support::{Alone, Handshake, SOON, answers, eventually};
+use support::{TestNode, Handshake, TIMEOUT, check_responds, eventually};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::{Code, Request};
 use tonic_health::pb::HealthCheckRequest;
@@ -23,82 +23,82 @@ use tonic_health::pb::health_client::HealthClient;
 const SHORT: Duration = Duration::from_millis(200);
 
 /// Reads until the server closes the connection.
-async fn closed(stream: &mut Stream) {
+async fn expect_closed(stream: &mut Stream) {
     let mut rest = Vec::new();
-    let read = tokio::time::timeout(SOON, stream.read_to_end(&mut rest)).await;
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut rest)).await;
     assert!(read.is_ok(), "the connection was not closed");
 }
 
 #[tokio::test]
-async fn whoever_says_nothing_is_not_kept_and_holds_up_nobody() {
-    let alone = Alone::start(Limits { handshake_within: SHORT, ..Limits::default() }).await;
-    for said in [&b""[..], b"PRI * HTTP/2.0\r\n"] {
-        let mut silent = Tcp.dial(alone.gateway.clone()).await.unwrap();
-        silent.write_all(said).await.unwrap();
-        answers(&alone.client()).await.unwrap();
-        closed(&mut silent).await;
+async fn idle_client_is_closed_and_blocks_no_others() {
+    let node = TestNode::start(Limits { handshake_timeout: SHORT, ..Limits::default() }).await;
+    for sent in [&b""[..], b"PRI * HTTP/2.0\r\n"] {
+        let mut idle = Tcp.dial(node.gateway.clone()).await.unwrap();
+        idle.write_all(sent).await.unwrap();
+        check_responds(&node.client()).await.unwrap();
+        expect_closed(&mut idle).await;
     }
 }
 
 #[tokio::test]
-async fn a_node_that_is_the_whole_cluster_serves() {
+async fn single_node_cluster_serves() {
     let plaintext = Some(Plaintext { gateway: Role::Gateway });
-    let alone = Alone::start_beside(&[], Limits::default(), Handshake::None, plaintext).await;
-    let mut health = HealthClient::new(alone.client());
+    let node = TestNode::start_with_peers(&[], Limits::default(), Handshake::None, plaintext).await;
+    let mut health = HealthClient::new(node.client());
     eventually("the node to serve", async || {
-        let told = health.check(HealthCheckRequest::default()).await.unwrap().into_inner();
-        told.status() == ServingStatus::Serving
+        let received = health.check(HealthCheckRequest::default()).await.unwrap().into_inner();
+        received.status() == ServingStatus::Serving
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_handshake_that_does_not_end_is_cut() {
-    let limits = Limits { handshake_within: SHORT, ..Limits::default() };
-    let alone = Alone::start_with(limits, Handshake::Stalls, None).await;
+async fn stalled_handshake_times_out() {
+    let limits = Limits { handshake_timeout: SHORT, ..Limits::default() };
+    let node = TestNode::start_with(limits, Handshake::Stalls, None).await;
     let mut streams = Vec::new();
     for _ in 0..3 {
-        streams.push(Tcp.dial(alone.gateway.clone()).await.unwrap());
+        streams.push(Tcp.dial(node.gateway.clone()).await.unwrap());
     }
     for stream in &mut streams {
-        closed(stream).await;
+        expect_closed(stream).await;
     }
 }
 
 #[tokio::test]
-async fn one_connection_too_many_is_closed_and_there_is_room_again_when_another_goes() {
-    let alone = Alone::start(Limits { connections_max: 2, ..Limits::default() }).await;
-    let (first, second) = (alone.client(), alone.client());
-    answers(&first).await.unwrap();
-    answers(&second).await.unwrap();
-    let mut third = Tcp.dial(alone.gateway.clone()).await.unwrap();
-    closed(&mut third).await;
-    answers(&second).await.unwrap();
+async fn connection_limit_is_enforced_and_slots_are_reused() {
+    let node = TestNode::start(Limits { connections_max: 2, ..Limits::default() }).await;
+    let (first, second) = (node.client(), node.client());
+    check_responds(&first).await.unwrap();
+    check_responds(&second).await.unwrap();
+    let mut third = Tcp.dial(node.gateway.clone()).await.unwrap();
+    expect_closed(&mut third).await;
+    check_responds(&second).await.unwrap();
     drop(first);
-    eventually("a free connection slot", async || answers(&alone.client()).await.is_ok()).await;
+    eventually("a free connection slot", async || check_responds(&node.client()).await.is_ok()).await;
 }
 
 #[tokio::test]
-async fn a_handshake_under_way_takes_a_place() {
+async fn pending_handshake_counts_against_the_limit() {
     let limits = Limits { connections_max: 1, ..Limits::default() };
-    let alone = Alone::start_with(limits, Handshake::Stalls, None).await;
-    let _under_way = Tcp.dial(alone.gateway.clone()).await.unwrap();
-    let mut another = Tcp.dial(alone.gateway.clone()).await.unwrap();
-    closed(&mut another).await;
+    let node = TestNode::start_with(limits, Handshake::Stalls, None).await;
+    let _pending = Tcp.dial(node.gateway.clone()).await.unwrap();
+    let mut another = Tcp.dial(node.gateway.clone()).await.unwrap();
+    expect_closed(&mut another).await;
 }
 
 #[tokio::test]
-async fn an_old_connection_goes_away_and_its_client_does_not_notice() {
-    let limits = Limits { connection_age: SHORT, connection_grace: SOON, ..Limits::default() };
-    let alone = Alone::start(limits).await;
-    let client = alone.client();
-    let before = alone.accepted.load(Ordering::SeqCst);
+async fn aged_connection_is_replaced_transparently() {
+    let limits = Limits { connection_age: SHORT, connection_grace: TIMEOUT, ..Limits::default() };
+    let node = TestNode::start(limits).await;
+    let client = node.client();
+    let before = node.accepted.load(Ordering::SeqCst);
     // A stream on the first connection must survive GOAWAY.
     let mut watch = HealthClient::new(client.clone()).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
     watch.message().await.unwrap().unwrap();
     eventually("three connections", async || {
-        answers(&client).await.unwrap();
-        alone.accepted.load(Ordering::SeqCst) >= before + 3
+        check_responds(&client).await.unwrap();
+        node.accepted.load(Ordering::SeqCst) >= before + 3
     })
     .await;
     let next = futures::poll!(std::pin::pin!(watch.message()));
@@ -106,19 +106,19 @@ async fn an_old_connection_goes_away_and_its_client_does_not_notice() {
 }
 
 #[tokio::test]
-async fn a_stream_that_outlives_the_grace_is_cut() {
+async fn stream_is_cut_after_grace_period() {
     let limits = Limits { connection_age: SHORT, connection_grace: SHORT, ..Limits::default() };
-    let alone = Alone::start(limits).await;
-    let mut watch = HealthClient::new(alone.client()).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+    let node = TestNode::start(limits).await;
+    let mut watch = HealthClient::new(node.client()).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
     watch.message().await.unwrap().unwrap();
-    let end = tokio::time::timeout(SOON, watch.message()).await.expect("the stream was not closed");
+    let end = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("the stream was not closed");
     assert!(!matches!(end, Ok(Some(_))), "{end:?}");
 }
 
 #[tokio::test]
-async fn a_request_that_is_too_large_is_refused_with_a_reason() {
-    let alone = Alone::start(Limits::default()).await;
-    let mut client = AccountClient::new(alone.client());
+async fn oversized_request_is_refused_with_reason() {
+    let node = TestNode::start(Limits::default()).await;
+    let mut client = AccountClient::new(node.client());
     let request = |bytes: usize| GetAccountRequest { account: vec![b'a'; bytes].into(), ..Default::default() };
     let status = client.get_account(request(128 * 1024)).await.unwrap_err();
     assert_eq!((status.code(), Reason::of(&status)), (Code::InvalidArgument, Some(Reason::InvalidRequest)));
@@ -128,9 +128,9 @@ async fn a_request_that_is_too_large_is_refused_with_a_reason() {
 }
 
 #[tokio::test]
-async fn headers_that_are_too_large_are_refused() {
-    let alone = Alone::start(Limits { header_bytes_max: 4_096, ..Limits::default() }).await;
-    let client = alone.client();
+async fn oversized_headers_are_refused() {
+    let node = TestNode::start(Limits { header_bytes_max: 4_096, ..Limits::default() }).await;
+    let client = node.client();
     let call = async |bytes: usize| {
         let mut request = Request::new(HealthCheckRequest::default());
         request.metadata_mut().insert("x-large", "a".repeat(bytes).parse().unwrap());
@@ -142,11 +142,11 @@ async fn headers_that_are_too_large_are_refused() {
 }
 
 #[tokio::test]
-async fn a_stream_too_many_waits_for_another_to_end() {
-    let alone = Alone::start(Limits { streams_per_connection_max: 2, ..Limits::default() }).await;
-    let client = alone.client();
+async fn stream_over_the_limit_waits() {
+    let node = TestNode::start(Limits { streams_per_connection_max: 2, ..Limits::default() }).await;
+    let client = node.client();
     // The client learns the limit from the first response.
-    answers(&client).await.unwrap();
+    check_responds(&client).await.unwrap();
     let watch = async || {
         let mut watch =
             HealthClient::new(client.clone()).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
@@ -154,59 +154,59 @@ async fn a_stream_too_many_waits_for_another_to_end() {
         watch
     };
     let (first, _second) = (watch().await, watch().await);
-    let mut third = Box::pin(answers(&client));
+    let mut third = Box::pin(check_responds(&client));
     // Calls on other connections complete while this one waits.
     for _ in 0..20 {
         assert!(futures::poll!(third.as_mut()).is_pending());
-        answers(&alone.client()).await.unwrap();
+        check_responds(&node.client()).await.unwrap();
     }
     drop(first);
     third.await.unwrap();
 }
 
 #[tokio::test]
-async fn without_a_certificate_nobody_is_let_in_unless_plaintext_was_asked_for() {
-    let alone = Alone::start_with(Limits::default(), Handshake::None, None).await;
-    let mut stream = Tcp.dial(alone.gateway.clone()).await.unwrap();
-    closed(&mut stream).await;
-    assert!(answers(&alone.client()).await.is_err());
+async fn certificate_is_required_unless_plaintext_is_enabled() {
+    let node = TestNode::start_with(Limits::default(), Handshake::None, None).await;
+    let mut stream = Tcp.dial(node.gateway.clone()).await.unwrap();
+    expect_closed(&mut stream).await;
+    assert!(check_responds(&node.client()).await.is_err());
 }
 
 #[tokio::test]
-async fn a_role_reaches_what_is_its_own_on_every_listener() {
+async fn roles_are_enforced_on_every_listener() {
     for (role, gateway_reason, peer_is_allowed) in [
         (Role::Gateway, Some(Reason::ShardUnavailable), false),
         (Role::Operator, Some(Reason::ShardUnavailable), false),
         (Role::Node, Some(Reason::CallerNotAllowed), true),
     ] {
         let caller = Caller { role, name: "b".into() };
-        let alone = Alone::start_with(Limits::default(), Handshake::Proves(caller), None).await;
-        answers(&alone.client()).await.unwrap();
-        let status = AccountClient::new(alone.client()).get_cluster(GetClusterRequest::default()).await.unwrap_err();
+        let node = TestNode::start_with(Limits::default(), Handshake::Authenticates(caller), None).await;
+        check_responds(&node.client()).await.unwrap();
+        let status = AccountClient::new(node.client()).get_cluster(GetClusterRequest::default()).await.unwrap_err();
         assert_eq!(Reason::of(&status), gateway_reason, "{role:?}");
-        let met = hello(&alone, "b").await;
-        assert_eq!(met.is_ok(), peer_is_allowed, "{role:?}: {met:?}");
-        if let Err(status) = met {
+        let reply = hello(&node, "b").await;
+        assert_eq!(reply.is_ok(), peer_is_allowed, "{role:?}: {reply:?}");
+        if let Err(status) = reply {
             assert_eq!(Reason::of(&status), Some(Reason::CallerNotAllowed), "{role:?}");
         }
     }
 }
 
 #[tokio::test]
-async fn a_node_that_claims_another_name_than_its_certificates_is_told_nothing() {
+async fn peer_name_must_match_its_certificate() {
     let caller = |name: &str| Caller { role: Role::Node, name: name.into() };
-    let honest = Alone::start_with(Limits::default(), Handshake::Proves(caller("b")), None).await;
+    let honest = TestNode::start_with(Limits::default(), Handshake::Authenticates(caller("b")), None).await;
     let answer = hello(&honest, "b").await.unwrap();
     assert_eq!((answer.failure, answer.payload.is_empty()), (0, false), "{answer:?}");
-    let liar = Alone::start_with(Limits::default(), Handshake::Proves(caller("c")), None).await;
-    let answer = hello(&liar, "b").await.unwrap();
+    let impostor = TestNode::start_with(Limits::default(), Handshake::Authenticates(caller("c")), None).await;
+    let answer = hello(&impostor, "b").await.unwrap();
     assert_eq!((answer.failure, answer.payload.is_empty()), (REFUSED, true), "{answer:?}");
 }
 
 /// FAILURE_REFUSED of peer.proto.
 const REFUSED: i32 = 7;
 /// Frame kinds that need no payload: HELLO, PING and STANDING.
-const BARE: [i32; 3] = [1, 2, 21];
+const KINDS_WITHOUT_PAYLOAD: [i32; 3] = [1, 2, 21];
 
 #[derive(Clone, PartialEq, prost::Message)]
 struct Frames {
@@ -231,7 +231,7 @@ struct Frame {
 }
 
 /// A HELLO frame. `cluster` is empty for a node that has not joined one.
-fn introduction(name: &str, cluster: &[u8]) -> Frame {
+fn hello_frame(name: &str, cluster: &[u8]) -> Frame {
     // Format version, optional cluster id, node id, name.
     let mut payload = vec![0, 1, u8::from(!cluster.is_empty())];
     payload.extend_from_slice(cluster);
@@ -242,9 +242,9 @@ fn introduction(name: &str, cluster: &[u8]) -> Frame {
 }
 
 /// Sends `frames` to the node port in one message. Collects one reply per frame, or fewer if the node ends the stream.
-async fn exchanged(alone: &Alone, frames: Vec<Frame>) -> Result<Vec<Frame>, tonic::Status> {
+async fn exchange_frames(node: &TestNode, frames: Vec<Frame>) -> Result<Vec<Frame>, tonic::Status> {
     let count = frames.len();
-    let mut grpc = tonic::client::Grpc::new(channel(std::sync::Arc::new(Tcp), &alone.peer).unwrap());
+    let mut grpc = tonic::client::Grpc::new(channel(std::sync::Arc::new(Tcp), &node.peer).unwrap());
     grpc.ready().await.unwrap();
     let codec = tonic_prost::ProstCodec::<Frames, Frames>::default();
     let path = http::uri::PathAndQuery::from_static("/kindred.raft.v1.Peer/Exchange");
@@ -252,28 +252,28 @@ async fn exchanged(alone: &Alone, frames: Vec<Frame>) -> Result<Vec<Frame>, toni
     let requests = futures::stream::iter([Frames { frames }]).chain(futures::stream::pending());
     let exchange = async {
         let mut answers = grpc.streaming(Request::new(requests), path, codec).await?.into_inner();
-        let mut told = Vec::new();
-        while told.len() < count
+        let mut received = Vec::new();
+        while received.len() < count
             && let Some(frames) = answers.message().await?
         {
-            told.extend(frames.frames);
+            received.extend(frames.frames);
         }
-        Ok(told)
+        Ok(received)
     };
-    tokio::time::timeout(SOON, exchange).await.expect("no reply")
+    tokio::time::timeout(TIMEOUT, exchange).await.expect("no reply")
 }
 
 /// Sends HELLO as a node that has no cluster.
-async fn hello(alone: &Alone, name: &str) -> Result<Frame, tonic::Status> {
-    Ok(exchanged(alone, vec![introduction(name, &[])]).await?.remove(0))
+async fn hello(node: &TestNode, name: &str) -> Result<Frame, tonic::Status> {
+    Ok(exchange_frames(node, vec![hello_frame(name, &[])]).await?.remove(0))
 }
 
 /// Covers the one RPC missing from crates/frontend/tests/frontend/bad_input, which only nodes may call.
 #[tokio::test]
-async fn whatever_a_peer_says_wrongly_is_refused_and_the_node_goes_on() {
+async fn malformed_peer_frames_are_refused() {
     let plaintext = Some(Plaintext { gateway: Role::Gateway });
-    let alone = Alone::start_beside(&[], Limits::default(), Handshake::None, plaintext).await;
-    let mut client = AccountClient::new(alone.client());
+    let node = TestNode::start_with_peers(&[], Limits::default(), Handshake::None, plaintext).await;
+    let mut client = AccountClient::new(node.client());
     let mut cluster = Vec::new();
     eventually("a cluster", async || match client.get_cluster(GetClusterRequest::default()).await {
         Ok(reply) => {
@@ -285,16 +285,16 @@ async fn whatever_a_peer_says_wrongly_is_refused_and_the_node_goes_on() {
     .await;
 
     // Bad first frames: a foreign cluster, a kind other than HELLO, a truncated payload and an empty frame.
-    let foreign = introduction("b", &[9; 16]);
-    let ping = Frame { kind: 2, ..introduction("b", &cluster) };
+    let foreign = hello_frame("b", &[9; 16]);
+    let ping = Frame { kind: 2, ..hello_frame("b", &cluster) };
     let cut = Frame { payload: vec![0, 1, 1, 7], ..foreign.clone() };
     for first in [foreign, ping, cut, Frame::default()] {
-        let told = exchanged(&alone, vec![first.clone(), introduction("b", &cluster)]).await.unwrap();
-        assert!(matches!(&told[..], [Frame { failure: REFUSED, .. }]), "{first:?}: {told:?}");
+        let received = exchange_frames(&node, vec![first.clone(), hello_frame("b", &cluster)]).await.unwrap();
+        assert!(matches!(&received[..], [Frame { failure: REFUSED, .. }]), "{first:?}: {received:?}");
     }
 
     // Known and unknown kinds, with empty or garbage payloads, addressed to missing replicas.
-    let mut frames = vec![introduction("b", &cluster)];
+    let mut frames = vec![hello_frame("b", &cluster)];
     for kind in (-1..=30).chain([i32::MAX]) {
         for (payload, (shard, replica)) in [(vec![], (0, 0)), (vec![0xFF; 3], (100, 5)), (vec![0xFF; 3], (u32::MAX, 0))]
         {
@@ -302,13 +302,13 @@ async fn whatever_a_peer_says_wrongly_is_refused_and_the_node_goes_on() {
             frames.push(Frame { shard, replica, correlation, kind, payload, failure: 0 });
         }
     }
-    let mut told = exchanged(&alone, frames.clone()).await.unwrap();
-    told.sort_by_key(|answer| answer.correlation);
-    assert_eq!(told.len(), frames.len());
-    for (answer, asked) in told.iter().zip(&frames) {
-        assert_eq!((answer.correlation, answer.kind), (asked.correlation, asked.kind), "one reply per frame");
-        assert!(answer.failure != 0 || BARE.contains(&asked.kind), "{asked:?}: {answer:?}");
+    let mut received = exchange_frames(&node, frames.clone()).await.unwrap();
+    received.sort_by_key(|answer| answer.correlation);
+    assert_eq!(received.len(), frames.len());
+    for (answer, request) in received.iter().zip(&frames) {
+        assert_eq!((answer.correlation, answer.kind), (request.correlation, request.kind), "one reply per frame");
+        assert!(answer.failure != 0 || KINDS_WITHOUT_PAYLOAD.contains(&request.kind), "{request:?}: {answer:?}");
     }
     client.get_cluster(GetClusterRequest::default()).await.unwrap();
-    assert_eq!(hello(&alone, "b").await.unwrap().failure, 0);
+    assert_eq!(hello(&node, "b").await.unwrap().failure, 0);
 }

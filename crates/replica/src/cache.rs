@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kindred_core::command::OutboxItem;
 use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
-use kindred_core::model::{Account, Revoked, Stub, Ticket, TicketOutcome, TicketState, Tombstone};
-use kindred_core::state::{Change, Glance, Key, ReadError, Record, Timer, View};
+use kindred_core::model::{Account, RevocationBatch, Stub, Ticket, TicketOutcome, TicketState, Tombstone};
+use kindred_core::state::{Change, ValidationView, Key, ReadError, Record, Timer, View};
 use kindred_core::suspension::Suspension;
 use kindred_store::state::StateView;
 use quick_cache::Weighter;
@@ -22,86 +22,86 @@ use smallvec::SmallVec;
 /// Memory budget for records, as estimated by [`Weight`].
 const BYTES_MAX: u64 = 256 << 20;
 /// Memory budget for session indexes: about 260,000 accounts.
-const ROLL_BYTES_MAX: u64 = 64 << 20;
+const INDEX_BYTES_MAX: u64 = 64 << 20;
 /// Initial capacity; the cache can grow beyond it.
-const RECORDS: usize = 64 * 1024;
+const EXPECTED_RECORDS: usize = 64 * 1024;
 
 /// Fixed seed, for deterministic simulation. Collisions only cost speed.
 type Hasher = foldhash::quality::FixedState;
-type At = (Space, Key);
+type CacheKey = (Namespace, Key);
 
 /// Identifies one generation of one replica's state. Never reused within a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Space(u64);
+pub struct Namespace(u64);
 
 /// An account's live sessions with their connection numbers.
 #[derive(Clone)]
-struct Roll {
+struct SessionIndex {
     set_version: u64,
     locked_at_ms: Option<u64>,
     /// A primary and four companions fit inline.
     live: SmallVec<[(SessionId, u64); 5]>,
 }
 
-impl Roll {
+impl SessionIndex {
     fn of(account: &Account) -> Self {
         let live = account.sessions.iter().map(|session| (session.id, session.connection_number())).collect();
         Self { set_version: account.set_version, locked_at_ms: account.locked_at_ms, live }
     }
 
-    fn glance(&self, session: SessionId) -> Glance {
+    fn validation_view(&self, session: SessionId) -> ValidationView {
         let connection = self.live.iter().find(|(id, _)| *id == session).map(|(_, connection)| *connection);
-        Glance { set_version: self.set_version, locked_at_ms: self.locked_at_ms, connection }
+        ValidationView { set_version: self.set_version, locked_at_ms: self.locked_at_ms, connection }
     }
 }
 
-pub struct Records {
-    cache: Cache<At, Arc<Record>, Weight, Hasher>,
-    rolls: Cache<(Space, AccountId), Roll, Weight, Hasher>,
-    spaces: AtomicU64,
+pub struct RecordCache {
+    cache: Cache<CacheKey, Arc<Record>, Weight, Hasher>,
+    indexes: Cache<(Namespace, AccountId), SessionIndex, Weight, Hasher>,
+    next_namespace: AtomicU64,
 }
 
-impl Default for Records {
+impl Default for RecordCache {
     fn default() -> Self {
-        let cache = Cache::with(RECORDS, BYTES_MAX, Weight, Hasher::default(), DefaultLifecycle::default());
-        let rolls = Cache::with(RECORDS, ROLL_BYTES_MAX, Weight, Hasher::default(), DefaultLifecycle::default());
-        Self { cache, rolls, spaces: AtomicU64::new(0) }
+        let cache = Cache::with(EXPECTED_RECORDS, BYTES_MAX, Weight, Hasher::default(), DefaultLifecycle::default());
+        let indexes = Cache::with(EXPECTED_RECORDS, INDEX_BYTES_MAX, Weight, Hasher::default(), DefaultLifecycle::default());
+        Self { cache, indexes, next_namespace: AtomicU64::new(0) }
     }
 }
 
-impl Records {
+impl RecordCache {
     /// Allocates an empty namespace.
-    pub fn space(&self) -> Space {
-        Space(self.spaces.fetch_add(1, Ordering::Relaxed))
+    pub fn new_namespace(&self) -> Namespace {
+        Namespace(self.next_namespace.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Applies committed changes. The caller must exclude readers of the namespace meanwhile.
-    pub fn committed(&self, space: Space, changes: Vec<Change>) {
+    pub fn apply_changes(&self, namespace: Namespace, changes: Vec<Change>) {
         for (key, record) in changes {
             if let Key::Account(id) = &key {
-                self.forget_roll(space, id);
+                self.evict_index(namespace, id);
             }
             match record {
-                Some(record) if is_kept(&key) => self.cache.insert((space, key), Arc::new(record)),
-                None if is_kept(&key) => {
-                    self.cache.remove(&(space, key));
+                Some(record) if is_cacheable(&key) => self.cache.insert((namespace, key), Arc::new(record)),
+                None if is_cacheable(&key) => {
+                    self.cache.remove(&(namespace, key));
                 }
                 _ => {}
             }
         }
     }
 
-    fn forget_roll(&self, space: Space, id: &AccountId) {
+    fn evict_index(&self, namespace: Namespace, id: &AccountId) {
         #[cfg(kindred_mutants)]
         if kindred_core::mutants::is("roll-outlives-a-change") {
             return;
         }
-        self.rolls.remove(&(space, id.clone()));
+        self.indexes.remove(&(namespace, id.clone()));
     }
 }
 
 /// Only keys that are likely to be read again soon are cached.
-fn is_kept(key: &Key) -> bool {
+fn is_cacheable(key: &Key) -> bool {
     matches!(key, Key::Shard | Key::RegionKeys | Key::Directory(_) | Key::Account(_) | Key::Ticket(_))
 }
 
@@ -109,42 +109,42 @@ fn is_kept(key: &Key) -> bool {
 #[derive(Clone)]
 struct Weight;
 
-impl Weighter<At, Arc<Record>> for Weight {
-    fn weight(&self, _: &At, record: &Arc<Record>) -> u64 {
-        const PLAIN: usize = 1024;
+impl Weighter<CacheKey, Arc<Record>> for Weight {
+    fn weight(&self, _: &CacheKey, record: &Arc<Record>) -> u64 {
+        const BASE: usize = 1024;
         const SESSION: usize = 512;
-        const PAST: usize = 160;
+        const AUDIT_EVENT: usize = 160;
         let bytes = match record.as_ref() {
-            Record::Account(account) => PLAIN + SESSION * account.sessions.len() + PAST * account.past.len(),
+            Record::Account(account) => BASE + SESSION * account.sessions.len() + AUDIT_EVENT * account.audit_trail.len(),
             Record::Ticket(Ticket {
                 state: TicketState::Approved { envelope, .. } | TicketState::Linked { envelope, .. },
                 ..
-            }) => PLAIN + envelope.len(),
-            _ => PLAIN,
+            }) => BASE + envelope.len(),
+            _ => BASE,
         };
         bytes as u64
     }
 }
 
-impl Weighter<(Space, AccountId), Roll> for Weight {
-    fn weight(&self, _: &(Space, AccountId), roll: &Roll) -> u64 {
-        const PLAIN: usize = 256;
-        let beside = if roll.live.spilled() { size_of_val(roll.live.as_slice()) } else { 0 };
-        (PLAIN + beside) as u64
+impl Weighter<(Namespace, AccountId), SessionIndex> for Weight {
+    fn weight(&self, _: &(Namespace, AccountId), index: &SessionIndex) -> u64 {
+        const BASE: usize = 256;
+        let heap_bytes = if index.live.spilled() { size_of_val(index.live.as_slice()) } else { 0 };
+        (BASE + heap_bytes) as u64
     }
 }
 
 /// A read-through view of stored state.
 pub struct CachedView<'a> {
     stored: StateView<'a>,
-    records: &'a Records,
-    space: Space,
+    records: &'a RecordCache,
+    namespace: Namespace,
 }
 
 impl<'a> CachedView<'a> {
     /// `space` must be the namespace of `stored`.
-    pub fn new(stored: StateView<'a>, records: &'a Records, space: Space) -> Self {
-        Self { stored, records, space }
+    pub fn new(stored: StateView<'a>, records: &'a RecordCache, namespace: Namespace) -> Self {
+        Self { stored, records, namespace }
     }
 
     /// The underlying view, bypassing the cache.
@@ -153,14 +153,14 @@ impl<'a> CachedView<'a> {
     }
 
     /// Reads a cacheable key, filling the cache on a miss.
-    fn kept(&self, key: &Key) -> Result<Option<Arc<Record>>, ReadError> {
-        let at = (self.space, key.clone());
-        if let Some(record) = self.records.cache.get(&at) {
+    fn get_cached(&self, key: &Key) -> Result<Option<Arc<Record>>, ReadError> {
+        let cache_key = (self.namespace, key.clone());
+        if let Some(record) = self.records.cache.get(&cache_key) {
             return Ok(Some(record));
         }
         let found = self.stored.get(key)?.map(Arc::new);
         if let Some(record) = &found {
-            self.records.cache.insert(at, record.clone());
+            self.records.cache.insert(cache_key, record.clone());
         }
         Ok(found)
     }
@@ -168,27 +168,27 @@ impl<'a> CachedView<'a> {
 
 impl View for CachedView<'_> {
     fn get(&self, key: &Key) -> Result<Option<Record>, ReadError> {
-        if !is_kept(key) {
+        if !is_cacheable(key) {
             return self.stored.get(key);
         }
-        Ok(self.kept(key)?.map(Arc::unwrap_or_clone))
+        Ok(self.get_cached(key)?.map(Arc::unwrap_or_clone))
     }
 
-    fn look_at_account(&self, id: &AccountId, look: &mut dyn FnMut(&Account)) -> Result<(), ReadError> {
-        if let Some(Record::Account(account)) = self.kept(&Key::Account(id.clone()))?.as_deref() {
-            look(account);
+    fn with_account(&self, id: &AccountId, visit: &mut dyn FnMut(&Account)) -> Result<(), ReadError> {
+        if let Some(Record::Account(account)) = self.get_cached(&Key::Account(id.clone()))?.as_deref() {
+            visit(account);
         }
         Ok(())
     }
 
-    fn glance(&self, id: &AccountId, session: SessionId) -> Result<Option<Glance>, ReadError> {
-        let at = (self.space, id.clone());
-        if let Some(roll) = self.records.rolls.get(&at) {
-            return Ok(Some(roll.glance(session)));
+    fn validation_view(&self, id: &AccountId, session: SessionId) -> Result<Option<ValidationView>, ReadError> {
+        let cache_key = (self.namespace, id.clone());
+        if let Some(index) = self.records.indexes.get(&cache_key) {
+            return Ok(Some(index.validation_view(session)));
         }
         let mut found = None;
-        self.look_at_account(id, &mut |account| {
-            found = Glance::at(account, session).inspect(|_| self.records.rolls.insert(at.clone(), Roll::of(account)));
+        self.with_account(id, &mut |account| {
+            found = ValidationView::of(account, session).inspect(|_| self.records.indexes.insert(cache_key.clone(), SessionIndex::of(account)));
         })?;
         Ok(found)
     }
@@ -209,8 +209,8 @@ impl View for CachedView<'_> {
         self.stored.ended_by_key(account, key)
     }
 
-    fn key_marks(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError> {
-        self.stored.key_marks(account, limit)
+    fn key_hashes(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError> {
+        self.stored.key_hashes(account, limit)
     }
 
     fn tombstones(&self, account: &AccountId, limit: usize) -> Result<Vec<Tombstone>, ReadError> {
@@ -225,11 +225,11 @@ impl View for CachedView<'_> {
         self.stored.outcomes(account, limit)
     }
 
-    fn belongings(&self, account: &AccountId, limit: usize) -> Result<Vec<(Key, Record)>, ReadError> {
-        self.stored.belongings(account, limit)
+    fn account_records(&self, account: &AccountId, limit: usize) -> Result<Vec<(Key, Record)>, ReadError> {
+        self.stored.account_records(account, limit)
     }
 
-    fn revoked(&self, after: u64, limit: usize) -> Result<Vec<(u64, Revoked)>, ReadError> {
+    fn revoked(&self, after: u64, limit: usize) -> Result<Vec<(u64, RevocationBatch)>, ReadError> {
         self.stored.revoked(after, limit)
     }
 

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kindred_core::apply::link_of;
-use kindred_core::command::{Command, Decision, Effect, Envelope, OutboxItem, Outcome, Proven, Submission};
+use kindred_core::apply::link_command;
+use kindred_core::command::{Command, Decision, Effect, Envelope, OutboxItem, Outcome, Principal, Submission};
 use kindred_core::id::{RequestId, ShardId, TicketId};
 use kindred_core::limits::{
     ACK_EFFECTS_MAX, EXPIRE_TICKETS_MAX, SHARD_TIME_STEP_MS_MAX, TICK_INTERVAL_MS, TICKS_AT_ONCE_MAX, TIMERS_SEEN_MAX,
 };
 use kindred_core::model::{Rejection, Ticket, TicketState};
 use kindred_core::moving::MoveStep;
-use kindred_core::state::{Key, ReadError, Record, Shard, Timer, View, due};
+use kindred_core::state::{Key, ReadError, Record, Shard, Timer, View, due_timers};
 use kindred_wire::homes;
 use kindred_wire::shards::Shards;
 use tokio::task::JoinSet;
@@ -28,83 +28,83 @@ const IDLE_TICK_MS: u64 = 4_000;
 // One entry advances shard time by at most one step. Any excess would be lost and delay deadlines.
 const _: () = assert!(IDLE_TICK_MS + TICK_INTERVAL_MS <= SHARD_TIME_STEP_MS_MAX);
 /// Effects read per round. More than are delivered, so that an unreachable shard does not starve the others.
-const EFFECTS_SEEN_MAX: usize = 1_024;
+const EFFECTS_PER_SCAN_MAX: usize = 1_024;
 /// Outbox items that one scan may read in search of matching effects.
-const EFFECTS_PASSED_MAX: usize = 16_384;
+const EFFECTS_SCANNED_MAX: usize = 16_384;
 /// Timeout for one effect or one saga step.
-pub(crate) const PERFORM_WITHIN: Duration = Duration::from_secs(3);
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Effects that arrive within this window are delivered as one batch.
-const GATHER: Duration = Duration::from_millis(8);
+const EFFECT_BATCH_WINDOW: Duration = Duration::from_millis(8);
 /// How long to skip a shard after a delivery to it fails.
-const DEAF_FOR: Duration = Duration::from_millis(500);
+const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(500);
 /// Concurrent sagas per shard.
 const SAGAS_MAX: usize = 64;
 /// After this many ticks without a leader (several election timeouts), replicas without region keys also campaign.
-const SILENT_TICKS: u32 = 4;
+const LEADERLESS_TICKS: u32 = 4;
 /// How long an internal command may wait in the proposal queue.
-const PROPOSE_WITHIN_MS: u64 = 2_000;
+const PROPOSE_TIMEOUT_MS: u64 = 2_000;
 
 /// Runs until aborted. The tasks are idle unless the replica is the leader.
 pub async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     let mut tasks = JoinSet::new();
-    tasks.spawn(keep_time(replica.clone(), shards.clone()));
+    tasks.spawn(run_timers(replica.clone(), shards.clone()));
     tasks.spawn(crate::moves::run(replica.clone(), shards.clone()));
-    tasks.spawn(perform_effects(replica.clone(), shards.clone()));
-    tasks.spawn(crate::suspensions::send_home(replica, shards));
+    tasks.spawn(run_outbox(replica.clone(), shards.clone()));
+    tasks.spawn(crate::suspensions::run(replica, shards));
     // The tasks never return; dropping the set aborts them.
     while tasks.join_next().await.is_some() {}
 }
 
 /// Wraps an internal command. Its request id is not stored.
-pub(crate) fn by_cluster(command: Command) -> Envelope {
-    Envelope { request: RequestId([0; 16]), policy_version: 0, proven: Proven::Cluster, command }
+pub(crate) fn internal_envelope(command: Command) -> Envelope {
+    Envelope { request: RequestId([0; 16]), policy_version: 0, principal: Principal::Cluster, command }
 }
 
 pub(crate) fn submission(envelope: Envelope) -> Submission {
-    Submission { envelope, proof: None, possession: None, reference: None, propose_within_ms: PROPOSE_WITHIN_MS }
+    Submission { envelope, proof: None, possession: None, reference: None, propose_within_ms: PROPOSE_TIMEOUT_MS }
 }
 
 pub(crate) async fn propose(replica: &Replica, command: Command) -> bool {
-    let deadline = Instant::now() + Duration::from_millis(PROPOSE_WITHIN_MS);
+    let deadline = Instant::now() + Duration::from_millis(PROPOSE_TIMEOUT_MS);
     replica
-        .propose(by_cluster(command), deadline)
+        .propose(internal_envelope(command), deadline)
         .await
-        .is_ok_and(|told| !matches!(told.reply, Err(Rejection::WrongShard)))
+        .is_ok_and(|committed| !matches!(committed.reply, Err(Rejection::WrongShard)))
 }
 
 /// Proposes ticks, expires tickets and resumes sagas. Also updates candidacy, on followers too.
-async fn keep_time(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
+async fn run_timers(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     let mut tick = tokio::time::interval(Duration::from_millis(TICK_INTERVAL_MS));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut sagas = JoinSet::new();
     let mut driven = BTreeSet::new();
-    let mut silent_ticks = 0;
+    let mut leaderless_ticks = 0;
     let mut term = None;
     loop {
         tick.tick().await;
-        silent_ticks = if replica.hears_a_leader() { 0 } else { silent_ticks + 1 };
-        replica.stand(silent_ticks >= SILENT_TICKS);
+        leaderless_ticks = if replica.has_active_leader() { 0 } else { leaderless_ticks + 1 };
+        replica.update_candidacy(leaderless_ticks >= LEADERLESS_TICKS);
         while sagas.try_join_next().is_some() {}
         if sagas.is_empty() {
             // Start a new round only now, so that sagas for an unreachable region do not starve the others.
             driven.clear();
         }
-        if !replica.leads() {
+        if !replica.is_leader() {
             continue;
         }
         // Shard time resumes with a leader's first entry, so propose one promptly.
-        let is_new = term.replace(replica.term()) != Some(replica.term());
-        if (is_new || replica.noted(is_time(&replica)) == Some(true)) && !tick_all(&replica).await {
+        let is_new_term = term.replace(replica.term()) != Some(replica.term());
+        if (is_new_term || replica.ok_or_report(needs_tick(&replica)) == Some(true)) && !propose_ticks(&replica).await {
             // The outcome is unknown; tick again in the next iteration.
             term = None;
             continue;
         }
-        let Some(Due { expired, approved }) = replica.noted(look(&replica, &driven)) else { continue };
+        let Some(DueTickets { expired, approved }) = replica.ok_or_report(due_tickets(&replica, &driven)) else { continue };
         for ticket in approved.into_iter().take(SAGAS_MAX.saturating_sub(sagas.len())) {
             driven.insert(ticket);
             let (replica, shards) = (replica.clone(), shards.clone());
             sagas.spawn(async move {
-                let _ = timeout(PERFORM_WITHIN, drive(&replica, shards.as_ref(), ticket)).await;
+                let _ = timeout(STEP_TIMEOUT, resume_saga(&replica, shards.as_ref(), ticket)).await;
             });
         }
         for tickets in expired.chunks(EXPIRE_TICKETS_MAX) {
@@ -114,9 +114,9 @@ async fn keep_time(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
 }
 
 /// Whether a timer is due or no entry has advanced shard time for [`IDLE_TICK_MS`].
-fn is_time(replica: &Replica) -> Result<bool, ReadError> {
+fn needs_tick(replica: &Replica) -> Result<bool, ReadError> {
     replica.state.read(|view, live| {
-        let now_ms = replica.state.estimate(live);
+        let now_ms = replica.state.estimate_time_ms(live);
         let since_ms = now_ms.saturating_sub(live.time_ms);
         Ok(since_ms + TICK_INTERVAL_MS > IDLE_TICK_MS || !view.timers(now_ms, 1)?.is_empty())
     })
@@ -124,13 +124,13 @@ fn is_time(replica: &Replica) -> Result<bool, ReadError> {
 
 /// Proposes ticks until no expired records remain. With only one tick per second, the records of a busy hour would pile
 /// up a day later, using disk and delaying every deadline.
-async fn tick_all(replica: &Replica) -> bool {
+async fn propose_ticks(replica: &Replica) -> bool {
     for _ in 0..TICKS_AT_ONCE_MAX {
         if !propose(replica, Command::Tick).await {
             return false;
         }
-        let left = replica.state.read(|view, live| due(view, live.time_ms, 1, |_, timer| timer.is_removal()));
-        if replica.noted(left).is_none_or(|left| left.is_empty()) {
+        let remaining = replica.state.read(|view, live| due_timers(view, live.time_ms, 1, |_, timer| timer.is_removal()));
+        if replica.ok_or_report(remaining).is_none_or(|remaining| remaining.is_empty()) {
             break;
         }
     }
@@ -138,23 +138,23 @@ async fn tick_all(replica: &Replica) -> bool {
 }
 
 /// Expired tickets, and approved tickets whose saga is unfinished.
-struct Due {
+struct DueTickets {
     expired: Vec<TicketId>,
     approved: Vec<TicketId>,
 }
 
 /// Scans each kind separately, so that neither starves the other. Skips the sagas in `driven`, which ran recently.
-fn look(replica: &Replica, driven: &BTreeSet<TicketId>) -> Result<Due, ReadError> {
+fn due_tickets(replica: &Replica, driven: &BTreeSet<TicketId>) -> Result<DueTickets, ReadError> {
     replica.state.read(|view, live| {
         let shard = Shard::of(view)?;
-        let is_here = |timer: &Timer| shard.changes(|| ticket_of(timer).map(|ticket| ticket.slot()));
+        let is_owned = |timer: &Timer| shard.accepts_writes(|| ticket_of(timer).map(|ticket| ticket.slot()));
         let find = |wanted: &dyn Fn(&Timer) -> bool| {
-            due(view, live.time_ms, TIMERS_SEEN_MAX, |_, timer| wanted(timer) && is_here(timer))
+            due_timers(view, live.time_ms, TIMERS_SEEN_MAX, |_, timer| wanted(timer) && is_owned(timer))
         };
         let ids = |timers: Vec<(u64, Timer)>| timers.into_iter().filter_map(|(_, timer)| ticket_of(&timer)).collect();
         let expired = ids(find(&|timer| matches!(timer, Timer::TicketDeadline(_)))?);
         let approved = ids(find(&|timer| matches!(timer, Timer::Saga(ticket) if !driven.contains(ticket)))?);
-        Ok(Due { expired, approved })
+        Ok(DueTickets { expired, approved })
     })
 }
 
@@ -166,7 +166,7 @@ fn ticket_of(timer: &Timer) -> Option<TicketId> {
 }
 
 /// Has the account's shard decide an approved ticket, then settles the ticket here. Every step is idempotent.
-async fn drive(replica: &Replica, shards: &dyn Shards, id: TicketId) {
+async fn resume_saga(replica: &Replica, shards: &dyn Shards, id: TicketId) {
     let read = replica.state.read(|view, live| (view.get(&Key::Ticket(id)), live.time_ms));
     let (Ok(Some(Record::Ticket(ticket))), now_ms) = read else { return };
     let TicketState::Approved { scan, .. } = &ticket.state else { return };
@@ -187,35 +187,35 @@ fn decision(ticket: &Ticket, now_ms: u64) -> Option<Envelope> {
     #[cfg(kindred_mutants)]
     let is_in_time = is_in_time && !kindred_core::mutants::is("sweep-unchecked");
     if is_in_time {
-        return link_of(ticket);
+        return link_command(ticket);
     }
     let account = scan.account.clone();
-    Some(by_cluster(Command::DecideTicket { account, ticket: ticket.id, decision: Decision::Expired }))
+    Some(internal_envelope(Command::DecideTicket { account, ticket: ticket.id, decision: Decision::Expired }))
 }
 
 /// Delivers outbox effects, then acknowledges them in the log. Delivery is at least once; all effects are idempotent.
-async fn perform_effects(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
-    let mut news = replica.state.watch_effects();
-    let mut retry = tokio::time::interval(DEAF_FOR);
+async fn run_outbox(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
+    let mut changes = replica.state.watch_effects();
+    let mut retry = tokio::time::interval(UNREACHABLE_BACKOFF);
     retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut deaf = BTreeMap::new();
+    let mut unreachable = BTreeMap::new();
     let mut first = 0;
     loop {
         tokio::select! {
             biased;
-            changed = news.changed() => {
+            changed = changes.changed() => {
                 if changed.is_err() {
                     return;
                 }
                 // Effects are not latency-sensitive, and a batch costs only one entry on each shard.
-                tokio::time::sleep(GATHER).await;
+                tokio::time::sleep(EFFECT_BATCH_WINDOW).await;
             }
             _ = retry.tick() => {}
         }
-        while replica.leads() {
+        while replica.is_leader() {
             let now = Instant::now();
-            deaf.retain(|_, until| *until > now);
-            if perform_some(&replica, &shards, &mut deaf, &mut first).await == 0 {
+            unreachable.retain(|_, until| *until > now);
+            if deliver_batch(&replica, &shards, &mut unreachable, &mut first).await == 0 {
                 break;
             }
         }
@@ -223,47 +223,47 @@ async fn perform_effects(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
 }
 
 /// Runs one round and returns the number of effects acknowledged.
-async fn perform_some(
+async fn deliver_batch(
     replica: &Replica,
     shards: &Arc<dyn Shards>,
-    deaf: &mut BTreeMap<ShardId, Instant>,
+    unreachable: &mut BTreeMap<ShardId, Instant>,
     first: &mut u64,
 ) -> usize {
     // Migrations have their own driver. Both kinds filtered here can be numerous during a region outage.
     let is_wanted = |item: &OutboxItem| match &item.effect {
         Effect::MoveHome { .. } => false,
-        Effect::EndPlaces { .. } => {
-            addressed(shards.as_ref(), item).is_some_and(|(shard, _)| !deaf.contains_key(&shard))
+        Effect::RevokeStatusIndexes { .. } => {
+            route_effect(shards.as_ref(), item).is_some_and(|(shard, _)| !unreachable.contains_key(&shard))
         }
         _ => true,
     };
-    let Some(items) = replica.noted(replica.state.read(|view, _| outbox(view, first, is_wanted))) else { return 0 };
+    let Some(items) = replica.ok_or_report(replica.state.read(|view, _| scan_outbox(view, first, is_wanted))) else { return 0 };
     let now_ms = replica.state.read(|_, live| live.time_ms);
-    let addressed = items.into_iter().filter_map(|item| {
-        let (target, command) = addressed(shards.as_ref(), &item)?;
-        let is_stale = crate::homing::is_stale(&command, item.due_ms, now_ms);
-        (!deaf.contains_key(&target)).then_some((item.id, target, command, is_stale))
+    let routed = items.into_iter().filter_map(|item| {
+        let (target, command) = route_effect(shards.as_ref(), &item)?;
+        let is_stale = crate::homing::is_expired(&command, item.due_ms, now_ms);
+        (!unreachable.contains_key(&target)).then_some((item.id, target, command, is_stale))
     });
     // Expiring effects go last, so that those for an unreachable region do not delay mandatory ones.
-    let (notices, others): (Vec<_>, Vec<_>) =
-        addressed.partition(|(_, _, command, _)| crate::homing::kept_ms(command).is_some());
-    let known_deaf: BTreeSet<_> = deaf.keys().copied().collect();
-    let mut performing: FuturesUnordered<_> = others
+    let (expiring, others): (Vec<_>, Vec<_>) =
+        routed.partition(|(_, _, command, _)| crate::homing::ttl_ms(command).is_some());
+    let known_unreachable: BTreeSet<_> = unreachable.keys().copied().collect();
+    let mut deliveries: FuturesUnordered<_> = others
         .into_iter()
-        .chain(notices)
+        .chain(expiring)
         .take(ACK_EFFECTS_MAX)
         .map(|(id, target, command, is_stale)| {
-            let known_deaf = &known_deaf;
-            async move { (id, is_stale, crate::homing::perform(shards.as_ref(), target, command, known_deaf).await) }
+            let known_unreachable = &known_unreachable;
+            async move { (id, is_stale, crate::homing::deliver(shards.as_ref(), target, command, known_unreachable).await) }
         })
         .collect();
     let mut effects = Vec::new();
-    while let Some((id, is_stale, performed)) = performing.next().await {
-        if let Err(Some(silent)) = performed {
+    while let Some((id, is_stale, result)) = deliveries.next().await {
+        if let Err(Some(failed_shard)) = result {
             // A shard that is already backing off was not contacted, so do not extend its backoff.
-            deaf.entry(silent).or_insert(Instant::now() + DEAF_FOR);
+            unreachable.entry(failed_shard).or_insert(Instant::now() + UNREACHABLE_BACKOFF);
         }
-        if performed.is_ok() || is_stale {
+        if result.is_ok() || is_stale {
             effects.push(id);
         }
     }
@@ -277,22 +277,22 @@ async fn perform_some(
 
 /// Returns the outbox items that match `is_wanted`. `first` tracks the lowest live id, which never decreases, so that
 /// scans skip the deletion markers of past effects.
-pub(crate) fn outbox(
+pub(crate) fn scan_outbox(
     view: &dyn View,
     first: &mut u64,
     is_wanted: impl Fn(&OutboxItem) -> bool,
 ) -> Result<Vec<OutboxItem>, ReadError> {
     let next = Shard::of(view)?.next_effect;
-    let (mut wanted, mut lowest, mut from, mut passed) = (Vec::new(), None, *first, 0);
-    while wanted.len() < EFFECTS_SEEN_MAX && passed < EFFECTS_PASSED_MAX {
-        let items = view.outbox(from, EFFECTS_SEEN_MAX)?;
+    let (mut wanted, mut lowest, mut from, mut scanned) = (Vec::new(), None, *first, 0);
+    while wanted.len() < EFFECTS_PER_SCAN_MAX && scanned < EFFECTS_SCANNED_MAX {
+        let items = view.outbox(from, EFFECTS_PER_SCAN_MAX)?;
         let (Some(head), Some(last)) = (items.first(), items.last()) else { break };
         lowest = lowest.or(Some(head.id));
         from = last.id + 1;
-        passed += items.len();
-        let is_all = items.len() < EFFECTS_SEEN_MAX;
+        scanned += items.len();
+        let is_last_page = items.len() < EFFECTS_PER_SCAN_MAX;
         wanted.extend(items.into_iter().filter(&is_wanted));
-        if is_all {
+        if is_last_page {
             break;
         }
     }
@@ -302,7 +302,7 @@ pub(crate) fn outbox(
 
 /// The first shard to contact and the command to deliver. Effects for an account's home region are routed through the
 /// directory shard ([`crate::homing`]).
-fn addressed(shards: &dyn Shards, item: &OutboxItem) -> Option<(ShardId, Command)> {
+fn route_effect(shards: &dyn Shards, item: &OutboxItem) -> Option<(ShardId, Command)> {
     let map = shards.map();
     Some(match &item.effect {
         Effect::Settle { ticket, outcome } => {
@@ -328,11 +328,11 @@ fn addressed(shards: &dyn Shards, item: &OutboxItem) -> Option<(ShardId, Command
             let (account, ticket) = (account.clone(), *ticket);
             (map.directory(&account)?, Command::DetachCode { account, ticket })
         }
-        Effect::EndPlaces { account, home, shard, places } => {
-            let (account, places) = (account.clone(), places.clone());
+        Effect::RevokeStatusIndexes { account, home, shard, status_indexes } => {
+            let (account, status_indexes) = (account.clone(), status_indexes.clone());
             (
-                shard.unwrap_or_else(|| map.first_account(*home, &account)),
-                Command::Move(MoveStep::EndPlaces { account, places }),
+                shard.unwrap_or_else(|| map.initial_account_owner(*home, &account)),
+                Command::Move(MoveStep::RevokeStatusIndexes { account, status_indexes }),
             )
         }
         // Handled by [`crate::moves`].

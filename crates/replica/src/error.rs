@@ -8,10 +8,10 @@ pub enum Error {
     Engine(#[from] engine::Error),
     /// A checksum or consistency check failed.
     #[error("corrupt stored record: {0}")]
-    Damaged(String),
+    Corrupt(String),
     /// An intact record in an unknown format, possibly from a newer version. It never causes data to be discarded.
     #[error("cannot decode stored record: {0}")]
-    Record(String),
+    Undecodable(String),
     #[error("the data directory belongs to node `{directory}`, not to `{name}`; give `{name}` its own data directory")]
     ForeignDirectory {
         /// Name of the node that owns the data directory.
@@ -23,10 +23,10 @@ pub enum Error {
     ForeignCluster,
     /// The data directory belongs to an earlier incarnation.
     #[error("the cluster was recovered without this data directory")]
-    Over,
+    Fenced,
     /// The shard is no longer in the shard map.
     #[error("the shard has been removed")]
-    Removed,
+    ShardRemoved,
     /// The data directories given to a recovery are unsuitable.
     #[error("{0}")]
     Unrecoverable(String),
@@ -39,34 +39,34 @@ pub enum Error {
 
 impl From<kindred_store::codec::Malformed> for Error {
     fn from(error: kindred_store::codec::Malformed) -> Self {
-        if error.is_damage() { Self::Damaged(error.to_string()) } else { Self::Record(error.to_string()) }
+        if error.is_corruption() { Self::Corrupt(error.to_string()) } else { Self::Undecodable(error.to_string()) }
     }
 }
 
 impl From<kindred_core::state::ReadError> for Error {
     fn from(error: kindred_core::state::ReadError) -> Self {
-        if error.damaged { Self::Damaged(error.what) } else { Self::Record(error.what) }
+        if error.is_corrupt { Self::Corrupt(error.what) } else { Self::Undecodable(error.what) }
     }
 }
 
 impl From<crate::codec::Malformed> for Error {
     fn from(error: crate::codec::Malformed) -> Self {
-        Self::Record(error.to_string())
+        Self::Undecodable(error.to_string())
     }
 }
 
 impl Error {
     /// Whether the stored data is corrupt, so that the replica must be rebuilt from its peers.
-    pub fn is_damage(&self) -> bool {
-        matches!(self, Self::Damaged(_) | Self::Engine(engine::Error::Corrupt(_)))
+    pub fn is_corruption(&self) -> bool {
+        matches!(self, Self::Corrupt(_) | Self::Engine(engine::Error::Corrupt(_)))
     }
 }
 
 /// Converts to the error type that openraft expects, keeping corruption distinct from a full disk.
-pub fn io(error: impl Into<Error>) -> std::io::Error {
+pub fn to_io_error(error: impl Into<Error>) -> std::io::Error {
     let error = error.into();
     let kind = match &error {
-        _ if error.is_damage() => std::io::ErrorKind::InvalidData,
+        _ if error.is_corruption() => std::io::ErrorKind::InvalidData,
         Error::Engine(engine::Error::Full) => std::io::ErrorKind::StorageFull,
         _ => std::io::ErrorKind::Other,
     };

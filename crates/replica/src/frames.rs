@@ -3,11 +3,11 @@
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use kindred_core::id::{ClusterId, ShardId};
-use kindred_wire::gateways::{Asked, GatewayId, Place};
+use kindred_wire::gateways::{AckQuery, GatewayId, LogPosition};
 use tokio::sync::mpsc;
 
-use crate::codec::{Compact, Malformed, take_bytes, take_option};
-use crate::lineage::Lineage;
+use crate::codec::{Compact, Malformed, read_bytes, read_option};
+use crate::lineage::Incarnations;
 
 /// Generated from `kindred/raft/v1/peer.proto`.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used)]
@@ -20,9 +20,9 @@ pub use proto::{Failure, Frame, Frames, Kind};
 /// Send queue length per stream.
 pub const FRAMES_QUEUED_MAX: usize = 4_096;
 /// Frames per message.
-const FRAMES_PACKED_MAX: usize = 256;
+const BATCH_FRAMES_MAX: usize = 256;
 /// A message is sent once its payloads reach this size.
-const PACKED_BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 /// Leaves room for a full batch plus one append of maximum-size entries.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
@@ -38,16 +38,16 @@ impl Frame {
     }
 
     /// Builds the response to this request.
-    pub fn answer(&self, result: Result<Bytes, Failed>) -> Self {
+    pub fn response(&self, result: Result<Bytes, PeerError>) -> Self {
         let (payload, failure) = match result {
             Ok(payload) => (payload, Failure::None),
-            Err(failed) => (failed.detail, failed.failure),
+            Err(error) => (error.detail, error.failure),
         };
-        Self { payload, failure: failure.into(), ..Self::head(self) }
+        Self { payload, failure: failure.into(), ..Self::header(self) }
     }
 
     /// The frame without its payload.
-    pub fn head(&self) -> Self {
+    pub fn header(&self) -> Self {
         Self {
             shard: self.shard,
             replica: self.replica,
@@ -59,10 +59,10 @@ impl Frame {
     }
 
     /// Converts a response into its payload or error.
-    pub fn result(self) -> Result<Bytes, Failed> {
+    pub fn result(self) -> Result<Bytes, PeerError> {
         match self.failure() {
             Failure::None => Ok(self.payload),
-            failure => Err(Failed { failure, detail: self.payload }),
+            failure => Err(PeerError { failure, detail: self.payload }),
         }
     }
 }
@@ -70,37 +70,37 @@ impl Frame {
 /// An error response from a peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .failure.as_str_name())]
-pub struct Failed {
+pub struct PeerError {
     pub failure: Failure,
     /// The leader's name, if known, for NOT_LEADER; the reason for SHUT_OUT.
     pub detail: Bytes,
 }
 
-impl Failed {
+impl PeerError {
     /// The caller is barred from the cluster.
-    pub(crate) fn shut_out(why: &impl ToString) -> Self {
-        Self { failure: Failure::ShutOut, detail: why.to_string().into() }
+    pub(crate) fn shut_out(reason: &impl ToString) -> Self {
+        Self { failure: Failure::ShutOut, detail: reason.to_string().into() }
     }
 }
 
-impl From<Failure> for Failed {
+impl From<Failure> for PeerError {
     fn from(failure: Failure) -> Self {
         Self { failure, detail: Bytes::new() }
     }
 }
 
-impl From<Malformed> for Failed {
+impl From<Malformed> for PeerError {
     fn from(_: Malformed) -> Self {
         Failure::Refused.into()
     }
 }
 
 impl Compact for ClusterId {
-    fn put(&self, out: &mut BytesMut) {
+    fn write_to(&self, out: &mut BytesMut) {
         out.extend_from_slice(self.as_bytes());
     }
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        ClusterId::from_slice(&take_bytes(input, Self::LEN)?).ok_or(Malformed("cluster id"))
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        ClusterId::from_slice(&read_bytes(input, Self::LEN)?).ok_or(Malformed("cluster id"))
     }
 }
 
@@ -117,61 +117,61 @@ pub struct Hello {
     pub cluster: Option<ClusterId>,
     pub node_id: u64,
     pub name: String,
-    pub lineage: Lineage,
+    pub incarnations: Incarnations,
 }
 
 impl Compact for Hello {
-    fn put(&self, out: &mut BytesMut) {
-        self.format.put(out);
-        self.cluster.put(out);
-        self.node_id.put(out);
-        self.name.put(out);
-        self.lineage.put(out);
+    fn write_to(&self, out: &mut BytesMut) {
+        self.format.write_to(out);
+        self.cluster.write_to(out);
+        self.node_id.write_to(out);
+        self.name.write_to(out);
+        self.incarnations.write_to(out);
     }
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        let (format, cluster) = (u16::take(input)?, take_option(input)?);
-        let (node_id, name) = (u64::take(input)?, String::take(input)?);
-        Ok(Self { format, cluster, node_id, name, lineage: Lineage::take(input)? })
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (format, cluster) = (u16::read_from(input)?, read_option(input)?);
+        let (node_id, name) = (u64::read_from(input)?, String::read_from(input)?);
+        Ok(Self { format, cluster, node_id, name, incarnations: Incarnations::read_from(input)? })
     }
 }
 
-impl Compact for Asked {
-    fn put(&self, out: &mut BytesMut) {
-        self.shard.0.put(out);
-        self.place.incarnation.put(out);
-        self.place.log_index.put(out);
-        self.more_than.put(out);
-        self.within_ms.put(out);
+impl Compact for AckQuery {
+    fn write_to(&self, out: &mut BytesMut) {
+        self.shard.0.write_to(out);
+        self.position.incarnation.write_to(out);
+        self.position.log_index.write_to(out);
+        self.more_than.write_to(out);
+        self.timeout_ms.write_to(out);
     }
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
         Ok(Self {
-            shard: ShardId(u32::take(input)?),
-            place: Place { incarnation: u64::take(input)?, log_index: u64::take(input)? },
-            more_than: take_option(input)?,
-            within_ms: u64::take(input)?,
+            shard: ShardId(u32::read_from(input)?),
+            position: LogPosition { incarnation: u64::read_from(input)?, log_index: u64::read_from(input)? },
+            more_than: read_option(input)?,
+            timeout_ms: u64::read_from(input)?,
         })
     }
 }
 
 /// A gateway and whether it has acknowledged the requested position.
 impl Compact for (GatewayId, bool) {
-    fn put(&self, out: &mut BytesMut) {
+    fn write_to(&self, out: &mut BytesMut) {
         out.extend_from_slice(&self.0);
-        self.1.put(out);
+        self.1.write_to(out);
     }
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        let id = take_bytes(input, size_of::<GatewayId>())?;
-        Ok((id[..].try_into().map_err(|_| Malformed("gateway"))?, bool::take(input)?))
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        let id = read_bytes(input, size_of::<GatewayId>())?;
+        Ok((id[..].try_into().map_err(|_| Malformed("gateway"))?, bool::read_from(input)?))
     }
 }
 
 /// Batches queued frames into messages. Ends when all senders are dropped.
-pub fn pack(queue: mpsc::Receiver<Frame>) -> impl Stream<Item = Frames> + Send + 'static {
+pub fn batch_frames(queue: mpsc::Receiver<Frame>) -> impl Stream<Item = Frames> + Send + 'static {
     futures::stream::unfold(queue, |mut queue| async move {
         let first = queue.recv().await?;
         let mut bytes = first.payload.len();
         let mut frames = vec![first];
-        while frames.len() < FRAMES_PACKED_MAX && bytes < PACKED_BYTES {
+        while frames.len() < BATCH_FRAMES_MAX && bytes < BATCH_BYTES {
             let Ok(frame) = queue.try_recv() else { break };
             bytes += frame.payload.len();
             frames.push(frame);

@@ -11,11 +11,11 @@ const PENDING_MAX: usize = 256;
 
 pub struct Freshness {
     env: Env,
-    appends: Mutex<Heard>,
+    appends: Mutex<AppendTimes>,
 }
 
 #[derive(Default)]
-struct Heard {
+struct AppendTimes {
     /// (commit index, time), ascending.
     pending: VecDeque<(u64, u64)>,
     /// Time of the latest append whose commit index is applied.
@@ -33,28 +33,28 @@ impl Freshness {
     }
 
     /// Records that, as of `now_ms`, an accepted leader had acknowledged nothing beyond `commit_index`.
-    pub fn heard(&self, now_ms: u64, commit_index: u64, applied_index: u64) {
-        let mut heard = self.appends.lock();
-        heard.settle(applied_index);
-        let room = heard.pending.len() < PENDING_MAX;
-        match heard.pending.back_mut() {
+    pub fn record_append(&self, now_ms: u64, commit_index: u64, applied_index: u64) {
+        let mut appends = self.appends.lock();
+        appends.advance(applied_index);
+        let has_capacity = appends.pending.len() < PENDING_MAX;
+        match appends.pending.back_mut() {
             Some(latest) if latest.0 >= commit_index => latest.1 = latest.1.max(now_ms),
-            Some(latest) if !room => *latest = (commit_index, now_ms),
-            _ => heard.pending.push_back((commit_index, now_ms)),
+            Some(latest) if !has_capacity => *latest = (commit_index, now_ms),
+            _ => appends.pending.push_back((commit_index, now_ms)),
         }
-        heard.settle(applied_index);
+        appends.advance(applied_index);
     }
 
     /// `None` until the commit index of some append has been applied.
     pub fn age_ms(&self, applied_index: u64) -> Option<u64> {
-        let mut heard = self.appends.lock();
-        heard.settle(applied_index);
-        heard.fresh_at_ms.map(|at_ms| self.env.clock.monotonic_ms().saturating_sub(at_ms))
+        let mut appends = self.appends.lock();
+        appends.advance(applied_index);
+        appends.fresh_at_ms.map(|at_ms| self.env.clock.monotonic_ms().saturating_sub(at_ms))
     }
 }
 
-impl Heard {
-    fn settle(&mut self, applied_index: u64) {
+impl AppendTimes {
+    fn advance(&mut self, applied_index: u64) {
         while let Some((index, at_ms)) = self.pending.front().copied() {
             if index > applied_index {
                 return;
@@ -75,9 +75,9 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct World(AtomicU64);
+    struct TestClock(AtomicU64);
 
-    impl Clock for World {
+    impl Clock for TestClock {
         fn monotonic_ms(&self) -> u64 {
             self.0.load(Ordering::Relaxed)
         }
@@ -86,38 +86,38 @@ mod tests {
         }
     }
 
-    impl Entropy for World {
+    impl Entropy for TestClock {
         fn fill(&self, _: &mut [u8]) {}
     }
 
-    fn at(world: &World, now_ms: u64) {
-        world.0.store(now_ms, Ordering::Relaxed);
+    fn set_time(clock: &TestClock, now_ms: u64) {
+        clock.0.store(now_ms, Ordering::Relaxed);
     }
 
     #[test]
-    fn an_append_makes_the_state_fresh_only_once_its_commit_index_is_applied() {
-        let world = Arc::new(World::default());
-        let freshness = Freshness::new(Env { clock: world.clone(), entropy: world.clone() });
+    fn append_counts_once_its_commit_index_is_applied() {
+        let clock = Arc::new(TestClock::default());
+        let freshness = Freshness::new(Env { clock: clock.clone(), entropy: clock.clone() });
         assert_eq!(freshness.age_ms(0), None);
-        at(&world, 100);
-        freshness.heard(100, 5, 5);
-        at(&world, 150);
-        freshness.heard(150, 9, 5);
-        at(&world, 200);
+        set_time(&clock, 100);
+        freshness.record_append(100, 5, 5);
+        set_time(&clock, 150);
+        freshness.record_append(150, 9, 5);
+        set_time(&clock, 200);
         assert_eq!(freshness.age_ms(5), Some(100), "the append at 150 is not applied yet");
         assert_eq!(freshness.age_ms(9), Some(50));
     }
 
     #[test]
-    fn a_follower_that_hears_much_and_applies_nothing_stays_bounded() {
-        let world = Arc::new(World::default());
-        let freshness = Freshness::new(Env { clock: world.clone(), entropy: world.clone() });
+    fn pending_appends_are_bounded() {
+        let clock = Arc::new(TestClock::default());
+        let freshness = Freshness::new(Env { clock: clock.clone(), entropy: clock.clone() });
         for index in 1..10_000 {
-            at(&world, index);
-            freshness.heard(index, index, 0);
+            set_time(&clock, index);
+            freshness.record_append(index, index, 0);
         }
         assert!(freshness.appends.lock().pending.len() <= PENDING_MAX);
-        at(&world, 10_000);
+        set_time(&clock, 10_000);
         assert_eq!(freshness.age_ms(9_999), Some(1), "the newest is never dropped");
     }
 }

@@ -8,7 +8,7 @@ use kindred_test_support::allocation::bounded;
 use kindred_test_support::fuzz;
 use bytes::{Bytes, BytesMut};
 use kindred_core::id::{ClusterId, RegionIndex};
-use kindred_core::membership::{self, Standing};
+use kindred_core::membership::{self, ShardStatus};
 use kindred_core::registry::{Node, Site};
 use openraft::EntryPayload;
 use openraft::raft::{
@@ -16,15 +16,15 @@ use openraft::raft::{
 };
 use prost::Message as _;
 
-use crate::codec::{Compact, put_appended, put_transferred, take_appended, take_transferred};
-use crate::forming::{Formed, Ids};
-use crate::frames::{Failed, Failure, Frame, Frames, Hello, Kind};
-use crate::identity::{Belonging, Stored};
-use crate::lineage::{Incarnation, Lineage};
-use crate::network::take_append;
-use crate::registry::{Announced, Book};
-use crate::snapshot::{Answer, Chunk};
-use crate::state::Applied;
+use crate::codec::{Compact, encode_append_result, encode_transfer_result, decode_append_result, decode_transfer_result};
+use crate::forming::{FormResponse, ReplicaIds};
+use crate::frames::{PeerError, Failure, Frame, Frames, Hello, Kind};
+use crate::identity::{ClusterIdentity, StoredIdentity};
+use crate::lineage::{Incarnation, Incarnations};
+use crate::network::decode_append;
+use crate::registry::{Announcement, AddressBook};
+use crate::snapshot::{ChunkResponse, Chunk};
+use crate::state::AppliedMeta;
 use crate::types::{Data, LogEntry, Member, Membership, SnapshotMeta, StoredMembership, Types, Vote, log_id};
 
 
@@ -32,7 +32,7 @@ use crate::types::{Data, LogEntry, Member, Membership, SnapshotMeta, StoredMembe
 const ROUNDS: usize = 3_000;
 
 /// Checks that any input that decodes has a stable re-encoding.
-fn holds<T: Compact>(seed: u64, values: &[T]) {
+fn check_round_trip<T: Compact>(seed: u64, values: &[T]) {
     let samples: Vec<_> = values.iter().map(|value| value.encode().to_vec()).collect();
     for sample in &samples {
         assert_eq!(T::decode(Bytes::copy_from_slice(sample)).unwrap().encode(), sample, "invalid sample");
@@ -50,8 +50,8 @@ fn member(name: &str) -> Member {
     Member { node_id: 7, region: 2, name: name.into() }
 }
 
-fn lineage() -> Lineage {
-    Lineage { own: Incarnation { number: 1, tag: 7 }, latest: Incarnation { number: 2, tag: u64::MAX } }
+fn incarnations() -> Incarnations {
+    Incarnations { own: Incarnation { number: 1, tag: 7 }, latest: Incarnation { number: 2, tag: u64::MAX } }
 }
 
 fn membership() -> Membership {
@@ -86,47 +86,47 @@ fn append() -> AppendEntriesRequest<Types> {
 
 #[test]
 fn log_entries_and_memberships() {
-    holds(1, &entries());
-    holds(2, &[membership(), Membership::default()]);
-    holds(3, &[stored_membership()]);
-    holds(4, &[meta()]);
+    check_round_trip(1, &entries());
+    check_round_trip(2, &[membership(), Membership::default()]);
+    check_round_trip(3, &[stored_membership()]);
+    check_round_trip(4, &[meta()]);
 }
 
 #[test]
-fn what_candidates_and_leaders_ask() {
-    holds(5, &[append()]);
+fn raft_requests() {
+    check_round_trip(5, &[append()]);
     let mut request = VoteRequest::<Types>::new(Vote::new(5, 6), Some(log_id(1, 2)));
     request.leadership_transfer = true;
-    holds(6, &[request, VoteRequest::new(Vote::new(5, 6), None)]);
-    holds(7, &[VoteResponse::<Types>::new(Vote::new(1, 2), Some(log_id(1, 1)), true)]);
-    holds(8, &[TransferLeaderRequest::<Types>::new(Vote::new_committed(1, 2), 3, Some(log_id(1, 1)))]);
-    holds(9, &[Vote::new(1, 2), Vote::new_committed(3, 4)]);
+    check_round_trip(6, &[request, VoteRequest::new(Vote::new(5, 6), None)]);
+    check_round_trip(7, &[VoteResponse::<Types>::new(Vote::new(1, 2), Some(log_id(1, 1)), true)]);
+    check_round_trip(8, &[TransferLeaderRequest::<Types>::new(Vote::new_committed(1, 2), 3, Some(log_id(1, 1)))]);
+    check_round_trip(9, &[Vote::new(1, 2), Vote::new_committed(3, 4)]);
 }
 
 #[test]
-fn appends_with_their_age() {
-    let mut whole = BytesMut::new();
-    9_u32.put(&mut whole);
-    append().put(&mut whole);
-    assert_eq!(take_append(whole.clone().freeze()).unwrap().1, Some(9));
-    fuzz::run(10, vec![whole.to_vec()], ROUNDS, |bytes| {
+fn appends_with_leader_age() {
+    let mut payload = BytesMut::new();
+    9_u32.write_to(&mut payload);
+    append().write_to(&mut payload);
+    assert_eq!(decode_append(payload.clone().freeze()).unwrap().1, Some(9));
+    fuzz::run(10, vec![payload.to_vec()], ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
-        let _ = bounded(bytes, || take_append(shared));
+        let _ = bounded(bytes, || decode_append(shared));
     });
 }
 
 #[test]
-fn answers_of_followers() {
+fn follower_responses() {
     let appended = [
         Ok(None),
         Ok(Some(log_id(1, 9))),
         Err(StreamAppendError::Conflict(log_id(1, 2))),
         Err(StreamAppendError::HigherVote(Vote::new(5, 6))),
     ];
-    fuzz::run(11, appended.iter().map(|result| put_appended(result).to_vec()).collect(), ROUNDS, |bytes| {
+    fuzz::run(11, appended.iter().map(|result| encode_append_result(result).to_vec()).collect(), ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
-        if let Ok(read) = bounded(bytes, || take_appended(shared)) {
-            assert_eq!(take_appended(put_appended(&read)), Ok(read));
+        if let Ok(read) = bounded(bytes, || decode_append_result(shared)) {
+            assert_eq!(decode_append_result(encode_append_result(&read)), Ok(read));
         }
     });
     let transferred = [
@@ -134,45 +134,45 @@ fn answers_of_followers() {
         Err(TransferLeaderError::VoteChanged { expected: Vote::new(1, 2), actual: Vote::new(3, 4) }),
         Err(TransferLeaderError::LogNotFlushed { expected: Some(log_id(1, 2)), actual: None }),
     ];
-    fuzz::run(12, transferred.iter().map(|result| put_transferred(result).to_vec()).collect(), ROUNDS, |bytes| {
+    fuzz::run(12, transferred.iter().map(|result| encode_transfer_result(result).to_vec()).collect(), ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
-        if let Ok(read) = bounded(bytes, || take_transferred(shared)) {
-            assert_eq!(take_transferred(put_transferred(&read)), Ok(read));
+        if let Ok(read) = bounded(bytes, || decode_transfer_result(shared)) {
+            assert_eq!(decode_transfer_result(encode_transfer_result(&read)), Ok(read));
         }
     });
 }
 
 #[test]
-fn chunks_of_snapshots_and_their_answers() {
+fn snapshot_chunks_and_responses() {
     let pairs = vec![(Bytes::from_static(b"key"), Bytes::from_static(b"value")), (Bytes::new(), Bytes::new())];
     let chunk = Chunk { vote: Vote::new(1, 2), meta: meta(), snapshot: 3, sequence: 4, last: true, pairs };
-    holds(13, &[chunk]);
-    holds(14, &[Answer::Next(7), Answer::Vote(Vote::new(1, 2))]);
+    check_round_trip(13, &[chunk]);
+    check_round_trip(14, &[ChunkResponse::Next(7), ChunkResponse::Vote(Vote::new(1, 2))]);
 }
 
 #[test]
-fn introductions_and_what_forms_a_cluster() {
-    let hello = |cluster, lineage| Hello { format: 1, cluster, node_id: 7, name: "eu-0".into(), lineage };
+fn hello_and_bootstrap_messages() {
+    let hello = |cluster, lineage| Hello { format: 1, cluster, node_id: 7, name: "eu-0".into(), incarnations: lineage };
     let cluster = Some(ClusterId([1; 16]));
-    holds(15, &[hello(None, Lineage::default()), hello(cluster, Lineage::default()), hello(cluster, lineage())]);
-    let ids = || Ids(BTreeMap::from([(1, 2), (100, u64::MAX)]));
-    holds(16, &[ids()]);
-    holds(17, &[Formed { member: member("a"), ids: ids() }]);
-    holds(18, &[ClusterId([9; 16])]);
+    check_round_trip(15, &[hello(None, Incarnations::default()), hello(cluster, Incarnations::default()), hello(cluster, incarnations())]);
+    let ids = || ReplicaIds(BTreeMap::from([(1, 2), (100, u64::MAX)]));
+    check_round_trip(16, &[ids()]);
+    check_round_trip(17, &[FormResponse { member: member("a"), ids: ids() }]);
+    check_round_trip(18, &[ClusterId([9; 16])]);
 }
 
 #[test]
-fn what_a_node_keeps_of_itself() {
-    let belonging = Belonging { cluster: Some(ClusterId([1; 16])), founding: true };
-    let stored = |lineage| Stored { node_id: 7, name: "eu-0".into(), belonging, lineage };
-    holds(19, &[stored(Lineage::default()), stored(lineage())]);
-    holds(20, &[Applied { generation: 1, applied: Some(log_id(1, 2)), membership: stored_membership() }]);
+fn node_metadata() {
+    let cluster_identity = ClusterIdentity { cluster: Some(ClusterId([1; 16])), bootstrapping: true };
+    let stored = |lineage| StoredIdentity { node_id: 7, name: "eu-0".into(), cluster_identity, incarnations: lineage };
+    check_round_trip(19, &[stored(Incarnations::default()), stored(incarnations())]);
+    check_round_trip(20, &[AppliedMeta { generation: 1, applied: Some(log_id(1, 2)), membership: stored_membership() }]);
 }
 
 #[test]
 fn frames() {
     let request = Frame::request(1, 2, Kind::Append, Bytes::from_static(b"payload"));
-    let refused = request.answer(Err(Failed { failure: Failure::NotLeader, detail: Bytes::from_static(b"who") }));
+    let refused = request.response(Err(PeerError { failure: Failure::NotLeader, detail: Bytes::from_static(b"who") }));
     let frames = Frames { frames: vec![request, refused] };
     fuzz::run(21, vec![frames.encode_to_vec()], ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
@@ -180,47 +180,47 @@ fn frames() {
             assert_eq!(Frames::decode(read.encode_to_vec().as_slice()), Ok(read.clone()));
             for frame in read.frames {
                 // Includes unknown kinds and failure codes.
-                let _ = (Kind::try_from(frame.kind), frame.head(), frame.result());
+                let _ = (Kind::try_from(frame.kind), frame.header(), frame.result());
             }
         }
     });
 }
 
 #[test]
-fn counts_that_nothing_follows_take_no_memory() {
+fn huge_counts_do_not_allocate() {
     // A vote, no previous log id, no commit, then a count of four billion entries.
     let mut append = BytesMut::new();
-    Vote::new(1, 2).put(&mut append);
+    Vote::new(1, 2).write_to(&mut append);
     append.extend_from_slice(&[0, 0, 0xFF, 0xFF, 0xFF, 0xFF]);
     let append = append.freeze();
     assert!(bounded(&append, || AppendEntriesRequest::<Types>::decode(append.clone())).is_err());
     let ids = Bytes::from_static(&[0xFF; 4]);
-    assert!(bounded(&ids, || Ids::decode(ids.clone())).is_err());
+    assert!(bounded(&ids, || ReplicaIds::decode(ids.clone())).is_err());
     assert!(bounded(&ids, || Membership::decode(ids.clone())).is_err());
 }
 
 #[test]
-fn nodes_and_how_shards_stand() {
+fn registry_and_shard_status() {
     let site = Site { region: RegionIndex(2), zone: "a".into() };
-    holds(21, &[Announced("eu-0".into(), Node { id: 7, address: "10.0.0.1:7401".into(), site })]);
-    holds(22, &[Book(BTreeMap::from([("a".into(), "a:1".into()), ("b".into(), "b:2".into())]))]);
+    check_round_trip(21, &[Announcement("eu-0".into(), Node { id: 7, address: "10.0.0.1:7401".into(), site })]);
+    check_round_trip(22, &[AddressBook(BTreeMap::from([("a".into(), "a:1".into()), ("b".into(), "b:2".into())]))]);
     let member = |replica: u64| membership::Member {
         replica,
         node: "eu-0".into(),
         region: RegionIndex(1),
-        votes: true,
-        is_heard: replica > 1,
-        is_lost: false,
-        behind: 3,
+        is_voter: true,
+        is_reachable: replica > 1,
+        is_dead: false,
+        lag: 3,
         lacks_keys: replica > 1,
     };
-    let standing = Standing {
+    let status = ShardStatus {
         version: 4,
         leader: "eu-0".into(),
         members: vec![member(1), member(u64::MAX)],
-        wanted: vec!["eu-0".into()],
+        desired_voters: vec!["eu-0".into()],
         may_lead: vec!["eu-0".into(), "us-0".into()],
-        waits: "us-0 is unreachable".into(),
+        blocked_reason: "us-0 is unreachable".into(),
     };
-    holds(23, &[standing]);
+    check_round_trip(23, &[status]);
 }

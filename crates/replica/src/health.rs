@@ -7,20 +7,20 @@ use crate::error::Error;
 /// Once set, a flag is never cleared.
 #[derive(Debug, Default)]
 pub struct Health {
-    damaged: AtomicBool,
+    corrupt: AtomicBool,
     retired: AtomicBool,
 }
 
 impl Health {
     /// Marks the replica for a rebuild from its peers if `error` is corruption.
-    pub fn note(&self, error: &Error) {
-        if error.is_damage() {
-            self.damaged.store(true, Ordering::SeqCst);
+    pub fn record_error(&self, error: &Error) {
+        if error.is_corruption() {
+            self.corrupt.store(true, Ordering::SeqCst);
         }
     }
 
-    pub fn is_damaged(&self) -> bool {
-        self.damaged.load(Ordering::SeqCst)
+    pub fn is_corrupt(&self) -> bool {
+        self.corrupt.load(Ordering::SeqCst)
     }
 
     /// Blocks all further writes under this replica's id.

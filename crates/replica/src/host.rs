@@ -16,40 +16,40 @@ use kindred_core::registry::Registry;
 use kindred_store::engine::{Batch, Column, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::log_writer::LogWriter;
-use kindred_wire::gateways::Gateways;
+use kindred_wire::gateways::Subscribers;
 use kindred_wire::net::Net;
-use kindred_wire::shards::{BoxFuture, Points};
+use kindred_wire::shards::{BoxFuture, FailpointHook};
 use kindred_wire::signing::Vault;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::cache::Records;
+use crate::cache::RecordCache;
 use crate::codec::Compact as _;
 use crate::error::Error;
-use crate::forming::Youth;
+use crate::forming::BootstrapWindow;
 use crate::frames::proto::peer_server::PeerServer;
 use crate::frames::{Frame, Kind, MESSAGE_BYTES_MAX};
 use crate::health::Health;
 use crate::identity::{Identity, random_id};
-use crate::link::Links;
+use crate::link::PeerPool;
 use crate::log_store::{LogStore, put_meta, read_meta};
-use crate::maps::Maps;
+use crate::maps::SharedShardMap;
 use crate::network::Network;
 use crate::peer::PeerService;
-use crate::points::LinkPoints;
+use crate::points::LinkFailpoints;
 use crate::region_keys::Keyring;
-use crate::replica::{Parts, Replica};
-use crate::state::{Opening, State};
+use crate::replica::{ReplicaParts, Replica};
+use crate::state::{StorageContext, State};
 use crate::types::Member;
-use crate::verifier::Verifier;
+use crate::verifier::BatchVerifier;
 
-const ASK_WITHIN: Duration = Duration::from_secs(3);
+const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Log entries kept behind a snapshot for slightly lagging followers.
-const LOG_KEPT_ENTRIES: u64 = 1_024;
+const LOG_RETAINED_ENTRIES: u64 = 1_024;
 /// Writes are refused below this much free space, which leaves room for votes and leadership transfers.
 const FREE_BYTES_MIN: u64 = 256 << 20;
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the supervisor checks replica health and free space.
 const SUPERVISE_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -61,9 +61,9 @@ pub struct Options {
     pub env: Env,
     pub net: Arc<dyn Net>,
     /// Peer addresses by node name. The listed nodes bootstrap a new cluster; an unlisted node joins it.
-    pub book: BTreeMap<String, String>,
+    pub seed_peers: BTreeMap<String, String>,
     /// How long after start the node may bootstrap a cluster. After that, or if zero, it can only join one.
-    pub founds_for: Duration,
+    pub bootstrap_window: Duration,
     pub name: String,
     /// Advertised peer address.
     pub address: String,
@@ -77,7 +77,7 @@ pub struct Options {
     pub timings: Timings,
     /// Log entries between snapshots.
     pub snapshot_every: u64,
-    pub points: Arc<dyn Points>,
+    pub failpoints: Arc<dyn FailpointHook>,
     /// Generates and decrypts the secret keys of the regions whose shards this node may lead.
     pub vault: Arc<dyn Vault>,
 }
@@ -92,7 +92,7 @@ pub struct Timings {
 
 /// Status of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Status {
+pub struct ReplicaStatus {
     pub shard: ShardId,
     /// Name of the leader's node, if known.
     pub leader: Option<String>,
@@ -110,38 +110,38 @@ pub struct Replicas {
     engine: Arc<dyn Engine>,
     pub(crate) log_writer: LogWriter,
     env: Env,
-    pub(crate) book: BTreeMap<String, String>,
-    pub(crate) youth: Youth,
+    pub(crate) seed_peers: BTreeMap<String, String>,
+    pub(crate) bootstrap_window: BootstrapWindow,
     pub(crate) address: String,
     region: RegionIndex,
     pub(crate) zone: String,
     pub(crate) replace_after: Duration,
     /// Latest copy from the local replica of the directory shard.
     registry: RwLock<Arc<Registry>>,
-    pub(crate) maps: Maps,
+    pub(crate) shard_map: SharedShardMap,
     keyring: Arc<Keyring>,
-    config: Arc<openraft::Config>,
+    raft_config: Arc<openraft::Config>,
     identity: Arc<Identity>,
-    pub(crate) links: Arc<Links>,
-    hosted: RwLock<BTreeMap<ShardId, Hosted>>,
+    pub(crate) peer_pool: Arc<PeerPool>,
+    hosted: RwLock<BTreeMap<ShardId, HostedReplica>>,
     /// Serializes opening, so that a shard never gets two replica ids on this node.
-    opening: tokio::sync::Mutex<()>,
-    full: Arc<AtomicBool>,
-    verifier: Verifier,
-    records: Arc<Records>,
-    points: LinkPoints,
+    open_lock: tokio::sync::Mutex<()>,
+    disk_full: Arc<AtomicBool>,
+    verifier: BatchVerifier,
+    records: Arc<RecordCache>,
+    failpoints: LinkFailpoints,
     /// Shards whose replica is down. The value is true if its data is corrupt.
-    broken: Mutex<BTreeMap<ShardId, bool>>,
-    pub(crate) gateways: Arc<Gateways>,
+    failed_shards: Mutex<BTreeMap<ShardId, bool>>,
+    pub(crate) gateways: Arc<Subscribers>,
     stopping: watch::Sender<bool>,
     /// Set permanently once the cluster was recovered without this data directory.
-    pub(crate) left_behind: watch::Sender<bool>,
+    pub(crate) fenced: watch::Sender<bool>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
-struct Hosted {
+struct HostedReplica {
     replica: Arc<Replica>,
-    duties: JoinHandle<()>,
+    leader_tasks: JoinHandle<()>,
 }
 
 impl Replicas {
@@ -154,64 +154,64 @@ impl Replicas {
 
     async fn assemble(options: Options) -> Result<Arc<Self>, Error> {
         crate::metrics::describe();
-        let config = config(options.timings, options.snapshot_every)?;
+        let config = raft_config(options.timings, options.snapshot_every)?;
         let identity = Arc::new(
             Identity::load((options.engine.as_ref(), &options.log_writer), &options.name, &options.env).await?,
         );
-        let (verifier, verifying) = Verifier::start();
-        let links = Arc::new(Links::start(&identity, &options.net, &options.book));
-        let maps = Maps::new(options.map);
-        let keyring = Keyring::new(options.vault, maps.latest());
+        let (verifier, verifier_task) = BatchVerifier::start();
+        let peers = Arc::new(PeerPool::start(&identity, &options.net, &options.seed_peers));
+        let shard_map = SharedShardMap::new(options.map);
+        let keyring = Keyring::new(options.vault, shard_map.latest());
         let replicas = Arc::new(Self {
             engine: options.engine,
             log_writer: options.log_writer,
             env: options.env,
-            book: options.book,
-            youth: Youth::new(options.founds_for),
+            seed_peers: options.seed_peers,
+            bootstrap_window: BootstrapWindow::new(options.bootstrap_window),
             address: options.address,
             region: options.region,
             zone: options.zone,
             replace_after: options.replace_after,
             registry: RwLock::default(),
             keyring: keyring.clone(),
-            maps,
-            config,
+            shard_map,
+            raft_config: config,
             identity,
-            links,
+            peer_pool: peers,
             hosted: RwLock::default(),
-            opening: tokio::sync::Mutex::default(),
-            full: Arc::default(),
+            open_lock: tokio::sync::Mutex::default(),
+            disk_full: Arc::default(),
             verifier,
             records: Arc::default(),
-            points: LinkPoints::new(options.points),
-            broken: Mutex::default(),
+            failpoints: LinkFailpoints::new(options.failpoints),
+            failed_shards: Mutex::default(),
             gateways: Arc::default(),
             stopping: watch::Sender::new(false),
-            left_behind: watch::Sender::new(false),
-            tasks: Mutex::new(vec![verifying]),
+            fenced: watch::Sender::new(false),
+            tasks: Mutex::new(vec![verifier_task]),
         });
-        if !replicas.identity.lineage().is_over() {
+        if !replicas.identity.incarnations().is_fenced() {
             replicas.open_stored().await?;
         }
-        replicas.spawn(crate::lineage::guard(replicas.clone()));
-        replicas.spawn(crate::registry::follow(replicas.clone()));
+        replicas.spawn(crate::lineage::run_fencing(replicas.clone()));
+        replicas.spawn(crate::registry::run(replicas.clone()));
         replicas.spawn(crate::forming::run(replicas.clone()));
         replicas.spawn(crate::pulse::run(replicas.clone(), options.timings));
         replicas.spawn(supervise(replicas.clone()));
-        replicas.spawn(crate::region_keys::keep(replicas.clone(), keyring));
+        replicas.spawn(crate::region_keys::run(replicas.clone(), keyring));
         Ok(replicas)
     }
 
     /// Opens stored replicas in shard order. Each may hold a newer shard map that lists more of them.
     async fn open_stored(self: &Arc<Self>) -> Result<(), Error> {
         let mut opened = None;
-        while let Some((shard, _)) = self.maps.latest().hosted().into_iter().find(|(shard, _)| Some(*shard) > opened) {
+        while let Some((shard, _)) = self.shard_map.latest().hosted().into_iter().find(|(shard, _)| Some(*shard) > opened) {
             opened = Some(shard);
             // One failed shard does not fail the node; the supervisor retries it.
             if self.stored_id(shard)?.is_some()
                 && let Err(error) = self.open(shard).await
             {
-                self.failed(shard, &error);
+                self.record_failure(shard, &error);
             }
         }
         Ok(())
@@ -247,9 +247,9 @@ impl Replicas {
     }
 
     /// Completes once the node learns that the cluster was recovered without it. No replica runs after that.
-    pub async fn left_behind(&self) {
-        let mut told = self.left_behind.subscribe();
-        let _ = told.wait_for(|is_so| *is_so).await;
+    pub async fn fenced(&self) {
+        let mut classify = self.fenced.subscribe();
+        let _ = classify.wait_for(|fenced| *fenced).await;
     }
 
     pub fn identity(&self) -> &Arc<Identity> {
@@ -279,11 +279,11 @@ impl Replicas {
     /// Shards whose local replica holds suspensions.
     pub(crate) fn suspending_shards(&self) -> Vec<ShardId> {
         let hosted = self.hosted.read();
-        hosted.iter().filter(|(_, hosted)| hosted.replica.state.suspends()).map(|(shard, _)| *shard).collect()
+        hosted.iter().filter(|(_, hosted)| hosted.replica.state.has_suspensions()).map(|(shard, _)| *shard).collect()
     }
 
     #[cfg(kindred_mutants)]
-    fn id_by_mistake(&self, shard: ShardId) -> Option<u64> {
+    fn mutant_reused_id(&self, shard: ShardId) -> Option<u64> {
         let name = self.identity.name.as_bytes();
         let hash = kindred_core::canonical::sha256(&[name, &shard.0.to_be_bytes()]);
         let id = hash.0.first_chunk().map(|head| u64::from_be_bytes(*head));
@@ -296,73 +296,73 @@ impl Replicas {
 
     /// Returns the local replica of the shard, creating it with a new random id if needed.
     pub(crate) async fn open(self: &Arc<Self>, shard: ShardId) -> Result<Arc<Replica>, Error> {
-        let _opening = self.opening.lock().await;
+        let _guard = self.open_lock.lock().await;
         if let Some(replica) = self.replica(shard) {
             return Ok(replica);
         }
-        if self.identity.lineage().is_over() {
-            return Err(Error::Over);
+        if self.identity.incarnations().is_fenced() {
+            return Err(Error::Fenced);
         }
         let Some(cluster) = self.identity.cluster() else { return Err(Error::Raft("this node has no cluster yet".into())) };
-        let (_, home) = self.maps.latest().hosted().into_iter().find(|(id, _)| *id == shard).ok_or(Error::Removed)?;
+        let (_, home) = self.shard_map.latest().hosted().into_iter().find(|(id, _)| *id == shard).ok_or(Error::ShardRemoved)?;
         let id = match self.stored_id(shard)? {
             Some(id) => id,
             None => {
                 let id = random_id(&self.env);
                 #[cfg(kindred_mutants)]
-                let id = self.id_by_mistake(shard).unwrap_or(id);
+                let id = self.mutant_reused_id(shard).unwrap_or(id);
                 self.log_writer.write(vec![put_meta(shard, MetaKey::Replica, &id)]).await?;
                 id
             }
         };
         let region = home.unwrap_or(RegionIndex(0));
         let health: Arc<Health> = Arc::default();
-        let opening = || Opening {
+        let context = || StorageContext {
             engine: self.engine.clone(),
             log_writer: self.log_writer.clone(),
             env: self.env.clone(),
             health: health.clone(),
             records: self.records.clone(),
-            points: self.points.clone(),
-            maps: self.maps.clone(),
+            failpoints: self.failpoints.clone(),
+            shard_map: self.shard_map.clone(),
         };
-        let state = Arc::new(State::open(opening(), shard, region)?);
-        let parts = Parts {
+        let state = Arc::new(State::open(context(), shard, region)?);
+        let parts = ReplicaParts {
             id,
             home,
             cluster,
             keyring: self.keyring.clone(),
             env: self.env.clone(),
-            log: LogStore::open(opening(), shard)?,
+            log: LogStore::open(context(), shard)?,
             state,
-            full: self.full.clone(),
+            disk_full: self.disk_full.clone(),
             verifier: self.verifier.clone(),
         };
-        let network = Network { links: self.links.clone(), shard: shard.0, raft: Arc::default() };
-        let started = Replica::start(parts, self.config.clone(), network).await;
+        let network = Network { peers: self.peer_pool.clone(), shard: shard.0, raft: Arc::default() };
+        let started = Replica::start(parts, self.raft_config.clone(), network).await;
         // openraft reads the log at startup and reports corruption only as text.
-        let told = |error: Error| if health.is_damaged() { Error::Damaged(error.to_string()) } else { error };
-        let replica = Arc::new(started.map_err(told)?);
-        let duties = crate::duties::run(replica.clone(), self.clone());
-        let members = crate::members::keep(replica.clone(), self.clone());
+        let classify = |error: Error| if health.is_corrupt() { Error::Corrupt(error.to_string()) } else { error };
+        let replica = Arc::new(started.map_err(classify)?);
+        let leader_tasks = crate::duties::run(replica.clone(), self.clone());
+        let members = crate::members::run(replica.clone(), self.clone());
         let transfers = crate::transfers::run(replica.clone(), self.clone());
-        let duties = tokio::spawn(async move {
-            tokio::join!(duties, members, transfers);
+        let leader_tasks = tokio::spawn(async move {
+            tokio::join!(leader_tasks, members, transfers);
         });
-        let hosted = Hosted { replica: replica.clone(), duties };
+        let hosted = HostedReplica { replica: replica.clone(), leader_tasks };
         self.hosted.write().insert(shard, hosted);
         tracing::info!(shard = shard.0, replica = id, "replica started");
         Ok(replica)
     }
 
-    pub(crate) fn is_broken(&self, shard: ShardId) -> bool {
-        self.broken.lock().contains_key(&shard)
+    pub(crate) fn is_failed(&self, shard: ShardId) -> bool {
+        self.failed_shards.lock().contains_key(&shard)
     }
 
     /// Records a replica that stopped or could not be opened.
-    fn failed(&self, shard: ShardId, error: &Error) {
+    fn record_failure(&self, shard: ShardId, error: &Error) {
         tracing::error!(shard = shard.0, %error, "replica failed");
-        self.broken.lock().insert(shard, error.is_damage());
+        self.failed_shards.lock().insert(shard, error.is_corruption());
     }
 
     /// Stops a replica. Any of its tasks that still run can no longer write.
@@ -370,14 +370,14 @@ impl Replicas {
         let hosted = self.hosted.write().remove(&shard);
         if let Some(hosted) = hosted {
             hosted.replica.state.retire();
-            hosted.duties.abort();
+            hosted.leader_tasks.abort();
             hosted.replica.stop().await;
         }
     }
 
     /// Stops all replicas, including one that is being opened.
     pub(crate) async fn close_all(&self) {
-        let _opening = self.opening.lock().await;
+        let _guard = self.open_lock.lock().await;
         for replica in self.all() {
             self.close(replica.shard()).await;
         }
@@ -399,14 +399,14 @@ impl Replicas {
         Ok(())
     }
 
-    pub fn status(&self) -> Vec<Status> {
+    pub fn status(&self) -> Vec<ReplicaStatus> {
         self.all().iter().map(|replica| status(replica)).collect()
     }
 
     /// Stops campaigning, transfers leadership of every shard that this node leads, and ends peer streams.
-    pub async fn hand_over(&self) {
+    pub async fn transfer_leadership(&self) {
         let replicas = self.all();
-        futures::future::join_all(replicas.iter().map(|replica| replica.hand_over(&self.links, HAND_OVER_WITHIN)))
+        futures::future::join_all(replicas.iter().map(|replica| replica.step_down(&self.peer_pool, LEADER_TRANSFER_TIMEOUT)))
             .await;
         self.stopping.send_replace(true);
     }
@@ -419,15 +419,15 @@ impl Replicas {
         }
         let hosted = std::mem::take(&mut *self.hosted.write());
         for hosted in hosted.values() {
-            hosted.duties.abort();
+            hosted.leader_tasks.abort();
             hosted.replica.stop().await;
         }
-        self.links.stop();
+        self.peer_pool.stop();
     }
 }
 
 /// docs/design/replication.md explains each deviation from openraft's defaults.
-fn config(timings: Timings, snapshot_every: u64) -> Result<Arc<openraft::Config>, Error> {
+fn raft_config(timings: Timings, snapshot_every: u64) -> Result<Arc<openraft::Config>, Error> {
     let config = openraft::Config {
         cluster_name: "kindred".into(),
         heartbeat_interval: timings.heartbeat_ms,
@@ -439,7 +439,7 @@ fn config(timings: Timings, snapshot_every: u64) -> Result<Arc<openraft::Config>
         // A leader that can send but not receive must not block elections indefinitely.
         quorum_loss_probe_interval: Some(2 * timings.election_max_ms),
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(snapshot_every),
-        max_in_snapshot_log_to_keep: LOG_KEPT_ENTRIES.min(snapshot_every),
+        max_in_snapshot_log_to_keep: LOG_RETAINED_ENTRIES.min(snapshot_every),
         purge_batch_size: 256.min(snapshot_every),
         max_payload_entries: 64,
         ..openraft::Config::default()
@@ -447,11 +447,11 @@ fn config(timings: Timings, snapshot_every: u64) -> Result<Arc<openraft::Config>
     config.validate().map(Arc::new).map_err(|error| Error::Timings(error.to_string()))
 }
 
-fn status(replica: &Replica) -> Status {
+fn status(replica: &Replica) -> ReplicaStatus {
     let metrics = replica.raft.metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
-    Status {
+    ReplicaStatus {
         shard: replica.shard(),
         leader: replica.leader(),
         term: metrics.current_term,
@@ -467,44 +467,44 @@ async fn supervise(replicas: Arc<Replicas>) {
     loop {
         tokio::time::sleep(SUPERVISE_INTERVAL).await;
         let full = matches!(replicas.engine.free_bytes(), Ok(Some(bytes)) if bytes < FREE_BYTES_MIN);
-        if replicas.full.swap(full, Ordering::Relaxed) != full {
+        if replicas.disk_full.swap(full, Ordering::Relaxed) != full {
             tracing::warn!(full, "free disk space crossed the threshold below which writes are refused");
         }
         for replica in replicas.all() {
-            let damaged = replica.state.health().is_damaged();
-            let stopped = replica.stopped();
-            if damaged || stopped.is_some() {
+            let corrupt = replica.state.health().is_corrupt();
+            let stopped = replica.fatal_error();
+            if corrupt || stopped.is_some() {
                 let shard = replica.shard();
-                tracing::error!(shard = shard.0, damaged, stopped, "closing failed replica");
+                tracing::error!(shard = shard.0, corrupt, stopped, "closing failed replica");
                 drop(replica);
-                replicas.broken.lock().insert(shard, damaged);
+                replicas.failed_shards.lock().insert(shard, corrupt);
                 replicas.close(shard).await;
             }
         }
-        let broken = replicas.broken.lock().clone();
-        for (shard, damaged) in broken {
-            match mend(&replicas, shard, damaged).await {
-                Ok(()) | Err(Error::Removed) => {
-                    replicas.broken.lock().remove(&shard);
+        let failed = replicas.failed_shards.lock().clone();
+        for (shard, corrupt) in failed {
+            match reopen_or_rebuild(&replicas, shard, corrupt).await {
+                Ok(()) | Err(Error::ShardRemoved) => {
+                    replicas.failed_shards.lock().remove(&shard);
                 }
-                Err(error) => replicas.failed(shard, &error),
+                Err(error) => replicas.record_failure(shard, &error),
             }
         }
     }
 }
 
 /// Reopens a replica. A corrupt one is discarded first, but only if the leader confirms a quorum without it.
-async fn mend(replicas: &Arc<Replicas>, shard: ShardId, damaged: bool) -> Result<(), Error> {
-    if !damaged || replicas.maps.latest().hosted().iter().all(|(id, _)| *id != shard) {
+async fn reopen_or_rebuild(replicas: &Arc<Replicas>, shard: ShardId, corrupt: bool) -> Result<(), Error> {
+    if !corrupt || replicas.shard_map.latest().hosted().iter().all(|(id, _)| *id != shard) {
         replicas.open(shard).await?;
         return Ok(());
     }
     if let Some(id) = replicas.stored_id(shard)? {
         let frame = || Frame::request(shard.0, 0, Kind::MayLeave, id.encode());
-        let links = replicas.links.all();
-        let answers = links.iter().map(|link| link.call(frame(), ASK_WITHIN));
-        if !futures::future::join_all(answers).await.iter().any(Result::is_ok) {
-            return Err(Error::Damaged(
+        let peers = replicas.peer_pool.all();
+        let responses = peers.iter().map(|link| link.call(frame(), RPC_TIMEOUT));
+        if !futures::future::join_all(responses).await.iter().any(Result::is_ok) {
+            return Err(Error::Corrupt(
                 "keeping the replica: no leader confirmed a quorum without it".into(),
             ));
         }

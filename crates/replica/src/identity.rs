@@ -13,63 +13,63 @@ use kindred_store::log_writer::LogWriter;
 use tokio::sync::Mutex;
 use tokio::sync::watch;
 
-use crate::codec::{Compact, Malformed, take_option};
+use crate::codec::{Compact, Malformed, read_option};
 use crate::error::Error;
 use crate::frames::{FORMAT, Hello};
-use crate::lineage::{Incarnation, Lineage};
+use crate::lineage::{Incarnation, Incarnations};
 
 pub struct Identity {
     /// Random, generated once per data directory.
     pub node_id: u64,
     pub name: String,
-    belonging: watch::Sender<Belonging>,
-    lineage: watch::Sender<Lineage>,
+    cluster_identity: watch::Sender<ClusterIdentity>,
+    incarnations: watch::Sender<Incarnations>,
     /// Why the cluster rejects this node, if it does.
-    refusal: watch::Sender<Option<String>>,
+    rejection: watch::Sender<Option<String>>,
     /// Held until a change is durable.
-    changing: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 /// The cluster that the data directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Belonging {
+pub struct ClusterIdentity {
     /// `None` while the node is empty.
     pub cluster: Option<ClusterId>,
     /// This node has started bootstrapping the cluster and not finished.
-    pub founding: bool,
+    pub bootstrapping: bool,
 }
 
-pub(crate) struct Stored {
+pub(crate) struct StoredIdentity {
     pub(crate) node_id: u64,
     pub(crate) name: String,
-    pub(crate) belonging: Belonging,
-    pub(crate) lineage: Lineage,
+    pub(crate) cluster_identity: ClusterIdentity,
+    pub(crate) incarnations: Incarnations,
 }
 
-impl Compact for Stored {
-    fn put(&self, out: &mut BytesMut) {
-        self.node_id.put(out);
-        self.name.put(out);
-        self.belonging.cluster.put(out);
-        self.belonging.founding.put(out);
-        self.lineage.put(out);
+impl Compact for StoredIdentity {
+    fn write_to(&self, out: &mut BytesMut) {
+        self.node_id.write_to(out);
+        self.name.write_to(out);
+        self.cluster_identity.cluster.write_to(out);
+        self.cluster_identity.bootstrapping.write_to(out);
+        self.incarnations.write_to(out);
     }
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        let (node_id, name) = (u64::take(input)?, String::take(input)?);
-        let belonging = Belonging { cluster: take_option(input)?, founding: bool::take(input)? };
-        Ok(Self { node_id, name, belonging, lineage: Lineage::take(input)? })
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (node_id, name) = (u64::read_from(input)?, String::read_from(input)?);
+        let cluster_identity = ClusterIdentity { cluster: read_option(input)?, bootstrapping: bool::read_from(input)? };
+        Ok(Self { node_id, name, cluster_identity, incarnations: Incarnations::read_from(input)? })
     }
 }
 
 impl Identity {
     /// Loads the stored identity, or creates one in an empty data directory.
     pub async fn load((engine, writer): (&dyn Engine, &LogWriter), name: &str, env: &Env) -> Result<Self, Error> {
-        let stored = match Stored::read(engine)? {
+        let stored = match StoredIdentity::read(engine)? {
             Some(stored) => stored,
             None => {
-                let belonging = Belonging { cluster: None, founding: false };
-                let (node_id, lineage) = (random_id(env), Lineage::default());
-                let stored = Stored { node_id, name: name.to_owned(), belonging, lineage };
+                let cluster_identity = ClusterIdentity { cluster: None, bootstrapping: false };
+                let (node_id, incarnations) = (random_id(env), Incarnations::default());
+                let stored = StoredIdentity { node_id, name: name.to_owned(), cluster_identity, incarnations };
                 stored.save(writer, Batch::new()).await?;
                 stored
             }
@@ -80,133 +80,133 @@ impl Identity {
         Ok(Self {
             node_id: stored.node_id,
             name: stored.name,
-            belonging: watch::Sender::new(stored.belonging),
-            lineage: watch::Sender::new(stored.lineage),
-            refusal: watch::Sender::default(),
-            changing: Mutex::default(),
+            cluster_identity: watch::Sender::new(stored.cluster_identity),
+            incarnations: watch::Sender::new(stored.incarnations),
+            rejection: watch::Sender::default(),
+            write_lock: Mutex::default(),
         })
     }
 
-    pub fn belonging(&self) -> Belonging {
-        *self.belonging.borrow()
+    pub fn cluster_identity(&self) -> ClusterIdentity {
+        *self.cluster_identity.borrow()
     }
 
-    pub fn watch(&self) -> watch::Receiver<Belonging> {
-        self.belonging.subscribe()
+    pub fn watch_cluster(&self) -> watch::Receiver<ClusterIdentity> {
+        self.cluster_identity.subscribe()
     }
 
     /// `None` while the node is empty.
     pub fn cluster(&self) -> Option<ClusterId> {
-        self.belonging().cluster
+        self.cluster_identity().cluster
     }
 
     /// The latest reason that a peer gave for rejecting this node, if any.
-    pub fn refusal(&self) -> Option<String> {
-        self.refusal.borrow().clone()
+    pub fn rejection(&self) -> Option<String> {
+        self.rejection.borrow().clone()
     }
 
     /// Records a rejection by a peer or the node registry. Logs it only when it changes.
-    pub(crate) fn is_told(&self, refusal: Option<String>) {
-        let is_news = self.refusal.send_if_modified(|known| {
-            let is_news = *known != refusal;
-            known.clone_from(&refusal);
-            is_news
+    pub(crate) fn set_rejection(&self, rejection: Option<String>) {
+        let changed = self.rejection.send_if_modified(|known| {
+            let changed = *known != rejection;
+            known.clone_from(&rejection);
+            changed
         });
-        if let Some(why) = refusal.filter(|_| is_news) {
-            tracing::error!(node = self.name, why, "the cluster rejects this node");
+        if let Some(reason) = rejection.filter(|_| changed) {
+            tracing::error!(node = self.name, reason, "the cluster rejects this node");
         }
     }
 
     /// Persists the cluster identity. A data directory never changes its cluster.
-    pub async fn belong(&self, writer: &LogWriter, to: Belonging) -> Result<(), Error> {
-        self.belong_to(writer, to, self.lineage()).await
+    pub async fn set_cluster(&self, writer: &LogWriter, to: ClusterIdentity) -> Result<(), Error> {
+        self.save_cluster(writer, to, self.incarnations()).await
     }
 
     /// Makes an empty node adopt the peer's cluster and incarnation.
     pub(crate) async fn join(&self, writer: &LogWriter, peer: &Hello) -> Result<(), Error> {
-        if peer.lineage.is_over() {
-            return Err(Error::Over);
+        if peer.incarnations.is_fenced() {
+            return Err(Error::Fenced);
         }
-        let to = Belonging { cluster: peer.cluster, founding: false };
-        self.belong_to(writer, to, Lineage::of(peer.lineage.own)).await
+        let to = ClusterIdentity { cluster: peer.cluster, bootstrapping: false };
+        self.save_cluster(writer, to, Incarnations::new(peer.incarnations.own)).await
     }
 
-    async fn belong_to(&self, writer: &LogWriter, to: Belonging, lineage: Lineage) -> Result<(), Error> {
-        let _changing = self.changing.lock().await;
-        let now = self.belonging();
-        if now.cluster.is_some() && now.cluster != to.cluster {
+    async fn save_cluster(&self, writer: &LogWriter, to: ClusterIdentity, incarnations: Incarnations) -> Result<(), Error> {
+        let _guard = self.write_lock.lock().await;
+        let current = self.cluster_identity();
+        if current.cluster.is_some() && current.cluster != to.cluster {
             return Err(Error::ForeignCluster);
         }
-        if now != to {
-            self.stored(to, lineage).save(writer, Batch::new()).await?;
+        if current != to {
+            self.to_stored(to, incarnations).save(writer, Batch::new()).await?;
             // Publish the incarnation first: a task that sees the cluster id sends both to peers.
-            self.lineage.send_replace(lineage);
-            self.belonging.send_replace(to);
+            self.incarnations.send_replace(incarnations);
+            self.cluster_identity.send_replace(to);
         }
         Ok(())
     }
 
-    fn stored(&self, belonging: Belonging, lineage: Lineage) -> Stored {
-        Stored { node_id: self.node_id, name: self.name.clone(), belonging, lineage }
+    fn to_stored(&self, cluster_identity: ClusterIdentity, incarnations: Incarnations) -> StoredIdentity {
+        StoredIdentity { node_id: self.node_id, name: self.name.clone(), cluster_identity, incarnations }
     }
 
-    pub fn lineage(&self) -> Lineage {
-        *self.lineage.borrow()
+    pub fn incarnations(&self) -> Incarnations {
+        *self.incarnations.borrow()
     }
 
-    pub(crate) fn watch_lineage(&self) -> watch::Receiver<Lineage> {
-        self.lineage.subscribe()
+    pub(crate) fn watch_incarnations(&self) -> watch::Receiver<Incarnations> {
+        self.incarnations.subscribe()
     }
 
     /// Records a later incarnation reported by a node of the same cluster.
-    pub(crate) fn heed(&self, hello: &Hello) {
-        let latest = hello.lineage.latest.max(hello.lineage.own);
+    pub(crate) fn observe_incarnation(&self, hello: &Hello) {
+        let latest = hello.incarnations.latest.max(hello.incarnations.own);
         if hello.cluster.is_some() && hello.cluster == self.cluster() {
-            self.lineage.send_if_modified(|lineage| {
-                let is_later = latest.number > lineage.latest.number;
-                lineage.latest = if is_later { latest } else { lineage.latest };
+            self.incarnations.send_if_modified(|incarnations| {
+                let is_later = latest.number > incarnations.latest.number;
+                incarnations.latest = if is_later { latest } else { incarnations.latest };
                 is_later
             });
         }
     }
 
     /// Persists the incarnations together with `batch`. With `to`, the data directory moves to that incarnation.
-    pub(crate) async fn go_on(&self, writer: &LogWriter, batch: Batch, to: Option<Incarnation>) -> Result<(), Error> {
-        let _changing = self.changing.lock().await;
-        let lineage = to.map_or(self.lineage(), Lineage::of);
-        self.stored(self.belonging(), lineage).save(writer, batch).await?;
-        self.lineage.send_replace(lineage);
+    pub(crate) async fn save_incarnations(&self, writer: &LogWriter, batch: Batch, to: Option<Incarnation>) -> Result<(), Error> {
+        let _guard = self.write_lock.lock().await;
+        let incarnations = to.map_or(self.incarnations(), Incarnations::new);
+        self.to_stored(self.cluster_identity(), incarnations).save(writer, batch).await?;
+        self.incarnations.send_replace(incarnations);
         Ok(())
     }
 
     pub fn hello(&self) -> Hello {
-        let (cluster, lineage) = (self.cluster(), self.lineage());
-        Hello { format: FORMAT, cluster, node_id: self.node_id, name: self.name.clone(), lineage }
+        let (cluster, incarnations) = (self.cluster(), self.incarnations());
+        Hello { format: FORMAT, cluster, node_id: self.node_id, name: self.name.clone(), incarnations }
     }
 
     /// Whether the peer has our format and, unless either node is empty, our cluster and incarnation.
-    pub fn compatible(&self, hello: &Hello) -> bool {
-        let is_ours = match (self.cluster(), hello.cluster) {
-            (Some(ours), Some(theirs)) => ours == theirs && self.lineage().own == hello.lineage.own,
+    pub fn is_compatible(&self, hello: &Hello) -> bool {
+        let same_cluster = match (self.cluster(), hello.cluster) {
+            (Some(own_cluster), Some(peer_cluster)) => own_cluster == peer_cluster && self.incarnations().own == hello.incarnations.own,
             _ => true,
         };
-        is_ours && hello.format == FORMAT
+        same_cluster && hello.format == FORMAT
     }
 }
 
-impl Stored {
+impl StoredIdentity {
     /// `None` if the data directory is empty.
     pub(crate) fn read(engine: &dyn Engine) -> Result<Option<Self>, Error> {
         let Some(record) = engine.get(Column::Meta, &keys::node_identity())? else { return Ok(None) };
-        Ok(Some(Self::decode(codec::open(codec::Kind::NodeIdentity, &record)?)?))
+        Ok(Some(Self::decode(codec::unwrap_record(codec::Kind::NodeIdentity, &record)?)?))
     }
 
-    pub(crate) fn write(&self) -> Write {
-        Write::Put(Column::Meta, keys::node_identity(), codec::seal(codec::Kind::NodeIdentity, &self.encode()))
+    pub(crate) fn to_write(&self) -> Write {
+        Write::Put(Column::Meta, keys::node_identity(), codec::wrap_record(codec::Kind::NodeIdentity, &self.encode()))
     }
 
     async fn save(&self, writer: &LogWriter, mut batch: Batch) -> Result<(), Error> {
-        batch.push(self.write());
+        batch.push(self.to_write());
         Ok(writer.write(batch).await?)
     }
 }

@@ -70,6 +70,6 @@ mod verifier;
 
 pub use error::Error;
 pub use frames::FORMAT;
-pub use host::{Options, Replicas, Status, Timings};
-pub use ready::Census;
+pub use host::{Options, Replicas, ReplicaStatus, Timings};
+pub use ready::ShardCounts;
 pub use replica::Replica;

@@ -18,7 +18,7 @@ use crate::codec::{Compact, Malformed};
 use crate::error::Error;
 use crate::host::Replicas;
 use crate::log_store::read_meta;
-use crate::state::Applied;
+use crate::state::AppliedMeta;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Incarnation {
@@ -29,54 +29,54 @@ pub struct Incarnation {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Lineage {
+pub struct Incarnations {
     /// The incarnation that the data directory belongs to.
     pub own: Incarnation,
     /// The latest incarnation that this node knows of.
     pub latest: Incarnation,
 }
 
-impl Lineage {
-    pub(crate) fn of(own: Incarnation) -> Self {
+impl Incarnations {
+    pub(crate) fn new(own: Incarnation) -> Self {
         Self { own, latest: own }
     }
 
     /// Whether the cluster was recovered without this data directory.
-    pub fn is_over(&self) -> bool {
+    pub fn is_fenced(&self) -> bool {
         self.latest.number > self.own.number
     }
 }
 
 /// number (8) ‖ tag (8) for `own`, then `latest`. Empty before the first recovery, so it must be the last field.
-impl Compact for Lineage {
-    fn put(&self, out: &mut BytesMut) {
+impl Compact for Incarnations {
+    fn write_to(&self, out: &mut BytesMut) {
         if *self != Self::default() {
             for Incarnation { number, tag } in [self.own, self.latest] {
-                number.put(out);
-                tag.put(out);
+                number.write_to(out);
+                tag.write_to(out);
             }
         }
     }
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
         if input.is_empty() {
             return Ok(Self::default());
         }
         let mut next =
-            || -> Result<_, Malformed> { Ok(Incarnation { number: u64::take(input)?, tag: u64::take(input)? }) };
+            || -> Result<_, Malformed> { Ok(Incarnation { number: u64::read_from(input)?, tag: u64::read_from(input)? }) };
         Ok(Self { own: next()?, latest: next()? })
     }
 }
 
 /// Waits for a later incarnation to appear, then stops this one from serving.
-pub(crate) async fn guard(replicas: Arc<Replicas>) {
-    let mut lineage = replicas.identity().watch_lineage();
+pub(crate) async fn run_fencing(replicas: Arc<Replicas>) {
+    let mut incarnations = replicas.identity().watch_incarnations();
     loop {
-        let Ok(Lineage { own, latest }) = lineage.wait_for(Lineage::is_over).await.map(|lineage| *lineage) else {
+        let Ok(Incarnations { own, latest }) = incarnations.wait_for(Incarnations::is_fenced).await.map(|incarnations| *incarnations) else {
             return;
         };
         // Stop first: any further response could contradict what the new incarnation has committed.
         replicas.close_all().await;
-        match leave(&replicas, latest).await {
+        match fence_or_rejoin(&replicas, latest).await {
             Ok(true) => {
                 tracing::info!(from = own.number, to = latest.number, "the cluster was recovered; joining the new incarnation")
             }
@@ -95,28 +95,28 @@ pub(crate) async fn guard(replicas: Arc<Replicas>) {
             }
         }
     }
-    replicas.left_behind.send_replace(true);
+    replicas.fenced.send_replace(true);
 }
 
 /// Persists the fence. Returns true if the node never held data and has moved to `latest` instead.
-async fn leave(replicas: &Replicas, latest: Incarnation) -> Result<bool, Error> {
+async fn fence_or_rejoin(replicas: &Replicas, latest: Incarnation) -> Result<bool, Error> {
     let shards: Vec<_> = replicas.map().hosted().into_iter().map(|(shard, _)| shard).collect();
     let engine = replicas.engine();
-    let held = shards.iter().map(|shard| holds_anything(engine.as_ref(), *shard)).collect::<Result<Vec<_>, _>>()?;
-    if held.contains(&true) {
-        replicas.identity().go_on(&replicas.log_writer, Batch::new(), None).await?;
+    let non_empty = shards.iter().map(|shard| has_data(engine.as_ref(), *shard)).collect::<Result<Vec<_>, _>>()?;
+    if non_empty.contains(&true) {
+        replicas.identity().save_incarnations(&replicas.log_writer, Batch::new(), None).await?;
         return Ok(false);
     }
     // Delete the replica ids too: peers may have seen them.
     let ids =
         shards.iter().flat_map(|shard| MetaKey::ALL.map(|key| Write::Delete(Column::Meta, keys::meta(*shard, key))));
-    replicas.identity().go_on(&replicas.log_writer, ids.collect(), Some(latest)).await?;
+    replicas.identity().save_incarnations(&replicas.log_writer, ids.collect(), Some(latest)).await?;
     Ok(true)
 }
 
 /// Whether the shard's replica has any log entry or applied state.
-fn holds_anything(engine: &dyn Engine, shard: ShardId) -> Result<bool, Error> {
-    let applied = read_meta::<Applied>(engine, shard, MetaKey::Applied)?.is_some_and(|stored| stored.applied.is_some());
+fn has_data(engine: &dyn Engine, shard: ShardId) -> Result<bool, Error> {
+    let applied = read_meta::<AppliedMeta>(engine, shard, MetaKey::Applied)?.is_some_and(|stored| stored.applied.is_some());
     Ok(applied || engine.last(Column::Log, &keys::log(shard, 0), &keys::log_end(shard))?.is_some())
 }
 
@@ -125,19 +125,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn before_the_first_recovery_nothing_is_written() {
-        assert_eq!(Lineage::default().encode(), Bytes::new());
+    fn encoding_is_empty_before_first_recovery() {
+        assert_eq!(Incarnations::default().encode(), Bytes::new());
         let first = Incarnation { number: 1, tag: 9 };
-        for lineage in [Lineage::default(), Lineage::of(first), Lineage { latest: first, ..Lineage::default() }] {
-            assert_eq!(Lineage::decode(lineage.encode()), Ok(lineage));
+        for incarnations in [Incarnations::default(), Incarnations::new(first), Incarnations { latest: first, ..Incarnations::default() }] {
+            assert_eq!(Incarnations::decode(incarnations.encode()), Ok(incarnations));
         }
-        assert!(Lineage::decode(Bytes::from_static(&[0; 31])).is_err());
+        assert!(Incarnations::decode(Bytes::from_static(&[0; 31])).is_err());
     }
 
     #[test]
-    fn only_a_later_incarnation_ends_one() {
+    fn only_a_later_incarnation_fences() {
         let [one, other, later] = [(1, 5), (1, 6), (2, 1)].map(|(number, tag)| Incarnation { number, tag });
-        assert!(!Lineage::of(one).is_over() && !Lineage { own: one, latest: other }.is_over());
-        assert!(Lineage { own: one, latest: later }.is_over());
+        assert!(!Incarnations::new(one).is_fenced() && !Incarnations { own: one, latest: other }.is_fenced());
+        assert!(Incarnations { own: one, latest: later }.is_fenced());
     }
 }

@@ -20,10 +20,10 @@ use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
 use crate::codec::{Compact, entry_bytes};
-use crate::error::{Error, io};
+use crate::error::{Error, to_io_error};
 use crate::health::Health;
-use crate::points::{APPENDED, LinkPoints, SYNCED};
-use crate::state::Opening;
+use crate::points::{APPENDED, LinkFailpoints, SYNCED};
+use crate::state::StorageContext;
 use crate::types::{LogEntry, LogId, Types, Vote};
 
 /// Size of the in-memory tail that serves slightly lagging followers. Entries not yet durable may exceed it.
@@ -41,7 +41,7 @@ struct Inner {
     engine: Arc<dyn Engine>,
     writer: LogWriter,
     health: Arc<Health>,
-    points: LinkPoints,
+    failpoints: LinkFailpoints,
     state: Mutex<State>,
 }
 
@@ -91,8 +91,8 @@ impl State {
 }
 
 impl LogStore {
-    pub fn open(opening: Opening, shard: ShardId) -> Result<Self, Error> {
-        let Opening { engine, log_writer, health, points, .. } = opening;
+    pub fn open(context: StorageContext, shard: ShardId) -> Result<Self, Error> {
+        let StorageContext { engine, log_writer, health, failpoints, .. } = context;
         let writer = log_writer.chained();
         #[cfg(kindred_mutants)]
         let writer = if kindred_core::mutants::is("append-behind-a-full-disk") { log_writer } else { writer };
@@ -109,7 +109,7 @@ impl LogStore {
             committed: read_meta(engine.as_ref(), shard, MetaKey::Committed)?,
             ..State::default()
         };
-        Ok(Self(Arc::new(Inner { shard, engine, writer, health, points, state: Mutex::new(state) })))
+        Ok(Self(Arc::new(Inner { shard, engine, writer, health, failpoints, state: Mutex::new(state) })))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -121,13 +121,13 @@ impl LogStore {
     }
 
     async fn write(&self, batch: Batch) -> Result<(), io::Error> {
-        self.0.health.check().map_err(io)?;
-        self.0.writer.write(batch).await.map_err(io)
+        self.0.health.check().map_err(to_io_error)?;
+        self.0.writer.write(batch).await.map_err(to_io_error)
     }
 
-    fn failed(&self, error: Error) -> io::Error {
-        self.0.health.note(&error);
-        io(error)
+    fn record_error(&self, error: Error) -> io::Error {
+        self.0.health.record_error(&error);
+        to_io_error(error)
     }
 
     /// Reads `[from, to)`, limited to `bytes_max` but at least one entry.
@@ -180,7 +180,7 @@ impl LogStore {
 /// A gap would make this replica skip entries that the others apply.
 fn check_consecutive(entries: &[LogEntry]) -> Result<(), Error> {
     match entries.windows(2).find(|pair| pair[0].log_id.index + 1 != pair[1].log_id.index) {
-        Some(pair) => Err(Error::Damaged(format!("gap in the log after index {}", pair[0].log_id.index))),
+        Some(pair) => Err(Error::Corrupt(format!("gap in the log after index {}", pair[0].log_id.index))),
         None => Ok(()),
     }
 }
@@ -197,22 +197,22 @@ fn truncate_to(entries: &mut Vec<LogEntry>, bytes_max: usize) {
 }
 
 pub(crate) fn encode_entry(entry: &LogEntry) -> Bytes {
-    codec::seal(codec::Kind::Entry, &entry.encode())
+    codec::wrap_record(codec::Kind::Entry, &entry.encode())
 }
 
 pub(crate) fn decode_entry(record: &Bytes) -> Result<LogEntry, Error> {
-    Ok(LogEntry::decode(codec::open(codec::Kind::Entry, record)?)?)
+    Ok(LogEntry::decode(codec::unwrap_record(codec::Kind::Entry, record)?)?)
 }
 
 /// Reads a checksummed metadata record of the shard.
 pub fn read_meta<T: Compact>(engine: &dyn Engine, shard: ShardId, key: MetaKey) -> Result<Option<T>, Error> {
     let Some(record) = engine.get(Column::Meta, &keys::meta(shard, key))? else { return Ok(None) };
-    Ok(Some(T::decode(codec::open(key.kind(), &record)?)?))
+    Ok(Some(T::decode(codec::unwrap_record(key.kind(), &record)?)?))
 }
 
 /// Builds the write for a checksummed metadata record of the shard.
 pub fn put_meta(shard: ShardId, key: MetaKey, value: &impl Compact) -> Write {
-    Write::Put(Column::Meta, keys::meta(shard, key), codec::seal(key.kind(), &value.encode()))
+    Write::Put(Column::Meta, keys::meta(shard, key), codec::wrap_record(key.kind(), &value.encode()))
 }
 
 impl RaftLogReader<Types> for LogStore {
@@ -230,7 +230,7 @@ impl RaftLogReader<Types> for LogStore {
             Bound::Excluded(to) => *to,
             Bound::Unbounded => u64::MAX,
         };
-        self.read(from, to, usize::MAX).map_err(|error| self.failed(error))
+        self.read(from, to, usize::MAX).map_err(|error| self.record_error(error))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -238,7 +238,7 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
-        self.read(start, end, READ_BYTES_MAX).map_err(|error| self.failed(error))
+        self.read(start, end, READ_BYTES_MAX).map_err(|error| self.record_error(error))
     }
 }
 
@@ -280,13 +280,13 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        self.0.health.check().map_err(io)?;
+        self.0.health.check().map_err(to_io_error)?;
         let mut batch = Batch::new();
-        let mut links = Vec::new();
+        let mut linked_accounts = Vec::new();
         let last = {
             let mut state = self.lock();
             for entry in entries {
-                links.append(&mut self.0.points.linked_in(&entry));
+                linked_accounts.append(&mut self.0.failpoints.linked_accounts_in(&entry));
                 batch.push(Write::Put(Column::Log, keys::log(self.0.shard, entry.log_id.index), encode_entry(&entry)));
                 state.push(entry);
             }
@@ -299,18 +299,18 @@ impl RaftLogStorage<Types> for LogStore {
             }
             state.last.map_or(0, |id| id.index)
         };
-        self.0.points.reach(APPENDED, &links, last).await;
+        self.0.failpoints.reach(APPENDED, &linked_accounts, last).await;
         let log = self.clone();
         let done = move |result: Result<(), kindred_store::engine::Error>| {
             if result.is_ok() {
-                log.0.points.stand(SYNCED, &links, last);
+                log.0.failpoints.reach_blocking(SYNCED, &linked_accounts, last);
                 let mut state = log.lock();
                 // Entries truncated in the meantime must not count as durable.
                 let end = state.last.map_or(0, |id| id.index);
                 state.durable = state.durable.max(last.min(end));
                 state.evict();
             }
-            callback.io_completed(result.map_err(io));
+            callback.io_completed(result.map_err(to_io_error));
         };
         self.0.writer.submit(batch, Box::new(done));
         Ok(())
@@ -335,7 +335,7 @@ impl RaftLogStorage<Types> for LogStore {
     /// Does not wait for the write. The state that covers these entries precedes it in the same write-ahead log, so the
     /// purge cannot become durable first.
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        self.0.health.check().map_err(io)?;
+        self.0.health.check().map_err(to_io_error)?;
         {
             let mut state = self.lock();
             if state.purged >= Some(upto) {

@@ -6,31 +6,31 @@ use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _};
 use kindred_core::apply::apply;
-use kindred_core::state::Applied;
+use kindred_core::state::ApplyResult;
 use kindred_store::codec::decode_entry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 
-use crate::error::{Error, io};
+use crate::error::{Error, to_io_error};
 use crate::points::APPLIED;
 use crate::snapshot::SnapshotData;
-use crate::state::{Committing, State};
+use crate::state::{EntryChanges, State};
 use crate::types::{LogEntry, LogId, Replies, SnapshotMeta, StoredMembership, Types};
 
 type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotData>;
 
 /// Clones share the same state.
 #[derive(Clone)]
-pub struct Machine(Arc<State>);
+pub struct StateMachine(Arc<State>);
 
-impl Machine {
+impl StateMachine {
     pub fn new(state: Arc<State>) -> Self {
         Self(state)
     }
 
     fn apply_one(&self, entry: LogEntry) -> Result<Replies, Error> {
         let log_id = entry.log_id;
-        let mut change = Committing {
+        let mut change = EntryChanges {
             log_id,
             changes: Vec::new(),
             membership: None,
@@ -45,7 +45,7 @@ impl Machine {
                 change.membership = Some(StoredMembership::new(Some(log_id), membership));
             }
             EntryPayload::Normal(data) => {
-                let applied = self.decide(&data.0, log_id.index)?;
+                let applied = self.apply_commands(&data.0, log_id.index)?;
                 replies = Replies { replies: applied.replies, time_ms: applied.time_ms };
                 change.changes = applied.changes;
                 change.time_ms = Some(applied.time_ms);
@@ -58,10 +58,10 @@ impl Machine {
     }
 
     /// Catches panics, so that an invariant violation stops only this replica.
-    fn decide(&self, data: &bytes::Bytes, log_index: u64) -> Result<Applied, Error> {
+    fn apply_commands(&self, data: &bytes::Bytes, log_index: u64) -> Result<ApplyResult, Error> {
         let entry = decode_entry(data)?;
         #[cfg(kindred_mutants)]
-        let entry = self.0.stamped_by_mistake(entry);
+        let entry = self.0.mutant_restamp(entry);
         let applied =
             self.0.read(|view, _| catch_unwind(AssertUnwindSafe(|| apply(view, &entry, log_index, self.0.region))));
         match applied {
@@ -73,12 +73,12 @@ impl Machine {
         }
     }
 
-    fn failed(&self, error: Error) -> io::Error {
-        self.0.health().note(&error);
-        io(error)
+    fn record_error(&self, error: Error) -> io::Error {
+        self.0.health().record_error(&error);
+        to_io_error(error)
     }
 
-    fn frozen(&self) -> Result<Snapshot, Error> {
+    fn take_snapshot(&self) -> Result<Snapshot, Error> {
         let frozen = self.0.freeze()?;
         let meta = SnapshotMeta { last_log_id: frozen.applied, last_membership: frozen.membership };
         Ok(Snapshot {
@@ -88,7 +88,7 @@ impl Machine {
     }
 }
 
-impl RaftStateMachine<Types> for Machine {
+impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
 
@@ -102,9 +102,9 @@ impl RaftStateMachine<Types> for Machine {
     {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            let (links, index) = (self.0.points().linked_in(&entry), entry.log_id.index);
-            let replies = self.apply_one(entry).map_err(|error| self.failed(error))?;
-            self.0.points().reach(APPLIED, &links, index).await;
+            let (linked_accounts, index) = (self.0.failpoints().linked_accounts_in(&entry), entry.log_id.index);
+            let replies = self.apply_one(entry).map_err(|error| self.record_error(error))?;
+            self.0.failpoints().reach(APPLIED, &linked_accounts, index).await;
             if let Some(responder) = responder {
                 responder.send(replies);
             }
@@ -119,10 +119,10 @@ impl RaftStateMachine<Types> for Machine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> Result<(), io::Error> {
         let generation = match snapshot.staged() {
             Some(generation) => generation,
-            None => snapshot.copy_into(&self.0).map_err(|error| self.failed(error))?,
+            None => snapshot.copy_into(&self.0).map_err(|error| self.record_error(error))?,
         };
         let installed = self.0.install(generation, meta.last_log_id, meta.last_membership.clone()).await;
-        installed.map_err(|error| self.failed(error))?;
+        installed.map_err(|error| self.record_error(error))?;
         tracing::info!(shard = self.0.shard.0, index = meta.last_log_id.map(|id| id.index), "snapshot installed");
         metrics::counter!(crate::metrics::SNAPSHOTS_INSTALLED).increment(1);
         Ok(())
@@ -130,15 +130,15 @@ impl RaftStateMachine<Types> for Machine {
 
     /// Snapshots the current state, which is as cheap as an older snapshot and at least as recent.
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
-        let snapshot = self.frozen().map_err(|error| self.failed(error))?;
+        let snapshot = self.take_snapshot().map_err(|error| self.record_error(error))?;
         Ok(snapshot.meta.last_log_id.is_some().then_some(snapshot))
     }
 }
 
-impl RaftSnapshotBuilder<Types> for Machine {
+impl RaftSnapshotBuilder<Types> for StateMachine {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        self.frozen().map_err(|error| self.failed(error))
+        self.take_snapshot().map_err(|error| self.record_error(error))
     }
 }

@@ -8,11 +8,11 @@ use tokio::sync::watch;
 
 /// Clones share the same map.
 #[derive(Clone)]
-pub struct Maps(watch::Sender<Arc<ShardMap>>);
+pub struct SharedShardMap(watch::Sender<Arc<ShardMap>>);
 
-impl Maps {
-    pub fn new(first: ShardMap) -> Self {
-        Self(watch::Sender::new(Arc::new(first)))
+impl SharedShardMap {
+    pub fn new(initial: ShardMap) -> Self {
+        Self(watch::Sender::new(Arc::new(initial)))
     }
 
     pub(crate) fn latest(&self) -> Arc<ShardMap> {
@@ -20,13 +20,13 @@ impl Maps {
     }
 
     /// Adopts a committed map if it is newer.
-    pub(crate) fn hear(&self, map: &ShardMap) {
+    pub(crate) fn observe(&self, map: &ShardMap) {
         self.0.send_if_modified(|latest| {
-            let is_news = map.epoch > latest.epoch;
-            if is_news {
+            let is_newer = map.epoch > latest.epoch;
+            if is_newer {
                 *latest = Arc::new(map.clone());
             }
-            is_news
+            is_newer
         });
     }
 

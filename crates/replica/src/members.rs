@@ -18,97 +18,97 @@ use bytes::{Bytes, BytesMut};
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::incarnation;
 use kindred_core::limits::NODES_MAX;
-use kindred_core::membership::{self, Next, Picture, Standing, Step};
+use kindred_core::membership::{self, Plan, ShardView, ShardStatus, Step};
 use kindred_wire::shards::Shards as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{ChangeMembers, Instant as _, Precondition};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::codec::{Compact, Malformed, put_all, take_all};
-use crate::frames::{Failed, Failure, Frame, Kind};
+use crate::codec::{Compact, Malformed, write_list, read_list};
+use crate::frames::{PeerError, Failure, Frame, Kind};
 use crate::host::Replicas;
-use crate::link::{CallError, Links};
+use crate::link::{CallError, PeerPool};
 use crate::network::leader_age_ms;
-use crate::replica::{ALIVE_WITHIN, Refusal, Replica};
+use crate::replica::{ALIVE_WITHIN, RequestError, Replica};
 use crate::types::{LogId, Member};
 
 /// Poll interval when no join is pending.
-pub(crate) const LOOK_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between steps, and poll interval while a join is pending.
-const PAUSE: Duration = Duration::from_millis(5);
+const STEP_DELAY: Duration = Duration::from_millis(5);
 /// Covers the two entries of a joint-consensus change.
-const CHANGE_WITHIN: Duration = Duration::from_secs(10);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one JOIN waits. Catch-up grows with shard size, so the caller retries.
-const PLACE_WITHIN: Duration = Duration::from_secs(20);
+const JOIN_WAIT: Duration = Duration::from_secs(20);
 /// A join request that is not renewed for this long is dropped.
-const ASKS_AGAIN_WITHIN: Duration = Duration::from_secs(30);
+const JOIN_REQUEST_TTL: Duration = Duration::from_secs(30);
 /// A learner that is unreachable for this long is not considered for promotion.
-const LEARNER_LOST_AFTER: Duration = Duration::from_secs(30);
+const LEARNER_DEAD_AFTER: Duration = Duration::from_secs(30);
 /// Most downtime counted per poll. A longer gap means that this process was paused.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
-const ASK_WITHIN: Duration = Duration::from_secs(2);
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(2);
+const POLL_GAP_MAX: Duration = Duration::from_secs(2);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the leader asks voters whether they have the region keys. That changes only when a node restarts.
-const ASK_FOR_KEYS_EVERY: Duration = Duration::from_secs(5);
+const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Pending join requests and the latest shard status, kept by the leader.
 #[derive(Default)]
-pub(crate) struct Places {
+pub(crate) struct JoinQueue {
     /// By node name.
-    asking: Mutex<BTreeMap<String, Asking>>,
-    asked: Notify,
-    standing: Mutex<Option<Standing>>,
+    pending: Mutex<BTreeMap<String, JoinRequest>>,
+    wakeup: Notify,
+    status: Mutex<Option<ShardStatus>>,
 }
 
-struct Asking {
+struct JoinRequest {
     replica: u64,
     member: Member,
     at: Instant,
 }
 
-impl Places {
+impl JoinQueue {
     /// Returns false once another replica on the same node has asked to join. Otherwise two processes with one name
     /// would keep displacing each other.
-    fn asks_still(&self, replica: u64, member: &Member) -> bool {
-        let other = self.asking.lock().get(&member.name).map(|who| who.replica);
+    fn is_current(&self, replica: u64, member: &Member) -> bool {
+        let other = self.pending.lock().get(&member.name).map(|request| request.replica);
         if other.is_none() {
-            self.ask(replica, member);
+            self.enqueue(replica, member);
         }
         other.is_none_or(|other| other == replica)
     }
 
-    fn ask(&self, replica: u64, member: &Member) {
-        let mut asking = self.asking.lock();
-        if asking.len() < NODES_MAX || asking.contains_key(&member.name) {
-            let now = Asking { replica, member: member.clone(), at: Instant::now() };
-            let before = asking.insert(member.name.clone(), now);
+    fn enqueue(&self, replica: u64, member: &Member) {
+        let mut pending = self.pending.lock();
+        if pending.len() < NODES_MAX || pending.contains_key(&member.name) {
+            let now = JoinRequest { replica, member: member.clone(), at: Instant::now() };
+            let before = pending.insert(member.name.clone(), now);
             if before.is_none_or(|before| before.replica != replica) {
-                self.asked.notify_one();
+                self.wakeup.notify_one();
             }
         }
     }
 
     /// Drops expired and completed requests, and returns the replica ids of the rest by node name.
-    fn asking(&self, leader: &Replica) -> BTreeMap<String, u64> {
-        let mut asking = self.asking.lock();
-        asking.retain(|node, who| who.at.elapsed() < ASKS_AGAIN_WITHIN && !has_place(leader, who.replica, node));
-        asking.iter().map(|(node, who)| (node.clone(), who.replica)).collect()
+    fn pending(&self, leader: &Replica) -> BTreeMap<String, u64> {
+        let mut pending = self.pending.lock();
+        pending.retain(|node, request| request.at.elapsed() < JOIN_REQUEST_TTL && !is_member(leader, request.replica, node));
+        pending.iter().map(|(node, request)| (node.clone(), request.replica)).collect()
     }
 
-    fn is_asked(&self) -> bool {
-        !self.asking.lock().is_empty()
+    fn has_pending(&self) -> bool {
+        !self.pending.lock().is_empty()
     }
 
     /// Called on non-leaders, since requests go to the new leader.
     fn clear(&self) {
-        self.asking.lock().clear();
-        *self.standing.lock() = None;
+        self.pending.lock().clear();
+        *self.status.lock() = None;
     }
 }
 
 /// Whether the committed membership lists `id` as the only replica on node `name`.
-pub(crate) fn has_place(replica: &Replica, id: u64, name: &str) -> bool {
+pub(crate) fn is_member(replica: &Replica, id: u64, name: &str) -> bool {
     let metrics = replica.raft.metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.committed_membership_config.membership();
@@ -117,85 +117,85 @@ pub(crate) fn has_place(replica: &Replica, id: u64, name: &str) -> bool {
 }
 
 /// Runs for every replica and acts only on the leader.
-pub(crate) async fn keep(replica: Arc<Replica>, replicas: Arc<Replicas>) {
-    let mut watch = Watch::default();
+pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
+    let mut monitor = Monitor::default();
     let mut metrics = replica.raft.metrics();
     loop {
-        let acted = watch.look(&replica, &replicas).await;
-        let is_asked = replica.places.is_asked();
+        let acted = monitor.step(&replica, &replicas).await;
+        let has_pending = replica.join_queue.has_pending();
         tokio::select! {
             biased;
-            () = sleep(if acted { PAUSE } else { LOOK_EVERY }) => {}
-            () = replica.places.asked.notified() => {}
+            () = sleep(if acted { STEP_DELAY } else { MEMBERSHIP_POLL_INTERVAL }) => {}
+            () = replica.join_queue.wakeup.notified() => {}
             // A joining replica may have caught up.
-            changed = metrics.changed(), if is_asked => sleep(if changed.is_ok() { PAUSE } else { LOOK_EVERY }).await,
+            changed = metrics.changed(), if has_pending => sleep(if changed.is_ok() { STEP_DELAY } else { MEMBERSHIP_POLL_INTERVAL }).await,
         }
     }
 }
 
 /// A leader's observations of the other members during one term.
 #[derive(Default)]
-struct Watch {
+struct Monitor {
     term: u64,
-    looked_at: Option<Instant>,
+    polled_at: Option<Instant>,
     /// How long each replica has been unreachable.
-    silence: BTreeMap<u64, Duration>,
+    downtime: BTreeMap<u64, Duration>,
     /// Voters that reported missing region keys.
     keyless: BTreeSet<u64>,
-    asked_for_keys_at: Option<Instant>,
+    keys_checked_at: Option<Instant>,
 }
 
 /// The current membership and the status of each member.
-struct Seen {
-    at: Option<LogId>,
+struct MembershipSnapshot {
+    log_id: Option<LogId>,
     is_committed: bool,
     is_joint: bool,
     members: Vec<membership::Member>,
 }
 
-impl Watch {
+impl Monitor {
     /// Executes the next step if this replica is the leader. Returns true if the membership changed.
-    async fn look(&mut self, replica: &Replica, replicas: &Replicas) -> bool {
-        if !replica.leads() {
-            self.looked_at = None;
-            replica.places.clear();
+    async fn step(&mut self, replica: &Replica, replicas: &Replicas) -> bool {
+        if !replica.is_leader() {
+            self.polled_at = None;
+            replica.join_queue.clear();
             return false;
         }
         // A deposed leader that has not noticed yet would see every other member as unreachable.
         let has_quorum = leader_age_ms(&replica.raft).is_some_and(|ms| u128::from(ms) < ALIVE_WITHIN.as_millis());
-        let mut seen = self.see(replica, replicas.replace_after);
-        if !has_quorum || !seen.is_committed {
+        let mut observed = self.observe(replica, replicas.replace_after);
+        if !has_quorum || !observed.is_committed {
             return false;
         }
-        if seen.is_joint {
+        if observed.is_joint {
             // Finish a joint configuration that a previous leader left behind.
-            return change(replica, (ChangeMembers::AddVoterIds([].into()), true), seen.at).await;
+            return change_membership(replica, (ChangeMembers::AddVoterIds([].into()), true), observed.log_id).await;
         }
         let is_directory = replicas.map().directory.first() == Some(&replica.shard());
         if is_directory {
-            crate::registry::learn(replicas);
+            crate::registry::load_local(replicas);
         }
-        let (registry, asking) = (replicas.registry(), replica.places.asking(replica));
+        let (registry, pending) = (replicas.registry(), replica.join_queue.pending(replica));
         // Version 0 means that the registry, with its decommissions and placement, has not reached this node yet.
         if registry.version == 0 && !is_directory {
             return false;
         }
-        self.ask_for_keys(replica, &replicas.links, &mut seen.members).await;
-        let picture = Picture {
+        self.check_keys(replica, &replicas.peer_pool, &mut observed.members).await;
+        let view = ShardView {
             shard: replica.shard(),
             home: replica.home(),
             registry: &registry,
-            members: &seen.members,
+            members: &observed.members,
             leader: replica.id,
             has_keys: replica.may_lead(),
-            asking: &asking,
+            join_requests: &pending,
         };
-        *replica.places.standing.lock() = Some(picture.standing());
-        match picture.next() {
-            Next::Do(step) => act(replica, replicas, step, seen.at).await,
-            Next::Settled | Next::Wait(_) => {
+        *replica.join_queue.status.lock() = Some(view.status());
+        match view.plan() {
+            Plan::Do(step) => execute_step(replica, replicas, step, observed.log_id).await,
+            Plan::Settled | Plan::Blocked(_) => {
                 if is_directory {
-                    crate::registry::close(replica, replicas, &registry).await;
+                    crate::registry::finish_decommissions(replica, replicas, &registry).await;
                 }
                 false
             }
@@ -203,21 +203,21 @@ impl Watch {
     }
 
     /// Asks the voters whether they have the region keys, which only they know, and updates `lacks_keys`.
-    async fn ask_for_keys(&mut self, replica: &Replica, links: &Links, members: &mut [membership::Member]) {
-        let is_due = self.asked_for_keys_at.is_none_or(|at| at.elapsed() >= ASK_FOR_KEYS_EVERY);
+    async fn check_keys(&mut self, replica: &Replica, peers: &PeerPool, members: &mut [membership::Member]) {
+        let is_due = self.keys_checked_at.is_none_or(|at| at.elapsed() >= KEY_CHECK_INTERVAL);
         if is_due && replica.home().is_some() {
-            self.asked_for_keys_at = Some(Instant::now());
+            self.keys_checked_at = Some(Instant::now());
             let voters =
-                members.iter().filter(|member| member.votes && member.is_heard && member.replica != replica.id);
-            let asked = voters.map(|member| async move {
-                (member.replica, replica.ask_to_lead(links, &member.node, member.replica).await)
+                members.iter().filter(|member| member.is_voter && member.is_reachable && member.replica != replica.id);
+            let requests = voters.map(|member| async move {
+                (member.replica, replica.ask_to_lead(peers, &member.node, member.replica).await)
             });
-            for (id, answer) in futures::future::join_all(asked).await {
-                match answer {
+            for (id, response) in futures::future::join_all(requests).await {
+                match response {
                     Ok(()) => {
                         self.keyless.remove(&id);
                     }
-                    Err(CallError::Failed(Failed { failure: Failure::NoKeys, .. })) => {
+                    Err(CallError::Peer(PeerError { failure: Failure::NoKeys, .. })) => {
                         self.keyless.insert(id);
                     }
                     // Other errors reveal nothing about keys.
@@ -233,42 +233,42 @@ impl Watch {
         }
     }
 
-    fn see(&mut self, replica: &Replica, replace_after: Duration) -> Seen {
+    fn observe(&mut self, replica: &Replica, replace_after: Duration) -> MembershipSnapshot {
         let metrics = replica.raft.metrics();
         let metrics = metrics.borrow_watched();
         let now = Instant::now();
-        if self.term != metrics.current_term || self.looked_at.is_none() {
+        if self.term != metrics.current_term || self.polled_at.is_none() {
             *self = Self { term: metrics.current_term, ..Self::default() };
         }
-        let since = self.looked_at.replace(now).map_or(Duration::ZERO, |at| (now - at).min(SILENCE_MAX));
-        let before = std::mem::take(&mut self.silence);
+        let since = self.polled_at.replace(now).map_or(Duration::ZERO, |at| (now - at).min(POLL_GAP_MAX));
+        let before = std::mem::take(&mut self.downtime);
         let stored = &metrics.membership_config;
         let voters: Vec<u64> = stored.membership().voter_ids().collect();
         let last = metrics.last_log_index.unwrap_or(0);
         // Measure an empty replica's lag from the start of the incarnation, not across the indexes that recovery
         // skipped.
-        let first = incarnation::place(0, incarnation::of(last));
+        let first = incarnation::with_incarnation(0, incarnation::of(last));
         let mut members = Vec::new();
         for (id, member) in stored.membership().nodes() {
             let acked = metrics.heartbeat.as_ref().and_then(|acked| acked.get(id).copied().flatten());
             let matched = metrics.replication.as_ref().and_then(|progress| progress.get(id).copied().flatten());
-            let is_heard = *id == replica.id || acked.is_some_and(|at| (*at).elapsed() < ALIVE_WITHIN);
-            let silence = if is_heard { Duration::ZERO } else { before.get(id).copied().unwrap_or_default() + since };
-            self.silence.insert(*id, silence);
-            let votes = voters.contains(id);
+            let is_reachable = *id == replica.id || acked.is_some_and(|at| (*at).elapsed() < ALIVE_WITHIN);
+            let downtime = if is_reachable { Duration::ZERO } else { before.get(id).copied().unwrap_or_default() + since };
+            self.downtime.insert(*id, downtime);
+            let is_voter = voters.contains(id);
             members.push(membership::Member {
                 replica: *id,
                 node: member.name.clone(),
                 region: RegionIndex(member.region),
-                votes,
-                is_heard,
-                is_lost: silence >= if votes { replace_after } else { replace_after.min(LEARNER_LOST_AFTER) },
-                behind: if *id == replica.id { 0 } else { last.saturating_sub(matched.map_or(first, |id| id.index)) },
+                is_voter,
+                is_reachable,
+                is_dead: downtime >= if is_voter { replace_after } else { replace_after.min(LEARNER_DEAD_AFTER) },
+                lag: if *id == replica.id { 0 } else { last.saturating_sub(matched.map_or(first, |id| id.index)) },
                 lacks_keys: false,
             });
         }
-        Seen {
-            at: *stored.log_id(),
+        MembershipSnapshot {
+            log_id: *stored.log_id(),
             is_committed: metrics.committed_membership_config.log_id() == stored.log_id(),
             is_joint: stored.membership().get_joint_config().len() > 1,
             members,
@@ -276,30 +276,30 @@ impl Watch {
     }
 }
 
-async fn act(replica: &Replica, replicas: &Replicas, step: Step, at: Option<LogId>) -> bool {
+async fn execute_step(replica: &Replica, replicas: &Replicas, step: Step, at: Option<LogId>) -> bool {
     let changes = match step {
-        Step::TakeIn { node, replica: id } => {
-            let member = replica.places.asking.lock().get(&node).map(|who| who.member.clone());
+        Step::AddLearner { node, replica: id } => {
+            let member = replica.join_queue.pending.lock().get(&node).map(|request| request.member.clone());
             let Some(member) = member else { return false };
             (ChangeMembers::AddNodes([(id, member)].into()), true)
         }
-        Step::Vote { voters, keeps } => (ChangeMembers::ReplaceAllVoters(voters), keeps),
-        Step::Remove(gone) => (ChangeMembers::RemoveNodes(gone), true),
-        Step::HandOver(to) => {
-            replica.give_leadership(&replicas.links, &to).await;
+        Step::SetVoters { voters, retain } => (ChangeMembers::ReplaceAllVoters(voters), retain),
+        Step::RemoveLearners(removed) => (ChangeMembers::RemoveNodes(removed), true),
+        Step::TransferLeadership(to) => {
+            replica.transfer_leadership_to(&replicas.peer_pool, &to).await;
             // This replica stays leader until the successor is elected.
             return false;
         }
     };
-    change(replica, changes, at).await
+    change_membership(replica, changes, at).await
 }
 
 /// Changes the membership only if it is still the one at log id `at`.
-async fn change(replica: &Replica, (changes, keeps): (ChangeMembers<u64, Member>, bool), at: Option<LogId>) -> bool {
+async fn change_membership(replica: &Replica, (changes, retain): (ChangeMembers<u64, Member>, bool), at: Option<LogId>) -> bool {
     let step = format!("{changes}");
-    let seen = [Precondition::LastMembershipLogId { last_membership_log_id: at }];
-    let changed = timeout(CHANGE_WITHIN, replica.raft.change_membership_if(changes, keeps, seen)).await;
-    let why = match changed {
+    let observed = [Precondition::LastMembershipLogId { last_membership_log_id: at }];
+    let changed = timeout(CHANGE_TIMEOUT, replica.raft.change_membership_if(changes, retain, observed)).await;
+    let reason = match changed {
         Ok(Ok(_)) => {
             tracing::info!(shard = replica.shard().0, step, "membership changed");
             metrics::counter!(crate::metrics::MEMBERSHIP_CHANGES).increment(1);
@@ -308,52 +308,52 @@ async fn change(replica: &Replica, (changes, keeps): (ChangeMembers<u64, Member>
         Ok(Err(error)) => error.to_string(),
         Err(_) => "timed out".to_owned(),
     };
-    tracing::info!(shard = replica.shard().0, step, why, "membership change failed; will retry");
+    tracing::info!(shard = replica.shard().0, step, reason, "membership change failed; will retry");
     false
 }
 
 impl Replicas {
     /// Handles JOIN on the leader: adds the replica, replacing any previous replica on its node.
-    pub(crate) async fn serve_join(&self, shard: ShardId, caller: &str, payload: Bytes) -> Result<Bytes, Failed> {
+    pub(crate) async fn serve_join(&self, shard: ShardId, caller: &str, payload: Bytes) -> Result<Bytes, PeerError> {
         let mut input = payload;
-        let (id, member) = (u64::take(&mut input)?, Member::take(&mut input)?);
-        crate::registry::learn(self);
+        let (id, member) = (u64::read_from(&mut input)?, Member::read_from(&mut input)?);
+        crate::registry::load_local(self);
         let registry = self.registry();
         if member.name != caller || !registry.may_have_replicas(caller) {
             return Err(Failure::Refused.into());
         }
         // Two processes with one name would keep displacing each other. The registry decides which one owns the name,
         // but the local copy may be stale.
-        if registry.is_anothers(caller, member.node_id) {
+        if registry.is_name_taken(caller, member.node_id) {
             return Err(Failure::Unavailable.into());
         }
         // Wait until the node is registered. The directory shard is exempt, because it carries the registry.
         if !registry.nodes.contains_key(caller) && self.map().directory.first() != Some(&shard) {
             return Err(Failure::Unavailable.into());
         }
-        let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;
-        if !replica.leads() {
-            return Err(Refusal::NotLeader(replica.leader()).into());
+        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        if !replica.is_leader() {
+            return Err(RequestError::NotLeader(replica.leader()).into());
         }
         // A member that the leader cannot reach would never catch up.
-        if caller != self.identity().name && self.links.get(caller).is_none() {
+        if caller != self.identity().name && self.peer_pool.get(caller).is_none() {
             return Err(Failure::Unavailable.into());
         }
         let mut metrics = replica.raft.metrics();
-        if !has_place(&replica, id, caller) {
-            replica.places.ask(id, &member);
+        if !is_member(&replica, id, caller) {
+            replica.join_queue.enqueue(id, &member);
         }
-        let taken = async {
-            while !has_place(&replica, id, caller) {
-                let asks = replica.places.asks_still(id, &member);
-                if !asks || !replica.leads() || metrics.changed().await.is_err() {
+        let joined = async {
+            while !is_member(&replica, id, caller) {
+                let is_current = replica.join_queue.is_current(id, &member);
+                if !is_current || !replica.is_leader() || metrics.changed().await.is_err() {
                     return false;
                 }
-                sleep(PAUSE).await;
+                sleep(STEP_DELAY).await;
             }
             true
         };
-        if timeout(PLACE_WITHIN, taken).await.unwrap_or(false) {
+        if timeout(JOIN_WAIT, joined).await.unwrap_or(false) {
             return Ok(Bytes::new());
         }
         tracing::info!(shard = shard.0, node = caller, replica = id, "replica has not joined yet");
@@ -361,98 +361,98 @@ impl Replicas {
     }
 
     /// Handles STANDING on the leader.
-    pub(crate) fn serve_standing(&self, shard: ShardId) -> Result<Bytes, Failed> {
-        let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;
-        let standing = replica.places.standing.lock().clone().filter(|_| replica.leads());
-        standing.map(|standing| standing.encode()).ok_or_else(|| Failure::Unavailable.into())
+    pub(crate) fn serve_shard_status(&self, shard: ShardId) -> Result<Bytes, PeerError> {
+        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        let status = replica.join_queue.status.lock().clone().filter(|_| replica.is_leader());
+        status.map(|status| status.encode()).ok_or_else(|| Failure::Unavailable.into())
     }
 
     /// Handles HAND_OVER on the leader: transfers leadership to the voter on the named node.
-    pub(crate) async fn serve_hand_over(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, Failed> {
+    pub(crate) async fn serve_transfer_leadership(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
         let to = String::decode(payload)?;
-        let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;
-        if !replica.leads() {
-            return Err(Refusal::NotLeader(replica.leader()).into());
+        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        if !replica.is_leader() {
+            return Err(RequestError::NotLeader(replica.leader()).into());
         }
-        let voters = replica.places.standing.lock().as_ref().map(|standing| {
-            let may = |member: &&membership::Member| member.votes && member.node == to;
-            let named = standing.members.iter().filter(|member| may(member) && standing.may_lead.contains(&to));
+        let voters = replica.join_queue.status.lock().as_ref().map(|status| {
+            let is_target = |member: &&membership::Member| member.is_voter && member.node == to;
+            let named = status.members.iter().filter(|member| is_target(member) && status.may_lead.contains(&to));
             named.map(|member| member.replica).collect::<Vec<_>>()
         });
         let voters = voters.unwrap_or_default();
-        let is_led = voters.contains(&replica.id)
-            || (replica.give_leadership(&self.links, &voters).await
-                && replica.is_led_by_another(HAND_OVER_WITHIN).await);
-        if is_led { Ok(Bytes::new()) } else { Err(Failure::Unavailable.into()) }
+        let transferred = voters.contains(&replica.id)
+            || (replica.transfer_leadership_to(&self.peer_pool, &voters).await
+                && replica.wait_for_new_leader(LEADER_TRANSFER_TIMEOUT).await);
+        if transferred { Ok(Bytes::new()) } else { Err(Failure::Unavailable.into()) }
     }
 
     /// Gets the shard's status from its leader, local or remote.
-    pub(crate) async fn ask_standing(&self, shard: ShardId) -> Option<Standing> {
-        let answer = match self.serve_standing(shard) {
-            Ok(answer) => answer,
-            Err(_) => self.ask_leader(shard, Kind::Standing, Bytes::new(), ASK_WITHIN).await?,
+    pub(crate) async fn fetch_shard_status(&self, shard: ShardId) -> Option<ShardStatus> {
+        let response = match self.serve_shard_status(shard) {
+            Ok(response) => response,
+            Err(_) => self.call_leader(shard, Kind::Standing, Bytes::new(), RPC_TIMEOUT).await?,
         };
-        Standing::decode(answer).ok()
+        ShardStatus::decode(response).ok()
     }
 
     /// Asks the shard's leader to transfer leadership to node `to`.
-    pub(crate) async fn ask_hand_over(&self, shard: ShardId, to: &str) -> bool {
+    pub(crate) async fn request_leadership_transfer(&self, shard: ShardId, to: &str) -> bool {
         let payload = to.to_owned().encode();
-        if self.replica(shard).is_some_and(|replica| replica.leads()) {
-            return self.serve_hand_over(shard, payload).await.is_ok();
+        if self.replica(shard).is_some_and(|replica| replica.is_leader()) {
+            return self.serve_transfer_leadership(shard, payload).await.is_ok();
         }
-        self.ask_leader(shard, Kind::HandOver, payload, ASK_WITHIN + HAND_OVER_WITHIN).await.is_some()
+        self.call_leader(shard, Kind::HandOver, payload, RPC_TIMEOUT + LEADER_TRANSFER_TIMEOUT).await.is_some()
     }
 
-    async fn ask_leader(&self, shard: ShardId, kind: Kind, payload: Bytes, within: Duration) -> Option<Bytes> {
+    async fn call_leader(&self, shard: ShardId, kind: Kind, payload: Bytes, time_limit: Duration) -> Option<Bytes> {
         let leader = self.replica(shard)?.leader()?;
-        self.links.get(&leader)?.call(Frame::request(shard.0, 0, kind, payload), within).await.ok()
+        self.peer_pool.get(&leader)?.call(Frame::request(shard.0, 0, kind, payload), time_limit).await.ok()
     }
 }
 
 /// replica (8), node, region (2), voter, reachable, dead (1 each), lag (8), lacks keys (1).
 impl Compact for membership::Member {
-    fn put(&self, out: &mut BytesMut) {
-        self.replica.put(out);
-        self.node.put(out);
-        self.region.0.put(out);
-        self.votes.put(out);
-        self.is_heard.put(out);
-        self.is_lost.put(out);
-        self.behind.put(out);
-        self.lacks_keys.put(out);
+    fn write_to(&self, out: &mut BytesMut) {
+        self.replica.write_to(out);
+        self.node.write_to(out);
+        self.region.0.write_to(out);
+        self.is_voter.write_to(out);
+        self.is_reachable.write_to(out);
+        self.is_dead.write_to(out);
+        self.lag.write_to(out);
+        self.lacks_keys.write_to(out);
     }
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
         Ok(Self {
-            replica: u64::take(input)?,
-            node: String::take(input)?,
-            region: RegionIndex(u16::take(input)?),
-            votes: bool::take(input)?,
-            is_heard: bool::take(input)?,
-            is_lost: bool::take(input)?,
-            behind: u64::take(input)?,
-            lacks_keys: bool::take(input)?,
+            replica: u64::read_from(input)?,
+            node: String::read_from(input)?,
+            region: RegionIndex(u16::read_from(input)?),
+            is_voter: bool::read_from(input)?,
+            is_reachable: bool::read_from(input)?,
+            is_dead: bool::read_from(input)?,
+            lag: u64::read_from(input)?,
+            lacks_keys: bool::read_from(input)?,
         })
     }
 }
 
-impl Compact for Standing {
-    fn put(&self, out: &mut BytesMut) {
-        self.version.put(out);
-        self.leader.put(out);
-        put_all(self.members.iter().cloned(), out);
-        put_all(self.wanted.iter().cloned(), out);
-        put_all(self.may_lead.iter().cloned(), out);
-        self.waits.put(out);
+impl Compact for ShardStatus {
+    fn write_to(&self, out: &mut BytesMut) {
+        self.version.write_to(out);
+        self.leader.write_to(out);
+        write_list(self.members.iter().cloned(), out);
+        write_list(self.desired_voters.iter().cloned(), out);
+        write_list(self.may_lead.iter().cloned(), out);
+        self.blocked_reason.write_to(out);
     }
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
         Ok(Self {
-            version: u64::take(input)?,
-            leader: String::take(input)?,
-            members: take_all(input)?,
-            wanted: take_all(input)?,
-            may_lead: take_all(input)?,
-            waits: String::take(input)?,
+            version: u64::read_from(input)?,
+            leader: String::read_from(input)?,
+            members: read_list(input)?,
+            desired_voters: read_list(input)?,
+            may_lead: read_list(input)?,
+            blocked_reason: String::read_from(input)?,
         })
     }
 }
@@ -462,15 +462,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_asked_last_for_a_nodes_place_is_not_displaced_by_one_that_still_waits() {
-        let places = Places::default();
+    fn latest_join_request_wins() {
+        let queue = JoinQueue::default();
         let member = Member { node_id: 1, region: 0, name: "eu-0".into() };
-        places.ask(1, &member);
-        assert!(places.asks_still(1, &member));
-        places.ask(2, &member);
-        assert!(!places.asks_still(1, &member) && places.asks_still(2, &member));
+        queue.enqueue(1, &member);
+        assert!(queue.is_current(1, &member));
+        queue.enqueue(2, &member);
+        assert!(!queue.is_current(1, &member) && queue.is_current(2, &member));
         // A leader that briefly lost leadership has dropped its queue.
-        places.clear();
-        assert!(places.asks_still(2, &member) && places.is_asked());
+        queue.clear();
+        assert!(queue.is_current(2, &member) && queue.has_pending());
     }
 }

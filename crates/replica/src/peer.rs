@@ -18,16 +18,16 @@ use openraft::raft::{
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::codec::{Appended, Compact, put_appended, put_transferred};
+use crate::codec::{AppendResult, Compact, encode_append_result, encode_transfer_result};
 use crate::frames::proto::peer_server;
-use crate::frames::{FRAMES_QUEUED_MAX, Failed, Failure, Frame, Frames, Hello, Kind, pack};
+use crate::frames::{FRAMES_QUEUED_MAX, PeerError, Failure, Frame, Frames, Hello, Kind, batch_frames};
 use crate::host::Replicas;
-use crate::network::take_append;
+use crate::network::decode_append;
 use crate::replica::Replica;
 use crate::types::{LogId, Types, log_id};
 
 /// Concurrent requests per peer.
-const UNDER_WAY_MAX: usize = 4_096;
+const IN_FLIGHT_MAX: usize = 4_096;
 /// Per replica.
 const APPENDS_QUEUED_MAX: usize = 64;
 
@@ -48,32 +48,32 @@ impl peer_server::Peer for PeerService {
     async fn exchange(&self, request: Request<Streaming<Frames>>) -> Result<Response<Self::ExchangeStream>, Status> {
         let caller = request.extensions().get::<Caller>().filter(|caller| caller.role == Role::Node).cloned();
         let caller = caller.ok_or_else(|| Status::permission_denied("only nodes may call the peer service"))?;
-        let (answers, queue) = mpsc::channel(FRAMES_QUEUED_MAX);
-        let exchange = Exchange {
+        let (responses, queue) = mpsc::channel(FRAMES_QUEUED_MAX);
+        let exchange = PeerStream {
             replicas: self.0.clone(),
-            certified: caller,
-            answers,
+            authenticated: caller,
+            responses,
             appends: BTreeMap::new(),
-            under_way: Arc::new(Semaphore::new(UNDER_WAY_MAX)),
+            in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
         };
         tokio::spawn(exchange.run(request.into_inner()));
-        Ok(Response::new(Box::pin(pack(queue).map(Ok))))
+        Ok(Response::new(Box::pin(batch_frames(queue).map(Ok))))
     }
 }
 
 /// The server's state for one peer stream.
-struct Exchange {
+struct PeerStream {
     replicas: Arc<Replicas>,
     /// The authenticated identity of the connection.
-    certified: Caller,
-    answers: mpsc::Sender<Frame>,
-    appends: BTreeMap<(u32, u64), mpsc::Sender<Arrived>>,
-    under_way: Arc<Semaphore>,
+    authenticated: Caller,
+    responses: mpsc::Sender<Frame>,
+    appends: BTreeMap<(u32, u64), mpsc::Sender<QueuedAppend>>,
+    in_flight: Arc<Semaphore>,
 }
 
-impl Exchange {
+impl PeerStream {
     async fn run(mut self, mut incoming: Streaming<Frames>) {
-        let mut greeted: Option<Hello> = None;
+        let mut peer_hello: Option<Hello> = None;
         let mut stopping = self.replicas.stopping();
         loop {
             let message = tokio::select! {
@@ -83,9 +83,9 @@ impl Exchange {
             };
             let Ok(Some(frames)) = message else { return };
             for frame in frames.frames {
-                let Some(caller) = greeted.clone() else {
-                    greeted = self.greet(&frame).await;
-                    if greeted.is_none() {
+                let Some(caller) = peer_hello.clone() else {
+                    peer_hello = self.handshake(&frame).await;
+                    if peer_hello.is_none() {
                         return;
                     }
                     continue;
@@ -93,16 +93,16 @@ impl Exchange {
                 if frame.kind() == Kind::Ping
                     && let Ok(hello) = Hello::decode(frame.payload.clone())
                     && hello.name == caller.name
-                    && self.replicas.identity().compatible(&hello)
+                    && self.replicas.identity().is_compatible(&hello)
                 {
-                    if self.replicas.registry().barred(&hello.name, hello.node_id).is_some() {
+                    if self.replicas.registry().ban_reason(&hello.name, hello.node_id).is_some() {
                         return;
                     }
                     // The peer may have joined a cluster since it connected.
-                    greeted = Some(hello);
+                    peer_hello = Some(hello);
                 }
-                if self.may(&caller, &frame) {
-                    self.take(&caller, frame).await;
+                if self.is_allowed(&caller, &frame) {
+                    self.dispatch(&caller, frame).await;
                 } else {
                     self.refuse(&frame, Failure::Refused).await;
                 }
@@ -113,63 +113,63 @@ impl Exchange {
     /// Handles the first frame, which must be a hello. Refuses a node from another cluster or whose name differs from
     /// its certificate. A node that was removed or superseded gets SHUT_OUT with the reason. Any other node certificate
     /// is accepted.
-    async fn greet(&self, frame: &Frame) -> Option<Hello> {
+    async fn handshake(&self, frame: &Frame) -> Option<Hello> {
         let identity = self.replicas.identity();
         let hello = Hello::decode(frame.payload.clone()).ok();
-        let hello = hello.filter(|hello| frame.kind() == Kind::Hello && self.certified.may_be(&hello.name));
-        hello.iter().for_each(|hello| identity.heed(hello));
+        let hello = hello.filter(|hello| frame.kind() == Kind::Hello && self.authenticated.may_act_as(&hello.name));
+        hello.iter().for_each(|hello| identity.observe_incarnation(hello));
         // A refused node of the same cluster gets our hello, so that it learns our incarnation.
-        let is_kin = hello.as_ref().is_some_and(|hello| hello.cluster.is_some() && hello.cluster == identity.cluster());
+        let same_cluster = hello.as_ref().is_some_and(|hello| hello.cluster.is_some() && hello.cluster == identity.cluster());
         // If the cluster rejects this node, its name may belong to another process, which is the one the caller wants.
-        let is_meant = identity.refusal().is_none();
-        let welcome = hello.filter(|hello| is_meant && identity.compatible(hello));
-        let barred = welcome.as_ref().and_then(|hello| self.replicas.registry().barred(&hello.name, hello.node_id));
+        let is_accepted = identity.rejection().is_none();
+        let accepted = hello.filter(|hello| is_accepted && identity.is_compatible(hello));
+        let barred = accepted.as_ref().and_then(|hello| self.replicas.registry().ban_reason(&hello.name, hello.node_id));
         if let Some(barred) = barred {
-            let _ = self.answers.send(frame.answer(Err(Failed::shut_out(&barred)))).await;
+            let _ = self.responses.send(frame.response(Err(PeerError::shut_out(&barred)))).await;
             return None;
         }
         // Join the caller's cluster, so that a wiped node does not bootstrap a second one.
-        if let Some(hello) = &welcome
-            && let Err(error) = self.replicas.adopt(hello).await
+        if let Some(hello) = &accepted
+            && let Err(error) = self.replicas.join_cluster_of(hello).await
         {
             tracing::warn!(%error, peer = hello.name, "cannot join the caller's cluster");
         }
-        let ours = identity.hello().encode();
-        let answer = match welcome {
-            Some(_) => Ok(ours),
-            None => Err(Failed { failure: Failure::Refused, detail: if is_kin { ours } else { Bytes::new() } }),
+        let own_hello = identity.hello().encode();
+        let response = match accepted {
+            Some(_) => Ok(own_hello),
+            None => Err(PeerError { failure: Failure::Refused, detail: if same_cluster { own_hello } else { Bytes::new() } }),
         };
-        self.answers.send(frame.answer(answer)).await.ok()?;
-        welcome
+        self.responses.send(frame.response(response)).await.ok()?;
+        accepted
     }
 
     /// A node without a cluster may send only HELLO, PING and FORM.
-    fn may(&self, caller: &Hello, frame: &Frame) -> bool {
+    fn is_allowed(&self, caller: &Hello, frame: &Frame) -> bool {
         match frame.kind() {
-            Kind::Hello | Kind::Ping | Kind::Form => self.replicas.identity().compatible(caller),
+            Kind::Hello | Kind::Ping | Kind::Form => self.replicas.identity().is_compatible(caller),
             _ => caller.cluster.is_some() && caller.cluster == self.replicas.identity().cluster(),
         }
     }
 
     async fn refuse(&self, frame: &Frame, failure: Failure) {
-        let _ = self.answers.send(frame.answer(Err(failure.into()))).await;
+        let _ = self.responses.send(frame.response(Err(failure.into()))).await;
     }
 
-    async fn take(&mut self, caller: &Hello, frame: Frame) {
+    async fn dispatch(&mut self, caller: &Hello, frame: Frame) {
         match frame.kind() {
             Kind::Append => self.append(frame).await,
             Kind::Ping | Kind::Hello => {
                 let hello = self.replicas.identity().hello().encode();
-                let _ = self.answers.send(frame.answer(Ok(hello))).await;
+                let _ = self.responses.send(frame.response(Ok(hello))).await;
             }
             _ => {
-                let Ok(permit) = self.under_way.clone().try_acquire_owned() else {
+                let Ok(permit) = self.in_flight.clone().try_acquire_owned() else {
                     return self.refuse(&frame, Failure::Overloaded).await;
                 };
-                let (replicas, answers, name) = (self.replicas.clone(), self.answers.clone(), caller.name.clone());
+                let (replicas, responses, name) = (self.replicas.clone(), self.responses.clone(), caller.name.clone());
                 tokio::spawn(async move {
-                    let result = answer(&replicas, &name, &frame).await;
-                    let _ = answers.send(frame.answer(result)).await;
+                    let result = handle_request(&replicas, &name, &frame).await;
+                    let _ = responses.send(frame.response(result)).await;
                     drop(permit);
                 });
             }
@@ -178,16 +178,16 @@ impl Exchange {
 
     /// Passes an append to its replica's pipeline in arrival order.
     async fn append(&mut self, frame: Frame) {
-        let Ok((request, leader_age_ms)) = take_append(frame.payload.clone()) else {
+        let Ok((request, leader_age_ms)) = decode_append(frame.payload.clone()) else {
             return self.refuse(&frame, Failure::Refused).await;
         };
         let Some(replica) = replica_for(&self.replicas, &frame) else {
             return self.refuse(&frame, Failure::NoReplica).await;
         };
         let key = (frame.shard, frame.replica);
-        let mut item = Arrived { frame: frame.head(), heard: Heard::now(&replica, &request, leader_age_ms), request };
+        let mut item = QueuedAppend { frame: frame.header(), contact: LeaderContact::now(&replica, &request, leader_age_ms), request };
         loop {
-            let queue = self.appends.entry(key).or_insert_with(|| pipeline(replica.clone(), self.answers.clone()));
+            let queue = self.appends.entry(key).or_insert_with(|| pipeline(replica.clone(), self.responses.clone()));
             match queue.try_send(item) {
                 Ok(()) => return,
                 // A stalled replica must not block the heartbeats and votes of the others.
@@ -202,21 +202,21 @@ impl Exchange {
     }
 }
 
-struct Arrived {
+struct QueuedAppend {
     frame: Frame,
-    heard: Heard,
+    contact: LeaderContact,
     request: Append,
 }
 
 /// Freshness information captured when an append arrives.
 #[derive(Clone, Copy)]
-struct Heard {
+struct LeaderContact {
     /// Local time at which a quorum last acknowledged the leader, if known.
     at_ms: Option<u64>,
     commit_index: u64,
 }
 
-impl Heard {
+impl LeaderContact {
     fn now(replica: &Replica, request: &Append, leader_age_ms: Option<u64>) -> Self {
         let now_ms = replica.freshness.now_ms();
         let at_ms = leader_age_ms.and_then(|age_ms| now_ms.checked_sub(age_ms));
@@ -224,27 +224,27 @@ impl Heard {
     }
 
     /// Only accepted appends count as contact with a leader.
-    fn note(self, replica: &Replica, appended: &Appended) {
+    fn record(self, replica: &Replica, appended: &AppendResult) {
         if appended.is_err() {
             return;
         }
-        replica.pulse.hears();
+        replica.election_timer.record_leader_contact();
         if let Some(at_ms) = self.at_ms {
-            replica.freshness.heard(at_ms, self.commit_index, replica.state.applied_index());
+            replica.freshness.record_append(at_ms, self.commit_index, replica.state.applied_index());
         }
     }
 }
 
 /// Streams appends into one replica until openraft ends the stream or the queue closes.
-fn pipeline(replica: Arc<Replica>, answers: mpsc::Sender<Frame>) -> mpsc::Sender<Arrived> {
-    let (queue, mut requests) = mpsc::channel::<Arrived>(APPENDS_QUEUED_MAX);
+fn pipeline(replica: Arc<Replica>, responses: mpsc::Sender<Frame>) -> mpsc::Sender<QueuedAppend> {
+    let (queue, mut requests) = mpsc::channel::<QueuedAppend>(APPENDS_QUEUED_MAX);
     tokio::spawn(async move {
-        let waiting: Arc<Mutex<VecDeque<(Frame, Heard)>>> = Arc::default();
-        let asked = waiting.clone();
+        let waiting: Arc<Mutex<VecDeque<(Frame, LeaderContact)>>> = Arc::default();
+        let submitted = waiting.clone();
         let input = futures::stream::poll_fn(move |cx| {
             requests.poll_recv(cx).map(|item| {
-                let Arrived { frame, heard, request } = item?;
-                asked.lock().push_back((frame, heard));
+                let QueuedAppend { frame, contact, request } = item?;
+                submitted.lock().push_back((frame, contact));
                 Some(request)
             })
         });
@@ -254,16 +254,16 @@ fn pipeline(replica: Arc<Replica>, answers: mpsc::Sender<Frame>) -> mpsc::Sender
         let mut results = Box::pin(replica.raft.stream_append(input.take_until(end)));
         while let Some(result) = results.next().await {
             let next = waiting.lock().pop_front();
-            let Some((frame, heard)) = next else { break };
-            let is_over = !matches!(result, Ok(Ok(_)));
+            let Some((frame, contact)) = next else { break };
+            let is_final = !matches!(result, Ok(Ok(_)));
             let result = match result {
                 Ok(appended) => {
-                    heard.note(&replica, &appended);
-                    Ok(put_appended(&appended))
+                    contact.record(&replica, &appended);
+                    Ok(encode_append_result(&appended))
                 }
                 Err(_) => Err(Failure::Unavailable.into()),
             };
-            if answers.send(frame.answer(result)).await.is_err() || is_over {
+            if responses.send(frame.response(result)).await.is_err() || is_final {
                 break;
             }
         }
@@ -273,7 +273,7 @@ fn pipeline(replica: Arc<Replica>, answers: mpsc::Sender<Frame>) -> mpsc::Sender
 }
 
 /// Converts a unary append response to a stream result. `before` and `last` are the log ids bounding the request.
-fn appended(response: AppendEntriesResponse<Types>, (before, last): (Option<LogId>, Option<LogId>)) -> Appended {
+fn to_append_result(response: AppendEntriesResponse<Types>, (before, last): (Option<LogId>, Option<LogId>)) -> AppendResult {
     match response {
         AppendEntriesResponse::Success => Ok(last),
         AppendEntriesResponse::PartialSuccess(last) => Ok(last),
@@ -287,7 +287,7 @@ fn replica_for(replicas: &Replicas, frame: &Frame) -> Option<Arc<Replica>> {
 }
 
 /// Handles a request that needs no ordering.
-async fn answer(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -> Result<Bytes, Failed> {
+async fn handle_request(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -> Result<Bytes, PeerError> {
     let payload = frame.payload.clone();
     match frame.kind() {
         Kind::Submit => return replicas.serve_submit(ShardId(frame.shard), payload).await,
@@ -295,22 +295,22 @@ async fn answer(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -> Result
         Kind::Join => return replicas.serve_join(ShardId(frame.shard), caller, payload).await,
         Kind::MayLeave => return replicas.serve_may_leave(ShardId(frame.shard), payload).await,
         Kind::Form => return replicas.serve_form(payload).await,
-        Kind::Heard => return replicas.serve_heard(payload).await,
+        Kind::Heard => return replicas.serve_ack_query(payload).await,
         Kind::Announce => return replicas.serve_announce(caller, payload).await,
-        Kind::Standing => return replicas.serve_standing(ShardId(frame.shard)),
-        Kind::HandOver => return replicas.serve_hand_over(ShardId(frame.shard), payload).await,
+        Kind::Standing => return replicas.serve_shard_status(ShardId(frame.shard)),
+        Kind::HandOver => return replicas.serve_transfer_leadership(ShardId(frame.shard), payload).await,
         _ => {}
     }
-    let replica = replica_for(replicas, frame).ok_or_else(|| Failed::from(Failure::NoReplica))?;
-    let stopped = |_| Failed::from(Failure::Unavailable);
+    let replica = replica_for(replicas, frame).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+    let stopped = |_| PeerError::from(Failure::Unavailable);
     match frame.kind() {
         Kind::Heartbeat => {
-            let (request, leader_age_ms) = take_append(payload)?;
-            let heard = Heard::now(&replica, &request, leader_age_ms);
+            let (request, leader_age_ms) = decode_append(payload)?;
+            let contact = LeaderContact::now(&replica, &request, leader_age_ms);
             let ends = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id));
-            let appended = appended(replica.raft.append_entries(request).await.map_err(stopped)?, ends);
-            heard.note(&replica, &appended);
-            Ok(put_appended(&appended))
+            let appended = to_append_result(replica.raft.append_entries(request).await.map_err(stopped)?, ends);
+            contact.record(&replica, &appended);
+            Ok(encode_append_result(&appended))
         }
         #[cfg(kindred_mutants)]
         Kind::Vote | Kind::PreVote if kindred_core::mutants::is("vote-ignores-log") => {
@@ -331,9 +331,9 @@ async fn answer(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -> Result
         Kind::TransferLeader => {
             let request = TransferLeaderRequest::decode(payload)?;
             let transferred = replica.raft.handle_transfer_leader(request).await;
-            Ok(put_transferred(&transferred.map_err(|_| Failed::from(Failure::Unavailable))?))
+            Ok(encode_transfer_result(&transferred.map_err(|_| PeerError::from(Failure::Unavailable))?))
         }
-        Kind::Snapshot => replica.receiver.receive(payload, &replica.state, &replica.raft).await,
+        Kind::Snapshot => replica.snapshot_receiver.receive(payload, &replica.state, &replica.raft).await,
         _ => Err(Failure::Refused.into()),
     }
 }

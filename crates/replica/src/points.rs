@@ -14,7 +14,7 @@ use std::sync::Arc;
 use kindred_core::command::{Command, Envelope};
 use kindred_core::id::AccountId;
 use kindred_store::codec::decode_entry;
-use kindred_wire::shards::{NoPoints, Points};
+use kindred_wire::shards::{NoFailpoints, FailpointHook};
 use openraft::EntryPayload;
 
 use crate::types::LogEntry;
@@ -31,22 +31,22 @@ pub const APPLIED: &str = "link.applied";
 pub const ANSWERED: &str = "link.answered";
 
 #[derive(Clone)]
-pub struct LinkPoints(Arc<dyn Points>);
+pub struct LinkFailpoints(Arc<dyn FailpointHook>);
 
-impl Default for LinkPoints {
+impl Default for LinkFailpoints {
     /// Never pauses.
     fn default() -> Self {
-        Self(Arc::new(NoPoints))
+        Self(Arc::new(NoFailpoints))
     }
 }
 
-impl LinkPoints {
-    pub fn new(points: Arc<dyn Points>) -> Self {
+impl LinkFailpoints {
+    pub fn new(points: Arc<dyn FailpointHook>) -> Self {
         Self(points)
     }
 
     /// The accounts of the Link commands in `commands`. Empty unless a failpoint is armed.
-    pub fn linked(&self, commands: &[Envelope]) -> Vec<AccountId> {
+    pub fn linked_accounts(&self, commands: &[Envelope]) -> Vec<AccountId> {
         if !self.0.is_armed() {
             return Vec::new();
         }
@@ -58,10 +58,10 @@ impl LinkPoints {
     }
 
     /// Like [`Self::linked_accounts`], for a log entry. Decoding errors are ignored; applying the entry reports them.
-    pub fn linked_in(&self, entry: &LogEntry) -> Vec<AccountId> {
+    pub fn linked_accounts_in(&self, entry: &LogEntry) -> Vec<AccountId> {
         match &entry.payload {
             EntryPayload::Normal(data) if self.0.is_armed() => {
-                decode_entry(&data.0).map(|entry| self.linked(&entry.commands)).unwrap_or_default()
+                decode_entry(&data.0).map(|entry| self.linked_accounts(&entry.commands)).unwrap_or_default()
             }
             _ => Vec::new(),
         }
@@ -75,7 +75,7 @@ impl LinkPoints {
     }
 
     /// Blocking form of [`Self::reach`], for the log writer's thread.
-    pub fn stand(&self, point: &'static str, accounts: &[AccountId], log_index: u64) {
+    pub fn reach_blocking(&self, point: &'static str, accounts: &[AccountId], log_index: u64) {
         if !accounts.is_empty() {
             futures::executor::block_on(self.reach(point, accounts, log_index));
         }

@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
-use kindred_core::command::{Command, Committed, Entry, Envelope};
+use kindred_core::command::{Command, CommitResult, Entry, Envelope};
 use kindred_core::env::Env;
 use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX};
 use kindred_core::moving::MoveStep;
-use kindred_core::transfer::TransferStep;
+use kindred_core::transfer::SlotMigrationStep;
 use kindred_store::codec::encode_entry;
 use kindred_wire::shards::ShardError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::points::{ANSWERED, PROPOSED};
-use crate::replica::{NO_LEADER_RETRY_MS, Refusal, write_refusal};
+use crate::replica::{NO_LEADER_RETRY_MS, RequestError, from_write_error};
 use crate::state::State;
 use crate::types::{Data, Raft};
 
@@ -23,7 +23,7 @@ pub struct Proposal {
     pub envelope: Envelope,
     /// The command is refused if it is still queued at this time.
     pub deadline: Instant,
-    pub reply: oneshot::Sender<Result<Committed, Refusal>>,
+    pub reply: oneshot::Sender<Result<CommitResult, RequestError>>,
 }
 
 pub struct Proposer {
@@ -59,7 +59,7 @@ impl Proposer {
                     None => return,
                 },
             };
-            let (batch, left_over) = fill(first, &mut queue);
+            let (batch, left_over) = collect_batch(first, &mut queue);
             waiting = left_over;
             self.propose(batch).await;
         }
@@ -82,11 +82,11 @@ impl Proposer {
         }
         metrics::histogram!(crate::metrics::ENTRY_COMMANDS)
             .record(f64::from(u32::try_from(envelopes.len()).unwrap_or(u32::MAX)));
-        let links = self.state.points().linked(&envelopes);
-        self.state.points().reach(PROPOSED, &links, 0).await;
+        let linked_accounts = self.state.failpoints().linked_accounts(&envelopes);
+        self.state.failpoints().reach(PROPOSED, &linked_accounts, 0).await;
         let Some(entry) = self.stamp(envelopes) else {
             waiting.into_iter().for_each(|reply| {
-                let _ = reply.send(Err(Refusal::NotLeader(None)));
+                let _ = reply.send(Err(RequestError::NotLeader(None)));
             });
             return;
         };
@@ -100,14 +100,14 @@ impl Proposer {
                 let shard_time_ms = response.data.time_ms;
                 for (reply, (outcome, log_index)) in waiting.into_iter().zip(response.data.replies) {
                     let committed =
-                        Committed { reply: outcome, log_index, shard_time_ms, nonce: Vec::new(), shard: None };
+                        CommitResult { reply: outcome, log_index, shard_time_ms, nonce: Vec::new(), shard: None };
                     let _ = reply.send(Ok(committed));
                 }
-                self.state.points().reach(ANSWERED, &links, response.log_id.index).await;
+                self.state.failpoints().reach(ANSWERED, &linked_accounts, response.log_id.index).await;
             }
             Err(error) => {
                 tracing::debug!(shard = self.state.shard.0, %error, "proposal failed");
-                let refusal = write_refusal(&error);
+                let refusal = from_write_error(&error);
                 waiting.into_iter().for_each(|reply| {
                     let _ = reply.send(Err(refusal.clone()));
                 });
@@ -136,14 +136,14 @@ impl Proposer {
             elapsed_ms,
             wall_ms: self.env.clock.wall_ms(),
             entropy: self.env.random(),
-            gives_places: true,
+            assigns_status_indexes: true,
             commands,
         })
     }
 }
 
 /// Collects queued proposals up to the limits of one entry. Also returns the first one that did not fit.
-fn fill(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Option<Proposal>) {
+fn collect_batch(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Option<Proposal>) {
     let mut bytes = weight(&first.envelope);
     let mut batch = vec![first];
     while batch.len() < ENTRY_COMMANDS_MAX {
@@ -159,14 +159,14 @@ fn fill(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>
 
 /// An upper bound on the encoded size.
 fn weight(envelope: &Envelope) -> usize {
-    const PLAIN: usize = 4 * 1024;
+    const BASE: usize = 4 * 1024;
     match &envelope.command {
-        Command::Approve { envelope, .. } => PLAIN + envelope.len(),
-        Command::Expire { tickets } => PLAIN + 20 * tickets.len(),
-        Command::Install { bundle, .. } => bundle.weight(),
-        Command::Move(MoveStep::Bring(luggage)) => luggage.weight(),
-        Command::Transfer(TransferStep::Bring(parcel)) => parcel.weight(),
-        Command::Transfer(TransferStep::Clear { keys, .. }) => PLAIN + 200 * keys.len(),
-        _ => PLAIN,
+        Command::Approve { envelope, .. } => BASE + envelope.len(),
+        Command::Expire { tickets } => BASE + 20 * tickets.len(),
+        Command::Install { bundle, .. } => bundle.size_estimate(),
+        Command::Move(MoveStep::Stage(payload)) => payload.size_estimate(),
+        Command::Transfer(SlotMigrationStep::Stage(batch)) => batch.size_estimate(),
+        Command::Transfer(SlotMigrationStep::Clear { keys, .. }) => BASE + 200 * keys.len(),
+        _ => BASE,
     }
 }

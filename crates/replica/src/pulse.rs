@@ -23,49 +23,49 @@ use crate::replica::Replica;
 
 /// Decides when one replica needs openraft's election timer.
 #[derive(Debug, Default)]
-pub struct Pulse {
+pub struct ElectionTimer {
     /// Whether an append was accepted since the last tick.
-    heard: AtomicBool,
+    leader_seen: AtomicBool,
     /// Ticks left before the timer is enabled, unless a leader makes contact.
-    rest: AtomicU32,
+    ticks_left: AtomicU32,
 }
 
-impl Pulse {
-    pub fn hears(&self) {
-        self.heard.store(true, Ordering::Relaxed);
+impl ElectionTimer {
+    pub fn record_leader_contact(&self) {
+        self.leader_seen.store(true, Ordering::Relaxed);
     }
 
     /// Advances one tick. Returns true while the timer may stay off, which lasts `quiet_ticks` after leader contact.
-    fn rests(&self, rest: u32) -> bool {
-        let left = if self.heard.swap(false, Ordering::Relaxed) { rest } else { self.rest.load(Ordering::Relaxed) };
-        self.rest.store(left.saturating_sub(1), Ordering::Relaxed);
+    fn is_quiescent(&self, quiet_ticks: u32) -> bool {
+        let left = if self.leader_seen.swap(false, Ordering::Relaxed) { quiet_ticks } else { self.ticks_left.load(Ordering::Relaxed) };
+        self.ticks_left.store(left.saturating_sub(1), Ordering::Relaxed);
         left > 0
     }
 }
 
 /// Runs until aborted.
 pub async fn run(replicas: Arc<Replicas>, timings: Timings) {
-    let mut beat = interval(Duration::from_millis(timings.heartbeat_ms.max(1)));
-    beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let rest = rest(timings);
+    let mut ticker = interval(Duration::from_millis(timings.heartbeat_ms.max(1)));
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let rest = quiet_ticks(timings);
     loop {
-        beat.tick().await;
-        replicas.all().iter().for_each(|replica| strike(replica, rest));
+        ticker.tick().await;
+        replicas.all().iter().for_each(|replica| tick(replica, rest));
     }
 }
 
 /// The number of ticks that safely fit in the minimum election timeout. Leader contact can precede the tick that
 /// notices it by a full interval.
-fn rest(timings: Timings) -> u32 {
-    let beats = timings.election_min_ms / timings.heartbeat_ms.max(1);
-    u32::try_from(beats.saturating_sub(1)).unwrap_or(u32::MAX)
+fn quiet_ticks(timings: Timings) -> u32 {
+    let ticks = timings.election_min_ms / timings.heartbeat_ms.max(1);
+    u32::try_from(ticks.saturating_sub(1)).unwrap_or(u32::MAX)
 }
 
 /// Sends a heartbeat on a leader. Enables openraft's timer on any other replica without recent leader contact.
-fn strike(replica: &Replica, rest: u32) {
-    let leads = replica.leads();
-    let rests = replica.pulse.rests(rest);
-    replica.raft.runtime_config().tick(!leads && !rests);
+fn tick(replica: &Replica, quiet_ticks: u32) {
+    let leads = replica.is_leader();
+    let is_quiescent = replica.election_timer.is_quiescent(quiet_ticks);
+    replica.raft.runtime_config().tick(!leads && !is_quiescent);
     if leads {
         // Do not wait: a stuck or stopped replica must not delay the heartbeats of the others.
         let _ = unconstrained(replica.raft.trigger().heartbeat()).now_or_never();
@@ -77,14 +77,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_is_awake_before_the_shortest_election_timeout_is_over() {
-        let rest = rest(Timings { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500 });
-        let pulse = Pulse::default();
-        assert!(!pulse.rests(rest), "a replica without leader contact may need to campaign immediately");
-        pulse.hears();
+    fn timer_starts_before_minimum_election_timeout() {
+        let rest = quiet_ticks(Timings { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500 });
+        let timer = ElectionTimer::default();
+        assert!(!timer.is_quiescent(rest), "a replica without leader contact may need to campaign immediately");
+        timer.record_leader_contact();
         // Contact was up to 75 ms before the first tick, so the third tick is at most 225 ms after it.
-        assert_eq!([(); 3].map(|()| pulse.rests(rest)), [true, true, false]);
-        pulse.hears();
-        assert!(pulse.rests(rest));
+        assert_eq!([(); 3].map(|()| timer.is_quiescent(rest)), [true, true, false]);
+        timer.record_leader_contact();
+        assert!(timer.is_quiescent(rest));
     }
 }

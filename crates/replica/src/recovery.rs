@@ -33,35 +33,35 @@ use kindred_store::keys::{self, MetaKey};
 use openraft::EntryPayload;
 
 use crate::error::Error;
-use crate::identity::Stored;
+use crate::identity::StoredIdentity;
 use crate::log_store::{decode_entry, read_meta};
-use crate::state::Applied;
+use crate::state::AppliedMeta;
 use crate::types::{LogEntry, LogId, Member, Membership};
 
-pub use crate::lineage::{Incarnation, Lineage};
+pub use crate::lineage::{Incarnation, Incarnations};
 pub use slots::latest_map;
 
 use self::rebuild::Rebuild;
 
-const ENTRIES_READ: usize = 64;
+const PAGE_ENTRIES: usize = 64;
 /// How many trailing entries are searched for a wall-clock time.
-const TIME_WITHIN: u64 = 64;
+const WALL_CLOCK_LOOKBACK: u64 = 64;
 /// Missing accounts listed by id in the report.
-const NAMED_MAX: usize = 100;
+const MISSING_SAMPLE_MAX: usize = 100;
 
 /// The contents of one data directory.
 #[derive(Clone, Debug)]
-pub struct Found {
+pub struct DataDirInfo {
     pub node: String,
     pub cluster: ClusterId,
-    pub lineage: Lineage,
+    pub incarnations: Incarnations,
     /// Only shards with a log or applied state.
-    pub shards: BTreeMap<ShardId, Kept>,
+    pub shards: BTreeMap<ShardId, ReplicaInfo>,
 }
 
 /// A replica as found on disk.
 #[derive(Clone, Debug)]
-pub struct Kept {
+pub struct ReplicaInfo {
     pub replica: u64,
     /// Term of the last log entry.
     pub term: u64,
@@ -76,7 +76,7 @@ pub struct Kept {
     members: BTreeMap<u64, Member>,
 }
 
-impl Kept {
+impl ReplicaInfo {
     /// Node names of the latest known voters.
     pub fn voters(&self) -> Vec<&str> {
         let voters: BTreeSet<_> = self.voters.last().into_iter().flatten().collect();
@@ -91,9 +91,9 @@ pub struct Plan {
     /// The new incarnation.
     pub incarnation: u64,
     /// A later incarnation that this recovery replaces. Its writes will be lost.
-    pub instead_of: Option<u64>,
+    pub supersedes: Option<u64>,
     /// Ordered by shard id.
-    pub shards: Vec<Source>,
+    pub shards: Vec<ShardSource>,
     /// Shards created by a split that no given directory has. Their slots return to the source shard if it still has
     /// them.
     pub missing: Vec<ShardId>,
@@ -101,20 +101,20 @@ pub struct Plan {
 
 /// The replica from which a shard is recovered.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct ShardSource {
     pub shard: ShardId,
     /// `None` for the directory shard.
     pub home: Option<RegionIndex>,
     /// Index of the data directory with the most up-to-date log.
     pub from: usize,
     /// A majority of the voters is present, so no acknowledged write is lost.
-    pub is_whole: bool,
+    pub is_lossless: bool,
 }
 
 impl Plan {
     /// Whether no shard loses an acknowledged write.
-    pub fn is_whole(&self) -> bool {
-        self.missing.is_empty() && self.shards.iter().all(|source| source.is_whole)
+    pub fn is_lossless(&self) -> bool {
+        self.missing.is_empty() && self.shards.iter().all(|source| source.is_lossless)
     }
 }
 
@@ -126,7 +126,7 @@ pub struct Progress {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveryReport {
     /// The new incarnation.
     pub incarnation: u64,
     /// Accounts after recovery.
@@ -134,40 +134,40 @@ pub struct Recovered {
     /// Log entries that the recovery had to apply.
     pub entries: u64,
     /// Accounts whose lost directory entry was restored.
-    pub found_again: u64,
+    pub entries_restored: u64,
     /// Accounts deleted again because their home region had lost the deletion.
     pub deleted_again: u64,
     /// Directory entries without an account: it was lost, or its registration never finished.
     pub missing: u64,
     /// Up to [`MISSING_SAMPLE_MAX`] of the missing accounts.
-    pub missing_some: Vec<AccountId>,
+    pub missing_sample: Vec<AccountId>,
 }
 
 /// Reads a data directory without changing it. `map`, here and below, is the [`latest_map`].
 ///
 /// Returns [`Error::Unrecoverable`] if the data directory belongs to no cluster.
-pub fn look(engine: &dyn Engine, map: &ShardMap) -> Result<Found, Error> {
-    let stored = Stored::read(engine)?;
-    let Some(Stored { name: node, belonging, lineage, .. }) = stored else { return refused("the data directory is empty") };
-    let Some(cluster) = belonging.cluster else {
-        return refused(format!("{node} belongs to no cluster; start it to join one"));
+pub fn inspect(engine: &dyn Engine, map: &ShardMap) -> Result<DataDirInfo, Error> {
+    let stored = StoredIdentity::read(engine)?;
+    let Some(StoredIdentity { name: node, cluster_identity, incarnations, .. }) = stored else { return unrecoverable("the data directory is empty") };
+    let Some(cluster) = cluster_identity.cluster else {
+        return unrecoverable(format!("{node} belongs to no cluster; start it to join one"));
     };
-    if belonging.founding {
-        return refused(format!("{node} has not finished bootstrapping its cluster; start it to resume"));
+    if cluster_identity.bootstrapping {
+        return unrecoverable(format!("{node} has not finished bootstrapping its cluster; start it to resume"));
     }
     let mut shards = BTreeMap::new();
     for (shard, _) in map.hosted() {
-        if let Some(kept) = kept(engine, shard)? {
-            shards.insert(shard, kept);
+        if let Some(info) = inspect_replica(engine, shard)? {
+            shards.insert(shard, info);
         }
     }
-    Ok(Found { node, cluster, lineage, shards })
+    Ok(DataDirInfo { node, cluster, incarnations, shards })
 }
 
 /// `None` if the shard has no log or applied state here.
-fn kept(engine: &dyn Engine, shard: ShardId) -> Result<Option<Kept>, Error> {
+fn inspect_replica(engine: &dyn Engine, shard: ShardId) -> Result<Option<ReplicaInfo>, Error> {
     let replica = read_meta::<u64>(engine, shard, MetaKey::Replica)?;
-    let applied = read_meta::<Applied>(engine, shard, MetaKey::Applied)?;
+    let applied = read_meta::<AppliedMeta>(engine, shard, MetaKey::Applied)?;
     let (at, membership) = applied
         .map_or((None, Membership::default()), |applied| (applied.applied, applied.membership.membership().clone()));
     let purged: Option<LogId> = read_meta(engine, shard, MetaKey::Purged)?;
@@ -177,7 +177,7 @@ fn kept(engine: &dyn Engine, shard: ShardId) -> Result<Option<Kept>, Error> {
     };
     let (Some(replica), Some(last)) = (replica, in_log.max(purged).max(at)) else { return Ok(None) };
     let applied = at.map_or(0, |id| id.index);
-    let mut kept = Kept {
+    let mut info = ReplicaInfo {
         replica,
         term: last.leader_id.term,
         last: last.index,
@@ -186,19 +186,19 @@ fn kept(engine: &dyn Engine, shard: ShardId) -> Result<Option<Kept>, Error> {
         voters: Vec::new(),
         members: BTreeMap::new(),
     };
-    kept.count(&membership);
-    unapplied(engine, shard, (at, last.index), |entry| {
+    info.add_membership(&membership);
+    for_each_unapplied(engine, shard, (at, last.index), |entry| {
         if let EntryPayload::Membership(membership) = &entry.payload {
-            kept.count(membership);
+            info.add_membership(membership);
         }
         Ok(())
     })?;
-    Ok(Some(kept))
+    Ok(Some(info))
 }
 
-impl Kept {
+impl ReplicaInfo {
     /// Adds voter sets that may be in effect. It is unknown which of the latest memberships committed.
-    fn count(&mut self, membership: &Membership) {
+    fn add_membership(&mut self, membership: &Membership) {
         self.voters.extend(membership.get_joint_config().iter().filter(|voters| !voters.is_empty()).cloned());
         self.members.extend(membership.nodes().map(|(id, member)| (*id, member.clone())));
     }
@@ -212,7 +212,7 @@ impl Kept {
 
 /// The wall-clock time in the latest entry that has one, or 0.
 fn wall_ms(engine: &dyn Engine, shard: ShardId, last: u64) -> Result<u64, Error> {
-    let from = keys::log(shard, last.saturating_sub(TIME_WITHIN));
+    let from = keys::log(shard, last.saturating_sub(WALL_CLOCK_LOOKBACK));
     let mut wall_ms = 0;
     for (_, record) in engine.scan(Column::Log, &from, &keys::log_end(shard), usize::MAX)? {
         if let EntryPayload::Normal(data) = decode_entry(&record)?.payload {
@@ -223,26 +223,26 @@ fn wall_ms(engine: &dyn Engine, shard: ShardId, last: u64) -> Result<u64, Error>
 }
 
 /// Visits the entries after `applied`, up to `last`.
-fn unapplied(
+fn for_each_unapplied(
     engine: &dyn Engine,
     shard: ShardId,
     (applied, last): (Option<LogId>, u64),
-    mut see: impl FnMut(LogEntry) -> Result<(), Error>,
+    mut visit: impl FnMut(LogEntry) -> Result<(), Error>,
 ) -> Result<(), Error> {
     // Raft's first entry has index 0.
     let mut next = applied.map_or(0, |id| id.index + 1);
     while next <= last {
-        let pairs = engine.scan(Column::Log, &keys::log(shard, next), &keys::log(shard, last + 1), ENTRIES_READ)?;
+        let pairs = engine.scan(Column::Log, &keys::log(shard, next), &keys::log(shard, last + 1), PAGE_ENTRIES)?;
         if pairs.is_empty() {
-            return Err(Error::Damaged(format!("shard {shard} is missing log entry {next}")));
+            return Err(Error::Corrupt(format!("shard {shard} is missing log entry {next}")));
         }
         for (_, record) in pairs {
             let entry = decode_entry(&record)?;
             if entry.log_id.index != next {
-                return Err(Error::Damaged(format!("shard {shard} is missing log entry {next}")));
+                return Err(Error::Corrupt(format!("shard {shard} is missing log entry {next}")));
             }
             next += 1;
-            see(entry)?;
+            visit(entry)?;
         }
     }
     Ok(())
@@ -251,38 +251,38 @@ fn unapplied(
 /// Plans a recovery from these data directories. The first is the survivor.
 ///
 /// Returns [`Error::Unrecoverable`] if they cannot be combined.
-pub fn plan(found: &[Found], map: &ShardMap) -> Result<Plan, Error> {
-    let Some(survivor) = found.first() else { return refused("no data directory was given") };
-    for (at, other) in found.iter().enumerate() {
+pub fn plan(inspected: &[DataDirInfo], map: &ShardMap) -> Result<Plan, Error> {
+    let Some(survivor) = inspected.first() else { return unrecoverable("no data directory was given") };
+    for (at, other) in inspected.iter().enumerate() {
         if other.cluster != survivor.cluster {
-            return refused(format!("{} and {} belong to different clusters", survivor.node, other.node));
+            return unrecoverable(format!("{} and {} belong to different clusters", survivor.node, other.node));
         }
-        if other.lineage.own != survivor.lineage.own {
-            return refused(format!(
+        if other.incarnations.own != survivor.incarnations.own {
+            return unrecoverable(format!(
                 "the cluster was recovered without the directory of {}; its data cannot be merged with the current \
                  incarnation",
                 other.node
             ));
         }
-        if found[..at].iter().any(|before| before.node == other.node) {
-            return refused(format!("two of the data directories belong to {}", other.node));
+        if inspected[..at].iter().any(|before| before.node == other.node) {
+            return unrecoverable(format!("two of the data directories belong to {}", other.node));
         }
     }
-    let own = survivor.lineage.own.number;
-    let latest = found.iter().map(|found| found.lineage.latest.number).fold(own, u64::max);
+    let own = survivor.incarnations.own.number;
+    let latest = inspected.iter().map(|inspected| inspected.incarnations.latest.number).fold(own, u64::max);
     let incarnation = latest.saturating_add(1);
     if incarnation > INCARNATIONS_MAX {
-        return refused(format!("this cluster has reached the limit of {INCARNATIONS_MAX} recoveries; export its accounts to a new cluster"));
+        return unrecoverable(format!("this cluster has reached the limit of {INCARNATIONS_MAX} recoveries; export its accounts to a new cluster"));
     }
-    let is_lost = |shard: ShardId| !map.is_first(shard) && found.iter().all(|found| !found.shards.contains_key(&shard));
+    let is_lost = |shard: ShardId| !map.is_initial(shard) && inspected.iter().all(|inspected| !inspected.shards.contains_key(&shard));
     let missing = map.shards().into_iter().map(|(shard, _)| shard).filter(|shard| is_lost(*shard)).collect();
     let sources =
-        map.hosted().into_iter().filter(|(shard, _)| !is_lost(*shard)).map(|(shard, home)| source(found, shard, home));
-    let (instead_of, shards) = ((latest > own).then_some(latest), sources.collect::<Result<_, _>>()?);
-    let plan = Plan { cluster: survivor.cluster, incarnation, instead_of, shards, missing };
+        map.hosted().into_iter().filter(|(shard, _)| !is_lost(*shard)).map(|(shard, home)| choose_source(inspected, shard, home));
+    let (supersedes, shards) = ((latest > own).then_some(latest), sources.collect::<Result<_, _>>()?);
+    let plan = Plan { cluster: survivor.cluster, incarnation, supersedes, shards, missing };
     // A fenced node may replace a later incarnation only with a quorum, which proves that recovery was unnecessary.
-    if instead_of.is_some() && !plan.is_whole() {
-        return refused(format!(
+    if supersedes.is_some() && !plan.is_lossless() {
+        return unrecoverable(format!(
             "the cluster was recovered without the directory of {}; undoing that needs a majority of each shard's \
              voters, so add the data directories of the other fenced nodes",
             survivor.node
@@ -291,13 +291,13 @@ pub fn plan(found: &[Found], map: &ShardMap) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-fn source(found: &[Found], shard: ShardId, home: Option<RegionIndex>) -> Result<Source, Error> {
-    let all = || found.iter().enumerate().filter_map(|(at, found)| Some((at, found.shards.get(&shard)?)));
-    let Some((from, most)) = all().max_by_key(|(at, kept)| (kept.term, kept.last, Reverse(*at))) else {
-        return refused(format!("no given data directory has shard {shard}; add one that does"));
+fn choose_source(inspected: &[DataDirInfo], shard: ShardId, home: Option<RegionIndex>) -> Result<ShardSource, Error> {
+    let all = || inspected.iter().enumerate().filter_map(|(at, inspected)| Some((at, inspected.shards.get(&shard)?)));
+    let Some((from, best)) = all().max_by_key(|(at, info)| (info.term, info.last, Reverse(*at))) else {
+        return unrecoverable(format!("no given data directory has shard {shard}; add one that does"));
     };
-    let is_whole = most.is_majority(&all().map(|(_, kept)| kept.replica).collect());
-    Ok(Source { shard, home, from, is_whole })
+    let is_lossless = best.is_majority(&all().map(|(_, info)| info.replica).collect());
+    Ok(ShardSource { shard, home, from, is_lossless })
 }
 
 /// Turns the first data directory into the whole cluster, using the data of all of them.
@@ -308,22 +308,22 @@ pub fn recover(
     disks: &[&dyn Engine],
     map: &ShardMap,
     env: &Env,
-    told: &mut dyn FnMut(Progress),
-) -> Result<Recovered, Error> {
-    let found = disks.iter().map(|disk| look(*disk, map)).collect::<Result<Vec<_>, _>>()?;
-    let plan = plan(&found, map)?;
-    let Some(survivor) = disks.first() else { return refused("no data directory was given") };
-    let mut rebuild = Rebuild::new(*survivor, env, plan.incarnation, told);
+    on_progress: &mut dyn FnMut(Progress),
+) -> Result<RecoveryReport, Error> {
+    let inspected = disks.iter().map(|disk| inspect(*disk, map)).collect::<Result<Vec<_>, _>>()?;
+    let plan = plan(&inspected, map)?;
+    let Some(survivor) = disks.first() else { return unrecoverable("no data directory was given") };
+    let mut rebuild = Rebuild::new(*survivor, env, plan.incarnation, on_progress);
     for source in &plan.shards {
-        if let Some(kept) = found[source.from].shards.get(&source.shard) {
-            rebuild.stage(disks[source.from], source, kept)?;
+        if let Some(info) = inspected[source.from].shards.get(&source.shard) {
+            rebuild.stage(disks[source.from], source, info)?;
         }
     }
-    let map = rebuild.settle_slots(map)?;
-    rebuild.compare(&map)?;
-    rebuild.switch()
+    let map = rebuild.reconcile_slots(map)?;
+    rebuild.reconcile_homes(&map)?;
+    rebuild.activate()
 }
 
-fn refused<T>(why: impl Into<String>) -> Result<T, Error> {
-    Err(Error::Unrecoverable(why.into()))
+fn unrecoverable<T>(reason: impl Into<String>) -> Result<T, Error> {
+    Err(Error::Unrecoverable(reason.into()))
 }

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kindred_core::admit::{Gate, examine};
-use kindred_core::command::{Answer, Command, Committed, Envelope, Query, Submission};
+use kindred_core::admit::{AdmissionContext, examine};
+use kindred_core::command::{Answer, Command, CommitResult, Envelope, Query, Submission};
 use kindred_core::env::Env;
 use kindred_core::id::{ClusterId, RegionIndex, ShardId};
 use kindred_core::limits::{PROPOSALS_QUEUED_MAX, PROPOSE_WITHIN_MS_MAX, TICK_INTERVAL_MS};
@@ -13,8 +13,8 @@ use kindred_core::model::Rejection;
 use kindred_core::query::answer;
 use kindred_core::state::{Key, ReadError, Record, View as _};
 use kindred_core::ticket_keys::TicketKeys;
-use kindred_wire::shards::{Observed, ShardError};
-use kindred_wire::turnstile::Turnstile;
+use kindred_wire::shards::{ReadResult, ShardError};
+use kindred_wire::turnstile::BulkThrottle;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{Instant as _, ReadPolicy};
@@ -23,41 +23,41 @@ use tokio::time::{Instant, timeout};
 
 use crate::frames::{Frame, Kind};
 use crate::freshness::Freshness;
-use crate::link::{CallError, Links};
+use crate::link::{CallError, PeerPool};
 use crate::log_store::LogStore;
-use crate::members::Places;
+use crate::members::JoinQueue;
 use crate::network::leader_age_ms;
 use crate::proposer::{Proposal, Proposer};
-use crate::pulse::Pulse;
+use crate::pulse::ElectionTimer;
 use crate::region_keys::Keyring;
-use crate::snapshot::Receiver;
+use crate::snapshot::SnapshotReceiver;
 use crate::state::State;
 use crate::types::{Member, Raft, Types};
-use crate::verifier::Verifier;
+use crate::verifier::BatchVerifier;
 
 /// A proposal that has not committed this long after its deadline is reported as having an unknown outcome.
-const DECIDE_WITHIN: Duration = Duration::from_secs(5);
-const READ_WITHIN: Duration = Duration::from_secs(2);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 /// A voter counts as alive if it acknowledged a heartbeat within this time.
 pub(crate) const ALIVE_WITHIN: Duration = Duration::from_secs(1);
 /// Staleness at which a replica has lost contact with its leader. Spans several election timeouts.
-const IN_TOUCH_MS: u64 = 5_000;
+const LEADER_CONTACT_MAX_MS: u64 = 5_000;
 /// Timeout for asking a voter whether it would accept leadership.
-const ASK_WITHIN: Duration = Duration::from_millis(500);
+const WOULD_LEAD_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum lag, in entries, of a leadership transfer target.
-const BEHIND_MAX: u64 = 16;
+const TRANSFER_LAG_MAX: u64 = 16;
 /// Retry hint while a shard has no leader.
 pub const NO_LEADER_RETRY_MS: u64 = 150;
 
 /// Why a replica did not handle a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RequestError {
     /// The request had no effect. Carries the leader's node name, if known.
     NotLeader(Option<String>),
     Shard(ShardError),
 }
 
-impl From<ShardError> for Refusal {
+impl From<ShardError> for RequestError {
     fn from(error: ShardError) -> Self {
         Self::Shard(error)
     }
@@ -69,23 +69,23 @@ pub struct Replica {
     pub raft: Raft,
     pub state: Arc<State>,
     pub freshness: Freshness,
-    pub pulse: Pulse,
-    pub receiver: Receiver,
-    pub(crate) places: Places,
+    pub election_timer: ElectionTimer,
+    pub snapshot_receiver: SnapshotReceiver,
+    pub(crate) join_queue: JoinQueue,
     home: Option<RegionIndex>,
     stepping_down: AtomicBool,
     /// Throttles bulk session reads, since one ReadIndex round wakes all waiters at once.
-    bulk: Turnstile,
+    bulk_throttle: BulkThrottle,
     cluster: ClusterId,
     keyring: Arc<Keyring>,
-    full: Arc<AtomicBool>,
+    disk_full: Arc<AtomicBool>,
     proposals: mpsc::Sender<Proposal>,
     proposer: tokio::task::JoinHandle<()>,
-    verifier: Verifier,
+    verifier: BatchVerifier,
     #[cfg(kindred_mutants)]
     confirmed: parking_lot::Mutex<Option<Instant>>,
     #[cfg(kindred_mutants)]
-    links: Arc<Links>,
+    peers: Arc<PeerPool>,
 }
 
 /// A voter as a potential leadership transfer target.
@@ -93,11 +93,11 @@ struct Candidate {
     id: u64,
     member: Member,
     matched: u64,
-    is_fit: bool,
+    is_eligible: bool,
 }
 
 /// Dependencies of a [`Replica`].
-pub struct Parts {
+pub struct ReplicaParts {
     pub id: u64,
     /// `None` for the directory shard.
     pub home: Option<RegionIndex>,
@@ -107,39 +107,39 @@ pub struct Parts {
     pub log: LogStore,
     pub state: Arc<State>,
     /// Set while free disk space is too low for writes.
-    pub full: Arc<AtomicBool>,
-    pub verifier: Verifier,
+    pub disk_full: Arc<AtomicBool>,
+    pub verifier: BatchVerifier,
 }
 
 impl Replica {
     /// Starts Raft on the stored log and state.
     pub async fn start(
-        parts: Parts,
+        parts: ReplicaParts,
         config: Arc<openraft::Config>,
         network: crate::network::Network,
     ) -> Result<Self, crate::error::Error> {
-        let machine = crate::machine::Machine::new(parts.state.clone());
+        let machine = crate::machine::StateMachine::new(parts.state.clone());
         #[cfg(kindred_mutants)]
-        let links = network.links.clone();
-        let itself = network.raft.clone();
+        let peers = network.peers.clone();
+        let raft_cell = network.raft.clone();
         let started = Raft::new(parts.id, config, network, parts.log, machine).await;
         let raft: Raft = started.map_err(|error| crate::error::Error::Raft(error.to_string()))?;
-        let _ = itself.set(raft.clone());
+        let _ = raft_cell.set(raft.clone());
         let (proposals, queue) = mpsc::channel(PROPOSALS_QUEUED_MAX);
         let proposer = Proposer::new(raft.clone(), parts.state.clone(), parts.env.clone());
         Ok(Self {
             id: parts.id,
             raft,
             freshness: Freshness::new(parts.env.clone()),
-            pulse: Pulse::default(),
-            receiver: Receiver::default(),
-            places: Places::default(),
+            election_timer: ElectionTimer::default(),
+            snapshot_receiver: SnapshotReceiver::default(),
+            join_queue: JoinQueue::default(),
             home: parts.home,
             stepping_down: AtomicBool::new(false),
-            bulk: Turnstile::default(),
+            bulk_throttle: BulkThrottle::default(),
             cluster: parts.cluster,
             keyring: parts.keyring,
-            full: parts.full,
+            disk_full: parts.disk_full,
             state: parts.state,
             proposals,
             proposer: tokio::spawn(proposer.run(queue)),
@@ -147,7 +147,7 @@ impl Replica {
             #[cfg(kindred_mutants)]
             confirmed: parking_lot::Mutex::default(),
             #[cfg(kindred_mutants)]
-            links,
+            peers,
         })
     }
 
@@ -172,7 +172,7 @@ impl Replica {
     }
 
     /// Whether this replica believes that it is the leader.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.running_state.is_ok() && metrics.current_leader == Some(self.id) && metrics.state.is_leader()
@@ -184,40 +184,40 @@ impl Replica {
     }
 
     /// The error that stopped Raft, if any.
-    pub fn stopped(&self) -> Option<String> {
+    pub fn fatal_error(&self) -> Option<String> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.running_state.as_ref().err().map(ToString::to_string)
     }
 
-    fn not_leader(&self) -> Refusal {
-        Refusal::NotLeader(self.leader())
+    fn not_leader(&self) -> RequestError {
+        RequestError::NotLeader(self.leader())
     }
 
     /// Verifies a command, proposes it and waits for the result.
-    pub async fn submit(&self, submission: &Submission) -> Result<Committed, Refusal> {
-        if !self.leads() {
+    pub async fn submit(&self, submission: &Submission) -> Result<CommitResult, RequestError> {
+        if !self.is_leader() {
             return Err(self.not_leader());
         }
         // Nonces cannot be checked without the region keys. Another replica can take over.
-        if submission.proof.is_some() && self.ticket_keys().present().is_none() {
+        if submission.proof.is_some() && self.ticket_keys().active().is_none() {
             return Err(ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS }.into());
         }
-        let within = Duration::from_millis(submission.propose_within_ms.min(PROPOSE_WITHIN_MS_MAX));
-        let deadline = Instant::now() + within;
+        let time_limit = Duration::from_millis(submission.propose_within_ms.min(PROPOSE_WITHIN_MS_MAX));
+        let deadline = Instant::now() + time_limit;
         let envelope = match self.admit(submission).await? {
             Ok(envelope) => envelope,
             // A stored reply is final, and `WrongShard` is only a redirect.
-            Err(kept) if kept.log_index > 0 || matches!(kept.reply, Err(Rejection::WrongShard)) => return Ok(kept),
+            Err(stored) if stored.log_index > 0 || matches!(stored.reply, Err(Rejection::WrongShard)) => return Ok(stored),
             // Not final either: a retry with a fresh nonce is checked against the current state.
-            Err(stale) if matches!(stale.reply, Err(Rejection::NonceStale { .. })) && !may_be_held(submission) => {
+            Err(stale) if matches!(stale.reply, Err(Rejection::NonceStale { .. })) && !may_become_suspension(submission) => {
                 return Ok(stale);
             }
             Err(_) => {
                 // The rejection was based on locally applied state. Confirm that it is current, then check again.
-                self.confirm().await?;
-                if self.misses_key(&submission.envelope.command) {
-                    self.learn_keys().await?;
+                self.read_index().await?;
+                if self.lacks_ticket_key(&submission.envelope.command) {
+                    self.refresh_keys().await?;
                 }
                 match self.admit(submission).await? {
                     Ok(envelope) => envelope,
@@ -226,12 +226,12 @@ impl Replica {
             }
         };
         // Internal commands bypass this check, because ticks are what frees space.
-        if self.full.load(Ordering::Relaxed) {
+        if self.disk_full.load(Ordering::Relaxed) {
             return Err(ShardError::DiskFull.into());
         }
         let committed = self.propose(envelope, deadline).await?;
-        let nonce = self.gate(&self.ticket_keys(), committed.shard_time_ms).next_nonce(submission);
-        Ok(Committed { nonce, ..committed })
+        let nonce = self.admission_context(&self.ticket_keys(), committed.shard_time_ms).next_nonce(submission);
+        Ok(CommitResult { nonce, ..committed })
     }
 
     fn ticket_keys(&self) -> Arc<TicketKeys> {
@@ -239,63 +239,63 @@ impl Replica {
     }
 
     /// Whether the scanned QR reference or code derives from a ticket key that this node lacks.
-    fn misses_key(&self, command: &Command) -> bool {
+    fn lacks_ticket_key(&self, command: &Command) -> bool {
         let (Command::Scan { ticket, .. } | Command::ScanCode { ticket, .. }) = command else { return false };
         let (keys, found) = (self.ticket_keys(), self.state.read(|view, _| view.get(&Key::Ticket(*ticket))));
-        matches!(found, Ok(Some(Record::Ticket(ticket))) if keys.lost(&ticket))
+        matches!(found, Ok(Some(Record::Ticket(ticket))) if keys.is_key_removed(&ticket))
     }
 
     /// Call before reporting a key as gone: it may only be newer than the local copy.
-    async fn learn_keys(&self) -> Result<(), Refusal> {
+    async fn refresh_keys(&self) -> Result<(), RequestError> {
         let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
-        if self.keyring.learn().await { Ok(()) } else { Err(unavailable.into()) }
+        if self.keyring.refresh().await { Ok(()) } else { Err(unavailable.into()) }
     }
 
-    fn gate<'a>(&'a self, keys: &'a TicketKeys, now_ms: u64) -> Gate<'a> {
-        Gate { cluster: &self.cluster, shard: self.shard(), keys, now_ms }
+    fn admission_context<'a>(&'a self, keys: &'a TicketKeys, now_ms: u64) -> AdmissionContext<'a> {
+        AdmissionContext { cluster: &self.cluster, shard: self.shard(), keys, now_ms }
     }
 
     /// Holds no lock while verifying signatures. `apply` rechecks anything that changed in the meantime.
-    async fn admit(&self, submission: &Submission) -> Result<Result<Envelope, Committed>, Refusal> {
+    async fn admit(&self, submission: &Submission) -> Result<Result<Envelope, CommitResult>, RequestError> {
         let keys = self.ticket_keys();
         let examined = self.state.read(|view, live| {
-            let gate = self.gate(&keys, self.state.estimate(live));
-            examine(view, &gate, submission)
+            let context = self.admission_context(&keys, self.state.estimate_time_ms(live));
+            examine(view, &context, submission)
         });
-        Ok(match self.readable(examined)? {
+        Ok(match self.ok_or_unavailable(examined)? {
             Ok(pending) => {
-                let hold = self.verifier.hold(pending.signatures()).await;
-                pending.decide(&hold).map_err(|refused| *refused)
+                let valid = self.verifier.verify(pending.signatures()).await;
+                pending.decide(&valid).map_err(|refused| *refused)
             }
-            Err(kept) => Err(kept),
+            Err(stored) => Err(stored),
         })
     }
 
     /// On a read error, logs it, records any corruption and returns `None`.
-    pub fn noted<T>(&self, read: Result<T, ReadError>) -> Option<T> {
+    pub fn ok_or_report<T>(&self, read: Result<T, ReadError>) -> Option<T> {
         match read {
             Ok(read) => Some(read),
             Err(error) => {
                 tracing::error!(shard = self.shard().0, %error, "cannot read record");
-                self.state.health().note(&error.into());
+                self.state.health().record_error(&error.into());
                 None
             }
         }
     }
 
-    fn readable<T>(&self, read: Result<T, ReadError>) -> Result<T, Refusal> {
-        self.noted(read).ok_or_else(|| ShardError::Unavailable { retry_after_ms: 1_000 }.into())
+    fn ok_or_unavailable<T>(&self, read: Result<T, ReadError>) -> Result<T, RequestError> {
+        self.ok_or_report(read).ok_or_else(|| ShardError::Unavailable { retry_after_ms: 1_000 }.into())
     }
 
     /// Proposes a verified command and waits for the result.
-    pub async fn propose(&self, envelope: Envelope, deadline: Instant) -> Result<Committed, Refusal> {
+    pub async fn propose(&self, envelope: Envelope, deadline: Instant) -> Result<CommitResult, RequestError> {
         let (reply, decided) = oneshot::channel();
         let proposal = Proposal { envelope, deadline, reply };
         if self.proposals.try_send(proposal).is_err() {
             metrics::counter!(crate::metrics::PROPOSALS_SHED).increment(1);
             return Err(ShardError::Overloaded { retry_after_ms: 100 }.into());
         }
-        let wait = deadline.saturating_duration_since(Instant::now()) + DECIDE_WITHIN;
+        let wait = deadline.saturating_duration_since(Instant::now()) + COMMIT_TIMEOUT;
         match timeout(wait, decided).await {
             Ok(Ok(result)) => result,
             // The proposer stopped or timed out, and the command may be in the log.
@@ -304,12 +304,12 @@ impl Replica {
     }
 
     /// ReadIndex: confirms that this replica is the leader and has applied everything committed before the call.
-    pub async fn confirm(&self) -> Result<(), Refusal> {
+    pub async fn read_index(&self) -> Result<(), RequestError> {
         #[cfg(kindred_mutants)]
-        if self.is_confirmed_by_mistake() {
+        if self.mutant_skips_read_index() {
             return Ok(());
         }
-        let confirmed = timeout(READ_WITHIN, async {
+        let confirmed = timeout(READ_INDEX_TIMEOUT, async {
             let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
             Ok(linearizer.await_ready(&self.raft).await)
         });
@@ -331,69 +331,69 @@ impl Replica {
     }
 
     #[cfg(kindred_mutants)]
-    fn is_confirmed_by_mistake(&self) -> bool {
+    fn mutant_skips_read_index(&self) -> bool {
         let before = *self.confirmed.lock();
         let is_recent = before.is_some_and(|at| at.elapsed() < Duration::from_secs(5));
         let trusts = kindred_core::mutants::is("read-from-role")
             || (kindred_core::mutants::is("read-index-reused") && is_recent)
-            || (kindred_core::mutants::is("lease-read-in-transfer") && self.has_lease_by_mistake())
-            || (kindred_core::mutants::is("lease-from-reply") && self.has_lease_from_replies());
-        trusts && self.leads()
+            || (kindred_core::mutants::is("lease-read-in-transfer") && self.mutant_has_lease())
+            || (kindred_core::mutants::is("lease-from-reply") && self.mutant_has_lease_from_replies());
+        trusts && self.is_leader()
     }
 
     /// Mutant: a read lease that ignores leadership transfers.
     #[cfg(kindred_mutants)]
-    fn has_lease_by_mistake(&self) -> bool {
+    fn mutant_has_lease(&self) -> bool {
         leader_age_ms(&self.raft).is_some_and(|age_ms| age_ms < self.raft.config().election_timeout_max)
     }
 
     /// Mutant: a read lease measured from when responses arrived instead of when requests were sent.
     #[cfg(kindred_mutants)]
-    fn has_lease_from_replies(&self) -> bool {
+    fn mutant_has_lease_from_replies(&self) -> bool {
         let lease = Duration::from_millis(self.raft.config().election_timeout_max);
-        let followed_at = |c: &Candidate| self.links.get(&c.member.name)?.followed_at(self.shard().0);
+        let followed_at = |c: &Candidate| self.peers.get(&c.member.name)?.append_acked_at(self.shard().0);
         let candidates = self.candidates();
         let follows = |c: &&Candidate| c.id == self.id || followed_at(c).is_some_and(|at| at.elapsed() < lease);
         candidates.iter().filter(follows).count() * 2 > candidates.len()
     }
 
     /// Leader only.
-    pub async fn query_linearizable(&self, query: &Query) -> Result<Observed, Refusal> {
-        if !self.leads() {
+    pub async fn query_linearizable(&self, query: &Query) -> Result<ReadResult, RequestError> {
+        if !self.is_leader() {
             return Err(self.not_leader());
         }
-        self.confirm().await?;
+        self.read_index().await?;
         if matches!(query, Query::Sessions(_)) {
-            self.bulk.pass().await;
+            self.bulk_throttle.wait_turn().await;
         }
-        let observed = self.look(query, 0)?;
+        let observed = self.run_query(query, 0)?;
         if matches!(&observed.answer, Answer::Ticket(Some(ticket)) if ticket.is_keyless) {
-            self.learn_keys().await?;
-            return self.look(query, 0);
+            self.refresh_keys().await?;
+            return self.run_query(query, 0);
         }
         Ok(observed)
     }
 
     /// Reads local state and reports its staleness.
-    pub fn query_local(&self, query: &Query) -> Result<Observed, Refusal> {
+    pub fn query_local(&self, query: &Query) -> Result<ReadResult, RequestError> {
         let Some(age_ms) = self.age_ms() else {
             return Err(ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS }.into());
         };
-        self.look(query, age_ms)
+        self.run_query(query, age_ms)
     }
 
-    fn look(&self, query: &Query, age_ms: u64) -> Result<Observed, Refusal> {
+    fn run_query(&self, query: &Query, age_ms: u64) -> Result<ReadResult, RequestError> {
         let keys = self.ticket_keys();
-        let looked = self.state.read(|view, live| {
-            let now_ms = self.state.estimate(live);
+        let result = self.state.read(|view, live| {
+            let now_ms = self.state.estimate_time_ms(live);
             let answer = answer(view, &keys, now_ms, query)?;
             let applied_index = live.applied.map_or(0, |id| id.index);
-            Ok(Observed { shard: self.shard(), answer, age_ms, shard_time_ms: now_ms, applied_index })
+            Ok(ReadResult { shard: self.shard(), answer, age_ms, shard_time_ms: now_ms, applied_index })
         });
-        let observed = self.readable(looked)?;
+        let observed = self.ok_or_unavailable(result)?;
         Ok(match query {
-            Query::Sign { key, sealed, message } => {
-                Observed { answer: Answer::Signed(self.keyring.sign(self.home, (key, sealed), message)), ..observed }
+            Query::Sign { key, encrypted, message } => {
+                ReadResult { answer: Answer::Signed(self.keyring.sign(self.home, (key, encrypted), message)), ..observed }
             }
             _ => observed,
         })
@@ -416,8 +416,8 @@ impl Replica {
     }
 
     /// Whether a leader with a quorum made contact within [`LEADER_CONTACT_MAX_MS`].
-    pub fn is_in_touch(&self) -> bool {
-        self.age_ms().is_some_and(|age_ms| age_ms < IN_TOUCH_MS)
+    pub fn has_recent_leader_contact(&self) -> bool {
+        self.age_ms().is_some_and(|age_ms| age_ms < LEADER_CONTACT_MAX_MS)
     }
 
     /// Set at shutdown: the replica gives up leadership and does not accept it.
@@ -432,28 +432,28 @@ impl Replica {
 
     /// False if this replica is or may become the leader and has not loaded the ticket keys yet.
     pub fn has_keys(&self) -> bool {
-        let is_concerned = self.home.is_some() && (self.leads() || self.may_lead());
-        !is_concerned || self.ticket_keys().present().is_some()
+        let needs_keys = self.home.is_some() && (self.is_leader() || self.may_lead());
+        !needs_keys || self.ticket_keys().active().is_some()
     }
 
     /// Whether a leader made contact within the last two ticks.
-    pub fn hears_a_leader(&self) -> bool {
+    pub fn has_active_leader(&self) -> bool {
         self.age_ms().is_some_and(|age_ms| age_ms < 2 * TICK_INTERVAL_MS)
     }
 
     /// Enables or disables campaigning. A replica without the region keys campaigns only if the shard `is_leaderless`,
     /// since it may be the only one with an up-to-date log. It then catches the others up and transfers leadership
     /// ([`crate::members`]).
-    pub fn stand(&self, is_orphaned: bool) {
-        let stands = !self.is_stepping_down() && (is_orphaned || self.may_lead());
-        self.raft.runtime_config().elect(stands);
+    pub fn update_candidacy(&self, is_leaderless: bool) {
+        let campaigns = !self.is_stepping_down() && (is_leaderless || self.may_lead());
+        self.raft.runtime_config().elect(campaigns);
     }
 
     /// Transfers leadership to the first of these voters that is alive, caught up and willing. False if there is none.
-    pub(crate) async fn give_leadership(&self, links: &Links, to: &[u64]) -> bool {
+    pub(crate) async fn transfer_leadership_to(&self, peers: &PeerPool, to: &[u64]) -> bool {
         let candidates = self.candidates();
-        for candidate in to.iter().filter_map(|id| candidates.iter().find(|c| c.id == *id && c.is_fit)) {
-            if self.leads() && self.would_lead(links, candidate).await {
+        for candidate in to.iter().filter_map(|id| candidates.iter().find(|c| c.id == *id && c.is_eligible)) {
+            if self.is_leader() && self.would_lead(peers, candidate).await {
                 tracing::info!(shard = self.shard().0, to = candidate.member.name, "transferring leadership");
                 return self.raft.trigger().transfer_leader(candidate.id).await.is_ok();
             }
@@ -470,59 +470,59 @@ impl Replica {
             let matched = metrics.replication.as_ref().and_then(|progress| progress.get(&id).copied().flatten());
             let matched = matched.map_or(0, |id| id.index);
             let is_alive = acked.is_some_and(|at| (*at).elapsed() < ALIVE_WITHIN);
-            let is_fit = is_alive && matched + BEHIND_MAX >= metrics.last_log_index.unwrap_or(0);
-            Some(Candidate { id, member: membership.get_node(&id)?.clone(), matched, is_fit })
+            let is_eligible = is_alive && matched + TRANSFER_LAG_MAX >= metrics.last_log_index.unwrap_or(0);
+            Some(Candidate { id, member: membership.get_node(&id)?.clone(), matched, is_eligible })
         };
         membership.voter_ids().filter_map(candidate).collect()
     }
 
     /// Asks the target first, because openraft cannot cancel a transfer. If the target refused it, the shard would be
     /// unavailable until the next election.
-    async fn would_lead(&self, links: &Links, candidate: &Candidate) -> bool {
-        self.ask_to_lead(links, &candidate.member.name, candidate.id).await.is_ok()
+    async fn would_lead(&self, peers: &PeerPool, candidate: &Candidate) -> bool {
+        self.ask_to_lead(peers, &candidate.member.name, candidate.id).await.is_ok()
     }
 
     /// Asks a replica whether it would accept leadership. A refusal is [`CallError::Peer`].
-    pub(crate) async fn ask_to_lead(&self, links: &Links, node: &str, id: u64) -> Result<(), CallError> {
-        let link = links.get(node).ok_or(CallError::NotSent)?;
+    pub(crate) async fn ask_to_lead(&self, peers: &PeerPool, node: &str, id: u64) -> Result<(), CallError> {
+        let connection = peers.get(node).ok_or(CallError::NotSent)?;
         let frame = Frame::request(self.shard().0, id, Kind::WouldLead, bytes::Bytes::new());
-        link.call(frame, ASK_WITHIN).await.map(drop)
+        connection.call(frame, WOULD_LEAD_TIMEOUT).await.map(drop)
     }
 
     /// Whether a majority of voters, including this leader, is alive and caught up without replica `id`.
-    pub fn is_well_without(&self, id: u64) -> bool {
+    pub fn has_quorum_without(&self, id: u64) -> bool {
         let candidates = self.candidates();
         // Learners do not count toward the quorum.
         let voters = candidates.len();
-        let fit = candidates.iter().filter(|c| c.id != id && (c.is_fit || c.id == self.id)).count();
-        self.leads() && id != self.id && fit > voters / 2
+        let eligible = candidates.iter().filter(|c| c.id != id && (c.is_eligible || c.id == self.id)).count();
+        self.is_leader() && id != self.id && eligible > voters / 2
     }
 
     /// Stops campaigning and transfers leadership to an eligible voter, preferring the home region. Returns true once
     /// another replica leads, or if this one was not the leader.
-    pub async fn hand_over(&self, links: &Links, within: Duration) -> bool {
+    pub async fn step_down(&self, peers: &PeerPool, time_limit: Duration) -> bool {
         self.stepping_down.store(true, Ordering::Relaxed);
         self.raft.runtime_config().elect(false);
-        if !self.leads() {
+        if !self.is_leader() {
             return true;
         }
-        let mut others: Vec<_> = self.candidates().into_iter().filter(|c| c.id != self.id && c.is_fit).collect();
+        let mut others: Vec<_> = self.candidates().into_iter().filter(|c| c.id != self.id && c.is_eligible).collect();
         let is_home = |c: &Candidate| self.home.is_some_and(|home| c.member.region == home.0);
         others.sort_by_key(|c| std::cmp::Reverse((is_home(c), c.matched)));
         for candidate in others {
-            if self.would_lead(links, &candidate).await
+            if self.would_lead(peers, &candidate).await
                 && self.raft.trigger().transfer_leader(candidate.id).await.is_ok()
             {
-                return self.is_led_by_another(within).await;
+                return self.wait_for_new_leader(time_limit).await;
             }
         }
         false
     }
 
     /// Returns false on timeout.
-    pub(crate) async fn is_led_by_another(&self, within: Duration) -> bool {
+    pub(crate) async fn wait_for_new_leader(&self, time_limit: Duration) -> bool {
         let mut metrics = self.raft.metrics();
-        let led = async {
+        let elected = async {
             while metrics.borrow_watched().current_leader.is_none_or(|leader| leader == self.id) {
                 if metrics.changed().await.is_err() {
                     return false;
@@ -530,7 +530,7 @@ impl Replica {
             }
             true
         };
-        timeout(within, led).await.unwrap_or(false)
+        timeout(time_limit, elected).await.unwrap_or(false)
     }
 
     /// Stops Raft and keeps the log and state.
@@ -541,11 +541,11 @@ impl Replica {
 }
 
 /// Maps a failed write to the error returned for each of the entry's commands.
-pub fn write_refusal(error: &RaftError<Types, ClientWriteError<Types>>) -> Refusal {
+pub fn from_write_error(error: &RaftError<Types, ClientWriteError<Types>>) -> RequestError {
     match error {
         // openraft guarantees that the entry was not appended.
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
-            Refusal::NotLeader(forward.leader_node.as_ref().map(|member| member.name.clone()))
+            RequestError::NotLeader(forward.leader_node.as_ref().map(|member| member.name.clone()))
         }
         _ => ShardError::OutcomeUnknown.into(),
     }
@@ -553,6 +553,6 @@ pub fn write_refusal(error: &RaftError<Types, ClientWriteError<Types>>) -> Refus
 
 /// Whether another region may turn this command into a suspension (docs/design/sharding.md). The client then has that
 /// region's nonce, and a leader without a quorum must not keep demanding one of its own.
-fn may_be_held(submission: &Submission) -> bool {
+fn may_become_suspension(submission: &Submission) -> bool {
     submission.proof.is_some() && matches!(submission.envelope.command, Command::Unlink { .. })
 }

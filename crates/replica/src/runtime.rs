@@ -14,12 +14,12 @@ use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _, TryRng};
 
 thread_local! {
-    static RNG: RefCell<SmallRng> = RefCell::new(jitter());
+    static RNG: RefCell<SmallRng> = RefCell::new(default_rng());
 }
 
 /// Used only for election timeouts and snapshot ids, never for identities or secrets.
 #[expect(clippy::disallowed_methods, reason = "openraft gets randomness from its runtime, not from Env; see `seed`")]
-fn jitter() -> SmallRng {
+fn default_rng() -> SmallRng {
     rand::make_rng()
 }
 

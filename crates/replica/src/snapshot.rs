@@ -24,9 +24,9 @@ use tokio::time::sleep;
 
 use crate::codec::{Compact, Malformed};
 use crate::error::Error;
-use crate::frames::{Failed, Failure, Frame, Kind};
+use crate::frames::{PeerError, Failure, Frame, Kind};
 use crate::health::Health;
-use crate::link::{CallError, ERROR_DELAY, Link};
+use crate::link::{CallError, ERROR_DELAY, PeerConnection};
 use crate::network::unreachable;
 use crate::state::State;
 use crate::types::{Raft, SnapshotMeta, Types, Vote};
@@ -34,9 +34,9 @@ use crate::types::{Raft, SnapshotMeta, Types, Vote};
 const CHUNK_PAIRS_MAX: usize = 1_024;
 /// A chunk is sent once it reaches this size. A single record is much smaller.
 const CHUNK_BYTES: usize = 1 << 20;
-const CHUNK_WITHIN: Duration = Duration::from_secs(10);
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Attempts per chunk before the error is reported to openraft.
-const CHUNK_TRIES_MAX: u32 = 5;
+const CHUNK_ATTEMPTS_MAX: u32 = 5;
 
 type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotData>;
 
@@ -97,20 +97,20 @@ impl SnapshotData {
             cursor.from = [last.as_slice(), &[0]].concat();
         }
         // Verify checksums, so that undetected corruption does not spread to a healthy replica.
-        if let Some(Err(rotten)) = found.iter().map(|(_, value)| codec::whole(value)).find(Result::is_err) {
-            let error = Error::from(rotten);
-            health.note(&error);
+        if let Some(Err(corrupt)) = found.iter().map(|(_, value)| codec::verify_checksum(value)).find(Result::is_err) {
+            let error = Error::from(corrupt);
+            health.record_error(&error);
             return Err(error);
         }
         #[cfg(kindred_mutants)]
-        found.retain(|(key, _)| !is_left_out_by_mistake(key));
+        found.retain(|(key, _)| !mutant_omits_key(key));
         let without_prefix = |(key, value): (Vec<u8>, Bytes)| (Bytes::from(key).slice(prefix.len()..), value);
         Ok(Some(found.into_iter().map(without_prefix).collect()))
     }
 }
 
 #[cfg(kindred_mutants)]
-fn is_left_out_by_mistake(key: &[u8]) -> bool {
+fn mutant_omits_key(key: &[u8]) -> bool {
     use kindred_core::state::Key;
     match keys::parse_state(key) {
         Ok((_, _, Key::Tombstone(..) | Key::KeyIndex(..))) => kindred_core::mutants::is("snapshot-without-tombstones"),
@@ -137,71 +137,71 @@ pub(crate) struct Chunk {
 }
 
 impl Compact for Chunk {
-    fn put(&self, out: &mut BytesMut) {
-        self.vote.put(out);
-        self.meta.encode().put(out);
-        self.snapshot.put(out);
-        self.sequence.put(out);
-        self.last.put(out);
-        u32::try_from(self.pairs.len()).unwrap_or(u32::MAX).put(out);
+    fn write_to(&self, out: &mut BytesMut) {
+        self.vote.write_to(out);
+        self.meta.encode().write_to(out);
+        self.snapshot.write_to(out);
+        self.sequence.write_to(out);
+        self.last.write_to(out);
+        u32::try_from(self.pairs.len()).unwrap_or(u32::MAX).write_to(out);
         for (key, value) in &self.pairs {
-            key.put(out);
-            value.put(out);
+            key.write_to(out);
+            value.write_to(out);
         }
     }
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
         Ok(Self {
-            vote: Vote::take(input)?,
-            meta: SnapshotMeta::decode(Bytes::take(input)?)?,
-            snapshot: u64::take(input)?,
-            sequence: u32::take(input)?,
-            last: bool::take(input)?,
-            pairs: (0..u32::take(input)?)
-                .map(|_| Ok((Bytes::take(input)?, Bytes::take(input)?)))
+            vote: Vote::read_from(input)?,
+            meta: SnapshotMeta::decode(Bytes::read_from(input)?)?,
+            snapshot: u64::read_from(input)?,
+            sequence: u32::read_from(input)?,
+            last: bool::read_from(input)?,
+            pairs: (0..u32::read_from(input)?)
+                .map(|_| Ok((Bytes::read_from(input)?, Bytes::read_from(input)?)))
                 .collect::<Result<_, Malformed>>()?,
         })
     }
 }
 
-pub(crate) enum Answer {
+pub(crate) enum ChunkResponse {
     /// The sequence number to send next.
     Next(u32),
     /// The transfer is over: the snapshot was installed, or the receiver has a higher vote.
     Vote(Vote),
 }
 
-impl Compact for Answer {
-    fn put(&self, out: &mut BytesMut) {
+impl Compact for ChunkResponse {
+    fn write_to(&self, out: &mut BytesMut) {
         match self {
             Self::Next(sequence) => {
-                0u8.put(out);
-                sequence.put(out);
+                0u8.write_to(out);
+                sequence.write_to(out);
             }
             Self::Vote(vote) => {
-                1u8.put(out);
-                vote.put(out);
+                1u8.write_to(out);
+                vote.write_to(out);
             }
         }
     }
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        match u8::take(input)? {
-            0 => Ok(Self::Next(u32::take(input)?)),
-            1 => Ok(Self::Vote(Vote::take(input)?)),
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        match u8::read_from(input)? {
+            0 => Ok(Self::Next(u32::read_from(input)?)),
+            1 => Ok(Self::Vote(Vote::read_from(input)?)),
             _ => Err(Malformed("snapshot response")),
         }
     }
 }
 
-fn streaming(error: &CallError) -> StreamingError<Types> {
+fn to_streaming_error(error: &CallError) -> StreamingError<Types> {
     match error {
-        CallError::NotSent | CallError::Failed(_) => StreamingError::Unreachable(unreachable(error)),
-        CallError::Lost | CallError::Timeout => StreamingError::Network(NetworkError::new(error)),
+        CallError::NotSent | CallError::Peer(_) => StreamingError::Unreachable(unreachable(error)),
+        CallError::ConnectionLost | CallError::Timeout => StreamingError::Network(NetworkError::new(error)),
     }
 }
 
 /// Sends a snapshot to `to` (shard, replica id) and returns the receiver's vote.
 pub async fn send_snapshot(
-    link: Arc<Link>,
+    connection: Arc<PeerConnection>,
     to: (u32, u64),
     vote: Vote,
     snapshot: Snapshot,
@@ -213,11 +213,11 @@ pub async fn send_snapshot(
         let read = snapshot.snapshot.chunk(&mut cursor);
         let pairs = read.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?.unwrap_or_default();
         let chunk = Chunk { vote, meta: snapshot.meta.clone(), snapshot: id, sequence, last: cursor.done, pairs };
-        let payload = codec::seal(codec::Kind::Chunk, &chunk.encode());
-        match send_chunk(&link, to, payload).await? {
-            Answer::Vote(vote) => return Ok(vote),
-            Answer::Next(next) if next == sequence + 1 && !chunk.last => sequence = next,
-            Answer::Next(_) => {
+        let payload = codec::wrap_record(codec::Kind::Chunk, &chunk.encode());
+        match send_chunk(&connection, to, payload).await? {
+            ChunkResponse::Vote(vote) => return Ok(vote),
+            ChunkResponse::Next(next) if next == sequence + 1 && !chunk.last => sequence = next,
+            ChunkResponse::Next(_) => {
                 // The receiver lost its staged chunks. openraft restarts with a new snapshot.
                 sleep(ERROR_DELAY).await;
                 return Err(StreamingError::Network(NetworkError::new(&Malformed("snapshot sequence: the receiver restarted"))));
@@ -227,24 +227,24 @@ pub async fn send_snapshot(
 }
 
 async fn send_chunk(
-    link: &Arc<Link>,
+    connection: &Arc<PeerConnection>,
     (shard, replica): (u32, u64),
     payload: Bytes,
-) -> Result<Answer, StreamingError<Types>> {
-    let mut tries = 0;
+) -> Result<ChunkResponse, StreamingError<Types>> {
+    let mut attempts = 0;
     loop {
         let frame = Frame::request(shard, replica, Kind::Snapshot, payload.clone());
-        match link.call(frame, CHUNK_WITHIN).await {
-            Ok(answer) => {
-                return Answer::decode(answer).map_err(|error| StreamingError::Network(NetworkError::new(&error)));
+        match connection.call(frame, CHUNK_TIMEOUT).await {
+            Ok(response) => {
+                return ChunkResponse::decode(response).map_err(|error| StreamingError::Network(NetworkError::new(&error)));
             }
             Err(error) => {
-                tries += 1;
-                if tries >= CHUNK_TRIES_MAX || matches!(error, CallError::Failed(_)) {
+                attempts += 1;
+                if attempts >= CHUNK_ATTEMPTS_MAX || matches!(error, CallError::Peer(_)) {
                     sleep(ERROR_DELAY).await;
-                    return Err(streaming(&error));
+                    return Err(to_streaming_error(&error));
                 }
-                sleep(ERROR_DELAY * tries).await;
+                sleep(ERROR_DELAY * attempts).await;
             }
         }
     }
@@ -252,7 +252,7 @@ async fn send_chunk(
 
 /// Receives one snapshot at a time. A new transfer replaces the current one.
 #[derive(Default)]
-pub struct Receiver(Mutex<Option<Staging>>);
+pub struct SnapshotReceiver(Mutex<Option<Staging>>);
 
 struct Staging {
     snapshot: u64,
@@ -260,25 +260,25 @@ struct Staging {
     generation: u32,
 }
 
-impl Receiver {
+impl SnapshotReceiver {
     /// Stages one chunk, and installs the snapshot after the last.
-    pub async fn receive(&self, payload: Bytes, state: &State, raft: &Raft) -> Result<Bytes, Failed> {
-        let sealed = codec::open(codec::Kind::Chunk, &payload).map_err(|_| Failed::from(Failure::Refused))?;
-        let chunk = Chunk::decode(sealed)?;
-        let ours = raft.metrics().borrow_watched().vote;
-        if chunk.vote < ours {
-            return Ok(Answer::Vote(ours).encode());
+    pub async fn receive(&self, payload: Bytes, state: &State, raft: &Raft) -> Result<Bytes, PeerError> {
+        let body = codec::unwrap_record(codec::Kind::Chunk, &payload).map_err(|_| PeerError::from(Failure::Refused))?;
+        let chunk = Chunk::decode(body)?;
+        let own_vote = raft.metrics().borrow_watched().vote;
+        if chunk.vote < own_vote {
+            return Ok(ChunkResponse::Vote(own_vote).encode());
         }
         let Some(generation) = self.stage(&chunk, state)? else {
             let next = self.0.lock().as_ref().map_or(0, |s| s.next);
-            return Ok(Answer::Next(next).encode());
+            return Ok(ChunkResponse::Next(next).encode());
         };
         if !chunk.last {
-            return Ok(Answer::Next(chunk.sequence + 1).encode());
+            return Ok(ChunkResponse::Next(chunk.sequence + 1).encode());
         }
         let snapshot = Snapshot { meta: chunk.meta, snapshot: SnapshotData(Data::Staged { generation }) };
         match raft.install_full_snapshot(chunk.vote, snapshot).await {
-            Ok(response) => Ok(Answer::Vote(response.vote).encode()),
+            Ok(response) => Ok(ChunkResponse::Vote(response.vote).encode()),
             Err(error) => {
                 tracing::error!(shard = state.shard.0, %error, "cannot install snapshot");
                 Err(Failure::Unavailable.into())
@@ -287,7 +287,7 @@ impl Receiver {
     }
 
     /// Writes the chunk if it is the next in sequence. Returns its generation, or `None` if it is out of order.
-    fn stage(&self, chunk: &Chunk, state: &State) -> Result<Option<u32>, Failed> {
+    fn stage(&self, chunk: &Chunk, state: &State) -> Result<Option<u32>, PeerError> {
         let mut staging = self.0.lock();
         if chunk.sequence == 0 && staging.as_ref().is_none_or(|s| s.snapshot != chunk.snapshot) {
             let fresh = Staging { snapshot: chunk.snapshot, next: 0, generation: state.stage() };
@@ -308,7 +308,7 @@ impl Receiver {
         let written = state.stage_pairs(current.generation, chunk.pairs.clone());
         written.map_err(|error| {
             tracing::error!(shard = state.shard.0, %error, "cannot write snapshot chunk");
-            Failed::from(Failure::Unavailable)
+            PeerError::from(Failure::Unavailable)
         })?;
         current.next += 1;
         let generation = current.generation;

@@ -18,14 +18,14 @@ use kindred_store::log_writer::LogWriter;
 use kindred_store::state::{StateView, writes};
 use tokio::sync::watch;
 
-use crate::cache::{CachedView, Records, Space};
-use crate::codec::{Compact, Malformed, take_option};
+use crate::cache::{CachedView, RecordCache, Namespace};
+use crate::codec::{Compact, Malformed, read_option};
 use crate::error::Error;
 use crate::health::Health;
 use crate::log_store::{put_meta, read_meta};
-use crate::maps::Maps;
-use crate::points::LinkPoints;
-use crate::survey::Tap;
+use crate::maps::SharedShardMap;
+use crate::points::LinkFailpoints;
+use crate::survey::WriteTap;
 use crate::types::{LogId, StoredMembership};
 
 /// The generation in use until a snapshot is installed.
@@ -38,20 +38,20 @@ pub struct State {
     pub region: RegionIndex,
     engine: Arc<dyn Engine>,
     env: Env,
-    live: RwLock<Live>,
+    live: RwLock<LiveState>,
     watchers: Watchers,
     effects: watch::Sender<u64>,
     applied: watch::Sender<u64>,
     entries_applied: AtomicU64,
     /// Whether the shard holds any suspensions.
-    suspends: AtomicBool,
+    has_suspensions: AtomicBool,
     health: Arc<Health>,
     log_writer: LogWriter,
-    records: Arc<Records>,
-    points: LinkPoints,
-    maps: Maps,
+    records: Arc<RecordCache>,
+    failpoints: LinkFailpoints,
+    shard_map: SharedShardMap,
     /// Reports writes to a running slot scan.
-    pub(crate) tap: Tap,
+    pub(crate) write_tap: WriteTap,
     /// The next generation for staging a snapshot. Never reused within a process.
     next_generation: Mutex<u32>,
     #[cfg(kindred_mutants)]
@@ -59,20 +59,20 @@ pub struct State {
 }
 
 /// Dependencies of a replica's state and log store.
-pub struct Opening {
+pub struct StorageContext {
     pub engine: Arc<dyn Engine>,
     /// For writes that must be durable.
     pub log_writer: LogWriter,
     pub env: Env,
     pub health: Arc<Health>,
-    pub records: Arc<Records>,
-    pub points: LinkPoints,
+    pub records: Arc<RecordCache>,
+    pub failpoints: LinkFailpoints,
     /// Updated with every applied shard map.
-    pub maps: Maps,
+    pub shard_map: SharedShardMap,
 }
 
 /// The position of the applied state.
-pub struct Live {
+pub struct LiveState {
     /// Key prefix of the live state. Installing a snapshot switches to a new generation.
     pub generation: u32,
     pub applied: Option<LogId>,
@@ -81,57 +81,57 @@ pub struct Live {
     pub time_ms: u64,
     /// Local monotonic time at which `time_ms` was applied.
     seen_at_ms: u64,
-    space: Space,
+    namespace: Namespace,
 }
 
 /// The persisted part of [`Live`].
-pub(crate) struct Applied {
+pub(crate) struct AppliedMeta {
     pub(crate) generation: u32,
     pub(crate) applied: Option<LogId>,
     pub(crate) membership: StoredMembership,
 }
 
-impl Compact for Applied {
-    fn put(&self, out: &mut BytesMut) {
-        self.generation.put(out);
-        self.applied.put(out);
-        self.membership.put(out);
+impl Compact for AppliedMeta {
+    fn write_to(&self, out: &mut BytesMut) {
+        self.generation.write_to(out);
+        self.applied.write_to(out);
+        self.membership.write_to(out);
     }
-    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
         Ok(Self {
-            generation: u32::take(input)?,
-            applied: take_option(input)?,
-            membership: StoredMembership::take(input)?,
+            generation: u32::read_from(input)?,
+            applied: read_option(input)?,
+            membership: StoredMembership::read_from(input)?,
         })
     }
 }
 
 /// Decodes the generation and last applied log id from a [`MetaKey::Applied`] value, for offline inspection.
-pub fn stood_at(record: &Bytes) -> Option<(u32, Option<LogId>)> {
-    let mut stored = kindred_store::codec::open(MetaKey::Applied.kind(), record).ok()?;
+pub fn decode_position(record: &Bytes) -> Option<(u32, Option<LogId>)> {
+    let mut stored = kindred_store::codec::unwrap_record(MetaKey::Applied.kind(), record).ok()?;
     // Skip the membership that follows; it is large and not needed.
-    Some((u32::take(&mut stored).ok()?, take_option(&mut stored).ok()?))
+    Some((u32::read_from(&mut stored).ok()?, read_option(&mut stored).ok()?))
 }
 
 /// Decodes the voter ids from a [`MetaKey::Applied`] value. A joint configuration has two sets, the new one last.
-pub fn voters_at(record: &Bytes) -> Option<Vec<BTreeSet<u64>>> {
-    let stored = kindred_store::codec::open(MetaKey::Applied.kind(), record).ok()?;
-    Some(Applied::decode(stored).ok()?.membership.membership().get_joint_config().clone())
+pub fn decode_voters(record: &Bytes) -> Option<Vec<BTreeSet<u64>>> {
+    let stored = kindred_store::codec::unwrap_record(MetaKey::Applied.kind(), record).ok()?;
+    Some(AppliedMeta::decode(stored).ok()?.membership.membership().get_joint_config().clone())
 }
 
 impl State {
     /// Opens the shard's state and deletes leftovers of interrupted snapshots.
-    pub fn open(opening: Opening, shard: ShardId, region: RegionIndex) -> Result<Self, Error> {
-        let Opening { engine, log_writer, env, health, records, points, maps } = opening;
-        let stored = read_meta::<Applied>(engine.as_ref(), shard, MetaKey::Applied)?;
+    pub fn open(context: StorageContext, shard: ShardId, region: RegionIndex) -> Result<Self, Error> {
+        let StorageContext { engine, log_writer, env, health, records, failpoints, shard_map } = context;
+        let stored = read_meta::<AppliedMeta>(engine.as_ref(), shard, MetaKey::Applied)?;
         let (generation, applied, membership) = match stored {
             Some(stored) => (stored.generation, stored.applied, stored.membership),
             None => (FIRST_GENERATION, None, StoredMembership::default()),
         };
-        engine.commit(others(shard, generation), Durability::Buffered)?;
-        let Shard { time_ms, suspending, .. } = begin(StateView::new(engine.as_ref(), shard, generation), &maps)?;
-        let (seen_at_ms, space) = (env.clock.monotonic_ms(), records.space());
-        let live = Live { generation, applied, membership, time_ms, seen_at_ms, space };
+        engine.commit(delete_other_generations(shard, generation), Durability::Buffered)?;
+        let Shard { time_ms, suspended_accounts, .. } = load_shard(StateView::new(engine.as_ref(), shard, generation), &shard_map)?;
+        let (seen_at_ms, namespace) = (env.clock.monotonic_ms(), records.new_namespace());
+        let live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace };
         Ok(Self {
             shard,
             region,
@@ -142,37 +142,37 @@ impl State {
             watchers: Watchers::default(),
             effects: watch::Sender::new(0),
             entries_applied: AtomicU64::new(0),
-            suspends: AtomicBool::new(suspending > 0),
+            has_suspensions: AtomicBool::new(suspended_accounts > 0),
             health,
             log_writer,
             records,
-            points,
-            maps,
-            tap: Tap::default(),
+            failpoints,
+            shard_map,
+            write_tap: WriteTap::default(),
             next_generation: Mutex::new(generation + 1),
             #[cfg(kindred_mutants)]
             before_latest: Mutex::default(),
         })
     }
 
-    pub fn points(&self) -> &LinkPoints {
-        &self.points
+    pub fn failpoints(&self) -> &LinkFailpoints {
+        &self.failpoints
     }
 
     /// Runs `read` on a consistent view. This blocks applying entries, so keep it short.
-    pub fn read<T>(&self, look: impl FnOnce(&CachedView<'_>, &Live) -> T) -> T {
+    pub fn read<T>(&self, read: impl FnOnce(&CachedView<'_>, &LiveState) -> T) -> T {
         let live = self.live.read();
         let stored = StateView::new(self.engine.as_ref(), self.shard, live.generation);
-        look(&CachedView::new(stored, &self.records, live.space), &live)
+        read(&CachedView::new(stored, &self.records, live.namespace), &live)
     }
 
     /// The shard time that an entry proposed now would get.
     pub fn now_ms(&self) -> u64 {
-        self.estimate(&self.live.read())
+        self.estimate_time_ms(&self.live.read())
     }
 
     /// [`Self::now_ms`] for callers inside [`Self::read`]. Capped, so that an isolated replica does not run ahead.
-    pub fn estimate(&self, live: &Live) -> u64 {
+    pub fn estimate_time_ms(&self, live: &LiveState) -> u64 {
         let since_ms = self.env.clock.monotonic_ms().saturating_sub(live.seen_at_ms);
         live.time_ms + since_ms.min(SHARD_TIME_STEP_MS_MAX)
     }
@@ -197,18 +197,18 @@ impl State {
     }
 
     /// Whether the shard holds suspensions for accounts of other regions.
-    pub fn suspends(&self) -> bool {
-        self.suspends.load(Ordering::Relaxed)
+    pub fn has_suspensions(&self) -> bool {
+        self.has_suspensions.load(Ordering::Relaxed)
     }
 
     /// See [`kindred_wire::shards::Shards::changed`].
-    pub fn watch(&self, aggregate: Aggregate) -> Watching {
+    pub fn watch(&self, aggregate: Aggregate) -> Watcher {
         self.watchers.watch(aggregate)
     }
 
     /// Waits for any write in progress and blocks all further writes.
     pub fn retire(&self) {
-        let _writing = self.live.write();
+        let _guard = self.live.write();
         self.health.retire();
     }
 
@@ -217,26 +217,26 @@ impl State {
     }
 
     /// Atomically commits an entry's changes and the applied index.
-    pub fn commit(&self, change: Committing) -> Result<(), Error> {
+    pub fn commit(&self, change: EntryChanges) -> Result<(), Error> {
         let mut live = self.live.write();
         self.health.check()?;
         let membership = change.membership.unwrap_or_else(|| live.membership.clone());
         let mut batch = writes(self.shard, live.generation, &change.changes);
-        let record = Applied { generation: live.generation, applied: Some(change.log_id), membership };
+        let record = AppliedMeta { generation: live.generation, applied: Some(change.log_id), membership };
         batch.push(put_meta(self.shard, MetaKey::Applied, &record));
         #[cfg(kindred_mutants)]
-        let batch = self.written_by_mistake(batch)?;
-        self.tap.writes(&batch);
+        let batch = self.mutant_split_batch(batch)?;
+        self.write_tap.record_writes(&batch);
         self.engine.commit(batch, Durability::Buffered)?;
         // The shard record sorts first and changes in every entry that has commands.
         if let Some((Key::Shard, Some(Record::Shard(shard)))) = change.changes.first() {
-            self.suspends.store(shard.suspending > 0, Ordering::Relaxed);
+            self.has_suspensions.store(shard.suspended_accounts > 0, Ordering::Relaxed);
         }
         // The map sorts last. Publish it now, so that a caller that gets `WrongShard` can find the new owner.
         if let Some((Key::Map, Some(Record::Map(map)))) = change.changes.last() {
-            self.maps.hear(map);
+            self.shard_map.observe(map);
         }
-        self.records.committed(live.space, change.changes);
+        self.records.apply_changes(live.namespace, change.changes);
         live.membership = record.membership;
         live.applied = Some(change.log_id);
         if let Some(time_ms) = change.time_ms {
@@ -246,7 +246,7 @@ impl State {
         drop(live);
         self.entries_applied.fetch_add(1, Ordering::Relaxed);
         self.applied.send_replace(change.log_id.index);
-        self.watchers.touch(&change.touched);
+        self.watchers.notify(&change.touched);
         if change.effects {
             self.effects.send_modify(|n| *n += 1);
         }
@@ -254,14 +254,14 @@ impl State {
     }
 
     /// Takes a point-in-time snapshot.
-    pub fn freeze(&self) -> Result<Frozen, Error> {
+    pub fn freeze(&self) -> Result<StateSnapshot, Error> {
         let live = self.live.read();
         let (applied, membership, generation) = (live.applied, live.membership.clone(), live.generation);
         #[cfg(kindred_mutants)]
         if let Some(read) = self.before_latest.lock().take() {
-            return Ok(Frozen { read, applied, membership, generation });
+            return Ok(StateSnapshot { read, applied, membership, generation });
         }
-        Ok(Frozen { read: self.engine.snapshot()?, applied, membership, generation })
+        Ok(StateSnapshot { read: self.engine.snapshot()?, applied, membership, generation })
     }
 
     /// Allocates a generation for staging a snapshot.
@@ -297,23 +297,23 @@ impl State {
         membership: StoredMembership,
     ) -> Result<(), Error> {
         self.health.check()?;
-        let Shard { time_ms, suspending, .. } =
-            begin(StateView::new(self.engine.as_ref(), self.shard, generation), &self.maps)?;
-        let record = Applied { generation, applied, membership: membership.clone() };
+        let Shard { time_ms, suspended_accounts, .. } =
+            load_shard(StateView::new(self.engine.as_ref(), self.shard, generation), &self.shard_map)?;
+        let record = AppliedMeta { generation, applied, membership: membership.clone() };
         // Use the log writer, which terminates the node if a sync fails. Readers see the old state until the switch.
         self.log_writer.write(vec![put_meta(self.shard, MetaKey::Applied, &record)]).await?;
         {
             let mut live = self.live.write();
-            let (seen_at_ms, space) = (self.env.clock.monotonic_ms(), self.records.space());
+            let (seen_at_ms, namespace) = (self.env.clock.monotonic_ms(), self.records.new_namespace());
             #[cfg(kindred_mutants)]
-            let space = if kindred_core::mutants::is("cache-outlives-install") { live.space } else { space };
-            *live = Live { generation, applied, membership, time_ms, seen_at_ms, space };
-            self.tap.void();
-            self.suspends.store(suspending > 0, Ordering::Relaxed);
-            self.engine.commit(others(self.shard, generation), Durability::Buffered)?;
+            let namespace = if kindred_core::mutants::is("cache-outlives-install") { live.namespace } else { namespace };
+            *live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace };
+            self.write_tap.invalidate();
+            self.has_suspensions.store(suspended_accounts > 0, Ordering::Relaxed);
+            self.engine.commit(delete_other_generations(self.shard, generation), Durability::Buffered)?;
         }
         self.applied.send_replace(applied.map_or(0, |id| id.index));
-        self.watchers.touch_all();
+        self.watchers.notify_all();
         self.effects.send_modify(|n| *n += 1);
         Ok(())
     }
@@ -323,11 +323,11 @@ impl State {
 #[cfg(kindred_mutants)]
 impl State {
     /// Restamps the entry with local time or entropy.
-    pub fn stamped_by_mistake(&self, entry: kindred_core::command::Entry) -> kindred_core::command::Entry {
+    pub fn mutant_restamp(&self, entry: kindred_core::command::Entry) -> kindred_core::command::Entry {
         use kindred_core::command::Entry;
         if kindred_core::mutants::is("apply-local-clock") {
             let live = self.live.read();
-            return Entry { elapsed_ms: self.estimate(&live) - live.time_ms, ..entry };
+            return Entry { elapsed_ms: self.estimate_time_ms(&live) - live.time_ms, ..entry };
         }
         if kindred_core::mutants::is("apply-local-entropy") {
             return Entry { entropy: self.env.random(), ..entry };
@@ -336,7 +336,7 @@ impl State {
     }
 
     /// Returns the part of the batch that remains to be written.
-    fn written_by_mistake(&self, mut batch: Batch) -> Result<Batch, Error> {
+    fn mutant_split_batch(&self, mut batch: Batch) -> Result<Batch, Error> {
         if kindred_core::mutants::is("snapshot-label-late") {
             let before = self.engine.snapshot()?;
             *self.before_latest.lock() = Some(before);
@@ -350,18 +350,18 @@ impl State {
     }
 
     /// Caches a response from another replica.
-    pub fn remember_by_mistake(&self, answer: &kindred_core::command::Answer) {
+    pub fn mutant_cache_answer(&self, answer: &kindred_core::command::Answer) {
         if let (true, kindred_core::command::Answer::Account(Some(account))) =
             (kindred_core::mutants::is("forwarded-read-cached"), answer)
         {
             let record = Some(Record::Account(account.as_ref().clone()));
-            self.records.committed(self.live.read().space, vec![(Key::Account(account.id.clone()), record)]);
+            self.records.apply_changes(self.live.read().namespace, vec![(Key::Account(account.id.clone()), record)]);
         }
     }
 }
 
 /// Deletes every other generation.
-pub(crate) fn others(shard: ShardId, generation: u32) -> Batch {
+pub(crate) fn delete_other_generations(shard: ShardId, generation: u32) -> Batch {
     let (first, _) = keys::state_range(shard, 0);
     let (from, to) = keys::state_range(shard, generation);
     let (_, last) = keys::state_range(shard, u32::MAX);
@@ -369,7 +369,7 @@ pub(crate) fn others(shard: ShardId, generation: u32) -> Batch {
 }
 
 /// A point-in-time snapshot of the state.
-pub struct Frozen {
+pub struct StateSnapshot {
     pub read: Box<dyn Read>,
     pub applied: Option<LogId>,
     pub membership: StoredMembership,
@@ -377,7 +377,7 @@ pub struct Frozen {
 }
 
 /// The result of applying one entry.
-pub struct Committing {
+pub struct EntryChanges {
     pub log_id: LogId,
     pub changes: Vec<kindred_core::state::Change>,
     /// Set if the entry changed it.
@@ -391,8 +391,8 @@ pub struct Committing {
 }
 
 /// Loads the shard record and publishes the stored shard map to the node.
-fn begin(view: StateView<'_>, maps: &Maps) -> Result<Shard, Error> {
-    ShardMap::of(&view)?.iter().for_each(|map| maps.hear(map));
+fn load_shard(view: StateView<'_>, shard_map: &SharedShardMap) -> Result<Shard, Error> {
+    ShardMap::of(&view)?.iter().for_each(|map| shard_map.observe(map));
     Ok(Shard::of(&view)?)
 }
 
@@ -403,33 +403,33 @@ type Senders = Arc<Mutex<BTreeMap<Aggregate, watch::Sender<u64>>>>;
 struct Watchers(Senders);
 
 impl Watchers {
-    fn watch(&self, aggregate: Aggregate) -> Watching {
+    fn watch(&self, aggregate: Aggregate) -> Watcher {
         let mut senders = self.0.lock();
         let sender = senders.entry(aggregate.clone()).or_insert_with(|| watch::Sender::new(0));
-        Watching { changes: sender.subscribe(), senders: self.0.clone(), aggregate }
+        Watcher { changes: sender.subscribe(), senders: self.0.clone(), aggregate }
     }
 
-    fn touch(&self, touched: &[Aggregate]) {
+    fn notify(&self, touched: &[Aggregate]) {
         let senders = self.0.lock();
         for sender in touched.iter().filter_map(|aggregate| senders.get(aggregate)) {
             sender.send_modify(|n| *n += 1);
         }
     }
 
-    fn touch_all(&self) {
+    fn notify_all(&self) {
         let senders = self.0.lock();
         senders.values().for_each(|sender| sender.send_modify(|n| *n += 1));
     }
 }
 
 /// A subscription to changes of one aggregate.
-pub struct Watching {
+pub struct Watcher {
     changes: watch::Receiver<u64>,
     senders: Senders,
     aggregate: Aggregate,
 }
 
-impl Watching {
+impl Watcher {
     /// Completes on the next change since subscribing.
     pub async fn changed(&mut self) {
         if self.changes.changed().await.is_err() {
@@ -438,7 +438,7 @@ impl Watching {
     }
 }
 
-impl Drop for Watching {
+impl Drop for Watcher {
     fn drop(&mut self) {
         let mut senders = self.senders.lock();
         if senders.get(&self.aggregate).is_some_and(|sender| sender.receiver_count() <= 1) {

@@ -19,43 +19,43 @@ use crate::state::State;
 /// About 50 MiB. Slots that do not fit wait for the next scan, but one slot is always covered.
 const KEYS_MAX: usize = 400_000;
 /// Keys read per acquisition of the state lock.
-const KEYS_READ: usize = 512;
+const PAGE_KEYS: usize = 512;
 
 /// Reports a state's writes to the running scan, if any.
 #[derive(Default)]
-pub(crate) struct Tap(Mutex<Weak<Mutex<Found>>>);
+pub(crate) struct WriteTap(Mutex<Weak<Mutex<ScanState>>>);
 
 /// The keys of some slots, kept up to date until dropped.
-pub(crate) struct Survey(Arc<Mutex<Found>>);
+pub(crate) struct SlotScan(Arc<Mutex<ScanState>>);
 
 #[derive(Default)]
-struct Found {
+struct ScanState {
     covered: Slots,
     keys: BTreeMap<Slot, BTreeSet<Key>>,
     count: usize,
 }
 
-impl Tap {
+impl WriteTap {
     /// Must be called before the batch becomes visible.
-    pub(crate) fn writes(&self, batch: &[Write]) {
-        let Some(found) = self.0.lock().upgrade() else { return };
+    pub(crate) fn record_writes(&self, batch: &[Write]) {
+        let Some(scan_state) = self.0.lock().upgrade() else { return };
         let written = batch.iter().filter_map(|write| match write {
             Write::Put(Column::State, key, _) => Some(keys::parse_state(key).ok()?.2),
             _ => None,
         });
-        found.lock().note(written, KEYS_MAX);
+        scan_state.lock().add_keys(written, KEYS_MAX);
     }
 
     /// Invalidates the scan after a snapshot install, whose changes are unknown.
-    pub(crate) fn void(&self) {
-        if let Some(found) = self.0.lock().upgrade() {
-            *found.lock() = Found::default();
+    pub(crate) fn invalidate(&self) {
+        if let Some(scan_state) = self.0.lock().upgrade() {
+            *scan_state.lock() = ScanState::default();
         }
     }
 }
 
-impl Found {
-    fn note(&mut self, keys: impl IntoIterator<Item = Key>, keys_max: usize) {
+impl ScanState {
+    fn add_keys(&mut self, keys: impl IntoIterator<Item = Key>, keys_max: usize) {
         for key in keys {
             let Some(slot) = key.slot().filter(|slot| self.covered.contains(*slot)) else { continue };
             self.count += usize::from(self.keys.entry(slot).or_default().insert(key));
@@ -70,29 +70,29 @@ impl Found {
     }
 }
 
-impl Survey {
+impl SlotScan {
     /// Scans for `slots`, or as many of the lowest as fit in memory. Only one scan per state may run at a time.
-    pub(crate) async fn of(state: &State, slots: Slots) -> Result<Self, ReadError> {
-        let found = Arc::new(Mutex::new(Found { covered: slots, ..Found::default() }));
-        *state.tap.0.lock() = Arc::downgrade(&found);
+    pub(crate) async fn run(state: &State, slots: Slots) -> Result<Self, ReadError> {
+        let scan_state = Arc::new(Mutex::new(ScanState { covered: slots, ..ScanState::default() }));
+        *state.write_tap.0.lock() = Arc::downgrade(&scan_state);
         let mut after = None;
         loop {
-            let keys = state.read(|view, _| view.stored().keys(after.as_ref(), KEYS_READ))?;
+            let keys = state.read(|view, _| view.stored().keys(after.as_ref(), PAGE_KEYS))?;
             after = keys.last().cloned();
             if after.is_none() {
-                return Ok(Self(found));
+                return Ok(Self(scan_state));
             }
-            found.lock().note(keys, KEYS_MAX);
+            scan_state.lock().add_keys(keys, KEYS_MAX);
             tokio::task::yield_now().await;
         }
     }
 
     /// The lowest covered slots among `slots`, stopping at `keys_max` keys or `slots_max` slots.
     pub(crate) fn lowest(&self, slots: &Slots, keys_max: usize, slots_max: usize) -> Slots {
-        let (found, mut count) = (self.0.lock(), 0);
+        let (scan_state, mut count) = (self.0.lock(), 0);
         let fits = |slot: &Slot| {
-            let fits = count < keys_max && found.covered.contains(*slot);
-            count += found.keys.get(slot).map_or(0, BTreeSet::len);
+            let fits = count < keys_max && scan_state.covered.contains(*slot);
+            count += scan_state.keys.get(slot).map_or(0, BTreeSet::len);
             fits
         };
         slots.iter().take(slots_max).take_while(fits).collect()
@@ -101,12 +101,12 @@ impl Survey {
     /// Returns the keys of `slots` not returned since their last write, or `None` unless all are covered. Key indexes
     /// and account records come last, so that a reader that finds them also finds the rest.
     pub(crate) fn take(&self, slots: &Slots) -> Option<Vec<Key>> {
-        let mut found = self.0.lock();
-        if !slots.without(&found.covered).is_empty() {
+        let mut scan_state = self.0.lock();
+        if !slots.without(&scan_state.covered).is_empty() {
             return None;
         }
-        let mut keys: Vec<_> = slots.iter().filter_map(|slot| found.keys.remove(&slot)).flatten().collect();
-        found.count -= keys.len();
+        let mut keys: Vec<_> = slots.iter().filter_map(|slot| scan_state.keys.remove(&slot)).flatten().collect();
+        scan_state.count -= keys.len();
         keys.sort_by_key(|key| (matches!(key, Key::Account(_) | Key::Deleted(_)), matches!(key, Key::KeyIndex(..))));
         Some(keys)
     }
@@ -124,33 +124,33 @@ mod tests {
         Key::Ticket(TicketId(id))
     }
 
-    fn survey(slots: Slots) -> (Survey, Tap) {
-        let found = Arc::new(Mutex::new(Found { covered: slots, ..Found::default() }));
-        let tap = Tap(Mutex::new(Arc::downgrade(&found)));
-        (Survey(found), tap)
+    fn new_scan(slots: Slots) -> (SlotScan, WriteTap) {
+        let scan_state = Arc::new(Mutex::new(ScanState { covered: slots, ..ScanState::default() }));
+        let tap = WriteTap(Mutex::new(Arc::downgrade(&scan_state)));
+        (SlotScan(scan_state), tap)
     }
 
     #[test]
-    fn what_is_written_after_it_was_handed_out_is_handed_out_again_until_a_snapshot_comes() {
+    fn rewritten_keys_are_returned_again_until_invalidated() {
         let slots = Slots::range(1..2);
-        let (survey, tap) = survey(slots);
+        let (scan, tap) = new_scan(slots);
         let put = |key| Write::Put(Column::State, keys::state(ShardId(100), 1, &key), bytes::Bytes::new());
         for _ in 0..2 {
-            tap.writes(&[put(ticket(1, 7)), put(ticket(2, 7)), put(Key::Shard)]);
-            assert_eq!(survey.take(&slots), Some(vec![ticket(1, 7)]));
-            assert_eq!(survey.take(&slots), Some(Vec::new()));
+            tap.record_writes(&[put(ticket(1, 7)), put(ticket(2, 7)), put(Key::Shard)]);
+            assert_eq!(scan.take(&slots), Some(vec![ticket(1, 7)]));
+            assert_eq!(scan.take(&slots), Some(Vec::new()));
         }
-        tap.void();
-        assert_eq!(survey.take(&slots), None);
+        tap.invalidate();
+        assert_eq!(scan.take(&slots), None);
     }
 
     #[test]
-    fn slots_that_do_not_fit_are_left_out_whole() {
+    fn slots_over_the_key_limit_are_dropped_entirely() {
         let slots = Slots::range(0..8);
-        let (survey, _tap) = survey(slots);
-        survey.0.lock().note([ticket(1, 1), ticket(1, 2), ticket(3, 1), ticket(5, 1), ticket(5, 2)], 4);
-        assert_eq!(survey.take(&slots), None);
-        assert_eq!(survey.lowest(&slots, 100, 100), Slots::range(0..5));
-        assert_eq!(survey.lowest(&slots, 1, 100), Slots::range(0..2));
+        let (scan, _tap) = new_scan(slots);
+        scan.0.lock().add_keys([ticket(1, 1), ticket(1, 2), ticket(3, 1), ticket(5, 1), ticket(5, 2)], 4);
+        assert_eq!(scan.take(&slots), None);
+        assert_eq!(scan.lowest(&slots, 100, 100), Slots::range(0..5));
+        assert_eq!(scan.lowest(&slots, 1, 100), Slots::range(0..2));
     }
 }

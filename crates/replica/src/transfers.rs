@@ -8,233 +8,233 @@ use std::time::Duration;
 
 use kindred_core::command::{Command, Query};
 use kindred_core::id::ShardId;
-use kindred_core::limits::{PARCEL_BYTES_MAX, PARCEL_RECORDS_MAX, REVOCATION_TTL_MS};
+use kindred_core::limits::{SLOT_BATCH_BYTES_MAX, SLOT_BATCH_RECORDS_MAX, REVOCATION_TTL_MS};
 use kindred_core::map::{FIRST_EPOCH, ShardMap};
 use kindred_core::slots::Slots;
 use kindred_core::state::{Key, ReadError, Shard, View};
-use kindred_core::transfer::{Parcel, Stage, Transfer, TransferStep};
+use kindred_core::transfer::{SlotBatch, Stage, SlotMigration, SlotMigrationStep};
 use kindred_wire::shards::{Consistency, Shards as _};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::duties::{PERFORM_WITHIN, by_cluster, submission};
+use crate::duties::{STEP_TIMEOUT, internal_envelope, submission};
 use crate::host::Replicas;
-use crate::members::LOOK_EVERY;
+use crate::members::MEMBERSHIP_POLL_INTERVAL;
 use crate::replica::Replica;
-use crate::survey::Survey;
+use crate::survey::SlotScan;
 
 /// Retry delay, and leadership poll interval during a migration.
-const PAUSE: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// How often an emptied shard checks whether it can be removed.
-const EMPTY_LOOKS_EVERY: Duration = Duration::from_secs(60);
+const EMPTY_SHARD_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// A new shard that has no leader for this long is abandoned and replaced.
-const FOUNDED_WITHIN: Duration = Duration::from_secs(20);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Limit on records frozen together. Writes to them wait until all are copied.
-const FROZEN_RECORDS_MAX: usize = 4 * PARCEL_RECORDS_MAX;
+const FROZEN_RECORDS_MAX: usize = 4 * SLOT_BATCH_RECORDS_MAX;
 const FROZEN_SLOTS_MAX: usize = 128;
 
 /// Runs until aborted. Idle unless the replica is the leader.
 pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
-    let mut maps = replicas.maps.watch();
-    let mut leader = Leader { replica, replicas, unheard_since: None };
+    let mut maps = replicas.shard_map.watch();
+    let mut driver = MigrationDriver { replica, replicas, leaderless_since: None };
     loop {
         let map = maps.borrow_and_update().clone();
-        match leader.look(&map).await {
-            Some(again) => _ = timeout(again, maps.changed()).await,
+        match driver.step(&map).await {
+            Some(delay) => _ = timeout(delay, maps.changed()).await,
             None => _ = maps.changed().await,
         }
     }
 }
 
-struct Leader {
+struct MigrationDriver {
     replica: Arc<Replica>,
     replicas: Arc<Replicas>,
     /// The shard being bootstrapped, and since when it has had no leader.
-    unheard_since: Option<(ShardId, Instant)>,
+    leaderless_since: Option<(ShardId, Instant)>,
 }
 
-impl Leader {
+impl MigrationDriver {
     /// Does this shard's part of the migration. Returns when to poll again; `None` waits for a new map.
-    async fn look(&mut self, map: &ShardMap) -> Option<Duration> {
+    async fn step(&mut self, map: &ShardMap) -> Option<Duration> {
         let shard = self.replica.shard();
         let is_directory = map.directory.first() == Some(&shard);
-        let is_party = map.moving().is_some_and(|transfer| [transfer.from, transfer.to].contains(&shard));
-        if !is_directory && !is_party {
+        let is_participant = map.moving().is_some_and(|transfer| [transfer.from, transfer.to].contains(&shard));
+        if !is_directory && !is_participant {
             let without = map.without(shard)?;
             self.retire(without).await;
-            return Some(EMPTY_LOOKS_EVERY);
+            return Some(EMPTY_SHARD_POLL_INTERVAL);
         }
-        let Some(own) = self.read(ShardMap::of) else { return Some(PAUSE) };
+        let Some(own) = self.read(ShardMap::of) else { return Some(RETRY_INTERVAL) };
         let is_behind = own.map_or(FIRST_EPOCH, |own| own.epoch) < map.epoch;
-        if !self.replica.leads() {
-            self.unheard_since = None;
+        if !self.replica.is_leader() {
+            self.leaderless_since = None;
         } else if is_behind {
-            self.tell(shard, map).await;
-        } else if let Some(split) = map.founding() {
-            self.found(map, split).await;
+            self.send_map(shard, map).await;
+        } else if let Some(split) = map.bootstrapping() {
+            self.bootstrap_destination(map, split).await;
         } else if let Some(transfer) = map.moving().filter(|transfer| transfer.from == shard) {
-            self.give(transfer).await;
+            self.migrate_slots(transfer).await;
         }
-        (is_behind || map.transfer.is_some()).then_some(PAUSE)
+        (is_behind || map.transfer.is_some()).then_some(RETRY_INTERVAL)
     }
 
     /// On the directory leader: starts the new shard as one local replica. Slots move once it has as many reachable
     /// voters as the source has voters.
-    async fn found(&mut self, map: &ShardMap, split: Transfer) -> Option<()> {
+    async fn bootstrap_destination(&mut self, map: &ShardMap, split: SlotMigration) -> Option<()> {
         let new = self.replicas.replica(split.to)?;
-        let unheard = self.unheard_since.filter(|(shard, _)| *shard == split.to && !new.is_in_touch());
-        let (_, since) = *self.unheard_since.insert(unheard.unwrap_or((split.to, Instant::now())));
-        let next = if split.stage == Stage::Wanted {
-            map.at(Stage::Founding(new.id))
-        } else if since.elapsed() >= FOUNDED_WITHIN {
+        let leaderless = self.leaderless_since.filter(|(shard, _)| *shard == split.to && !new.has_recent_leader_contact());
+        let (_, since) = *self.leaderless_since.insert(leaderless.unwrap_or((split.to, Instant::now())));
+        let next = if split.stage == Stage::Requested {
+            map.with_stage(Stage::Bootstrapping(new.id))
+        } else if since.elapsed() >= BOOTSTRAP_TIMEOUT {
             tracing::warn!(shard = split.to.0, "new shard has no leader; bootstrapping a replacement");
-            map.wanting(split.from, split.slots)
+            map.with_new_shard(split.from, split.slots)
         } else {
-            let (old, new) = (self.replicas.standing(split.from).await?, self.replicas.standing(split.to).await?);
-            let votes = new.members.iter().filter(|member| member.votes && member.is_heard).count();
-            (votes >= old.members.iter().filter(|member| member.votes).count()).then(|| map.at(Stage::Moving))?
+            let (old, new) = (self.replicas.shard_status(split.from).await?, self.replicas.shard_status(split.to).await?);
+            let votes = new.members.iter().filter(|member| member.is_voter && member.is_reachable).count();
+            (votes >= old.members.iter().filter(|member| member.is_voter).count()).then(|| map.with_stage(Stage::Moving))?
         };
-        self.ask(self.replica.shard(), TransferStep::Decide(Box::new(next))).await
+        self.submit_step(self.replica.shard(), SlotMigrationStep::Decide(Box::new(next))).await
     }
 
     /// On the source leader: moves slots in batches while it stays leader and the scan covers them.
-    async fn give(&self, transfer: Transfer) -> Option<()> {
-        let mut survey = None;
+    async fn migrate_slots(&self, transfer: SlotMigration) -> Option<()> {
+        let mut scan = None;
         loop {
             let (map, shard) = self.read(|view| Ok((ShardMap::of(view)?, Shard::of(view)?)))?;
             let map = map.filter(|map| map.moving() == Some(transfer))?;
             // Hands over the slots fenced so far, and ensures that nothing is frozen for an unreachable destination.
-            self.insist(transfer.to, TransferStep::Learn { shard: transfer.to, map: Box::new(map.clone()) }).await?;
-            let (epoch, to_go, frozen) = (map.epoch, map.to_go(), shard.holding?.frozen);
-            if to_go.is_empty() {
-                drop(survey);
+            self.submit_with_retries(transfer.to, SlotMigrationStep::Learn { shard: transfer.to, map: Box::new(map.clone()) }).await?;
+            let (epoch, remaining, frozen) = (map.epoch, map.remaining_slots(), shard.ownership?.frozen);
+            if remaining.is_empty() {
+                drop(scan);
                 return self.finish(epoch, transfer).await;
             }
-            let Some(survey) = &survey else {
-                survey = Some(self.replica.noted(Survey::of(&self.replica.state, to_go).await)?);
+            let Some(scan) = &scan else {
+                scan = Some(self.replica.ok_or_report(SlotScan::run(&self.replica.state, remaining).await)?);
                 continue;
             };
             let slots =
-                if frozen.is_empty() { survey.lowest(&to_go, FROZEN_RECORDS_MAX, FROZEN_SLOTS_MAX) } else { frozen };
-            self.ask(transfer.from, TransferStep::Freeze { epoch, slots }).await?;
+                if frozen.is_empty() { scan.lowest(&remaining, FROZEN_RECORDS_MAX, FROZEN_SLOTS_MAX) } else { frozen };
+            self.submit_step(transfer.from, SlotMigrationStep::Freeze { epoch, slots }).await?;
             // A previous leader's proposal may have committed first.
             let frozen =
-                self.read(Shard::of)?.holding.map(|holding| holding.frozen).filter(|frozen| !frozen.is_empty())?;
-            self.bring(survey, &frozen, epoch, transfer.to).await?;
-            self.ask(transfer.from, TransferStep::Fence { epoch }).await?;
+                self.read(Shard::of)?.ownership.map(|ownership| ownership.frozen).filter(|frozen| !frozen.is_empty())?;
+            self.copy_slots(scan, &frozen, epoch, transfer.to).await?;
+            self.submit_step(transfer.from, SlotMigrationStep::Fence { epoch }).await?;
         }
     }
 
     /// Repeats until no keys remain, because timers still turn tombstones into stubs in frozen slots.
-    async fn bring(&self, survey: &Survey, frozen: &Slots, epoch: u64, to: ShardId) -> Option<()> {
+    async fn copy_slots(&self, scan: &SlotScan, frozen: &Slots, epoch: u64, to: ShardId) -> Option<()> {
         loop {
-            let mut keys = survey.take(frozen)?.into_iter();
+            let mut keys = scan.take(frozen)?.into_iter();
             if keys.len() == 0 {
                 return Some(());
             }
             while keys.len() > 0 {
-                let parcel = self.read(|view| pack(view, epoch, &mut keys))?;
-                self.insist(to, TransferStep::Bring(Box::new(parcel))).await?;
+                let batch = self.read(|view| read_batch(view, epoch, &mut keys))?;
+                self.submit_with_retries(to, SlotMigrationStep::Stage(Box::new(batch))).await?;
             }
         }
     }
 
     /// Deletes the migrated records, but only once every node has the destination's copy. A recovery may have only one
     /// node's data directory.
-    async fn finish(&self, epoch: u64, transfer: Transfer) -> Option<()> {
-        let taken_at = self.applied_in(transfer.to).await?;
-        while self.is_everywhere(transfer.to, taken_at).await != Some(true) {
-            self.pause().await?;
+    async fn finish(&self, epoch: u64, transfer: SlotMigration) -> Option<()> {
+        let copied_at = self.applied_index_of(transfer.to).await?;
+        while self.is_replicated(transfer.to, copied_at).await != Some(true) {
+            self.backoff().await?;
         }
-        let mut left = transfer.slots;
-        while !left.is_empty() {
-            let survey = self.replica.noted(Survey::of(&self.replica.state, left).await)?;
-            let slots = survey.lowest(&left, usize::MAX, usize::MAX);
-            while let keys = survey.take(&slots)?
+        let mut remaining = transfer.slots;
+        while !remaining.is_empty() {
+            let scan = self.replica.ok_or_report(SlotScan::run(&self.replica.state, remaining).await)?;
+            let slots = scan.lowest(&remaining, usize::MAX, usize::MAX);
+            while let keys = scan.take(&slots)?
                 && !keys.is_empty()
             {
-                for keys in keys.rchunks(PARCEL_RECORDS_MAX) {
-                    self.ask(transfer.from, TransferStep::Clear { epoch, keys: keys.to_vec() }).await?;
+                for keys in keys.rchunks(SLOT_BATCH_RECORDS_MAX) {
+                    self.submit_step(transfer.from, SlotMigrationStep::Clear { epoch, keys: keys.to_vec() }).await?;
                 }
             }
-            left = left.without(&slots);
+            remaining = remaining.without(&slots);
         }
         tracing::info!(from = transfer.from.0, to = transfer.to.0, slots = transfer.slots.count(), "slot migration finished");
-        self.ask(transfer.from, TransferStep::Finish { epoch }).await
+        self.submit_step(transfer.from, SlotMigrationStep::Finish { epoch }).await
     }
 
-    async fn applied_in(&self, shard: ShardId) -> Option<u64> {
+    async fn applied_index_of(&self, shard: ShardId) -> Option<u64> {
         Some(self.replicas.query(shard, Query::Map, Consistency::Linearizable).await.ok()?.applied_index)
     }
 
     /// Whether every member of the shard that is not dead has the entry at `log_index`.
-    async fn is_everywhere(&self, shard: ShardId, log_index: u64) -> Option<bool> {
-        let latest = self.applied_in(shard).await?;
+    async fn is_replicated(&self, shard: ShardId, log_index: u64) -> Option<bool> {
+        let latest = self.applied_index_of(shard).await?;
         // Wait for a new status, so that lag is measured from `latest` or a later entry.
-        sleep(LOOK_EVERY + PAUSE).await;
-        let members = self.replicas.standing(shard).await?.members;
-        Some(members.iter().all(|member| member.is_lost || latest.saturating_sub(member.behind) >= log_index))
+        sleep(MEMBERSHIP_POLL_INTERVAL + RETRY_INTERVAL).await;
+        let members = self.replicas.shard_status(shard).await?.members;
+        Some(members.iter().all(|member| member.is_dead || latest.saturating_sub(member.lag) >= log_index))
     }
 
     /// Removes an emptied shard once its revocations have expired and its outbox is empty.
     async fn retire(&self, without: ShardMap) -> Option<()> {
-        let (shard, owed) = self.read(|view| Ok((Shard::of(view)?, view.outbox(0, 1)?)))?;
-        let empty = shard.holding.filter(|holding| holding.owned.is_empty())?;
-        let is_over = owed.is_empty() && shard.time_ms > empty.since_ms + REVOCATION_TTL_MS;
-        let directory = without.directory.first().copied().filter(|_| is_over)?;
-        self.ask(directory, TransferStep::Decide(Box::new(without))).await
+        let (shard, effects) = self.read(|view| Ok((Shard::of(view)?, view.outbox(0, 1)?)))?;
+        let empty = shard.ownership.filter(|ownership| ownership.owned.is_empty())?;
+        let is_removable = effects.is_empty() && shard.time_ms > empty.since_ms + REVOCATION_TTL_MS;
+        let directory = without.directory.first().copied().filter(|_| is_removable)?;
+        self.submit_step(directory, SlotMigrationStep::Decide(Box::new(without))).await
     }
 
-    fn read<T>(&self, look: impl FnOnce(&dyn View) -> Result<T, ReadError>) -> Option<T> {
-        self.replica.noted(self.replica.state.read(|view, _| look(view)))
+    fn read<T>(&self, read: impl FnOnce(&dyn View) -> Result<T, ReadError>) -> Option<T> {
+        self.replica.ok_or_report(self.replica.state.read(|view, _| read(view)))
     }
 
-    async fn tell(&self, shard: ShardId, map: &ShardMap) -> Option<()> {
-        self.ask(shard, TransferStep::Learn { shard, map: Box::new(map.clone()) }).await
+    async fn send_map(&self, shard: ShardId, map: &ShardMap) -> Option<()> {
+        self.submit_step(shard, SlotMigrationStep::Learn { shard, map: Box::new(map.clone()) }).await
     }
 
     /// Submits a step once. `None` unless it succeeded.
-    async fn ask(&self, shard: ShardId, step: TransferStep) -> Option<()> {
-        self.is_done(shard, step).await?.then_some(())
+    async fn submit_step(&self, shard: ShardId, step: SlotMigrationStep) -> Option<()> {
+        self.try_step(shard, step).await?.then_some(())
     }
 
     /// Retries a step until the shard responds or this replica loses leadership.
-    async fn insist(&self, shard: ShardId, step: TransferStep) -> Option<()> {
+    async fn submit_with_retries(&self, shard: ShardId, step: SlotMigrationStep) -> Option<()> {
         loop {
-            match self.is_done(shard, step.clone()).await {
+            match self.try_step(shard, step.clone()).await {
                 Some(is_done) => return is_done.then_some(()),
-                None => self.pause().await?,
+                None => self.backoff().await?,
             }
         }
     }
 
     /// `None` if there is no response. Steps for this shard are never forwarded, so success means applied locally.
-    async fn is_done(&self, shard: ShardId, step: TransferStep) -> Option<bool> {
-        let envelope = self.replica.leads().then(|| by_cluster(Command::Transfer(step)))?;
+    async fn try_step(&self, shard: ShardId, step: SlotMigrationStep) -> Option<bool> {
+        let envelope = self.replica.is_leader().then(|| internal_envelope(Command::Transfer(step)))?;
         let committed = match shard == self.replica.shard() {
-            true => self.replica.propose(envelope, Instant::now() + PERFORM_WITHIN).await.ok()?,
-            false => timeout(PERFORM_WITHIN, self.replicas.submit(shard, submission(envelope))).await.ok()?.ok()?,
+            true => self.replica.propose(envelope, Instant::now() + STEP_TIMEOUT).await.ok()?,
+            false => timeout(STEP_TIMEOUT, self.replicas.submit(shard, submission(envelope))).await.ok()?.ok()?,
         };
         Some(committed.reply.is_ok())
     }
 
     /// Sleeps. `None` if this replica is no longer the leader.
-    async fn pause(&self) -> Option<()> {
-        sleep(PAUSE).await;
-        self.replica.leads().then_some(())
+    async fn backoff(&self) -> Option<()> {
+        sleep(RETRY_INTERVAL).await;
+        self.replica.is_leader().then_some(())
     }
 }
 
 /// Reads the records for the next keys, up to the limits of one batch.
-fn pack(view: &dyn View, epoch: u64, keys: &mut impl Iterator<Item = Key>) -> Result<Parcel, ReadError> {
+fn read_batch(view: &dyn View, epoch: u64, keys: &mut impl Iterator<Item = Key>) -> Result<SlotBatch, ReadError> {
     let Shard { time_ms, idle_ms, .. } = Shard::of(view)?;
     let (mut records, mut bytes) = (Vec::new(), 0);
-    for key in keys.take(PARCEL_RECORDS_MAX) {
+    for key in keys.take(SLOT_BATCH_RECORDS_MAX) {
         let Some(record) = view.get(&key)? else { continue };
-        bytes += record.weight();
+        bytes += record.size_estimate();
         records.push((key, record));
-        if bytes >= PARCEL_BYTES_MAX {
+        if bytes >= SLOT_BATCH_BYTES_MAX {
             break;
         }
     }
-    Ok(Parcel { epoch, time_ms, idle_ms, records })
+    Ok(SlotBatch { epoch, time_ms, idle_ms, records })
 }

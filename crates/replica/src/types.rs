@@ -57,7 +57,7 @@ pub type LogEntry = openraft::type_config::alias::EntryOf<Types>;
 pub type Membership = openraft::Membership<u64, Member>;
 pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
 pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
-pub type Raft = openraft::Raft<Types, crate::machine::Machine>;
+pub type Raft = openraft::Raft<Types, crate::machine::StateMachine>;
 
 pub fn log_id(term: u64, index: u64) -> LogId {
     use openraft::vote::RaftLeaderIdExt as _;

@@ -1,59 +1,59 @@
 //! Verifies the signatures of concurrent callers in batches, at a third of the cost of single verification. There is
 //! one verifier per node.
 
-use kindred_core::signatures::{Signed, verify_all};
+use kindred_core::signatures::{SignedMessage, verify_all};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 /// Larger batches save little, and this size blocks other tasks for under a millisecond.
-const SIGNATURES_MAX: usize = 32;
+const BATCH_SIGNATURES_MAX: usize = 32;
 /// Beyond this, callers verify their own signatures.
 const QUEUED_MAX: usize = 1_024;
 
 /// Clones share one task, which ends when the last is dropped.
 #[derive(Clone)]
-pub struct Verifier(mpsc::Sender<Asked>);
+pub struct BatchVerifier(mpsc::Sender<PendingVerification>);
 
-struct Asked {
-    signatures: Vec<Signed>,
+struct PendingVerification {
+    signatures: Vec<SignedMessage>,
     reply: oneshot::Sender<Vec<bool>>,
 }
 
-impl Verifier {
+impl BatchVerifier {
     pub fn start() -> (Self, JoinHandle<()>) {
         let (sender, queue) = mpsc::channel(QUEUED_MAX);
         (Self(sender), tokio::spawn(run(queue)))
     }
 
     /// Returns whether each signature is valid.
-    pub async fn hold(&self, signatures: &[Signed]) -> Vec<bool> {
+    pub async fn verify(&self, signatures: &[SignedMessage]) -> Vec<bool> {
         if signatures.is_empty() {
             return Vec::new();
         }
         let (reply, verified) = oneshot::channel();
-        let asked = Asked { signatures: signatures.to_vec(), reply };
+        let pending = PendingVerification { signatures: signatures.to_vec(), reply };
         // If the queue is full or closed, verify inline. Do not wait for capacity: a caller that is no longer polled
         // would keep the slot that it was granted.
-        let _ = self.0.try_send(asked);
+        let _ = self.0.try_send(pending);
         verified.await.unwrap_or_else(|_| verify_all(signatures))
     }
 }
 
-async fn run(mut queue: mpsc::Receiver<Asked>) {
+async fn run(mut queue: mpsc::Receiver<PendingVerification>) {
     while let Some(first) = queue.recv().await {
         // Let other ready tasks enqueue their signatures.
         tokio::task::yield_now().await;
         let mut signatures = first.signatures;
         let mut waiting = vec![(signatures.len(), first.reply)];
-        while signatures.len() < SIGNATURES_MAX {
+        while signatures.len() < BATCH_SIGNATURES_MAX {
             let Ok(mut next) = queue.try_recv() else { break };
             waiting.push((next.signatures.len(), next.reply));
             signatures.append(&mut next.signatures);
         }
-        let mut hold = verify_all(&signatures);
+        let mut valid = verify_all(&signatures);
         for (count, reply) in waiting {
-            let rest = hold.split_off(count);
-            let _ = reply.send(std::mem::replace(&mut hold, rest));
+            let rest = valid.split_off(count);
+            let _ = reply.send(std::mem::replace(&mut valid, rest));
         }
     }
 }
@@ -65,27 +65,27 @@ mod tests {
 
     use super::*;
 
-    fn signed(by: u8, message: &str) -> Signed {
+    fn signed(by: u8, message: &str) -> SignedMessage {
         let key = SigningKey::from_bytes(&[by; 32]);
         let signature = Signature(key.sign(message.as_bytes()).to_bytes());
-        Signed { key: DeviceKey(key.verifying_key().to_bytes()), message: message.into(), signature }
+        SignedMessage { key: DeviceKey(key.verifying_key().to_bytes()), message: message.into(), signature }
     }
 
     #[tokio::test]
-    async fn each_caller_hears_of_its_own_signatures_though_they_are_verified_together() {
-        let (verifier, _task) = Verifier::start();
-        let answers = (0..100_u8).map(|n| {
+    async fn each_caller_gets_its_own_results() {
+        let (verifier, _task) = BatchVerifier::start();
+        let results = (0..100_u8).map(|n| {
             let verifier = verifier.clone();
             async move {
                 let mut two = [signed(n, "proof"), signed(n, "approval")];
                 if n.is_multiple_of(10) {
                     two[1].message = b"another approval".to_vec();
                 }
-                (n, verifier.hold(&two).await)
+                (n, verifier.verify(&two).await)
             }
         });
-        for (n, hold) in futures::future::join_all(answers).await {
-            assert_eq!(hold, [true, !n.is_multiple_of(10)], "caller {n}");
+        for (n, valid) in futures::future::join_all(results).await {
+            assert_eq!(valid, [true, !n.is_multiple_of(10)], "caller {n}");
         }
     }
 }

@@ -21,9 +21,9 @@ impl RocksEngine {
     /// Returns [`Error::Corrupt`] if the write-ahead log or MANIFEST is corrupt, because a node must not run on partial
     /// data. SST files are checked when they are read.
     pub fn open(path: &Path) -> Result<Arc<Self>, Error> {
-        refuse_a_beheaded_store(path)?;
+        check_current_file(path)?;
         wal::check(path)?;
-        let db = DB::open_cf_descriptors(&options::database(), path, options::columns()).map_err(error::opening)?;
+        let db = DB::open_cf_descriptors(&options::database(), path, options::columns()).map_err(error::from_open)?;
         tracing::info!(path = %path.display(), "store opened");
         Ok(Arc::new(Self { db: Arc::new(db), path: path.to_owned() }))
     }
@@ -36,13 +36,13 @@ impl RocksEngine {
     pub fn flush(&self) -> Result<(), Error> {
         let columns = Column::ALL.map(|column| read::handle(&self.db, column));
         let columns: Vec<_> = columns.into_iter().collect::<Result<_, _>>()?;
-        self.db.flush_cfs_opt(&columns, &rocksdb::FlushOptions::default()).map_err(error::reading)
+        self.db.flush_cfs_opt(&columns, &rocksdb::FlushOptions::default()).map_err(error::from_rocksdb)
     }
 }
 
 /// Without CURRENT, RocksDB would treat an existing store as new and start empty. That must fail, because a replica
 /// with an old id and an empty log can form a second quorum.
-fn refuse_a_beheaded_store(path: &Path) -> Result<(), Error> {
+fn check_current_file(path: &Path) -> Result<(), Error> {
     if path.join("CURRENT").exists() || !path.exists() {
         return Ok(());
     }
@@ -85,7 +85,7 @@ impl Engine for RocksEngine {
                 Write::DeleteRange(..) => {}
             }
         }
-        self.db.write(writes).map_err(error::reading)?;
+        self.db.write(writes).map_err(error::from_rocksdb)?;
         match durability {
             Durability::Buffered => Ok(()),
             // `WriteOptions::sync` would hold the write queue during fdatasync and block every state commit.

@@ -3,21 +3,21 @@
 use kindred_store::engine::Error;
 use rocksdb::ErrorKind;
 
-pub(crate) fn opening(error: rocksdb::Error) -> Error {
-    reading(error)
+pub(crate) fn from_open(error: rocksdb::Error) -> Error {
+    from_rocksdb(error)
 }
 
 /// For reads, writes, flushes and opens. A failed sync is always [`Error::SyncFailed`], since the disk state is
 /// unknown.
-pub(crate) fn reading(error: rocksdb::Error) -> Error {
+pub(crate) fn from_rocksdb(error: rocksdb::Error) -> Error {
     match error.kind() {
         ErrorKind::Corruption => Error::Corrupt(error.into_string()),
-        _ if no_space(error.as_ref()) => Error::Full,
+        _ if is_out_of_space(error.as_ref()) => Error::Full,
         _ => Error::Io(error.into_string()),
     }
 }
 
 /// RocksDB's C API returns only text. These are its messages for `Status::NoSpace` and the underlying OS errors.
-fn no_space(text: &str) -> bool {
+fn is_out_of_space(text: &str) -> bool {
     ["No space left on device", "Space limit reached", "Disk quota exceeded"].iter().any(|words| text.contains(words))
 }

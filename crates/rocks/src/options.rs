@@ -39,10 +39,10 @@ pub(crate) fn database() -> Options {
 /// The column families share one block cache.
 pub(crate) fn columns() -> Vec<ColumnFamilyDescriptor> {
     let cache = Cache::new_lru_cache(128 * MIB);
-    Column::ALL.map(|column| ColumnFamilyDescriptor::new(column.name(), of(column, &cache))).into()
+    Column::ALL.map(|column| ColumnFamilyDescriptor::new(column.name(), column_options(column, &cache))).into()
 }
 
-fn of(column: Column, cache: &Cache) -> Options {
+fn column_options(column: Column, cache: &Cache) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_cache_index_and_filter_blocks(true);

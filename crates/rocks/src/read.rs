@@ -17,7 +17,7 @@ pub(crate) fn get(
     column: Column,
     key: &[u8],
 ) -> Result<Option<Bytes>, Error> {
-    let found = db.get_cf_opt(handle(db, column)?, key, &options(snapshot)).map_err(error::reading)?;
+    let found = db.get_cf_opt(handle(db, column)?, key, &options(snapshot)).map_err(error::from_rocksdb)?;
     Ok(found.map(Bytes::from))
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn scan(
         iterator.next();
     }
     // An iterator also stops on corruption. Only its status distinguishes that from the end.
-    iterator.status().map_err(error::reading)?;
+    iterator.status().map_err(error::from_rocksdb)?;
     Ok(pairs)
 }
 
@@ -58,7 +58,7 @@ pub(crate) fn last(
     let mut iterator = iterator(db, snapshot, column, range)?;
     iterator.seek_to_last();
     let pair = iterator.item().map(owned);
-    iterator.status().map_err(error::reading)?;
+    iterator.status().map_err(error::from_rocksdb)?;
     Ok(pair)
 }
 

@@ -29,7 +29,7 @@ pub(crate) fn check(directory: &Path) -> Result<(), Error> {
         let number = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
         let numbered = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
         if numbered && path.extension().is_some_and(|extension| extension == "log") {
-            let found = File::open(&path).and_then(damage).map_err(|error| io(&error))?;
+            let found = File::open(&path).and_then(find_corruption).map_err(|error| io(&error))?;
             if let Some(what) = found {
                 return Err(Error::Corrupt(format!("{what} in {}", path.display())));
             }
@@ -43,20 +43,20 @@ fn io(error: &std::io::Error) -> Error {
 }
 
 /// Describes any corruption that RocksDB would silently skip.
-fn damage(mut log: impl std::io::Read) -> std::io::Result<Option<&'static str>> {
+fn find_corruption(mut log: impl std::io::Read) -> std::io::Result<Option<&'static str>> {
     let mut block = Vec::with_capacity(BLOCK);
     let mut ended = false;
     loop {
         block.clear();
         let length = log.by_ref().take(BLOCK as u64).read_to_end(&mut block)?;
-        let found = match (ended, end_of(&block, length < BLOCK)) {
+        let found = match (ended, block_end(&block, length < BLOCK)) {
             (true, _) if block.iter().any(|byte| *byte != 0) => Some("a zero-filled gap"),
-            (true, _) | (false, End::None) => None,
-            (false, End::Zeros) => {
+            (true, _) | (false, BlockEnd::None) => None,
+            (false, BlockEnd::Zeros) => {
                 ended = true;
                 None
             }
-            (false, End::Damage(what)) => Some(what),
+            (false, BlockEnd::Corrupt(what)) => Some(what),
         };
         if found.is_some() || length < BLOCK {
             return Ok(found);
@@ -64,31 +64,31 @@ fn damage(mut log: impl std::io::Read) -> std::io::Result<Option<&'static str>> 
     }
 }
 
-enum End {
+enum BlockEnd {
     /// With a complete or torn record.
     None,
     /// With zeros where a header should be.
     Zeros,
     /// The apparent end is followed by more data.
-    Damage(&'static str),
+    Corrupt(&'static str),
 }
 
-fn end_of(block: &[u8], last: bool) -> End {
+fn block_end(block: &[u8], last: bool) -> BlockEnd {
     let mut rest = block;
     while let Some(header) = rest.first_chunk::<HEADER>() {
         let size = size(header);
         if header[6] == 0 && size == HEADER {
-            return if rest.iter().all(|byte| *byte == 0) { End::Zeros } else { End::Damage("a zero-filled gap") };
+            return if rest.iter().all(|byte| *byte == 0) { BlockEnd::Zeros } else { BlockEnd::Corrupt("a zero-filled gap") };
         }
         match rest.get(size..) {
             Some(next) => rest = next,
             None if last && (1..rest.len()).any(|at| is_record(&rest[at..])) => {
-                return End::Damage("a record with an invalid length");
+                return BlockEnd::Corrupt("a record with an invalid length");
             }
             None => break,
         }
     }
-    End::None
+    BlockEnd::None
 }
 
 /// Record size, including the header.
@@ -122,14 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn a_mangled_log_is_judged_and_a_whole_or_torn_one_is_let_pass() {
-        let whole = [record(b"one"), record(&[7; 300]), record(b""), record(b"four")].concat();
-        for end in 0..=whole.len() {
-            assert_eq!(damage(&whole[..end]).unwrap(), None, "torn at {end}");
+    fn torn_logs_pass_and_fuzzed_logs_do_not_panic() {
+        let intact = [record(b"one"), record(&[7; 300]), record(b""), record(b"four")].concat();
+        for end in 0..=intact.len() {
+            assert_eq!(find_corruption(&intact[..end]).unwrap(), None, "torn at {end}");
         }
         let long = [record(&vec![9; BLOCK - 2 * HEADER]), vec![0; HEADER], record(b"next block")].concat();
-        fuzz::run(1, vec![whole, long], 300, |bytes| {
-            let _ = damage(bytes).unwrap();
+        fuzz::run(1, vec![intact, long], 300, |bytes| {
+            let _ = find_corruption(bytes).unwrap();
         });
     }
 }

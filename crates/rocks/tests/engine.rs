@@ -14,7 +14,7 @@ use kindred_store::log_writer::LogWriter;
 use tempfile::TempDir;
 
 #[test]
-fn rocksdb_keeps_the_contract_of_engines() {
+fn satisfies_engine_contract() {
     let directories = RefCell::new(Vec::new());
     let make = || {
         let directory = TempDir::new().unwrap();
@@ -40,7 +40,7 @@ fn put(n: u32) -> Vec<Write> {
 }
 
 /// A closed store with `count` synced log entries.
-fn stored(count: u32, flushed: bool) -> TempDir {
+fn populated_store(count: u32, flushed: bool) -> TempDir {
     let directory = TempDir::new().unwrap();
     let engine = RocksEngine::open(directory.path()).unwrap();
     for n in 0..count {
@@ -74,25 +74,25 @@ fn count(engine: &RocksEngine) -> usize {
     engine.scan(Column::Log, &[0], &[1], 10_000).unwrap().len()
 }
 
-fn refused(directory: &Path) -> String {
+fn expect_corrupt(directory: &Path) -> String {
     match RocksEngine::open(directory) {
-        Err(Error::Corrupt(why)) => why,
+        Err(Error::Corrupt(reason)) => reason,
         Err(other) => panic!("expected corruption, got {other}"),
         Ok(engine) => panic!("opened with {} entries", count(&engine)),
     }
 }
 
 #[test]
-fn damage_in_the_middle_of_the_write_ahead_log_stops_the_node() {
+fn corrupt_wal_fails_open() {
     for part in [3, 10, 90] {
-        let directory = stored(100, false);
+        let directory = populated_store(100, false);
         flip(&write_ahead_log(directory.path()), |len| len * part / 100);
-        refused(directory.path());
+        expect_corrupt(directory.path());
     }
 }
 
 /// Record offsets within the first block of a log.
-fn records(log: &[u8]) -> Vec<usize> {
+fn record_offsets(log: &[u8]) -> Vec<usize> {
     let mut starts = Vec::new();
     let mut at = 0;
     while at + 7 <= log.len() {
@@ -103,34 +103,34 @@ fn records(log: &[u8]) -> Vec<usize> {
 }
 
 #[test]
-fn a_hole_of_zeros_in_the_write_ahead_log_stops_the_node() {
+fn zeroed_wal_gap_fails_open() {
     // Gaps in logs of one and of several blocks. RocksDB alone would open these and lose entries.
     for (count, hole) in [(100, 300), (100, 7), (1_000, 300), (1_000, 40_000)] {
-        let directory = stored(count, false);
+        let directory = populated_store(count, false);
         let log = write_ahead_log(directory.path());
         let mut bytes = fs::read(&log).unwrap();
-        let start = records(&bytes[..20_000])[50];
+        let start = record_offsets(&bytes[..20_000])[50];
         bytes[start..start + hole].fill(0);
         fs::write(&log, bytes).unwrap();
-        refused(directory.path());
+        expect_corrupt(directory.path());
     }
 }
 
 #[test]
-fn a_flipped_length_in_the_last_block_is_not_taken_for_a_torn_tail() {
-    let directory = stored(100, false);
+fn bad_length_in_last_block_fails_open() {
+    let directory = populated_store(100, false);
     let log = write_ahead_log(directory.path());
-    let start = records(&fs::read(&log).unwrap())[50];
+    let start = record_offsets(&fs::read(&log).unwrap())[50];
     let mut bytes = fs::read(&log).unwrap();
     bytes[start + 5] ^= 0x40;
     fs::write(&log, bytes).unwrap();
-    refused(directory.path());
+    expect_corrupt(directory.path());
 }
 
 #[test]
-fn zeros_behind_the_end_of_the_write_ahead_log_are_an_end() {
+fn trailing_wal_zeros_are_accepted() {
     for zeros in [1, 7, 5_000, 70_000] {
-        let directory = stored(100, false);
+        let directory = populated_store(100, false);
         let log = write_ahead_log(directory.path());
         let mut bytes = fs::read(&log).unwrap();
         bytes.resize(bytes.len() + zeros, 0);
@@ -140,16 +140,16 @@ fn zeros_behind_the_end_of_the_write_ahead_log_are_an_end() {
 }
 
 #[test]
-fn a_flip_in_the_last_record_of_the_write_ahead_log_is_seen_unless_it_is_in_the_length() {
-    for (back, seen) in [(1, true), (100, true)] {
-        let directory = stored(100, false);
+fn corrupt_last_record_is_detected_except_in_length() {
+    for (back, detected) in [(1, true), (100, true)] {
+        let directory = populated_store(100, false);
         flip(&write_ahead_log(directory.path()), |len| len - back);
-        assert_eq!(matches!(RocksEngine::open(directory.path()), Err(Error::Corrupt(_))), seen);
+        assert_eq!(matches!(RocksEngine::open(directory.path()), Err(Error::Corrupt(_))), detected);
     }
     // Known limitation: this is indistinguishable from a write torn by power loss.
-    let directory = stored(100, false);
+    let directory = populated_store(100, false);
     let log = write_ahead_log(directory.path());
-    let start = *records(&fs::read(&log).unwrap()).last().unwrap();
+    let start = *record_offsets(&fs::read(&log).unwrap()).last().unwrap();
     let mut bytes = fs::read(&log).unwrap();
     bytes[start + 5] ^= 0x40;
     fs::write(&log, bytes).unwrap();
@@ -157,9 +157,9 @@ fn a_flip_in_the_last_record_of_the_write_ahead_log_is_seen_unless_it_is_in_the_
 }
 
 #[test]
-fn a_torn_tail_of_the_write_ahead_log_takes_the_torn_batch_only() {
+fn torn_tail_loses_only_the_last_batch() {
     for torn in [1, 50, 200] {
-        let directory = stored(100, false);
+        let directory = populated_store(100, false);
         let log = write_ahead_log(directory.path());
         let bytes = fs::read(&log).unwrap();
         fs::write(&log, &bytes[..bytes.len() - torn]).unwrap();
@@ -171,22 +171,22 @@ fn a_torn_tail_of_the_write_ahead_log_takes_the_torn_batch_only() {
 }
 
 #[test]
-fn damage_in_the_manifest_stops_the_node() {
-    let directory = stored(10, true);
+fn corrupt_manifest_fails_open() {
+    let directory = populated_store(10, true);
     flip(&file(directory.path(), |name| name.starts_with("MANIFEST-")), |len| len / 2);
-    refused(directory.path());
+    expect_corrupt(directory.path());
 }
 
 #[test]
-fn a_store_without_current_is_not_taken_for_a_new_one() {
-    let directory = stored(10, true);
+fn missing_current_fails_open() {
+    let directory = populated_store(10, true);
     fs::remove_file(directory.path().join("CURRENT")).unwrap();
-    assert!(refused(directory.path()).contains("CURRENT"));
+    assert!(expect_corrupt(directory.path()).contains("CURRENT"));
 }
 
 #[test]
-fn a_flipped_bit_in_a_file_is_found_when_it_is_read() {
-    let directory = stored(100, true);
+fn corrupt_sst_is_detected_on_read() {
+    let directory = populated_store(100, true);
     flip(&file(directory.path(), |name| name.ends_with(".sst")), |_| 40);
     let engine = match RocksEngine::open(directory.path()) {
         Ok(engine) => engine,
@@ -202,7 +202,7 @@ fn a_flipped_bit_in_a_file_is_found_when_it_is_read() {
 }
 
 #[test]
-fn a_directory_belongs_to_one_engine() {
+fn directory_is_locked_while_open() {
     let directory = TempDir::new().unwrap();
     let engine = RocksEngine::open(directory.path()).unwrap();
     assert!(matches!(RocksEngine::open(directory.path()), Err(Error::Io(_))));
@@ -213,7 +213,7 @@ fn a_directory_belongs_to_one_engine() {
 }
 
 #[test]
-fn concurrent_batches_share_their_syncs() {
+fn concurrent_batches_share_syncs() {
     let directory = TempDir::new().unwrap();
     let engine = RocksEngine::open(directory.path()).unwrap();
     let writer = LogWriter::run_thread(engine.clone(), Box::new(|error| panic!("{error}"))).unwrap();

@@ -9,21 +9,21 @@ use crate::engine::{Batch, Column, Durability, Engine, Error, Pair, Read, Write}
 /// Runs the suite and panics on the first violation. `make` returns an empty engine. `reopen` simulates a power loss,
 /// which may drop anything that is not durable.
 pub fn check<E: Engine>(make: impl Fn() -> Arc<E>, reopen: impl Fn(Arc<E>) -> Arc<E>) {
-    an_empty_engine_holds_nothing(&*make());
-    a_batch_is_applied_in_order(&*make());
-    columns_are_apart(&*make());
-    scans_go_in_order_of_bytes(&*make());
+    new_engine_is_empty(&*make());
+    batch_is_applied_in_order(&*make());
+    columns_are_independent(&*make());
+    scans_are_in_byte_order(&*make());
     scans_respect_bounds_and_limits(&*make());
-    last_finds_the_greatest_key_of_a_range(&*make());
-    a_range_is_deleted_without_its_end(&*make());
-    a_crossed_range_is_empty(&*make());
-    an_empty_batch_and_an_empty_value_are_fine(&*make());
-    a_snapshot_does_not_change(make());
-    readers_and_writers_work_at_once(&make());
+    last_returns_greatest_key(&*make());
+    range_deletion_excludes_end(&*make());
+    inverted_range_is_empty(&*make());
+    empty_batches_and_values_are_accepted(&*make());
+    snapshot_is_isolated(make());
+    concurrent_snapshots_see_atomic_batches(&make());
     synced_batches_survive(make(), &reopen);
-    a_sync_covers_what_was_buffered_before(make(), &reopen);
+    sync_persists_buffered_writes(make(), &reopen);
     deletions_survive(make(), &reopen);
-    a_large_batch_is_whole_or_absent(make(), &reopen);
+    large_batch_is_atomic(make(), &reopen);
 }
 
 fn put(column: Column, key: &[u8], value: &[u8]) -> Write {
@@ -66,7 +66,7 @@ fn last(read: &dyn Read, from: &[u8], to: &[u8]) -> Option<Vec<u8>> {
     ok("last", read.last(Column::State, from, to)).map(|(key, _)| key)
 }
 
-fn an_empty_engine_holds_nothing(engine: &dyn Engine) {
+fn new_engine_is_empty(engine: &dyn Engine) {
     for column in Column::ALL {
         assert_eq!(get(engine, column, b"a"), None);
         assert!(ok("scan", engine.scan(column, b"", &[0xFF; 8], 10)).is_empty());
@@ -75,7 +75,7 @@ fn an_empty_engine_holds_nothing(engine: &dyn Engine) {
     ok("free_bytes", engine.free_bytes());
 }
 
-fn a_batch_is_applied_in_order(engine: &dyn Engine) {
+fn batch_is_applied_in_order(engine: &dyn Engine) {
     let batch = vec![
         put(Column::State, b"twice", b"first"),
         put(Column::State, b"twice", b"second"),
@@ -96,7 +96,7 @@ fn a_batch_is_applied_in_order(engine: &dyn Engine) {
     assert_eq!(get(engine, Column::State, b"r2").as_deref(), Some(&b"z"[..]), "a range deletion spares later puts");
 }
 
-fn columns_are_apart(engine: &dyn Engine) {
+fn columns_are_independent(engine: &dyn Engine) {
     let batch = Column::ALL.map(|column| put(column, b"k", column.name().as_bytes())).to_vec();
     commit(engine, batch, Durability::Buffered);
     commit(engine, vec![delete(Column::Meta, b"k"), delete_range(Column::Log, b"", b"z")], Durability::Buffered);
@@ -105,7 +105,7 @@ fn columns_are_apart(engine: &dyn Engine) {
     assert_eq!(get(engine, Column::Log, b"k"), None);
 }
 
-fn scans_go_in_order_of_bytes(engine: &dyn Engine) {
+fn scans_are_in_byte_order(engine: &dyn Engine) {
     let sorted: [&[u8]; 8] = [b"\0", b"\0\0", b"\x01", b"a", b"a\0", b"a\xFF", b"\xFF", b"\xFF\xFF"];
     let mut shuffled = sorted;
     shuffled.reverse();
@@ -125,7 +125,7 @@ fn scans_respect_bounds_and_limits(engine: &dyn Engine) {
     assert!(scan(engine, b"d", b"\xFF", 100).is_empty());
 }
 
-fn last_finds_the_greatest_key_of_a_range(engine: &dyn Engine) {
+fn last_returns_greatest_key(engine: &dyn Engine) {
     fill(engine, &[b"a", b"b", b"d", b"\xFF"]);
     assert_eq!(last(engine, b"a", b"d"), Some(b"b".to_vec()), "to is exclusive");
     assert_eq!(last(engine, b"a", b"c"), Some(b"b".to_vec()));
@@ -136,7 +136,7 @@ fn last_finds_the_greatest_key_of_a_range(engine: &dyn Engine) {
     assert_eq!(last(engine, b"a", b"e"), Some(b"b".to_vec()), "deleted keys do not count");
 }
 
-fn a_range_is_deleted_without_its_end(engine: &dyn Engine) {
+fn range_deletion_excludes_end(engine: &dyn Engine) {
     fill(engine, &[b"a", b"b", b"b\xFF", b"c", b"d"]);
     commit(engine, vec![delete_range(Column::State, b"b", b"c")], Durability::Synced);
     assert_eq!(scan(engine, b"", b"z", 100), [b"a", b"c", b"d"]);
@@ -146,23 +146,23 @@ fn a_range_is_deleted_without_its_end(engine: &dyn Engine) {
     assert_eq!(scan(engine, b"", b"z", 100), [b"a", b"b", b"c", b"d"], "later puts are kept");
 }
 
-fn a_crossed_range_is_empty(engine: &dyn Engine) {
+fn inverted_range_is_empty(engine: &dyn Engine) {
     fill(engine, &[b"a", b"b", b"c"]);
     assert!(scan(engine, b"c", b"a", 100).is_empty());
     assert_eq!(last(engine, b"c", b"a"), None);
-    let crossed = [delete_range(Column::State, b"c", b"a"), delete_range(Column::State, b"b", b"b")];
-    commit(engine, crossed.to_vec(), Durability::Synced);
+    let inverted = [delete_range(Column::State, b"c", b"a"), delete_range(Column::State, b"b", b"b")];
+    commit(engine, inverted.to_vec(), Durability::Synced);
     assert_eq!(scan(engine, b"", b"z", 100).len(), 3, "an inverted range deletes nothing");
 }
 
-fn an_empty_batch_and_an_empty_value_are_fine(engine: &dyn Engine) {
+fn empty_batches_and_values_are_accepted(engine: &dyn Engine) {
     commit(engine, Vec::new(), Durability::Buffered);
     commit(engine, Vec::new(), Durability::Synced);
     commit(engine, vec![put(Column::Meta, b"empty", b"")], Durability::Synced);
     assert_eq!(get(engine, Column::Meta, b"empty"), Some(Vec::new()), "empty is not absent");
 }
 
-fn a_snapshot_does_not_change<E: Engine>(engine: Arc<E>) {
+fn snapshot_is_isolated<E: Engine>(engine: Arc<E>) {
     fill(&*engine, &[b"a", b"b", b"c"]);
     let snapshot = ok("snapshot", engine.snapshot());
     let batch = vec![
@@ -180,7 +180,7 @@ fn a_snapshot_does_not_change<E: Engine>(engine: Arc<E>) {
     assert_eq!(scan(&*snapshot, b"", b"z", 100).len(), 3, "a snapshot outlives the handle of its engine");
 }
 
-fn readers_and_writers_work_at_once<E: Engine>(engine: &Arc<E>) {
+fn concurrent_snapshots_see_atomic_batches<E: Engine>(engine: &Arc<E>) {
     std::thread::scope(|scope| {
         scope.spawn(|| {
             for n in 0..200u32 {
@@ -216,7 +216,7 @@ fn synced_batches_survive<E: Engine>(engine: Arc<E>, reopen: &impl Fn(Arc<E>) ->
     assert_eq!(get(&*engine, Column::Meta, b"later").as_deref(), Some(&b"1"[..]), "a synced batch was lost on the second reopen");
 }
 
-fn a_sync_covers_what_was_buffered_before<E: Engine>(engine: Arc<E>, reopen: &impl Fn(Arc<E>) -> Arc<E>) {
+fn sync_persists_buffered_writes<E: Engine>(engine: Arc<E>, reopen: &impl Fn(Arc<E>) -> Arc<E>) {
     for n in 0..10u8 {
         commit(&*engine, vec![put(Column::State, &[n], &[n])], Durability::Buffered);
     }
@@ -234,7 +234,7 @@ fn deletions_survive<E: Engine>(engine: Arc<E>, reopen: &impl Fn(Arc<E>) -> Arc<
     assert_eq!(scan(&*engine, b"", b"z", 100), [b"b", b"d"]);
 }
 
-fn a_large_batch_is_whole_or_absent<E: Engine>(engine: Arc<E>, reopen: &impl Fn(Arc<E>) -> Arc<E>) {
+fn large_batch_is_atomic<E: Engine>(engine: Arc<E>, reopen: &impl Fn(Arc<E>) -> Arc<E>) {
     let value = vec![7; 4096];
     let batch: Batch = (0..1024u32).map(|n| put(Column::State, &n.to_be_bytes(), &value)).collect();
     commit(&*engine, batch.clone(), Durability::Buffered);

@@ -81,7 +81,7 @@ const SUSPENSIONS: u8 = 230;
 const MAP: u8 = 240;
 
 /// The tags of the records that migrate with an account, in key order.
-const BELONGINGS: [u8; 8] = [ACCOUNT, TOMBSTONE, CHANGE, OUTCOME, ACCOUNT_REPLY, KEY_INDEX, STUB, CODES];
+const ACCOUNT_RECORD_TAGS: [u8; 8] = [ACCOUNT, TOMBSTONE, CHANGE, OUTCOME, ACCOUNT_REPLY, KEY_INDEX, STUB, CODES];
 
 const TICKET_DEADLINE: u8 = 1;
 const SAGA: u8 = 2;
@@ -152,9 +152,9 @@ pub fn log_end(shard: ShardId) -> Vec<u8> {
 }
 
 pub fn parse_log(key: &[u8]) -> Result<(ShardId, u64), Malformed> {
-    let mut rest = Rest(key);
-    let parsed = (ShardId(rest.u32()?), rest.u64()?);
-    rest.end().map(|()| parsed)
+    let mut reader = KeyReader(key);
+    let parsed = (ShardId(reader.u32()?), reader.u64()?);
+    reader.end().map(|()| parsed)
 }
 
 pub fn meta(shard: ShardId, key: MetaKey) -> Vec<u8> {
@@ -193,44 +193,44 @@ pub(crate) fn record(key: &Key) -> Vec<u8> {
 }
 
 pub(crate) fn parse_record(bytes: &[u8]) -> Result<Key, Malformed> {
-    let mut rest = Rest(bytes);
-    let key = parse_key(&mut rest)?;
-    rest.end().map(|()| key)
+    let mut reader = KeyReader(bytes);
+    let key = parse_key(&mut reader)?;
+    reader.end().map(|()| key)
 }
 
 /// The inverse of [`state()`]. Accepts only canonical encodings.
 pub fn parse_state(key: &[u8]) -> Result<(ShardId, u32, Key), Malformed> {
-    let mut rest = Rest(key);
-    let (shard, generation) = (ShardId(rest.u32()?), rest.u32()?);
-    let key = parse_key(&mut rest)?;
-    rest.end().map(|()| (shard, generation, key))
+    let mut reader = KeyReader(key);
+    let (shard, generation) = (ShardId(reader.u32()?), reader.u32()?);
+    let key = parse_key(&mut reader)?;
+    reader.end().map(|()| (shard, generation, key))
 }
 
-fn parse_key(rest: &mut Rest<'_>) -> Result<Key, Malformed> {
-    Ok(match rest.u8()? {
+fn parse_key(reader: &mut KeyReader<'_>) -> Result<Key, Malformed> {
+    Ok(match reader.u8()? {
         SHARD => Key::Shard,
-        DIRECTORY => Key::Directory(rest.account()?),
-        ACCOUNT => Key::Account(rest.account()?),
-        TOMBSTONE => Key::Tombstone(rest.account()?, SessionId(rest.array()?)),
-        CHANGE => Key::Change(rest.account()?, rest.u64()?),
-        OUTCOME => Key::Outcome(rest.account()?, TicketId(rest.array()?)),
-        TICKET => Key::Ticket(TicketId(rest.array()?)),
-        ACCOUNT_REPLY => Key::AccountReply(rest.account()?, RequestId(rest.array()?)),
-        TICKET_REPLY => Key::TicketReply(TicketId(rest.array()?), RequestId(rest.array()?)),
-        TIMER => Key::Timer(rest.u64()?, rest.timer()?),
-        OUTBOX => Key::Outbox(rest.u64()?),
-        STUB => Key::Stub(rest.account()?, SessionId(rest.array()?)),
-        DELETED => Key::Deleted(rest.account()?),
-        KEY_INDEX => Key::KeyIndex(rest.account()?, Digest(rest.array()?)),
-        CODES => Key::Codes(rest.account()?),
+        DIRECTORY => Key::Directory(reader.account()?),
+        ACCOUNT => Key::Account(reader.account()?),
+        TOMBSTONE => Key::Tombstone(reader.account()?, SessionId(reader.array()?)),
+        CHANGE => Key::Change(reader.account()?, reader.u64()?),
+        OUTCOME => Key::Outcome(reader.account()?, TicketId(reader.array()?)),
+        TICKET => Key::Ticket(TicketId(reader.array()?)),
+        ACCOUNT_REPLY => Key::AccountReply(reader.account()?, RequestId(reader.array()?)),
+        TICKET_REPLY => Key::TicketReply(TicketId(reader.array()?), RequestId(reader.array()?)),
+        TIMER => Key::Timer(reader.u64()?, reader.timer()?),
+        OUTBOX => Key::Outbox(reader.u64()?),
+        STUB => Key::Stub(reader.account()?, SessionId(reader.array()?)),
+        DELETED => Key::Deleted(reader.account()?),
+        KEY_INDEX => Key::KeyIndex(reader.account()?, Digest(reader.array()?)),
+        CODES => Key::Codes(reader.account()?),
         REGION_KEYS => Key::RegionKeys,
-        REVOKED => Key::Revoked(rest.u64()?),
+        REVOKED => Key::Revoked(reader.u64()?),
         REGISTRY => Key::Registry,
         MAP => Key::Map,
-        FORGOTTEN => Key::Forgotten(SessionId(rest.array()?)),
-        LUGGAGE => Key::Luggage(rest.account()?),
-        MOVED => Key::Moved(rest.account()?),
-        SUSPENSIONS => Key::Suspensions(rest.account()?),
+        FORGOTTEN => Key::Forgotten(SessionId(reader.array()?)),
+        LUGGAGE => Key::Luggage(reader.account()?),
+        MOVED => Key::Moved(reader.account()?),
+        SUSPENSIONS => Key::Suspensions(reader.account()?),
         _ => return Err(Malformed("unknown tag in a state key")),
     })
 }
@@ -261,7 +261,7 @@ fn push_record_key(out: &mut Vec<u8>, key: &Key) {
             out.push(TOMBSTONE);
             push_account(out, account);
             #[cfg(kindred_mutants)]
-            let session = &tombstone_key_by_mistake(session);
+            let session = &mutant_tombstone_key(session);
             out.extend_from_slice(session.as_bytes());
         }
         Key::Change(account, version) => {
@@ -340,7 +340,7 @@ fn push_record_key(out: &mut Vec<u8>, key: &Key) {
 
 /// Keeps only four bits, so that keys collide among the ten or so sessions that a simulated account ends.
 #[cfg(kindred_mutants)]
-fn tombstone_key_by_mistake(session: &SessionId) -> SessionId {
+fn mutant_tombstone_key(session: &SessionId) -> SessionId {
     if !kindred_core::mutants::is("tombstone-key-truncated") {
         return *session;
     }
@@ -388,9 +388,9 @@ pub(crate) fn timer(timer: &Timer) -> Vec<u8> {
 }
 
 pub(crate) fn parse_timer(bytes: &[u8]) -> Result<Timer, Malformed> {
-    let mut rest = Rest(bytes);
-    let timer = rest.timer()?;
-    rest.end()?;
+    let mut reader = KeyReader(bytes);
+    let timer = reader.timer()?;
+    reader.end()?;
     Ok(timer)
 }
 
@@ -418,9 +418,9 @@ fn successor(prefix: &[u8]) -> Vec<u8> {
 }
 
 /// The unread remainder of a key.
-struct Rest<'a>(&'a [u8]);
+struct KeyReader<'a>(&'a [u8]);
 
-impl Rest<'_> {
+impl KeyReader<'_> {
     fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let (head, tail) = self.0.split_first_chunk::<N>().ok_or(Malformed("key too short"))?;
         self.0 = tail;

@@ -20,12 +20,12 @@ use tokio::sync::oneshot;
 use crate::engine::{Batch, Durability, Engine, Error, Write};
 
 /// Batches per synced write.
-const ITEMS_MAX: usize = 1024;
+const GROUP_BATCHES_MAX: usize = 1024;
 /// A write takes no more batches once it reaches this size.
-const BYTES_MAX: usize = 8 * 1024 * 1024;
+const GROUP_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// Called once the batch is durable or has failed.
-pub type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
+pub type Callback = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
 /// Called once, when the writer fails permanently.
 pub type OnFailure = Box<dyn Fn(Error) + Send>;
@@ -54,10 +54,10 @@ impl LogWriter {
     /// Starts the writer on its own thread, for production. `on_failure` runs before any callback sees the fatal error
     /// and should exit the process.
     pub fn run_thread(engine: Arc<dyn Engine>, on_failure: OnFailure) -> io::Result<Self> {
-        let (writer, mut queue, mut rounds) = Self::new(engine, Some(on_failure));
+        let (writer, mut queue, mut worker) = Self::new(engine, Some(on_failure));
         std::thread::Builder::new().name("log-writer".into()).spawn(move || {
             while let Some(first) = queue.blocking_recv() {
-                rounds.round(first, &mut queue);
+                worker.commit_group(first, &mut queue);
             }
         })?;
         Ok(writer)
@@ -76,24 +76,24 @@ impl LogWriter {
         on_failure: Option<OnFailure>,
         pace: Arc<dyn Fn() -> Duration + Send + Sync>,
     ) -> Self {
-        let (writer, mut queue, mut rounds) = Self::new(engine, on_failure);
+        let (writer, mut queue, mut worker) = Self::new(engine, on_failure);
         tokio::spawn(async move {
             while let Some(first) = queue.recv().await {
                 let wait = pace();
                 if wait > Duration::ZERO {
                     tokio::time::sleep(wait).await;
                 }
-                rounds.round(first, &mut queue);
+                worker.commit_group(first, &mut queue);
             }
         });
         writer
     }
 
-    fn new(engine: Arc<dyn Engine>, on_failure: Option<OnFailure>) -> (Self, UnboundedReceiver<Item>, Rounds) {
+    fn new(engine: Arc<dyn Engine>, on_failure: Option<OnFailure>) -> (Self, UnboundedReceiver<Item>, Worker) {
         let (sender, queue) = unbounded_channel();
         let counters = Arc::new(Counters::default());
-        let rounds = Rounds { engine, on_failure, counters: counters.clone(), failed: None };
-        (Self { queue: sender, counters, chain: None }, queue, rounds)
+        let worker = Worker { engine, on_failure, counters: counters.clone(), failed: None };
+        (Self { queue: sender, counters, chain: None }, queue, worker)
     }
 
     /// A handle for dependent batches, such as those of one log. Once one fails with [`Error::Full`], so do all later
@@ -105,7 +105,7 @@ impl LogWriter {
 
     /// Queues `batch`. Batches become durable in submission order. `done` runs on the writer and must not block or
     /// panic.
-    pub fn submit(&self, batch: Batch, done: Done) {
+    pub fn submit(&self, batch: Batch, done: Callback) {
         let bytes = size(&batch);
         if let Err(refused) = self.queue.send(Item { batch, bytes, done, chain: self.chain.clone() }) {
             (refused.0.done)(Err(stopped()));
@@ -132,7 +132,7 @@ impl LogWriter {
 struct Item {
     batch: Batch,
     bytes: usize,
-    done: Done,
+    done: Callback,
     chain: Chain,
 }
 
@@ -143,7 +143,7 @@ struct Counters {
     bytes: AtomicU64,
 }
 
-struct Rounds {
+struct Worker {
     engine: Arc<dyn Engine>,
     on_failure: Option<OnFailure>,
     counters: Arc<Counters>,
@@ -151,11 +151,11 @@ struct Rounds {
     failed: Option<Error>,
 }
 
-impl Rounds {
+impl Worker {
     /// Commits `first` and everything else queued in one synced write.
-    fn round(&mut self, first: Item, queue: &mut UnboundedReceiver<Item>) {
+    fn commit_group(&mut self, first: Item, queue: &mut UnboundedReceiver<Item>) {
         let (mut batch, mut bytes, mut waiting, mut first) = (Batch::new(), 0, Vec::new(), Some(first));
-        while waiting.len() < ITEMS_MAX && bytes < BYTES_MAX {
+        while waiting.len() < GROUP_BATCHES_MAX && bytes < GROUP_BYTES_MAX {
             let Some(mut item) = first.take().or_else(|| queue.try_recv().ok()) else { break };
             if item.chain.as_ref().is_some_and(|is_broken| is_broken.load(Ordering::Relaxed)) {
                 (item.done)(Err(Error::Full));
@@ -206,7 +206,7 @@ impl Rounds {
     }
 }
 
-impl Drop for Rounds {
+impl Drop for Worker {
     /// Reports a panic in the engine or a callback as a failure. Otherwise the node would keep taking part in elections
     /// without being able to persist a vote.
     fn drop(&mut self) {

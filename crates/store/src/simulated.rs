@@ -35,7 +35,7 @@ pub trait Observer: Send + Sync {
 pub struct SimEngine {
     disk: Mutex<Disk>,
     /// Set while the power is off. Outside the lock, so that an observer can set it.
-    cut: AtomicBool,
+    power_off: AtomicBool,
 }
 
 /// How often each fault has occurred, so that a sweep can check its coverage.
@@ -61,7 +61,7 @@ struct Disk {
     fail_next_sync: bool,
     /// Set by a failed sync, after which the kernel has dropped its dirty pages. Later syncs report success but persist
     /// nothing, so a caller that retries loses data at the next crash.
-    holed: bool,
+    syncs_are_ignored: bool,
     free_bytes: Option<u64>,
     tear_next_sync: bool,
     torn: bool,
@@ -96,16 +96,16 @@ impl SimEngine {
         disk.fail_next_sync = false;
         disk.tear_next_sync = false;
         disk.torn = false;
-        disk.holed = false;
-        self.cut.store(false, Ordering::SeqCst);
+        disk.syncs_are_ignored = false;
+        self.power_off.store(false, Ordering::SeqCst);
         disk.faults.crashes += 1;
         disk.faults.batches_lost += lost as u64;
         lost
     }
 
     /// Reads the state that would survive if all unsynced batches were lost now.
-    pub fn durable<T>(&self, look: impl FnOnce(&dyn Read) -> T) -> T {
-        look(&self.disk.lock().durable)
+    pub fn durable<T>(&self, read: impl FnOnce(&dyn Read) -> T) -> T {
+        read(&self.disk.lock().durable)
     }
 
     /// Simulates a process restart without a power loss. Unsynced batches stay visible and unsynced.
@@ -113,7 +113,7 @@ impl SimEngine {
         let mut disk = self.disk.lock();
         disk.fail_next_sync = false;
         disk.tear_next_sync = false;
-        self.cut.store(false, Ordering::SeqCst);
+        self.power_off.store(false, Ordering::SeqCst);
     }
 
     /// Makes the next synced commit fail with [`Error::SyncFailed`]. Its batch is visible, but nothing becomes durable
@@ -123,8 +123,8 @@ impl SimEngine {
     }
 
     /// Cuts the power: all commits fail until [`Self::crash`].
-    pub fn cut(&self) {
-        self.cut.store(true, Ordering::SeqCst);
+    pub fn power_off(&self) {
+        self.power_off.store(true, Ordering::SeqCst);
     }
 
     /// Cuts the power during the next synced commit, whose batch becomes the last unsynced one. A write-ahead log keeps
@@ -149,11 +149,11 @@ impl SimEngine {
     }
 
     /// Flips `bit` (modulo the length) of the value under `key`. Returns false if the value is missing or empty.
-    pub fn damage(&self, column: Column, key: &[u8], bit: usize) -> bool {
+    pub fn corrupt(&self, column: Column, key: &[u8], bit: usize) -> bool {
         let mut disk = self.disk.lock();
-        let hit = disk.visible.damage(column, key, bit);
+        let hit = disk.visible.corrupt(column, key, bit);
         if hit {
-            disk.durable.damage(column, key, bit);
+            disk.durable.corrupt(column, key, bit);
             disk.faults.values_damaged += 1;
         }
         hit
@@ -180,13 +180,13 @@ impl Read for SimEngine {
 
 impl Engine for SimEngine {
     fn commit(&self, batch: Batch, durability: Durability) -> Result<(), Error> {
-        if self.cut.load(Ordering::SeqCst) {
+        if self.power_off.load(Ordering::SeqCst) {
             return Err(Error::Io("simulated power loss".into()));
         }
         let mut disk = self.disk.lock();
         if let Some(observer) = &disk.observer {
             observer.committing(&batch);
-            if self.cut.load(Ordering::SeqCst) {
+            if self.power_off.load(Ordering::SeqCst) {
                 return Err(Error::Io("simulated power loss".into()));
             }
         }
@@ -194,7 +194,7 @@ impl Engine for SimEngine {
             disk.torn = true;
             disk.faults.writes_torn += 1;
             disk.unsynced.push(batch);
-            self.cut();
+            self.power_off();
             return Err(Error::Io("simulated power loss".into()));
         }
         disk.commit(batch, durability)
@@ -212,7 +212,7 @@ impl Engine for SimEngine {
 impl Disk {
     fn commit(&mut self, batch: Batch, durability: Durability) -> Result<(), Error> {
         if let Some(free) = self.free_bytes {
-            let Some(left) = free.checked_sub(needs(&batch)) else {
+            let Some(left) = free.checked_sub(bytes_needed(&batch)) else {
                 self.faults.commits_refused += 1;
                 return Err(Error::Full);
             };
@@ -227,11 +227,11 @@ impl Disk {
             return Ok(());
         }
         if std::mem::take(&mut self.fail_next_sync) {
-            self.holed = true;
+            self.syncs_are_ignored = true;
             self.faults.syncs_failed += 1;
             return Err(Error::SyncFailed("injected".into()));
         }
-        if !self.holed {
+        if !self.syncs_are_ignored {
             for batch in std::mem::take(&mut self.unsynced) {
                 self.durable.apply(&batch);
             }
@@ -240,7 +240,7 @@ impl Disk {
     }
 }
 
-fn needs(batch: &Batch) -> u64 {
+fn bytes_needed(batch: &Batch) -> u64 {
     let put = |write: &Write| match write {
         Write::Put(_, key, value) => (key.len() + value.len()) as u64,
         Write::Delete(..) | Write::DeleteRange(..) => 0,
@@ -267,15 +267,15 @@ impl Columns {
                     self.map_mut(*column).remove(key);
                 }
                 Write::DeleteRange(column, from, to) => {
-                    let doomed: Vec<_> = range(self.map(*column), from, to).map(|(key, _)| key.clone()).collect();
+                    let deleted: Vec<_> = range(self.map(*column), from, to).map(|(key, _)| key.clone()).collect();
                     let map = self.map_mut(*column);
-                    doomed.iter().for_each(|key| drop(map.remove(key)));
+                    deleted.iter().for_each(|key| drop(map.remove(key)));
                 }
             }
         }
     }
 
-    fn damage(&mut self, column: Column, key: &[u8], bit: usize) -> bool {
+    fn corrupt(&mut self, column: Column, key: &[u8], bit: usize) -> bool {
         let Some(value) = self.map_mut(column).get_mut(key).filter(|value| !value.is_empty()) else { return false };
         let mut bytes = value.to_vec();
         let at = bit % (bytes.len() * 8);

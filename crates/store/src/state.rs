@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kindred_core::command::OutboxItem;
 use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId, ShardId, TicketId};
-use kindred_core::model::{Account, Revoked, Stub, TicketOutcome, Tombstone};
-use kindred_core::state::{Change, Key, ReadError, Record, Timer, View, key_mark};
+use kindred_core::model::{Account, RevocationBatch, Stub, TicketOutcome, Tombstone};
+use kindred_core::state::{Change, Key, ReadError, Record, Timer, View, key_hash};
 use kindred_core::suspension::Suspension;
 
 use crate::codec::{self, Malformed};
@@ -30,24 +30,24 @@ impl<'a> StateView<'a> {
     }
 
     fn value(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.read.get(Column::State, key).map_err(unreadable)
+        self.read.get(Column::State, key).map_err(engine_error)
     }
 
     /// Up to `limit` keys of any kind, in order, starting after `after`.
     pub fn keys(&self, after: Option<&Key>, limit: usize) -> Result<Vec<Key>, ReadError> {
         let (first, to) = keys::state_range(self.shard, self.generation);
         let from = after.map_or(first, |key| [keys::state(self.shard, self.generation, key), vec![0]].concat());
-        let pairs = self.read.scan(Column::State, &from, &to, limit).map_err(unreadable)?;
-        pairs.iter().map(|(key, _)| Ok(keys::parse_state(key).map_err(damaged)?.2)).collect()
+        let pairs = self.read.scan(Column::State, &from, &to, limit).map_err(engine_error)?;
+        pairs.iter().map(|(key, _)| Ok(keys::parse_state(key).map_err(decode_error)?.2)).collect()
     }
 
     fn range(&self, (from, to): (Vec<u8>, Vec<u8>), limit: usize) -> Result<Vec<(Key, Record)>, ReadError> {
-        let pairs = self.read.scan(Column::State, &from, &to, limit).map_err(unreadable)?;
+        let pairs = self.read.scan(Column::State, &from, &to, limit).map_err(engine_error)?;
         pairs
             .into_iter()
             .map(|(key, value)| {
-                let (_, _, key) = keys::parse_state(&key).map_err(damaged)?;
-                let record = codec::decode_record(&key, &value).map_err(damaged)?;
+                let (_, _, key) = keys::parse_state(&key).map_err(decode_error)?;
+                let record = codec::decode_record(&key, &value).map_err(decode_error)?;
                 Ok((key, record))
             })
             .collect()
@@ -57,7 +57,7 @@ impl<'a> StateView<'a> {
 impl View for StateView<'_> {
     fn get(&self, key: &Key) -> Result<Option<Record>, ReadError> {
         let value = self.value(&keys::state(self.shard, self.generation, key))?;
-        value.map(|value| codec::decode_record(key, &value).map_err(damaged)).transpose()
+        value.map(|value| codec::decode_record(key, &value).map_err(decode_error)).transpose()
     }
 
     fn timers(&self, until_ms: u64, limit: usize) -> Result<Vec<(u64, Timer)>, ReadError> {
@@ -65,7 +65,7 @@ impl View for StateView<'_> {
         due.into_iter()
             .map(|(key, _)| match key {
                 Key::Timer(due_ms, timer) => Ok((due_ms, timer)),
-                _ => Err(damaged(Malformed("unexpected record among the timers"))),
+                _ => Err(decode_error(Malformed("unexpected record among the timers"))),
             })
             .collect()
     }
@@ -76,7 +76,7 @@ impl View for StateView<'_> {
             .into_iter()
             .map(|(_, record)| match record {
                 Record::Outbox(item) => Ok(item),
-                _ => Err(damaged(Malformed("unexpected record in the outbox"))),
+                _ => Err(decode_error(Malformed("unexpected record in the outbox"))),
             })
             .collect()
     }
@@ -86,7 +86,7 @@ impl View for StateView<'_> {
         all.into_iter()
             .map(|(_, record)| match record {
                 Record::Account(account) => Ok(account),
-                _ => Err(damaged(Malformed("unexpected record among the accounts"))),
+                _ => Err(decode_error(Malformed("unexpected record among the accounts"))),
             })
             .collect()
     }
@@ -96,7 +96,7 @@ impl View for StateView<'_> {
         all.into_iter()
             .map(|(_, record)| match record {
                 Record::Stub(stub) => Ok(stub),
-                _ => Err(damaged(Malformed("unexpected record among the stubs"))),
+                _ => Err(decode_error(Malformed("unexpected record among the stubs"))),
             })
             .collect()
     }
@@ -106,28 +106,28 @@ impl View for StateView<'_> {
         all.into_iter()
             .map(|pair| match pair {
                 (Key::Outcome(_, ticket), Record::Outcome(outcome)) => Ok((ticket, outcome)),
-                _ => Err(damaged(Malformed("unexpected record among the outcomes"))),
+                _ => Err(decode_error(Malformed("unexpected record among the outcomes"))),
             })
             .collect()
     }
 
     fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError> {
-        let index = Key::KeyIndex(account.clone(), key_mark(account, key));
+        let index = Key::KeyIndex(account.clone(), key_hash(account, key));
         let Some(Record::KeyIndex(session)) = self.get(&index)? else { return Ok(None) };
-        let is_there = |key: &Key| self.get(key).map(|found| found.is_some());
-        if is_there(&Key::Tombstone(account.clone(), session))? || is_there(&Key::Stub(account.clone(), session))? {
+        let exists = |key: &Key| self.get(key).map(|found| found.is_some());
+        if exists(&Key::Tombstone(account.clone(), session))? || exists(&Key::Stub(account.clone(), session))? {
             return Ok(Some(session));
         }
         // An ended session always keeps a tombstone or stub. A missing one must not look like an unknown key.
-        Err(damaged(Malformed("the device key index names a session with no tombstone or stub")))
+        Err(decode_error(Malformed("the device key index names a session with no tombstone or stub")))
     }
 
-    fn key_marks(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError> {
-        let all = self.range(keys::key_marks_range(self.shard, self.generation, account), limit)?;
+    fn key_hashes(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError> {
+        let all = self.range(keys::key_index_range(self.shard, self.generation, account), limit)?;
         all.into_iter()
             .map(|pair| match pair {
                 (Key::KeyIndex(_, mark), Record::KeyIndex(session)) => Ok((mark, session)),
-                _ => Err(damaged(Malformed("unexpected record in the device key index"))),
+                _ => Err(decode_error(Malformed("unexpected record in the device key index"))),
             })
             .collect()
     }
@@ -138,25 +138,25 @@ impl View for StateView<'_> {
             .into_iter()
             .map(|(_, record)| match record {
                 Record::Tombstone(tombstone) => Ok(tombstone),
-                _ => Err(damaged(Malformed("unexpected record among the tombstones"))),
+                _ => Err(decode_error(Malformed("unexpected record among the tombstones"))),
             })
             .collect()
     }
 
-    fn belongings(&self, account: &AccountId, limit: usize) -> Result<Vec<(Key, Record)>, ReadError> {
+    fn account_records(&self, account: &AccountId, limit: usize) -> Result<Vec<(Key, Record)>, ReadError> {
         let mut all = Vec::new();
-        for range in keys::belongings_ranges(self.shard, self.generation, account) {
+        for range in keys::account_record_ranges(self.shard, self.generation, account) {
             all.extend(self.range(range, limit.saturating_sub(all.len()))?);
         }
         Ok(all)
     }
 
-    fn revoked(&self, after: u64, limit: usize) -> Result<Vec<(u64, Revoked)>, ReadError> {
+    fn revoked(&self, after: u64, limit: usize) -> Result<Vec<(u64, RevocationBatch)>, ReadError> {
         let all = self.range(keys::revoked_range(self.shard, self.generation, after), limit)?;
         all.into_iter()
             .map(|pair| match pair {
                 (Key::Revoked(log_index), Record::Revoked(revoked)) => Ok((log_index, revoked)),
-                _ => Err(damaged(Malformed("unexpected record among the revocations"))),
+                _ => Err(decode_error(Malformed("unexpected record among the revocations"))),
             })
             .collect()
     }
@@ -170,18 +170,18 @@ impl View for StateView<'_> {
         all.into_iter()
             .map(|pair| match pair {
                 (Key::Suspensions(account), Record::Suspensions(all)) => Ok((account, all)),
-                _ => Err(damaged(Malformed("unexpected record among the suspensions"))),
+                _ => Err(decode_error(Malformed("unexpected record among the suspensions"))),
             })
             .collect()
     }
 }
 
-fn unreadable(error: engine::Error) -> ReadError {
-    ReadError { what: error.to_string(), damaged: matches!(error, engine::Error::Corrupt(_)) }
+fn engine_error(error: engine::Error) -> ReadError {
+    ReadError { what: error.to_string(), is_corrupt: matches!(error, engine::Error::Corrupt(_)) }
 }
 
-fn damaged(malformed: Malformed) -> ReadError {
-    ReadError { what: malformed.to_string(), damaged: malformed.is_damage() }
+fn decode_error(malformed: Malformed) -> ReadError {
+    ReadError { what: malformed.to_string(), is_corrupt: malformed.is_corruption() }
 }
 
 /// Converts an entry's changes to writes and updates the device key index. The caller adds the applied index.
@@ -200,7 +200,7 @@ pub fn writes(shard: ShardId, generation: u32, changes: &[Change]) -> Batch {
         batch.push(Write::Put(Column::State, at, codec::encode_record(record)));
         match (key, record) {
             (Key::Tombstone(account, _), Record::Tombstone(tombstone)) => {
-                let mark = key_mark(account, &tombstone.session.device_key);
+                let mark = key_hash(account, &tombstone.session.device_key);
                 let latest = ended.entry((account, mark)).or_insert(tombstone);
                 if latest.set_version <= tombstone.set_version {
                     *latest = tombstone;

@@ -4,11 +4,11 @@ use bytes::Bytes;
 use kindred_core::bundle::Bundle;
 use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
 use kindred_core::model::{Account, Actor, EndReason, Role, Session, Stub, Tombstone};
-use kindred_core::moving::Moves;
-use kindred_core::presence::Presence;
+use kindred_core::moving::MigrationState;
+use kindred_core::presence::Activity;
 
 use crate::convert::{
-    self, Decoded, Invalid, account_id, device_in, device_key, digest, raw, receipt_in, request_id, session_id,
+    self, Decoded, Invalid, account_id, decode_device, device_key, digest, raw, decode_receipt, request_id, session_id,
     ticket_id,
 };
 use crate::pb::{admin::v1 as admin, session::v1 as session};
@@ -20,7 +20,7 @@ pub fn bundle(bundle: &Bundle, home_region: String) -> admin::AccountBundle {
         receipt: Some(convert::receipt(receipt)),
     });
     let key_marks = bundle
-        .key_marks
+        .key_hashes
         .iter()
         .map(|(mark, session)| admin::KeyMark { mark: raw(mark.as_bytes()), session: raw(session.as_bytes()) });
     admin::AccountBundle {
@@ -52,9 +52,9 @@ pub fn bundle(bundle: &Bundle, home_region: String) -> admin::AccountBundle {
 
 /// Decodes a bundle with `home` as its home region. Validates each field separately; [`Bundle::check`] validates their
 /// consistency.
-pub fn bundle_in(bundle: admin::AccountBundle, home: RegionIndex) -> Decoded<Bundle> {
+pub fn decode_bundle(bundle: admin::AccountBundle, home: RegionIndex) -> Decoded<Bundle> {
     let linked = bundle.linked.into_iter().map(|linked| -> Decoded<(TicketId, _)> {
-        Ok((ticket_id(&linked.ticket, "linked.ticket")?, receipt_in(linked.receipt)?))
+        Ok((ticket_id(&linked.ticket, "linked.ticket")?, decode_receipt(linked.receipt)?))
     });
     let key_marks = bundle.key_marks.iter().map(|key| -> Decoded<(Digest, _)> {
         Ok((digest(&key.mark, "key_marks.mark")?, session_id(&key.session, "key_marks.session")?))
@@ -62,7 +62,7 @@ pub fn bundle_in(bundle: admin::AccountBundle, home: RegionIndex) -> Decoded<Bun
     let (stubs, tombstones): (Vec<_>, Vec<_>) = bundle.tombstones.into_iter().partition(|tombstone| tombstone.stub);
     Ok(Bundle {
         linked: linked.collect::<Decoded<_>>()?,
-        key_marks: key_marks.collect::<Decoded<_>>()?,
+        key_hashes: key_marks.collect::<Decoded<_>>()?,
         account: Account {
             id: account_id(&bundle.account, "account")?,
             home,
@@ -74,20 +74,20 @@ pub fn bundle_in(bundle: admin::AccountBundle, home: RegionIndex) -> Decoded<Bun
             companion_limit: bundle.companion_limit,
             claim: ClaimId::from_slice(&bundle.claim).ok_or(Invalid("claim"))?,
             registered_at_ms: bundle.registered_at_ms,
-            sessions: bundle.sessions.into_iter().map(session_in).collect::<Decoded<_>>()?,
+            sessions: bundle.sessions.into_iter().map(decode_session).collect::<Decoded<_>>()?,
             locked_at_ms: bundle.locked_at_ms,
             record_version: bundle.record_version,
-            moves: Moves::default(),
-            past: Vec::new(),
+            migration: MigrationState::default(),
+            audit_trail: Vec::new(),
         },
-        stubs: stubs.into_iter().map(stub_in).collect::<Decoded<_>>()?,
-        tombstones: tombstones.into_iter().map(tombstone_in).collect::<Decoded<_>>()?,
+        stubs: stubs.into_iter().map(decode_stub).collect::<Decoded<_>>()?,
+        tombstones: tombstones.into_iter().map(decode_tombstone).collect::<Decoded<_>>()?,
         time_ms: bundle.shard_time_ms,
         idle_ms: bundle.idle_clock_ms,
     })
 }
 
-pub fn session_in(record: session::SessionRecord) -> Decoded<Session> {
+pub fn decode_session(record: session::SessionRecord) -> Decoded<Session> {
     Ok(Session {
         id: session_id(&record.session, "session.session")?,
         seq: record.seq,
@@ -97,7 +97,7 @@ pub fn session_in(record: session::SessionRecord) -> Decoded<Session> {
             session::Role::Companion => Role::Companion,
             session::Role::Unspecified => return Err(Invalid("session.role")),
         },
-        device: device_in(record.device)?,
+        device: decode_device(record.device)?,
         linked_at_ms: record.linked_at_ms,
         linked_wall_ms: record.linked_wall_ms,
         linked_by: optional(&record.linked_by, |id| session_id(id, "session.linked_by"))?,
@@ -107,7 +107,7 @@ pub fn session_in(record: session::SessionRecord) -> Decoded<Session> {
         record_version: record.record_version,
         quarantine_until_ms: record.quarantine_until_ms,
         pinned: record.pinned,
-        presence: Presence {
+        activity: Activity {
             seen_ms: record.seen_idle_ms,
             seen_wall_ms: record.seen_wall_ms,
             warnings: u8::try_from(record.idle_warnings).map_err(|_| Invalid("session.idle_warnings"))?,
@@ -118,8 +118,8 @@ pub fn session_in(record: session::SessionRecord) -> Decoded<Session> {
     })
 }
 
-pub fn stub_in(stub: session::Tombstone) -> Decoded<Stub> {
-    let reason = end_reason_in(stub.reason())?;
+pub fn decode_stub(stub: session::Tombstone) -> Decoded<Stub> {
+    let reason = decode_end_reason(stub.reason())?;
     let session = stub.session.unwrap_or_default();
     Ok(Stub {
         session: session_id(&session.session, "tombstone.session")?,
@@ -130,11 +130,11 @@ pub fn stub_in(stub: session::Tombstone) -> Decoded<Stub> {
     })
 }
 
-pub fn tombstone_in(tombstone: session::Tombstone) -> Decoded<Tombstone> {
+pub fn decode_tombstone(tombstone: session::Tombstone) -> Decoded<Tombstone> {
     use session::tombstone::Actor as By;
-    let reason = end_reason_in(tombstone.reason())?;
+    let reason = decode_end_reason(tombstone.reason())?;
     Ok(Tombstone {
-        session: session_in(tombstone.session.ok_or(Invalid("tombstone.session"))?)?,
+        session: decode_session(tombstone.session.ok_or(Invalid("tombstone.session"))?)?,
         reason,
         actor: match tombstone.actor.ok_or(Invalid("tombstone.actor"))? {
             By::ActorSession(id) => Actor::Session(session_id(&id, "tombstone.actor_session")?),
@@ -151,7 +151,7 @@ pub fn tombstone_in(tombstone: session::Tombstone) -> Decoded<Tombstone> {
     })
 }
 
-pub fn end_reason_in(reason: session::EndReason) -> Decoded<EndReason> {
+pub fn decode_end_reason(reason: session::EndReason) -> Decoded<EndReason> {
     Ok(match reason {
         session::EndReason::UserUnlinkedFromPrimary => EndReason::UserUnlinkedFromPrimary,
         session::EndReason::UserUnlinkedFromSibling => EndReason::UserUnlinkedFromSibling,
@@ -168,13 +168,13 @@ pub fn end_reason_in(reason: session::EndReason) -> Decoded<EndReason> {
 }
 
 /// Decodes an export cursor into a shard id and the last account exported. `None` starts from the beginning.
-pub fn cursor_in(cursor: Option<admin::Cursor>) -> Decoded<(u32, Option<AccountId>)> {
+pub fn decode_cursor(cursor: Option<admin::Cursor>) -> Decoded<(u32, Option<AccountId>)> {
     let cursor = cursor.unwrap_or_default();
     Ok((cursor.shard, optional(&cursor.account, |id| account_id(id, "after.account"))?))
 }
 
 /// Derives the request id for importing one account, so that importing the same file twice is idempotent.
-pub fn import_request(export_id: &[u8], account: &[u8]) -> RequestId {
+pub fn import_request_id(export_id: &[u8], account: &[u8]) -> RequestId {
     let digest =
         kindred_core::canonical::Canonical::new("kindred/import-request/v1").bytes(export_id).bytes(account).digest();
     let mut id = [0; RequestId::LEN];
@@ -187,7 +187,7 @@ fn optional<T>(bytes: &Bytes, decode: impl FnOnce(&[u8]) -> Decoded<T>) -> Decod
 }
 
 /// Formats session ids as comma-separated hex.
-pub fn named<'a>(sessions: impl IntoIterator<Item = &'a SessionId>) -> String {
+pub fn join_session_ids<'a>(sessions: impl IntoIterator<Item = &'a SessionId>) -> String {
     sessions.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
@@ -198,7 +198,7 @@ mod tests {
     use kindred_core::id::DeviceKey;
     use kindred_core::model::{Device, Receipt};
 
-    fn a_session(n: u8) -> Session {
+    fn sample_session(n: u8) -> Session {
         Session {
             id: SessionId([n; 16]),
             seq: n.into(),
@@ -214,14 +214,14 @@ mod tests {
             record_version: 6,
             quarantine_until_ms: 7,
             pinned: n == 2,
-            presence: Presence { seen_ms: 8, seen_wall_ms: 9, warnings: n, warned_ms: 10 },
+            activity: Activity { seen_ms: 8, seen_wall_ms: 9, warnings: n, warned_ms: 10 },
             status_index: 0,
             connection: None,
         }
     }
 
     #[test]
-    fn an_account_comes_back_as_it_went() {
+    fn bundle_round_trips() {
         let reasons = EndReason::ALL;
         let old = 3 + u8::try_from(reasons.len()).unwrap();
         let stub = Stub {
@@ -232,7 +232,7 @@ mod tests {
             status_index: 0,
         };
         let tombstones = reasons.into_iter().zip(3..).map(|(reason, n)| Tombstone {
-            session: a_session(n),
+            session: sample_session(n),
             reason,
             actor: if n > 4 { Actor::Session(SessionId([1; 16])) } else { Actor::Operator("ops".into()) },
             command: RequestId([n; 16]),
@@ -264,31 +264,31 @@ mod tests {
             companion_limit: 5,
             claim: ClaimId([6; 16]),
             registered_at_ms: 7,
-            sessions: vec![a_session(1), a_session(2)],
+            sessions: vec![sample_session(1), sample_session(2)],
             locked_at_ms: Some(8),
             record_version: 9,
-            moves: Moves::default(),
-            past: Vec::new(),
+            migration: MigrationState::default(),
+            audit_trail: Vec::new(),
         };
-        let whole = Bundle {
+        let original = Bundle {
             account,
             tombstones: tombstones.collect(),
             stubs: vec![stub],
-            key_marks: vec![(Digest([7; 32]), stub.session)],
+            key_hashes: vec![(Digest([7; 32]), stub.session)],
             linked: vec![(TicketId([2; 16]), receipt)],
             time_ms: 99,
             idle_ms: 98,
         };
-        assert_eq!(whole.check(), Ok(()));
-        let told = bundle(&whole, "north".into());
-        assert_eq!(told.home_region, "north");
-        assert_eq!(bundle_in(told.clone(), RegionIndex(1)), Ok(whole));
+        assert_eq!(original.check(), Ok(()));
+        let encoded = bundle(&original, "north".into());
+        assert_eq!(encoded.home_region, "north");
+        assert_eq!(decode_bundle(encoded.clone(), RegionIndex(1)), Ok(original));
 
-        let mut nameless = told.clone();
-        nameless.tombstones[0].actor = None;
-        assert_eq!(bundle_in(nameless, RegionIndex(1)), Err(Invalid("tombstone.actor")));
-        let mut reasonless = told;
-        reasonless.tombstones[0].reason = 99;
-        assert_eq!(bundle_in(reasonless, RegionIndex(1)), Err(Invalid("tombstone.reason")));
+        let mut without_actor = encoded.clone();
+        without_actor.tombstones[0].actor = None;
+        assert_eq!(decode_bundle(without_actor, RegionIndex(1)), Err(Invalid("tombstone.actor")));
+        let mut bad_reason = encoded;
+        bad_reason.tombstones[0].reason = 99;
+        assert_eq!(decode_bundle(bad_reason, RegionIndex(1)), Err(Invalid("tombstone.reason")));
     }
 }

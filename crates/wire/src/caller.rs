@@ -44,12 +44,12 @@ pub struct Caller {
 
 impl Caller {
     /// A caller on a plaintext listener that grants `role`.
-    pub fn unproven(role: Role) -> Self {
+    pub fn anonymous(role: Role) -> Self {
         Self { role, name: Arc::from("") }
     }
 
     /// Returns true if the caller is anonymous or authenticated as `name`.
-    pub fn may_be(&self, name: &str) -> bool {
+    pub fn may_act_as(&self, name: &str) -> bool {
         self.name.is_empty() || *self.name == *name
     }
 }

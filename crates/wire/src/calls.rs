@@ -29,21 +29,21 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// The client side of a direct network, for one address.
 pub type CallService = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
 /// The server side of a direct network. Every request gets a response.
-pub type ServedCalls = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
+pub type DirectServer = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
 type Http2Call = <Channel as Service<Request<Body>>>::Future;
 type DirectCall = Pin<Box<dyn Future<Output = Result<Response<Body>, BoxError>> + Send>>;
 
 /// A channel to one address, for use with tonic clients. Clones share the transport.
 #[derive(Clone)]
-pub enum Calls {
+pub enum RpcChannel {
     /// HTTP/2 over a byte stream.
     Http2(Channel),
     /// Direct calls, without a connection.
     Direct(CallService),
 }
 
-impl Service<Request<Body>> for Calls {
+impl Service<Request<Body>> for RpcChannel {
     type Response = Response<Body>;
     type Error = BoxError;
     type Future = Either<MapErr<Http2Call, fn(tonic::transport::Error) -> BoxError>, DirectCall>;
@@ -66,18 +66,18 @@ impl Service<Request<Body>> for Calls {
 }
 
 /// Opens a channel to `address`: direct if `net` supports it, otherwise through [`channel`].
-pub fn calls(net: Arc<dyn Net>, address: &str) -> Result<Calls, tonic::transport::Error> {
+pub fn calls(net: Arc<dyn Net>, address: &str) -> Result<RpcChannel, tonic::transport::Error> {
     match net.calls(address) {
-        Some(calls) => Ok(Calls::Direct(calls)),
-        None => channel(net, address).map(Calls::Http2),
+        Some(calls) => Ok(RpcChannel::Direct(calls)),
+        None => channel(net, address).map(RpcChannel::Http2),
     }
 }
 
 /// Like [`calls`], but over a byte stream the peer must be the node `name`. See [`channel_to_node`].
-pub fn calls_to_node(net: Arc<dyn Net>, address: &str, name: &str) -> Result<Calls, tonic::transport::Error> {
+pub fn calls_to_node(net: Arc<dyn Net>, address: &str, name: &str) -> Result<RpcChannel, tonic::transport::Error> {
     match net.calls(address) {
-        Some(calls) => Ok(Calls::Direct(calls)),
-        None => channel_to_node(net, address, name).map(Calls::Http2),
+        Some(calls) => Ok(RpcChannel::Direct(calls)),
+        None => channel_to_node(net, address, name).map(RpcChannel::Http2),
     }
 }
 
@@ -92,9 +92,9 @@ mod tests {
     use crate::shards::BoxFuture;
 
     /// Serves direct calls to `here:1`. Every other address is unreachable.
-    struct Whole;
+    struct DirectNet;
 
-    impl Net for Whole {
+    impl Net for DirectNet {
         fn dial(&self, _: String) -> BoxFuture<'static, io::Result<Stream>> {
             Box::pin(std::future::ready(Err(io::ErrorKind::Unsupported.into())))
         }
@@ -112,10 +112,10 @@ mod tests {
         }
     }
 
-    fn asked(address: &str) -> Result<String, BoxError> {
+    fn echo_path(address: &str) -> Result<String, BoxError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
         runtime.block_on(async {
-            let calls = calls(Arc::new(Whole), address)?;
+            let calls = calls(Arc::new(DirectNet), address)?;
             let request = Request::builder().uri("/a.B/C").body(Body::empty())?;
             let answer = calls.oneshot(request).await?;
             Ok(answer.headers().get("path").ok_or("no header")?.to_str()?.to_owned())
@@ -123,8 +123,8 @@ mod tests {
     }
 
     #[test]
-    fn a_network_that_carries_calls_is_called_and_any_other_is_dialled() {
-        assert_eq!(asked("here:1").unwrap(), "/a.B/C");
-        assert!(asked("elsewhere:1").unwrap_err().is::<tonic::transport::Error>(), "expected a connection error");
+    fn prefers_direct_calls_and_falls_back_to_dialing() {
+        assert_eq!(echo_path("here:1").unwrap(), "/a.B/C");
+        assert!(echo_path("elsewhere:1").unwrap_err().is::<tonic::transport::Error>(), "expected a connection error");
     }
 }

@@ -18,13 +18,13 @@ use crate::status::Failure;
 
 /// Memory that a request's repeated fields may use per encoded byte. A stub in an import uses 15. A growing vector can
 /// take up to three times the size of its contents.
-const LISTED_BYTES_PER_BYTE: usize = 16;
+const EXPANSION_FACTOR_MAX: usize = 16;
 /// Requests up to this size, which is nearly all of them, skip the check. A `ValidateStream` batch within the item
 /// limit is either this small or long enough to pass, so each item gets a verdict even if it is malformed.
-const SMALL_BYTES: usize = 8 * 1024;
+const UNCHECKED_BYTES_MAX: usize = 8 * 1024;
 
 /// The memory layout of a decoded message. build.rs implements it for every message of the public services.
-pub trait Held {
+pub trait DecodedSize {
     /// True for request messages, the only ones that are checked.
     const IS_REQUEST: bool;
     /// The fields that allocate memory or contain fields that do.
@@ -55,7 +55,7 @@ impl<T, U> Default for Codec<T, U> {
 impl<T, U> tonic::codec::Codec for Codec<T, U>
 where
     T: Message + Send + 'static,
-    U: Message + Default + Held + Send + 'static,
+    U: Message + Default + DecodedSize + Send + 'static,
 {
     type Encode = T;
     type Decode = U;
@@ -75,7 +75,7 @@ where
 #[derive(Debug)]
 pub struct Reader<M>(PhantomData<M>);
 
-impl<M: Message + Default + Held> Decoder for Reader<M> {
+impl<M: Message + Default + DecodedSize> Decoder for Reader<M> {
     type Item = M;
     type Error = Status;
 
@@ -86,8 +86,8 @@ impl<M: Message + Default + Held> Decoder for Reader<M> {
 
 /// Decodes a message from a contiguous buffer. A request that would use too much memory fails with INVALID_REQUEST and
 /// the field `size`.
-pub fn read<M: Message + Default + Held>(mut message: impl Buf) -> Result<M, Status> {
-    if M::IS_REQUEST && is_bloated(message.chunk(), M::PARTS) {
+pub fn read<M: Message + Default + DecodedSize>(mut message: impl Buf) -> Result<M, Status> {
+    if M::IS_REQUEST && expands_too_much(message.chunk(), M::PARTS) {
         message.advance(message.remaining());
         return Err(Failure::from(Invalid("size")).into());
     }
@@ -95,17 +95,17 @@ pub fn read<M: Message + Default + Held>(mut message: impl Buf) -> Result<M, Sta
     M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
-fn is_bloated(message: &[u8], parts: &[Part]) -> bool {
-    let mut taken = 0;
-    if message.len() > SMALL_BYTES {
+fn expands_too_much(message: &[u8], parts: &[Part]) -> bool {
+    let mut total = 0;
+    if message.len() > UNCHECKED_BYTES_MAX {
         // prost reports malformed input. It stops at the same byte, so the partial estimate is an upper bound.
-        let _ = weigh(message, parts, &mut taken);
+        let _ = estimate_size(message, parts, &mut total);
     }
-    taken > LISTED_BYTES_PER_BYTE * message.len()
+    total > EXPANSION_FACTOR_MAX * message.len()
 }
 
 /// Adds the memory used by the message's repeated fields to `total`. Returns `None` on malformed input.
-fn weigh(mut message: &[u8], parts: &[Part], taken: &mut usize) -> Option<()> {
+fn estimate_size(mut message: &[u8], parts: &[Part], total: &mut usize) -> Option<()> {
     while !message.is_empty() {
         let (field, wire_type) = decode_key(&mut message).ok()?;
         let part = parts.iter().find(|part| part.field == field && wire_type == WireType::LengthDelimited);
@@ -114,9 +114,9 @@ fn weigh(mut message: &[u8], parts: &[Part], taken: &mut usize) -> Option<()> {
             continue;
         };
         let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
-        let (held, rest) = message.split_at_checked(length)?;
-        *taken = taken.saturating_add(part.bytes);
-        weigh(held, part.parts, taken)?;
+        let (nested, rest) = message.split_at_checked(length)?;
+        *total = total.saturating_add(part.bytes);
+        estimate_size(nested, part.parts, total)?;
         message = rest;
     }
     Some(())

@@ -56,10 +56,10 @@ pub fn raw(bytes: &[u8]) -> Bytes {
 }
 
 /// Decodes a device proof and the key that it claims to be signed by.
-pub fn proof_in(proof: Option<session::DeviceProof>) -> Decoded<(DeviceProof, DeviceKey)> {
+pub fn decode_proof(proof: Option<session::DeviceProof>) -> Decoded<(DeviceProof, DeviceKey)> {
     let proof = proof.ok_or(Invalid("proof"))?;
     // The leader validates the nonce, and replies to a bad one with a fresh one.
-    bounded(proof.nonce.len(), limits::LABEL_BYTES_MAX, "proof.nonce")?;
+    check_len(proof.nonce.len(), limits::LABEL_BYTES_MAX, "proof.nonce")?;
     let account = optional(&proof.account, |b| account_id(b, "proof.account"))?;
     let session = optional(&proof.session, |b| session_id(b, "proof.session"))?;
     let key = device_key(&proof.device_key, "proof.device_key")?;
@@ -87,11 +87,11 @@ pub fn proof(proof: &DeviceProof, key: &DeviceKey) -> session::DeviceProof {
 }
 
 /// Decodes a device's self-description. A missing one decodes as empty.
-pub fn device_in(device: Option<session::Device>) -> Decoded<Device> {
+pub fn decode_device(device: Option<session::Device>) -> Decoded<Device> {
     let device = device.unwrap_or_default();
-    bounded(device.platform.len(), limits::LABEL_BYTES_MAX, "device.platform")?;
-    bounded(device.app_version.len(), limits::LABEL_BYTES_MAX, "device.app_version")?;
-    bounded(device.display_name.len(), limits::DISPLAY_NAME_BYTES_MAX, "device.display_name")?;
+    check_len(device.platform.len(), limits::LABEL_BYTES_MAX, "device.platform")?;
+    check_len(device.app_version.len(), limits::LABEL_BYTES_MAX, "device.app_version")?;
+    check_len(device.display_name.len(), limits::DISPLAY_NAME_BYTES_MAX, "device.display_name")?;
     Ok(Device {
         platform: device.platform,
         app_version: device.app_version,
@@ -107,17 +107,17 @@ pub fn device(device: &Device) -> session::Device {
     }
 }
 
-pub fn requester_in(requester: Option<pairing::Requester>) -> Decoded<Requester> {
+pub fn decode_requester(requester: Option<pairing::Requester>) -> Decoded<Requester> {
     let requester = requester.unwrap_or_default();
-    bounded(requester.location.len(), limits::LABEL_BYTES_MAX, "requester.location")?;
-    Ok(Requester { device: device_in(requester.device)?, location: requester.location })
+    check_len(requester.location.len(), limits::LABEL_BYTES_MAX, "requester.location")?;
+    Ok(Requester { device: decode_device(requester.device)?, location: requester.location })
 }
 
 pub fn requester(requester: &Requester) -> pairing::Requester {
     pairing::Requester { device: Some(device(&requester.device)), location: requester.location.clone() }
 }
 
-pub fn approval_in(approval: Option<pairing::Approval>) -> Decoded<Approval> {
+pub fn decode_approval(approval: Option<pairing::Approval>) -> Decoded<Approval> {
     let approval = approval.ok_or(Invalid("approval"))?;
     let replaces = optional(&approval.replaces, |b| session_id(b, "approval.replaces"))?;
     Ok(Approval {
@@ -152,17 +152,17 @@ pub fn approval(approval: &Approval) -> pairing::Approval {
 }
 
 /// Decodes an approval's match number. An empty string means none.
-pub fn number_in(number: &str) -> Decoded<Option<MatchNumber>> {
+pub fn decode_match_number(number: &str) -> Decoded<Option<MatchNumber>> {
     if number.is_empty() { Ok(None) } else { MatchNumber::parse(number).map(Some).ok_or(Invalid("number")) }
 }
 
 /// Parses a pairing code as the user typed it.
-pub fn code_in(typed: &str) -> Decoded<Code> {
+pub fn decode_code(typed: &str) -> Decoded<Code> {
     Code::parse(typed).ok_or(Invalid("code"))
 }
 
 /// Decodes the pairing method. Only CODE takes an account.
-pub fn method_in(method: i32, account: &[u8]) -> Decoded<Method> {
+pub fn decode_method(method: i32, account: &[u8]) -> Decoded<Method> {
     match pairing::Method::try_from(method) {
         Ok(pairing::Method::Unspecified | pairing::Method::Qr) if account.is_empty() => Ok(Method::Qr),
         Ok(pairing::Method::Code) => Ok(Method::Code { account: account_id(account, "account")?, wrong_tries: 0 }),
@@ -171,7 +171,7 @@ pub fn method_in(method: i32, account: &[u8]) -> Decoded<Method> {
     }
 }
 
-pub fn receipt_in(receipt: Option<pairing::Receipt>) -> Decoded<Receipt> {
+pub fn decode_receipt(receipt: Option<pairing::Receipt>) -> Decoded<Receipt> {
     let receipt = receipt.ok_or(Invalid("receipt"))?;
     let ids = |ids: &[Bytes], field| ids.iter().map(|id| session_id(id, field)).collect::<Decoded<Vec<_>>>();
     Ok(Receipt {
@@ -220,10 +220,10 @@ pub fn session(record: &Session) -> session::SessionRecord {
         quarantine_until_ms: record.quarantine_until_ms,
         linked_at_ms: record.linked_at_ms,
         pinned: record.pinned,
-        seen_wall_ms: record.presence.seen_wall_ms,
-        idle_warnings: record.presence.warnings.into(),
-        seen_idle_ms: record.presence.seen_ms,
-        warned_idle_ms: record.presence.warned_ms,
+        seen_wall_ms: record.activity.seen_wall_ms,
+        idle_warnings: record.activity.warnings.into(),
+        seen_idle_ms: record.activity.seen_ms,
+        warned_idle_ms: record.activity.warned_ms,
         connection: record.connection.as_ref().map(connection),
     }
 }
@@ -249,7 +249,7 @@ pub fn end_reason(reason: EndReason) -> session::EndReason {
 }
 
 /// One line of advice for the user whose session ended for `reason`.
-pub fn what_now(reason: session::EndReason) -> &'static str {
+pub fn end_reason_advice(reason: session::EndReason) -> &'static str {
     use session::EndReason as E;
     match reason {
         E::UserUnlinkedFromPrimary => "the primary device unlinked this device; link it again if that was a mistake",
@@ -315,7 +315,7 @@ pub fn change(change: &SetChange) -> session::SetChange {
     }
 }
 
-fn bounded(len: usize, max: usize, field: &'static str) -> Decoded<()> {
+fn check_len(len: usize, max: usize, field: &'static str) -> Decoded<()> {
     if len <= max { Ok(()) } else { Err(Invalid(field)) }
 }
 

@@ -6,82 +6,82 @@
 
 use std::time::Duration;
 
-use kindred_core::command::{Answer, Committed, Query, Submission};
+use kindred_core::command::{Answer, CommitResult, Query, Submission};
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_core::model::{DirectoryEntry, DirectoryState, Rejection};
-use kindred_core::moving::Whereabouts;
+use kindred_core::moving::Redirect;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::shards::{Consistency, Observed, ShardError, Shards};
+use crate::shards::{Consistency, ReadResult, ShardError, Shards};
 
 /// Maximum number of redirects that one search follows.
-const NOTES_MAX: u8 = 4;
+const REDIRECTS_MAX: u8 = 4;
 /// Poll interval while an account is migrating.
-const LOOK_EVERY: Duration = Duration::from_millis(40);
-const DIRECTORY_WITHIN: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(40);
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What a shard's response to a query or command says about the account's location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Said {
+pub enum Lookup {
     /// The shard owns the account, so the response is final.
-    Here,
+    Found,
     /// The shard has no record of the account.
-    Nothing,
+    NotFound,
     /// The account has migrated away or is migrating.
-    Elsewhere(Whereabouts),
+    Redirect(Redirect),
     /// The shard did not answer.
-    Silent,
+    Unavailable,
 }
 
-impl Said {
-    pub fn of_query(told: &Result<Observed, ShardError>) -> Self {
-        match told.as_ref().map(|observed| &observed.answer) {
-            Ok(Answer::Elsewhere(whereabouts)) => Self::Elsewhere(*whereabouts),
+impl Lookup {
+    pub fn from_query(result: &Result<ReadResult, ShardError>) -> Self {
+        match result.as_ref().map(|read| &read.answer) {
+            Ok(Answer::Redirect(redirect)) => Self::Redirect(*redirect),
             Ok(
                 Answer::Account(None)
                 | Answer::Session { set_version: None, .. }
                 | Answer::Changes { account: None, .. }
                 | Answer::Reconcile(None),
-            ) => Self::Nothing,
-            Ok(_) => Self::Here,
-            Err(_) => Self::Silent,
+            ) => Self::NotFound,
+            Ok(_) => Self::Found,
+            Err(_) => Self::Unavailable,
         }
     }
 
-    pub fn of_command(told: &Result<Committed, ShardError>) -> Self {
-        match told.as_ref().map(|committed| &committed.reply) {
-            Ok(Err(Rejection::AccountElsewhere(whereabouts))) => Self::Elsewhere(*whereabouts),
-            Ok(Err(Rejection::AccountNotFound)) => Self::Nothing,
-            Ok(_) => Self::Here,
-            Err(_) => Self::Silent,
+    pub fn from_command(result: &Result<CommitResult, ShardError>) -> Self {
+        match result.as_ref().map(|committed| &committed.reply) {
+            Ok(Err(Rejection::AccountElsewhere(redirect))) => Self::Redirect(*redirect),
+            Ok(Err(Rejection::AccountNotFound)) => Self::NotFound,
+            Ok(_) => Self::Found,
+            Err(_) => Self::Unavailable,
         }
     }
 }
 
 /// The state of one search for an account's home region.
-pub struct Search<'a> {
+pub struct HomeSearch<'a> {
     shards: &'a dyn Shards,
     account: &'a AccountId,
     home: RegionIndex,
     /// The directory shard has not been consulted yet.
     is_guess: bool,
     /// A redirect or the directory shard has shown that the account exists.
-    is_led: bool,
-    notes_left: u8,
-    until: Instant,
+    known_to_exist: bool,
+    redirects_left: u8,
+    deadline: Instant,
 }
 
-impl<'a> Search<'a> {
+impl<'a> HomeSearch<'a> {
     /// Starts at the cached region `home`. Waits up to `migration_wait` for a migrating account.
-    pub fn new(shards: &'a dyn Shards, account: &'a AccountId, home: RegionIndex, patience: Duration) -> Self {
-        let until = Instant::now() + patience;
-        Self { shards, account, home, is_guess: true, is_led: false, notes_left: NOTES_MAX, until }
+    pub fn new(shards: &'a dyn Shards, account: &'a AccountId, home: RegionIndex, migration_wait: Duration) -> Self {
+        let deadline = Instant::now() + migration_wait;
+        Self { shards, account, home, is_guess: true, known_to_exist: false, redirects_left: REDIRECTS_MAX, deadline }
     }
 
     /// Starts at the home region in `entry` instead.
     #[must_use]
-    pub fn as_told(self, entry: &DirectoryEntry) -> Self {
-        Self { home: entry.home, is_guess: false, is_led: exists(entry), ..self }
+    pub fn with_entry(self, entry: &DirectoryEntry) -> Self {
+        Self { home: entry.home, is_guess: false, known_to_exist: exists(entry), ..self }
     }
 
     /// The region to try next.
@@ -97,43 +97,43 @@ impl<'a> Search<'a> {
     /// Processes the result from [`Self::home`]. Returns true if the caller should try again at [`Self::home`], which
     /// may have changed. Returns false if the result is final; the account may then still be migrating (see
     /// `is_on_its_way`).
-    pub async fn goes_on(&mut self, said: Said) -> Result<bool, ShardError> {
-        match said {
-            Said::Here => return Ok(false),
-            Said::Elsewhere(Whereabouts::Moved(moved)) if self.notes_left > 0 => {
-                self.notes_left -= 1;
-                (self.home, self.is_led) = (moved.home, true);
+    pub async fn advance(&mut self, lookup: Lookup) -> Result<bool, ShardError> {
+        match lookup {
+            Lookup::Found => return Ok(false),
+            Lookup::Redirect(Redirect::Moved(moved)) if self.redirects_left > 0 => {
+                self.redirects_left -= 1;
+                (self.home, self.known_to_exist) = (moved.home, true);
                 return Ok(true);
             }
             _ => {}
         }
         // A redirect is fresher than the directory entry. After one, consult the directory shard only if the chain ends
         // at an unreachable region, which the account may also have left, or exceeds the redirect limit.
-        let is_lost = matches!(said, Said::Silent | Said::Elsewhere(Whereabouts::Moved(_)));
-        if (is_lost || !self.is_led) && std::mem::take(&mut self.is_guess) {
-            match entry(self.shards, self.account).await {
+        let is_dead_end = matches!(lookup, Lookup::Unavailable | Lookup::Redirect(Redirect::Moved(_)));
+        if (is_dead_end || !self.known_to_exist) && std::mem::take(&mut self.is_guess) {
+            match directory_entry(self.shards, self.account).await {
                 Ok(Some(entry)) if entry.home != self.home => {
-                    (self.home, self.is_led) = (entry.home, self.is_led || exists(&entry));
+                    (self.home, self.known_to_exist) = (entry.home, self.known_to_exist || exists(&entry));
                     return Ok(true);
                 }
                 // If the account exists here, a replica without a record of it is only lagging.
-                Ok(Some(entry)) => self.is_led |= exists(&entry),
+                Ok(Some(entry)) => self.known_to_exist |= exists(&entry),
                 // An unreachable directory shard does not confirm that the account is missing.
-                Err(error) if said == Said::Nothing => return Err(error),
+                Err(error) if lookup == Lookup::NotFound => return Err(error),
                 _ => {}
             }
         }
-        if !self.is_on_its_way(said) || Instant::now() >= self.until {
+        if !self.is_migrating(lookup) || Instant::now() >= self.deadline {
             return Ok(false);
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         Ok(true)
     }
 
     /// Returns true if the result from [`Self::home`] means that the account is between two regions.
-    pub fn is_on_its_way(&self, said: Said) -> bool {
+    pub fn is_migrating(&self, lookup: Lookup) -> bool {
         // A replica that has no record of an account known to exist is only lagging.
-        matches!(said, Said::Elsewhere(_)) || (said == Said::Nothing && self.is_led)
+        matches!(lookup, Lookup::Redirect(_)) || (lookup == Lookup::NotFound && self.known_to_exist)
     }
 }
 
@@ -144,13 +144,13 @@ fn exists(entry: &DirectoryEntry) -> bool {
 
 /// Reads an account's directory entry. A stale entry from the nearest replica is enough, because the region that it
 /// names can redirect. Only a missing entry is confirmed with the leader.
-pub async fn entry(shards: &dyn Shards, account: &AccountId) -> Result<Option<DirectoryEntry>, ShardError> {
+pub async fn directory_entry(shards: &dyn Shards, account: &AccountId) -> Result<Option<DirectoryEntry>, ShardError> {
     let Some(shard) = shards.map().directory(account) else { return Ok(None) };
     for level in [Consistency::Local, Consistency::Linearizable] {
-        let asked = shards.query(shard, Query::Directory(account.clone()), level);
-        let late = ShardError::Unavailable { retry_after_ms: 500 };
-        match timeout(DIRECTORY_WITHIN, asked).await.unwrap_or(Err(late)) {
-            Ok(Observed { answer: Answer::Directory(Some(entry)), .. }) => return Ok(Some(entry)),
+        let request = shards.query(shard, Query::Directory(account.clone()), level);
+        let timed_out = ShardError::Unavailable { retry_after_ms: 500 };
+        match timeout(DIRECTORY_TIMEOUT, request).await.unwrap_or(Err(timed_out)) {
+            Ok(ReadResult { answer: Answer::Directory(Some(entry)), .. }) => return Ok(Some(entry)),
             Err(error) if level == Consistency::Linearizable => return Err(error),
             _ => {}
         }
@@ -164,31 +164,31 @@ pub async fn submit(
     shards: &dyn Shards,
     (account, home): (&AccountId, RegionIndex),
     submission: &Submission,
-    patience: Duration,
-) -> Result<Committed, ShardError> {
-    let mut search = Search::new(shards, account, home, patience);
-    submit_along(&mut search, |shard| shards.submit(shard, submission.clone())).await
+    migration_wait: Duration,
+) -> Result<CommitResult, ShardError> {
+    let mut search = HomeSearch::new(shards, account, home, migration_wait);
+    submit_with_search(&mut search, |shard| shards.submit(shard, submission.clone())).await
 }
 
 /// Like [`submit`], but with an existing search and a custom submit function.
-pub async fn submit_along<F>(search: &mut Search<'_>, submit: impl Fn(ShardId) -> F) -> Result<Committed, ShardError>
+pub async fn submit_with_search<F>(search: &mut HomeSearch<'_>, submit: impl Fn(ShardId) -> F) -> Result<CommitResult, ShardError>
 where
-    F: Future<Output = Result<Committed, ShardError>>,
+    F: Future<Output = Result<CommitResult, ShardError>>,
 {
     let mut is_in_doubt = false;
     loop {
         let Some(shard) = search.shard() else { return Err(ShardError::Unavailable { retry_after_ms: 1_000 }) };
-        let told = submit(shard).await;
-        is_in_doubt |= told == Err(ShardError::OutcomeUnknown);
-        let said = Said::of_command(&told);
-        let goes_on = search.goes_on(said).await;
+        let result = submit(shard).await;
+        is_in_doubt |= result == Err(ShardError::OutcomeUnknown);
+        let lookup = Lookup::from_command(&result);
+        let retry = search.advance(lookup).await;
         // A former home region may have committed the command before the account left. Only the current owner has the
         // idempotency records to tell.
-        if is_in_doubt && said != Said::Here && !matches!(goes_on, Ok(true)) {
+        if is_in_doubt && lookup != Lookup::Found && !matches!(retry, Ok(true)) {
             return Err(ShardError::OutcomeUnknown);
         }
-        if !goes_on? {
-            return told;
+        if !retry? {
+            return result;
         }
     }
 }
@@ -200,81 +200,81 @@ mod tests {
     use std::sync::Arc;
     use parking_lot::Mutex;
 
-    use kindred_core::command::{Aggregate, Command, Envelope, Outcome, Proven};
+    use kindred_core::command::{Aggregate, Command, Envelope, Outcome, Principal};
     use kindred_core::id::{ClaimId, ClusterId, RequestId};
     use kindred_core::map::ShardMap;
-    use kindred_core::moving::Moved;
+    use kindred_core::moving::ForwardingRecord;
 
     use super::*;
-    use crate::gateways::Gateways;
+    use crate::gateways::Subscribers;
     use crate::shards::BoxFuture;
 
-    const SILENT: ShardError = ShardError::Unavailable { retry_after_ms: 1 };
+    const UNAVAILABLE: ShardError = ShardError::Unavailable { retry_after_ms: 1 };
 
     /// Three regions, each with a script of results for one account; the last result repeats. `directory` is the home
     /// region that the directory shard reports.
-    struct World {
-        said: Mutex<BTreeMap<ShardId, Vec<Said>>>,
+    struct FakeShards {
+        scripts: Mutex<BTreeMap<ShardId, Vec<Lookup>>>,
         directory: Result<Option<u16>, ShardError>,
-        silence: ShardError,
-        asked: Mutex<Vec<u32>>,
-        gateways: Arc<Gateways>,
+        error: ShardError,
+        visited: Mutex<Vec<u32>>,
+        gateways: Arc<Subscribers>,
     }
 
-    impl World {
-        fn new(directory: Result<Option<u16>, ShardError>, said: [&[Said]; 3]) -> Self {
-            let said = [100, 200, 300].map(ShardId).into_iter().zip(said.map(<[Said]>::to_vec)).collect();
-            let (asked, gateways) = (Mutex::default(), Arc::default());
-            Self { said: Mutex::new(said), directory, silence: SILENT, asked, gateways }
+    impl FakeShards {
+        fn new(directory: Result<Option<u16>, ShardError>, lookup: [&[Lookup]; 3]) -> Self {
+            let lookup = [100, 200, 300].map(ShardId).into_iter().zip(lookup.map(<[Lookup]>::to_vec)).collect();
+            let (request, gateways) = (Mutex::default(), Arc::default());
+            Self { scripts: Mutex::new(lookup), directory, error: UNAVAILABLE, visited: request, gateways }
         }
 
         /// Submits a command, starting at the first region. Returns the final result and the shards visited.
-        async fn found(&self) -> (Said, Vec<u32>) {
+        async fn route(&self) -> (Lookup, Vec<u32>) {
             let envelope = Envelope {
                 request: RequestId([0; 16]),
                 policy_version: 0,
-                proven: Proven::Cluster,
+                principal: Principal::Cluster,
                 command: Command::Tick,
             };
             let submission =
                 Submission { envelope, proof: None, possession: None, reference: None, propose_within_ms: 1 };
             let ann = AccountId::new(b"ann").unwrap();
-            let told = submit(self, (&ann, RegionIndex(0)), &submission, Duration::from_secs(1)).await;
-            (Said::of_command(&told), std::mem::take(&mut *self.asked.lock()))
+            let result = submit(self, (&ann, RegionIndex(0)), &submission, Duration::from_secs(1)).await;
+            (Lookup::from_command(&result), std::mem::take(&mut *self.visited.lock()))
         }
     }
 
-    fn moved(home: u16) -> Said {
-        Said::Elsewhere(Whereabouts::Moved(Moved { home: RegionIndex(home), home_epoch: 2 }))
+    fn moved(home: u16) -> Lookup {
+        Lookup::Redirect(Redirect::Moved(ForwardingRecord { home: RegionIndex(home), home_epoch: 2 }))
     }
 
-    impl Shards for World {
+    impl Shards for FakeShards {
         fn cluster(&self) -> Option<ClusterId> {
             None
         }
         fn map(&self) -> Arc<ShardMap> {
-            Arc::new(ShardMap::fixed(&["north".to_owned(), "east".to_owned(), "west".to_owned()], 1))
+            Arc::new(ShardMap::initial(&["north".to_owned(), "east".to_owned(), "west".to_owned()], 1))
         }
         fn region(&self) -> RegionIndex {
             RegionIndex(0)
         }
-        fn submit(&self, shard: ShardId, _: Submission) -> BoxFuture<'_, Result<Committed, ShardError>> {
-            self.asked.lock().push(shard.0);
-            let mut said = self.said.lock();
-            let left = said.get_mut(&shard).unwrap();
+        fn submit(&self, shard: ShardId, _: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
+            self.visited.lock().push(shard.0);
+            let mut lookup = self.scripts.lock();
+            let left = lookup.get_mut(&shard).unwrap();
             let now = if left.len() > 1 { left.remove(0) } else { left[0] };
             let reply = match now {
-                Said::Here => Ok(Outcome::Done),
-                Said::Nothing => Err(Rejection::AccountNotFound),
-                Said::Elsewhere(whereabouts) => Err(Rejection::AccountElsewhere(whereabouts)),
-                Said::Silent => return Box::pin(std::future::ready(Err(self.silence))),
+                Lookup::Found => Ok(Outcome::Done),
+                Lookup::NotFound => Err(Rejection::AccountNotFound),
+                Lookup::Redirect(redirect) => Err(Rejection::AccountElsewhere(redirect)),
+                Lookup::Unavailable => return Box::pin(std::future::ready(Err(self.error))),
             };
-            let committed = Committed { reply, log_index: 1, shard_time_ms: 1, nonce: Vec::new(), shard: None };
+            let committed = CommitResult { reply, log_index: 1, shard_time_ms: 1, nonce: Vec::new(), shard: None };
             Box::pin(std::future::ready(Ok(committed)))
         }
-        fn query(&self, _: ShardId, query: Query, _: Consistency) -> BoxFuture<'_, Result<Observed, ShardError>> {
+        fn query(&self, _: ShardId, query: Query, _: Consistency) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
             let Query::Directory(account) = query else { panic!("{query:?}") };
-            let observed = self.directory.map(|home| {
+            let read = self.directory.map(|home| {
                 let state = DirectoryState::Home { home_epoch: 1 };
                 let entry = home.map(|home| DirectoryEntry {
                     account,
@@ -282,7 +282,7 @@ mod tests {
                     home: RegionIndex(home),
                     state,
                 });
-                Observed {
+                ReadResult {
                     answer: Answer::Directory(entry),
                     age_ms: 0,
                     shard_time_ms: 1,
@@ -290,81 +290,81 @@ mod tests {
                     shard: ShardId(1),
                 }
             });
-            Box::pin(std::future::ready(observed))
+            Box::pin(std::future::ready(read))
         }
         fn changed(&self, _: ShardId, _: Aggregate, _: u64) -> BoxFuture<'static, ()> {
             Box::pin(std::future::pending())
         }
-        fn gateways(&self) -> &Arc<Gateways> {
+        fn subscribers(&self) -> &Arc<Subscribers> {
             &self.gateways
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_note_is_followed_without_asking_the_directory() {
-        let world = World::new(Err(SILENT), [&[moved(1)], &[moved(2)], &[Said::Here]]);
-        assert_eq!(world.found().await, (Said::Here, vec![100, 200, 300]));
+    async fn redirect_is_followed_without_directory() {
+        let shards = FakeShards::new(Err(UNAVAILABLE), [&[moved(1)], &[moved(2)], &[Lookup::Found]]);
+        assert_eq!(shards.route().await, (Lookup::Found, vec![100, 200, 300]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_account_on_its_way_is_waited_for() {
-        let way = Said::Elsewhere(Whereabouts::Moving);
-        let world = World::new(Ok(Some(0)), [&[way, way, moved(1)], &[way, Said::Here], &[Said::Nothing]]);
-        assert_eq!(world.found().await, (Said::Here, vec![100, 100, 100, 200, 200]));
+    async fn waits_for_migrating_account() {
+        let migrating = Lookup::Redirect(Redirect::Moving);
+        let shards = FakeShards::new(Ok(Some(0)), [&[migrating, migrating, moved(1)], &[migrating, Lookup::Found], &[Lookup::NotFound]]);
+        assert_eq!(shards.route().await, (Lookup::Found, vec![100, 100, 100, 200, 200]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_waits_in_vain_is_told_that_it_is_on_its_way_and_never_that_there_is_none() {
-        let way = Said::Elsewhere(Whereabouts::Moving);
-        let world = World::new(Ok(Some(0)), [&[way], &[Said::Nothing], &[Said::Nothing]]);
-        assert_eq!(world.found().await.0, way);
+    async fn timeout_reports_migrating_not_missing() {
+        let migrating = Lookup::Redirect(Redirect::Moving);
+        let shards = FakeShards::new(Ok(Some(0)), [&[migrating], &[Lookup::NotFound], &[Lookup::NotFound]]);
+        assert_eq!(shards.route().await.0, migrating);
         // Two regions that redirect to each other must not cause an endless loop.
-        let world = World::new(Ok(Some(0)), [&[moved(1)], &[moved(0)], &[Said::Nothing]]);
-        assert!(matches!(world.found().await.0, Said::Elsewhere(_)));
+        let shards = FakeShards::new(Ok(Some(0)), [&[moved(1)], &[moved(0)], &[Lookup::NotFound]]);
+        assert!(matches!(shards.route().await.0, Lookup::Redirect(_)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_old_home_that_is_down_hides_nobody_who_has_left_it() {
-        let world = World::new(Ok(Some(2)), [&[Said::Silent], &[Said::Nothing], &[Said::Here]]);
-        assert_eq!(world.found().await, (Said::Here, vec![100, 300]));
+    async fn unreachable_former_home_falls_back_to_directory() {
+        let shards = FakeShards::new(Ok(Some(2)), [&[Lookup::Unavailable], &[Lookup::NotFound], &[Lookup::Found]]);
+        assert_eq!(shards.route().await, (Lookup::Found, vec![100, 300]));
         // If the account is still there, the result is that it is unavailable.
-        let world = World::new(Ok(Some(0)), [&[Said::Silent], &[Said::Nothing], &[Said::Nothing]]);
-        assert_eq!(world.found().await, (Said::Silent, vec![100]));
+        let shards = FakeShards::new(Ok(Some(0)), [&[Lookup::Unavailable], &[Lookup::NotFound], &[Lookup::NotFound]]);
+        assert_eq!(shards.route().await, (Lookup::Unavailable, vec![100]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn notes_that_end_at_a_home_that_is_down_or_never_end_hide_nobody() {
-        let world = World::new(Ok(Some(2)), [&[moved(1)], &[Said::Silent], &[Said::Here]]);
-        assert_eq!(world.found().await, (Said::Here, vec![100, 200, 300]));
-        let world = World::new(Ok(Some(2)), [&[moved(1)], &[moved(0)], &[Said::Here]]);
-        assert_eq!(world.found().await, (Said::Here, vec![100, 200, 100, 200, 100, 300]));
+    async fn dead_end_or_redirect_loop_falls_back_to_directory() {
+        let shards = FakeShards::new(Ok(Some(2)), [&[moved(1)], &[Lookup::Unavailable], &[Lookup::Found]]);
+        assert_eq!(shards.route().await, (Lookup::Found, vec![100, 200, 300]));
+        let shards = FakeShards::new(Ok(Some(2)), [&[moved(1)], &[moved(0)], &[Lookup::Found]]);
+        assert_eq!(shards.route().await, (Lookup::Found, vec![100, 200, 100, 200, 100, 300]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_is_known_to_live_there_is_waited_for_and_never_said_not_to_exist() {
-        let world = World::new(Ok(Some(0)), [&[Said::Nothing, Said::Here], &[Said::Nothing], &[Said::Nothing]]);
-        assert_eq!(world.found().await, (Said::Here, vec![100, 100]));
+    async fn waits_for_lagging_replica() {
+        let shards = FakeShards::new(Ok(Some(0)), [&[Lookup::NotFound, Lookup::Found], &[Lookup::NotFound], &[Lookup::NotFound]]);
+        assert_eq!(shards.route().await, (Lookup::Found, vec![100, 100]));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_an_old_home_may_have_done_is_never_said_to_have_come_to_nothing() {
-        let doubtful = |new: &'static [Said]| World {
-            silence: ShardError::OutcomeUnknown,
-            ..World::new(Ok(Some(2)), [&[Said::Silent], &[Said::Nothing], new])
+    async fn unknown_outcome_at_former_home_is_preserved() {
+        let doubtful = |new: &'static [Lookup]| FakeShards {
+            error: ShardError::OutcomeUnknown,
+            ..FakeShards::new(Ok(Some(2)), [&[Lookup::Unavailable], &[Lookup::NotFound], new])
         };
-        assert_eq!(doubtful(&[Said::Elsewhere(Whereabouts::Moving)]).found().await.0, Said::Silent);
-        assert_eq!(doubtful(&[Said::Nothing]).found().await.0, Said::Silent);
+        assert_eq!(doubtful(&[Lookup::Redirect(Redirect::Moving)]).route().await.0, Lookup::Unavailable);
+        assert_eq!(doubtful(&[Lookup::NotFound]).route().await.0, Lookup::Unavailable);
         assert_eq!(
-            doubtful(&[Said::Elsewhere(Whereabouts::Moving), Said::Here]).found().await.0,
-            Said::Here,
+            doubtful(&[Lookup::Redirect(Redirect::Moving), Lookup::Found]).route().await.0,
+            Lookup::Found,
             "the current owner has the idempotency records"
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn that_there_is_no_account_is_said_only_if_the_directory_says_so() {
-        const NOWHERE: [&[Said]; 3] = [&[Said::Nothing], &[Said::Nothing], &[Said::Nothing]];
-        assert_eq!(World::new(Ok(None), NOWHERE).found().await, (Said::Nothing, vec![100]));
-        assert_eq!(World::new(Err(SILENT), NOWHERE).found().await, (Said::Silent, vec![100]));
+    async fn not_found_needs_directory_confirmation() {
+        const NOWHERE: [&[Lookup]; 3] = [&[Lookup::NotFound], &[Lookup::NotFound], &[Lookup::NotFound]];
+        assert_eq!(FakeShards::new(Ok(None), NOWHERE).route().await, (Lookup::NotFound, vec![100]));
+        assert_eq!(FakeShards::new(Err(UNAVAILABLE), NOWHERE).route().await, (Lookup::Unavailable, vec![100]));
     }
 }

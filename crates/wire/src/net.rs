@@ -11,18 +11,18 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use crate::caller::Caller;
-use crate::calls::{CallService, ServedCalls};
+use crate::calls::{CallService, DirectServer};
 use crate::shards::BoxFuture;
 
 /// Idle time before an HTTP/2 keepalive ping. Without pings, a watch on a machine that lost power would hang.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// Time allowed for the ping reply. After that, calls in flight fail and the next call reconnects.
-const KEEPALIVE_WITHIN: Duration = Duration::from_secs(5);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connect timeout for each resolved address. The kernel would wait two minutes on a dead address and delay the others.
 /// Two seconds allow for one SYN retransmission.
-const ADDRESS_WITHIN: Duration = Duration::from_secs(2);
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for establishing a connection, including the handshake. The next attempt resolves the name again.
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connected byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -99,7 +99,7 @@ pub trait Listener: Send + 'static {
     /// Offers `service` for direct calls. On a direct [`Net`] this returns true, no connection is ever accepted, and
     /// `service` is called until the listener is dropped. The default, for byte streams, does nothing and returns
     /// false.
-    fn serve_calls(&mut self, service: ServedCalls) -> bool {
+    fn serve_calls(&mut self, service: DirectServer) -> bool {
         let _ = service;
         false
     }
@@ -132,32 +132,32 @@ pub struct Tcp;
 impl Net for Tcp {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>> {
         Box::pin(async move {
-            let mut failed = io::Error::new(io::ErrorKind::NotFound, "host name resolved to no addresses");
+            let mut last_error = io::Error::new(io::ErrorKind::NotFound, "host name resolved to no addresses");
             for address in tokio::net::lookup_host(address).await? {
-                match timeout(ADDRESS_WITHIN, tokio::net::TcpStream::connect(address)).await {
+                match timeout(ADDRESS_TIMEOUT, tokio::net::TcpStream::connect(address)).await {
                     Ok(Ok(stream)) => {
                         stream.set_nodelay(true)?;
                         return Ok(Stream::new(stream));
                     }
-                    Ok(Err(error)) => failed = error,
-                    Err(_) => failed = late(&format!("timed out connecting to {address}")),
+                    Ok(Err(error)) => last_error = error,
+                    Err(_) => last_error = timed_out(&format!("timed out connecting to {address}")),
                 }
             }
-            Err(failed)
+            Err(last_error)
         })
     }
 
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let listener = tokio::net::TcpListener::bind(address).await?;
-            Ok(Box::new(TcpAccept(listener)) as Box<dyn Listener>)
+            Ok(Box::new(TcpAcceptor(listener)) as Box<dyn Listener>)
         })
     }
 }
 
-struct TcpAccept(tokio::net::TcpListener);
+struct TcpAcceptor(tokio::net::TcpListener);
 
-impl Listener for TcpAccept {
+impl Listener for TcpAcceptor {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move {
             let (stream, _) = self.0.accept().await?;
@@ -171,8 +171,8 @@ impl Listener for TcpAccept {
     }
 }
 
-fn late(why: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, why)
+fn timed_out(message: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::TimedOut, message)
 }
 
 /// Creates a tonic channel to `address` over `net`. It connects lazily and resolves the name again on each reconnect.
@@ -196,14 +196,14 @@ fn connect(
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(16 << 20)
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_WITHIN)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         // Detects a dead connection before the first call after an idle period.
         .keep_alive_while_idle(true);
     let connector = tower::service_fn(move |_: http::Uri| {
         let dialled = dial();
         async move {
-            let dialled = timeout(CONNECT_WITHIN, dialled).await;
-            dialled.unwrap_or_else(|_| Err(late("connection attempt timed out"))).map(hyper_util::rt::TokioIo::new)
+            let dialled = timeout(CONNECT_TIMEOUT, dialled).await;
+            dialled.unwrap_or_else(|_| Err(timed_out("connection attempt timed out"))).map(hyper_util::rt::TokioIo::new)
         }
     });
     Ok(endpoint.connect_with_connector_lazy(connector))

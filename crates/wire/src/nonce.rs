@@ -28,12 +28,12 @@ pub fn reply<T>(message: T, next: &[u8]) -> Response<T> {
 }
 
 /// Extracts the nonce from reply metadata.
-pub fn of_reply(metadata: &MetadataMap) -> Option<Vec<u8>> {
+pub fn from_reply(metadata: &MetadataMap) -> Option<Vec<u8>> {
     Some(metadata.get_bin(METADATA)?.to_bytes().ok()?.to_vec())
 }
 
 /// Extracts the nonce from a NONCE_STALE status. Returns `None` for any other status.
-pub fn of_status(status: &Status) -> Option<Vec<u8>> {
+pub fn from_status(status: &Status) -> Option<Vec<u8>> {
     if Reason::of(status) != Some(Reason::NonceStale) {
         return None;
     }
@@ -46,11 +46,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nonce_survives_both_ways() {
+    fn nonce_round_trips_in_reply_and_status() {
         let nonce: Vec<u8> = (230..=253).collect();
-        assert_eq!(of_reply(reply((), &nonce).metadata()), Some(nonce.clone()));
-        assert_eq!(of_reply(reply((), &[]).metadata()), None);
-        assert_eq!(of_status(&stale(&nonce).into()), Some(nonce));
-        assert_eq!(of_status(&Failure::new(Reason::ProofInvalid).with("nonce", "AAAA").into()), None);
+        assert_eq!(from_reply(reply((), &nonce).metadata()), Some(nonce.clone()));
+        assert_eq!(from_reply(reply((), &[]).metadata()), None);
+        assert_eq!(from_status(&stale(&nonce).into()), Some(nonce));
+        assert_eq!(from_status(&Failure::new(Reason::ProofInvalid).with("nonce", "AAAA").into()), None);
     }
 }

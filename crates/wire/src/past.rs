@@ -1,20 +1,20 @@
 //! Converts an account's audit trail (changes other than links and sign-outs) to protobuf.
 
 use kindred_core::model::Actor;
-use kindred_core::past::{Changed, RecordChange};
+use kindred_core::past::{AuditKind, AuditEvent};
 
 use crate::convert::raw;
 use crate::pb::session::v1 as session;
 use crate::pb::session::v1::record_change::Actor as By;
 
-pub fn record_change(change: &RecordChange) -> session::RecordChange {
+pub fn record_change(change: &AuditEvent) -> session::RecordChange {
     let actor = match &change.actor {
         Actor::Session(id) => By::ActorSession(raw(id.as_bytes())),
         Actor::Operator(name) => By::ActorOperator(name.clone()),
     };
     session::RecordChange {
         version: change.version,
-        what: changed(change.what).into(),
+        what: change_kind(change.kind).into(),
         session: change.session.as_ref().map(|session| raw(session.as_bytes())).unwrap_or_default(),
         value: change.value,
         actor: Some(actor),
@@ -25,15 +25,15 @@ pub fn record_change(change: &RecordChange) -> session::RecordChange {
     }
 }
 
-fn changed(what: Changed) -> session::Changed {
-    match what {
-        Changed::Locked => session::Changed::Locked,
-        Changed::Unlocked => session::Changed::Unlocked,
-        Changed::Limit => session::Changed::Limit,
-        Changed::Pinned => session::Changed::Pinned,
-        Changed::Unpinned => session::Changed::Unpinned,
-        Changed::KeyRotated => session::Changed::KeyRotated,
-        Changed::IdleWarned => session::Changed::IdleWarned,
-        Changed::Imported => session::Changed::Imported,
+fn change_kind(kind: AuditKind) -> session::Changed {
+    match kind {
+        AuditKind::Locked => session::Changed::Locked,
+        AuditKind::Unlocked => session::Changed::Unlocked,
+        AuditKind::Limit => session::Changed::Limit,
+        AuditKind::Pinned => session::Changed::Pinned,
+        AuditKind::Unpinned => session::Changed::Unpinned,
+        AuditKind::KeyRotated => session::Changed::KeyRotated,
+        AuditKind::IdleWarned => session::Changed::IdleWarned,
+        AuditKind::Imported => session::Changed::Imported,
     }
 }

@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reason_of_the_proto_has_exactly_one_row() {
+    fn every_proto_reason_has_one_row() {
         for (reason, number) in Reason::ALL.into_iter().zip(1..) {
             assert_eq!(reason.proto() as i32, number, "{reason:?}");
             assert_eq!(reason.proto().as_str_name(), reason.name());
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn only_signed_out_discards_and_only_signed_out_is_unauthenticated() {
+    fn only_signed_out_discards_credentials() {
         for reason in Reason::ALL {
             assert_eq!(reason.keep_credentials(), reason != Reason::SignedOut);
             assert_eq!(reason.code() == Code::Unauthenticated, reason == Reason::SignedOut);
@@ -225,10 +225,10 @@ mod tests {
     }
 
     #[test]
-    fn what_waiting_helps_is_what_retry_policies_retry() {
+    fn retryable_reasons_use_retryable_codes() {
         for reason in Reason::ALL {
-            let waits = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
-            assert_eq!(waits, matches!(reason.code(), Code::Unavailable | Code::ResourceExhausted), "{reason:?}");
+            let is_retryable = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
+            assert_eq!(is_retryable, matches!(reason.code(), Code::Unavailable | Code::ResourceExhausted), "{reason:?}");
         }
     }
 }

@@ -4,12 +4,12 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use kindred_core::command::{Aggregate, Answer, Committed, Query, Submission};
+use kindred_core::command::{Aggregate, Answer, CommitResult, Query, Submission};
 use kindred_core::id::{ClusterId, RegionIndex, ShardId};
 use kindred_core::map::ShardMap;
-use kindred_core::membership::Standing;
+use kindred_core::membership::ShardStatus;
 
-use crate::gateways::{Asked, Gateways, Heard};
+use crate::gateways::{AckQuery, Subscribers, AckReport};
 
 /// A boxed future, for use in dyn-compatible traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -48,7 +48,7 @@ pub enum Consistency {
 
 /// The answer to a query, and how fresh it is.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Observed {
+pub struct ReadResult {
     /// The shard that answered. It differs from the one queried if the slot has migrated.
     pub shard: ShardId,
     pub answer: Answer,
@@ -71,33 +71,33 @@ pub trait Shards: Send + Sync + 'static {
     /// This node's region.
     fn region(&self) -> RegionIndex;
     /// Has the leader verify and propose `submission`, and waits for the result. Forwards it at most once.
-    fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<Committed, ShardError>>;
+    fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>>;
     /// Runs a read-only query.
     fn query(
         &self,
         shard: ShardId,
         query: Query,
         consistency: Consistency,
-    ) -> BoxFuture<'_, Result<Observed, ShardError>>;
+    ) -> BoxFuture<'_, Result<ReadResult, ShardError>>;
     /// Completes when `aggregate` may have changed since this call, or after `timeout_ms`. Read again in either case.
     /// Call this before reading, so that no change is missed.
     fn changed(&self, shard: ShardId, aggregate: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()>;
     /// The gateways subscribed to the revocation feed at this node.
-    fn gateways(&self) -> &Arc<Gateways>;
+    fn subscribers(&self) -> &Arc<Subscribers>;
     /// Names of the other nodes.
     fn peers(&self) -> Vec<String> {
         Vec::new()
     }
     /// Runs `query` against the revocation subscribers of another node. `None` if that node does not answer.
-    fn heard_at(&self, _peer: String, _asked: Asked) -> BoxFuture<'_, Option<Heard>> {
+    fn peer_acks(&self, _peer: String, _query: AckQuery) -> BoxFuture<'_, Option<AckReport>> {
         Box::pin(std::future::ready(None))
     }
     /// The shards that hold suspensions for accounts of other regions, according to the local replicas. Cheap to call.
-    fn suspending(&self) -> Vec<ShardId> {
+    fn shards_with_suspensions(&self) -> Vec<ShardId> {
         Vec::new()
     }
     /// The status of a shard's members as its leader sees them. `None` if the leader does not answer.
-    fn standing(&self, _shard: ShardId) -> BoxFuture<'_, Option<Standing>> {
+    fn shard_status(&self, _shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
         Box::pin(std::future::ready(None))
     }
     /// Transfers leadership to the voter on the named node. Returns true once the leader has changed.
@@ -107,7 +107,7 @@ pub trait Shards: Send + Sync + 'static {
 }
 
 /// Failpoints at which a test can pause the pairing saga.
-pub trait Points: Send + Sync + 'static {
+pub trait FailpointHook: Send + Sync + 'static {
     /// Completes at once unless a test has armed `point` for `account`.
     fn reach(
         &self,
@@ -124,9 +124,9 @@ pub trait Points: Send + Sync + 'static {
 
 /// The production hook: no failpoint is ever armed.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct NoPoints;
+pub struct NoFailpoints;
 
-impl Points for NoPoints {
+impl FailpointHook for NoFailpoints {
     fn reach(&self, _: &'static str, _: &kindred_core::id::AccountId, _: u64) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }

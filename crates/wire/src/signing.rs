@@ -11,18 +11,18 @@ use kindred_core::id::{DeviceKey, Digest, RegionKeyId, Signature};
 use kindred_core::region_keys::Purpose;
 
 /// Number of thumbprint characters in a key name.
-const THUMB_CHARACTERS: usize = 16;
+const THUMBPRINT_CHARS: usize = 16;
 
 /// Generates, encrypts and decrypts the regions' secret keys.
 pub trait Vault: Send + Sync {
     /// Returns true if this node may hold the keys of `region`, and so may lead its shards.
-    fn has(&self, region: &str) -> bool;
+    fn has_region(&self, region: &str) -> bool;
 
     /// Generates a key for `region` and returns its id and encrypted secret. `None` if this node may not hold it.
-    fn make(&self, purpose: Purpose, region: &str) -> Option<(RegionKeyId, Vec<u8>)>;
+    fn generate(&self, purpose: Purpose, region: &str) -> Option<(RegionKeyId, Vec<u8>)>;
 
     /// Decrypts a key's secret. `None` if this node cannot.
-    fn open(&self, purpose: Purpose, region: &str, id: &RegionKeyId, sealed: &[u8]) -> Option<Secret>;
+    fn decrypt(&self, purpose: Purpose, region: &str, id: &RegionKeyId, encrypted: &[u8]) -> Option<Secret>;
 }
 
 /// The secret of a region key. Deliberately not `Debug`.
@@ -75,14 +75,14 @@ impl Signer {
 /// The JWS `kid` of a key: `<region>.<thumbprint prefix>`.
 pub fn kid(region: &str, id: &RegionKeyId) -> String {
     let thumbprint = URL_SAFE_NO_PAD.encode(thumbprint(&DeviceKey(id.0)).0);
-    format!("{region}.{}", &thumbprint[..THUMB_CHARACTERS])
+    format!("{region}.{}", &thumbprint[..THUMBPRINT_CHARS])
 }
 
 /// The name of a region key as shown to operators. For a token key it is the [`kid`].
 pub fn key_name(purpose: Purpose, region: &str, id: &RegionKeyId) -> String {
     match purpose {
         Purpose::Token => kid(region, id),
-        Purpose::Ticket => format!("{region}.ticket.{}", &URL_SAFE_NO_PAD.encode(id.0)[..THUMB_CHARACTERS]),
+        Purpose::Ticket => format!("{region}.ticket.{}", &URL_SAFE_NO_PAD.encode(id.0)[..THUMBPRINT_CHARS]),
     }
 }
 
@@ -149,7 +149,7 @@ mod tests {
 
     /// RFC 8037, appendices A.2 and A.3.
     #[test]
-    fn the_thumbprint_is_that_of_the_rfc() {
+    fn thumbprint_matches_rfc_8037() {
         let x = URL_SAFE_NO_PAD.decode("11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo").unwrap();
         let key = DeviceKey::from_slice(&x).unwrap();
         assert_eq!(URL_SAFE_NO_PAD.encode(thumbprint(&key).0), "kPrK_qmxVWaYVA9wwBF6Iuo3vVzz7TxHCTwXBygrS4k");
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_set_has_every_key_under_its_name() {
+    fn key_set_indexes_keys_by_kid() {
         let id = Signer::new(&[7; 32]).id();
         let set = KeySet::new("https://x".into(), 3, [("eu".to_owned(), id), ("us".to_owned(), id)]);
         assert_eq!(set.get(&kid("us", &id)).map(|key| key.region.as_str()), Some("us"));

@@ -45,8 +45,8 @@ pub struct Failure {
 impl Failure {
     /// Creates a failure without metadata. For SIGNED_OUT use [`Self::signed_out`], which attaches the tombstone.
     pub fn new(reason: Reason) -> Self {
-        let waits = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
-        Self { reason, metadata: BTreeMap::new(), retry_after_ms: waits.then_some(RETRY_AFTER_MS), tombstone: None }
+        let is_retryable = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
+        Self { reason, metadata: BTreeMap::new(), retry_after_ms: is_retryable.then_some(RETRY_AFTER_MS), tombstone: None }
     }
 
     /// Reports that the caller's own session has ended.
@@ -162,7 +162,7 @@ impl From<Failure> for Status {
 }
 
 /// Rebuilds a `status` that has no details with `code` and the details for `reason`. Keeps the message.
-pub fn explained(status: &Status, code: tonic::Code, reason: Reason) -> Status {
+pub fn with_reason(status: &Status, code: tonic::Code, reason: Reason) -> Status {
     Status::with_details(code, status.message(), details(&Failure::new(reason), code, status.message()))
 }
 
@@ -193,8 +193,8 @@ fn details(failure: &Failure, code: tonic::Code, message: &str) -> Bytes {
     };
     let mut details = vec![any(ERROR_INFO, &info)];
     if let Some(ms) = failure.retry_after_ms {
-        let pause = Duration::from_millis(ms.min(3_600_000));
-        details.push(any(RETRY_INFO, &pb::RetryInfo { retry_delay: prost_types::Duration::try_from(pause).ok() }));
+        let delay = Duration::from_millis(ms.min(3_600_000));
+        details.push(any(RETRY_INFO, &pb::RetryInfo { retry_delay: prost_types::Duration::try_from(delay).ok() }));
     }
     if let Some(tombstone) = &failure.tombstone {
         details.push(any(TOMBSTONE, tombstone.as_ref()));
@@ -246,7 +246,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_reason_survives_the_way_to_the_client() {
+    fn every_reason_round_trips_through_headers() {
         for reason in Reason::ALL {
             let failure = match reason {
                 Reason::SignedOut => Failure::signed_out(Tombstone { set_version: 7, ..Tombstone::default() }),
@@ -258,21 +258,21 @@ mod tests {
             let status = Status::from_header_map(&headers).unwrap();
             assert_eq!((Reason::of(&status), status.code()), (Some(reason), reason.code()));
             assert_eq!(metadata(&status).get("now").map(String::as_str), Some("4"));
-            let waits = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
-            assert_eq!(retry_after(&status), waits.then(|| Duration::from_millis(1_500)), "{reason:?}");
+            let is_retryable = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
+            assert_eq!(retry_after(&status), is_retryable.then(|| Duration::from_millis(1_500)), "{reason:?}");
             assert_eq!(tombstone(&status).is_some(), reason == Reason::SignedOut);
         }
     }
 
     #[test]
-    fn signed_out_without_a_tombstone_is_not_believed() {
+    fn signed_out_without_tombstone_is_ignored() {
         let status = Status::from(Failure::new(Reason::SignedOut));
         assert_eq!(Reason::of(&status), None);
         assert_eq!(Reason::of(&Status::unauthenticated("from some proxy")), None);
     }
 
     #[test]
-    fn a_shard_that_gives_no_answer_never_speaks_about_a_session() {
+    fn shard_errors_are_retryable_and_keep_credentials() {
         for error in [
             ShardError::Unavailable { retry_after_ms: 3 },
             ShardError::Overloaded { retry_after_ms: 3 },

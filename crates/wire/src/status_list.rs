@@ -29,15 +29,15 @@ const PATH: &str = "/statuslists/";
 
 /// A token's reference to its entry in a status list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Place {
+pub struct StatusReference {
     /// Index within the list.
     pub idx: u64,
     pub uri: String,
 }
 
-impl Place {
+impl StatusReference {
     /// The reference for `status_index` in `shard`. `None` for index 0, which means unassigned.
-    pub fn of(issuer: &str, shard: u32, status_index: u64) -> Option<Self> {
+    pub fn new(issuer: &str, shard: u32, status_index: u64) -> Option<Self> {
         let idx = status_index % LIST_SESSIONS;
         (status_index != 0).then(|| Self { idx, uri: uri(issuer, shard, status_index / LIST_SESSIONS) })
     }
@@ -48,7 +48,7 @@ fn uri(issuer: &str, shard: u32, list: u64) -> String {
 }
 
 /// Parses a URL path into a shard id and list number.
-pub fn at_path(path: &str) -> Option<(u32, u64)> {
+pub fn parse_path(path: &str) -> Option<(u32, u64)> {
     let (shard, list) = path.strip_prefix(PATH)?.split_once('/')?;
     let (shard, list) = (shard.parse().ok()?, list.parse().ok()?);
     // Accept only the canonical spelling, so that each list has one path.
@@ -57,9 +57,9 @@ pub fn at_path(path: &str) -> Option<(u32, u64)> {
 
 /// The bitmap of ended sessions in one list.
 #[derive(Clone, Default)]
-pub struct Ended(Vec<u8>);
+pub struct StatusList(Vec<u8>);
 
-impl Ended {
+impl StatusList {
     /// Marks a session as ended. `status_index` must belong to this list.
     pub fn insert(&mut self, status_index: u64) {
         let at = usize::try_from(status_index % LIST_SESSIONS).unwrap_or_default();
@@ -73,9 +73,9 @@ impl Ended {
         let mut zlib = ZlibEncoder::new(Vec::new(), Compression::fast());
         // Pad to full length: readers treat indexes past the end as unknown.
         let bytes = usize::try_from(LIST_SESSIONS / 8).ok()?;
-        let rest = vec![0; bytes.saturating_sub(self.0.len())];
+        let padding = vec![0; bytes.saturating_sub(self.0.len())];
         zlib.write_all(&self.0).ok()?;
-        zlib.write_all(&rest).ok()?;
+        zlib.write_all(&padding).ok()?;
         let payload = Payload {
             sub: &uri(issuer, shard, list),
             iat: issued_s,
@@ -112,17 +112,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_that_has_ended_is_a_bit_at_the_place_that_its_token_names() {
-        let (mut ended, status_index) = (Ended::default(), 3 * LIST_SESSIONS + 77);
+    fn ended_session_sets_referenced_bit() {
+        let (mut ended, status_index) = (StatusList::default(), 3 * LIST_SESSIONS + 77);
         ended.insert(status_index);
-        let place = Place::of("https://a.example", 100, status_index).unwrap();
-        assert_eq!((place.idx, place.uri.as_str()), (77, "https://a.example/statuslists/100/3"));
-        assert_eq!(Place::of("https://a.example", 100, 0), None);
+        let reference = StatusReference::new("https://a.example", 100, status_index).unwrap();
+        assert_eq!((reference.idx, reference.uri.as_str()), (77, "https://a.example/statuslists/100/3"));
+        assert_eq!(StatusReference::new("https://a.example", 100, 0), None);
 
         let jwt = ended.unsigned("https://a.example", (100, 3), "k", 1_000).unwrap();
         let payload = URL_SAFE_NO_PAD.decode(jwt.split('.').nth(1).unwrap()).unwrap();
         let payload: serde_json::Value = serde_json::from_slice(&payload).unwrap();
-        assert_eq!((&payload["sub"], &payload["status_list"]["bits"]), (&place.uri.into(), &1.into()));
+        assert_eq!((&payload["sub"], &payload["status_list"]["bits"]), (&reference.uri.into(), &1.into()));
         let packed = URL_SAFE_NO_PAD.decode(payload["status_list"]["lst"].as_str().unwrap()).unwrap();
         let mut list = Vec::new();
         flate2::read::ZlibDecoder::new(&packed[..]).read_to_end(&mut list).unwrap();
@@ -131,11 +131,11 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_one_path() {
-        assert_eq!(at_path("/statuslists/100/3"), Some((100, 3)));
+    fn only_canonical_paths_parse() {
+        assert_eq!(parse_path("/statuslists/100/3"), Some((100, 3)));
         for path in ["/statuslists/100/03", "/statuslists/+100/3", "/statuslists/100/3/", "/statuslists/100", "/x/1/2"]
         {
-            assert_eq!(at_path(path), None, "{path}");
+            assert_eq!(parse_path(path), None, "{path}");
         }
     }
 }

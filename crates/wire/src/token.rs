@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::pb::session::v1 as pb;
 use crate::signing::{KeySet, Signer, kid};
-use crate::status_list::Place;
+use crate::status_list::StatusReference;
 
 /// Maximum token length.
 pub const TOKEN_BYTES_MAX: usize = 2_048;
@@ -55,7 +55,7 @@ impl Audience {
         }
     }
 
-    fn read(name: &str) -> Option<Self> {
+    fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|audience| audience.name() == name)
     }
 }
@@ -63,7 +63,7 @@ impl Audience {
 /// Why a token was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", self.advice())]
-pub enum Problem {
+pub enum TokenError {
     /// Not a well-formed Kindred JWT.
     Unreadable,
     /// The signature does not verify under the key that `kid` names.
@@ -84,7 +84,7 @@ pub enum Problem {
     Rotated,
 }
 
-impl Problem {
+impl TokenError {
     /// Every error.
     pub const ALL: [Self; 9] = [
         Self::Unreadable,
@@ -119,8 +119,8 @@ impl Problem {
     }
 
     /// Converts from the protobuf enum. Returns `None` if it is unspecified.
-    pub fn read(told: pb::TokenProblem) -> Option<Self> {
-        Self::ALL.into_iter().find(|problem| problem.proto() == told)
+    pub fn from_proto(value: pb::TokenProblem) -> Option<Self> {
+        Self::ALL.into_iter().find(|problem| problem.proto() == value)
     }
 
     fn advice(self) -> &'static str {
@@ -166,7 +166,7 @@ pub struct Claims {
     /// Thumbprint of the device key.
     pub holder: Digest,
     /// The session's status list entry, if any, for gateways without the revocation feed. Always `None` after parsing.
-    pub status: Option<Place>,
+    pub status: Option<StatusReference>,
 }
 
 impl Claims {
@@ -213,7 +213,7 @@ struct Payload<'a> {
 /// The `status` claim (draft-ietf-oauth-status-list-21 §6.1).
 #[derive(Serialize)]
 struct Status {
-    status_list: Place,
+    status_list: StatusReference,
 }
 
 /// The `cnf` claim, which binds the token to a device key (RFC 7800).
@@ -252,7 +252,7 @@ pub fn unsigned(claims: &Claims, issuer: &str, key: &RegionKeyId) -> String {
 
 /// Encodes the header and payload of a compact JWT.
 pub(crate) fn compact(typ: &str, kid: &str, payload: &impl Serialize) -> String {
-    format!("{}.{}", part(&Header { alg: ALGORITHM, typ, kid }), part(payload))
+    format!("{}.{}", encode_segment(&Header { alg: ALGORITHM, typ, kid }), encode_segment(payload))
 }
 
 /// Appends `signature` to a signing input.
@@ -263,48 +263,48 @@ pub fn signed(mut unsigned: String, signature: &Signature) -> String {
 }
 
 /// Parses a token and verifies its signature against `keys`. The caller must check expiry, audience and session state.
-pub fn verify(token: &str, keys: &KeySet) -> Result<Claims, Problem> {
-    verified(token, keys).map(|verified| verified.claims)
+pub fn verify(token: &str, keys: &KeySet) -> Result<Claims, TokenError> {
+    verify_with_details(token, keys).map(|verified| verified.claims)
 }
 
 /// A token that passed [`verify`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifiedToken {
     /// The token's claims.
     pub claims: Claims,
     /// The id of the signing key.
     pub kid: String,
     /// The position of `sub` in the token. `None` if it is too large to represent.
-    pub subject: Option<Subject>,
+    pub subject: Option<SubjectSpan>,
 }
 
 /// Like [`verify`], but also returns what a token cache needs.
-pub fn verified(token: &str, keys: &KeySet) -> Result<Verified, Problem> {
-    let parts = Parts::read(token).ok_or(Problem::Unreadable)?;
-    let header: Header<'_> = serde_json::from_slice(&parts.header).map_err(|_| Problem::Unreadable)?;
+pub fn verify_with_details(token: &str, keys: &KeySet) -> Result<VerifiedToken, TokenError> {
+    let parts = Segments::parse(token).ok_or(TokenError::Unreadable)?;
+    let header: Header<'_> = serde_json::from_slice(&parts.header).map_err(|_| TokenError::Unreadable)?;
     if header.alg != ALGORITHM || header.typ != TYPE {
-        return Err(Problem::Unreadable);
+        return Err(TokenError::Unreadable);
     }
-    let key = keys.get(header.kid).ok_or(Problem::Key)?;
-    if !key.verifies(parts.signed.as_bytes(), &parts.signature) {
-        return Err(Problem::Signature);
+    let key = keys.get(header.kid).ok_or(TokenError::Key)?;
+    if !key.verifies(parts.signing_input.as_bytes(), &parts.signature) {
+        return Err(TokenError::Signature);
     }
-    let payload: Payload<'_> = serde_json::from_slice(&parts.payload).map_err(|_| Problem::Unreadable)?;
+    let payload: Payload<'_> = serde_json::from_slice(&parts.payload).map_err(|_| TokenError::Unreadable)?;
     if payload.iss != keys.issuer {
-        return Err(Problem::Issuer);
+        return Err(TokenError::Issuer);
     }
     let claims = payload.claims()?;
     if claims.region != key.region {
-        return Err(Problem::Region);
+        return Err(TokenError::Region);
     }
-    let subject = Subject::find(token, &parts.payload, payload.sub);
-    Ok(Verified { claims, kid: header.kid.to_owned(), subject })
+    let subject = SubjectSpan::find(token, &parts.payload, payload.sub);
+    Ok(VerifiedToken { claims, kid: header.kid.to_owned(), subject })
 }
 
 /// The position of `sub` in an encoded token. A cache that sees a verified token again uses it to decode only the
 /// account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Subject {
+pub struct SubjectSpan {
     /// Offset in the token of the base64 quad that contains the first byte.
     at: u16,
     /// Decoded bytes before the first byte in that quad.
@@ -313,7 +313,7 @@ pub struct Subject {
     len: u8,
 }
 
-impl Subject {
+impl SubjectSpan {
     /// The most that [`Self::read`] decodes: the longest account id fully percent-encoded, plus three bytes of
     /// alignment.
     const BYTES_MAX: usize = 3 * ACCOUNT_ID_BYTES_MAX + 3;
@@ -334,13 +334,13 @@ impl Subject {
     pub fn read(self, token: &str) -> Option<AccountId> {
         let (at, skipped) = (usize::from(self.at), usize::from(self.skipped));
         let end = skipped + usize::from(self.len);
-        let (fours, _) = token.as_bytes().get(at..at + end.div_ceil(3) * 4)?.as_chunks::<4>();
+        let (quads, _) = token.as_bytes().get(at..at + end.div_ceil(3) * 4)?.as_chunks::<4>();
         let mut bytes = [0; Self::BYTES_MAX];
         // The token is already verified, so skip base64 validation, which costs more than the decoding.
-        for (four, three) in fours.iter().zip(bytes.as_chunks_mut::<3>().0) {
-            let sixes = four.iter().fold(0, |sixes, letter| sixes << 6 | u32::from(SIXES[usize::from(*letter)]));
-            let [_, first, second, third] = sixes.to_be_bytes();
-            *three = [first, second, third];
+        for (quad, triple) in quads.iter().zip(bytes.as_chunks_mut::<3>().0) {
+            let bits = quad.iter().fold(0, |bits, letter| bits << 6 | u32::from(BASE64URL_VALUES[usize::from(*letter)]));
+            let [_, first, second, third] = bits.to_be_bytes();
+            *triple = [first, second, third];
         }
         let subject = bytes.get(skipped..end)?;
         if subject.contains(&b'%') { account(std::str::from_utf8(subject).ok()?) } else { AccountId::new(subject) }
@@ -359,25 +359,25 @@ impl Subject {
 }
 
 /// The 6-bit value of each base64url character; 0 for other bytes.
-const SIXES: [u8; 256] = {
-    let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let (mut sixes, mut at) = ([0; 256], 0);
-    while at < letters.len() {
-        sixes[letters[at] as usize] = at as u8;
+const BASE64URL_VALUES: [u8; 256] = {
+    let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    let (mut bits, mut at) = ([0; 256], 0);
+    while at < alphabet.len() {
+        bits[alphabet[at] as usize] = at as u8;
         at += 1;
     }
-    sixes
+    bits
 };
 
 /// Parses the claims without verifying the signature. Use it only on a token that is already trusted.
 pub fn claims(token: &str) -> Option<Claims> {
-    let parts = Parts::read(token)?;
+    let parts = Segments::parse(token)?;
     let payload: Payload<'_> = serde_json::from_slice(&parts.payload).ok()?;
     payload.claims().ok()
 }
 
 /// Returns the account and session without verifying the signature. Use them only for a lookup, never to authenticate.
-pub fn named(token: &str) -> Option<(AccountId, SessionId)> {
+pub fn unverified_ids(token: &str) -> Option<(AccountId, SessionId)> {
     claims(token).map(|claims| (claims.account, claims.session))
 }
 
@@ -391,7 +391,7 @@ pub fn session_part(token: &str) -> &[u8; 48] {
 }
 
 /// Returns the [`session_part`] of every token that [`sign`] creates for `session`.
-pub fn part_of(session: &SessionId) -> [u8; 48] {
+pub fn session_part_for(session: &SessionId) -> [u8; 48] {
     let mut part = [0; 48];
     // 36 bytes encode to exactly 48 characters.
     let _ = URL_SAFE_NO_PAD.encode_slice(format!(":\"{}\",", hex(session.as_bytes())), &mut part);
@@ -399,34 +399,34 @@ pub fn part_of(session: &SessionId) -> [u8; 48] {
 }
 
 /// Returns the header's `kid` without verifying the signature.
-pub fn key_named(token: &str) -> Option<String> {
-    let header = Parts::read(token)?.header;
+pub fn unverified_kid(token: &str) -> Option<String> {
+    let header = Segments::parse(token)?.header;
     serde_json::from_slice::<Header<'_>>(&header).ok().map(|header| header.kid.to_owned())
 }
 
 /// A token split into its decoded segments.
-struct Parts<'a> {
-    signed: &'a str,
+struct Segments<'a> {
+    signing_input: &'a str,
     header: Vec<u8>,
     payload: Vec<u8>,
     signature: [u8; 64],
 }
 
-impl<'a> Parts<'a> {
-    fn read(token: &'a str) -> Option<Self> {
+impl<'a> Segments<'a> {
+    fn parse(token: &'a str) -> Option<Self> {
         if token.len() > TOKEN_BYTES_MAX {
             return None;
         }
-        let (signed, signature) = token.rsplit_once('.')?;
-        let (header, payload) = signed.split_once('.')?;
+        let (signing_input, signature) = token.rsplit_once('.')?;
+        let (header, payload) = signing_input.split_once('.')?;
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?.try_into().ok()?;
         let (header, payload) = (URL_SAFE_NO_PAD.decode(header).ok()?, URL_SAFE_NO_PAD.decode(payload).ok()?);
-        Some(Self { signed, header, payload, signature })
+        Some(Self { signing_input, header, payload, signature })
     }
 }
 
 impl Payload<'_> {
-    fn claims(&self) -> Result<Claims, Problem> {
+    fn claims(&self) -> Result<Claims, TokenError> {
         let fixed = |text: &str| URL_SAFE_NO_PAD.decode(text).ok();
         let session = || {
             let is_plain = !self.sid.bytes().any(|c| c.is_ascii_uppercase());
@@ -449,22 +449,22 @@ impl Payload<'_> {
                 status: None,
             })
         };
-        let claims = read().ok_or(Problem::Unreadable)?;
-        let audience = Audience::read(self.aud).ok_or(Problem::Audience)?;
+        let claims = read().ok_or(TokenError::Unreadable)?;
+        let audience = Audience::from_name(self.aud).ok_or(TokenError::Audience)?;
         Ok(Claims { audience, ..claims })
     }
 }
 
 /// Encodes one JWT segment.
-fn part(fields: &impl Serialize) -> String {
+fn encode_segment(fields: &impl Serialize) -> String {
     let Ok(json) = serde_json::to_vec(fields) else { unreachable!("strings and numbers always serialize to JSON") };
     URL_SAFE_NO_PAD.encode(json)
 }
 
 /// A `client_id` must be printable ASCII (RFC 6749, appendix A.1).
 fn client_id(platform: &str) -> &str {
-    let is_good = !platform.is_empty() && platform.bytes().all(|c| (0x20..=0x7E).contains(&c));
-    if is_good { platform } else { CLIENT_UNKNOWN }
+    let is_valid = !platform.is_empty() && platform.bytes().all(|c| (0x20..=0x7E).contains(&c));
+    if is_valid { platform } else { CLIENT_UNKNOWN }
 }
 
 /// Returns true for bytes that RFC 3986 allows unescaped in `segment-nz-nc`.

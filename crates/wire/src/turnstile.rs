@@ -8,23 +8,23 @@ use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, yield_now};
 
 /// Callers admitted per scheduler round, per worker thread. A value of 1 leaves all but one thread idle.
-const ABREAST: usize = 4;
+const PERMITS_PER_THREAD: usize = 4;
 
 /// Admits callers a few at a time in FIFO order. In between, the runtime serves sockets, timers and other tasks.
 #[derive(Debug)]
-pub struct Turnstile(Arc<Semaphore>);
+pub struct BulkThrottle(Arc<Semaphore>);
 
-impl Default for Turnstile {
+impl Default for BulkThrottle {
     fn default() -> Self {
         let threads = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
-        Self(Arc::new(Semaphore::new(ABREAST * threads)))
+        Self(Arc::new(Semaphore::new(PERMITS_PER_THREAD * threads)))
     }
 }
 
-impl Turnstile {
+impl BulkThrottle {
     /// Waits for a turn. No permit is held afterwards, so a caller that then waits on an unreachable region blocks no
     /// others.
-    pub async fn pass(&self) {
+    pub async fn wait_turn(&self) {
         // Queue in a separate task, because the caller is not polled while its client is not reading.
         let (queue, mut turn) = (self.0.clone(), JoinSet::new());
         turn.spawn(async move {
@@ -44,27 +44,27 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_task_that_comes_behind_a_crowd_does_not_wait_for_it() {
-        let (turnstile, passed, mut crowd) =
-            (Arc::new(Turnstile::default()), Arc::new(AtomicUsize::new(0)), JoinSet::new());
+    async fn later_task_overtakes_throttled_tasks() {
+        let (throttle, passed, mut tasks) =
+            (Arc::new(BulkThrottle::default()), Arc::new(AtomicUsize::new(0)), JoinSet::new());
         for _ in 0..1_000 {
-            let (turnstile, passed) = (turnstile.clone(), passed.clone());
-            crowd.spawn(async move {
-                turnstile.pass().await;
+            let (throttle, passed) = (throttle.clone(), passed.clone());
+            tasks.spawn(async move {
+                throttle.wait_turn().await;
                 passed.fetch_add(1, Ordering::Relaxed);
             });
         }
-        crowd.join_next().await;
+        tasks.join_next().await;
         let before = tokio::spawn(async move { passed.load(Ordering::Relaxed) }).await;
         assert!(matches!(before, Ok(1..20)), "{before:?}");
-        assert_eq!(crowd.join_all().await.len(), 999);
+        assert_eq!(tasks.join_all().await.len(), 999);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_caller_that_is_not_polled_holds_up_nobody() {
-        let turnstile = Turnstile::default();
-        let mut forgotten = futures::future::join_all((0..ABREAST).map(|_| turnstile.pass()));
-        assert_eq!((&mut forgotten).now_or_never(), None);
-        assert!(tokio::time::timeout(std::time::Duration::from_secs(1), turnstile.pass()).await.is_ok());
+    async fn unpolled_caller_blocks_no_others() {
+        let throttle = BulkThrottle::default();
+        let mut unpolled = futures::future::join_all((0..PERMITS_PER_THREAD).map(|_| throttle.wait_turn()));
+        assert_eq!((&mut unpolled).now_or_never(), None);
+        assert!(tokio::time::timeout(std::time::Duration::from_secs(1), throttle.wait_turn()).await.is_ok());
     }
 }

@@ -13,7 +13,7 @@ use kindred_core::id::{
 };
 use kindred_core::model::{Approval, ApprovalKind, Device, Requester};
 use kindred_core::nonce::nonce;
-use kindred_core::reconcile::{Believed, Set};
+use kindred_core::reconcile::{ClientView, Set};
 use kindred_core::signatures::verify;
 use kindred_wire::convert;
 use kindred_wire::signing::{KeySet, Signer, kid, thumbprint};
@@ -106,11 +106,11 @@ fn vectors() -> String {
     line("approval signature, replacing", replacing.signature.as_bytes());
     line("proof bytes, Unlink", &proof_bytes(&CLUSTER, arguments::METHOD_UNLINK, &proof, &unlink));
     line("proof signature, Unlink", proof.signature.as_bytes());
-    text + &later_vectors()
+    text + &nonce_and_manage_vectors()
 }
 
 /// Vectors for nonces and account management.
-fn later_vectors() -> String {
+fn nonce_and_manage_vectors() -> String {
     let mut text = String::new();
     let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();
     let (ann, new, victim) = (account(), companion(), SessionId([0x55; 16]));
@@ -156,7 +156,7 @@ fn code_vectors() -> String {
     let code = TicketKey([0x44; 32]).code(&ticket());
     let number = MatchNumber::of(&companion(), &ticket());
     let link = approval(ApprovalKind::Link);
-    line("code", &code.shown());
+    line("code", &code.formatted());
     line("number to match", &number.to_string());
     line("arguments OpenTicket, code", &arguments::open_code(&companion(), &requester, &account()).to_string());
     line("arguments ScanTicket, code", &arguments::scan_code(&code).to_string());
@@ -171,21 +171,21 @@ fn chain_vectors() -> String {
     let phone_key = DeviceKey(phone().verifying_key().to_bytes());
     let (primary, linked) = (SESSION, SessionId([0x55; 16]));
     let start = digest::empty(&account());
-    let first = digest::next_of(&start, 1, [(primary, 1, phone_key)], []);
-    let second = digest::next_of(&first, 2, [(linked, 2, companion())], []);
+    let first = digest::next_from_parts(&start, 1, [(primary, 1, phone_key)], []);
+    let second = digest::next_from_parts(&first, 2, [(linked, 2, companion())], []);
     let replaced = SessionId([0x66; 16]);
-    let third = digest::next_of(&second, 3, [(replaced, 3, phone_key)], [(linked, 2, 5)]);
-    let fourth = digest::next_of(&third, 4, [], [(replaced, 3, 1)]);
+    let third = digest::next_from_parts(&second, 3, [(replaced, 3, phone_key)], [(linked, 2, 5)]);
+    let fourth = digest::next_from_parts(&third, 4, [], [(replaced, 3, 1)]);
     line("digest, set_version 0", start.as_bytes());
     line("digest, set_version 1", first.as_bytes());
-    line("bytes of change 2", &digest::chained(&first, 2, [(linked, 2, companion())], []).finish());
+    line("bytes of change 2", &digest::preimage(&first, 2, [(linked, 2, companion())], []).finish());
     line("digest, set_version 2", second.as_bytes());
-    line("bytes of change 3", &digest::chained(&second, 3, [(replaced, 3, phone_key)], [(linked, 2, 5)]).finish());
+    line("bytes of change 3", &digest::preimage(&second, 3, [(replaced, 3, phone_key)], [(linked, 2, 5)]).finish());
     line("digest, set_version 3", third.as_bytes());
-    line("bytes of change 4", &digest::chained(&third, 4, [], [(replaced, 3, 1)]).finish());
+    line("bytes of change 4", &digest::preimage(&third, 4, [], [(replaced, 3, 1)]).finish());
     line("digest, set_version 4", fourth.as_bytes());
 
-    let view = |set| Believed { set_version: 2, set };
+    let view = |set| ClientView { set_version: 2, set };
     let by_digest = arguments::reconcile(&account(), &view(Set::Digest(second)));
     let by_list = arguments::reconcile(&account(), &view(Set::Sessions(vec![(primary, 1), (linked, 2)])));
     let proof = proof(arguments::METHOD_RECONCILE, &by_list);
@@ -228,7 +228,7 @@ fn token_vectors() -> String {
 }
 
 #[test]
-fn the_document_has_the_vectors_of_the_code() {
+fn documented_vectors_match_code() {
     let document = include_str!("../../../docs/reference/encoding.md");
     for vectors in [vectors(), code_vectors(), chain_vectors(), token_vectors()] {
         assert!(document.contains(&vectors), "docs/reference/encoding.md must contain exactly:\n{vectors}");
@@ -256,11 +256,11 @@ fn the_document_has_the_vectors_of_the_code() {
 }
 
 #[test]
-fn what_is_signed_verifies_and_survives_the_wire() {
+fn signed_messages_round_trip_and_verify() {
     let key = DeviceKey(phone().verifying_key().to_bytes());
     let hash = arguments::unlink(&account(), &SESSION);
     let proof = proof(arguments::METHOD_UNLINK, &hash);
-    let (again, by) = convert::proof_in(Some(convert::proof(&proof, &key))).unwrap();
+    let (again, by) = convert::decode_proof(Some(convert::proof(&proof, &key))).unwrap();
     assert_eq!((&again, by), (&proof, key));
     assert!(verify(&key, &proof_bytes(&CLUSTER, arguments::METHOD_UNLINK, &again, &hash), &again.signature));
     assert!(!verify(&key, &proof_bytes(&CLUSTER, arguments::METHOD_DENY, &again, &hash), &again.signature));
@@ -271,16 +271,16 @@ fn what_is_signed_verifies_and_survives_the_wire() {
     ));
     for kind in [ApprovalKind::Link, ApprovalKind::LinkReplacing(SESSION)] {
         let approval = approval(kind);
-        assert_eq!(convert::approval_in(Some(convert::approval(&approval))).unwrap(), approval);
+        assert_eq!(convert::decode_approval(Some(convert::approval(&approval))).unwrap(), approval);
     }
 }
 
 #[test]
-fn every_bound_is_checked_and_named() {
+fn decoding_checks_limits_and_names_field() {
     let key = DeviceKey([9; 32]);
     let good = convert::proof(&proof(arguments::METHOD_DENY, &Digest([0; 32])), &key);
-    type Spoil = fn(&mut kindred_wire::pb::session::v1::DeviceProof);
-    let spoils: [(&str, Spoil); 6] = [
+    type Corruption = fn(&mut kindred_wire::pb::session::v1::DeviceProof);
+    let corruptions: [(&str, Corruption); 6] = [
         ("proof.account", |p| p.account = vec![0; 65].into()),
         ("proof.session", |p| p.session = vec![0; 15].into()),
         ("proof.request_id", |p| p.request_id = vec![].into()),
@@ -288,21 +288,21 @@ fn every_bound_is_checked_and_named() {
         ("proof.signature", |p| p.signature = vec![0; 63].into()),
         ("proof.device_key", |p| p.device_key = vec![0; 33].into()),
     ];
-    for (field, spoil) in spoils {
+    for (field, corrupt) in corruptions {
         let mut bad = good.clone();
-        spoil(&mut bad);
-        assert_eq!(convert::proof_in(Some(bad)).unwrap_err(), convert::Invalid(field));
+        corrupt(&mut bad);
+        assert_eq!(convert::decode_proof(Some(bad)).unwrap_err(), convert::Invalid(field));
     }
     let long = kindred_wire::pb::session::v1::Device { display_name: vec![0; 129].into(), ..Default::default() };
-    assert_eq!(convert::device_in(Some(long)).unwrap_err().0, "device.display_name");
-    assert!(convert::approval_in(None).is_err() && convert::receipt_in(None).is_err());
+    assert_eq!(convert::decode_device(Some(long)).unwrap_err().0, "device.display_name");
+    assert!(convert::decode_approval(None).is_err() && convert::decode_receipt(None).is_err());
     for number in ["1", "12345", "abcd", "+123"] {
-        assert_eq!(convert::number_in(number), Err(convert::Invalid("number")), "{number}");
+        assert_eq!(convert::decode_match_number(number), Err(convert::Invalid("number")), "{number}");
     }
     for (method, account, field) in
         [(0, &b"ann"[..], "account"), (1, b"ann", "account"), (2, b"", "account"), (3, b"", "method")]
     {
-        assert_eq!(convert::method_in(method, account), Err(convert::Invalid(field)), "{method}");
+        assert_eq!(convert::decode_method(method, account), Err(convert::Invalid(field)), "{method}");
     }
-    assert!(convert::code_in("BCDF-GHJ").is_err());
+    assert!(convert::decode_code("BCDF-GHJ").is_err());
 }

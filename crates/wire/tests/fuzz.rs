@@ -7,17 +7,17 @@ use bytes::Bytes;
 use kindred_core::bundle::Bundle;
 use kindred_core::id::{AccountId, DeviceKey, Digest, RegionIndex, SessionId, TicketId};
 use kindred_core::model::{ApprovalKind, Requester};
-use kindred_core::reconcile::{Believed, Set};
-use kindred_wire::bundle::{bundle, bundle_in, cursor_in};
+use kindred_core::reconcile::{ClientView, Set};
+use kindred_wire::bundle::{bundle, decode_bundle, decode_cursor};
 use kindred_wire::codec::read;
 use kindred_wire::convert::{self, Decoded};
 use kindred_wire::pb::{admin::v1 as admin, pairing::v1 as pairing, session::v1 as session};
 use kindred_wire::reason::Reason;
-use kindred_wire::reconcile::{believed, believed_in};
+use kindred_wire::reconcile::{client_view, decode_client_view};
 use kindred_wire::signing::{KeySet, Signer};
 use kindred_wire::status::{Failure, metadata, retry_after, tombstone};
 use kindred_wire::tls::{Identity, Tls};
-use kindred_wire::token::{Audience, Claims, Subject, account, named, sign, subject, verified, verify};
+use kindred_wire::token::{Audience, Claims, SubjectSpan, account, unverified_ids, sign, subject, verify_with_details, verify};
 use prost::Message;
 use tonic::{Code, Status};
 
@@ -30,111 +30,111 @@ mod support;
 const ROUNDS: usize = 3_000;
 
 /// Each fuzzed input must fail to parse, name an invalid field, or decode to a value that round-trips.
-fn holds<M: Message + Default, T: PartialEq + std::fmt::Debug>(
+fn fuzz_round_trip<M: Message + Default, T: PartialEq + std::fmt::Debug>(
     seed: u64,
     messages: &[M],
     read: impl Fn(M) -> Decoded<T>,
-    tell: impl Fn(&T) -> M,
+    encode: impl Fn(&T) -> M,
 ) {
     let samples = messages.iter().map(Message::encode_to_vec).collect();
-    let whole = messages.iter().filter(|message| read(M::decode(message.encode_to_vec().as_slice()).unwrap()).is_ok());
-    assert_eq!(whole.count(), messages.len(), "a sample does not decode");
+    let valid = messages.iter().filter(|message| read(M::decode(message.encode_to_vec().as_slice()).unwrap()).is_ok());
+    assert_eq!(valid.count(), messages.len(), "a sample does not decode");
     fuzz::run(seed, samples, ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
         let value = bounded(bytes, || M::decode(shared).ok().map(&read));
         match value {
             None => {}
             Some(Err(invalid)) => assert!(!invalid.0.is_empty()),
-            Some(Ok(value)) => assert_eq!(read(tell(&value)), Ok(value)),
+            Some(Ok(value)) => assert_eq!(read(encode(&value)), Ok(value)),
         }
     });
 }
 
 #[test]
 fn proofs_and_devices() {
-    let proof = |alone: bool| {
+    let proof = |without_account: bool| {
         let submission = samples::submissions().into_iter().find_map(|submission| submission.proof).unwrap();
-        let account = submission.account.clone().filter(|_| !alone);
+        let account = submission.account.clone().filter(|_| !without_account);
         convert::proof(&kindred_core::canonical::DeviceProof { account, ..submission }, &DeviceKey([3; 32]))
     };
-    holds(1, &[proof(true), proof(false)], |p| convert::proof_in(Some(p)), |(p, key)| convert::proof(p, key));
+    fuzz_round_trip(1, &[proof(true), proof(false)], |p| convert::decode_proof(Some(p)), |(p, key)| convert::proof(p, key));
     let device = samples::session(1).device;
-    holds(2, &[convert::device(&device)], |d| convert::device_in(Some(d)), convert::device);
+    fuzz_round_trip(2, &[convert::device(&device)], |d| convert::decode_device(Some(d)), convert::device);
     let requester = Requester { device, location: "Lyon".into() };
-    holds(3, &[convert::requester(&requester)], |r| convert::requester_in(Some(r)), convert::requester);
+    fuzz_round_trip(3, &[convert::requester(&requester)], |r| convert::decode_requester(Some(r)), convert::requester);
 }
 
 #[test]
 fn approvals_and_receipts() {
     let kinds = [ApprovalKind::Link, ApprovalKind::LinkReplacing(SessionId([5; 16]))];
     let approvals = kinds.map(|kind| convert::approval(&samples::approval(kind)));
-    holds(4, &approvals, |a| convert::approval_in(Some(a)), convert::approval);
+    fuzz_round_trip(4, &approvals, |a| convert::decode_approval(Some(a)), convert::approval);
     let receipts = [convert::receipt(&samples::receipt())];
-    holds(5, &receipts, |r| convert::receipt_in(Some(r)), convert::receipt);
+    fuzz_round_trip(5, &receipts, |r| convert::decode_receipt(Some(r)), convert::receipt);
 }
 
 #[test]
 fn views() {
     let list = Set::Sessions(vec![(SessionId([8; 16]), 9), (SessionId([1; 16]), 0)]);
-    let told = |b: &Believed| session::ReconcileRequest {
+    let converted = |b: &ClientView| session::ReconcileRequest {
         set_version: b.set_version,
-        view: Some(believed(b)),
+        view: Some(client_view(b)),
         ..session::ReconcileRequest::default()
     };
-    let views = [Set::Digest(Digest([7; 32])), list].map(|set| told(&Believed { set_version: 6, set }));
-    holds(6, &views, |r| believed_in(r.set_version, r.view), told);
+    let views = [Set::Digest(Digest([7; 32])), list].map(|set| converted(&ClientView { set_version: 6, set }));
+    fuzz_round_trip(6, &views, |r| decode_client_view(r.set_version, r.view), converted);
 }
 
 #[test]
-fn whole_accounts_and_cursors() {
-    let whole = Bundle {
+fn bundles_and_cursors() {
+    let valid = Bundle {
         account: samples::account(),
         tombstones: vec![samples::tombstone(4), samples::tombstone(5)],
         stubs: vec![(&samples::tombstone(6)).into()],
-        key_marks: vec![(Digest([3; 32]), SessionId([6; 16]))],
+        key_hashes: vec![(Digest([3; 32]), SessionId([6; 16]))],
         linked: vec![(TicketId([1; 16]), samples::receipt())],
         time_ms: 99,
         idle_ms: 98,
     };
-    let tell = |b: &Bundle| bundle(b, "west".into());
+    let encode = |b: &Bundle| bundle(b, "west".into());
     let read = |b: admin::AccountBundle| {
-        let read = bundle_in(b, RegionIndex(2))?;
+        let read = decode_bundle(b, RegionIndex(2))?;
         // The consistency checks must not panic on any input.
         let _ = read.check();
-        let _ = read.weight();
+        let _ = read.size_estimate();
         Ok(read)
     };
-    holds(7, &[tell(&whole)], read, tell);
+    fuzz_round_trip(7, &[encode(&valid)], read, encode);
     let cursor = |(shard, account): &(u32, Option<kindred_core::id::AccountId>)| admin::Cursor {
         map_epoch: 0,
         shard: *shard,
         account: account.as_ref().map(|id| convert::raw(id.as_bytes())).unwrap_or_default(),
     };
-    holds(8, &[cursor(&(100, Some(samples::account_id())))], |c| cursor_in(Some(c)), cursor);
+    fuzz_round_trip(8, &[cursor(&(100, Some(samples::account_id())))], |c| decode_cursor(Some(c)), cursor);
 }
 
 /// Encodes a length-delimited field.
-fn field(number: u8, held: &[u8]) -> Vec<u8> {
+fn field(number: u8, contents: &[u8]) -> Vec<u8> {
     let mut bytes = vec![number << 3 | 2];
-    prost::encode_length_delimiter(held.len(), &mut bytes).unwrap();
-    [&bytes, held].concat()
+    prost::encode_length_delimiter(contents.len(), &mut bytes).unwrap();
+    [&bytes, contents].concat()
 }
 
 #[test]
-fn requests_of_nothing_but_empty_lists_take_memory_in_proportion() {
+fn empty_list_elements_use_proportional_memory() {
     // The codec's expansion limit, tripled for vector growth. The input bytes are shared, not copied.
-    let taken = 3 * 16;
+    let factor = 3 * 16;
     for (outer, inner) in (1..16_u8).flat_map(|outer| (1..16).map(move |inner| (outer, inner))) {
         let list = [inner << 3 | 2, 0].repeat(8_000);
         let nested = field(outer, &list);
         for bytes in [&list, &nested, &field(1, &nested), &field(1, &field(2, &nested))] {
             let shared = Bytes::from(bytes.clone());
-            let _ = within(taken, bytes, || read::<session::ReconcileRequest>(shared.clone()));
-            let _ = within(taken, bytes, || read::<session::ValidateStreamRequest>(shared.clone()));
-            let _ = within(taken, bytes, || read::<pairing::ApproveTicketRequest>(shared.clone()));
-            let _ = within(taken, bytes, || read::<pairing::OpenTicketRequest>(shared.clone()));
-            let _ = within(taken, bytes, || read::<pairing::ApproveStreamRequest>(shared.clone()));
-            let _ = within(taken, bytes, || read::<admin::ImportAccountsRequest>(shared.clone()));
+            let _ = within(factor, bytes, || read::<session::ReconcileRequest>(shared.clone()));
+            let _ = within(factor, bytes, || read::<session::ValidateStreamRequest>(shared.clone()));
+            let _ = within(factor, bytes, || read::<pairing::ApproveTicketRequest>(shared.clone()));
+            let _ = within(factor, bytes, || read::<pairing::OpenTicketRequest>(shared.clone()));
+            let _ = within(factor, bytes, || read::<pairing::ApproveStreamRequest>(shared.clone()));
+            let _ = within(factor, bytes, || read::<admin::ImportAccountsRequest>(shared.clone()));
         }
     }
     // Approvals with an empty request, which decodes to its full size; also with trailing garbage.
@@ -147,7 +147,7 @@ fn requests_of_nothing_but_empty_lists_take_memory_in_proportion() {
 }
 
 #[test]
-fn an_import_of_as_many_stubs_as_fit_is_read() {
+fn largest_import_of_stubs_decodes() {
     // The smallest possible stubs, and the maximum number per account.
     let stub = |number: u64| session::Tombstone {
         session: Some(session::SessionRecord {
@@ -164,23 +164,23 @@ fn an_import_of_as_many_stubs_as_fit_is_read() {
     let item = admin::ImportItem { account: Some(account), ..Default::default() };
     let most = 4 * 1_024 * 1_024 / item.encoded_len();
     let request = admin::ImportAccountsRequest { items: vec![item; most] };
-    let told = read::<admin::ImportAccountsRequest>(Bytes::from(request.encode_to_vec())).unwrap();
-    assert!(most > 50 && told == request);
+    let converted = read::<admin::ImportAccountsRequest>(Bytes::from(request.encode_to_vec())).unwrap();
+    assert!(most > 50 && converted == request);
 }
 
 #[test]
 fn codes_numbers_methods_and_ids() {
     fuzz::run_text(9, &["BCDF-GHJK", "0042", ""], ROUNDS, |text| {
-        let _ = bounded(text.as_bytes(), || (convert::code_in(text), convert::number_in(text)));
+        let _ = bounded(text.as_bytes(), || (convert::decode_code(text), convert::decode_match_number(text)));
         let (id, number) = (text.as_bytes(), i32::try_from(text.len()).unwrap());
-        assert_eq!(convert::method_in(number + 3, id), Err(convert::Invalid("method")));
+        assert_eq!(convert::decode_method(number + 3, id), Err(convert::Invalid("method")));
         assert_eq!(convert::session_id(id, "session").is_ok(), id.len() == 16);
         assert_eq!(convert::account_id(id, "account").is_ok(), (1..=64).contains(&id.len()));
     });
 }
 
 #[test]
-fn details_of_statuses() {
+fn status_details() {
     let failures = [
         Failure::new(Reason::InvalidRequest).with("field", "proof"),
         Failure::new(Reason::Overloaded).after(7),
@@ -199,7 +199,7 @@ fn details_of_statuses() {
 }
 
 #[test]
-fn tokens_and_accounts_in_them() {
+fn tokens_and_subjects() {
     let (signer, issuer) = (Signer::new(&[7; 32]), "https://x".to_owned());
     let claims = Claims {
         audience: Audience::Edge,
@@ -222,13 +222,13 @@ fn tokens_and_accounts_in_them() {
     fuzz::run_text(16, &[&token, "a.b.c", ".."], ROUNDS, |text| {
         let verified = bounded(text.as_bytes(), || verify(text, &keys));
         assert_eq!(verified.is_ok(), text == token);
-        let _ = bounded(text.as_bytes(), || named(text));
+        let _ = bounded(text.as_bytes(), || unverified_ids(text));
     });
     for bytes in (1..=64).flat_map(|len| [vec![b'a'; len], vec![b'/'; len]]) {
         let account = AccountId::new(&bytes).unwrap();
         let token = sign(&Claims { account: account.clone(), ..claims.clone() }, &keys.issuer, &signer);
-        let subject = verified(&token, &keys).unwrap().subject.unwrap();
-        assert_eq!(Subject::unpack(subject.pack()).read(&token), Some(account));
+        let subject = verify_with_details(&token, &keys).unwrap().subject.unwrap();
+        assert_eq!(SubjectSpan::unpack(subject.pack()).read(&token), Some(account));
         fuzz::run_text(18, &[&token], 10, |text| _ = bounded(text.as_bytes(), || subject.read(text)));
     }
     fuzz::run_text(17, &["ann", "%00a%2Fb", "a%3Ab@c"], ROUNDS, |text| {
@@ -239,7 +239,7 @@ fn tokens_and_accounts_in_them() {
 }
 
 #[test]
-fn names_in_certificates() {
+fn spiffe_ids() {
     let uris = ["spiffe://kindred/dev/node/a", "spiffe://kindred/prod.example/operator/eu-0", "spiffe://kindred///"];
     fuzz::run_text(11, &uris, ROUNDS, |uri| {
         if let Ok(identity) = bounded(uri.as_bytes(), || Identity::parse(uri)) {
@@ -249,27 +249,27 @@ fn names_in_certificates() {
 }
 
 #[test]
-fn certificates_and_their_files() {
+fn certificates_and_pem_files() {
     let authority = support::Authority::new("ca");
-    let certified = authority.certify(&["spiffe://kindred/t/node/a"]);
-    let der = pem_body(&certified.pem);
+    let cert = authority.issue(&["spiffe://kindred/t/node/a"]);
+    let der = pem_body(&cert.pem);
     assert!(Identity::of(&der.clone().into()).is_ok());
     fuzz::run(12, vec![der], ROUNDS, |bytes| {
         let _ = bounded(bytes, || Identity::of(&bytes.into()));
     });
-    let place = support::Place::new(&certified, &authority.pem);
+    let dir = support::TlsDir::new(&cert, &authority.pem);
     let net = std::sync::Arc::new(kindred_wire::net::Tcp);
-    let good = [("cert", &certified.pem), ("key", &certified.key), ("trust", &authority.pem)];
+    let good = [("cert", &cert.pem), ("key", &cert.key), ("trust", &authority.pem)];
     for (seed, (name, text)) in (13..).zip(good) {
         fuzz::run(seed, vec![text.clone().into_bytes()], ROUNDS / 10, |bytes| {
-            std::fs::write(place.path().join(name), bytes).unwrap();
-            if let Err(error) = Tls::new(net.clone(), place.files()) {
+            std::fs::write(dir.path().join(name), bytes).unwrap();
+            if let Err(error) = Tls::new(net.clone(), dir.files()) {
                 assert!(!error.to_string().is_empty());
             }
         });
-        std::fs::write(place.path().join(name), text).unwrap();
+        std::fs::write(dir.path().join(name), text).unwrap();
     }
-    assert!(Tls::new(net, place.files()).is_ok());
+    assert!(Tls::new(net, dir.files()).is_ok());
 }
 
 /// Decodes a PEM certificate to DER.

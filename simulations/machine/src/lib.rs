@@ -13,35 +13,35 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Simulated nanoseconds since the run started, or [`REAL`] outside a run.
-static STANDS_AT_NS: AtomicU64 = AtomicU64::new(REAL);
+static SIMULATED_NS: AtomicU64 = AtomicU64::new(REAL);
 const REAL: u64 = u64::MAX;
 /// Clock value at the start of a run, in seconds. Large enough that subtracting a duration does not underflow.
-const BEGIN_S: u64 = 1 << 30;
+const START_S: u64 = 1 << 30;
 
 /// Guard that freezes the clocks at the time set by [`set_time`]. Only one may exist at a time.
 #[derive(Debug)]
-pub struct Simulated(());
+pub struct SimulatedClock(());
 
-impl Simulated {
+impl SimulatedClock {
     /// Switches to simulated time, starting at zero.
     #[must_use]
     pub fn begin() -> Self {
-        STANDS_AT_NS.store(0, Ordering::Relaxed);
+        SIMULATED_NS.store(0, Ordering::Relaxed);
         Self(())
     }
 }
 
-impl Drop for Simulated {
+impl Drop for SimulatedClock {
     fn drop(&mut self) {
-        STANDS_AT_NS.store(REAL, Ordering::Relaxed);
+        SIMULATED_NS.store(REAL, Ordering::Relaxed);
     }
 }
 
 /// Sets the simulated time. Has no effect outside a run.
-pub fn stand_at(since_begin: Duration) {
-    if STANDS_AT_NS.load(Ordering::Relaxed) != REAL {
-        let ns = u64::try_from(since_begin.as_nanos()).unwrap_or(REAL - 1);
-        STANDS_AT_NS.store(ns.min(REAL - 1), Ordering::Relaxed);
+pub fn set_time(elapsed: Duration) {
+    if SIMULATED_NS.load(Ordering::Relaxed) != REAL {
+        let ns = u64::try_from(elapsed.as_nanos()).unwrap_or(REAL - 1);
+        SIMULATED_NS.store(ns.min(REAL - 1), Ordering::Relaxed);
     }
 }
 
@@ -50,18 +50,18 @@ pub fn stand_at(since_begin: Duration) {
 /// # Safety
 /// As for the libc function, the pointer must be valid for writes.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, shown: *mut libc::timespec) -> libc::c_int {
-    let at_ns = STANDS_AT_NS.load(Ordering::Relaxed);
+pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
+    let at_ns = SIMULATED_NS.load(Ordering::Relaxed);
     let is_cpu_time = matches!(clock, libc::CLOCK_PROCESS_CPUTIME_ID | libc::CLOCK_THREAD_CPUTIME_ID);
     if at_ns == REAL || is_cpu_time {
         // SAFETY: the syscall has the same contract as the libc function, which the caller upholds.
-        let answered = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, shown) };
-        return if answered == 0 { 0 } else { -1 };
+        let result = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) };
+        return if result == 0 { 0 } else { -1 };
     }
-    let at = Duration::from_secs(BEGIN_S) + Duration::from_nanos(at_ns);
+    let at = Duration::from_secs(START_S) + Duration::from_nanos(at_ns);
     let (tv_sec, tv_nsec) = (at.as_secs().cast_signed(), i64::from(at.subsec_nanos()));
     // SAFETY: the caller guarantees that the pointer is valid for writes.
-    unsafe { shown.write(libc::timespec { tv_sec, tv_nsec }) };
+    unsafe { time.write(libc::timespec { tv_sec, tv_nsec }) };
     0
 }
 
@@ -73,19 +73,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_standard_clocks_stand_still_while_a_run_lasts_and_go_on_behind_it() {
-        let simulated = Simulated::begin();
+    fn system_clocks_are_frozen_only_during_a_run() {
+        let simulated = SimulatedClock::begin();
         let (began, day) = (Instant::now(), SystemTime::now());
         std::thread::yield_now();
         assert_eq!(began.elapsed(), Duration::ZERO, "simulated time must not advance by itself");
-        stand_at(Duration::from_millis(1_500));
+        set_time(Duration::from_millis(1_500));
         assert_eq!(began.elapsed(), Duration::from_millis(1_500));
         assert_eq!(day.elapsed().ok(), Some(Duration::from_millis(1_500)));
         drop(simulated);
-        stand_at(Duration::ZERO);
+        set_time(Duration::ZERO);
         let before = Instant::now();
         while before.elapsed() == Duration::ZERO {}
         let since_1970 = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-        assert!(since_1970 > Duration::from_secs(BEGIN_S + 1), "the real clock must be restored");
+        assert!(since_1970 > Duration::from_secs(START_S + 1), "the real clock must be restored");
     }
 }

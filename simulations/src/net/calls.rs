@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use http::{HeaderMap, Request, Response};
 use hyper::body::{Body as HttpBody, Frame};
-use kindred_wire::calls::{BoxError, CallService, ServedCalls};
+use kindred_wire::calls::{BoxError, CallService, DirectServer};
 use kindred_wire::net::{Listener, Net, Stream};
 use kindred_wire::shards::BoxFuture;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -23,9 +23,9 @@ use crate::net::fabric::{End, Fabric, Item, Kind, Packet};
 use crate::net::rules::Host;
 
 /// Delay before a call to an unknown host fails. Without it, a retry loop would spin.
-const NOBODY: Duration = Duration::from_millis(50);
+const CONNECT_FAILURE_DELAY: Duration = Duration::from_millis(50);
 /// Length of the prefix of each gRPC message: compression flag (1 byte) and length (4 bytes).
-const GRPC_HEAD: usize = 5;
+const GRPC_PREFIX_BYTES: usize = 5;
 
 /// One host's view of the message-level network.
 pub struct MessageNet {
@@ -42,7 +42,7 @@ impl MessageNet {
 impl Net for MessageNet {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>> {
         Box::pin(async move {
-            tokio::time::sleep(NOBODY).await;
+            tokio::time::sleep(CONNECT_FAILURE_DELAY).await;
             Err(io::Error::new(io::ErrorKind::Unsupported, format!("cannot dial {address}: the message-level network has no byte streams")))
         })
     }
@@ -56,8 +56,8 @@ impl Net for MessageNet {
                 match to {
                     Some(to) => call(fabric, from, to, request).await,
                     None => {
-                        tokio::time::sleep(NOBODY).await;
-                        Err(broken("no such host"))
+                        tokio::time::sleep(CONNECT_FAILURE_DELAY).await;
+                        Err(unavailable("no such host"))
                     }
                 }
             }
@@ -93,7 +93,7 @@ impl Listener for MessageListener {
         Ok(format!("{}:{}", self.fabric.name(self.host), self.port))
     }
 
-    fn serve_calls(&mut self, service: ServedCalls) -> bool {
+    fn serve_calls(&mut self, service: DirectServer) -> bool {
         self.fabric.listen(self.host, self.port, service);
         true
     }
@@ -105,8 +105,8 @@ impl Drop for MessageListener {
     }
 }
 
-fn broken(why: &'static str) -> BoxError {
-    Box::new(Status::unavailable(why))
+fn unavailable(message: &'static str) -> BoxError {
+    Box::new(Status::unavailable(message))
 }
 
 /// Performs the client side of a call.
@@ -117,40 +117,40 @@ async fn call(
     request: Request<Body>,
 ) -> Result<Response<Body>, BoxError> {
     let (head, mut body) = request.into_parts();
-    let (ready, end) = at_once(&mut body);
-    let (hears, mut heard) = unbounded_channel();
-    let stream = fabric.open(from, to, head.uri.path(), hears);
-    let mut mine = Mine { fabric: fabric.clone(), host: from, stream, pump: None };
+    let (ready, end) = take_ready(&mut body);
+    let (sender, mut receiver) = unbounded_channel();
+    let stream = fabric.open(from, to, head.uri.path(), sender);
+    let mut guard = CallGuard { fabric: fabric.clone(), host: from, stream, pump: None };
     fabric.send(stream, true, Kind::Open { port, head: Box::new(head), body: ready, ended: end.is_some() });
     if end.is_none() {
-        mine.pump = Some(tokio::spawn(pump(fabric, stream, true, body)).abort_handle());
+        guard.pump = Some(tokio::spawn(pump(fabric, stream, true, body)).abort_handle());
     }
-    match heard.recv().await {
-        Some(Item::Head(head)) => Ok(Response::from_parts(*head, Body::new(Incoming { heard, mine: Some(mine) }))),
-        _ => Err(broken("the connection broke")),
+    match receiver.recv().await {
+        Some(Item::Head(head)) => Ok(Response::from_parts(*head, Body::new(Incoming { receiver, guard: Some(guard) }))),
+        _ => Err(unavailable("the connection broke")),
     }
 }
 
 /// The client end of a call. Dropping it resets the stream.
-struct Mine {
+struct CallGuard {
     fabric: Arc<Fabric>,
     host: Host,
     stream: u64,
     pump: Option<AbortHandle>,
 }
 
-impl Drop for Mine {
+impl Drop for CallGuard {
     fn drop(&mut self) {
         if let Some(pump) = &self.pump {
             pump.abort();
         }
-        self.fabric.send_if_open(self.host, self.stream);
+        self.fabric.reset_if_open(self.host, self.stream);
     }
 }
 
 impl Fabric {
     /// Sends a reset to the server if the client end is still open.
-    fn send_if_open(&self, host: Host, stream: u64) {
+    fn reset_if_open(&self, host: Host, stream: u64) {
         if self.is_open(host, stream) {
             self.send(stream, true, Kind::Reset);
             self.close(host, stream, false);
@@ -166,21 +166,21 @@ impl Fabric {
             }
             return;
         }
-        let (known, kind) = (self.end(&packet, |end| (end.hears.clone(), end.task.clone())), packet.kind);
-        let Some((hears, task)) = known else { return };
-        let tell = |item| drop(hears.send(item));
+        let (endpoint, kind) = (self.with_endpoint(&packet, |end| (end.sender.clone(), end.task.clone())), packet.kind);
+        let Some((sender, task)) = endpoint else { return };
+        let forward = |item| drop(sender.send(item));
         match kind {
             Kind::Head { head, body, end } => {
-                tell(Item::Head(head));
-                body.into_iter().for_each(|data| tell(Item::Data(data)));
+                forward(Item::Head(head));
+                body.into_iter().for_each(|data| forward(Item::Data(data)));
                 if let Some(trailers) = end {
-                    tell(Item::End(trailers));
+                    forward(Item::End(trailers));
                 }
             }
-            Kind::Data(data) => tell(Item::Data(data)),
-            Kind::End(trailers) => tell(Item::End(trailers)),
+            Kind::Data(data) => forward(Item::Data(data)),
+            Kind::End(trailers) => forward(Item::End(trailers)),
             Kind::Reset => {
-                tell(Item::Broken);
+                forward(Item::Broken);
                 if let Some(task) = task {
                     task.abort();
                 }
@@ -189,39 +189,39 @@ impl Fabric {
         }
     }
 
-    fn serve_call(self: &Arc<Self>, service: ServedCalls, packet: Packet) {
+    fn serve_call(self: &Arc<Self>, service: DirectServer, packet: Packet) {
         let Packet { to, stream, kind: Kind::Open { head, body, ended, .. }, .. } = packet else { return };
-        let (hears, heard) = unbounded_channel();
-        body.into_iter().for_each(|data| drop(hears.send(Item::Data(data))));
+        let (sender, receiver) = unbounded_channel();
+        body.into_iter().for_each(|data| drop(sender.send(Item::Data(data))));
         if ended {
-            let _ = hears.send(Item::End(None));
+            let _ = sender.send(Item::End(None));
         }
-        let request = Request::from_parts(*head, Body::new(Incoming { heard, mine: None }));
+        let request = Request::from_parts(*head, Body::new(Incoming { receiver, guard: None }));
         let fabric = self.clone();
         let task = tokio::spawn(async move {
             // `ServedCalls` is infallible.
             let Ok(response) = service.oneshot(request).await;
             let (head, mut body) = response.into_parts();
-            let (ready, end) = at_once(&mut body);
-            let goes_on = end.is_none();
+            let (ready, end) = take_ready(&mut body);
+            let is_streaming = end.is_none();
             fabric.send(stream, false, Kind::Head { head: Box::new(head), body: ready, end });
-            if goes_on {
+            if is_streaming {
                 pump(fabric.clone(), stream, false, body).await;
             }
             fabric.close(to, stream, true);
         });
-        self.serve(to, stream, End { hears, task: Some(task.abort_handle()) });
+        self.serve(to, stream, End { sender, task: Some(task.abort_handle()) });
     }
 }
 
 /// Takes the messages of a body that are ready now, and its trailers if it has ended.
-fn at_once(body: &mut Body) -> (Vec<Bytes>, Option<Option<HeaderMap>>) {
+fn take_ready(body: &mut Body) -> (Vec<Bytes>, Option<Option<HeaderMap>>) {
     let mut ready = Vec::new();
     while let Some(next) = next_frame(body).now_or_never() {
         match next {
-            Next::Data(data) => ready.extend(messages(data)),
-            Next::End(trailers) => return (ready, Some(trailers)),
-            Next::Failed => return (ready, Some(None)),
+            BodyEvent::Data(data) => ready.extend(split_messages(data)),
+            BodyEvent::End(trailers) => return (ready, Some(trailers)),
+            BodyEvent::Failed => return (ready, Some(None)),
         }
     }
     (ready, None)
@@ -231,40 +231,40 @@ fn at_once(body: &mut Body) -> (Vec<Bytes>, Option<Option<HeaderMap>>) {
 async fn pump(fabric: Arc<Fabric>, stream: u64, to_server: bool, mut body: Body) {
     loop {
         match next_frame(&mut body).await {
-            Next::Data(data) => {
-                for message in messages(data) {
+            BodyEvent::Data(data) => {
+                for message in split_messages(data) {
                     fabric.send(stream, to_server, Kind::Data(message));
                 }
             }
-            Next::End(trailers) => return fabric.send(stream, to_server, Kind::End(trailers)),
-            Next::Failed => return fabric.send(stream, to_server, Kind::Reset),
+            BodyEvent::End(trailers) => return fabric.send(stream, to_server, Kind::End(trailers)),
+            BodyEvent::Failed => return fabric.send(stream, to_server, Kind::Reset),
         }
     }
 }
 
-enum Next {
+enum BodyEvent {
     Data(Bytes),
     End(Option<HeaderMap>),
     Failed,
 }
 
-async fn next_frame(body: &mut Body) -> Next {
+async fn next_frame(body: &mut Body) -> BodyEvent {
     match future::poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx)).await {
         Some(Ok(frame)) => match frame.into_data() {
-            Ok(data) => Next::Data(data),
-            Err(frame) => Next::End(frame.into_trailers().ok()),
+            Ok(data) => BodyEvent::Data(data),
+            Err(frame) => BodyEvent::End(frame.into_trailers().ok()),
         },
-        Some(Err(_)) => Next::Failed,
-        None => Next::End(None),
+        Some(Err(_)) => BodyEvent::Failed,
+        None => BodyEvent::End(None),
     }
 }
 
 /// Splits a data frame into gRPC messages. tonic coalesces them, but this network carries each separately.
-fn messages(mut data: Bytes) -> Vec<Bytes> {
+fn split_messages(mut data: Bytes) -> Vec<Bytes> {
     let mut found = Vec::with_capacity(1);
-    while let Some(length) = data.get(1..GRPC_HEAD) {
+    while let Some(length) = data.get(1..GRPC_PREFIX_BYTES) {
         let length = length.iter().fold(0usize, |sum, byte| (sum << 8) | usize::from(*byte));
-        found.push(data.split_to(data.len().min(GRPC_HEAD + length)));
+        found.push(data.split_to(data.len().min(GRPC_PREFIX_BYTES + length)));
     }
     if !data.is_empty() {
         found.push(data);
@@ -274,9 +274,9 @@ fn messages(mut data: Bytes) -> Vec<Bytes> {
 
 /// A request or response body that is being received.
 struct Incoming {
-    heard: UnboundedReceiver<Item>,
+    receiver: UnboundedReceiver<Item>,
     /// On the client, keeps the call open until the response is fully read or dropped.
-    mine: Option<Mine>,
+    guard: Option<CallGuard>,
 }
 
 impl HttpBody for Incoming {
@@ -284,13 +284,13 @@ impl HttpBody for Incoming {
     type Error = BoxError;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        self.heard.poll_recv(cx).map(|item| match item {
+        self.receiver.poll_recv(cx).map(|item| match item {
             Some(Item::Data(data)) => Some(Ok(Frame::data(data))),
             Some(Item::End(trailers)) => {
-                self.mine = None;
+                self.guard = None;
                 trailers.map(|trailers| Ok(Frame::trailers(trailers)))
             }
-            Some(Item::Broken) => Some(Err(broken("the connection broke"))),
+            Some(Item::Broken) => Some(Err(unavailable("the connection broke"))),
             Some(Item::Head(_)) | None => None,
         })
     }
@@ -301,9 +301,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_piece_of_several_messages_is_carried_as_several() {
-        let piece = Bytes::from_static(&[0, 0, 0, 0, 1, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 8, 9]);
-        let parts: Vec<_> = messages(piece).iter().map(|m| m.len()).collect();
+    fn frame_is_split_into_grpc_messages() {
+        let frame = Bytes::from_static(&[0, 0, 0, 0, 1, 7, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2, 8, 9]);
+        let parts: Vec<_> = split_messages(frame).iter().map(|m| m.len()).collect();
         assert_eq!(parts, [6, 5, 7]);
     }
 }

@@ -7,11 +7,11 @@ use sha2::{Digest as _, Sha256};
 
 /// Running hash and message count. There is one per world.
 #[derive(Default)]
-pub struct Trace(Mutex<(Sha256, u64)>);
+pub struct TrafficDigest(Mutex<(Sha256, u64)>);
 
-impl Trace {
+impl TrafficDigest {
     /// Records one message with its time, sender and receiver.
-    pub fn note(&self, at_us: u64, from: u64, to: u64, parts: &[&[u8]]) {
+    pub fn record(&self, at_us: u64, from: u64, to: u64, parts: &[&[u8]]) {
         let mut state = self.0.lock();
         let (hasher, messages) = &mut *state;
         *messages += 1;
@@ -29,7 +29,7 @@ impl Trace {
     }
 
     /// The hex digest of the traffic so far, followed by `more`.
-    pub fn with(&self, more: &[&[u8]]) -> String {
+    pub fn hex_with(&self, more: &[&[u8]]) -> String {
         let mut hasher = self.0.lock().0.clone();
         more.iter().for_each(|part| hasher.update(part));
         hex(hasher.finalize().as_ref())

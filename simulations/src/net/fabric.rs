@@ -11,19 +11,19 @@ use std::sync::Arc;
 use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 use http::HeaderMap;
-use kindred_wire::calls::ServedCalls;
+use kindred_wire::calls::DirectServer;
 use rand::{RngExt as _, rngs::StdRng};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::AbortHandle;
 
 use crate::faults::Fault;
-use crate::net::digest::Trace;
-use crate::net::rules::{Host, Rules};
+use crate::net::digest::TrafficDigest;
+use crate::net::rules::{Host, NetworkFaults};
 use crate::world::clock;
 
 /// Range of µs after which an endpoint notices a broken stream: soon through a reset, or late through a keepalive.
-const BREAKS_SOON_US: (u64, u64) = (50_000, 2_000_000);
-const BREAKS_LATE_US: (u64, u64) = (2_000_000, 30_000_000);
+const RESET_DELAY_US: (u64, u64) = (50_000, 2_000_000);
+const KEEPALIVE_DELAY_US: (u64, u64) = (2_000_000, 30_000_000);
 
 /// A message in flight.
 pub struct Packet {
@@ -51,7 +51,7 @@ pub(super) enum Item {
 }
 
 pub(super) struct End {
-    pub(super) hears: UnboundedSender<Item>,
+    pub(super) sender: UnboundedSender<Item>,
     /// The handler task, on the server side only.
     pub(super) task: Option<AbortHandle>,
 }
@@ -62,7 +62,7 @@ struct Stream {
     between_nodes: bool,
     /// Whether this is a gateway's revocation feed.
     is_feed: bool,
-    changes_something: bool,
+    is_mutation: bool,
     /// Once set, only resets are delivered.
     dead: bool,
     /// Arrival time of the latest packet in each direction, µs.
@@ -73,9 +73,9 @@ struct Stream {
 enum State {
     Up,
     /// The process is down, and the machine refuses connections.
-    Refuses,
+    Refusing,
     /// The machine is down and drops packets.
-    Silent,
+    Unreachable,
 }
 
 struct Machine {
@@ -83,41 +83,41 @@ struct Machine {
     group: usize,
     state: State,
     /// Whether outgoing packets are dropped because the process is being killed.
-    cut: bool,
-    listeners: BTreeMap<u16, ServedCalls>,
-    ends: BTreeMap<(u64, bool), End>,
+    muted: bool,
+    listeners: BTreeMap<u16, DirectServer>,
+    endpoints: BTreeMap<(u64, bool), End>,
     /// Number of upcoming replies to clients to drop.
-    replies_lost: u32,
+    replies_to_drop: u32,
 }
 
 struct Core {
     machines: Vec<Machine>,
     names: BTreeMap<String, Host>,
     streams: BTreeMap<u64, Stream>,
-    flights: BTreeMap<(u64, u64), Packet>,
+    in_flight: BTreeMap<(u64, u64), Packet>,
     inboxes: Vec<VecDeque<Packet>>,
-    numbers: u64,
-    rules: Rules,
+    last_id: u64,
+    rules: NetworkFaults,
     rng: StdRng,
 }
 
 /// The network of one world. It runs on one thread; the lock exists because production code requires `Send`.
 pub struct Fabric {
     core: Mutex<Core>,
-    trace: Arc<Trace>,
+    trace: Arc<TrafficDigest>,
 }
 
 impl Fabric {
     /// Creates an empty network. The first `nodes` hosts added are cluster nodes.
-    pub fn new(rng: StdRng, nodes: usize, trace: Arc<Trace>) -> Arc<Self> {
+    pub fn new(rng: StdRng, nodes: usize, trace: Arc<TrafficDigest>) -> Arc<Self> {
         let core = Core {
             machines: Vec::new(),
             names: BTreeMap::new(),
             streams: BTreeMap::new(),
-            flights: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             inboxes: Vec::new(),
-            numbers: 0,
-            rules: Rules { nodes, ..Rules::default() },
+            last_id: 0,
+            rules: NetworkFaults { nodes, ..NetworkFaults::default() },
             rng,
         };
         Arc::new(Self { core: Mutex::new(core), trace })
@@ -132,10 +132,10 @@ impl Fabric {
             name: name.to_owned(),
             group,
             state: State::Up,
-            cut: false,
+            muted: false,
             listeners: BTreeMap::new(),
-            ends: BTreeMap::new(),
-            replies_lost: 0,
+            endpoints: BTreeMap::new(),
+            replies_to_drop: 0,
         });
         if core.inboxes.len() <= group {
             core.inboxes.resize_with(group + 1, VecDeque::new);
@@ -147,28 +147,28 @@ impl Fabric {
         self.core.lock().names.get(name).copied()
     }
 
-    pub fn hosts(&self) -> usize {
+    pub fn host_count(&self) -> usize {
         self.core.lock().machines.len()
     }
 
     /// Gives access to the active network faults.
-    pub fn rules<T>(&self, change: impl FnOnce(&mut Rules) -> T) -> T {
+    pub fn rules<T>(&self, change: impl FnOnce(&mut NetworkFaults) -> T) -> T {
         change(&mut self.core.lock().rules)
     }
 
     /// Drops everything that the host sends from now on, for a process that has crashed but whose tasks still run.
-    pub fn cut(&self, host: Host) {
-        self.core.lock().machines[host].cut = true;
+    pub fn mute(&self, host: Host) {
+        self.core.lock().machines[host].muted = true;
     }
 
     /// Stops the host's process. With `silent`, the machine is down too, so peers get no prompt reset.
     pub fn down(&self, host: Host, silent: bool) {
         let mut core = self.core.lock();
         let machine = &mut core.machines[host];
-        machine.cut = true;
-        machine.state = if silent { State::Silent } else { State::Refuses };
+        machine.muted = true;
+        machine.state = if silent { State::Unreachable } else { State::Refusing };
         let listeners = std::mem::take(&mut machine.listeners);
-        let ends = std::mem::take(&mut machine.ends);
+        let ends = std::mem::take(&mut machine.endpoints);
         let group = machine.group;
         core.inboxes[group].clear();
         for (stream, _) in core.streams_of(host) {
@@ -181,7 +181,7 @@ impl Fabric {
     /// Marks the host's process as started.
     pub fn up(&self, host: Host) {
         let machine = &mut self.core.lock().machines[host];
-        (machine.state, machine.cut, machine.replies_lost) = (State::Up, false, 0);
+        (machine.state, machine.muted, machine.replies_to_drop) = (State::Up, false, 0);
     }
 
     /// Resets all of the host's connections. Returns whether there were any.
@@ -201,143 +201,143 @@ impl Fabric {
     }
 
     /// Drops the host's next successful replies to client mutations.
-    pub fn lose_replies(&self, host: Host, answers: u32) {
-        self.core.lock().machines[host].replies_lost += answers;
+    pub fn drop_replies(&self, host: Host, count: u32) {
+        self.core.lock().machines[host].replies_to_drop += count;
     }
 
     /// Cancels all pending reply loss.
-    pub fn keep_replies(&self) {
-        self.core.lock().machines.iter_mut().for_each(|machine| machine.replies_lost = 0);
+    pub fn stop_dropping_replies(&self) {
+        self.core.lock().machines.iter_mut().for_each(|machine| machine.replies_to_drop = 0);
     }
 
-    pub(super) fn listen(&self, host: Host, port: u16, service: ServedCalls) {
+    pub(super) fn listen(&self, host: Host, port: u16, service: DirectServer) {
         self.core.lock().machines[host].listeners.insert(port, service);
     }
 
     pub(super) fn unlisten(&self, host: Host, port: u16) {
-        let gone = self.core.lock().machines[host].listeners.remove(&port);
-        drop(gone);
+        let removed = self.core.lock().machines[host].listeners.remove(&port);
+        drop(removed);
     }
 
-    pub(super) fn service(&self, host: Host, port: u16) -> Option<ServedCalls> {
+    pub(super) fn service(&self, host: Host, port: u16) -> Option<DirectServer> {
         self.core.lock().machines[host].listeners.get(&port).cloned()
     }
 
     /// Opens a stream and returns its id.
-    pub(super) fn open(&self, client: Host, server: Host, path: &str, hears: UnboundedSender<Item>) -> u64 {
+    pub(super) fn open(&self, client: Host, server: Host, path: &str, sender: UnboundedSender<Item>) -> u64 {
         let mut core = self.core.lock();
-        core.numbers += 1;
-        let number = core.numbers;
+        core.last_id += 1;
+        let number = core.last_id;
         let stream = Stream {
             client,
             server,
             between_nodes: path.starts_with("/kindred.raft."),
             is_feed: path == "/kindred.edge.v1.Revocations/Watch",
-            changes_something: changes_something(path),
+            is_mutation: is_mutation(path),
             dead: false,
             last_due_us: [0; 2],
         };
         core.streams.insert(number, stream);
-        core.machines[client].ends.insert((number, false), End { hears, task: None });
+        core.machines[client].endpoints.insert((number, false), End { sender, task: None });
         number
     }
 
     pub(super) fn serve(&self, host: Host, stream: u64, end: End) {
-        self.core.lock().machines[host].ends.insert((stream, true), end);
+        self.core.lock().machines[host].endpoints.insert((stream, true), end);
     }
 
     /// Removes an endpoint. Returns whether it existed.
     pub(super) fn close(&self, host: Host, stream: u64, is_server: bool) -> bool {
         let mut core = self.core.lock();
-        let gone = core.machines[host].ends.remove(&(stream, is_server));
-        core.forget(stream);
+        let removed = core.machines[host].endpoints.remove(&(stream, is_server));
+        core.remove_if_closed(stream);
         drop(core);
-        gone.is_some()
+        removed.is_some()
     }
 
     pub(super) fn send(&self, stream: u64, to_server: bool, kind: Kind) {
         let at_us = clock::now_us();
         let mut core = self.core.lock();
-        let Some(Stream { client, server, between_nodes, is_feed, changes_something, dead, .. }) =
+        let Some(Stream { client, server, between_nodes, is_feed, is_mutation, dead, .. }) =
             core.streams.get(&stream)
         else {
             return;
         };
         let (from, to) = if to_server { (*client, *server) } else { (*server, *client) };
-        let (between_nodes, changes_something, dead) = (*between_nodes, *changes_something, *dead);
-        let is_news = *is_feed && !to_server && matches!(kind, Kind::Data(_));
-        if dead || core.machines[from].cut {
+        let (between_nodes, is_mutation, dead) = (*between_nodes, *is_mutation, *dead);
+        let is_feed_event = *is_feed && !to_server && matches!(kind, Kind::Data(_));
+        if dead || core.machines[from].muted {
             return;
         }
-        note(&self.trace, at_us, (from, to), &kind);
-        if !to_server && changes_something && core.machines[from].replies_lost > 0 && is_good_news(&kind) {
-            core.machines[from].replies_lost -= 1;
+        record(&self.trace, at_us, (from, to), &kind);
+        if !to_server && is_mutation && core.machines[from].replies_to_drop > 0 && is_success_head(&kind) {
+            core.machines[from].replies_to_drop -= 1;
             core.rules.counts.add(Fault::ReplyLost);
             return core.break_stream(stream, true);
         }
-        let whole = between_nodes && matches!(kind, Kind::Data(_));
-        let fate = core.draw(|rules, rng| {
-            let fate = rules.fate(rng, (from, to), whole);
-            if is_news { rules.garble(rng, fate) } else { fate }
+        let is_peer_message = between_nodes && matches!(kind, Kind::Data(_));
+        let delivery = core.draw(|rules, rng| {
+            let delivery = rules.draw_delivery(rng, (from, to), is_peer_message);
+            if is_feed_event { rules.apply_feed_faults(rng, delivery) } else { delivery }
         });
-        let Some(after_us) = fate.after_us else {
+        let Some(after_us) = delivery.after_us else {
             // Between nodes only this message is lost, unless it ends the stream.
             if !between_nodes || matches!(kind, Kind::Reset | Kind::End(_)) {
                 core.break_stream(stream, matches!(kind, Kind::Reset | Kind::End(_)));
             }
             return;
         };
-        if let (Some(again_us), Kind::Data(data)) = (fate.again_us, &kind) {
-            let twin = Packet { to, stream, to_server, kind: Kind::Data(data.clone()) };
-            core.fly(at_us + again_us, twin);
+        if let (Some(again_us), Kind::Data(data)) = (delivery.duplicate_after_us, &kind) {
+            let duplicate = Packet { to, stream, to_server, kind: Kind::Data(data.clone()) };
+            core.schedule(at_us + again_us, duplicate);
         }
         let mut due_us = at_us + after_us;
         if let Some(stream) = core.streams.get_mut(&stream)
-            && !fate.overtakes
+            && !delivery.is_reordered
         {
             let last = &mut stream.last_due_us[usize::from(to_server)];
             due_us = due_us.max(*last);
             *last = due_us;
         }
-        core.fly(due_us, Packet { to, stream, to_server, kind });
+        core.schedule(due_us, Packet { to, stream, to_server, kind });
     }
 
     /// Moves packets that are due into their groups' inboxes. Returns true if the network is idle: the inboxes are
     /// empty and only resets are in flight.
-    pub(super) fn sort(&self, now_us: u64) -> bool {
+    pub(super) fn dispatch_due(&self, now_us: u64) -> bool {
         let mut core = self.core.lock();
         core.arrive(now_us);
         let awaited = |packet: &Packet| !matches!(packet.kind, Kind::Reset);
-        !core.flights.values().any(awaited) && core.inboxes.iter().all(VecDeque::is_empty)
+        !core.in_flight.values().any(awaited) && core.inboxes.iter().all(VecDeque::is_empty)
     }
 
-    pub(super) fn has_mail(&self, group: usize) -> bool {
+    pub(super) fn has_packets(&self, group: usize) -> bool {
         !self.core.lock().inboxes[group].is_empty()
     }
 
-    pub(super) fn take_mail(&self, group: usize) -> VecDeque<Packet> {
+    pub(super) fn take_packets(&self, group: usize) -> VecDeque<Packet> {
         std::mem::take(&mut self.core.lock().inboxes[group])
     }
 
     /// Applies `with` to the packet's destination endpoint, and removes the endpoint if this is its last packet.
-    pub(super) fn end<T>(&self, packet: &Packet, with: impl FnOnce(&End) -> T) -> Option<T> {
+    pub(super) fn with_endpoint<T>(&self, packet: &Packet, with: impl FnOnce(&End) -> T) -> Option<T> {
         let key = (packet.stream, packet.to_server);
         let mut core = self.core.lock();
         let machine = &mut core.machines[packet.to];
         let is_last = matches!(packet.kind, Kind::Reset)
             || (!packet.to_server && matches!(packet.kind, Kind::End(_) | Kind::Head { end: Some(_), .. }));
-        let heard = machine.ends.get(&key).map(with);
-        let gone = if is_last { machine.ends.remove(&key) } else { None };
-        if gone.is_some() {
-            core.forget(packet.stream);
+        let result = machine.endpoints.get(&key).map(with);
+        let removed = if is_last { machine.endpoints.remove(&key) } else { None };
+        if removed.is_some() {
+            core.remove_if_closed(packet.stream);
         }
         drop(core);
-        drop(gone);
-        heard
+        drop(removed);
+        result
     }
 
     pub(super) fn is_open(&self, host: Host, stream: u64) -> bool {
-        self.core.lock().machines[host].ends.contains_key(&(stream, false))
+        self.core.lock().machines[host].endpoints.contains_key(&(stream, false))
     }
 
     pub(super) fn name(&self, host: Host) -> String {
@@ -346,12 +346,12 @@ impl Fabric {
 }
 
 impl Core {
-    fn draw<T>(&mut self, with: impl FnOnce(&mut Rules, &mut StdRng) -> T) -> T {
+    fn draw<T>(&mut self, with: impl FnOnce(&mut NetworkFaults, &mut StdRng) -> T) -> T {
         with(&mut self.rules, &mut self.rng)
     }
 
     fn arrive(&mut self, now_us: u64) {
-        while let Some(entry) = self.flights.first_entry() {
+        while let Some(entry) = self.in_flight.first_entry() {
             if entry.key().0 > now_us {
                 return;
             }
@@ -365,22 +365,22 @@ impl Core {
             match (*state, *group) {
                 (State::Up, group) => self.inboxes[group].push_back(packet),
                 // The process is down, so the machine refuses the connection at once.
-                (State::Refuses, _) if matches!(packet.kind, Kind::Open { .. }) => {
+                (State::Refusing, _) if matches!(packet.kind, Kind::Open { .. }) => {
                     if let Some(stream) = self.streams.get_mut(&packet.stream) {
                         stream.dead = true;
                         let refusal = Packet { to: stream.client, to_server: false, kind: Kind::Reset, ..packet };
-                        self.fly(now_us + BREAKS_SOON_US.0, refusal);
+                        self.schedule(now_us + RESET_DELAY_US.0, refusal);
                     }
                 }
-                (State::Refuses, _) if !matches!(packet.kind, Kind::Reset) => self.break_stream(packet.stream, false),
+                (State::Refusing, _) if !matches!(packet.kind, Kind::Reset) => self.break_stream(packet.stream, false),
                 _ => {}
             }
         }
     }
 
-    fn fly(&mut self, due_us: u64, packet: Packet) {
-        self.numbers += 1;
-        self.flights.insert((due_us, self.numbers), packet);
+    fn schedule(&mut self, due_us: u64, packet: Packet) {
+        self.last_id += 1;
+        self.in_flight.insert((due_us, self.last_id), packet);
     }
 
     fn streams_of(&self, host: Host) -> Vec<(u64, Host)> {
@@ -401,16 +401,16 @@ impl Core {
         let (client, server) = (found.client, found.server);
         let late = late || self.draw(|_, rng| rng.random_bool(0.3));
         for (to, to_server) in [(client, false), (server, true)] {
-            let (least, most) = if late { BREAKS_LATE_US } else { BREAKS_SOON_US };
-            let due_us = clock::now_us() + self.draw(|_, rng| rng.random_range(least..=most));
-            self.fly(due_us, Packet { to, stream, to_server, kind: Kind::Reset });
+            let (min, max) = if late { KEEPALIVE_DELAY_US } else { RESET_DELAY_US };
+            let due_us = clock::now_us() + self.draw(|_, rng| rng.random_range(min..=max));
+            self.schedule(due_us, Packet { to, stream, to_server, kind: Kind::Reset });
         }
     }
 
     /// Removes the stream if both endpoints are closed.
-    fn forget(&mut self, stream: u64) {
+    fn remove_if_closed(&mut self, stream: u64) {
         let Some(Stream { client, server, .. }) = self.streams.get(&stream) else { return };
-        let has = |host: &Host, is_server| self.machines[*host].ends.contains_key(&(stream, is_server));
+        let has = |host: &Host, is_server| self.machines[*host].endpoints.contains_key(&(stream, is_server));
         // The request may still be in flight, in which case the server has no endpoint yet.
         if !has(client, false) && !has(server, true) {
             self.streams.remove(&stream);
@@ -419,29 +419,29 @@ impl Core {
 }
 
 /// Whether `path` is a client call that changes state.
-fn changes_something(path: &str) -> bool {
+fn is_mutation(path: &str) -> bool {
     let method = path.rsplit('/').next().unwrap_or_default();
     let reads = ["Get", "List", "Validate", "Why", "Watch", "Reconcile", "Export", "Check"];
     !path.starts_with("/kindred.raft.") && !reads.iter().any(|read| method.starts_with(read))
 }
 
 /// Whether this is the head of a successful response. An error response has its status in the head.
-fn is_good_news(kind: &Kind) -> bool {
+fn is_success_head(kind: &Kind) -> bool {
     matches!(kind, Kind::Head { head, .. } if !head.headers.contains_key("grpc-status"))
 }
 
-fn note(trace: &Trace, at_us: u64, (from, to): (Host, Host), kind: &Kind) {
+fn record(trace: &TrafficDigest, at_us: u64, (from, to): (Host, Host), kind: &Kind) {
     let (from, to) = (from as u64, to as u64);
     match kind {
         Kind::Open { head, body, .. } => {
             let path = head.uri.path().as_bytes();
-            trace.note(at_us, from, to, &[path, &body.concat()]);
+            trace.record(at_us, from, to, &[path, &body.concat()]);
         }
         Kind::Head { head, body, .. } => {
-            trace.note(at_us, from, to, &[head.status.as_str().as_bytes(), &body.concat()]);
+            trace.record(at_us, from, to, &[head.status.as_str().as_bytes(), &body.concat()]);
         }
-        Kind::Data(data) => trace.note(at_us, from, to, &[data]),
-        Kind::End(_) => trace.note(at_us, from, to, &[b"end"]),
-        Kind::Reset => trace.note(at_us, from, to, &[b"reset"]),
+        Kind::Data(data) => trace.record(at_us, from, to, &[data]),
+        Kind::End(_) => trace.record(at_us, from, to, &[b"end"]),
+        Kind::Reset => trace.record(at_us, from, to, &[b"reset"]),
     }
 }

@@ -23,7 +23,7 @@ use crate::world::clock;
 pub const TICK: Duration = Duration::from_micros(LATENCY_US.0);
 /// Length of a step that starts with an idle network, which cuts the cost of idle time to a third. A message sent in it
 /// arrives no earlier than its end, so latency may be higher but causality holds.
-pub const QUIET_TICK: Duration = Duration::from_micros(3 * LATENCY_US.0);
+pub const IDLE_TICK: Duration = Duration::from_micros(3 * LATENCY_US.0);
 
 /// The runtimes of one world.
 pub struct Lockstep {
@@ -45,7 +45,7 @@ struct Group {
 
 impl Lockstep {
     pub fn new(fabric: Arc<Fabric>) -> Self {
-        clock::stand_at(Duration::ZERO);
+        clock::set_time(Duration::ZERO);
         Self { fabric, groups: Vec::new(), now: Duration::ZERO }
     }
 
@@ -79,8 +79,8 @@ impl Lockstep {
 
     /// Drops the group's runtime and all its tasks.
     pub fn stop(&mut self, group: usize) {
-        if let Some(gone) = self.groups.get_mut(group) {
-            drop(gone.take());
+        if let Some(slot) = self.groups.get_mut(group) {
+            drop(slot.take());
         }
     }
 
@@ -97,40 +97,40 @@ impl Lockstep {
 
     /// Advances every running group by one tick.
     pub fn step(&mut self) {
-        let is_quiet = self.fabric.sort(u64::try_from(self.now.as_micros()).unwrap_or(u64::MAX));
-        let until = self.now + if is_quiet { QUIET_TICK } else { TICK };
+        let is_idle = self.fabric.dispatch_due(u64::try_from(self.now.as_micros()).unwrap_or(u64::MAX));
+        let until = self.now + if is_idle { IDLE_TICK } else { TICK };
         for (number, group) in self.groups.iter_mut().enumerate() {
             if let Some(group) = group.as_mut().filter(|group| !group.paused) {
-                group.walk(number, &self.fabric, (self.now, until));
+                group.advance(number, &self.fabric, (self.now, until));
             }
         }
         self.now = until;
-        clock::stand_at(until);
+        clock::set_time(until);
     }
 }
 
 impl Group {
-    fn walk(&mut self, number: usize, fabric: &Arc<Fabric>, (from, until): (Duration, Duration)) {
+    fn advance(&mut self, number: usize, fabric: &Arc<Fabric>, (from, until): (Duration, Duration)) {
         clock::follow_runtime(self.base, self.started);
         // After a pause, jump over the missed time as a stopped process would, so that timers fire late.
         let missed = from.saturating_sub(self.at);
         let end = self.started + until.saturating_sub(self.base);
-        let mail = if fabric.has_mail(number) { fabric.take_mail(number) } else { Default::default() };
+        let packets = if fabric.has_packets(number) { fabric.take_packets(number) } else { Default::default() };
         self.runtime.block_on(self.local.run_until(async {
             if missed > Duration::ZERO {
                 tokio::time::advance(missed).await;
             }
-            mail.into_iter().for_each(|packet| fabric.deliver(packet));
+            packets.into_iter().for_each(|packet| fabric.deliver(packet));
             tokio::time::sleep_until(end).await;
         }));
         self.at = until;
-        clock::stand_at(until);
+        clock::set_time(until);
     }
 }
 
 impl Drop for Group {
     fn drop(&mut self) {
         // Task destructors may read the time, and the runtime's clock is no longer available.
-        clock::stand_at(self.at);
+        clock::set_time(self.at);
     }
 }

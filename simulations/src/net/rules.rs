@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rand::{RngExt as _, rngs::StdRng};
 
-use crate::faults::{Counts, Fault};
+use crate::faults::{FaultCounts, Fault};
 
 /// Index of a host: nodes first, in order, then clients.
 pub type Host = usize;
@@ -14,7 +14,7 @@ pub const LATENCY_US: (u64, u64) = (10_000, 25_000);
 
 /// The active network faults. Rates are per 1,000 messages.
 #[derive(Default)]
-pub struct Rules {
+pub struct NetworkFaults {
     /// Number of nodes. Hosts with a higher index are clients.
     pub nodes: usize,
     pub loss: u32,
@@ -31,65 +31,65 @@ pub struct Rules {
     /// Blocked directions between a node and all clients: (node, whether towards the node).
     pub cut_off: BTreeSet<(Host, bool)>,
     /// How often each fault fired.
-    pub counts: Counts,
+    pub counts: FaultCounts,
 }
 
 /// How one message is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fate {
+pub struct Delivery {
     /// Latency in µs, or `None` if the message is lost.
     pub after_us: Option<u64>,
     /// Latency of a duplicate, µs.
-    pub again_us: Option<u64>,
+    pub duplicate_after_us: Option<u64>,
     /// Whether it may arrive before earlier messages.
-    pub overtakes: bool,
+    pub is_reordered: bool,
 }
 
-impl Rules {
+impl NetworkFaults {
     /// Draws the delivery of a message. Only messages between nodes can be duplicated or reordered.
-    pub fn fate(&mut self, rng: &mut StdRng, (from, to): (Host, Host), whole: bool) -> Fate {
-        let way = |rng: &mut StdRng| rng.random_range(LATENCY_US.0..=LATENCY_US.1);
-        let mut fate = Fate { after_us: Some(way(rng)), again_us: None, overtakes: false };
+    pub fn draw_delivery(&mut self, rng: &mut StdRng, (from, to): (Host, Host), is_peer_message: bool) -> Delivery {
+        let latency = |rng: &mut StdRng| rng.random_range(LATENCY_US.0..=LATENCY_US.1);
+        let mut delivery = Delivery { after_us: Some(latency(rng)), duplicate_after_us: None, is_reordered: false };
         if from == to {
-            return fate;
+            return delivery;
         }
         if self.is_blocked(from, to) {
-            return Fate { after_us: None, ..fate };
+            return Delivery { after_us: None, ..delivery };
         }
-        if strikes(rng, self.loss) {
+        if fires(rng, self.loss) {
             self.counts.add(Fault::MessageLoss);
-            return Fate { after_us: None, ..fate };
+            return Delivery { after_us: None, ..delivery };
         }
-        if strikes(rng, self.delay.0) {
+        if fires(rng, self.delay.0) {
             self.counts.add(Fault::MessageDelay);
-            fate.after_us = fate.after_us.map(|us| us + rng.random_range(0..=self.delay.1));
+            delivery.after_us = delivery.after_us.map(|us| us + rng.random_range(0..=self.delay.1));
         }
-        if whole && strikes(rng, self.duplicate) {
+        if is_peer_message && fires(rng, self.duplicate) {
             self.counts.add(Fault::MessageDuplicate);
-            fate.again_us = Some(way(rng) + rng.random_range(0..200_000));
+            delivery.duplicate_after_us = Some(latency(rng) + rng.random_range(0..200_000));
         }
-        if whole && strikes(rng, self.reorder) {
+        if is_peer_message && fires(rng, self.reorder) {
             self.counts.add(Fault::MessageReorder);
-            fate.overtakes = true;
-            fate.after_us = fate.after_us.map(|us| us + rng.random_range(0..100_000));
+            delivery.is_reordered = true;
+            delivery.after_us = delivery.after_us.map(|us| us + rng.random_range(0..100_000));
         }
-        fate
+        delivery
     }
 
     /// Replays or reorders a revocation feed message. A connection never does that, but a proxy might.
-    pub fn garble(&mut self, rng: &mut StdRng, fate: Fate) -> Fate {
-        let Some(after_us) = fate.after_us else { return fate };
-        let mut garbled = fate;
-        if strikes(rng, self.feed.0) {
+    pub fn apply_feed_faults(&mut self, rng: &mut StdRng, delivery: Delivery) -> Delivery {
+        let Some(after_us) = delivery.after_us else { return delivery };
+        let mut faulted = delivery;
+        if fires(rng, self.feed.0) {
             self.counts.add(Fault::FeedReplay);
-            garbled.again_us = Some(after_us + rng.random_range(0..3_000_000));
+            faulted.duplicate_after_us = Some(after_us + rng.random_range(0..3_000_000));
         }
-        if strikes(rng, self.feed.1) {
+        if fires(rng, self.feed.1) {
             self.counts.add(Fault::FeedReorder);
-            garbled.overtakes = true;
-            garbled.after_us = Some(after_us + rng.random_range(0..1_500_000));
+            faulted.is_reordered = true;
+            faulted.after_us = Some(after_us + rng.random_range(0..1_500_000));
         }
-        garbled
+        faulted
     }
 
     pub fn is_blocked(&self, from: Host, to: Host) -> bool {
@@ -103,7 +103,7 @@ impl Rules {
     }
 }
 
-fn strikes(rng: &mut StdRng, per_mille: u32) -> bool {
+fn fires(rng: &mut StdRng, per_mille: u32) -> bool {
     // Draw only while the fault is active, so that adding a fault disturbs other seeds as little as possible.
     per_mille > 0 && rng.random_range(0..1_000) < per_mille
 }

@@ -15,13 +15,13 @@ use kindred_wire::net::{Listener, Net, Stream};
 use kindred_wire::shards::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::net::digest::Trace;
+use crate::net::digest::TrafficDigest;
 use crate::world::clock;
 
 /// Minimum size of a write that counts as a reply. HTTP/2 settings, pings and window updates are smaller.
-const ANSWER_BYTES_MIN: usize = 80;
+const REPLY_BYTES_MIN: usize = 80;
 /// Once this many streams are tracked, each new one prunes those that have closed.
-const OPEN_LOOKED_AT: usize = 256;
+const PRUNE_THRESHOLD: usize = 256;
 /// Minimum and maximum latency without faults. The minimum is one tick, so no message arrives in the tick in which it
 /// was sent. Empty ticks are half the cost of simulating an idle cluster.
 pub const LATENCY: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(8));
@@ -29,35 +29,35 @@ pub const LATENCY: (Duration, Duration) = (Duration::from_millis(2), Duration::f
 /// Injects faults into the TCP streams of all hosts.
 #[derive(Default)]
 pub struct Streams {
-    open: Mutex<BTreeMap<u64, Weak<Ends>>>,
-    numbers: Mutex<u64>,
+    open: Mutex<BTreeMap<u64, Weak<Endpoint>>>,
+    last_id: Mutex<u64>,
     hosts: Mutex<BTreeMap<String, Arc<Process>>>,
-    trace: Arc<Trace>,
+    trace: Arc<TrafficDigest>,
 }
 
 /// Fault state of one host's process.
 #[derive(Default)]
 struct Process {
-    cut: AtomicBool,
-    replies_lost: AtomicU32,
-    replies_gone: AtomicU32,
+    muted: AtomicBool,
+    replies_to_drop: AtomicU32,
+    replies_dropped: AtomicU32,
 }
 
 /// One end of a stream.
-struct Ends {
+struct Endpoint {
     host: String,
-    state: Mutex<EndState>,
+    state: Mutex<EndpointState>,
 }
 
 #[derive(Default)]
-struct EndState {
+struct EndpointState {
     broken: bool,
     dead: bool,
     wakers: Vec<Waker>,
 }
 
 impl Streams {
-    pub fn new(trace: Arc<Trace>) -> Arc<Self> {
+    pub fn new(trace: Arc<TrafficDigest>) -> Arc<Self> {
         Arc::new(Self { trace, ..Self::default() })
     }
 
@@ -67,58 +67,58 @@ impl Streams {
     }
 
     /// Sets whether the host's writes are discarded and its reads hang.
-    pub fn cut(&self, host: &str, cut: bool) {
-        self.process(host).cut.store(cut, Ordering::Relaxed);
+    pub fn set_muted(&self, host: &str, muted: bool) {
+        self.process(host).muted.store(muted, Ordering::Relaxed);
     }
 
     /// Resets the connection in place of each of the host's next replies to a gateway.
-    pub fn lose_replies(&self, host: &str, answers: u32) {
-        self.process(host).replies_lost.fetch_add(answers, Ordering::Relaxed);
+    pub fn drop_replies(&self, host: &str, count: u32) {
+        self.process(host).replies_to_drop.fetch_add(count, Ordering::Relaxed);
     }
 
     /// Cancels all pending reply loss.
-    pub fn keep_replies(&self) {
+    pub fn stop_dropping_replies(&self) {
         let hosts = self.hosts.lock();
-        hosts.values().for_each(|process| process.replies_lost.store(0, Ordering::Relaxed));
+        hosts.values().for_each(|process| process.replies_to_drop.store(0, Ordering::Relaxed));
     }
 
     /// Number of the host's replies that were dropped.
-    pub fn replies_gone(&self, host: &str) -> u32 {
-        self.process(host).replies_gone.load(Ordering::Relaxed)
+    pub fn replies_dropped(&self, host: &str) -> u32 {
+        self.process(host).replies_dropped.load(Ordering::Relaxed)
     }
 
     /// Resets every stream of the host, or with `dead` makes it hang. Returns whether there were any.
-    pub fn strike(&self, host: &str, dead: bool) -> bool {
+    pub fn break_streams(&self, host: &str, dead: bool) -> bool {
         let mut open = self.open.lock();
-        open.retain(|_, ends| ends.strong_count() > 0);
-        let mut struck = false;
-        for ends in open.values().filter_map(Weak::upgrade).filter(|ends| ends.host == host) {
-            struck = true;
-            let mut state = ends.state.lock();
+        open.retain(|_, endpoint| endpoint.strong_count() > 0);
+        let mut found = false;
+        for endpoint in open.values().filter_map(Weak::upgrade).filter(|endpoint| endpoint.host == host) {
+            found = true;
+            let mut state = endpoint.state.lock();
             state.dead |= dead;
             state.broken |= !dead;
             state.wakers.drain(..).for_each(Waker::wake);
         }
-        struck
+        found
     }
 
     fn wrap(self: &Arc<Self>, host: &str, gateway: bool, stream: turmoil::net::TcpStream) -> Stream {
         let end = |address: io::Result<std::net::SocketAddr>| address.map_or_else(|_| "?".into(), |a| a.to_string());
-        let text = format!("{} -> {}", end(stream.local_addr()), end(stream.peer_addr()));
-        let ends = Arc::new(Ends { host: host.to_owned(), state: Mutex::default() });
-        let mut numbers = self.numbers.lock();
-        *numbers += 1;
+        let label = format!("{} -> {}", end(stream.local_addr()), end(stream.peer_addr()));
+        let endpoint = Arc::new(Endpoint { host: host.to_owned(), state: Mutex::default() });
+        let mut last_id = self.last_id.lock();
+        *last_id += 1;
         let mut open = self.open.lock();
-        if open.len() >= OPEN_LOOKED_AT {
-            open.retain(|_, ends| ends.strong_count() > 0);
+        if open.len() >= PRUNE_THRESHOLD {
+            open.retain(|_, endpoint| endpoint.strong_count() > 0);
         }
-        open.insert(*numbers, Arc::downgrade(&ends));
-        Stream::new(Wrapped {
+        open.insert(*last_id, Arc::downgrade(&endpoint));
+        Stream::new(FaultyStream {
             stream,
-            text,
-            number: *numbers,
+            label,
+            number: *last_id,
             gateway,
-            ends,
+            endpoint,
             process: self.process(host),
             trace: self.trace.clone(),
         })
@@ -159,19 +159,19 @@ impl Net for SimNet {
         Box::pin(async move {
             let listener = turmoil::net::TcpListener::bind(address).await?;
             let gateway = listener.local_addr()?.port() == port;
-            Ok(Box::new(SimAccept { listener, streams, host, gateway }) as Box<dyn Listener>)
+            Ok(Box::new(SimListener { listener, streams, host, gateway }) as Box<dyn Listener>)
         })
     }
 }
 
-struct SimAccept {
+struct SimListener {
     listener: turmoil::net::TcpListener,
     streams: Arc<Streams>,
     host: String,
     gateway: bool,
 }
 
-impl Listener for SimAccept {
+impl Listener for SimListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move { Ok(self.streams.wrap(&self.host, self.gateway, self.listener.accept().await?.0)) })
     }
@@ -182,43 +182,43 @@ impl Listener for SimAccept {
 }
 
 /// A TCP stream that applies injected faults and records every write in the digest and the trace.
-struct Wrapped {
+struct FaultyStream {
     stream: turmoil::net::TcpStream,
-    text: String,
+    label: String,
     number: u64,
     gateway: bool,
-    ends: Arc<Ends>,
+    endpoint: Arc<Endpoint>,
     process: Arc<Process>,
-    trace: Arc<Trace>,
+    trace: Arc<TrafficDigest>,
 }
 
-enum Now {
-    Whole,
+enum StreamStatus {
+    Healthy,
     Dead,
     Broken,
 }
 
-impl Wrapped {
-    fn now(&self, cx: &Context<'_>) -> Now {
-        let mut state = self.ends.state.lock();
+impl FaultyStream {
+    fn status(&self, cx: &Context<'_>) -> StreamStatus {
+        let mut state = self.endpoint.state.lock();
         if state.broken {
-            return Now::Broken;
+            return StreamStatus::Broken;
         }
         if !state.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
             state.wakers.push(cx.waker().clone());
         }
-        if state.dead || self.process.cut.load(Ordering::Relaxed) { Now::Dead } else { Now::Whole }
+        if state.dead || self.process.muted.load(Ordering::Relaxed) { StreamStatus::Dead } else { StreamStatus::Healthy }
     }
 
     /// Decides whether this write is a reply to drop. If so, breaks the connection.
-    fn loses(&self, bytes: usize) -> bool {
-        let armed = &self.process.replies_lost;
-        if !self.gateway || bytes < ANSWER_BYTES_MIN || armed.load(Ordering::Relaxed) == 0 {
+    fn drop_reply(&self, bytes: usize) -> bool {
+        let armed = &self.process.replies_to_drop;
+        if !self.gateway || bytes < REPLY_BYTES_MIN || armed.load(Ordering::Relaxed) == 0 {
             return false;
         }
         armed.fetch_sub(1, Ordering::Relaxed);
-        self.process.replies_gone.fetch_add(1, Ordering::Relaxed);
-        self.ends.state.lock().broken = true;
+        self.process.replies_dropped.fetch_add(1, Ordering::Relaxed);
+        self.endpoint.state.lock().broken = true;
         true
     }
 }
@@ -227,29 +227,29 @@ fn reset() -> io::Error {
     io::ErrorKind::ConnectionReset.into()
 }
 
-impl AsyncRead for Wrapped {
+impl AsyncRead for FaultyStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        match self.now(cx) {
-            Now::Whole => Pin::new(&mut self.stream).poll_read(cx, buf),
-            Now::Dead => Poll::Pending,
-            Now::Broken => Poll::Ready(Err(reset())),
+        match self.status(cx) {
+            StreamStatus::Healthy => Pin::new(&mut self.stream).poll_read(cx, buf),
+            StreamStatus::Dead => Poll::Pending,
+            StreamStatus::Broken => Poll::Ready(Err(reset())),
         }
     }
 }
 
-impl AsyncWrite for Wrapped {
+impl AsyncWrite for FaultyStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        match self.now(cx) {
-            Now::Dead => return Poll::Ready(Ok(buf.len())),
-            Now::Broken => return Poll::Ready(Err(reset())),
-            Now::Whole if self.loses(buf.len()) => return Poll::Ready(Err(reset())),
-            Now::Whole => {}
+        match self.status(cx) {
+            StreamStatus::Dead => return Poll::Ready(Ok(buf.len())),
+            StreamStatus::Broken => return Poll::Ready(Err(reset())),
+            StreamStatus::Healthy if self.drop_reply(buf.len()) => return Poll::Ready(Err(reset())),
+            StreamStatus::Healthy => {}
         }
         let written = Pin::new(&mut self.stream).poll_write(cx, buf);
         if let Poll::Ready(Ok(n)) = &written {
             let digest = sha256(&[&buf[..*n]]);
-            self.trace.note(clock::now_us(), self.number, 0, &[digest.as_bytes()]);
-            tracing::trace!(ends = self.text, bytes = n, digest = hex(&digest.0[..4]), "wrote");
+            self.trace.record(clock::now_us(), self.number, 0, &[digest.as_bytes()]);
+            tracing::trace!(ends = self.label, bytes = n, digest = hex(&digest.0[..4]), "wrote");
         }
         written
     }

@@ -7,12 +7,12 @@ use anyhow::{Context as _, bail};
 use serde::Deserialize;
 use toml::{Table, Value};
 
-use crate::faults::{Fault, Injection, POINTS};
-use crate::workload::design::{Crowd, Design};
+use crate::faults::{Fault, Injection, FAILPOINTS};
+use crate::workload::design::{LoadProfile, WorkloadSpec};
 use crate::workload::mix::Mix;
-use crate::workload::plan::{Event, Filter, Planned, Trouble, numbered};
+use crate::workload::plan::{Event, Filter, PlannedFault, ClientFault, numbered};
 use crate::workload::steps::{Step, Verb};
-use crate::workload::upheavals::Upheaval;
+use crate::workload::upheavals::TopologyEvent;
 use crate::world::setup::REGION_NAMES;
 use crate::world::{Network, Setup, World};
 
@@ -77,7 +77,7 @@ built_in! {
 }
 
 /// Limit on the simulated time of a run.
-const LONGEST: Duration = Duration::from_secs(3 * 3_600);
+const RUN_TIME_MAX: Duration = Duration::from_secs(3 * 3_600);
 
 /// A parsed scenario file.
 #[derive(Clone, Debug, Deserialize)]
@@ -86,7 +86,7 @@ pub struct Scenario {
     #[serde(default)]
     world: RawWorld,
     #[serde(default)]
-    run: Run,
+    run: RawRun,
     mix: Option<Mix>,
     #[serde(default)]
     fault: Vec<Table>,
@@ -136,7 +136,7 @@ impl Default for RawWorld {
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct Run {
+struct RawRun {
     /// Length of the fault phase, or the time limit of a scripted scenario.
     storm: String,
     /// Accounts that generate random load.
@@ -152,10 +152,10 @@ struct Run {
     /// Share of mutations that are abandoned before the first reply.
     hasty_per_mille: u32,
     /// Topology events: region failures and operator actions.
-    upheavals: Vec<Upheaval>,
+    upheavals: Vec<TopologyEvent>,
 }
 
-impl Default for Run {
+impl Default for RawRun {
     fn default() -> Self {
         let breath = "800ms".into();
         Self {
@@ -221,7 +221,7 @@ impl Scenario {
             return Self::parse(text).with_context(|| format!("scenario {name}"));
         }
         let path = Path::new(name);
-        if path.extension().is_none_or(|ending| ending != "toml") {
+        if path.extension().is_none_or(|extension| extension != "toml") {
             bail!("unknown scenario `{name}`; see `sim scenarios`, or give the path of a .toml file");
         }
         let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {name}"))?;
@@ -237,16 +237,16 @@ impl Scenario {
         let RawWorld { founders, networks, .. } = &scenario.world;
         anyhow::ensure!(*founders <= nodes, "world.founders must not exceed world.nodes");
         // turmoil cannot resolve a host's name before the host has started.
-        let is_known = *founders == 0 || *networks == [Network::Messages];
-        anyhow::ensure!(is_known, "world.founders requires networks = [\"messages\"]");
+        let is_supported = *founders == 0 || *networks == [Network::Messages];
+        anyhow::ensure!(is_supported, "world.founders requires networks = [\"messages\"]");
         anyhow::ensure!(scenario.run.swarm || !scenario.run.sparse, "run.sparse requires swarm = true");
         // Validates the rest of the file. Any seed will do.
-        scenario.design(1, &Filter::default())?;
+        scenario.workload_spec(1, &Filter::default())?;
         Ok(scenario)
     }
 
     /// Whether it has steps with expected results.
-    pub fn is_story(&self) -> bool {
+    pub fn is_scripted(&self) -> bool {
         !self.step.is_empty()
     }
 
@@ -262,84 +262,84 @@ impl Scenario {
 
     fn setup(&self, seed: u64, network: Network) -> anyhow::Result<Setup> {
         let RawWorld { nodes, regions, shards_per_region, snapshot_every_entries, .. } = self.world;
-        let mut setup = Setup { nodes, regions, shards_per_region, limit: LONGEST, ..Setup::new(seed, network) };
-        setup.knobs.snapshot_every_entries = snapshot_every_entries;
+        let mut setup = Setup { nodes, regions, shards_per_region, time_limit: RUN_TIME_MAX, ..Setup::new(seed, network) };
+        setup.raft_settings.snapshot_every_entries = snapshot_every_entries;
         if self.world.far_apart {
-            setup.knobs = setup.knobs.across_regions();
+            setup.raft_settings = setup.raft_settings.with_wan_timings();
         }
-        setup.founders = Some(self.world.founders).filter(|founders| *founders > 0);
-        setup.replace_after = Duration::from_millis(ms(&self.world.replace_after)?);
-        setup.founds_for = Duration::from_millis(ms(&self.world.founds_for)?);
+        setup.bootstrap_nodes = Some(self.world.founders).filter(|founders| *founders > 0);
+        setup.replace_after = Duration::from_millis(parse_ms(&self.world.replace_after)?);
+        setup.bootstrap_window = Duration::from_millis(parse_ms(&self.world.founds_for)?);
         Ok(setup)
     }
 
     /// Builds the world without starting any node.
     pub fn build(&self, (seed, network): (u64, Network), filter: &Filter) -> anyhow::Result<World> {
-        anyhow::ensure!(self.world.networks.contains(&network), "the scenario does not support the {} network", network.word());
+        anyhow::ensure!(self.world.networks.contains(&network), "the scenario does not support the {} network", network.as_str());
         let mut setup = self.setup(seed, network)?;
         if self.world.knobs {
-            setup.knobs = setup.knobs.documented(seed);
+            setup.raft_settings = setup.raft_settings.with_documented_timings(seed);
         }
         // Half of the seeds run with unusual settings.
-        let is_unusual = self.world.knobs && filter.lets_kind(Fault::Knobs) && seed % 2 == 0;
+        let is_unusual = self.world.knobs && filter.allows_kind(Fault::Knobs) && seed % 2 == 0;
         if is_unusual {
-            setup.knobs = setup.knobs.unusual(seed);
+            setup.raft_settings = setup.raft_settings.randomized(seed);
         }
-        let mut world = World::new(setup).map_err(|failed| anyhow::anyhow!("{failed}"))?;
+        let mut world = World::new(setup).map_err(|error| anyhow::anyhow!("{error}"))?;
         if is_unusual {
-            world.count(Fault::Knobs);
+            world.count_fault(Fault::Knobs);
         }
         Ok(world)
     }
 
     /// Builds the workload and the fault plan.
-    pub fn design(&self, seed: u64, filter: &Filter) -> anyhow::Result<Design> {
-        let (setup, storm_ms) = (self.setup(seed, Network::default())?, ms(&self.run.storm)?);
+    pub fn workload_spec(&self, seed: u64, filter: &Filter) -> anyhow::Result<WorkloadSpec> {
+        let (setup, fault_phase_ms) = (self.setup(seed, Network::default())?, parse_ms(&self.run.storm)?);
         let nodes: Vec<String> = (0..setup.nodes).map(|node| setup.name(node)).collect();
-        let crowd = if self.run.sparse { Crowd::SPARSE } else { Crowd::BUSY };
-        let mut design = Design::draw(seed, (nodes.clone(), crowd), storm_ms, filter);
+        let crowd = if self.run.sparse { LoadProfile::SPARSE } else { LoadProfile::BUSY };
+        let mut spec = WorkloadSpec::draw(seed, (nodes.clone(), crowd), fault_phase_ms, filter);
         if !self.run.swarm {
-            let breath_ms = ms(&self.run.breath)?.max(2);
-            design.accounts = self.run.accounts;
-            design.mix = Mix::usual();
-            design.breath_ms = breath_ms / 4..breath_ms;
-            design.question_ms = breath_ms / 4..breath_ms;
-            design.haste = f64::from(self.run.hasty_per_mille.min(1_000)) / 1_000.0;
-            design.is_patient = self.run.patient;
-            let plan = self.fault.iter().map(|fault| planned(fault, &design)).collect::<anyhow::Result<_>>()?;
-            design.plan = filter.apply(numbered(plan));
+            let think_time_ms = parse_ms(&self.run.breath)?.max(2);
+            spec.accounts = self.run.accounts;
+            spec.mix = Mix::standard();
+            spec.think_time_ms = think_time_ms / 4..think_time_ms;
+            spec.validate_interval_ms = think_time_ms / 4..think_time_ms;
+            spec.abandon_ratio = f64::from(self.run.hasty_per_mille.min(1_000)) / 1_000.0;
+            spec.waits_for_tickets = self.run.patient;
+            let plan = self.fault.iter().map(|fault| parse_planned_fault(fault, &spec)).collect::<anyhow::Result<_>>()?;
+            spec.plan = filter.apply(numbered(plan));
         } else if !self.fault.is_empty() {
             bail!("[[fault]] cannot be combined with run.swarm, which generates the faults");
         }
         if let Some(mix) = &self.mix {
-            design.mix = mix.clone();
+            spec.mix = mix.clone();
         }
-        design.upheavals.clone_from(&self.run.upheavals);
-        design.story = self.step.iter().map(|step| told(step, &nodes)).collect::<anyhow::Result<_>>()?;
-        design.ends_with_story = !design.story.is_empty();
-        Ok(design)
+        spec.topology_events.clone_from(&self.run.upheavals);
+        spec.script = self.step.iter().map(|step| parse_step(step, &nodes)).collect::<anyhow::Result<_>>()?;
+        spec.ends_with_script = !spec.script.is_empty();
+        Ok(spec)
     }
 }
 
 /// The leading comment of a scenario file, as one line.
-pub fn head(text: &str) -> String {
+pub fn description(text: &str) -> String {
     let lines = text.lines().take_while(|line| line.starts_with('#'));
     lines.map(|line| line.trim_start_matches('#').trim()).collect::<Vec<_>>().join(" ")
 }
 
-fn told(raw: &RawStep, nodes: &[String]) -> anyhow::Result<Step> {
+fn parse_step(raw: &RawStep, nodes: &[String]) -> anyhow::Result<Step> {
     let node = |name: &Option<String>| match name {
-        Some(name) => index(name, nodes),
+        Some(name) => node_index(name, nodes),
         None => Ok(0),
     };
-    let usual = if matches!(raw.verb, Verb::Validate | Verb::Edge) { "VALID" } else { "ok" };
+    let default_result = if matches!(raw.verb, Verb::Validate | Verb::Edge) { "VALID" } else { "ok" };
     let expect = match &raw.expect {
-        None => vec![usual.to_owned()],
+        None => vec![default_result.to_owned()],
         Some(Expect::Number(number)) => vec![number.to_string()],
         Some(Expect::Word(word)) => vec![word.clone()],
         Some(Expect::Any(words)) => words.clone(),
     };
-    let event = raw.fault.as_ref().map(|fault| event(fault.clone(), nodes)).transpose()?;
+    let event = raw.fault.as_ref().map(|fault| parse_fault(fault.clone(), nodes)).transpose()?;
     let is_fault = matches!(event, Some(Event::World(_)));
     anyhow::ensure!(is_fault == (raw.verb == Verb::Fault), "a step must have a `fault` table if and only if it has do = \"fault\"");
     Ok(Step {
@@ -352,55 +352,55 @@ fn told(raw: &RawStep, nodes: &[String]) -> anyhow::Result<Step> {
         home: raw.home.clone(),
         at: node(&raw.at)?,
         through: node(&raw.through)?,
-        stays: raw.stays,
+        is_pinned: raw.stays,
         times: raw.times,
         keep: raw.keep,
-        for_ms: raw.lasts.as_deref().map(ms).transpose()?.unwrap_or(0),
+        for_ms: raw.lasts.as_deref().map(parse_ms).transpose()?.unwrap_or(0),
         event,
         expect,
     })
 }
 
-fn planned(table: &Table, design: &Design) -> anyhow::Result<Planned> {
+fn parse_planned_fault(table: &Table, spec: &WorkloadSpec) -> anyhow::Result<PlannedFault> {
     let mut table = table.clone();
     let at = table.remove("at").context("a fault needs `at`, such as \"12.5s\"")?;
-    let at_ms = ms(at.as_str().context("`at` must be a duration such as \"12.5s\"")?)?;
-    anyhow::ensure!(at_ms < design.storm_ms, "a fault at {at_ms} ms would never fire: it must come before the end of run.storm");
-    let event = event(table, &design.nodes)?;
-    if let Event::Clients(Trouble { account, .. }) = event {
-        anyhow::ensure!(account < design.accounts, "there is no account {account}: the index is zero-based and must be less than run.accounts");
+    let at_ms = parse_ms(at.as_str().context("`at` must be a duration such as \"12.5s\"")?)?;
+    anyhow::ensure!(at_ms < spec.fault_phase_ms, "a fault at {at_ms} ms would never fire: it must come before the end of run.storm");
+    let event = parse_fault(table, &spec.nodes)?;
+    if let Event::Clients(ClientFault { account, .. }) = event {
+        anyhow::ensure!(account < spec.accounts, "there is no account {account}: the index is zero-based and must be less than run.accounts");
     }
-    Ok(Planned { index: 0, at_ms, event })
+    Ok(PlannedFault { index: 0, at_ms, event })
 }
 
 /// Parses a fault table. Node names become indexes, and durations become milliseconds in the matching `_ms` field.
-fn event(table: Table, nodes: &[String]) -> anyhow::Result<Event> {
+fn parse_fault(table: Table, nodes: &[String]) -> anyhow::Result<Event> {
     let word = table.get("fault").and_then(Value::as_str).context("a fault needs the key `fault`, which names its kind")?.to_owned();
-    let fault = Fault::from_word(&word).with_context(|| format!("unknown fault `{word}`"))?;
+    let fault = Fault::from_name(&word).with_context(|| format!("unknown fault `{word}`"))?;
     let mut plain = Table::new();
     for (key, value) in table {
         let (key, value) = match (key.as_str(), value) {
-            ("node" | "a" | "b" | "to", Value::String(name)) => (key, Value::Integer(index(&name, nodes)?.try_into()?)),
+            ("node" | "a" | "b" | "to", Value::String(name)) => (key, Value::Integer(node_index(&name, nodes)?.try_into()?)),
             ("nodes", Value::Array(names)) => {
                 let all = names.iter().map(|name| {
                     let name = name.as_str().context("`nodes` must be a list of node names")?;
-                    Ok(Value::Integer(index(name, nodes)?.try_into()?))
+                    Ok(Value::Integer(node_index(name, nodes)?.try_into()?))
                 });
                 (key, Value::Array(all.collect::<anyhow::Result<_>>()?))
             }
             ("for" | "down" | "extra" | "every" | "skew" | "by" | "sync_max", Value::String(text)) => {
                 let name = if key == "sync_max" { "sync_ms_max".into() } else { format!("{key}_ms") };
-                (name, Value::Integer(signed_ms(&text)?))
+                (name, Value::Integer(parse_signed_ms(&text)?))
             }
             (_, value) => (key, value),
         };
         plain.insert(key, value);
     }
-    if fault.is_clients() {
+    if fault.is_client_fault() {
         let number = |key: &str| plain.get(key).and_then(Value::as_integer).map(u64::try_from).transpose();
         let account = usize::try_from(number("account")?.unwrap_or(0))?;
         let (amount, for_ms) = (number("amount")?.unwrap_or(1), number("for_ms")?.unwrap_or(0));
-        return Ok(Event::Clients(Trouble { fault, account, amount, for_ms }));
+        return Ok(Event::Clients(ClientFault { fault, account, amount, for_ms }));
     }
     let given: Vec<String> = plain.keys().cloned().collect();
     let injection = Injection::deserialize(Value::Table(plain)).with_context(|| format!("fault {word}"))?;
@@ -410,25 +410,25 @@ fn event(table: Table, nodes: &[String]) -> anyhow::Result<Event> {
     }
     if let Injection::CrashAtPoint { point, .. } = &injection {
         anyhow::ensure!(
-            POINTS.contains(&point.as_str()),
+            FAILPOINTS.contains(&point.as_str()),
             "unknown failpoint `{point}`; valid failpoints: {}",
-            POINTS.join(", ")
+            FAILPOINTS.join(", ")
         );
     }
     Ok(Event::World(injection))
 }
 
-fn index(name: &str, nodes: &[String]) -> anyhow::Result<usize> {
+fn node_index(name: &str, nodes: &[String]) -> anyhow::Result<usize> {
     let at = nodes.iter().position(|node| node == name);
     at.with_context(|| format!("unknown node `{name}`; valid nodes: {}", nodes.join(", ")))
 }
 
-fn ms(text: &str) -> anyhow::Result<u64> {
-    u64::try_from(signed_ms(text)?).with_context(|| format!("duration `{text}` must not be negative"))
+fn parse_ms(text: &str) -> anyhow::Result<u64> {
+    u64::try_from(parse_signed_ms(text)?).with_context(|| format!("duration `{text}` must not be negative"))
 }
 
 /// Parses a duration such as `12.5s`, `300ms`, `2m` or `-1h`.
-fn signed_ms(text: &str) -> anyhow::Result<i64> {
+fn parse_signed_ms(text: &str) -> anyhow::Result<i64> {
     let units = [("ms", 1.0), ("s", 1_000.0), ("m", 60_000.0), ("h", 3_600_000.0), ("d", 86_400_000.0)];
     let parsed = units.iter().find_map(|(unit, factor)| {
         let number: f64 = text.strip_suffix(unit)?.trim().parse().ok()?;
@@ -445,10 +445,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_scenario_that_is_built_in_makes_sense_and_says_what_it_is_about() {
+    fn built_in_scenarios_parse_and_have_descriptions() {
         for (name, text) in BUILT_IN {
             let scenario = Scenario::find(name).unwrap_or_else(|error| panic!("{name}: {error:#}"));
-            assert!(head(text).len() > 20, "{name} has no leading comment");
+            assert!(description(text).len() > 20, "{name} has no leading comment");
             assert!(
                 scenario.run.swarm || !scenario.step.is_empty() || scenario.run.accounts > 0,
                 "{name} does nothing"
@@ -456,12 +456,12 @@ mod tests {
         }
         let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios")).unwrap();
         let files =
-            files.filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|ending| ending == "toml"));
+            files.filter(|file| file.as_ref().unwrap().path().extension().is_some_and(|extension| extension == "toml"));
         assert_eq!(files.count(), BUILT_IN.len(), "a file of simulations/scenarios is not built in");
     }
 
     #[test]
-    fn every_fault_and_every_point_is_told_to_who_writes_scenarios() {
+    fn every_fault_and_failpoint_is_documented() {
         let guide = include_str!("../../../docs/testing/scenarios.md");
         let all = include_str!("../../../docs/testing/simulation.md");
         // These two cannot be injected: one results from a power loss, the other is a setting.
@@ -469,22 +469,22 @@ mod tests {
         for word in words.map(|fault| format!("`{fault}`")) {
             assert!(guide.contains(&word) && all.contains(&word), "{word}");
         }
-        assert!(POINTS.iter().all(|point| all.contains(&format!("`{point}`"))));
+        assert!(FAILPOINTS.iter().all(|point| all.contains(&format!("`{point}`"))));
     }
 
     #[test]
-    fn a_fault_is_spelt_with_names_and_durations() {
+    fn fault_accepts_node_names_and_durations() {
         let text = "[run]\naccounts = 2\n[[fault]]\nat = \"12.5s\"\nfault = \"partition\"\nnodes = [\"boston-0\"]\n\
                     clients = false\nfor = \"4s\"\n";
-        let design = Scenario::parse(text).unwrap().design(1, &Filter::default()).unwrap();
+        let spec = Scenario::parse(text).unwrap().workload_spec(1, &Filter::default()).unwrap();
         let partition = Injection::Partition { nodes: vec![1], clients: false, for_ms: 4_000 };
-        assert_eq!(design.plan, [Planned { index: 0, at_ms: 12_500, event: Event::World(partition) }]);
+        assert_eq!(spec.plan, [PlannedFault { index: 0, at_ms: 12_500, event: Event::World(partition) }]);
     }
 
     #[test]
-    fn what_makes_no_sense_is_told_by_name() {
-        let wrong = |text: &str| format!("{:#}", Scenario::parse(text).unwrap_err());
-        let fault = |rest: &str| wrong(&format!("[run]\naccounts = 1\n[[fault]]\nat = \"1s\"\n{rest}"));
+    fn errors_name_the_invalid_value() {
+        let parse_error = |text: &str| format!("{:#}", Scenario::parse(text).unwrap_err());
+        let fault = |rest: &str| parse_error(&format!("[run]\naccounts = 1\n[[fault]]\nat = \"1s\"\n{rest}"));
         assert!(fault("fault = \"partitoin\"").contains("partitoin"));
         assert!(fault("fault = \"crash\"\nnode = \"paris-0\"\ndown = \"1s\"").contains("amsterdam-0"));
         assert!(fault("fault = \"crash\"\nnode = \"boston-0\"\ndown = \"1s\"\nhard = 3").contains("hard"));
@@ -492,7 +492,7 @@ mod tests {
         let point = "fault = 'crash_at_point'\nnode = 'boston-0'\nskip = 0\ndown = '1s'\npoint = 'link.sinced'";
         assert!(fault(point).contains("link.synced"));
         assert!(fault("fault = 'stampede'\naccount = 1").contains("no account 1"));
-        assert!(wrong("[[fault]]\nat = '1h'\nfault = 'stampede'").contains("run.storm"));
-        assert!(wrong("[[step]]\ndo = \"dance\"").contains("dance"));
+        assert!(parse_error("[[fault]]\nat = '1h'\nfault = 'stampede'").contains("run.storm"));
+        assert!(parse_error("[[step]]\ndo = \"dance\"").contains("dance"));
     }
 }

@@ -1,6 +1,6 @@
 //! A test account whose primary links companions through the public RPCs.
 
-use kindred_client::{Approve, Client, Device, Member, Qr, request_id};
+use kindred_client::{Approve, Client, Device, LinkedDevice, Qr, request_id};
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::model::{Device as DeviceInfo, Receipt, Requester};
@@ -9,36 +9,36 @@ use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::session::v1 as pb;
 
 use crate::trace::line;
-use crate::world::Failed;
+use crate::world::SimError;
 
 pub struct Owner {
     /// The primary.
-    pub phone: Member,
+    pub phone: LinkedDevice,
     /// Every session that the account has had.
     pub sessions: Vec<SessionId>,
     env: Env,
 }
 
 impl Owner {
-    pub async fn register(client: &Client, env: Env, name: &str, home: &str) -> Result<Self, Failed> {
+    pub async fn register(client: &Client, env: Env, name: &str, home: &str) -> Result<Self, SimError> {
         let (cluster, _) = client.cluster().await?;
         let device = Device::new(&env.random(), cluster);
         let account = AccountId::new(name.as_bytes()).ok_or("account id")?;
-        let about = DeviceInfo { platform: "android".into(), ..DeviceInfo::default() };
-        let (phone, _) = client.register(&device, &account, &about, home, request_id(&env)).await?;
+        let device_info = DeviceInfo { platform: "android".into(), ..DeviceInfo::default() };
+        let (phone, _) = client.register(&device, &account, &device_info, home, request_id(&env)).await?;
         Ok(Self { sessions: vec![phone.session], phone, env })
     }
 
     /// Links one companion. The ticket is opened through `companion`, and scanned and approved through `phone`.
-    pub async fn link(&mut self, companion: &Client, phone: &Client) -> Result<Receipt, Failed> {
+    pub async fn link(&mut self, companion: &Client, phone: &Client) -> Result<Receipt, SimError> {
         let device = Device::new(&self.env.random(), self.phone.device.cluster());
         let opened = companion.open(&device, &Requester::default(), request_id(&self.env)).await?;
         let qr = Qr::parse(&opened.qr_payload).ok_or("QR payload")?;
         let ticket = qr.ticket().ok_or("ticket")?;
         phone.scan(&mut self.phone, &qr.reference, request_id(&self.env)).await?;
-        let what = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: b"for you".to_vec() };
+        let approval = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: b"for you".to_vec() };
         line("the phone approves");
-        let receipt = phone.approve(&self.phone, &what, request_id(&self.env)).await?;
+        let receipt = phone.approve(&self.phone, &approval, request_id(&self.env)).await?;
         line("the phone has its receipt");
         self.sessions.push(receipt.session);
         let mut watch = companion.watch_ticket_as(&device, &ticket, request_id(&self.env));
@@ -54,7 +54,7 @@ impl Owner {
     }
 
     /// Validates a session linearizably and returns the verdict in `Debug` format.
-    pub async fn verdict(&self, client: &Client, session: SessionId) -> Result<String, Failed> {
+    pub async fn verdict(&self, client: &Client, session: SessionId) -> Result<String, SimError> {
         let request = pb::ValidateRequest {
             account: convert::raw(self.phone.account.as_bytes()),
             session: convert::raw(session.as_bytes()),

@@ -84,7 +84,7 @@ impl Job {
 /// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Ended {
+pub enum RunStatus {
     /// No invariant was violated.
     Ok,
     Violated,
@@ -98,41 +98,41 @@ pub enum Ended {
 
 /// The result of a finished run.
 #[derive(Debug)]
-pub struct Ran {
+pub struct RunResult {
     pub job: Job,
-    pub ended: Ended,
+    pub status: RunStatus,
     /// Always present for [`Ended::Ok`] and [`Ended::Violated`].
     pub summary: Option<Summary>,
     pub wall: Duration,
     pub dir: PathBuf,
 }
 
-impl Ran {
-    pub fn last_words(&self) -> String {
+impl RunResult {
+    pub fn stderr_tail(&self) -> String {
         tail(&self.dir.join(ERRORS_FILE)).unwrap_or_default()
     }
 
     /// A one-line description of the failure; empty if the run passed.
-    pub fn trouble(&self) -> String {
-        match (self.ended, &self.summary) {
-            (Ended::Ok, _) => String::new(),
-            (Ended::Violated, Some(summary)) => match summary.violations.as_slice() {
+    pub fn failure_message(&self) -> String {
+        match (self.status, &self.summary) {
+            (RunStatus::Ok, _) => String::new(),
+            (RunStatus::Violated, Some(summary)) => match summary.violations.as_slice() {
                 [] => "violation".to_owned(),
                 [only] => format!("{}: {}", only.rule, only.detail),
                 [first, rest @ ..] => format!("{}: {} (and {} more)", first.rule, first.detail, rest.len()),
             },
-            (Ended::TimedOut, _) => format!("timed out after {} s of wall-clock time", self.wall.as_secs()),
+            (RunStatus::TimedOut, _) => format!("timed out after {} s of wall-clock time", self.wall.as_secs()),
             _ => {
-                self.last_words().lines().rfind(|line| !line.trim().is_empty()).unwrap_or("the run wrote no summary").to_owned()
+                self.stderr_tail().lines().rfind(|line| !line.trim().is_empty()).unwrap_or("the run wrote no summary").to_owned()
             }
         }
     }
 }
 
 /// Runs `program` with the job's arguments and `--out dir`, and kills it after `limit`. A failing run is not an error.
-pub async fn run(program: &Path, job: Job, dir: PathBuf, limit: Duration) -> anyhow::Result<Ran> {
+pub async fn run(program: &Path, job: Job, dir: PathBuf, limit: Duration) -> anyhow::Result<RunResult> {
     std::fs::create_dir_all(&dir)?;
-    let began = Instant::now();
+    let start = Instant::now();
     let mut child = tokio::process::Command::new(program)
         .args(job.arguments())
         .arg("--out")
@@ -153,13 +153,13 @@ pub async fn run(program: &Path, job: Job, dir: PathBuf, limit: Duration) -> any
     };
     let summary = Summary::read(&dir).ok();
     let ended = match (status.map(|status| status.code()), &summary) {
-        (None, _) => Ended::TimedOut,
-        (Some(Some(code)), Some(_)) if code == i32::from(exit::OK) => Ended::Ok,
-        (Some(Some(code)), Some(_)) if code == i32::from(exit::VIOLATION) => Ended::Violated,
-        (Some(Some(code)), _) if code == i32::from(exit::USAGE) => Ended::Refused,
-        _ => Ended::Broken,
+        (None, _) => RunStatus::TimedOut,
+        (Some(Some(code)), Some(_)) if code == i32::from(exit::OK) => RunStatus::Ok,
+        (Some(Some(code)), Some(_)) if code == i32::from(exit::VIOLATION) => RunStatus::Violated,
+        (Some(Some(code)), _) if code == i32::from(exit::USAGE) => RunStatus::Refused,
+        _ => RunStatus::Broken,
     };
-    Ok(Ran { job, ended, summary, wall: began.elapsed(), dir })
+    Ok(RunResult { job, status: ended, summary, wall: start.elapsed(), dir })
 }
 
 fn tail(path: &Path) -> std::io::Result<String> {
@@ -172,7 +172,7 @@ fn tail(path: &Path) -> std::io::Result<String> {
 }
 
 /// The path of this executable, which the children also run.
-pub fn this_program() -> anyhow::Result<PathBuf> {
+pub fn current_exe() -> anyhow::Result<PathBuf> {
     std::env::current_exe().map_err(|error| anyhow::anyhow!("cannot locate the current executable: {error}"))
 }
 
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_replay_command_can_be_pasted_into_a_shell() {
+    fn replay_command_is_shell_quoted() {
         let job = Job {
             scenario: "default".into(),
             seed: 7,

@@ -12,10 +12,10 @@ pub fn program() -> PathBuf {
 /// Parses a subcommand's arguments from a string.
 pub fn parse<A: clap::Args>(line: &str) -> A {
     #[derive(Parser)]
-    struct Typed<A: clap::Args> {
+    struct TestCli<A: clap::Args> {
         #[command(flatten)]
         args: A,
     }
-    let typed = Typed::<A>::try_parse_from(std::iter::once("test").chain(line.split_whitespace()));
-    typed.unwrap_or_else(|error| panic!("{line}: {error}")).args
+    let parsed = TestCli::<A>::try_parse_from(std::iter::once("test").chain(line.split_whitespace()));
+    parsed.unwrap_or_else(|error| panic!("{line}: {error}")).args
 }

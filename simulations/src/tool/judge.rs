@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use kindred_check::{Report, judge, read_file};
+use kindred_check::{Report, check_history, read_file};
 
 use super::output::{self, Exit, Output, exit, fields, print, thousands};
 
@@ -19,7 +19,7 @@ pub fn run(args: &Args, output: Output) -> anyhow::Result<u8> {
     if events.is_empty() {
         return Err(Exit::usage(format!("{} contains no events, so there is nothing to judge", args.file.display())));
     }
-    let report = judge(&events);
+    let report = check_history(&events);
     match output {
         Output::Json => output::json(&report)?,
         Output::Table => print(text(&report, events.len())),

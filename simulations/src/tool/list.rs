@@ -8,7 +8,7 @@ use crate::faults::Fault;
 use crate::run::Network;
 use crate::scenarios;
 use crate::scenarios::file::{self, BUILT_IN};
-use crate::world::NOT_OVER_TONIC;
+use crate::world::UNSUPPORTED_OVER_TONIC;
 
 use super::output::{self, Output, exit, lines, print, table};
 
@@ -25,7 +25,7 @@ pub struct Scenario {
 }
 
 /// Descriptions of the scenarios written in Rust.
-const TOLD: [(&str, &str); 9] = [
+const RUST_SCENARIOS: [(&str, &str); 9] = [
     ("link", "Three companions link from three regions, without faults."),
     ("abroad", "The account, primary and companion are in three different regions, without faults."),
     ("crash", "Companions link while each node crashes once and loses its unsynced writes."),
@@ -42,10 +42,10 @@ pub fn scenarios() -> anyhow::Result<Vec<Scenario>> {
     let files = BUILT_IN.iter().map(|(name, text)| {
         let networks = file::Scenario::parse(text)?.networks().to_vec();
         let path = format!("simulations/scenarios/{name}.toml");
-        Ok(Scenario { name: (*name).to_owned(), about: file::head(text), networks, file: Some(path.into()) })
+        Ok(Scenario { name: (*name).to_owned(), about: file::description(text), networks, file: Some(path.into()) })
     });
     let mut all = files.collect::<anyhow::Result<Vec<_>>>()?;
-    all.extend(TOLD.map(|(name, about)| Scenario {
+    all.extend(RUST_SCENARIOS.map(|(name, about)| Scenario {
         name: name.to_owned(),
         about: about.to_owned(),
         networks: vec![Network::Tonic],
@@ -55,26 +55,26 @@ pub fn scenarios() -> anyhow::Result<Vec<Scenario>> {
 }
 
 /// Whether the scenario is written in Rust. Those check their own results and record no history.
-pub fn is_told(scenario: &str) -> bool {
-    scenarios::told(scenario).is_some()
+pub fn is_rust_scenario(scenario: &str) -> bool {
+    scenarios::find_script(scenario).is_some()
 }
 
 /// Whether the scenario supports `network`. True for an unknown scenario, so that the run reports the error.
 pub fn can_run(scenario: &str, network: Network) -> bool {
-    if is_told(scenario) {
+    if is_rust_scenario(scenario) {
         return network == Network::Tonic;
     }
     file::Scenario::find(scenario).map_or(true, |scenario| scenario.networks().contains(&network))
 }
 
 /// The faster network, if the scenario supports it.
-pub fn network_of(scenario: &str) -> Network {
+pub fn default_network(scenario: &str) -> Network {
     if can_run(scenario, Network::Messages) { Network::Messages } else { Network::Tonic }
 }
 
 /// The fault kinds that a sweep on `network` must trigger.
 pub fn fault_kinds(network: Network) -> Vec<&'static str> {
-    let possible = |fault: &&Fault| network == Network::Messages || !NOT_OVER_TONIC.contains(*fault);
+    let possible = |fault: &&Fault| network == Network::Messages || !UNSUPPORTED_OVER_TONIC.contains(*fault);
     Fault::ALL.iter().filter(possible).map(|fault| fault.word()).collect()
 }
 
@@ -85,8 +85,8 @@ pub fn run(output: Output) -> anyhow::Result<u8> {
         Output::Table => {
             let mut table = table(&["scenario", "networks", "description"]);
             for scenario in &scenarios {
-                let networks: Vec<_> = scenario.networks.iter().map(|network| network.word()).collect();
-                table.add_row([scenario.name.clone(), networks.join(", "), in_a_line(&scenario.about)]);
+                let networks: Vec<_> = scenario.networks.iter().map(|network| network.as_str()).collect();
+                table.add_row([scenario.name.clone(), networks.join(", "), first_sentence(&scenario.about)]);
             }
             print(lines(&table));
         }
@@ -95,7 +95,7 @@ pub fn run(output: Output) -> anyhow::Result<u8> {
 }
 
 /// The first sentence, truncated to fit a line.
-fn in_a_line(text: &str) -> String {
+fn first_sentence(text: &str) -> String {
     let end = text.find(". ").map_or(text.len(), |end| end + 1);
     let first = &text[..end];
     match first.char_indices().nth(LINE_CHARS) {
@@ -112,14 +112,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_scenario_in_rust_is_listed() {
-        let listed: Vec<_> = TOLD.iter().map(|(name, _)| *name).collect();
-        let known: Vec<_> = scenarios::TOLD.iter().map(|(name, _)| *name).collect();
+    fn every_rust_scenario_is_listed() {
+        let listed: Vec<_> = RUST_SCENARIOS.iter().map(|(name, _)| *name).collect();
+        let known: Vec<_> = scenarios::SCRIPTS.iter().map(|(name, _)| *name).collect();
         assert_eq!(listed, known);
     }
 
     #[test]
-    fn faults_that_a_network_cannot_have_are_not_asked_of_it() {
+    fn unsupported_faults_are_not_required() {
         let (tonic, messages) = (fault_kinds(Network::Tonic), fault_kinds(Network::Messages));
         assert!(!tonic.contains(&"message_reorder") && messages.contains(&"message_reorder"));
         assert!(tonic.contains(&"crash") && messages.len() == Fault::ALL.len());

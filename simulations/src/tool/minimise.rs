@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use serde::Serialize;
 
-use super::child::{self, Ended, Job, Ran};
-use super::summary::{Planned, Summary};
+use super::child::{self, RunStatus, Job, RunResult};
+use super::summary::{PlannedFaultSummary, Summary};
 
 /// Limits for minimising one seed.
 #[derive(Clone, Copy, Debug)]
@@ -25,11 +25,11 @@ pub struct Budget {
 
 /// A reduced set of faults that still fails.
 #[derive(Debug, Serialize)]
-pub struct Minimised {
+pub struct Reproducer {
     /// The command that replays it.
     pub replay: String,
     /// The remaining faults, in time order.
-    pub faults: Vec<Planned>,
+    pub faults: Vec<PlannedFaultSummary>,
     /// Number of faults in the original run.
     pub faults_before: usize,
     /// Runs spent on the search.
@@ -38,11 +38,11 @@ pub struct Minimised {
     pub is_least: bool,
 }
 
-impl Minimised {
+impl Reproducer {
     pub fn text(&self) -> String {
-        let least = if self.is_least { "" } else { ", may not be minimal" };
+        let caveat = if self.is_least { "" } else { ", may not be minimal" };
         let (left, before, runs) = (self.faults.len(), self.faults_before, self.runs);
-        let mut text = format!("fails with {left} of {before} faults ({runs} runs{least}): {}", self.replay);
+        let mut text = format!("fails with {left} of {before} faults ({runs} runs{caveat}): {}", self.replay);
         for fault in &self.faults {
             let at = fault.at_ms as f64 / 1000.0;
             let detail = fault.detail.as_deref().unwrap_or_default();
@@ -54,9 +54,9 @@ impl Minimised {
 }
 
 /// Runs the job once to get its fault plan, then with ever smaller subsets. Fails if the job passes.
-pub async fn minimise(program: &Path, job: &Job, dir: &Path, budget: Budget) -> anyhow::Result<Minimised> {
-    let whole = child::run(program, job.clone(), dir.join("whole"), budget.limit).await?;
-    let (Ended::Violated, Some(summary)) = (whole.ended, &whole.summary) else {
+pub async fn minimise(program: &Path, job: &Job, dir: &Path, budget: Budget) -> anyhow::Result<Reproducer> {
+    let original = child::run(program, job.clone(), dir.join("whole"), budget.limit).await?;
+    let (RunStatus::Violated, Some(summary)) = (original.status, &original.summary) else {
         return Err(anyhow::anyhow!("cannot minimise: the failure does not reproduce: {}", job.command()));
     };
     let mut plan = plan(summary);
@@ -80,16 +80,16 @@ pub async fn minimise(program: &Path, job: &Job, dir: &Path, budget: Budget) -> 
     if search.first_failing(&[Vec::new()]).await?.is_some() {
         plan.clear();
     }
-    let plan = ddmin(plan, async |candidates: &[Vec<Planned>]| search.first_failing(candidates).await).await?;
+    let plan = ddmin(plan, async |candidates: &[Vec<PlannedFaultSummary>]| search.first_failing(candidates).await).await?;
     let is_least = search.runs < budget.runs;
-    Ok(Minimised { replay: search.job_of(&plan).command(), faults: plan, faults_before, runs: search.runs, is_least })
+    Ok(Reproducer { replay: search.job_of(&plan).command(), faults: plan, faults_before, runs: search.runs, is_least })
 }
 
 /// The planned faults, plus the kinds that fired without a plan entry (knobs, or every kind in a run without a plan).
-fn plan(summary: &Summary) -> Vec<Planned> {
+fn plan(summary: &Summary) -> Vec<PlannedFaultSummary> {
     let is_planned = |kind: &String| summary.plan.iter().any(|planned| planned.fault == *kind);
     let others = summary.faults.iter().filter(|(kind, times)| **times > 0 && !is_planned(kind));
-    let others = others.map(|(kind, _)| Planned { fault: kind.clone(), ..Planned::default() });
+    let others = others.map(|(kind, _)| PlannedFaultSummary { fault: kind.clone(), ..PlannedFaultSummary::default() });
     others.chain(summary.plan.iter().cloned()).collect()
 }
 
@@ -103,12 +103,12 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    fn job_of(&self, faults: &[Planned]) -> Job {
-        Job { only_faults: Some(faults.iter().map(Planned::word).collect()), ..self.job.clone() }
+    fn job_of(&self, faults: &[PlannedFaultSummary]) -> Job {
+        Job { only_faults: Some(faults.iter().map(PlannedFaultSummary::selector).collect()), ..self.job.clone() }
     }
 
     /// Returns the index of the first candidate with which the run still fails.
-    async fn first_failing(&mut self, candidates: &[Vec<Planned>]) -> anyhow::Result<Option<usize>> {
+    async fn first_failing(&mut self, candidates: &[Vec<PlannedFaultSummary>]) -> anyhow::Result<Option<usize>> {
         let left = self.budget.runs.saturating_sub(self.runs);
         let jobs: Vec<(Job, PathBuf)> = candidates
             .iter()
@@ -119,11 +119,11 @@ impl Search<'_> {
         let (program, limit) = (self.program, self.budget.limit);
         let runs = jobs.into_iter().map(|(job, dir)| child::run(program, job, dir, limit));
         let mut runs = futures::stream::iter(runs).buffered(self.budget.jobs.max(1)).enumerate();
-        while let Some((index, ran)) = runs.next().await {
-            let ran = ran?;
+        while let Some((index, result)) = runs.next().await {
+            let result = result?;
             self.runs += 1;
-            let fails = self.is_it(&ran);
-            std::fs::remove_dir_all(&ran.dir)?;
+            let fails = self.is_same_failure(&result);
+            std::fs::remove_dir_all(&result.dir)?;
             if fails {
                 return Ok(Some(index));
             }
@@ -131,9 +131,9 @@ impl Search<'_> {
         Ok(None)
     }
 
-    fn is_it(&self, ran: &Ran) -> bool {
-        let violations = ran.summary.iter().flat_map(|summary| &summary.violations);
-        ran.ended == Ended::Violated && violations.into_iter().any(|violation| self.rules.contains(&violation.rule))
+    fn is_same_failure(&self, result: &RunResult) -> bool {
+        let violations = result.summary.iter().flat_map(|summary| &summary.violations);
+        result.status == RunStatus::Violated && violations.into_iter().any(|violation| self.rules.contains(&violation.rule))
     }
 }
 
@@ -169,12 +169,12 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn minimised(scenario: &str, runs: usize) -> anyhow::Result<Minimised> {
+    fn minimise_fake(scenario: &str, runs: usize) -> anyhow::Result<Reproducer> {
         let dir = tempfile::tempdir().unwrap();
         let job = Job { scenario: scenario.into(), seed: 1, network: "messages".into(), ..Job::default() };
         let budget = Budget { runs, limit: Duration::from_secs(20), jobs: 2 };
         let mut found = None;
-        super::super::tokio(async {
+        super::super::block_on(async {
             found = Some(minimise(&super::super::fake::program(), &job, dir.path(), budget).await?);
             Ok(0)
         })?;
@@ -182,32 +182,32 @@ mod tests {
     }
 
     #[test]
-    fn a_failing_seed_is_cut_down_to_the_faults_that_it_needs() {
-        let found = minimised("two-faults", 100).unwrap();
-        assert_eq!(found.faults.iter().map(Planned::word).collect::<Vec<_>>(), ["#2", "#5"]);
+    fn failing_seed_is_reduced_to_required_faults() {
+        let found = minimise_fake("two-faults", 100).unwrap();
+        assert_eq!(found.faults.iter().map(PlannedFaultSummary::selector).collect::<Vec<_>>(), ["#2", "#5"]);
         assert_eq!((found.faults_before, found.is_least), (10, true));
         let expected = "sim run two-faults --seed 1 --network messages --only-faults '#2,#5' --until-ms 20001";
         assert_eq!(found.replay, expected);
     }
 
     #[test]
-    fn a_seed_that_fails_without_any_fault_is_told_so() {
-        let found = minimised("always", 100).unwrap();
+    fn failure_without_faults_is_reported() {
+        let found = minimise_fake("always", 100).unwrap();
         assert!(found.faults.is_empty() && found.replay.contains("--only-faults none"), "{}", found.replay);
     }
 
     #[test]
-    fn the_search_ends_with_its_budget_and_says_so() {
-        let found = minimised("two-faults", 6).unwrap();
+    fn exhausted_budget_is_reported() {
+        let found = minimise_fake("two-faults", 6).unwrap();
         assert!(found.runs <= 6 && !found.is_least, "{}", found.text());
     }
 
     #[test]
-    fn what_does_not_fail_again_cannot_be_minimised() {
-        assert!(minimised("mixed", 100).unwrap_err().to_string().contains("does not reproduce"));
+    fn passing_seed_cannot_be_minimised() {
+        assert!(minimise_fake("mixed", 100).unwrap_err().to_string().contains("does not reproduce"));
     }
 
-    fn least(items: Vec<u32>, fails: impl Fn(&[u32]) -> bool) -> (Vec<u32>, usize) {
+    fn run_ddmin(items: Vec<u32>, fails: impl Fn(&[u32]) -> bool) -> (Vec<u32>, usize) {
         let mut tried = 0;
         let found = ddmin(items, async |candidates: &[Vec<u32>]| {
             let first = candidates.iter().position(|candidate| fails(candidate));
@@ -218,22 +218,22 @@ mod tests {
     }
 
     #[test]
-    fn of_many_faults_the_two_that_matter_are_left() {
-        let (found, tried) = least((0..64).collect(), |set| set.contains(&7) && set.contains(&50));
+    fn ddmin_finds_two_required_items() {
+        let (found, tried) = run_ddmin((0..64).collect(), |set| set.contains(&7) && set.contains(&50));
         assert_eq!(found, [7, 50]);
         assert!(tried < 80, "{tried} runs");
     }
 
     #[test]
-    fn one_guilty_fault_is_found_in_few_runs() {
-        let (found, tried) = least((0..1_000).collect(), |set| set.contains(&613));
+    fn ddmin_finds_one_item_in_few_runs() {
+        let (found, tried) = run_ddmin((0..1_000).collect(), |set| set.contains(&613));
         assert_eq!(found, [613]);
         assert!(tried < 25, "{tried} runs");
     }
 
     #[test]
-    fn when_every_fault_is_needed_all_are_left() {
-        let (found, _) = least((0..5).collect(), |set| set.len() == 5);
+    fn ddmin_keeps_all_required_items() {
+        let (found, _) = run_ddmin((0..5).collect(), |set| set.len() == 5);
         assert_eq!(found, [0, 1, 2, 3, 4]);
     }
 }

@@ -73,10 +73,10 @@ pub fn main() -> ExitCode {
     let Cli { command, output } = Cli::parse();
     let done = match command {
         Command::Run(args) => run::run(args, output),
-        Command::Sweep(args) => tokio(sweep::run(args, output)),
-        Command::Twice(args) => tokio(twice::run(args, output)),
-        Command::Explain(args) => tokio(explain::run(args, output)),
-        Command::Mutants(args) => tokio(mutants::run(args, output)),
+        Command::Sweep(args) => block_on(sweep::run(args, output)),
+        Command::Twice(args) => block_on(twice::run(args, output)),
+        Command::Explain(args) => block_on(explain::run(args, output)),
+        Command::Mutants(args) => block_on(mutants::run(args, output)),
         Command::Scenarios => list::run(output),
         Command::Judge(args) => judge::run(&args, output),
     };
@@ -84,6 +84,6 @@ pub fn main() -> ExitCode {
 }
 
 /// Runs a subcommand that waits for child processes. `sim run` does not use it, because a world has its own runtimes.
-fn tokio(command: impl Future<Output = anyhow::Result<u8>>) -> anyhow::Result<u8> {
+fn block_on(command: impl Future<Output = anyhow::Result<u8>>) -> anyhow::Result<u8> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
 }

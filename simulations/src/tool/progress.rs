@@ -16,10 +16,10 @@ pub struct Progress {
 
 impl Progress {
     /// `unit` names what is counted, such as "seeds".
-    pub fn new(total: u64, what: &str) -> Self {
+    pub fn new(total: u64, unit: &str) -> Self {
         let on_terminal = std::io::stderr().is_terminal();
         let bar = if on_terminal { ProgressBar::new(total) } else { ProgressBar::hidden() };
-        let template = format!("{{bar:24}} {{pos}}/{{len}} {what} · {{msg}} · {{eta}} left");
+        let template = format!("{{bar:24}} {{pos}}/{{len}} {unit} · {{msg}} · {{eta}} left");
         if let Ok(style) = ProgressStyle::with_template(&template) {
             bar.set_style(style);
         }
@@ -37,12 +37,12 @@ impl Progress {
     }
 
     /// Prints a message above the bar.
-    pub fn say(&self, text: &str) {
+    pub fn println(&self, text: &str) {
         self.bar.suspend(|| eprintln!("{text}"));
     }
 
     /// Removes the bar.
-    pub fn end(&self) {
+    pub fn finish(&self) {
         self.bar.finish_and_clear();
     }
 }

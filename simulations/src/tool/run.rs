@@ -7,7 +7,7 @@ use crate::trace;
 
 use super::child::{Job, NONE};
 use super::list;
-use super::output::{self, Exit, Output, exit, fields, print, span, thousands};
+use super::output::{self, Exit, Output, exit, fields, print, duration, thousands};
 use super::summary::Summary;
 
 /// The filter for `--trace` without a value.
@@ -34,7 +34,7 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     #[command(flatten)]
-    faults: Faults,
+    faults: FaultArgs,
     /// Print events that match this `tracing` filter, with simulated time.
     #[arg(long, value_name = "FILTER", num_args = 0..=1, default_missing_value = TRACE_DEFAULT)]
     trace: Option<String>,
@@ -42,7 +42,7 @@ pub struct Args {
 
 /// Selects which of a seed's faults are injected.
 #[derive(clap::Args, Clone, Default)]
-pub struct Faults {
+pub struct FaultArgs {
     /// Inject only these faults, by kind or plan index (`pause,#12`), or `none`. Random draws are unaffected.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     only_faults: Option<Vec<String>>,
@@ -54,7 +54,7 @@ pub struct Faults {
     pub until_ms: Option<u64>,
 }
 
-impl Faults {
+impl FaultArgs {
     /// The `--only-faults` list. An empty list disables all faults.
     pub fn only(&self) -> Option<Vec<String>> {
         let chosen =
@@ -67,11 +67,11 @@ pub fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     if args.trace.is_some() && output == Output::Json {
         return Err(Exit::usage("--trace and --output json both write to standard output; choose one"));
     }
-    let network = args.network.unwrap_or_else(|| list::network_of(&args.scenario));
+    let network = args.network.unwrap_or_else(|| list::default_network(&args.scenario));
     let job = Job {
         scenario: args.scenario.clone(),
         seed: args.seed,
-        network: network.word().to_owned(),
+        network: network.as_str().to_owned(),
         mutant: args.mutant.clone(),
         only_faults: args.faults.only(),
         without_faults: args.faults.without_faults.clone(),
@@ -81,7 +81,7 @@ pub fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     if let Some(filter) = &args.trace {
         trace::init(filter);
     }
-    let asked = run::Args {
+    let run_args = run::Args {
         scenario: args.scenario,
         seed: args.seed,
         network,
@@ -92,7 +92,7 @@ pub fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         until_ms: args.faults.until_ms,
     };
     // The panic message is already on standard error. The exit code distinguishes a panic from a violation.
-    let Ok(summary) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run::run(&asked))) else {
+    let Ok(summary) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run::run(&run_args))) else {
         return Err(Exit::broken(format!("the run panicked; replay: {}", job.command())));
     };
     if let Some(misuse) = summary.misuse {
@@ -124,7 +124,7 @@ fn text(summary: &Summary, job: &Job) -> String {
     let kinds: Vec<_> = kinds.into_iter().map(|(kind, times)| format!("{kind} {}", thousands(*times))).collect();
     let mut text = fields(&[
         ("run", job.command().trim_start_matches("sim run ").to_owned()),
-        ("simulated", span(summary.simulated_ms)),
+        ("simulated", duration(summary.simulated_ms)),
         ("operations", operations),
         (
             "faults",
@@ -148,9 +148,9 @@ fn text(summary: &Summary, job: &Job) -> String {
         return text;
     }
     let command = job.command();
-    let smaller = command.replacen("sim run", "sim sweep", 1).replacen("--seed ", "--seeds ", 1);
-    let look = command.replacen("sim run", "sim explain", 1);
-    text.push_str(&format!("\nreplay    {command}\nminimise  {smaller}\nexplain   {look}\n"));
+    let minimise = command.replacen("sim run", "sim sweep", 1).replacen("--seed ", "--seeds ", 1);
+    let explain = command.replacen("sim run", "sim explain", 1);
+    text.push_str(&format!("\nreplay    {command}\nminimise  {minimise}\nexplain   {explain}\n"));
     text.push_str(&match &summary.broken {
         Some(broken) => format!("failed: {} violations, and the run did not complete: {broken}\n", summary.violations.len()),
         None => format!("failed: {} violations\n", summary.violations.len()),

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_ends_of_a_range_run() {
+    fn range_is_inclusive() {
         let seeds: Seeds = "3..5".parse().expect("a range");
         assert_eq!(seeds.iter().collect::<Vec<_>>(), [3, 4, 5]);
         assert_eq!(seeds.count(), 3);
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_range_is_refused_with_a_hint() {
+    fn invalid_range_is_rejected() {
         for bad in ["", "a", "5..3", "1..", "..", "0..18446744073709551615"] {
             let error = bad.parse::<Seeds>().expect_err(bad);
             assert!(error.contains(bad), "{error}");

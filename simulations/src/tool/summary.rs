@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::explain::words;
-pub use crate::summary::{Counts, Planned, Summary, Violation};
+pub use crate::summary::{OutcomeCounts, PlannedFaultSummary, Summary, Violation};
 
 pub const FILE: &str = "summary.json";
 pub const HISTORY: &str = "history.jsonl";

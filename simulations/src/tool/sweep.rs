@@ -9,19 +9,19 @@ use tokio::time::Instant;
 
 use crate::run::Network;
 
-use super::child::{self, Ended, Job, Ran};
+use super::child::{self, RunStatus, Job, RunResult};
 use super::list;
-use super::minimise::{self, Minimised};
-use super::output::{self, Exit, Output, exit, print, span, thousands};
+use super::minimise::{self, Reproducer};
+use super::output::{self, Exit, Output, exit, print, duration, thousands};
 use super::progress::Progress;
-use super::run::Faults;
+use super::run::FaultArgs;
 use super::seeds::Seeds;
 use super::summary::Violation;
 use super::totals::{Gate, Totals};
 use crate::scenarios::file::Scenario;
 
 /// Maximum number of violations reported per failing seed.
-const VIOLATIONS_TOLD_MAX: usize = 5;
+const VIOLATIONS_SHOWN_MAX: usize = 5;
 /// The stop reason after Ctrl-C.
 const INTERRUPTED: &str = "interrupted";
 /// Name of the report in the `--out` directory.
@@ -71,7 +71,7 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     #[command(flatten)]
-    faults: Faults,
+    faults: FaultArgs,
 }
 
 /// The result of a sweep, as written to the JSON report.
@@ -107,7 +107,7 @@ pub struct Report {
 #[derive(Debug, Serialize)]
 pub struct Failure {
     pub seed: u64,
-    pub ended: Ended,
+    pub ended: RunStatus,
     /// One-line description.
     pub what: String,
     /// The first few violations.
@@ -118,7 +118,7 @@ pub struct Failure {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub minimised: Option<Minimised>,
+    pub minimised: Option<Reproducer>,
     #[serde(skip)]
     job: Job,
 }
@@ -126,14 +126,14 @@ pub struct Failure {
 /// Runs the sweep and prints its summary.
 pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     let gates = gates(args.gates.as_deref(), &args.scenario)?;
-    let program = child::this_program()?;
+    let program = child::current_exe()?;
     let scratch = tempfile::tempdir()?;
     let mut report = sweep(&args, &program, scratch.path()).await?;
-    report.gates_failed = report.totals.fails(&gates);
+    report.gates_failed = report.totals.failed_gates(&gates);
     let interrupted = report.stopped.as_deref() == Some(INTERRUPTED);
     report.passed = report.failures.is_empty() && report.gates_failed.is_empty() && !interrupted;
     let limit = Duration::from_secs(args.seed_limit);
-    let violated = report.failures.iter_mut().filter(|failure| failure.ended == Ended::Violated);
+    let violated = report.failures.iter_mut().filter(|failure| failure.ended == RunStatus::Violated);
     for failure in violated.take(args.minimise) {
         let budget = minimise::Budget { runs: args.minimise_runs, limit, jobs: report.jobs };
         let dir = scratch.path().join(format!("minimise-{}", failure.seed));
@@ -153,21 +153,21 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         Output::Json => output::json(&report)?,
         Output::Table => print(text(&report)),
     }
-    Ok(code(&report))
+    Ok(exit_code(&report))
 }
 
-fn gates(asked: Option<&[String]>, scenario: &str) -> anyhow::Result<Vec<Gate>> {
+fn gates(requested: Option<&[String]>, scenario: &str) -> anyhow::Result<Vec<Gate>> {
     use clap::ValueEnum as _;
-    let Some(asked) = asked else {
+    let Some(requested) = requested else {
         return Ok(match Scenario::find(scenario) {
-            _ if list::is_told(scenario) => Vec::new(),
+            _ if list::is_rust_scenario(scenario) => Vec::new(),
             Ok(file) if file.is_swarm() => Gate::value_variants().to_vec(),
             // Each step has its own expected result.
-            Ok(file) if file.is_story() => Vec::new(),
+            Ok(file) if file.is_scripted() => Vec::new(),
             _ => vec![Gate::Operations],
         });
     };
-    let named = asked.iter().filter(|word| !word.is_empty() && *word != "none");
+    let named = requested.iter().filter(|word| !word.is_empty() && *word != "none");
     let gate = |word: &String| {
         Gate::from_str(word, true).map_err(|_| {
             Exit::usage(format!("unknown gate `{word}`: expected faults, points, operations, leaders, snapshots or none"))
@@ -178,7 +178,7 @@ fn gates(asked: Option<&[String]>, scenario: &str) -> anyhow::Result<Vec<Gate>> 
 
 async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Report> {
     let jobs = args.jobs.unwrap_or_else(child::cores).max(1);
-    let began = Instant::now();
+    let start = Instant::now();
     let limit = Duration::from_secs(args.seed_limit);
     let kinds = list::fault_kinds(network(args));
     let (mut totals, mut failures) = (Totals::new(&kinds), Vec::new());
@@ -193,40 +193,40 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
             let Some(seed) = seeds.next() else { break };
             running.push(child::run(program, job(args, seed), scratch.join(seed.to_string()), limit));
         }
-        let ran = tokio::select! {
+        let result = tokio::select! {
             biased;
             _ = &mut interrupt => {
                 stopped = Some(INTERRUPTED.to_owned());
                 break;
             }
-            ran = running.next() => match ran {
-                Some(ran) => ran?,
+            result = running.next() => match result {
+                Some(result) => result?,
                 None => break,
             },
         };
-        if ran.ended == Ended::Refused {
-            return Err(Exit::usage(ran.trouble().trim_start_matches("sim: ").to_owned()));
+        if result.status == RunStatus::Refused {
+            return Err(Exit::usage(result.failure_message().trim_start_matches("sim: ").to_owned()));
         }
-        totals.add(&ran);
-        if !matches!(ran.ended, Ended::Ok) {
-            let failure = failed(&ran, keep.as_deref())?;
-            progress.say(&format!("seed {} {}: {}\n  {}", ran.job.seed, said(ran.ended), failure.what, failure.replay));
+        totals.add(&result);
+        if !matches!(result.status, RunStatus::Ok) {
+            let failure = record_failure(&result, keep.as_deref())?;
+            progress.println(&format!("seed {} {}: {}\n  {}", result.job.seed, status_text(result.status), failure.what, failure.replay));
             failures.push(failure);
         }
-        progress.step(status(&totals, began.elapsed()));
-        std::fs::remove_dir_all(&ran.dir)?;
+        progress.step(status(&totals, start.elapsed()));
+        std::fs::remove_dir_all(&result.dir)?;
         if stopped.is_none() {
-            stopped = enough(args, failures.len() as u64, began.elapsed());
+            stopped = stop_reason(args, failures.len() as u64, start.elapsed());
         }
     }
-    progress.end();
+    progress.finish();
     failures.sort_by_key(|failure| failure.seed);
-    let wall_s = began.elapsed().as_secs_f64();
+    let wall_s = start.elapsed().as_secs_f64();
     Ok(Report {
         command: output::command_line(),
         commit: output::commit(),
         scenario: args.scenario.clone(),
-        network: network(args).word().to_owned(),
+        network: network(args).as_str().to_owned(),
         mutant: args.mutant.clone(),
         seeds: args.seeds.to_string(),
         passed: false,
@@ -241,7 +241,7 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
 }
 
 /// Returns the reason to start no more seeds, if there is one.
-fn enough(args: &Args, failures: u64, elapsed: Duration) -> Option<String> {
+fn stop_reason(args: &Args, failures: u64, elapsed: Duration) -> Option<String> {
     if failures >= args.failures_max {
         return Some(format!("{failures} seeds failed (--failures-max)"));
     }
@@ -250,14 +250,14 @@ fn enough(args: &Args, failures: u64, elapsed: Duration) -> Option<String> {
 }
 
 fn network(args: &Args) -> Network {
-    args.network.unwrap_or_else(|| list::network_of(&args.scenario))
+    args.network.unwrap_or_else(|| list::default_network(&args.scenario))
 }
 
 fn job(args: &Args, seed: u64) -> Job {
     Job {
         scenario: args.scenario.clone(),
         seed,
-        network: network(args).word().to_owned(),
+        network: network(args).as_str().to_owned(),
         mutant: args.mutant.clone(),
         only_faults: args.faults.only(),
         without_faults: args.faults.without_faults.clone(),
@@ -266,25 +266,25 @@ fn job(args: &Args, seed: u64) -> Job {
     }
 }
 
-fn failed(ran: &Ran, keep: Option<&Path>) -> anyhow::Result<Failure> {
+fn record_failure(result: &RunResult, keep: Option<&Path>) -> anyhow::Result<Failure> {
     let kept = match keep {
         Some(keep) => {
-            let to = keep.join(format!("seed-{}", ran.job.seed));
-            copy_dir(&ran.dir, &to)?;
+            let to = keep.join(format!("seed-{}", result.job.seed));
+            copy_dir(&result.dir, &to)?;
             Some(to)
         }
         None => None,
     };
-    let violations = ran.summary.iter().flat_map(|summary| &summary.violations);
+    let violations = result.summary.iter().flat_map(|summary| &summary.violations);
     Ok(Failure {
-        seed: ran.job.seed,
-        ended: ran.ended,
-        what: ran.trouble(),
-        violations: violations.take(VIOLATIONS_TOLD_MAX).cloned().collect(),
-        replay: ran.job.command(),
+        seed: result.job.seed,
+        ended: result.status,
+        what: result.failure_message(),
+        violations: violations.take(VIOLATIONS_SHOWN_MAX).cloned().collect(),
+        replay: result.job.command(),
         kept,
         minimised: None,
-        job: ran.job.clone(),
+        job: result.job.clone(),
     })
 }
 
@@ -303,17 +303,17 @@ pub fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
 fn status(totals: &Totals, elapsed: Duration) -> String {
     let rate = totals.simulated_ms as f64 / 1000.0 / elapsed.as_secs_f64().max(0.001);
     let broken = if totals.broken > 0 { format!(", {} incomplete", totals.broken) } else { String::new() };
-    let (simulated, faults) = (span(totals.simulated_ms), thousands(totals.faults_total()));
+    let (simulated, faults) = (duration(totals.simulated_ms), thousands(totals.faults_total()));
     format!("{} failed{broken} · {simulated} simulated, {rate:.0} s/s · {faults} faults", totals.violated)
 }
 
-fn said(ended: Ended) -> &'static str {
+fn status_text(ended: RunStatus) -> &'static str {
     match ended {
-        Ended::Ok => "passed",
-        Ended::Violated => "violated an invariant",
-        Ended::Refused => "was rejected",
-        Ended::Broken => "crashed",
-        Ended::TimedOut => "timed out",
+        RunStatus::Ok => "passed",
+        RunStatus::Violated => "violated an invariant",
+        RunStatus::Refused => "was rejected",
+        RunStatus::Broken => "crashed",
+        RunStatus::TimedOut => "timed out",
     }
 }
 
@@ -327,7 +327,7 @@ fn text(report: &Report) -> String {
         text.push_str(&format!(
             "seed {} {}: {}\n  {}\n",
             failure.seed,
-            said(failure.ended),
+            status_text(failure.ended),
             failure.what,
             failure.replay
         ));
@@ -344,13 +344,13 @@ fn text(report: &Report) -> String {
     for gate in &report.gates_failed {
         text.push_str(&format!("gate failed: {gate}\n"));
     }
-    let wall = span((report.wall_s * 1000.0) as u64);
+    let wall = duration((report.wall_s * 1000.0) as u64);
     text.push_str(&format!("{} in {wall}, {} processes\n", if report.passed { "ok" } else { "failed" }, report.jobs));
     text
 }
 
 /// A violation takes precedence over an incomplete run, and that over a failed gate.
-fn code(report: &Report) -> u8 {
+fn exit_code(report: &Report) -> u8 {
     if report.totals.violated > 0 {
         exit::VIOLATION
     } else if report.totals.broken > 0 || report.stopped.as_deref() == Some(INTERRUPTED) {
@@ -365,71 +365,71 @@ fn code(report: &Report) -> u8 {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use super::super::{fake, tokio};
+    use super::super::{fake, block_on};
     use super::*;
 
-    fn swept(line: &str) -> Report {
+    fn sweep_fake(line: &str) -> Report {
         let scratch = tempfile::tempdir().unwrap();
         let args: Args = fake::parse(line);
         let mut report = None;
-        tokio(async {
+        block_on(async {
             report = Some(sweep(&args, &fake::program(), scratch.path()).await?);
             Ok(0)
         })
         .unwrap();
         let mut report = report.unwrap();
-        report.gates_failed = report.totals.fails(&gates(args.gates.as_deref(), &args.scenario).unwrap());
+        report.gates_failed = report.totals.failed_gates(&gates(args.gates.as_deref(), &args.scenario).unwrap());
         report
     }
 
     #[test]
-    fn a_violation_a_panic_and_a_run_without_end_are_told_apart() {
-        let report = swept("mixed --seeds 1..8 --jobs 2 --seed-limit 2");
-        let told: Vec<_> = report.failures.iter().map(|failure| (failure.seed, failure.ended)).collect();
-        assert_eq!(told, [(3, Ended::Violated), (5, Ended::Broken), (7, Ended::TimedOut)]);
+    fn violation_panic_and_timeout_are_distinguished() {
+        let report = sweep_fake("mixed --seeds 1..8 --jobs 2 --seed-limit 2");
+        let statuses: Vec<_> = report.failures.iter().map(|failure| (failure.seed, failure.ended)).collect();
+        assert_eq!(statuses, [(3, RunStatus::Violated), (5, RunStatus::Broken), (7, RunStatus::TimedOut)]);
         assert!(report.failures[1].what.contains("broken on purpose"), "{}", report.failures[1].what);
         assert_eq!((report.totals.runs, report.totals.ok, report.totals.faults["pause"]), (8, 5, 60));
-        assert_eq!(code(&report), exit::VIOLATION);
+        assert_eq!(exit_code(&report), exit::VIOLATION);
         assert_eq!(report.failures[0].replay, "sim run mixed --seed 3 --network messages");
     }
 
     #[test]
-    fn a_run_that_broke_is_no_success() {
-        assert_eq!(code(&swept("mixed --seeds 4..6")), exit::BROKEN);
-        assert_eq!(code(&swept("mixed --seeds 1..2")), exit::OK);
+    fn crashed_run_fails_the_sweep() {
+        assert_eq!(exit_code(&sweep_fake("mixed --seeds 4..6")), exit::BROKEN);
+        assert_eq!(exit_code(&sweep_fake("mixed --seeds 1..2")), exit::OK);
     }
 
     #[test]
-    fn a_sweep_in_which_a_fault_never_fired_proves_nothing() {
-        let report = swept("mixed --seeds 1..2 --gates operations,leaders,snapshots");
-        assert_eq!(code(&report), exit::OK);
-        let mut report = swept("mixed --seeds 1..2 --gates faults");
+    fn unfired_fault_fails_the_gate() {
+        let report = sweep_fake("mixed --seeds 1..2 --gates operations,leaders,snapshots");
+        assert_eq!(exit_code(&report), exit::OK);
+        let mut report = sweep_fake("mixed --seeds 1..2 --gates faults");
         report.totals.faults.insert("wipe".to_owned(), 0);
-        report.gates_failed = report.totals.fails(&[Gate::Faults]);
-        assert_eq!(code(&report), exit::VACUOUS);
+        report.gates_failed = report.totals.failed_gates(&[Gate::Faults]);
+        assert_eq!(exit_code(&report), exit::VACUOUS);
         assert!(text(&report).contains("gate failed: faults: these kinds never fired:"), "{}", text(&report));
     }
 
     #[test]
-    fn a_sweep_stops_once_enough_has_failed() {
-        let report = swept("always --seeds 1..50 --jobs 1 --failures-max 4");
+    fn sweep_stops_at_failures_max() {
+        let report = sweep_fake("always --seeds 1..50 --jobs 1 --failures-max 4");
         assert_eq!((report.totals.runs, report.failures.len()), (4, 4));
         assert!(report.stopped.unwrap().contains("--failures-max"));
     }
 
     #[test]
-    fn what_failing_seeds_left_behind_is_kept() {
+    fn output_of_failing_seeds_is_saved() {
         let keep = tempfile::tempdir().unwrap();
-        let report = swept(&format!("mixed --seeds 2..3 --keep-failures {}", keep.path().display()));
+        let report = sweep_fake(&format!("mixed --seeds 2..3 --keep-failures {}", keep.path().display()));
         let kept = report.failures[0].kept.clone().unwrap();
         assert_eq!(super::super::summary::Summary::read(&kept).unwrap().seed, 3);
         assert!(!keep.path().join("seed-2").exists());
     }
 
     #[test]
-    fn a_command_line_that_runs_refuse_ends_the_sweep_with_their_words() {
+    fn child_usage_error_aborts_the_sweep() {
         let (scratch, args) = (tempfile::tempdir().unwrap(), fake::parse::<Args>("refused --seeds 1..3"));
-        let error = tokio(async { sweep(&args, &fake::program(), scratch.path()).await.map(|_| 0) }).unwrap_err();
+        let error = block_on(async { sweep(&args, &fake::program(), scratch.path()).await.map(|_| 0) }).unwrap_err();
         assert_eq!(error.downcast_ref::<Exit>().map(|exit| exit.code), Some(exit::USAGE));
         assert!(error.to_string().contains("no scenario of that name"), "{error}");
     }

@@ -6,10 +6,10 @@ use clap::ValueEnum;
 use kindred_check::Operation;
 use serde::Serialize;
 
-use super::child::{Ended, Ran};
-use super::output::{fields, lines, span, table, thousands};
-use super::summary::Counts;
-use crate::faults::POINTS;
+use super::child::{RunStatus, RunResult};
+use super::output::{fields, lines, duration, table, thousands};
+use super::summary::OutcomeCounts;
+use crate::faults::FAILPOINTS;
 
 /// Sums over runs. Incomplete and vacuous runs are counted but add nothing to the other figures.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -28,7 +28,7 @@ pub struct Totals {
     /// Crashes by failpoint, including failpoints that never fired.
     pub points: BTreeMap<String, u64>,
     /// Operations by name and outcome.
-    pub operations: BTreeMap<String, Counts>,
+    pub operations: BTreeMap<String, OutcomeCounts>,
     pub leader_changes: u64,
     pub snapshots_installed: u64,
     pub restarts: u64,
@@ -55,24 +55,24 @@ impl Totals {
     /// Starts with a zero count for each of these fault kinds.
     pub fn new(kinds: &[&str]) -> Self {
         let none = |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), 0)).collect();
-        Self { faults: none(kinds), points: none(&POINTS), ..Self::default() }
+        Self { faults: none(kinds), points: none(&FAILPOINTS), ..Self::default() }
     }
 
-    pub fn add(&mut self, ran: &Ran) {
+    pub fn add(&mut self, result: &RunResult) {
         self.runs += 1;
-        match ran.ended {
-            Ended::Ok if ran.summary.as_ref().is_some_and(|summary| summary.vacuous) => {
+        match result.status {
+            RunStatus::Ok if result.summary.as_ref().is_some_and(|summary| summary.vacuous) => {
                 self.vacuous += 1;
                 return;
             }
-            Ended::Ok => self.ok += 1,
-            Ended::Violated => self.violated += 1,
-            Ended::Broken | Ended::TimedOut | Ended::Refused => {
+            RunStatus::Ok => self.ok += 1,
+            RunStatus::Violated => self.violated += 1,
+            RunStatus::Broken | RunStatus::TimedOut | RunStatus::Refused => {
                 self.broken += 1;
                 return;
             }
         }
-        let Some(summary) = &ran.summary else { return };
+        let Some(summary) = &result.summary else { return };
         self.simulated_ms += summary.simulated_ms;
         self.leader_changes += summary.leader_changes;
         self.snapshots_installed += summary.snapshots_installed;
@@ -94,40 +94,40 @@ impl Totals {
     }
 
     /// Sums the operations sent to nodes. Gateway-local checks are excluded, because they succeed during any outage.
-    pub fn operations_total(&self) -> Counts {
-        let mut total = Counts::default();
-        let of_nodes = self.operations.iter().filter(|(op, _)| !Operation::AT_GATEWAYS.contains(&op.as_str()));
+    pub fn operations_total(&self) -> OutcomeCounts {
+        let mut total = OutcomeCounts::default();
+        let of_nodes = self.operations.iter().filter(|(op, _)| !Operation::GATEWAY_LOCAL.contains(&op.as_str()));
         of_nodes.for_each(|(_, counts)| total.add(*counts));
         total
     }
 
     /// Returns a message for each gate that failed.
-    pub fn fails(&self, gates: &[Gate]) -> Vec<String> {
-        let mut fails = Vec::new();
-        let silent = |all: &BTreeMap<String, u64>| -> String {
+    pub fn failed_gates(&self, gates: &[Gate]) -> Vec<String> {
+        let mut failures = Vec::new();
+        let unfired = |all: &BTreeMap<String, u64>| -> String {
             all.iter().filter(|(_, times)| **times == 0).map(|(name, _)| &**name).collect::<Vec<_>>().join(", ")
         };
-        let (kinds, points) = (silent(&self.faults), silent(&self.points));
+        let (kinds, points) = (unfired(&self.faults), unfired(&self.points));
         if gates.contains(&Gate::Faults) && !kinds.is_empty() {
-            fails.push(format!("faults: these kinds never fired: {kinds}"));
+            failures.push(format!("faults: these kinds never fired: {kinds}"));
         }
         if gates.contains(&Gate::Points) && !points.is_empty() {
-            fails.push(format!("points: these failpoints never fired: {points}"));
+            failures.push(format!("points: these failpoints never fired: {points}"));
         }
         let total = self.operations_total();
         if gates.contains(&Gate::Operations) && total.ok * 2 < total.total().max(1) {
-            fails.push(format!("operations: only {} of {} succeeded, fewer than half", total.ok, total.total()));
+            failures.push(format!("operations: only {} of {} succeeded, fewer than half", total.ok, total.total()));
         }
         if gates.contains(&Gate::Operations) && 2 * self.vacuous > self.runs {
-            fails.push(format!("operations: {} of {} runs were vacuous (fewer than half of their operations succeeded)", self.vacuous, self.runs));
+            failures.push(format!("operations: {} of {} runs were vacuous (fewer than half of their operations succeeded)", self.vacuous, self.runs));
         }
         if gates.contains(&Gate::Leaders) && self.leader_changes == 0 {
-            fails.push("leaders: no shard changed leader".to_owned());
+            failures.push("leaders: no shard changed leader".to_owned());
         }
         if gates.contains(&Gate::Snapshots) && self.snapshots_installed == 0 {
-            fails.push("snapshots: no replica installed a snapshot".to_owned());
+            failures.push("snapshots: no replica installed a snapshot".to_owned());
         }
-        fails
+        failures
     }
 
     /// Formats the totals and the tables of operations and faults.
@@ -144,7 +144,7 @@ impl Totals {
                     thousands(self.vacuous)
                 ),
             ),
-            ("simulated", format!("{}, {rate:.0} s per second", span(self.simulated_ms))),
+            ("simulated", format!("{}, {rate:.0} s per second", duration(self.simulated_ms))),
             ("leader changes", thousands(self.leader_changes)),
             ("snapshots installed", thousands(self.snapshots_installed)),
             ("restarts", thousands(self.restarts)),
@@ -183,32 +183,32 @@ mod tests {
 
     const ALL: [Gate; 5] = [Gate::Faults, Gate::Points, Gate::Operations, Gate::Leaders, Gate::Snapshots];
 
-    fn ran(ended: Ended, change: impl FnOnce(&mut Summary)) -> Ran {
+    fn run_result(status: RunStatus, change: impl FnOnce(&mut Summary)) -> RunResult {
         let mut summary =
             Summary { simulated_ms: 1_000, leader_changes: 2, snapshots_installed: 1, ..Summary::default() };
         summary.faults = [("pause".to_owned(), 3)].into();
-        summary.points = POINTS.iter().map(|point| ((*point).to_owned(), 1)).collect();
-        summary.operations = [("list".to_owned(), Counts { ok: 5, refused: 3, unknown: 1 })].into();
+        summary.points = FAILPOINTS.iter().map(|point| ((*point).to_owned(), 1)).collect();
+        summary.operations = [("list".to_owned(), OutcomeCounts { ok: 5, refused: 3, unknown: 1 })].into();
         change(&mut summary);
-        Ran { job: Job::default(), ended, summary: Some(summary), wall: Duration::ZERO, dir: "".into() }
+        RunResult { job: Job::default(), status, summary: Some(summary), wall: Duration::ZERO, dir: "".into() }
     }
 
     fn fails(kinds: &[&str], change: impl FnOnce(&mut Summary)) -> Vec<String> {
         let mut totals = Totals::new(kinds);
-        totals.add(&ran(Ended::Ok, change));
-        totals.fails(&ALL)
+        totals.add(&run_result(RunStatus::Ok, change));
+        totals.failed_gates(&ALL)
     }
 
     #[test]
-    fn a_sweep_in_which_everything_happened_passes_every_gate() {
+    fn full_coverage_passes_every_gate() {
         assert_eq!(fails(&["pause"], |_| ()), [""; 0]);
     }
 
     #[test]
-    fn each_gate_closes_for_its_own_reason() {
-        let one = |fails: Vec<String>, word: &str| {
-            assert_eq!(fails.len(), 1, "{fails:?}");
-            assert!(fails[0].contains(word), "{fails:?}");
+    fn each_gate_fails_independently() {
+        let one = |failures: Vec<String>, word: &str| {
+            assert_eq!(failures.len(), 1, "{failures:?}");
+            assert!(failures[0].contains(word), "{failures:?}");
         };
         one(fails(&["pause", "wipe"], |_| ()), "wipe");
         one(fails(&["pause"], |s| _ = s.points.remove("purge.mid")), "purge.mid");
@@ -216,7 +216,7 @@ mod tests {
         one(fails(&["pause"], |s| s.snapshots_installed = 0), "snapshots");
         one(
             fails(&["pause"], |s| {
-                s.operations = [("list".to_owned(), Counts { ok: 4, refused: 5, unknown: 0 })].into()
+                s.operations = [("list".to_owned(), OutcomeCounts { ok: 4, refused: 5, unknown: 0 })].into()
             }),
             "4 of 9",
         );
@@ -224,30 +224,30 @@ mod tests {
     }
 
     #[test]
-    fn what_gateways_say_by_themselves_makes_no_sweep_count() {
-        let fails = fails(&["pause"], |s| {
-            s.operations.insert("list".to_owned(), Counts { ok: 1, refused: 2, unknown: 0 });
-            s.operations.insert("check".to_owned(), Counts { ok: 9, refused: 0, unknown: 0 });
+    fn gateway_local_checks_do_not_count() {
+        let failures = fails(&["pause"], |s| {
+            s.operations.insert("list".to_owned(), OutcomeCounts { ok: 1, refused: 2, unknown: 0 });
+            s.operations.insert("check".to_owned(), OutcomeCounts { ok: 9, refused: 0, unknown: 0 });
         });
-        assert!(fails.len() == 1 && fails[0].contains("1 of 3"), "{fails:?}");
+        assert!(failures.len() == 1 && failures[0].contains("1 of 3"), "{failures:?}");
     }
 
     #[test]
-    fn a_sweep_of_mostly_vacuous_runs_proves_nothing() {
+    fn mostly_vacuous_sweep_fails() {
         let mut totals = Totals::new(&["pause"]);
-        totals.add(&ran(Ended::Ok, |_| ()));
+        totals.add(&run_result(RunStatus::Ok, |_| ()));
         for vacuous in 1..=2 {
-            totals.add(&ran(Ended::Ok, |summary| summary.vacuous = true));
-            assert_eq!(totals.fails(&ALL).len(), usize::from(vacuous == 2), "{:?}", totals.fails(&ALL));
+            totals.add(&run_result(RunStatus::Ok, |summary| summary.vacuous = true));
+            assert_eq!(totals.failed_gates(&ALL).len(), usize::from(vacuous == 2), "{:?}", totals.failed_gates(&ALL));
         }
     }
 
     #[test]
-    fn runs_that_are_no_verdict_are_counted_and_nothing_of_them_is_added() {
+    fn incomplete_and_vacuous_runs_are_only_counted() {
         let mut totals = Totals::new(&["pause"]);
-        totals.add(&ran(Ended::TimedOut, |_| ()));
-        totals.add(&ran(Ended::Ok, |summary| summary.vacuous = true));
-        totals.add(&ran(Ended::Violated, |_| ()));
+        totals.add(&run_result(RunStatus::TimedOut, |_| ()));
+        totals.add(&run_result(RunStatus::Ok, |summary| summary.vacuous = true));
+        totals.add(&run_result(RunStatus::Violated, |_| ()));
         let Totals { runs, ok, violated, broken, vacuous, simulated_ms, .. } = totals;
         assert_eq!((runs, ok, violated, broken, vacuous, simulated_ms), (3, 0, 1, 1, 1, 1_000));
     }

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::run::Network;
 
-use super::child::{self, Ended, Job, Ran, TRACE_FILE};
+use super::child::{self, RunStatus, Job, RunResult, TRACE_FILE};
 use super::output::{self, Exit, Output, exit, print};
 use super::progress::Progress;
 use super::run::TRACE_DEFAULT;
@@ -79,7 +79,7 @@ struct Pair {
     network: String,
     identical: bool,
     /// The worse status of the two runs.
-    ended: Ended,
+    ended: RunStatus,
     /// Lines compared.
     lines: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -106,11 +106,11 @@ struct Difference {
 }
 
 pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
-    let program = child::this_program()?;
+    let program = child::current_exe()?;
     let scratch = tempfile::tempdir()?;
     let limit = Duration::from_secs(args.seed_limit);
     let jobs = jobs(&args)?;
-    let at_a_time = args.jobs.unwrap_or_else(child::cores).max(1);
+    let parallelism = args.jobs.unwrap_or_else(child::cores).max(1);
     let mut progress = Progress::new(jobs.len() as u64, "seeds, each twice");
     let mut pairs: Vec<Pair> = Vec::new();
     let keep = args.keep_failures.as_deref();
@@ -118,26 +118,26 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         let dir = scratch.path().join(index.to_string());
         pair(&program, job, dir, limit, keep)
     });
-    let mut runs = futures::stream::iter(runs).buffered(at_a_time);
+    let mut runs = futures::stream::iter(runs).buffered(parallelism);
     while let Some(pair) = runs.next().await {
         let pair = pair?;
-        let bad = pairs.iter().filter(|pair| !pair.is_good()).count() + usize::from(!pair.is_good());
-        if !pair.is_good() {
-            progress.say(&pair.text());
+        let bad = pairs.iter().filter(|pair| !pair.passed()).count() + usize::from(!pair.passed());
+        if !pair.passed() {
+            progress.println(&pair.text());
         }
         pairs.push(pair);
         progress.step(if bad == 0 { "all identical so far".to_owned() } else { format!("{bad} failed") });
     }
-    progress.end();
+    progress.finish();
     match output {
         Output::Json => output::json(&pairs)?,
         Output::Table => print(text(&pairs)),
     }
     Ok(
-        if pairs.iter().any(|pair| (!pair.identical && pair.ended != Ended::TimedOut) || pair.ended == Ended::Violated)
+        if pairs.iter().any(|pair| (!pair.identical && pair.ended != RunStatus::TimedOut) || pair.ended == RunStatus::Violated)
         {
             exit::VIOLATION
-        } else if pairs.iter().any(|pair| pair.ended != Ended::Ok) {
+        } else if pairs.iter().any(|pair| pair.ended != RunStatus::Ok) {
             exit::BROKEN
         } else {
             exit::OK
@@ -160,7 +160,7 @@ fn jobs(args: &Args) -> anyhow::Result<Vec<Job>> {
             jobs.extend(args.seeds.iter().map(|seed| Job {
                 scenario: scenario.clone(),
                 seed,
-                network: network.word().to_owned(),
+                network: network.as_str().to_owned(),
                 trace: Some(args.trace.clone()),
                 ..Job::default()
             }));
@@ -174,29 +174,29 @@ fn jobs(args: &Args) -> anyhow::Result<Vec<Job>> {
 
 async fn pair(program: &Path, job: Job, dir: PathBuf, limit: Duration, keep: Option<&Path>) -> anyhow::Result<Pair> {
     let first = child::run(program, job.clone(), dir.join("first"), limit).await?;
-    if first.ended == Ended::Refused {
-        return Err(Exit::usage(first.trouble().trim_start_matches("sim: ").to_owned()));
+    if first.status == RunStatus::Refused {
+        return Err(Exit::usage(first.failure_message().trim_start_matches("sim: ").to_owned()));
     }
     let second = child::run(program, job.clone(), dir.join("second"), limit).await?;
     // The output of a timed-out run depends on the machine's speed, so it is not compared.
-    let stopped = [&first, &second].into_iter().find(|ran| ran.ended == Ended::TimedOut);
-    let (lines, difference) = if stopped.is_some() { (0, None) } else { compare(&first, &second)? };
+    let timed_out = [&first, &second].into_iter().find(|result| result.status == RunStatus::TimedOut);
+    let (lines, difference) = if timed_out.is_some() { (0, None) } else { compare(&first, &second)? };
     let replay = Job { trace: None, ..job.clone() }.command();
-    let identical = stopped.is_none() && difference.is_none() && first.ended == second.ended;
+    let identical = timed_out.is_none() && difference.is_none() && first.status == second.status;
     if let (Some(keep), false) = (keep, identical) {
         let to = keep.join(format!("{}-{}-{}", job.scenario.replace('/', "_"), job.network, job.seed));
         sweep::copy_dir(&first.dir, &to.join("first"))?;
         sweep::copy_dir(&second.dir, &to.join("second"))?;
     }
-    let worse = stopped.unwrap_or(if first.ended == Ended::Ok { &second } else { &first });
-    let (ended, trouble) = (worse.ended, worse.trouble());
+    let worse = timed_out.unwrap_or(if first.status == RunStatus::Ok { &second } else { &first });
+    let (ended, trouble) = (worse.status, worse.failure_message());
     std::fs::remove_dir_all(&dir)?;
     let Job { scenario, seed, network, .. } = job;
     Ok(Pair { scenario, seed, network, identical, ended, lines, difference, replay, trouble })
 }
 
 /// Compares trace, history and summary line by line.
-fn compare(first: &Ran, second: &Ran) -> anyhow::Result<(u64, Option<Difference>)> {
+fn compare(first: &RunResult, second: &RunResult) -> anyhow::Result<(u64, Option<Difference>)> {
     let mut lines = 0;
     for file in [TRACE_FILE, HISTORY, FILE] {
         let (compared, difference) = compare_files(&first.dir.join(file), &second.dir.join(file), file)?;
@@ -227,8 +227,8 @@ fn compare_files(first: &Path, second: &Path, file: &str) -> std::io::Result<(u6
     for line in 1.. {
         let (a, b) = (next(&mut first)?, next(&mut second)?);
         if a != b {
-            let (first, second) = (shown(&a), shown(&b));
-            let above = above.into_iter().filter_map(|line: Vec<u8>| shown(&line)).collect();
+            let (first, second) = (display_line(&a), display_line(&b));
+            let above = above.into_iter().filter_map(|line: Vec<u8>| display_line(&line)).collect();
             return Ok((line, Some(Difference { file: file.to_owned(), line, above, first, second })));
         }
         if a.is_empty() {
@@ -243,26 +243,26 @@ fn compare_files(first: &Path, second: &Path, file: &str) -> std::io::Result<(u6
 }
 
 /// Truncates a line for display. Returns `None` at the end of the file.
-fn shown(line: &[u8]) -> Option<String> {
+fn display_line(line: &[u8]) -> Option<String> {
     let cut = &line[..line.len().min(LINE_BYTES_MAX)];
     let more = if cut.len() < line.len() { "…" } else { "" };
     (!line.is_empty()).then(|| format!("{}{more}", String::from_utf8_lossy(cut).trim_end()))
 }
 
 impl Pair {
-    fn is_good(&self) -> bool {
-        self.identical && self.ended == Ended::Ok
+    fn passed(&self) -> bool {
+        self.identical && self.ended == RunStatus::Ok
     }
 
     fn text(&self) -> String {
         let Self { replay, trouble, .. } = self;
         let Some(difference) = &self.difference else {
-            let said = match (self.ended, self.identical) {
-                (Ended::TimedOut, _) => "not compared",
+            let verdict = match (self.ended, self.identical) {
+                (RunStatus::TimedOut, _) => "not compared",
                 (_, true) => "identical, but both runs failed",
                 (_, false) => "the two runs ended differently",
             };
-            return format!("{replay}\n  {said}: {trouble}");
+            return format!("{replay}\n  {verdict}: {trouble}");
         };
         let mut text = format!("{replay}\n  the two runs differ at line {} of {}\n", difference.line, difference.file);
         for line in &difference.above {
@@ -289,7 +289,7 @@ fn text(pairs: &[Pair]) -> String {
         let figures = [seeds, same, lines].map(output::thousands);
         table.add_row([[scenario.to_owned(), network.to_owned()].as_slice(), &figures].concat());
     }
-    let bad = pairs.iter().filter(|pair| !pair.is_good()).count();
+    let bad = pairs.iter().filter(|pair| !pair.passed()).count();
     let last = if bad == 0 { "ok: all output was identical".to_owned() } else { format!("failed: {bad} seeds") };
     format!("{}\n{last}\n", output::lines(&table))
 }
@@ -299,7 +299,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    fn compared(first: &str, second: Option<&str>) -> (u64, Option<Difference>) {
+    fn compare_text(first: &str, second: Option<&str>) -> (u64, Option<Difference>) {
         let dir = tempfile::tempdir().unwrap();
         let (a, b) = (dir.path().join("a"), dir.path().join("b"));
         std::fs::write(&a, first).unwrap();
@@ -309,12 +309,12 @@ mod tests {
         compare_files(&a, &b, "trace.txt").unwrap()
     }
 
-    fn paired(scenario: &str) -> Pair {
+    fn pair_fake(scenario: &str) -> Pair {
         let dir = tempfile::tempdir().unwrap();
         let job = Job { scenario: scenario.into(), seed: 3, network: "messages".into(), ..Job::default() };
         let (program, limit) = (super::super::fake::program(), Duration::from_secs(20));
         let mut found = None;
-        super::super::tokio(async {
+        super::super::block_on(async {
             found = Some(pair(&program, job, dir.path().join("0"), limit, None).await?);
             Ok(0)
         })
@@ -323,35 +323,35 @@ mod tests {
     }
 
     #[test]
-    fn two_processes_that_say_the_same_are_told_from_two_that_do_not() {
-        assert!(paired("two").is_good());
-        let bad = paired("unsteady");
+    fn differing_runs_are_detected() {
+        assert!(pair_fake("two").passed());
+        let bad = pair_fake("unsteady");
         assert!(!bad.identical && bad.text().contains("history.jsonl"), "{}", bad.text());
-        let same_but_bad = paired("always");
-        assert!(same_but_bad.identical && !same_but_bad.is_good(), "{}", same_but_bad.text());
+        let same_but_bad = pair_fake("always");
+        assert!(same_but_bad.identical && !same_but_bad.passed(), "{}", same_but_bad.text());
     }
 
     #[test]
-    fn equal_files_do_not_part() {
-        assert_eq!(compared("one\ntwo\n", Some("one\ntwo\n")), (2, None));
-        assert_eq!(compared("", None), (0, None));
+    fn equal_files_have_no_difference() {
+        assert_eq!(compare_text("one\ntwo\n", Some("one\ntwo\n")), (2, None));
+        assert_eq!(compare_text("", None), (0, None));
     }
 
     #[test]
-    fn the_first_line_that_differs_is_shown_with_what_stands_above_it() {
-        let (_, found) = compared("1\n2\n3\n4\nx\n", Some("1\n2\n3\n4\ny\n"));
+    fn first_difference_is_shown_with_context() {
+        let (_, found) = compare_text("1\n2\n3\n4\nx\n", Some("1\n2\n3\n4\ny\n"));
         let found = found.unwrap();
         assert_eq!((found.line, found.above), (5, vec!["2".to_owned(), "3".to_owned(), "4".to_owned()]));
         assert_eq!((found.first.as_deref(), found.second.as_deref()), (Some("x"), Some("y")));
     }
 
     #[test]
-    fn a_file_that_ends_early_or_is_missing_differs() {
-        let (_, found) = compared("1\n2\n", Some("1\n"));
+    fn truncated_or_missing_file_differs() {
+        let (_, found) = compare_text("1\n2\n", Some("1\n"));
         assert_eq!(found.unwrap().second, None);
-        let (_, found) = compared("1\n", None);
+        let (_, found) = compare_text("1\n", None);
         assert_eq!(found.unwrap().line, 1);
         // A missing final newline is a difference.
-        assert!(compared("1\n", Some("1")).1.is_some());
+        assert!(compare_text("1\n", Some("1")).1.is_some());
     }
 }

@@ -9,68 +9,68 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use tokio::time::{sleep, timeout};
 
-use super::household::Household;
+use super::household::SimAccount;
 
 /// Exceeds a node's request size limit.
 const OVERSIZED_BYTES: usize = 200 * 1024;
 /// Number of messages that a slow reader reads.
 const READS: usize = 4;
-const TOLD_WITHIN: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a flood keeps its streams open.
-const FLOODS_FOR: Duration = Duration::from_secs(1);
+const FLOOD_DURATION: Duration = Duration::from_secs(1);
 
-impl Household {
+impl SimAccount {
     /// Sends an oversized approval, then the valid one.
-    pub(super) async fn send_oversized(&self, at: usize) -> bool {
-        let who = self.actor("phone o");
-        let Some(shown) = self.open(at).await else { return false };
-        let way = LinkOptions::via(at, at);
-        let Some(signed) = self.sign(&who, shown, &way).await else { return false };
-        let mut huge = signed.asked.clone();
+    pub(super) async fn send_oversized(&self, node: usize) -> bool {
+        let actor = self.actor("phone o");
+        let Some(displayed) = self.open(node).await else { return false };
+        let options = LinkOptions::via(node, node);
+        let Some(signed) = self.sign(&actor, displayed, &options).await else { return false };
+        let mut huge = signed.approval.clone();
         huge.message.envelope = vec![1; OVERSIZED_BYTES].into();
         let name = format!("{}/too much", self.name);
-        let _ = self.people.ask(at, &name).approve(&huge).await;
-        self.finish(&who, &signed, &way).await;
+        let _ = self.clients.recording(node, &name).approve(&huge).await;
+        self.finish(&actor, &signed, &options).await;
         true
     }
 
     /// Presents a token of this account that names another region's key to a node and to the gateway.
-    pub(super) async fn show_foreign_token(&self, at: usize, chance: &mut StdRng) -> bool {
-        let households = self.people.households();
-        let abroad = households.iter().filter(|other| other.home != self.home);
-        let foreign: Vec<_> = abroad.flat_map(|other| other.old_tokens()).collect();
+    pub(super) async fn present_foreign_token(&self, node: usize, rng: &mut StdRng) -> bool {
+        let sim_accounts = self.clients.sim_accounts();
+        let other_regions = sim_accounts.iter().filter(|other| other.home != self.home);
+        let foreign: Vec<_> = other_regions.flat_map(|other| other.old_tokens()).collect();
         let tokens = self.old_tokens();
-        let (Some((session, token)), Some((_, other))) = (tokens.choose(chance), foreign.choose(chance)) else {
+        let (Some((session, token)), Some((_, other))) = (tokens.choose(rng), foreign.choose(rng)) else {
             return false;
         };
-        let Some(forged) = token.under(other) else { return false };
+        let Some(forged) = token.with_header_of(other) else { return false };
         let name = format!("{}/forger", self.name);
-        let _ = self.people.ask(at, &name).judge((&self.account, *session), &forged).await;
-        self.people.check_at_the_edge((&self.account, *session), &forged);
+        let _ = self.clients.recording(node, &name).validate_token((&self.account, *session), &forged).await;
+        self.clients.check_at_gateway((&self.account, *session), &forged);
         true
     }
 
     /// Watches the account and pauses after each message. The backlog must still arrive and must not block other
     /// clients.
-    pub(super) async fn read_slowly(&self, at: usize, pause: Duration) -> bool {
-        let who = format!("{}/slow reader", self.name);
-        let client = self.people.client(at);
-        let mut watch = Watcher::new(&self.people.stage.recorder, &who, &self.account, (client, 0));
-        let mut is_told = false;
+    pub(super) async fn read_slowly(&self, node: usize, pause: Duration) -> bool {
+        let actor = format!("{}/slow reader", self.name);
+        let client = self.clients.client(node);
+        let mut watch = Watcher::new(&self.clients.run_state.recorder, &actor, &self.account, (client, 0));
+        let mut has_received = false;
         for _ in 0..READS {
-            is_told |= timeout(TOLD_WITHIN, watch.next()).await.is_ok_and(|told| told.is_ok());
+            has_received |= timeout(READ_TIMEOUT, watch.next()).await.is_ok_and(|result| result.is_ok());
             sleep(pause).await;
         }
-        is_told
+        has_received
     }
 
     /// Opens `streams` watches on one node, reads the first message of each, then closes them. The identical replies
     /// are not recorded.
-    pub(super) async fn flood(&self, at: usize, streams: u64) -> bool {
-        let client = self.people.client(at);
+    pub(super) async fn flood_streams(&self, node: usize, streams: u64) -> bool {
+        let client = self.clients.client(node);
         let mut watches: Vec<_> = (0..streams).map(|_| client.watch_account(&self.account, 0, "")).collect();
-        let begun = join_all(watches.iter_mut().map(|watch| timeout(TOLD_WITHIN, watch.next()))).await;
-        sleep(FLOODS_FOR).await;
-        begun.iter().any(|told| matches!(told, Ok(Ok(_))))
+        let first_messages = join_all(watches.iter_mut().map(|watch| timeout(READ_TIMEOUT, watch.next()))).await;
+        sleep(FLOOD_DURATION).await;
+        first_messages.iter().any(|result| matches!(result, Ok(Ok(_))))
     }
 }

@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use kindred_check::Level;
-use kindred_client::{Member, request_id};
+use kindred_client::{LinkedDevice, request_id};
 use kindred_core::id::SessionId;
 use kindred_recorder::driver::{Actor, Reply, Route, device_info, ended_sessions};
 
-use super::household::{Household, Pending};
+use super::household::{SimAccount, PendingChange};
 
-impl Household {
+impl SimAccount {
     /// Validates a session once, on one node.
-    pub async fn validate(&self, who: &Actor, target: SessionId, (level, node): (Level, usize)) {
-        let name = who.name();
-        let _ = self.people.ask(node, &name).validate((&self.account, target), level).await;
+    pub async fn validate(&self, actor: &Actor, target: SessionId, (level, node): (Level, usize)) {
+        let name = actor.name();
+        let _ = self.clients.recording(node, &name).validate((&self.account, target), level).await;
     }
 
     /// Rotates a companion's key. If the outcome is unknown, the workload stops using that companion.
-    pub async fn rotate_companion(&self, who: &Actor, companion: &Member, route: Route) {
-        let (by, device, request) = (self.with_epoch(companion), self.people.device(), request_id(&self.people.env));
-        match self.people.retry(who, route, async |ask| ask.rotate_key(&by, &device, request).await).await {
+    pub async fn rotate_companion(&self, actor: &Actor, companion: &LinkedDevice, route: Route) {
+        let (signer, device, request) = (self.with_epoch(companion), self.clients.device(), request_id(&self.clients.env));
+        match self.clients.retry(actor, route, async |caller| caller.rotate_key(&signer, &device, request).await).await {
             Reply::Ok((member, _)) => self.rekey(&member),
             Reply::Refused(refused) => self.observe_refusal(&refused),
             Reply::Unknown => self.forget(&companion.session),
@@ -28,23 +28,23 @@ impl Household {
 
     /// Rotates the primary's key or replaces the primary. If the outcome is unknown, a later `resolve_pending`
     /// completes it.
-    pub async fn change_phone(&self, who: &Actor, pending: Pending, route: Route) {
+    pub async fn change_primary(&self, actor: &Actor, pending: PendingChange, route: Route) {
         self.set_pending(Some(pending));
-        self.resolve(who, route).await;
+        self.resolve_pending(actor, route).await;
     }
 
     /// Resolves a pending change of the primary by retrying it with the same request id. Returns true if none is
     /// pending any more.
-    pub async fn resolve(&self, who: &Actor, route: Route) -> bool {
+    pub async fn resolve_pending(&self, actor: &Actor, route: Route) -> bool {
         let Some(pending) = self.pending() else { return true };
-        let phone = self.primary();
-        let told = match &pending {
-            Pending::Replace { device, keep, request } => {
-                let about = device_info("phone", &self.name);
-                let told = self.people.retry(who, route, async |ask| {
-                    ask.replace_primary(&phone, device, (&about, *keep), *request).await
+        let primary = self.primary();
+        let result = match &pending {
+            PendingChange::Replace { device, keep, request } => {
+                let info = device_info("phone", &self.name);
+                let result = self.clients.retry(actor, route, async |caller| {
+                    caller.replace_primary(&primary, device, (&info, *keep), *request).await
                 });
-                match told.await {
+                match result.await {
                     Reply::Ok((member, reply)) => {
                         self.remove(&ended_sessions(&reply.tombstones));
                         Reply::Ok(member)
@@ -53,8 +53,8 @@ impl Household {
                     Reply::Unknown => Reply::Unknown,
                 }
             }
-            Pending::Rotate { device, request } => {
-                match self.people.retry(who, route, async |ask| ask.rotate_key(&phone, device, *request).await).await {
+            PendingChange::Rotate { device, request } => {
+                match self.clients.retry(actor, route, async |caller| caller.rotate_key(&primary, device, *request).await).await {
                     Reply::Ok((member, _)) => Reply::Ok(member),
                     Reply::Refused(refused) => Reply::Refused(refused),
                     Reply::Unknown => Reply::Unknown,
@@ -62,12 +62,12 @@ impl Household {
             }
         };
         // Another task of this account may have resolved the change in the meantime.
-        let is_news = self.pending().is_some_and(|still| still.request() == pending.request());
-        match told {
-            Reply::Ok(member) if is_news => self.take_phone(member),
+        let is_still_pending = self.pending().is_some_and(|current| current.request() == pending.request());
+        match result {
+            Reply::Ok(member) if is_still_pending => self.adopt_primary(member),
             Reply::Refused(refused) => {
                 self.observe_refusal(&refused);
-                if is_news {
+                if is_still_pending {
                     self.set_pending(None);
                 }
             }
@@ -79,22 +79,22 @@ impl Household {
     }
 
     /// Locks the account as an operator and unlocks it after `for_ms`.
-    pub async fn lock_for(&self, who: &Actor, for_ms: u64, first: usize) {
-        let request = request_id(&self.people.env);
+    pub async fn lock_for(&self, actor: &Actor, for_ms: u64, first_node: usize) {
+        let request = request_id(&self.clients.env);
         self.set_locked(true);
-        let told = self.people.retry(who, Route::write(first), async |ask| ask.lock(&self.account, request).await);
-        if let Reply::Ok(reply) = told.await {
+        let result = self.clients.retry(actor, Route::write(first_node), async |caller| caller.lock(&self.account, request).await);
+        if let Reply::Ok(reply) = result.await {
             self.observe_epoch(reply.auth_epoch);
             tokio::time::sleep(Duration::from_millis(for_ms)).await;
         }
-        self.unlock(who, first).await;
+        self.unlock(actor, first_node).await;
     }
 
     /// Unlocks the account as an operator. Returns false if the outcome is unknown.
-    pub async fn unlock(&self, who: &Actor, first: usize) -> bool {
-        let request = request_id(&self.people.env);
-        let told = self.people.retry(who, Route::write(first), async |ask| ask.unlock(&self.account, request).await);
-        match told.await {
+    pub async fn unlock(&self, actor: &Actor, first_node: usize) -> bool {
+        let request = request_id(&self.clients.env);
+        let result = self.clients.retry(actor, Route::write(first_node), async |caller| caller.unlock(&self.account, request).await);
+        match result.await {
             Reply::Ok(reply) => {
                 self.observe_epoch(reply.auth_epoch);
                 self.set_locked(false);

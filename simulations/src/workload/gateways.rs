@@ -8,114 +8,114 @@ use parking_lot::Mutex;
 use kindred_client::gateway::{Gateway, Options, Verdict};
 use kindred_core::id::{AccountId, SessionId};
 use kindred_recorder::driver::KnownSession;
-use kindred_recorder::{Edge, Token};
+use kindred_recorder::{RecordingGateway, Token};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::design::Design;
-use super::household::Household;
-use super::people::People;
+use super::design::WorkloadSpec;
+use super::household::SimAccount;
+use super::people::Clients;
 use super::stage::Phase;
 use crate::summary::Violation;
 
-const CHANCE: u64 = 900;
+const RNG_STREAM: u64 = 900;
 /// Share of token checks that also open a connection.
-const CONNECTS: f64 = 0.1;
-const CONNECTS_WITHIN: Duration = Duration::from_secs(2);
+const CONNECT_RATIO: f64 = 0.1;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A gateway's lifetime, in simulated ms.
-const LIVES_MS: std::ops::Range<u64> = 5_000..60_000;
+const LIFETIME_MS: std::ops::Range<u64> = 5_000..60_000;
 /// How long to wait for a gateway to reject an ended session. Slightly above the allowed bound.
-const ASKS_FOR: Duration = Duration::from_secs(32);
-const PAUSE: Duration = Duration::from_millis(50);
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(32);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The gateway that is currently running.
 #[derive(Default)]
-pub struct AtTheEdge(Mutex<Option<Edge>>);
+pub struct CurrentGateway(Mutex<Option<RecordingGateway>>);
 
-impl AtTheEdge {
-    fn now(&self) -> Option<Edge> {
+impl CurrentGateway {
+    fn get(&self) -> Option<RecordingGateway> {
         self.0.lock().clone()
     }
 
-    fn begins(&self, edge: Edge) {
+    fn set(&self, edge: RecordingGateway) {
         *self.0.lock() = Some(edge);
     }
 }
 
-impl People {
+impl Clients {
     /// Checks a token at the gateway and records the verdict. Returns `None` until a gateway has started.
-    pub fn check_at_the_edge(&self, of: (&AccountId, SessionId), token: &Token) -> Option<Verdict> {
-        Some(self.edge.now()?.check(&self.stage.recorder, of, token))
+    pub fn check_at_gateway(&self, subject: (&AccountId, SessionId), token: &Token) -> Option<Verdict> {
+        Some(self.gateway.get()?.check(&self.run_state.recorder, subject, token))
     }
 }
 
 /// Runs gateways and presents tokens to them, including old ones. Returns only if a gateway fails to start.
-pub async fn follow(people: &People, design: &Design) {
-    let mut chance = design.chance(CHANCE);
+pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
+    let mut rng = spec.rng(RNG_STREAM);
     let mut ends_at = Instant::now();
-    for life in 0_u32.. {
-        let who = if life == 0 { "edge".to_owned() } else { format!("edge~{life}") };
-        match Gateway::start(&people.any_node, &people.env, Options::default()) {
-            Ok(gateway) => people.edge.begins(Edge { who, gateway }),
+    for generation in 0_u32.. {
+        let actor = if generation == 0 { "edge".to_owned() } else { format!("edge~{generation}") };
+        match Gateway::start(&clients.any_node, &clients.env, Options::default()) {
+            Ok(gateway) => clients.gateway.set(RecordingGateway { actor, gateway }),
             Err(error) => {
                 let text = format!("gateway failed to start: {error}");
-                return people.stage.violates(Violation::new("liveness", text));
+                return clients.run_state.report_violation(Violation::new("liveness", text));
             }
         }
-        ends_at += Duration::from_millis(chance.random_range(LIVES_MS));
+        ends_at += Duration::from_millis(rng.random_range(LIFETIME_MS));
         // Keep the last gateway after healing, so that the final checks see what it missed.
-        while !design.story.is_empty() || Instant::now() < ends_at || people.stage.phase() >= Phase::Heal {
-            sleep(Duration::from_millis(chance.random_range(design.question_ms.clone()))).await;
+        while !spec.script.is_empty() || Instant::now() < ends_at || clients.run_state.phase() >= Phase::Heal {
+            sleep(Duration::from_millis(rng.random_range(spec.validate_interval_ms.clone()))).await;
             // A script controls connections itself.
-            let connects = chance.random_bool(CONNECTS) && design.story.is_empty();
-            show(people, connects, &mut chance).await;
+            let connects = rng.random_bool(CONNECT_RATIO) && spec.script.is_empty();
+            present_random_token(clients, connects, &mut rng).await;
         }
     }
 }
 
-async fn show(people: &People, connects: bool, chance: &mut StdRng) {
-    let households = people.households();
-    let of = |household: &Arc<Household>| {
-        let account = household.account.clone();
-        household.old_tokens().into_iter().map(move |(session, token)| (account.clone(), session, token))
+async fn present_random_token(clients: &Clients, connects: bool, rng: &mut StdRng) {
+    let sim_accounts = clients.sim_accounts();
+    let subject = |sim_account: &Arc<SimAccount>| {
+        let account = sim_account.account.clone();
+        sim_account.old_tokens().into_iter().map(move |(session, token)| (account.clone(), session, token))
     };
-    let tokens: Vec<_> = households.iter().flat_map(of).collect();
-    let Some((account, session, token)) = tokens.choose(chance) else { return };
-    if connects && let Some(edge) = people.edge.now() {
+    let tokens: Vec<_> = sim_accounts.iter().flat_map(subject).collect();
+    let Some((account, session, token)) = tokens.choose(rng) else { return };
+    if connects && let Some(edge) = clients.gateway.get() {
         // The result is irrelevant. What matters is that connecting ends no session.
-        timeout(CONNECTS_WITHIN, edge.gateway.connect(&token.jwt, 0)).await.ok();
+        timeout(CONNECT_TIMEOUT, edge.gateway.connect(&token.jwt, 0)).await.ok();
     }
-    people.check_at_the_edge((account, *session), token);
+    clients.check_at_gateway((account, *session), token);
 }
 
 /// Presents every token of a live session to the gateway.
-pub fn is_live(people: &People, known: &KnownSession) {
-    for token in tokens(people, known) {
-        people.check_at_the_edge((&known.account, known.session), &token);
+pub fn check_live_session(clients: &Clients, known: &KnownSession) {
+    for token in tokens(clients, known) {
+        clients.check_at_gateway((&known.account, known.session), &token);
     }
 }
 
 /// Presents each token of an ended session until the gateway rejects it. All sessions share the deadline counted from
 /// `since`.
-pub async fn has_ended(people: &People, known: &KnownSession, since: Instant) {
-    let deadline = since + ASKS_FOR;
-    for token in tokens(people, known) {
-        let check = || people.check_at_the_edge((&known.account, known.session), &token);
+pub async fn await_rejection(clients: &Clients, known: &KnownSession, since: Instant) {
+    let deadline = since + REJECTION_TIMEOUT;
+    for token in tokens(clients, known) {
+        let check = || clients.check_at_gateway((&known.account, known.session), &token);
         while let Some(Verdict::Valid(_) | Verdict::Undetermined { .. }) = check() {
             if Instant::now() >= deadline {
                 return;
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Returns the retained tokens of a session.
-fn tokens(people: &People, known: &KnownSession) -> Vec<Token> {
-    let households = people.households();
-    let of_account = households.iter().filter(|household| household.account == known.account);
-    let tokens = of_account.flat_map(|household| household.old_tokens());
+fn tokens(clients: &Clients, known: &KnownSession) -> Vec<Token> {
+    let sim_accounts = clients.sim_accounts();
+    let matching = sim_accounts.iter().filter(|sim_account| sim_account.account == known.account);
+    let tokens = matching.flat_map(|sim_account| sim_account.old_tokens());
     tokens.filter(|(session, _)| *session == known.session).map(|(_, token)| token).collect()
 }

@@ -6,25 +6,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use kindred_client::{Device, Member};
+use kindred_client::{Device, LinkedDevice};
 use kindred_core::id::{RequestId, SessionId, TicketId};
 use kindred_recorder::Token;
 use kindred_recorder::driver::{TestAccount, push_bounded};
 use tokio::time::Instant;
 
-use super::people::People;
-use super::plan::Trouble;
+use super::people::Clients;
+use super::plan::ClientFault;
 
 /// A simulated account with its devices.
-pub struct Household {
-    pub people: Arc<People>,
+pub struct SimAccount {
+    pub clients: Arc<Clients>,
     /// Index among the run's accounts.
     pub index: usize,
     base: TestAccount,
     inner: Mutex<Inner>,
 }
 
-impl Deref for Household {
+impl Deref for SimAccount {
     type Target = TestAccount;
 
     fn deref(&self) -> &TestAccount {
@@ -34,18 +34,18 @@ impl Deref for Household {
 
 #[derive(Default)]
 struct Inner {
-    pending: Option<Pending>,
+    pending: Option<PendingChange>,
     is_locked: bool,
     tokens: VecDeque<(SessionId, Token)>,
-    abandoned: Vec<Abandoned>,
+    abandoned: Vec<AbandonedTicket>,
     hot_until: Option<(Instant, u64)>,
     /// Latest set version that the account's watch received, or `None` if it has no watch.
-    heard: Option<u64>,
+    watched_version: Option<u64>,
 }
 
 /// A ticket that its companion leaves to expire.
 #[derive(Clone)]
-pub struct Abandoned {
+pub struct AbandonedTicket {
     /// The companion's actor name in the history.
     pub name: String,
     pub device: Device,
@@ -54,7 +54,7 @@ pub struct Abandoned {
 
 /// A change of the primary whose outcome is unknown. The primary cannot sign until it is resolved.
 #[derive(Clone)]
-pub enum Pending {
+pub enum PendingChange {
     /// Replaces the primary with `device`.
     Replace {
         device: Device,
@@ -69,7 +69,7 @@ pub enum Pending {
     },
 }
 
-impl Pending {
+impl PendingChange {
     pub fn request(&self) -> RequestId {
         match self {
             Self::Replace { request, .. } | Self::Rotate { request, .. } => *request,
@@ -77,24 +77,24 @@ impl Pending {
     }
 }
 
-impl Household {
+impl SimAccount {
     /// Registers an account in the region with index `home`. Returns `None` if no node responds.
-    pub async fn register(people: &Arc<People>, name: &str, home: usize, index: usize) -> Option<Arc<Self>> {
-        let base = TestAccount::register(&people.driver, name, home).await?;
-        Some(Arc::new(Self { people: people.clone(), index, base, inner: Mutex::default() }))
+    pub async fn register(clients: &Arc<Clients>, name: &str, home: usize, index: usize) -> Option<Arc<Self>> {
+        let base = TestAccount::register(&clients.driver, name, home).await?;
+        Some(Arc::new(Self { clients: clients.clone(), index, base, inner: Mutex::default() }))
     }
 
     /// Replaces the primary or its key, which settles any pending change.
-    pub fn take_phone(&self, phone: Member) {
-        self.set_primary(phone);
+    pub fn adopt_primary(&self, primary: LinkedDevice) {
+        self.set_primary(primary);
         self.set_pending(None);
     }
 
-    pub fn pending(&self) -> Option<Pending> {
+    pub fn pending(&self) -> Option<PendingChange> {
         self.inner.lock().pending.clone()
     }
 
-    pub fn set_pending(&self, pending: Option<Pending>) {
+    pub fn set_pending(&self, pending: Option<PendingChange>) {
         self.inner.lock().pending = pending;
     }
 
@@ -117,28 +117,28 @@ impl Household {
     }
 
     pub fn keep_abandoned(&self, name: String, device: Device, ticket: TicketId) {
-        self.inner.lock().abandoned.push(Abandoned { name, device, ticket });
+        self.inner.lock().abandoned.push(AbandonedTicket { name, device, ticket });
     }
 
-    pub fn abandoned(&self) -> Vec<Abandoned> {
+    pub fn abandoned(&self) -> Vec<AbandonedTicket> {
         self.inner.lock().abandoned.clone()
     }
 
-    pub fn hears(&self, version: u64) {
-        self.inner.lock().heard = Some(version);
+    pub fn set_watched_version(&self, version: u64) {
+        self.inner.lock().watched_version = Some(version);
     }
 
-    pub fn heard(&self) -> Option<u64> {
-        self.inner.lock().heard
+    pub fn watched_version(&self) -> Option<u64> {
+        self.inner.lock().watched_version
     }
 
     /// Multiplies the account's request rate for the duration of the fault.
-    pub fn heat_up(&self, trouble: Trouble) {
-        self.inner.lock().hot_until = Some((Instant::now() + Duration::from_millis(trouble.for_ms), trouble.amount));
+    pub fn make_hot(&self, fault: ClientFault) {
+        self.inner.lock().hot_until = Some((Instant::now() + Duration::from_millis(fault.for_ms), fault.amount));
     }
 
     /// The current request rate multiplier.
-    pub fn heat(&self) -> u64 {
+    pub fn rate_multiplier(&self) -> u64 {
         self.inner.lock().hot_until.filter(|(until, _)| Instant::now() < *until).map_or(1, |(_, times)| times)
     }
 }

@@ -15,160 +15,160 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::design::Design;
-use super::household::{Household, Pending};
-use super::mix::Act;
-use super::people::People;
+use super::design::WorkloadSpec;
+use super::household::{SimAccount, PendingChange};
+use super::mix::Action;
+use super::people::Clients;
 use super::stage::Phase;
 use super::{story, upheavals};
 
 /// Gateways validate only this many of the latest sessions, which are the most likely to change.
-const LATEST: usize = 40;
+const RECENT_SESSIONS: usize = 40;
 
 /// Runs the load, the script and the topology events until the fault phase ends.
-pub async fn run(people: &Arc<People>, design: &Rc<Design>) {
-    let households = people.households();
-    let mut all: FuturesUnordered<LocalBoxFuture<'_, ()>> = FuturesUnordered::new();
-    for (index, household) in households.iter().enumerate() {
-        let mut chance = design.chance(1_000 + index as u64);
-        let parts = if chance.random_bool(0.6) { 2 } else { 1 };
-        for part in 0..parts {
-            all.push(Box::pin(phone(household, design, part, StdRng::from_rng(&mut chance))));
+pub async fn run(clients: &Arc<Clients>, spec: &Rc<WorkloadSpec>) {
+    let sim_accounts = clients.sim_accounts();
+    let mut tasks: FuturesUnordered<LocalBoxFuture<'_, ()>> = FuturesUnordered::new();
+    for (index, sim_account) in sim_accounts.iter().enumerate() {
+        let mut rng = spec.rng(1_000 + index as u64);
+        let task_count = if rng.random_bool(0.6) { 2 } else { 1 };
+        for task in 0..task_count {
+            tasks.push(Box::pin(run_primary(sim_account, spec, task, StdRng::from_rng(&mut rng))));
         }
-        all.push(Box::pin(errands(household, StdRng::from_rng(&mut chance))));
+        tasks.push(Box::pin(run_client_faults(sim_account, StdRng::from_rng(&mut rng))));
     }
-    for node in 0..people.gateways {
-        all.push(Box::pin(gateway(people, node, design)));
+    for node in 0..clients.gateway_count {
+        tasks.push(Box::pin(run_validator(clients, node, spec)));
     }
-    all.push(Box::pin(story::tell(people, design)));
-    all.push(Box::pin(upheavals::bring_about(people, design)));
-    while all.next().await.is_some() {}
+    tasks.push(Box::pin(story::run(clients, spec)));
+    tasks.push(Box::pin(upheavals::run(clients, spec)));
+    while tasks.next().await.is_some() {}
 }
 
 /// Runs one operation after another as the primary. An account may have two such tasks.
-async fn phone(household: &Household, design: &Design, part: u32, mut chance: StdRng) {
-    let who = household.actor(&format!("phone {part}"));
-    while household.people.stage.phase() == Phase::Storm {
-        let breath = chance.random_range(design.breath_ms.clone());
+async fn run_primary(sim_account: &SimAccount, spec: &WorkloadSpec, task: u32, mut rng: StdRng) {
+    let actor = sim_account.actor(&format!("phone {task}"));
+    while sim_account.clients.run_state.phase() == Phase::Faults {
+        let think_time = rng.random_range(spec.think_time_ms.clone());
         // The `hot_account` fault is temporary, so read the multiplier each time.
-        let factor = household.heat().max(1);
-        tokio::time::sleep(Duration::from_millis(breath / factor)).await;
-        let first = chance.random_range(0..household.people.node_count());
-        if household.resolve(&who, Route::write(first)).await
-            && let Some(act) = design.mix.choose(&mut chance)
+        let factor = sim_account.rate_multiplier().max(1);
+        tokio::time::sleep(Duration::from_millis(think_time / factor)).await;
+        let first_node = rng.random_range(0..sim_account.clients.node_count());
+        if sim_account.resolve_pending(&actor, Route::write(first_node)).await
+            && let Some(action) = spec.mix.choose(&mut rng)
         {
-            household.act(act, &who, design, &mut chance).await;
+            sim_account.perform(action, &actor, spec, &mut rng).await;
         }
     }
 }
 
 /// Injects the client faults that the plan assigns to this account.
-async fn errands(household: &Household, mut chance: StdRng) {
-    let stage = &household.people.stage;
-    while stage.phase() == Phase::Storm {
-        match stage.take_errand(household.index) {
-            Some(errand) => household.bring_about(errand, &mut chance).await,
+async fn run_client_faults(sim_account: &SimAccount, mut rng: StdRng) {
+    let run_state = &sim_account.clients.run_state;
+    while run_state.phase() == Phase::Faults {
+        match run_state.take_client_fault(sim_account.index) {
+            Some(fault) => sim_account.inject_fault(fault, &mut rng).await,
             None => tokio::time::sleep(Duration::from_millis(50)).await,
         }
     }
 }
 
-impl Household {
-    async fn act(&self, act: Act, who: &Actor, design: &Design, chance: &mut StdRng) {
-        let nodes = self.people.node_count();
-        let (first, at) = (chance.random_range(0..nodes), chance.random_range(0..nodes));
-        let hasty = chance.random_bool(design.haste).then(|| Duration::from_millis(chance.random_range(1..80)));
-        let companion_at = if chance.random_bool(0.5) { self.home } else { at };
-        let way = LinkOptions { abandon_after: hasty, ..LinkOptions::via(companion_at, first) };
-        let route = Route { abandon_after: hasty, ..Route::write(first) };
+impl SimAccount {
+    async fn perform(&self, action: Action, actor: &Actor, spec: &WorkloadSpec, rng: &mut StdRng) {
+        let nodes = self.clients.node_count();
+        let (first_node, at) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
+        let abandon_after = rng.random_bool(spec.abandon_ratio).then(|| Duration::from_millis(rng.random_range(1..80)));
+        let companion_at = if rng.random_bool(0.5) { self.home } else { at };
+        let options = LinkOptions { abandon_after: abandon_after, ..LinkOptions::via(companion_at, first_node) };
+        let route = Route { abandon_after: abandon_after, ..Route::write(first_node) };
         let companions = self.companions();
-        let (one, other) = (companions.choose(chance), companions.choose(chance));
-        match (act, one, other) {
-            (Act::List, ..) => {
-                self.list(who, first).await;
+        let (one, other) = (companions.choose(rng), companions.choose(rng));
+        match (action, one, other) {
+            (Action::List, ..) => {
+                self.list(actor, first_node).await;
             }
-            (Act::Deny | Act::Cancel, ..) => self.drop_ticket(who, at, act == Act::Deny).await,
-            (Act::CancelLate, ..) => {
-                let after = Duration::from_millis(chance.random_range(0..120));
-                self.cancel_late(who, &LinkOptions { companion_at: at, ..way }, after).await;
+            (Action::Deny | Action::Cancel, ..) => self.drop_ticket(actor, at, action == Action::Deny).await,
+            (Action::CancelLate, ..) => {
+                let after = Duration::from_millis(rng.random_range(0..120));
+                self.cancel_late(actor, &LinkOptions { companion_at: at, ..options }, after).await;
             }
-            (Act::ApproveLate, ..) => self.approve_late(who, &LinkOptions { companion_at: at, ..way }).await,
-            (Act::LinkAgain, ..) => match self.past_tickets().choose(chance) {
-                Some(before) => self.link_again(who, before, &way).await,
-                None => drop(self.link(who, &way).await),
+            (Action::ApproveLate, ..) => self.approve_late(actor, &LinkOptions { companion_at: at, ..options }).await,
+            (Action::LinkAgain, ..) => match self.past_tickets().choose(rng) {
+                Some(before) => self.link_again(actor, before, &options).await,
+                None => drop(self.link(actor, &options).await),
             },
-            (Act::Lock, ..) => self.lock_for(who, chance.random_range(200..4_000), first).await,
-            (Act::Renew, ..) => self.renew(who, one, first, chance).await,
-            (Act::TurnKey, ..) => self.turn_key(who, &way, chance).await,
-            (Act::MoveHome, ..) => self.move_home(who, &way, chance).await,
-            (Act::ReplacePrimary, ..) => {
-                let (device, keep) = (self.people.device(), chance.random_bool(0.7));
-                let request = request_id(&self.people.env);
-                self.change_phone(who, Pending::Replace { device, keep, request }, route).await;
+            (Action::Lock, ..) => self.lock_for(actor, rng.random_range(200..4_000), first_node).await,
+            (Action::Renew, ..) => self.renew(actor, one, first_node, rng).await,
+            (Action::TurnKey, ..) => self.rotate_region_key(actor, &options, rng).await,
+            (Action::MoveHome, ..) => self.migrate(actor, &options, rng).await,
+            (Action::ReplacePrimary, ..) => {
+                let (device, keep) = (self.clients.device(), rng.random_bool(0.7));
+                let request = request_id(&self.clients.env);
+                self.change_primary(actor, PendingChange::Replace { device, keep, request }, route).await;
             }
-            (Act::UnlinkOthers, ..) => self.unlink_others(who, route).await,
-            (Act::LinkByCode, ..) => {
-                let wrong = if chance.random_bool(0.2) { 5 } else { chance.random_range(0..3) };
-                drop(self.link_by_code(who, wrong, &way).await);
+            (Action::UnlinkOthers, ..) => self.unlink_others(actor, route).await,
+            (Action::LinkByCode, ..) => {
+                let wrong_tries = if rng.random_bool(0.2) { 5 } else { rng.random_range(0..3) };
+                drop(self.link_by_code(actor, wrong_tries, &options).await);
             }
-            (Act::Link | Act::LinkByCompanion, _, Some(_)) if companions.len() >= self.room(chance) => {
+            (Action::Link | Action::LinkByCompanion, _, Some(_)) if companions.len() >= self.unlink_threshold(rng) => {
                 {
-                    self.unlink(who, &self.primary(), companions[0].session, route).await;
+                    self.unlink(actor, &self.primary(), companions[0].session, route).await;
                 };
             }
-            (Act::LinkByCompanion, Some(one), _) => {
-                drop(self.link(who, &LinkOptions { by: Some(one.clone()), ..way }).await);
+            (Action::LinkByCompanion, Some(one), _) => {
+                drop(self.link(actor, &LinkOptions { approver: Some(one.clone()), ..options }).await);
             }
-            (Act::LinkReplacing, Some(one), _) => {
-                drop(self.link(who, &LinkOptions { replaces: Some(one.session), ..way }).await);
+            (Action::LinkReplacing, Some(one), _) => {
+                drop(self.link(actor, &LinkOptions { replaces: Some(one.session), ..options }).await);
             }
-            (Act::Unlink, Some(one), _) => {
-                self.unlink(who, &self.primary(), one.session, route).await;
+            (Action::Unlink, Some(one), _) => {
+                self.unlink(actor, &self.primary(), one.session, route).await;
             }
-            (Act::UnlinkSelf, Some(one), _) => {
-                self.unlink(who, one, one.session, route).await;
+            (Action::UnlinkSelf, Some(one), _) => {
+                self.unlink(actor, one, one.session, route).await;
             }
-            (Act::UnlinkSibling, Some(one), Some(other)) => {
-                self.unlink(who, one, other.session, route).await;
+            (Action::UnlinkSibling, Some(one), Some(other)) => {
+                self.unlink(actor, one, other.session, route).await;
             }
-            (Act::RotateKey, Some(one), _) if chance.random_bool(0.7) => self.rotate_companion(who, one, route).await,
-            (Act::RotateKey, ..) => {
-                let (device, request) = (self.people.device(), request_id(&self.people.env));
-                self.change_phone(who, Pending::Rotate { device, request }, route).await;
+            (Action::RotateKey, Some(one), _) if rng.random_bool(0.7) => self.rotate_companion(actor, one, route).await,
+            (Action::RotateKey, ..) => {
+                let (device, request) = (self.clients.device(), request_id(&self.clients.env));
+                self.change_primary(actor, PendingChange::Rotate { device, request }, route).await;
             }
-            (Act::Validate, Some(one), _) => self.validate(who, one.session, (Level::Linearizable, first)).await,
-            (Act::ValidateLocal, Some(one), _) => self.validate(who, one.session, (Level::Local, first)).await,
-            (Act::Why, ..) => match self.ended().choose(chance) {
-                Some(ended) => self.why(who, *ended, first).await,
+            (Action::Validate, Some(one), _) => self.validate(actor, one.session, (Level::Linearizable, first_node)).await,
+            (Action::ValidateLocal, Some(one), _) => self.validate(actor, one.session, (Level::Local, first_node)).await,
+            (Action::Why, ..) => match self.ended().choose(rng) {
+                Some(ended) => self.why_signed_out(actor, *ended, first_node).await,
                 None => {
-                    self.list(who, first).await;
+                    self.list(actor, first_node).await;
                 }
             },
-            _ => drop(self.link(who, &way).await),
+            _ => drop(self.link(actor, &options).await),
         }
     }
 
     /// Companion count at which a link is replaced by an unlink. Sometimes above the limit, to test the refusal.
-    fn room(&self, chance: &mut StdRng) -> usize {
-        COMPANION_LIMIT_DEFAULT as usize + usize::from(chance.random_bool(0.15))
+    fn unlink_threshold(&self, rng: &mut StdRng) -> usize {
+        COMPANION_LIMIT_DEFAULT as usize + usize::from(rng.random_bool(0.15))
     }
 }
 
 /// Validates recent sessions on one node, without retries.
-async fn gateway(people: &People, node: usize, design: &Design) {
-    let mut chance = design.chance(500 + node as u64);
-    let who = Actor::new(format!("gateway {node}"));
-    while people.stage.phase() == Phase::Storm {
-        let back = chance.random_range(0..LATEST);
-        if let Some(known) = people.recent_session(back) {
-            let level = if chance.random_bool(0.35) { Level::Local } else { Level::Linearizable };
-            let name = who.name();
-            let (ask, about) = (people.ask(node, &name), (&known.account, known.session));
-            let _ = match chance.random_bool(0.4) {
-                true => ask.validate_streamed(about, level).await,
-                false => ask.validate(about, level).await,
+async fn run_validator(clients: &Clients, node: usize, spec: &WorkloadSpec) {
+    let mut rng = spec.rng(500 + node as u64);
+    let actor = Actor::new(format!("gateway {node}"));
+    while clients.run_state.phase() == Phase::Faults {
+        let age = rng.random_range(0..RECENT_SESSIONS);
+        if let Some(known) = clients.recent_session(age) {
+            let level = if rng.random_bool(0.35) { Level::Local } else { Level::Linearizable };
+            let name = actor.name();
+            let (caller, subject) = (clients.recording(node, &name), (&known.account, known.session));
+            let _ = match rng.random_bool(0.4) {
+                true => caller.validate_streamed(subject, level).await,
+                false => caller.validate(subject, level).await,
             };
         }
-        tokio::time::sleep(Duration::from_millis(chance.random_range(design.question_ms.clone()))).await;
+        tokio::time::sleep(Duration::from_millis(rng.random_range(spec.validate_interval_ms.clone()))).await;
     }
 }

@@ -3,90 +3,90 @@
 
 use std::time::Duration;
 
-use kindred_check::log::{Applied, Live, LogCheck, ReplicaState};
+use kindred_check::log::{AppliedState, LiveSession, LogCheck, ReplicaState};
 use kindred_check::{Tombstone, raft};
 
 use super::drive;
-use super::stage::Stage;
+use super::stage::RunState;
 use crate::summary::Violation;
 use crate::world::{World, applied, rest};
 
 /// How often Raft logs are compared, in simulated time.
-const COMPARES_EVERY: Duration = Duration::from_secs(5);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 
-pub struct Witness {
+pub struct LogObserver {
     check: LogCheck,
     /// Time of the next log comparison. `None` after a mismatch, which would otherwise be reported repeatedly.
-    compares_at: Option<Duration>,
+    next_comparison: Option<Duration>,
 }
 
-impl Witness {
+impl LogObserver {
     /// Makes `world` record the entries that it applies from now on.
     pub fn new(world: &mut World) -> Self {
-        world.tap();
-        Self { check: LogCheck::new(), compares_at: Some(Duration::ZERO) }
+        world.record_applied();
+        Self { check: LogCheck::new(), next_comparison: Some(Duration::ZERO) }
     }
 
     /// Compares the replicas' final state and records the stored tickets in the history.
-    pub fn finish(mut self, world: &mut World, stage: &Stage) {
-        self.look(world, stage);
-        if self.compares_at.is_some() {
-            self.compare(world, stage);
+    pub fn finish(mut self, world: &mut World, run_state: &RunState) {
+        self.look(world, run_state);
+        if self.next_comparison.is_some() {
+            self.compare(world, run_state);
         }
         for note in world.tickets() {
-            stage.recorder.note("world", note);
+            run_state.recorder.note("world", note);
         }
         let replicas: Vec<_> = {
-            let rests = world.rests();
-            let sound = rests.iter().filter(|rest| !world.is_rotten(rest.node, rest.shard));
-            sound.map(|rest| replica(world, rest)).collect()
+            let states = world.replica_states();
+            let intact = states.iter().filter(|state| !world.is_corrupt(state.node, state.shard));
+            intact.map(|state| to_replica_state(world, state)).collect()
         };
         for found in self.check.finish(&replicas) {
-            stage.violates(told(&found));
+            run_state.report_violation(to_violation(&found));
         }
     }
 
-    fn compare(&mut self, world: &World, stage: &Stage) {
+    fn compare(&mut self, world: &World, run_state: &RunState) {
         let logs = world.logs().into_iter();
         let found: Vec<_> =
             logs.flat_map(|logs| raft::check(logs.shard, logs.voters.as_deref(), &logs.replicas)).collect();
-        self.compares_at = found.is_empty().then(|| world.elapsed() + COMPARES_EVERY);
-        found.iter().for_each(|found| stage.violates(told(found)));
+        self.next_comparison = found.is_empty().then(|| world.elapsed() + COMPARE_INTERVAL);
+        found.iter().for_each(|found| run_state.report_violation(to_violation(found)));
     }
 }
 
-impl drive::Witness for Witness {
-    fn look(&mut self, world: &mut World, stage: &Stage) {
-        for seen in world.applied() {
+impl drive::StepObserver for LogObserver {
+    fn after_step(&mut self, world: &mut World, run_state: &RunState) {
+        for entry in world.take_applied() {
             // `LogCheck::finish` returns all violations at the end.
-            let _ = self.check.applied(&plain(seen));
+            let _ = self.check.applied(&to_applied(entry));
         }
-        if self.compares_at.is_some_and(|at| at <= world.elapsed()) {
-            self.compare(world, stage);
+        if self.next_comparison.is_some_and(|at| at <= world.elapsed()) {
+            self.compare(world, run_state);
         }
     }
 
-    fn forgets(&mut self) {
+    fn before_recovery(&mut self) {
         self.check.recovered();
     }
 }
 
-fn plain(seen: applied::Applied) -> Applied {
-    let live = seen.sessions.into_iter();
-    let ended = seen.ended.into_iter();
-    Applied {
-        node: seen.node,
-        replica: seen.replica,
-        shard: seen.shard,
-        log_index: seen.log_index,
-        term: seen.term,
-        at_us: seen.at_us,
-        account: seen.account,
-        set_version: seen.set_version,
-        home_epoch: seen.home_epoch,
-        is_away: seen.is_away,
-        is_brought: seen.is_brought,
-        sessions: live.map(|s| Live { id: s.id, seq: s.seq, digest: s.digest }).collect(),
+fn to_applied(entry: applied::AppliedAccount) -> AppliedState {
+    let live = entry.sessions.into_iter();
+    let ended = entry.ended.into_iter();
+    AppliedState {
+        node: entry.node,
+        replica: entry.replica,
+        shard: entry.shard,
+        log_index: entry.log_index,
+        term: entry.term,
+        at_us: entry.at_us,
+        account: entry.account,
+        set_version: entry.set_version,
+        home_epoch: entry.home_epoch,
+        is_moved_out: entry.is_away,
+        is_slot_import: entry.is_brought,
+        sessions: live.map(|s| LiveSession { id: s.id, seq: s.seq, digest: s.digest }).collect(),
         tombstones: ended
             .map(|ended| Tombstone {
                 session: ended.session,
@@ -96,27 +96,27 @@ fn plain(seen: applied::Applied) -> Applied {
                 set_version: ended.set_version.unwrap_or_default(),
             })
             .collect(),
-        digest: seen.digest,
-        linked: seen.linked,
-        named: seen.named,
-        touched: seen.touched,
-        is_blind: !seen.commands_known,
-        is_repeat: seen.is_repeat,
+        digest: entry.digest,
+        linked: entry.linked,
+        named: entry.named,
+        touched: entry.touched,
+        has_unknown_commands: !entry.commands_known,
+        is_digest_only: entry.is_repeat,
     }
 }
 
-fn replica(world: &World, rest: &rest::Rest) -> ReplicaState {
+fn to_replica_state(world: &World, state: &rest::ReplicaState) -> ReplicaState {
     ReplicaState {
-        node: world.setup().name(rest.node),
-        replica: rest.replica,
-        shard: rest.shard.0,
-        log_index: rest.log_index,
-        digest: rest.digest.to_string(),
-        accounts: world.accounts(rest),
+        node: world.setup().name(state.node),
+        replica: state.replica,
+        shard: state.shard.0,
+        log_index: state.log_index,
+        digest: state.digest.to_string(),
+        accounts: world.account_digests(state),
     }
 }
 
-fn told(found: &kindred_check::Violation) -> Violation {
+fn to_violation(found: &kindred_check::Violation) -> Violation {
     let subject = Some(found.subject.clone()).filter(|subject| !subject.is_empty());
     Violation { account: subject, ..Violation::new(&found.checker, found.text.clone()) }
 }

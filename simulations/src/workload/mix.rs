@@ -9,7 +9,7 @@ use serde::Deserialize;
 /// An operation on an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Act {
+pub enum Action {
     /// Links a companion.
     Link,
     /// Links a companion in place of the one that the approval names.
@@ -58,9 +58,9 @@ pub enum Act {
     MoveHome,
 }
 
-impl Act {
+impl Action {
     /// Every action with its default weight.
-    pub const USUAL: [(Self, u32); 23] = [
+    pub const DEFAULT_WEIGHTS: [(Self, u32); 23] = [
         (Self::Link, 300),
         (Self::LinkReplacing, 110),
         (Self::LinkByCompanion, 40),
@@ -90,33 +90,33 @@ impl Act {
 /// Weights of actions. An action without a weight never runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
-pub struct Mix(BTreeMap<Act, u32>);
+pub struct Mix(BTreeMap<Action, u32>);
 
 impl Mix {
     /// The default weights.
-    pub fn usual() -> Self {
-        Self(Act::USUAL.into())
+    pub fn standard() -> Self {
+        Self(Action::DEFAULT_WEIGHTS.into())
     }
 
     /// Scales each default weight by 0, 0.3, 1 or 3. `Link` keeps at least its default weight.
     pub fn draw(seed: u64) -> Self {
-        let mut chance = StdRng::seed_from_u64(seed ^ 0x00AC_7500);
-        let mut weigh = |(act, usual): (Act, u32)| {
-            let factor = [0, 3, 10, 10, 30][chance.random_range(0..5_usize)];
-            let weight = usual * factor / 10;
-            (act, if act == Act::Link { weight.max(usual) } else { weight })
+        let mut rng = StdRng::seed_from_u64(seed ^ 0x00AC_7500);
+        let mut weigh = |(action, default_weight): (Action, u32)| {
+            let factor = [0, 3, 10, 10, 30][rng.random_range(0..5_usize)];
+            let weight = default_weight * factor / 10;
+            (action, if action == Action::Link { weight.max(default_weight) } else { weight })
         };
-        Self(Act::USUAL.map(&mut weigh).into())
+        Self(Action::DEFAULT_WEIGHTS.map(&mut weigh).into())
     }
 
     /// Chooses an action by weight. Returns `None` if all weights are zero.
-    pub fn choose(&self, chance: &mut StdRng) -> Option<Act> {
+    pub fn choose(&self, rng: &mut StdRng) -> Option<Action> {
         let total: u32 = self.0.values().sum();
-        let mut at = chance.random_range(0..total.max(1));
-        self.0.iter().find_map(|(act, weight)| {
-            let is_it = at < *weight;
+        let mut at = rng.random_range(0..total.max(1));
+        self.0.iter().find_map(|(action, weight)| {
+            let is_chosen = at < *weight;
             at = at.saturating_sub(*weight);
-            is_it.then_some(*act)
+            is_chosen.then_some(*action)
         })
     }
 }
@@ -126,17 +126,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_act_without_weight_is_never_chosen_and_one_with_all_of_it_always() {
-        let mix = Mix([(Act::Link, 3), (Act::Why, 0)].into());
-        let mut chance = StdRng::seed_from_u64(1);
-        assert!((0..100).all(|_| mix.choose(&mut chance) == Some(Act::Link)));
-        assert_eq!(Mix::default().choose(&mut chance), None);
+    fn action_without_weight_is_never_chosen() {
+        let mix = Mix([(Action::Link, 3), (Action::Why, 0)].into());
+        let mut rng = StdRng::seed_from_u64(1);
+        assert!((0..100).all(|_| mix.choose(&mut rng) == Some(Action::Link)));
+        assert_eq!(Mix::default().choose(&mut rng), None);
     }
 
     #[test]
-    fn every_seed_links_and_some_leave_things_out() {
+    fn every_seed_links_and_some_omit_actions() {
         let drawn: Vec<_> = (0..50).map(Mix::draw).collect();
-        assert!(drawn.iter().all(|mix| mix.0[&Act::Link] > 0));
-        assert!(drawn.iter().any(|mix| mix.0[&Act::Lock] == 0) && drawn.iter().any(|mix| mix.0[&Act::Lock] > 0));
+        assert!(drawn.iter().all(|mix| mix.0[&Action::Link] > 0));
+        assert!(drawn.iter().any(|mix| mix.0[&Action::Lock] == 0) && drawn.iter().any(|mix| mix.0[&Action::Lock] > 0));
     }
 }

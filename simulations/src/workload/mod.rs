@@ -48,66 +48,66 @@ use kindred_check::Note;
 use kindred_check::checkers::liveness::SERVE;
 use kindred_core::env::Env;
 
-use self::design::Design;
-use self::household::Household;
-use self::people::People;
-use self::stage::{Phase, Stage};
+use self::design::WorkloadSpec;
+use self::household::SimAccount;
+use self::people::Clients;
+use self::stage::{Phase, RunState};
 use crate::summary::Violation;
-use crate::world::{Entrance, Failed};
+use crate::world::{ClientConnector, SimError};
 
 /// The clients' connectors to the nodes.
-pub struct Doors {
+pub struct NodeClients {
     /// One per node, by index.
-    pub nodes: Vec<Entrance>,
+    pub nodes: Vec<ClientConnector>,
     /// Tries each node in turn.
-    pub anybody: Entrance,
+    pub any_node: ClientConnector,
 }
 
 /// Runs all clients, from the first registration to the final checks. Must run on a simulated host.
-pub async fn main(stage: Arc<Stage>, env: Env, doors: Doors, design: Rc<Design>) -> Result<(), Failed> {
-    let people = People::meet(stage.clone(), env, doors).await?;
+pub async fn main(run_state: Arc<RunState>, env: Env, node_clients: NodeClients, spec: Rc<WorkloadSpec>) -> Result<(), SimError> {
+    let clients = Clients::connect(run_state.clone(), env, node_clients).await?;
     tokio::select! {
         biased;
-        () = live(&stage, &people, &design) => {}
-        () = look_on(&people, &design) => {}
+        () = run_phases(&run_state, &clients, &spec) => {}
+        () = run_observers(&clients, &spec) => {}
     }
-    stage.reach(Phase::Done);
+    run_state.advance_to(Phase::Done);
     Ok(())
 }
 
 /// Runs the revocation feeds, watches and gateways. Never returns.
-async fn look_on(people: &People, design: &Design) {
+async fn run_observers(clients: &Clients, spec: &WorkloadSpec) {
     tokio::join!(
-        revocations::follow(people, design),
-        watches::follow(people, design),
-        gateways::follow(people, design)
+        revocations::run(clients, spec),
+        watches::run(clients, spec),
+        gateways::run(clients, spec)
     );
 }
 
-async fn live(stage: &Stage, people: &Arc<People>, design: &Rc<Design>) {
+async fn run_phases(run_state: &RunState, clients: &Arc<Clients>, spec: &Rc<WorkloadSpec>) {
     let register = async |index| {
         let name = format!("a{index}");
-        (Household::register(people, &name, index % people.regions.len(), index).await, name)
+        (SimAccount::register(clients, &name, index % clients.regions.len(), index).await, name)
     };
     // Register sequentially, so that some registrations meet faults. Topology events need all accounts active, so with
     // those register concurrently.
-    let at_once = if design.upheavals.is_empty() { 1 } else { design.accounts.max(1) };
-    let mut registering = futures::stream::iter(0..design.accounts).map(register).buffered(at_once);
-    while let Some((household, name)) = registering.next().await {
-        match household {
-            Some(household) => people.moves_in(&household),
-            None => stage.violates(Violation::new("liveness", format!("account {name} could not be registered"))),
+    let concurrency = if spec.topology_events.is_empty() { 1 } else { spec.accounts.max(1) };
+    let mut registering = futures::stream::iter(0..spec.accounts).map(register).buffered(concurrency);
+    while let Some((sim_account, name)) = registering.next().await {
+        match sim_account {
+            Some(sim_account) => clients.add_account(&sim_account),
+            None => run_state.report_violation(Violation::new("liveness", format!("account {name} could not be registered"))),
         }
     }
-    life::run(people, design).await;
-    stage.wait(Phase::Heal).await;
-    settle::find_out(people).await;
-    stage.reach(Phase::Quiet);
-    stage.wait(Phase::Serve).await;
-    stage.recorder.note("world", Note::Step { name: SERVE.into(), ms: 0 });
-    settle::serve(people).await;
-    settle::scan(people).await;
-    if design.is_patient {
-        settle::wait_for_tickets(people).await;
+    life::run(clients, spec).await;
+    run_state.wait(Phase::Heal).await;
+    settle::prepare_accounts(clients).await;
+    run_state.advance_to(Phase::Quiet);
+    run_state.wait(Phase::Serve).await;
+    run_state.recorder.note("world", Note::Step { name: SERVE.into(), ms: 0 });
+    settle::check_links(clients).await;
+    settle::check_sessions(clients).await;
+    if spec.waits_for_tickets {
+        settle::check_ticket_expiry(clients).await;
     }
 }

@@ -7,24 +7,24 @@ use kindred_recorder::driver::{Actor, LinkOptions, Route};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use super::household::Household;
+use super::household::SimAccount;
 
-impl Household {
+impl SimAccount {
     /// Migrates the account to a random region, possibly its current one, and links or unlinks a companion meanwhile.
-    pub async fn move_home(&self, who: &Actor, way: &LinkOptions, chance: &mut StdRng) {
-        let (people, request) = (&self.people, request_id(&self.people.env));
-        let to = &people.regions[chance.random_range(0..people.regions.len())];
+    pub async fn migrate(&self, actor: &Actor, options: &LinkOptions, rng: &mut StdRng) {
+        let (clients, request) = (&self.clients, request_id(&self.clients.env));
+        let to = &clients.regions[rng.random_range(0..clients.regions.len())];
         let operator = self.actor("operator");
-        let asked = people.retry(&operator, Route::write(way.primary_at), async |ask| {
-            ask.move_home(&self.account, to, request).await
+        let call = clients.retry(&operator, Route::write(options.primary_at), async |caller| {
+            caller.move_home(&self.account, to, request).await
         });
-        asked.await.ok();
-        tokio::time::sleep(Duration::from_millis(chance.random_range(0..400))).await;
+        call.await.ok();
+        tokio::time::sleep(Duration::from_millis(rng.random_range(0..400))).await;
         match self.companions().first() {
-            Some(companion) if chance.random_bool(0.6) => {
-                self.unlink(who, &self.primary(), companion.session, Route::write(way.primary_at)).await;
+            Some(companion) if rng.random_bool(0.6) => {
+                self.unlink(actor, &self.primary(), companion.session, Route::write(options.primary_at)).await;
             }
-            _ => drop(self.link(who, way).await),
+            _ => drop(self.link(actor, options).await),
         }
     }
 }

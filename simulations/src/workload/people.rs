@@ -9,27 +9,27 @@ use kindred_core::env::Env;
 use kindred_recorder::driver::{Connections, Driver, NodeSelector, Timing};
 use kindred_recorder::refusal;
 
-use super::Doors;
-use super::gateways::AtTheEdge;
-use super::household::Household;
-use super::revocations::Heard;
-use super::stage::Stage;
+use super::NodeClients;
+use super::gateways::CurrentGateway;
+use super::household::SimAccount;
+use super::revocations::ReceivedRevocations;
+use super::stage::RunState;
 use crate::faults::Fault;
-use crate::world::Entrance;
+use crate::world::ClientConnector;
 
 /// The clients of a run.
-pub struct People {
+pub struct Clients {
     pub driver: Arc<Driver>,
-    pub stage: Arc<Stage>,
+    pub run_state: Arc<RunState>,
     /// Number of revocation subscribers and of validators: one per initial node.
-    pub gateways: usize,
-    households: Mutex<Vec<Arc<Household>>>,
-    pub heard: Heard,
+    pub gateway_count: usize,
+    sim_accounts: Mutex<Vec<Arc<SimAccount>>>,
+    pub revocations: ReceivedRevocations,
     /// The gateway that verifies tokens locally.
-    pub edge: AtTheEdge,
+    pub gateway: CurrentGateway,
 }
 
-impl Deref for People {
+impl Deref for Clients {
     type Target = Driver;
 
     fn deref(&self) -> &Driver {
@@ -37,51 +37,51 @@ impl Deref for People {
     }
 }
 
-impl NodeSelector for Stage {
+impl NodeSelector for RunState {
     /// Maps a node that is not part of the cluster to one that is.
     fn select(&self, node: usize) -> usize {
-        let serving = self.serving();
+        let serving = self.members();
         if serving.contains(&node) { node } else { serving.get(node % serving.len().max(1)).copied().unwrap_or(0) }
     }
 
     fn on_abandoned(&self) {
-        self.fired(Fault::ReplyLost);
+        self.count_fault(Fault::ReplyLost);
     }
 }
 
-impl People {
+impl Clients {
     /// Connects to the nodes, retrying until the cluster has bootstrapped and returns its id.
-    pub async fn meet(stage: Arc<Stage>, env: Env, doors: Doors) -> Result<Arc<Self>, Error> {
-        let any_node = doors.anybody.connect()?;
-        let nodes = doors.nodes.iter().map(Entrance::connect).collect::<Result<Vec<_>, _>>()?;
+    pub async fn connect(run_state: Arc<RunState>, env: Env, node_clients: NodeClients) -> Result<Arc<Self>, Error> {
+        let any_node = node_clients.any_node.connect()?;
+        let nodes = node_clients.nodes.iter().map(ClientConnector::connect).collect::<Result<Vec<_>, _>>()?;
         let (cluster, reply) = loop {
             match any_node.cluster().await {
-                Ok(told) => break told,
+                Ok(result) => break result,
                 Err(error) if refusal(&error).is_some() => return Err(error),
                 Err(_) => tokio::time::sleep(Timing::DEFAULT.backoff).await,
             }
         };
         let connections = Connections { cluster, regions: reply.regions, nodes, any_node };
         Ok(Arc::new(Self {
-            driver: Driver::new(stage.recorder.clone(), env, connections, stage.clone(), Timing::DEFAULT),
-            gateways: stage.serving().len(),
-            stage,
-            households: Mutex::default(),
-            heard: Heard::default(),
-            edge: AtTheEdge::default(),
+            driver: Driver::new(run_state.recorder.clone(), env, connections, run_state.clone(), Timing::DEFAULT),
+            gateway_count: run_state.members().len(),
+            run_state,
+            sim_accounts: Mutex::default(),
+            revocations: ReceivedRevocations::default(),
+            gateway: CurrentGateway::default(),
         }))
     }
 
     /// Number of nodes currently in the cluster.
     pub fn node_count(&self) -> usize {
-        self.stage.serving().len()
+        self.run_state.members().len()
     }
 
-    pub fn moves_in(&self, household: &Arc<Household>) {
-        self.households.lock().push(household.clone());
+    pub fn add_account(&self, sim_account: &Arc<SimAccount>) {
+        self.sim_accounts.lock().push(sim_account.clone());
     }
 
-    pub fn households(&self) -> Vec<Arc<Household>> {
-        self.households.lock().clone()
+    pub fn sim_accounts(&self) -> Vec<Arc<SimAccount>> {
+        self.sim_accounts.lock().clone()
     }
 }

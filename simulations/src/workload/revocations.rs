@@ -6,35 +6,35 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use futures::future::join_all;
-use kindred_client::revocations::News;
+use kindred_client::revocations::FeedEvent;
 use kindred_core::id::SessionId;
-use kindred_recorder::Follower;
+use kindred_recorder::FeedFollower;
 use kindred_recorder::driver::KnownSession;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::design::Design;
-use super::people::People;
+use super::design::WorkloadSpec;
+use super::people::Clients;
 
-const CHANCE: u64 = 700;
+const RNG_STREAM: u64 = 700;
 /// How long to wait for a revocation to reach every subscriber. Slightly above the allowed bound.
-const WAITS_FOR: Duration = Duration::from_secs(12);
-const PAUSE: Duration = Duration::from_millis(50);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(12);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The revoked sessions that each subscriber has received.
 #[derive(Default)]
-pub struct Heard(Mutex<BTreeMap<usize, BTreeSet<SessionId>>>);
+pub struct ReceivedRevocations(Mutex<BTreeMap<usize, BTreeSet<SessionId>>>);
 
-impl Heard {
+impl ReceivedRevocations {
     /// Number of subscribers that have received the session's revocation.
-    fn of(&self, session: &SessionId) -> usize {
+    fn count(&self, session: &SessionId) -> usize {
         let all = self.0.lock();
-        all.values().filter(|heard| heard.contains(session)).count()
+        all.values().filter(|received| received.contains(session)).count()
     }
 
-    fn hears(&self, gateway: usize, news: &News) {
-        if let News::Ended { sessions, .. } | News::Snapshot { sessions, .. } = news {
+    fn record(&self, gateway: usize, event: &FeedEvent) {
+        if let FeedEvent::Ended { sessions, .. } | FeedEvent::Snapshot { sessions, .. } = event {
             let mut all = self.0.lock();
             all.entry(gateway).or_default().extend(sessions.iter().map(|ended| ended.session));
         }
@@ -42,36 +42,36 @@ impl Heard {
 }
 
 /// Runs all subscribers. Never returns.
-pub async fn follow(people: &People, design: &Design) {
-    let gateway = |gateway| gateway_at(people, gateway, design.chance(CHANCE + gateway as u64));
-    join_all((0..people.gateways).map(gateway)).await;
+pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
+    let gateway = |gateway| run_subscriber(clients, gateway, spec.rng(RNG_STREAM + gateway as u64));
+    join_all((0..clients.gateway_count).map(gateway)).await;
 }
 
-async fn gateway_at(people: &People, gateway: usize, mut chance: StdRng) {
-    let who = format!("follower {gateway}");
-    let mut follower = Follower::new(&people.stage.recorder, &who, people.client(gateway));
-    let mut serving = people.stage.watch_serving();
+async fn run_subscriber(clients: &Clients, gateway: usize, mut rng: StdRng) {
+    let actor = format!("follower {gateway}");
+    let mut follower = FeedFollower::new(&clients.run_state.recorder, &actor, clients.client(gateway));
+    let mut members = clients.run_state.watch_members();
     loop {
-        let until = Instant::now() + Duration::from_millis(chance.random_range(500..20_000));
+        let until = Instant::now() + Duration::from_millis(rng.random_range(500..20_000));
         loop {
-            let news = tokio::select! {
+            let event = tokio::select! {
                 biased;
-                news = timeout_at(until, follower.next()) => news,
+                event = timeout_at(until, follower.next()) => event,
                 // The subscriber may know only the node that has just left.
-                _ = serving.changed() => break,
+                _ = members.changed() => break,
             };
-            let Ok(news) = news else { break };
-            crate::trace::line(format_args!("{who}: {news:?}"));
-            people.heard.hears(gateway, &news);
+            let Ok(event) = event else { break };
+            crate::trace::line(format_args!("{actor}: {event:?}"));
+            clients.revocations.record(gateway, &event);
         }
-        follower.resume(if chance.random_bool(0.5) { &people.any_node } else { people.client(gateway) });
+        follower.resume(if rng.random_bool(0.5) { &clients.any_node } else { clients.client(gateway) });
     }
 }
 
 /// Waits until every subscriber has received the session's revocation, or until the timeout counted from `since`.
-pub async fn has_ended(people: &People, known: &KnownSession, since: Instant) {
-    let deadline = since + WAITS_FOR;
-    while people.heard.of(&known.session) < people.gateways && Instant::now() < deadline {
-        sleep(PAUSE).await;
+pub async fn await_delivery(clients: &Clients, known: &KnownSession, since: Instant) {
+    let deadline = since + DELIVERY_TIMEOUT;
+    while clients.revocations.count(&known.session) < clients.gateway_count && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -10,8 +10,8 @@ use kindred_check::Recorder;
 use tokio::sync::oneshot;
 use tokio::sync::watch;
 
-use super::plan::Trouble;
-use crate::faults::{Counts, Fault, Injection};
+use super::plan::ClientFault;
+use crate::faults::{FaultCounts, Fault, Injection};
 use crate::summary::Violation;
 
 /// The phases of a run, in order.
@@ -19,7 +19,7 @@ use crate::summary::Violation;
 #[repr(u8)]
 pub enum Phase {
     /// Faults are injected under load.
-    Storm = 0,
+    Faults = 0,
     /// Set by the world once all faults are healed. Clients finish and resolve their requests.
     Heal = 1,
     /// Set by the clients once they stop writing, so that replicas can be compared.
@@ -31,45 +31,45 @@ pub enum Phase {
 }
 
 impl Phase {
-    const ALL: [Self; 5] = [Self::Storm, Self::Heal, Self::Quiet, Self::Serve, Self::Done];
+    const ALL: [Self; 5] = [Self::Faults, Self::Heal, Self::Quiet, Self::Serve, Self::Done];
 }
 
-pub struct Stage {
+pub struct RunState {
     phase: AtomicU8,
     now_us: Arc<AtomicU64>,
     /// Records the history.
     pub recorder: Arc<Recorder>,
-    found: Mutex<Vec<Violation>>,
-    faults: Mutex<Counts>,
-    errands: Mutex<Vec<(usize, Trouble)>>,
-    orders: Mutex<Orders>,
-    serving: watch::Sender<Vec<usize>>,
+    violations: Mutex<Vec<Violation>>,
+    faults: Mutex<FaultCounts>,
+    client_faults: Mutex<Vec<(usize, ClientFault)>>,
+    commands: Mutex<CommandQueue>,
+    members: watch::Sender<Vec<usize>>,
 }
 
 #[derive(Default)]
-struct Orders {
-    open: Vec<(Order, oneshot::Sender<bool>)>,
+struct CommandQueue {
+    pending: Vec<(WorldCommand, oneshot::Sender<bool>)>,
     /// Whether the script has finished.
-    is_told: bool,
+    is_script_done: bool,
 }
 
 /// A request to the world from a script or a topology event.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Order {
+pub enum WorldCommand {
     Inject(Injection),
     /// Heals all faults.
     Heal,
     /// Starts the node so that it joins the cluster.
-    Enter(usize),
+    AddNode(usize),
     /// Stops a node that has left the cluster.
-    Retire(usize),
+    RemoveNode(usize),
     /// Destroys all other nodes and recovers the cluster from this one.
     Recover(usize),
     /// Like `Recover`, from any node that has every committed entry, if there is one.
-    RecoverWhole,
+    RecoverUpToDate,
 }
 
-impl Stage {
+impl RunState {
     /// Keeps the history in memory and, if `history` is set, also writes it to that file.
     pub fn new(history: Option<&Path>) -> Result<Arc<Self>, kindred_check::Error> {
         let now_us = Arc::new(AtomicU64::new(0));
@@ -83,11 +83,11 @@ impl Stage {
             phase: AtomicU8::new(0),
             now_us,
             recorder: Arc::new(recorder),
-            found: Mutex::default(),
+            violations: Mutex::default(),
             faults: Mutex::default(),
-            errands: Mutex::default(),
-            orders: Mutex::default(),
-            serving: watch::Sender::default(),
+            client_faults: Mutex::default(),
+            commands: Mutex::default(),
+            members: watch::Sender::default(),
         }))
     }
 
@@ -96,7 +96,7 @@ impl Stage {
     }
 
     /// Advances to `phase`. The phase never goes back.
-    pub fn reach(&self, phase: Phase) {
+    pub fn advance_to(&self, phase: Phase) {
         self.phase.fetch_max(phase as u8, Ordering::Relaxed);
     }
 
@@ -108,68 +108,68 @@ impl Stage {
     }
 
     /// Records a violation, at the current time unless it has one.
-    pub fn violates(&self, mut violation: Violation) {
+    pub fn report_violation(&self, mut violation: Violation) {
         violation.at_us.get_or_insert(self.now_us.load(Ordering::Relaxed));
-        self.found.lock().push(violation);
+        self.violations.lock().push(violation);
     }
 
-    pub fn found(&self) -> Vec<Violation> {
-        self.found.lock().clone()
+    pub fn violations(&self) -> Vec<Violation> {
+        self.violations.lock().clone()
     }
 
     /// Counts a fault that clients injected.
-    pub fn fired(&self, fault: Fault) {
+    pub fn count_fault(&self, fault: Fault) {
         self.faults.lock().add(fault);
     }
 
     /// Counts of the faults that clients injected.
-    pub fn faults(&self) -> Counts {
+    pub fn faults(&self) -> FaultCounts {
         self.faults.lock().clone()
     }
 
     /// Queues a client fault with its plan index.
-    pub fn errand(&self, index: usize, trouble: Trouble) {
-        self.errands.lock().push((index, trouble));
+    pub fn queue_client_fault(&self, index: usize, fault: ClientFault) {
+        self.client_faults.lock().push((index, fault));
     }
 
     /// Takes the next queued fault of an account.
-    pub fn take_errand(&self, account: usize) -> Option<(usize, Trouble)> {
-        let mut errands = self.errands.lock();
-        let at = errands.iter().position(|(_, trouble)| trouble.account == account)?;
-        Some(errands.remove(at))
+    pub fn take_client_fault(&self, account: usize) -> Option<(usize, ClientFault)> {
+        let mut queue = self.client_faults.lock();
+        let at = queue.iter().position(|(_, fault)| fault.account == account)?;
+        Some(queue.remove(at))
     }
 
     /// Indexes of the nodes in the cluster.
-    pub fn serving(&self) -> Vec<usize> {
-        self.serving.borrow().clone()
+    pub fn members(&self) -> Vec<usize> {
+        self.members.borrow().clone()
     }
 
-    pub fn set_serving(&self, nodes: Vec<usize>) {
-        self.serving.send_if_modified(|serving| std::mem::replace(serving, nodes.clone()) != nodes);
+    pub fn set_members(&self, nodes: Vec<usize>) {
+        self.members.send_if_modified(|members| std::mem::replace(members, nodes.clone()) != nodes);
     }
 
-    pub fn watch_serving(&self) -> watch::Receiver<Vec<usize>> {
-        self.serving.subscribe()
+    pub fn watch_members(&self) -> watch::Receiver<Vec<usize>> {
+        self.members.subscribe()
     }
 
     /// Waits until the world has handled the command. Returns false if it was refused.
-    pub async fn order(&self, order: Order) -> bool {
+    pub async fn send_command(&self, command: WorldCommand) -> bool {
         let (done, is_done) = oneshot::channel();
-        self.orders.lock().open.push((order, done));
+        self.commands.lock().pending.push((command, done));
         is_done.await.unwrap_or(false)
     }
 
     /// Takes the queued commands, each with the channel for its result.
-    pub fn take_orders(&self) -> Vec<(Order, oneshot::Sender<bool>)> {
-        std::mem::take(&mut self.orders.lock().open)
+    pub fn take_commands(&self) -> Vec<(WorldCommand, oneshot::Sender<bool>)> {
+        std::mem::take(&mut self.commands.lock().pending)
     }
 
-    pub fn story_is_over(&self) {
-        self.orders.lock().is_told = true;
+    pub fn finish_script(&self) {
+        self.commands.lock().is_script_done = true;
     }
 
-    pub fn is_story_over(&self) -> bool {
-        self.orders.lock().is_told
+    pub fn is_script_done(&self) -> bool {
+        self.commands.lock().is_script_done
     }
 
     /// Sets the history's clock, which is constant within a step of the world.

@@ -105,7 +105,7 @@ pub struct Step {
     /// Index of the node that the primary calls first.
     pub through: usize,
     /// Disables failover to other nodes.
-    pub stays: bool,
+    pub is_pinned: bool,
     pub times: usize,
     /// Whether companions stay linked when the primary is replaced.
     pub keep: bool,

@@ -10,88 +10,88 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_check::Level;
-use kindred_client::{Error, Member, request_id};
+use kindred_client::{Error, LinkedDevice, request_id};
 use kindred_core::id::{AccountId, RequestId, SessionId};
 use kindred_core::model::Receipt;
-use kindred_core::reconcile::Believed;
+use kindred_core::reconcile::ClientView;
 use kindred_recorder::driver::{Actor, LinkOptions, Reply, Route, SignedApproval, device_info};
-use kindred_recorder::{Asked, Shown};
+use kindred_recorder::{PreparedApproval, DisplayedTicket};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as WhyAnswer;
 use kindred_wire::reason::Reason;
 
-use super::codes::wrong;
-use super::design::Design;
-use super::household::Household;
-use super::people::People;
-use super::stage::Order;
+use super::codes::wrong_code;
+use super::design::WorkloadSpec;
+use super::household::SimAccount;
+use super::people::Clients;
+use super::stage::WorldCommand;
 use super::steps::{Step, Verb};
 use crate::summary::Violation;
 
 /// How long a companion waits for its ticket's outcome.
-const WATCH: Duration = Duration::from_secs(30);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of `ApproveOnce`. Shorter than the delay after which a leader takes over a frontend's unfinished link.
-const HASTE: Duration = Duration::from_millis(500);
+const APPROVE_ONCE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Attempts of a step that polls for a definite answer.
-const DOUBTS: usize = 100;
+const MAX_ATTEMPTS: usize = 100;
 
 /// The accounts, devices and tickets that the script has named so far.
-struct Story<'a> {
-    people: &'a Arc<People>,
+struct ScriptRunner<'a> {
+    clients: &'a Arc<Clients>,
     /// Node names, by index.
     nodes: &'a [String],
-    homes: BTreeMap<String, Arc<Household>>,
+    accounts: BTreeMap<String, Arc<SimAccount>>,
     /// By account and device name.
-    members: BTreeMap<(String, String), Member>,
+    devices: BTreeMap<(String, String), LinkedDevice>,
     /// The latest session linked under each name.
     sessions: BTreeMap<(String, String), SessionId>,
-    shown: BTreeMap<(String, String), Shown>,
-    signed: BTreeMap<(String, String), (Asked, Member)>,
-    unlinked: BTreeMap<(String, String), (Member, SessionId, RequestId)>,
+    tickets: BTreeMap<(String, String), DisplayedTicket>,
+    approvals: BTreeMap<(String, String), (PreparedApproval, LinkedDevice)>,
+    unlinks: BTreeMap<(String, String), (LinkedDevice, SessionId, RequestId)>,
     /// Connection numbers, by device and gateway.
     connections: BTreeMap<((String, String), String), u64>,
 }
 
 /// Runs the script. An unexpected outcome is a violation and ends the script.
-pub async fn tell(people: &Arc<People>, design: &Design) {
-    let mut story = Story {
-        people,
-        nodes: &design.nodes,
-        homes: BTreeMap::new(),
-        members: BTreeMap::new(),
+pub async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) {
+    let mut runner = ScriptRunner {
+        clients,
+        nodes: &spec.nodes,
+        accounts: BTreeMap::new(),
+        devices: BTreeMap::new(),
         sessions: BTreeMap::new(),
-        shown: BTreeMap::new(),
-        signed: BTreeMap::new(),
-        unlinked: BTreeMap::new(),
+        tickets: BTreeMap::new(),
+        approvals: BTreeMap::new(),
+        unlinks: BTreeMap::new(),
         connections: BTreeMap::new(),
     };
-    for (number, step) in design.story.iter().enumerate() {
-        let came = story.step(step).await;
-        let (verb, of) = (step.verb, format!("{}/{}", step.account, step.companion));
-        crate::trace::line(format_args!("step {}: {verb:?} {of}: {came}", number + 1));
-        if !step.expect.contains(&came) {
-            let text = format!("step {} ({verb:?} {of}) returned {came}, expected {}", number + 1, step.expect.join(" or "));
-            people
-                .stage
-                .violates(Violation { account: Some(step.account.clone()), ..Violation::new("scenario", text) });
+    for (number, step) in spec.script.iter().enumerate() {
+        let observed = runner.step(step).await;
+        let (verb, subject) = (step.verb, format!("{}/{}", step.account, step.companion));
+        crate::trace::line(format_args!("step {}: {verb:?} {subject}: {observed}", number + 1));
+        if !step.expect.contains(&observed) {
+            let text = format!("step {} ({verb:?} {subject}) returned {observed}, expected {}", number + 1, step.expect.join(" or "));
+            clients
+                .run_state
+                .report_violation(Violation { account: Some(step.account.clone()), ..Violation::new("scenario", text) });
             break;
         }
     }
-    people.stage.story_is_over();
+    clients.run_state.finish_script();
 }
 
-impl Story<'_> {
+impl ScriptRunner<'_> {
     async fn step(&mut self, step: &Step) -> String {
         match step.verb {
             Verb::Register => return self.register(step).await,
             Verb::Fault => {
                 if let Some(injection) = step.injection() {
-                    self.people.stage.order(Order::Inject(injection.clone())).await;
+                    self.clients.run_state.send_command(WorldCommand::Inject(injection.clone())).await;
                 }
                 return "ok".into();
             }
             Verb::Heal => {
-                self.people.stage.order(Order::Heal).await;
+                self.clients.run_state.send_command(WorldCommand::Heal).await;
                 return "ok".into();
             }
             Verb::Wait => {
@@ -106,11 +106,11 @@ impl Story<'_> {
             | Verb::Settle
             | Verb::VoteAtHome
             | Verb::Recover => {
-                return self.node(step).await;
+                return self.node_step(step).await;
             }
             _ => {}
         }
-        let Some(home) = self.homes.get(&step.account).cloned() else { return "NO_SUCH_ACCOUNT".into() };
+        let Some(sim_account) = self.accounts.get(&step.account).cloned() else { return "NO_SUCH_ACCOUNT".into() };
         match step.verb {
             Verb::Link
             | Verb::LinkByCode
@@ -118,12 +118,12 @@ impl Story<'_> {
             | Verb::Scan
             | Verb::Approve
             | Verb::ApproveAgain
-            | Verb::ApproveOnce => self.pair(&home, step).await,
-            Verb::Deny | Verb::Cancel | Verb::Watch => self.ticket(&home, step).await,
-            Verb::Validate | Verb::List | Verb::Why | Verb::SignListWithout => self.ask(&home, step).await,
-            Verb::Move | Verb::Lives => self.home(&home, step).await,
-            Verb::Renew | Verb::ComeBack | Verb::Connect | Verb::Reconnect | Verb::Edge => self.edge(&home, step).await,
-            _ => self.change(&home, step).await,
+            | Verb::ApproveOnce => self.pairing_step(&sim_account, step).await,
+            Verb::Deny | Verb::Cancel | Verb::Watch => self.ticket_step(&sim_account, step).await,
+            Verb::Validate | Verb::List | Verb::Why | Verb::SignListWithout => self.query_step(&sim_account, step).await,
+            Verb::Move | Verb::Lives => self.migration_step(&sim_account, step).await,
+            Verb::Renew | Verb::ComeBack | Verb::Connect | Verb::Reconnect | Verb::Edge => self.edge_step(&sim_account, step).await,
+            _ => self.manage_step(&sim_account, step).await,
         }
     }
 
@@ -131,232 +131,232 @@ impl Story<'_> {
         (step.account.clone(), step.companion.clone())
     }
 
-    fn who(step: &Step) -> Actor {
+    fn actor(step: &Step) -> Actor {
         Actor::new(format!("{}/{}", step.account, step.by.as_deref().unwrap_or("phone")))
     }
 
     /// The acting device, with the account's current epoch.
-    fn by(&self, home: &Household, step: &Step) -> Member {
-        let named = step.by.as_ref().and_then(|by| self.members.get(&(step.account.clone(), by.clone())));
-        named.map_or_else(|| home.primary(), |member| home.with_epoch(member))
+    fn signer(&self, sim_account: &SimAccount, step: &Step) -> LinkedDevice {
+        let named = step.by.as_ref().and_then(|signer| self.devices.get(&(step.account.clone(), signer.clone())));
+        named.map_or_else(|| sim_account.primary(), |member| sim_account.with_epoch(member))
     }
 
-    fn session(&self, home: &Household, step: &Step) -> SessionId {
-        self.sessions.get(&Self::key(step)).copied().unwrap_or_else(|| home.primary().session)
+    fn session(&self, sim_account: &SimAccount, step: &Step) -> SessionId {
+        self.sessions.get(&Self::key(step)).copied().unwrap_or_else(|| sim_account.primary().session)
     }
 
-    fn way(&self, step: &Step) -> LinkOptions {
+    fn link_options(&self, step: &Step) -> LinkOptions {
         let replaced = step.replaces.as_ref().and_then(|name| self.sessions.get(&(step.account.clone(), name.clone())));
-        let by = step.by.as_ref().and_then(|by| self.members.get(&(step.account.clone(), by.clone())).cloned());
+        let signer = step.by.as_ref().and_then(|signer| self.devices.get(&(step.account.clone(), signer.clone())).cloned());
         LinkOptions {
             companion_at: step.at,
             primary_at: step.through,
             replaces: replaced.copied(),
-            by,
+            approver: signer,
             ..LinkOptions::default()
         }
     }
 
     async fn register(&mut self, step: &Step) -> String {
-        if self.homes.contains_key(&step.account) {
+        if self.accounts.contains_key(&step.account) {
             // A second device tries to register the same account.
-            let (who, device) = (Actor::new(format!("{}/another phone", step.account)), self.people.device());
+            let (actor, device) = (Actor::new(format!("{}/another phone", step.account)), self.clients.device());
             let Some(account) = AccountId::new(step.account.as_bytes()) else { return "INVALID_REQUEST".into() };
-            let (request, about) = (request_id(&self.people.env), device_info("phone", "another"));
-            let told = self.people.retry(&who, Route::write(step.through), async |ask| {
-                ask.register(&device, &account, (&about, ""), request).await
+            let (request, info) = (request_id(&self.clients.env), device_info("phone", "another"));
+            let result = self.clients.retry(&actor, Route::write(step.through), async |caller| {
+                caller.register(&device, &account, (&info, ""), request).await
             });
-            return came(told.await, |_| "ok".into());
+            return outcome(result.await, |_| "ok".into());
         }
-        let regions = &self.people.regions;
+        let regions = &self.clients.regions;
         let at =
             step.home.as_ref().and_then(|name| regions.iter().position(|region| region == name)).unwrap_or_default();
-        let index = self.people.households().len();
-        let Some(household) = Household::register(self.people, &step.account, at, index).await else {
+        let index = self.clients.sim_accounts().len();
+        let Some(sim_account) = SimAccount::register(self.clients, &step.account, at, index).await else {
             return "NO_ANSWER".into();
         };
-        self.people.moves_in(&household);
-        self.sessions.insert((step.account.clone(), "phone".into()), household.primary().session);
-        self.homes.insert(step.account.clone(), household);
+        self.clients.add_account(&sim_account);
+        self.sessions.insert((step.account.clone(), "phone".into()), sim_account.primary().session);
+        self.accounts.insert(step.account.clone(), sim_account);
         "ok".into()
     }
 
-    async fn pair(&mut self, home: &Arc<Household>, step: &Step) -> String {
-        let (key, who, way) = (Self::key(step), Self::who(step), self.way(step));
+    async fn pairing_step(&mut self, sim_account: &Arc<SimAccount>, step: &Step) -> String {
+        let (key, actor, options) = (Self::key(step), Self::actor(step), self.link_options(step));
         match step.verb {
-            Verb::Open => match self.open(home, step).await {
-                Some(shown) => self.shown.insert(key, shown).map_or_else(|| "ok".into(), |_| "ok".into()),
+            Verb::Open => match self.open(sim_account, step).await {
+                Some(displayed) => self.tickets.insert(key, displayed).map_or_else(|| "ok".into(), |_| "ok".into()),
                 None => "NO_ANSWER".into(),
             },
             Verb::Link => {
-                let Some(shown) = self.open(home, step).await else { return "NO_ANSWER".into() };
-                self.shown.insert(key.clone(), shown);
-                let scanned = self.scan(home, step, &who).await;
+                let Some(displayed) = self.open(sim_account, step).await else { return "NO_ANSWER".into() };
+                self.tickets.insert(key.clone(), displayed);
+                let scanned = self.scan(sim_account, step, &actor).await;
                 if scanned != "ok" {
                     return scanned;
                 }
-                let approved = self.approve(home, step, (&who, &way)).await;
+                let approved = self.approve(sim_account, step, (&actor, &options)).await;
                 if approved != "ok" {
                     return approved;
                 }
-                self.watch(home, step).await
+                self.watch(sim_account, step).await
             }
-            Verb::LinkByCode => self.link_by_code(home, step, (&who, &way)).await,
-            Verb::Scan => self.scan(home, step, &who).await,
+            Verb::LinkByCode => self.link_by_code(sim_account, step, (&actor, &options)).await,
+            Verb::Scan => self.scan(sim_account, step, &actor).await,
             Verb::ApproveOnce => {
-                let Some((asked, _)) = self.signed.get(&key) else { return "NOT_SCANNED".into() };
-                let who = format!("{}/hasty phone", step.account);
-                let told = tokio::time::timeout(HASTE, self.people.ask(step.through, &who).approve(asked)).await;
-                if matches!(told, Ok(Ok(_))) { "ok" } else { "NO_ANSWER" }.into()
+                let Some((approval, _)) = self.approvals.get(&key) else { return "NOT_SCANNED".into() };
+                let actor = format!("{}/hasty phone", step.account);
+                let result = tokio::time::timeout(APPROVE_ONCE_TIMEOUT, self.clients.recording(step.through, &actor).approve(approval)).await;
+                if matches!(result, Ok(Ok(_))) { "ok" } else { "NO_ANSWER" }.into()
             }
-            Verb::Approve => self.approve(home, step, (&who, &way)).await,
+            Verb::Approve => self.approve(sim_account, step, (&actor, &options)).await,
             _ => {
-                let Some((asked, _)) = self.signed.get(&key).cloned() else { return "NOTHING_SIGNED".into() };
-                let told = self.people.retry(&who, Route::write(step.through), async |ask| ask.approve(&asked).await);
-                came(told.await, |_| "ok".into())
+                let Some((approval, _)) = self.approvals.get(&key).cloned() else { return "NOTHING_SIGNED".into() };
+                let result = self.clients.retry(&actor, Route::write(step.through), async |caller| caller.approve(&approval).await);
+                outcome(result.await, |_| "ok".into())
             }
         }
     }
 
-    async fn open(&self, home: &Household, step: &Step) -> Option<Shown> {
-        home.open_as(self.people.device(), step.app.as_deref().unwrap_or("web"), step.at).await
+    async fn open(&self, sim_account: &SimAccount, step: &Step) -> Option<DisplayedTicket> {
+        sim_account.open_as(self.clients.device(), step.app.as_deref().unwrap_or("web"), step.at).await
     }
 
-    async fn scan(&mut self, home: &Household, step: &Step, who: &Actor) -> String {
+    async fn scan(&mut self, sim_account: &SimAccount, step: &Step, actor: &Actor) -> String {
         let key = Self::key(step);
         // Another account's ticket is named `account/companion`.
-        let shown = match step.companion.split_once('/') {
-            Some((account, companion)) => self.shown.get(&(account.to_owned(), companion.to_owned())),
-            None => self.shown.get(&key),
+        let displayed = match step.companion.split_once('/') {
+            Some((account, companion)) => self.tickets.get(&(account.to_owned(), companion.to_owned())),
+            None => self.tickets.get(&key),
         };
-        let Some(shown) = shown.cloned() else { return "NO_SUCH_TICKET".into() };
-        let (by, request) = (self.by(home, step), request_id(&self.people.env));
-        let told = self.people.retry(who, Route::write(step.through), async |ask| {
-            ask.scan(&by, (&shown.ticket, &shown.qr.reference), request).await
+        let Some(displayed) = displayed.cloned() else { return "NO_SUCH_TICKET".into() };
+        let (signer, request) = (self.signer(sim_account, step), request_id(&self.clients.env));
+        let result = self.clients.retry(actor, Route::write(step.through), async |caller| {
+            caller.scan(&signer, (&displayed.ticket, &displayed.qr.reference), request).await
         });
-        let told = told.await;
-        if let Reply::Ok((member, _)) = &told {
-            home.observe_epoch(member.auth_epoch);
-            let asked = home.people.approval(member, (shown.ticket, shown.qr.device_key), &self.way(step));
-            self.signed.insert(key, (asked, member.clone()));
+        let result = result.await;
+        if let Reply::Ok((member, _)) = &result {
+            sim_account.observe_epoch(member.auth_epoch);
+            let approval = sim_account.clients.approval(member, (displayed.ticket, displayed.qr.device_key), &self.link_options(step));
+            self.approvals.insert(key, (approval, member.clone()));
         }
-        came(told, |_| "ok".into())
+        outcome(result, |_| "ok".into())
     }
 
-    async fn approve(&mut self, home: &Household, step: &Step, (who, way): (&Actor, &LinkOptions)) -> String {
+    async fn approve(&mut self, sim_account: &SimAccount, step: &Step, (actor, options): (&Actor, &LinkOptions)) -> String {
         let key = Self::key(step);
-        let (Some(shown), Some((_, by))) = (self.shown.get(&key).cloned(), self.signed.get(&key).cloned()) else {
+        let (Some(displayed), Some((_, signer))) = (self.tickets.get(&key).cloned(), self.approvals.get(&key).cloned()) else {
             return "NOT_SCANNED".into();
         };
-        let asked = home.people.approval(&by, (shown.ticket, shown.qr.device_key), way);
-        self.signed.insert(key.clone(), (asked.clone(), by.clone()));
-        let told = self.people.retry(who, Route::write(way.primary_at), async |ask| ask.approve(&asked).await).await;
-        if let Reply::Ok(receipt) = &told {
-            self.linked(home, &key, (&SignedApproval { shown, asked, by }, receipt));
+        let approval = sim_account.clients.approval(&signer, (displayed.ticket, displayed.qr.device_key), options);
+        self.approvals.insert(key.clone(), (approval.clone(), signer.clone()));
+        let result = self.clients.retry(actor, Route::write(options.primary_at), async |caller| caller.approve(&approval).await).await;
+        if let Reply::Ok(receipt) = &result {
+            self.record_link(sim_account, &key, (&SignedApproval { displayed, approval, approver: signer }, receipt));
         }
-        came(told, |_| "ok".into())
+        outcome(result, |_| "ok".into())
     }
 
-    fn linked(&mut self, home: &Household, key: &(String, String), (signed, receipt): (&SignedApproval, &Receipt)) {
-        home.linked(signed, receipt);
-        let device = signed.shown.device.clone();
-        let member = Member { device, session: receipt.session, ..signed.by.clone() };
+    fn record_link(&mut self, sim_account: &SimAccount, key: &(String, String), (signed, receipt): (&SignedApproval, &Receipt)) {
+        sim_account.add_linked(signed, receipt);
+        let device = signed.displayed.device.clone();
+        let member = LinkedDevice { device, session: receipt.session, ..signed.approver.clone() };
         self.sessions.insert(key.clone(), receipt.session);
-        self.members.insert(key.clone(), member);
+        self.devices.insert(key.clone(), member);
     }
 
-    async fn link_by_code(&mut self, home: &Household, step: &Step, (who, way): (&Actor, &LinkOptions)) -> String {
-        let Some(shown) = home.open_code(step.at).await else { return "NO_ANSWER".into() };
-        for place in 0..step.times {
-            home.type_code(who, (&wrong(&shown.code, place % 8), true), step.through).await;
+    async fn link_by_code(&mut self, sim_account: &SimAccount, step: &Step, (actor, options): (&Actor, &LinkOptions)) -> String {
+        let Some(displayed) = sim_account.open_code(step.at).await else { return "NO_ANSWER".into() };
+        for position in 0..step.times {
+            sim_account.type_code(actor, (&wrong_code(&displayed.code, position % 8), true), step.through).await;
         }
-        let Some((by, key)) = home.type_code(who, (&shown.code, false), step.through).await else {
+        let Some((signer, key)) = sim_account.type_code(actor, (&displayed.code, false), step.through).await else {
             return "REFUSED".into();
         };
-        let signed = home.sign_with_number(shown, by, (key, way));
-        match home.finish(who, &signed, way).await {
+        let signed = sim_account.sign_with_number(displayed, signer, (key, options));
+        match sim_account.finish(actor, &signed, options).await {
             Some(receipt) => {
-                self.linked(home, &Self::key(step), (&signed, &receipt));
+                self.record_link(sim_account, &Self::key(step), (&signed, &receipt));
                 "ok".into()
             }
             None => "REFUSED".into(),
         }
     }
 
-    async fn watch(&mut self, home: &Household, step: &Step) -> String {
-        let Some(shown) = self.shown.get(&Self::key(step)).cloned() else { return "NO_SUCH_TICKET".into() };
-        let who = Actor::new(format!("{} waits", shown.name));
-        let told = self.people.retry(&who, Route::read(step.at), async |ask| {
-            ask.watch_linked((&shown.device, &shown.ticket), request_id(&self.people.env), WATCH).await
+    async fn watch(&mut self, sim_account: &SimAccount, step: &Step) -> String {
+        let Some(displayed) = self.tickets.get(&Self::key(step)).cloned() else { return "NO_SUCH_TICKET".into() };
+        let actor = Actor::new(format!("{} waits", displayed.name));
+        let result = self.clients.retry(&actor, Route::read(step.at), async |caller| {
+            caller.watch_linked((&displayed.device, &displayed.ticket), request_id(&self.clients.env), WATCH_TIMEOUT).await
         });
-        let told = told.await;
-        if let (Reply::Ok((_, receipt)), Some((asked, by))) = (&told, self.signed.get(&Self::key(step)).cloned()) {
-            self.linked(home, &Self::key(step), (&SignedApproval { shown, asked, by }, receipt));
+        let result = result.await;
+        if let (Reply::Ok((_, receipt)), Some((approval, signer))) = (&result, self.approvals.get(&Self::key(step)).cloned()) {
+            self.record_link(sim_account, &Self::key(step), (&SignedApproval { displayed, approval, approver: signer }, receipt));
         }
-        came(told, |_| "ok".into())
+        outcome(result, |_| "ok".into())
     }
 
-    async fn ticket(&mut self, home: &Household, step: &Step) -> String {
-        let Some(shown) = self.shown.get(&Self::key(step)).cloned() else { return "NO_SUCH_TICKET".into() };
-        let request = request_id(&self.people.env);
+    async fn ticket_step(&mut self, sim_account: &SimAccount, step: &Step) -> String {
+        let Some(displayed) = self.tickets.get(&Self::key(step)).cloned() else { return "NO_SUCH_TICKET".into() };
+        let request = request_id(&self.clients.env);
         match step.verb {
             Verb::Deny => {
-                let (by, who) = (self.by(home, step), Self::who(step));
-                let told = self
-                    .people
-                    .retry(&who, Route::write(step.through), async |ask| ask.deny(&by, &shown.ticket, request).await);
-                came(told.await, |_| "ok".into())
+                let (signer, actor) = (self.signer(sim_account, step), Self::actor(step));
+                let result = self
+                    .clients
+                    .retry(&actor, Route::write(step.through), async |caller| caller.deny(&signer, &displayed.ticket, request).await);
+                outcome(result.await, |_| "ok".into())
             }
             Verb::Cancel => {
-                let who = Actor::new(&shown.name);
-                let told = self.people.retry(&who, Route::write(step.at), async |ask| {
-                    ask.cancel(&shown.device, &shown.ticket, request).await
+                let actor = Actor::new(&displayed.name);
+                let result = self.clients.retry(&actor, Route::write(step.at), async |caller| {
+                    caller.cancel(&displayed.device, &displayed.ticket, request).await
                 });
-                came(told.await, |_| "ok".into())
+                outcome(result.await, |_| "ok".into())
             }
-            _ => self.watch(home, step).await,
+            _ => self.watch(sim_account, step).await,
         }
     }
 
-    async fn ask(&self, home: &Household, step: &Step) -> String {
-        let (who, session, route) = (Self::who(step), self.session(home, step), Route::read(step.through));
+    async fn query_step(&self, sim_account: &SimAccount, step: &Step) -> String {
+        let (actor, session, route) = (Self::actor(step), self.session(sim_account, step), Route::read(step.through));
         match step.verb {
-            Verb::Validate => self.verdict(home, (&who, session), step).await,
+            Verb::Validate => self.validate(sim_account, (&actor, session), step).await,
             Verb::List => {
-                let told = self.people.retry(&who, route, async |ask| ask.list(&home.account).await);
-                came(told.await, |reply| reply.sessions.len().to_string())
+                let result = self.clients.retry(&actor, route, async |caller| caller.list(&sim_account.account).await);
+                outcome(result.await, |reply| reply.sessions.len().to_string())
             }
             Verb::Why => {
-                let told = self.people.retry(&who, route, async |ask| ask.why(&home.account, session).await);
-                came(told.await, |reply| match &reply.answer {
+                let result = self.clients.retry(&actor, route, async |caller| caller.why_signed_out(&sim_account.account, session).await);
+                outcome(result.await, |reply| match &reply.answer {
                     Some(WhyAnswer::Ended(tombstone)) => tombstone.reason().as_str_name().to_owned(),
                     _ => "ACTIVE".into(),
                 })
             }
             _ => {
-                let others = home.people.ask(step.through, "list");
-                let Ok(reply) = others.list(&home.account).await else { return "NO_ANSWER".into() };
+                let lister = sim_account.clients.recording(step.through, "list");
+                let Ok(reply) = lister.list(&sim_account.account).await else { return "NO_ANSWER".into() };
                 let all = reply.sessions.iter().filter_map(|s| Some((SessionId::from_slice(&s.session)?, s.seq)));
-                let held = all.filter(|(id, _)| *id != session).collect();
+                let sessions = all.filter(|(id, _)| *id != session).collect();
                 let view =
-                    Believed { set_version: reply.set_version, set: kindred_core::reconcile::Set::Sessions(held) };
-                let request = request_id(&self.people.env);
+                    ClientView { set_version: reply.set_version, set: kindred_core::reconcile::Set::Sessions(sessions) };
+                let request = request_id(&self.clients.env);
                 // This changes no membership, so it is not recorded in the history.
-                let told = self
-                    .people
-                    .retry(&who, route, async |ask| ask.client.reconcile_signed(&home.primary(), &view, request).await);
-                came(told.await, |_| "ok".into())
+                let result = self
+                    .clients
+                    .retry(&actor, route, async |caller| caller.client.reconcile_signed(&sim_account.primary(), &view, request).await);
+                outcome(result.await, |_| "ok".into())
             }
         }
     }
 
     /// Validates the session, moving to the next node until the verdict is definite.
-    async fn verdict(&self, home: &Household, (who, session): (&Actor, SessionId), step: &Step) -> String {
+    async fn validate(&self, sim_account: &SimAccount, (actor, session): (&Actor, SessionId), step: &Step) -> String {
         let mut last = "NO_ANSWER".to_owned();
-        for node in step.through..step.through + if step.times > 0 { step.times } else { DOUBTS } {
-            let name = who.name();
-            let asked = self.people.ask(node, &name).validate((&home.account, session), Level::Linearizable).await;
-            last = match asked.ok().and_then(|reply| reply.verdict) {
+        for node in step.through..step.through + if step.times > 0 { step.times } else { MAX_ATTEMPTS } {
+            let name = actor.name();
+            let approval = self.clients.recording(node, &name).validate((&sim_account.account, session), Level::Linearizable).await;
+            last = match approval.ok().and_then(|reply| reply.verdict) {
                 Some(Verdict::Valid(_)) => return "VALID".into(),
                 Some(Verdict::SignedOut(_)) => return "SIGNED_OUT".into(),
                 Some(Verdict::Suspended(_)) => return "SUSPENDED".into(),
@@ -370,8 +370,8 @@ impl Story<'_> {
 }
 
 /// Converts a reply to the word that `expect` is compared with.
-fn came<T>(told: Reply<T>, ok: impl FnOnce(&T) -> String) -> String {
-    match told {
+fn outcome<T>(result: Reply<T>, ok: impl FnOnce(&T) -> String) -> String {
+    match result {
         Reply::Ok(value) => ok(&value),
         Reply::Refused(refused) => reason(&refused),
         Reply::Unknown => "NO_ANSWER".into(),

@@ -2,77 +2,77 @@
 
 use std::time::Duration;
 
-use kindred_client::{Member, request_id};
+use kindred_client::{LinkedDevice, request_id};
 use kindred_core::id::SessionId;
 use kindred_recorder::driver::{Actor, LinkOptions, Route};
-use kindred_recorder::{Ask, Token};
+use kindred_recorder::{RecordingClient, Token};
 use kindred_wire::pb::admin::v1::KeyPurpose;
 use kindred_wire::pb::edge::v1::KeyState;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
-use super::household::Household;
+use super::household::SimAccount;
 
 /// Number of tokens presented after a key rotation.
-const SHOWN: usize = 4;
+const TOKENS_AFTER_ROTATION: usize = 4;
 
-impl Household {
+impl SimAccount {
     /// Renews the token of `companion`, or else of the primary, then validates a random token of the account.
-    pub async fn renew(&self, who: &Actor, companion: Option<&Member>, first: usize, chance: &mut StdRng) {
-        let (by, request) = (companion.cloned().unwrap_or_else(|| self.primary()), request_id(&self.people.env));
-        let renewed = self.people.retry(who, Route::read(first), async |ask| ask.renew(&by, request).await).await;
+    pub async fn renew(&self, actor: &Actor, companion: Option<&LinkedDevice>, first_node: usize, rng: &mut StdRng) {
+        let (signer, request) = (companion.cloned().unwrap_or_else(|| self.primary()), request_id(&self.clients.env));
+        let renewed = self.clients.retry(actor, Route::read(first_node), async |caller| caller.renew(&signer, request).await).await;
         if let Some(token) = renewed.ok().flatten() {
-            self.keep_token(by.session, token);
+            self.keep_token(signer.session, token);
         }
-        if let Some(token) = self.old_tokens().choose(chance) {
-            self.show(who, token, first).await;
+        if let Some(token) = self.old_tokens().choose(rng) {
+            self.present_token(actor, token, first_node).await;
         }
     }
 
     /// Rotates or retires a token key or a ticket key.
-    pub async fn turn_key(&self, who: &Actor, way: &LinkOptions, chance: &mut StdRng) {
-        match chance.random_bool(0.5) {
-            true => self.turn_key_of_tickets(who, way, chance).await,
-            false => self.turn_key_of_tokens(who, chance.random_bool(0.3), way.primary_at).await,
+    pub async fn rotate_region_key(&self, actor: &Actor, options: &LinkOptions, rng: &mut StdRng) {
+        match rng.random_bool(0.5) {
+            true => self.rotate_ticket_key(actor, options, rng).await,
+            false => self.rotate_token_key(actor, rng.random_bool(0.3), options.primary_at).await,
         }
     }
 
     /// Rotates or retires the key of the latest token, then validates the latest tokens.
-    async fn turn_key_of_tokens(&self, who: &Actor, retires: bool, first: usize) {
+    async fn rotate_token_key(&self, actor: &Actor, retires: bool, first_node: usize) {
         let tokens = self.old_tokens();
         let Some((_, latest)) = tokens.last() else { return };
-        let turned = self.people.retry(who, Route::write(first), async |ask| ask.turn_key(&latest.key, retires).await);
-        turned.await.ok();
-        for token in tokens.iter().rev().take(SHOWN) {
-            self.show(who, token, first).await;
+        let rotation = self.clients.retry(actor, Route::write(first_node), async |caller| caller.rotate_region_key(&latest.key, retires).await);
+        rotation.await.ok();
+        for token in tokens.iter().rev().take(TOKENS_AFTER_ROTATION) {
+            self.present_token(actor, token, first_node).await;
         }
     }
 
     /// Rotates or retires the key of a displayed QR code. Nodes learn of it shortly before or after the scan.
-    async fn turn_key_of_tickets(&self, who: &Actor, way: &LinkOptions, chance: &mut StdRng) {
-        let Some(shown) = self.open(way.companion_at).await else { return };
-        let keys = self.people.client(way.primary_at).region_keys().await.unwrap_or_default();
-        let signs = keys.iter().find(|key| {
-            let is_of_tickets = key.purpose() == KeyPurpose::Tickets && key.state() == KeyState::Active;
-            is_of_tickets && key.region == shown.qr.region
+    async fn rotate_ticket_key(&self, actor: &Actor, options: &LinkOptions, rng: &mut StdRng) {
+        let Some(displayed) = self.open(options.companion_at).await else { return };
+        let keys = self.clients.client(options.primary_at).region_keys().await.unwrap_or_default();
+        let active_key = keys.iter().find(|key| {
+            let is_active_ticket_key = key.purpose() == KeyPurpose::Tickets && key.state() == KeyState::Active;
+            is_active_ticket_key && key.region == displayed.qr.region
         });
-        let (retires, after_ms) = (chance.random_bool(0.1), chance.random_range(0..2_500));
-        if let Some(key) = signs {
+        let (retires, after_ms) = (rng.random_bool(0.1), rng.random_range(0..2_500));
+        if let Some(key) = active_key {
             let operator = self.actor("operator");
-            let route = Route::write(way.primary_at);
-            self.people.retry(&operator, route, async |ask| ask.turn_key(&key.name, retires).await).await.ok();
+            let route = Route::write(options.primary_at);
+            self.clients.retry(&operator, route, async |caller| caller.rotate_region_key(&key.name, retires).await).await.ok();
             tokio::time::sleep(Duration::from_millis(after_ms)).await;
         }
-        match self.sign(who, shown.clone(), way).await {
-            Some(signed) => drop(self.finish(who, &signed, way).await),
-            None if retires => drop(self.await_linked(&shown, way).await),
+        match self.sign(actor, displayed.clone(), options).await {
+            Some(signed) => drop(self.finish(actor, &signed, options).await),
+            None if retires => drop(self.await_linked(&displayed, options).await),
             None => {}
         }
     }
 
-    async fn show(&self, who: &Actor, (session, token): &(SessionId, Token), first: usize) {
-        let asked = async |ask: Ask<'_>| ask.judge((&self.account, *session), token).await;
-        self.people.retry(who, Route::read(first), asked).await.ok();
+    async fn present_token(&self, actor: &Actor, (session, token): &(SessionId, Token), first_node: usize) {
+        let call = async |caller: RecordingClient<'_>| caller.validate_token((&self.account, *session), token).await;
+        self.clients.retry(actor, Route::read(first_node), call).await.ok();
     }
 }

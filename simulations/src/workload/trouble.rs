@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kindred_check::{Level, Note, Operation};
-use kindred_client::Member;
+use kindred_client::LinkedDevice;
 use kindred_core::id::DeviceKey;
 use kindred_recorder::driver::{LinkOptions, Route, SignedApproval};
 use kindred_recorder::record;
@@ -15,60 +15,60 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
-use super::household::Household;
-use super::plan::Trouble;
+use super::household::SimAccount;
+use super::plan::ClientFault;
 use crate::faults::Fault;
 
-impl Household {
-    pub async fn bring_about(&self, (index, trouble): (usize, Trouble), chance: &mut StdRng) {
-        let stage = &self.people.stage;
-        let (fault, detail) = (trouble.fault.word().to_owned(), Some(format!("#{index}, {}", trouble.amount)));
-        stage.recorder.note(&self.name, Note::Fault { fault, node: None, peer: None, detail });
-        let at = chance.random_range(0..self.people.node_count());
-        let struck = match trouble.fault {
-            Fault::Stampede => self.stampede(trouble.amount, chance).await,
-            Fault::RetryStorm => self.retry_storm(trouble.amount, at).await,
-            Fault::Replay => self.replay(trouble.amount, chance).await,
-            Fault::WrongPhone => self.wrong_phone(at, chance).await,
+impl SimAccount {
+    pub async fn inject_fault(&self, (index, client_fault): (usize, ClientFault), rng: &mut StdRng) {
+        let run_state = &self.clients.run_state;
+        let (fault, detail) = (client_fault.fault.word().to_owned(), Some(format!("#{index}, {}", client_fault.amount)));
+        run_state.recorder.note(&self.name, Note::Fault { fault, node: None, peer: None, detail });
+        let at = rng.random_range(0..self.clients.node_count());
+        let took_effect = match client_fault.fault {
+            Fault::Stampede => self.stampede(client_fault.amount, rng).await,
+            Fault::RetryStorm => self.retry_storm(client_fault.amount, at).await,
+            Fault::Replay => self.replay(client_fault.amount, rng).await,
+            Fault::WrongPhone => self.wrong_phone(at, rng).await,
             Fault::BrokenWatch => {
-                let breaks = Some(Duration::from_millis(trouble.amount));
-                let way = LinkOptions {
+                let breaks = Some(Duration::from_millis(client_fault.amount));
+                let options = LinkOptions {
                     companion_at: at,
                     primary_at: at + 1,
-                    watch_breaks: breaks,
+                    watch_breaks_after: breaks,
                     ..LinkOptions::default()
                 };
-                self.link(&self.actor("phone w"), &way).await.is_some()
+                self.link(&self.actor("phone w"), &options).await.is_some()
             }
-            Fault::AbandonedTicket => self.abandon(at, chance).await,
+            Fault::AbandonedTicket => self.abandon_ticket(at, rng).await,
             Fault::SwappedKey => self.swap_key(at).await,
             Fault::Malformed => self.send_malformed(at).await,
             Fault::Oversized => self.send_oversized(at).await,
-            Fault::ForeignToken => self.show_foreign_token(at, chance).await,
-            Fault::SlowReader => self.read_slowly(at, Duration::from_millis(trouble.amount)).await,
-            Fault::StreamFlood => self.flood(at, trouble.amount).await,
+            Fault::ForeignToken => self.present_foreign_token(at, rng).await,
+            Fault::SlowReader => self.read_slowly(at, Duration::from_millis(client_fault.amount)).await,
+            Fault::StreamFlood => self.flood_streams(at, client_fault.amount).await,
             Fault::HotAccount => {
-                self.heat_up(trouble);
+                self.make_hot(client_fault);
                 true
             }
             _ => false,
         };
         // Count only faults that took effect: there may be nothing to replay, or opening a ticket may fail.
-        if struck {
-            stage.fired(trouble.fault);
+        if took_effect {
+            run_state.count_fault(client_fault.fault);
         }
     }
 
-    async fn stampede(&self, pairings: u64, chance: &mut StdRng) -> bool {
-        let nodes = self.people.node_count();
+    async fn stampede(&self, pairings: u64, rng: &mut StdRng) -> bool {
+        let nodes = self.clients.node_count();
         let mut all: FuturesUnordered<_> = (0..pairings)
             .map(|number| {
-                let (companion_at, primary_at) = (chance.random_range(0..nodes), chance.random_range(0..nodes));
-                let begins = Duration::from_millis(chance.random_range(0..400));
+                let (companion_at, primary_at) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
+                let delay = Duration::from_millis(rng.random_range(0..400));
                 async move {
-                    tokio::time::sleep(begins).await;
-                    let who = self.actor(&format!("stampede {number}"));
-                    self.link(&who, &LinkOptions::via(companion_at, primary_at)).await.is_some()
+                    tokio::time::sleep(delay).await;
+                    let actor = self.actor(&format!("stampede {number}"));
+                    self.link(&actor, &LinkOptions::via(companion_at, primary_at)).await.is_some()
                 }
             })
             .collect();
@@ -81,40 +81,40 @@ impl Household {
 
     /// Sends one approval `times` times concurrently through different frontends, then completes the link.
     async fn retry_storm(&self, times: u64, at: usize) -> bool {
-        let who = self.actor("phone r");
-        let Some(shown) = self.open(at).await else { return false };
-        let way = LinkOptions::via(at, at);
-        let Some(signed) = self.sign(&who, shown, &way).await else { return false };
+        let actor = self.actor("phone r");
+        let Some(displayed) = self.open(at).await else { return false };
+        let options = LinkOptions::via(at, at);
+        let Some(signed) = self.sign(&actor, displayed, &options).await else { return false };
         let mut all: FuturesUnordered<_> = (0..times)
             .map(|number| {
-                let (name, asked, node) =
-                    (format!("{}/storm {number}", self.name), &signed.asked, at + number as usize);
-                async move { self.people.ask(node, &name).approve(asked).await.is_ok() }
+                let (name, approval, node) =
+                    (format!("{}/storm {number}", self.name), &signed.approval, at + number as usize);
+                async move { self.clients.recording(node, &name).approve(approval).await.is_ok() }
             })
             .collect();
         while all.next().await.is_some() {}
-        self.finish(&who, &signed, &way).await;
+        self.finish(&actor, &signed, &options).await;
         true
     }
 
-    async fn replay(&self, times: u64, chance: &mut StdRng) -> bool {
-        let who = self.actor("replay");
+    async fn replay(&self, times: u64, rng: &mut StdRng) -> bool {
+        let actor = self.actor("replay");
         let mut replayed = false;
         for _ in 0..times {
-            let at = chance.random_range(0..self.people.node_count());
-            let name = who.name();
-            let ask = self.people.ask(at, &name);
-            if let Some(asked) = self.past_approvals().choose(chance) {
-                let _ = ask.approve(asked).await;
+            let at = rng.random_range(0..self.clients.node_count());
+            let name = actor.name();
+            let caller = self.clients.recording(at, &name);
+            if let Some(approval) = self.past_approvals().choose(rng) {
+                let _ = caller.approve(approval).await;
                 replayed = true;
             }
-            if let Some((by, target, request)) = self.past_unlinks().choose(chance) {
-                let _ = ask.unlink(&self.with_epoch(by), target, *request).await;
+            if let Some((signer, target, request)) = self.past_unlinks().choose(rng) {
+                let _ = caller.unlink(&self.with_epoch(signer), target, *request).await;
                 replayed = true;
             }
-            if let Some(shown) = self.past_tickets().choose(chance) {
-                let request = kindred_client::request_id(&self.people.env);
-                let _ = ask.scan(&self.primary(), (&shown.ticket, &shown.qr.reference), request).await;
+            if let Some(displayed) = self.past_tickets().choose(rng) {
+                let request = kindred_client::request_id(&self.clients.env);
+                let _ = caller.scan(&self.primary(), (&displayed.ticket, &displayed.qr.reference), request).await;
                 replayed = true;
             }
         }
@@ -123,59 +123,59 @@ impl Household {
 
     /// Another account's primary scans the ticket, before or after the intended one. The second scanner also tries to
     /// approve.
-    async fn wrong_phone(&self, at: usize, chance: &mut StdRng) -> bool {
-        let households = self.people.households();
-        let others: Vec<_> = households.iter().filter(|other| other.name != self.name).collect();
-        let (Some(other), Some(shown)) = (others.choose(chance), self.open(at).await) else { return false };
-        let (who, stranger) = (self.actor("phone x"), other.actor(&format!("phone strays to {}", self.name)));
-        let way = LinkOptions::via(at, at);
-        if chance.random_bool(0.5) {
+    async fn wrong_phone(&self, at: usize, rng: &mut StdRng) -> bool {
+        let sim_accounts = self.clients.sim_accounts();
+        let others: Vec<_> = sim_accounts.iter().filter(|other| other.name != self.name).collect();
+        let (Some(other), Some(displayed)) = (others.choose(rng), self.open(at).await) else { return false };
+        let (actor, stranger) = (self.actor("phone x"), other.actor(&format!("phone strays to {}", self.name)));
+        let options = LinkOptions::via(at, at);
+        if rng.random_bool(0.5) {
             // The other account scans first, so the ticket is bound to it.
-            let theirs = other.scan(&stranger, &shown, (&other.primary(), at)).await;
-            self.scan(&who, &shown, (&self.primary(), at + 1)).await;
-            let Some(by) = theirs else { return false };
-            let forged = self.people.approval(&self.primary(), (shown.ticket, shown.qr.device_key), &way);
-            let _ = self.people.retry(&who, Route::write(at), async |ask| ask.approve(&forged).await).await;
-            let asked = other.people.approval(&by, (shown.ticket, shown.qr.device_key), &way);
-            let signed = SignedApproval { shown, asked, by };
-            other.finish(&stranger, &signed, &way).await;
+            let other_signer = other.scan(&stranger, &displayed, (&other.primary(), at)).await;
+            self.scan(&actor, &displayed, (&self.primary(), at + 1)).await;
+            let Some(signer) = other_signer else { return false };
+            let forged = self.clients.approval(&self.primary(), (displayed.ticket, displayed.qr.device_key), &options);
+            let _ = self.clients.retry(&actor, Route::write(at), async |caller| caller.approve(&forged).await).await;
+            let approval = other.clients.approval(&signer, (displayed.ticket, displayed.qr.device_key), &options);
+            let signed = SignedApproval { displayed, approval, approver: signer };
+            other.finish(&stranger, &signed, &options).await;
         } else {
-            let Some(signed) = self.sign(&who, shown.clone(), &way).await else { return false };
-            other.scan(&stranger, &shown, (&other.primary(), at + 1)).await;
-            let forged = other.people.approval(&other.primary(), (shown.ticket, shown.qr.device_key), &way);
-            let _ = other.people.retry(&stranger, Route::write(at), async |ask| ask.approve(&forged).await).await;
-            self.finish(&who, &signed, &way).await;
+            let Some(signed) = self.sign(&actor, displayed.clone(), &options).await else { return false };
+            other.scan(&stranger, &displayed, (&other.primary(), at + 1)).await;
+            let forged = other.clients.approval(&other.primary(), (displayed.ticket, displayed.qr.device_key), &options);
+            let _ = other.clients.retry(&stranger, Route::write(at), async |caller| caller.approve(&forged).await).await;
+            self.finish(&actor, &signed, &options).await;
         }
         true
     }
 
     /// Opens a ticket and leaves it to expire.
-    async fn abandon(&self, at: usize, chance: &mut StdRng) -> bool {
-        if chance.random_bool(0.2) {
-            let Some(shown) = self.open_code(at).await else { return false };
-            self.keep_abandoned(shown.name, shown.device, shown.ticket);
+    async fn abandon_ticket(&self, at: usize, rng: &mut StdRng) -> bool {
+        if rng.random_bool(0.2) {
+            let Some(displayed) = self.open_code(at).await else { return false };
+            self.keep_abandoned(displayed.name, displayed.device, displayed.ticket);
             return true;
         }
-        let Some(shown) = self.open(at).await else { return false };
-        if chance.random_bool(0.5) {
-            self.scan(&self.actor("phone y"), &shown, (&self.primary(), at)).await;
+        let Some(displayed) = self.open(at).await else { return false };
+        if rng.random_bool(0.5) {
+            self.scan(&self.actor("phone y"), &displayed, (&self.primary(), at)).await;
         }
-        self.keep_abandoned(shown.name, shown.device, shown.ticket);
+        self.keep_abandoned(displayed.name, displayed.device, displayed.ticket);
         true
     }
 
     /// Approves a key other than the ticket's, as after a man-in-the-middle attack.
     async fn swap_key(&self, at: usize) -> bool {
-        let who = self.actor("phone z");
-        let Some(shown) = self.open(at).await else { return false };
-        let Some(by) = self.scan(&who, &shown, (&self.primary(), at)).await else { return false };
-        let key: DeviceKey = self.people.device().key();
-        let asked =
-            self.people.approval(&by, (shown.ticket, key), &LinkOptions { primary_at: at, ..LinkOptions::default() });
-        let told = self.people.retry(&who, Route::write(at), async |ask| ask.approve(&asked).await).await;
-        if told.ok().is_some() {
+        let actor = self.actor("phone z");
+        let Some(displayed) = self.open(at).await else { return false };
+        let Some(signer) = self.scan(&actor, &displayed, (&self.primary(), at)).await else { return false };
+        let key: DeviceKey = self.clients.device().key();
+        let approval =
+            self.clients.approval(&signer, (displayed.ticket, key), &LinkOptions { primary_at: at, ..LinkOptions::default() });
+        let result = self.clients.retry(&actor, Route::write(at), async |caller| caller.approve(&approval).await).await;
+        if result.ok().is_some() {
             let text = format!("{}: linked a key that differs from the ticket's", self.name);
-            self.people.stage.violates(crate::summary::Violation::new("binding", text));
+            self.clients.run_state.report_violation(crate::summary::Violation::new("binding", text));
         }
         true
     }
@@ -183,7 +183,7 @@ impl Household {
     /// Sends requests that the client library would never build. They must change nothing.
     async fn send_malformed(&self, at: usize) -> bool {
         let name = format!("{}/garbage", self.name);
-        let ask = self.people.ask(at, &name);
+        let caller = self.clients.recording(at, &name);
         let short = session::ValidateRequest {
             account: raw(self.account.as_bytes()),
             session: raw(&[7; 3]),
@@ -195,19 +195,19 @@ impl Household {
             level: Level::Linearizable,
             token: None,
         };
-        let _ = ask.attempt(op, ask.client.validate(short), record::validated).await;
+        let _ = caller.attempt(op, caller.client.validate(short), record::validated).await;
         let phone = self.primary();
         let reference = vec![0xFF; 200];
-        let request = kindred_client::request_id(&self.people.env);
-        let nobody = kindred_core::id::TicketId([0xFF; 16]);
-        let _ = ask.scan(&phone, (&nobody, &reference), request).await;
-        let way = LinkOptions { primary_at: at, ..LinkOptions::default() };
-        let mut asked = self.people.approval(&phone, (nobody, phone.device.key()), &way);
-        asked.message.envelope = vec![1; 100 * 1024].into();
-        let _ = ask.approve(&asked).await;
-        let stranger = Member { device: self.people.device(), ..phone };
+        let request = kindred_client::request_id(&self.clients.env);
+        let unknown_ticket = kindred_core::id::TicketId([0xFF; 16]);
+        let _ = caller.scan(&phone, (&unknown_ticket, &reference), request).await;
+        let options = LinkOptions { primary_at: at, ..LinkOptions::default() };
+        let mut approval = self.clients.approval(&phone, (unknown_ticket, phone.device.key()), &options);
+        approval.message.envelope = vec![1; 100 * 1024].into();
+        let _ = caller.approve(&approval).await;
+        let stranger = LinkedDevice { device: self.clients.device(), ..phone };
         let target = stranger.session;
-        let _ = ask.unlink(&stranger, &target, kindred_client::request_id(&self.people.env)).await;
+        let _ = caller.unlink(&stranger, &target, kindred_client::request_id(&self.clients.env)).await;
         true
     }
 }

@@ -10,60 +10,60 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::design::Design;
-use super::household::Household;
-use super::people::People;
+use super::design::WorkloadSpec;
+use super::household::SimAccount;
+use super::people::Clients;
 use crate::summary::Violation;
 
-const CHANCE: u64 = 800;
+const RNG_STREAM: u64 = 800;
 /// Bound on the delivery of a change, including detection of a dead stream. Simulated time.
-const TOLD_WITHIN: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(100);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs a watch for about 70% of the accounts.
-pub async fn follow(people: &People, design: &Design) {
-    join_all((0..design.accounts).map(|index| one(people, index, design.chance(CHANCE + index as u64)))).await;
+pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
+    join_all((0..spec.accounts).map(|index| run_watch(clients, index, spec.rng(RNG_STREAM + index as u64)))).await;
 }
 
-async fn one(people: &People, index: usize, mut chance: StdRng) {
-    if chance.random_bool(0.3) {
+async fn run_watch(clients: &Clients, index: usize, mut rng: StdRng) {
+    if rng.random_bool(0.3) {
         return;
     }
-    let household = loop {
-        match people.households().iter().find(|household| household.index == index) {
-            Some(household) => break household.clone(),
-            None => sleep(PAUSE).await,
+    let sim_account = loop {
+        match clients.sim_accounts().iter().find(|sim_account| sim_account.index == index) {
+            Some(sim_account) => break sim_account.clone(),
+            None => sleep(POLL_INTERVAL).await,
         }
     };
-    let (who, mut version) = (format!("{}/watch", household.name), 0);
-    household.hears(version);
+    let (actor, mut version) = (format!("{}/watch", sim_account.name), 0);
+    sim_account.set_watched_version(version);
     loop {
-        let client = if chance.random_bool(0.5) { &people.any_node } else { people.client(chance.random_range(0..64)) };
-        let lasts = Duration::from_millis(chance.random_range(500..20_000));
-        let mut watch = Watcher::new(&people.stage.recorder, &who, &household.account, (client, version));
+        let client = if rng.random_bool(0.5) { &clients.any_node } else { clients.client(rng.random_range(0..64)) };
+        let lifetime = Duration::from_millis(rng.random_range(500..20_000));
+        let mut watch = Watcher::new(&clients.run_state.recorder, &actor, &sim_account.account, (client, version));
         let followed = async {
             while watch.next().await.is_ok() {
-                household.hears(watch.version());
+                sim_account.set_watched_version(watch.version());
             }
         };
-        let _ = timeout(lasts, followed).await;
+        let _ = timeout(lifetime, followed).await;
         version = watch.version();
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Checks that the account's watch, if any, reaches the latest set version in time.
-pub async fn is_told(household: &Household) {
-    let (people, who) = (&household.people, household.actor("auditor of watches"));
-    let told = people.retry(&who, Route::read(household.home), async |ask| ask.list(&household.account).await);
-    let Reply::Ok(now) = told.await else { return };
-    let deadline = Instant::now() + TOLD_WITHIN;
-    while let Some(heard) = household.heard().filter(|heard| *heard < now.set_version) {
+pub async fn check_convergence(sim_account: &SimAccount) {
+    let (clients, actor) = (&sim_account.clients, sim_account.actor("auditor of watches"));
+    let result = clients.retry(&actor, Route::read(sim_account.home), async |caller| caller.list(&sim_account.account).await);
+    let Reply::Ok(listing) = result.await else { return };
+    let deadline = Instant::now() + DELIVERY_TIMEOUT;
+    while let Some(watched) = sim_account.watched_version().filter(|watched| *watched < listing.set_version) {
         if Instant::now() >= deadline {
-            let text = format!("watch is stuck at version {heard}, but the account is at version {}", now.set_version);
+            let text = format!("watch is stuck at version {watched}, but the account is at version {}", listing.set_version);
             let violation = Violation::new("liveness", text);
-            return people.stage.violates(Violation { account: Some(household.name.clone()), ..violation });
+            return clients.run_state.report_violation(Violation { account: Some(sim_account.name.clone()), ..violation });
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -7,22 +7,22 @@ use kindred_core::canonical::sha256;
 use kindred_core::command::Command;
 use kindred_core::id::{AccountId, Digest, SessionId, ShardId, TicketId};
 use kindred_core::model::{ApprovalKind, Session};
-use kindred_core::recall::Recall;
+use kindred_core::recall::Repair;
 use kindred_core::state::{Key, Record, Shard, View as _};
-use kindred_core::transfer::TransferStep;
-use kindred_store::codec::{decode_entry, whole};
+use kindred_core::transfer::SlotMigrationStep;
+use kindred_store::codec::{decode_entry, verify_checksum};
 use kindred_store::engine::{Column, Read};
 use kindred_store::keys;
 use kindred_store::state::StateView;
 use serde::Serialize;
 
-pub type Named = Vec<SessionId>;
+pub type SessionIds = Vec<SessionId>;
 
 /// Most tombstones, and most stubs, read per account.
 const ENDED_MAX: usize = 100_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Applied {
+pub struct AppliedAccount {
     pub node: String,
     pub replica: u64,
     pub shard: u32,
@@ -40,9 +40,9 @@ pub struct Applied {
     /// A slot migration has copied the account here, but this shard does not own it yet.
     pub is_brought: bool,
     /// Live sessions, ordered by `seq`.
-    pub sessions: Vec<Member>,
+    pub sessions: Vec<LiveSession>,
     /// Tombstones and stubs, ordered by session id.
-    pub ended: Vec<Ended>,
+    pub ended: Vec<EndedSession>,
     /// SHA-256 of the stored account record, tombstones and stubs.
     pub digest: String,
     /// Another replica already reported the same state for this entry, so sessions and commands are omitted.
@@ -58,7 +58,7 @@ pub struct Applied {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Member {
+pub struct LiveSession {
     pub id: String,
     pub seq: u64,
     /// SHA-256 of the session record. A link must not change a sibling's digest.
@@ -67,7 +67,7 @@ pub struct Member {
 
 /// A tombstone or its stub.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Ended {
+pub struct EndedSession {
     pub session: String,
     pub seq: u64,
     /// The end reason in `Debug` format.
@@ -79,9 +79,9 @@ pub struct Ended {
     pub command: Option<String>,
 }
 
-impl Applied {
+impl AppliedAccount {
     /// Copies the fields that identify the replica, entry and account, and the digest, from `head`.
-    pub(super) fn under(self, head: Self) -> Self {
+    pub(super) fn with_header(self, head: Self) -> Self {
         Self {
             node: head.node,
             replica: head.replica,
@@ -96,8 +96,8 @@ impl Applied {
     }
 
     /// Ids of the live sessions.
-    pub(super) fn ids(&self) -> Named {
-        let id = |member: &Member| SessionId::from_slice(&kindred_core::id::unhex(&member.id)?);
+    pub(super) fn ids(&self) -> SessionIds {
+        let id = |member: &LiveSession| SessionId::from_slice(&kindred_core::id::unhex(&member.id)?);
         self.sessions.iter().filter_map(id).collect()
     }
 }
@@ -112,31 +112,31 @@ pub(super) fn digest(visible: &dyn Read, (shard, generation): (ShardId, u32), id
         records.extend(pairs.into_iter().map(|(_, record)| record));
     }
     let parts: Vec<&[u8]> = records.iter().map(|record| &record[..]).collect();
-    records.iter().all(|record| whole(record).is_ok()).then(|| sha256(&parts))
+    records.iter().all(|record| verify_checksum(record).is_ok()).then(|| sha256(&parts))
 }
 
 /// Reads the account's state from `visible`, leaving the header fields empty. `None` if a read fails.
-pub(super) fn applied(
+pub(super) fn read_account(
     visible: &dyn Read,
     (shard, generation): (ShardId, u32),
     id: &AccountId,
     entry: Option<&Bytes>,
-    versions: &VecDeque<(u64, Named)>,
-) -> Option<Applied> {
+    versions: &VecDeque<(u64, SessionIds)>,
+) -> Option<AppliedAccount> {
     let view = StateView::new(visible, shard, generation);
     let account = match view.get(&Key::Account(id.clone())).ok()? {
         Some(Record::Account(account)) => Some(account),
         _ => None,
     };
-    let mut found = Applied::default();
+    let mut found = AppliedAccount::default();
     if let Some(account) = &account {
         (found.set_version, found.home_epoch) = (account.set_version, account.home_epoch);
-        found.sessions = account.sessions.iter().map(member).collect();
+        found.sessions = account.sessions.iter().map(live_session).collect();
     }
-    let is_stray = Shard::of(&view).ok()?.holding.is_some_and(|holding| !holding.owned.contains(id.slot()));
-    found.is_away = account.is_none() && (is_stray || view.get(&Key::Moved(id.clone())).ok()?.is_some());
+    let is_unowned = Shard::of(&view).ok()?.ownership.is_some_and(|ownership| !ownership.owned.contains(id.slot()));
+    found.is_away = account.is_none() && (is_unowned || view.get(&Key::Moved(id.clone())).ok()?.is_some());
     for tombstone in view.tombstones(id, ENDED_MAX).ok()? {
-        found.ended.push(Ended {
+        found.ended.push(EndedSession {
             session: tombstone.session.id.to_string(),
             seq: tombstone.session.seq,
             reason: format!("{:?}", tombstone.reason),
@@ -146,7 +146,7 @@ pub(super) fn applied(
         });
     }
     for stub in view.stubs(id, ENDED_MAX).ok()? {
-        found.ended.push(Ended {
+        found.ended.push(EndedSession {
             session: stub.session.to_string(),
             seq: stub.seq,
             reason: format!("{:?}", stub.reason),
@@ -160,7 +160,7 @@ pub(super) fn applied(
         found.commands_known = true;
         let sessions = account.map(|account| account.sessions).unwrap_or_default();
         for envelope in &entry.commands {
-            let (linked, named) = of_command(&envelope.command, id, &sessions, versions);
+            let (linked, named) = linked_and_named(&envelope.command, id, &sessions, versions);
             found.linked.extend(linked.iter().map(ToString::to_string));
             found.named.extend(named.iter().map(ToString::to_string));
             if let Command::Pin { account, session, .. }
@@ -170,31 +170,31 @@ pub(super) fn applied(
             {
                 found.touched.push(session.to_string());
             }
-            if let Command::Transfer(TransferStep::Bring(parcel)) = &envelope.command {
-                found.is_brought |= parcel.records.iter().any(|(key, _)| matches!(key, Key::Account(of) if of == id));
+            if let Command::Transfer(SlotMigrationStep::Stage(batch)) = &envelope.command {
+                found.is_brought |= batch.records.iter().any(|(key, _)| matches!(key, Key::Account(of) if of == id));
             }
-            if let Command::Recall(Recall::Readmit(back)) = &envelope.command {
+            if let Command::Recall(Repair::Readmit(readmission)) = &envelope.command {
                 // The session may still exist and have lost only its latest key.
-                found.touched.push(back.session.to_string());
+                found.touched.push(readmission.session.to_string());
             }
         }
     }
     Some(found)
 }
 
-fn member(session: &Session) -> Member {
+fn live_session(session: &Session) -> LiveSession {
     let digest = sha256(&[format!("{session:?}").as_bytes()]);
-    Member { id: session.id.to_string(), seq: session.seq, digest: digest.to_string() }
+    LiveSession { id: session.id.to_string(), seq: session.seq, digest: digest.to_string() }
 }
 
 /// The sessions that a command may create and those that it names for removal. This follows the specification of the
 /// commands, independently of the code that applies them.
-fn of_command(
+fn linked_and_named(
     command: &Command,
     id: &AccountId,
     after: &[Session],
-    versions: &VecDeque<(u64, Named)>,
-) -> (Named, Named) {
+    versions: &VecDeque<(u64, SessionIds)>,
+) -> (SessionIds, SessionIds) {
     // A ticket creates at most one session (I6), even if the state shows more.
     let by_ticket =
         |ticket: &TicketId| ids(after, |session| session.ticket == Some(*ticket)).into_iter().take(1).collect();
@@ -202,38 +202,38 @@ fn of_command(
     let of = |account: &AccountId| account == id;
     match command {
         Command::Register { account, device_key, .. } if of(account) => {
-            (ids(after, |session| session.device_key == *device_key), Named::new())
+            (ids(after, |session| session.device_key == *device_key), SessionIds::new())
         }
         Command::Link { ticket, approval, .. } | Command::Approve { ticket, approval, .. } if of(&approval.account) => {
             let named = match approval.kind {
                 ApprovalKind::LinkReplacing(victim) => vec![victim],
-                ApprovalKind::Link => Named::new(),
+                ApprovalKind::Link => SessionIds::new(),
             };
             (by_ticket(ticket), named)
         }
         Command::Unlink { account, session } | Command::Revoke { account, session } if of(account) => {
-            (Named::new(), vec![*session])
+            (SessionIds::new(), vec![*session])
         }
         Command::UnlinkOthers { account, keep, set_version } if of(account) => {
             let mut named = at(*set_version).unwrap_or_default();
             named.retain(|session| session != keep);
-            (Named::new(), named)
+            (SessionIds::new(), named)
         }
         Command::ReplacePrimary { account, device_key, ends, .. } if of(account) => {
             (ids(after, |session| session.device_key == *device_key), ends.clone())
         }
-        Command::Delete { account, set_version } if of(account) => (Named::new(), at(*set_version).unwrap_or_default()),
-        Command::Recall(Recall::Readmit(back)) if of(&back.account) => (vec![back.session], Named::new()),
-        Command::Recall(Recall::End { sessions, .. }) => {
-            (Named::new(), sessions.iter().filter(|(account, _)| of(account)).map(|(_, session)| *session).collect())
+        Command::Delete { account, set_version } if of(account) => (SessionIds::new(), at(*set_version).unwrap_or_default()),
+        Command::Recall(Repair::Readmit(readmission)) if of(&readmission.account) => (vec![readmission.session], SessionIds::new()),
+        Command::Recall(Repair::Revoke { sessions, .. }) => {
+            (SessionIds::new(), sessions.iter().filter(|(account, _)| of(account)).map(|(_, session)| *session).collect())
         }
         Command::Install { bundle, .. } if of(&bundle.account.id) => {
-            (bundle.account.sessions.iter().map(|session| session.id).collect(), Named::new())
+            (bundle.account.sessions.iter().map(|session| session.id).collect(), SessionIds::new())
         }
-        _ => (Named::new(), Named::new()),
+        _ => (SessionIds::new(), SessionIds::new()),
     }
 }
 
-fn ids(sessions: &[Session], of: impl Fn(&Session) -> bool) -> Named {
+fn ids(sessions: &[Session], of: impl Fn(&Session) -> bool) -> SessionIds {
     sessions.iter().filter(|session| of(session)).map(|session| session.id).collect()
 }

@@ -41,7 +41,7 @@ pub fn now_us() -> u64 {
     u64::try_from(now().as_micros()).unwrap_or(u64::MAX)
 }
 
-pub(crate) fn stand_at(at: Duration) {
+pub(crate) fn set_time(at: Duration) {
     SOURCE.set(Source::At(at));
 }
 
@@ -56,13 +56,13 @@ pub(crate) fn follow_turmoil() {
 /// The wall and monotonic clocks of one machine. They outlive its processes. Clock faults affect only code that reads
 /// `Env`, mainly shard time and nonces; tokio timers ignore them.
 #[derive(Default)]
-pub struct NodeClock(Mutex<Dials>);
+pub struct NodeClock(Mutex<ClockState>);
 
 #[derive(Default)]
-struct Dials {
+struct ClockState {
     /// World time of the last rate change or jump. `shown_us` is the monotonic reading at that time.
     since: Duration,
-    shown_us: i64,
+    base_us: i64,
     ppm: i64,
     /// Wall clock minus monotonic clock minus [`EPOCH_MS`].
     skew_us: i64,
@@ -70,11 +70,11 @@ struct Dials {
     floor_us: i64,
 }
 
-impl Dials {
+impl ClockState {
     fn monotonic_us(&mut self) -> i64 {
-        let passed = i64::try_from(now().saturating_sub(self.since).as_micros()).unwrap_or(i64::MAX);
-        let shown = self.shown_us + passed + passed.saturating_mul(self.ppm) / 1_000_000;
-        self.floor_us = self.floor_us.max(shown);
+        let elapsed = i64::try_from(now().saturating_sub(self.since).as_micros()).unwrap_or(i64::MAX);
+        let reading = self.base_us + elapsed + elapsed.saturating_mul(self.ppm) / 1_000_000;
+        self.floor_us = self.floor_us.max(reading);
         self.floor_us
     }
 }
@@ -82,33 +82,33 @@ impl Dials {
 impl NodeClock {
     /// Sets the wall clock's offset from true time.
     pub fn skew(&self, by_ms: i64) {
-        let mut dials = self.0.lock();
-        let drifted_us = dials.monotonic_us() - i64::try_from(now().as_micros()).unwrap_or(i64::MAX);
-        dials.skew_us = by_ms.saturating_mul(1_000) - drifted_us;
+        let mut state = self.0.lock();
+        let drifted_us = state.monotonic_us() - i64::try_from(now().as_micros()).unwrap_or(i64::MAX);
+        state.skew_us = by_ms.saturating_mul(1_000) - drifted_us;
     }
 
     /// Speeds up both clocks by `ppm` parts per million.
     pub fn drift(&self, ppm: i64) {
-        let mut dials = self.0.lock();
-        dials.shown_us = dials.monotonic_us();
-        dials.since = now();
-        dials.ppm = ppm;
+        let mut state = self.0.lock();
+        state.base_us = state.monotonic_us();
+        state.since = now();
+        state.ppm = ppm;
     }
 
     /// Steps the wall clock. With `monotonic`, a forward step also moves the monotonic clock.
     pub fn jump(&self, by_ms: i64, monotonic: bool) {
-        let mut dials = self.0.lock();
+        let mut state = self.0.lock();
         let by_us = by_ms.saturating_mul(1_000);
         if monotonic && by_us > 0 {
-            dials.shown_us = dials.monotonic_us() + by_us;
-            dials.since = now();
+            state.base_us = state.monotonic_us() + by_us;
+            state.since = now();
         } else {
-            dials.skew_us = dials.skew_us.saturating_add(by_us);
+            state.skew_us = state.skew_us.saturating_add(by_us);
         }
     }
 
     /// Removes drift and skew. The monotonic clock keeps its offset, because it cannot run backwards.
-    pub fn mend(&self) {
+    pub fn reset(&self) {
         self.drift(0);
         self.skew(0);
     }
@@ -120,8 +120,8 @@ impl Clock for NodeClock {
     }
 
     fn wall_ms(&self) -> u64 {
-        let mut dials = self.0.lock();
-        let us = dials.monotonic_us() + dials.skew_us;
+        let mut state = self.0.lock();
+        let us = state.monotonic_us() + state.skew_us;
         EPOCH_MS.saturating_add_signed(us / 1_000)
     }
 }
@@ -154,12 +154,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_drifts_and_jumps_and_its_monotonic_side_never_runs_back() {
+    fn monotonic_clock_never_goes_back_under_faults() {
         let clock = NodeClock::default();
-        stand_at(Duration::from_secs(100));
+        set_time(Duration::from_secs(100));
         assert_eq!((clock.monotonic_ms(), clock.wall_ms()), (100_000, EPOCH_MS + 100_000));
         clock.drift(1_000);
-        stand_at(Duration::from_secs(200));
+        set_time(Duration::from_secs(200));
         assert_eq!(clock.monotonic_ms(), 200_100);
         clock.skew(-2_000);
         assert_eq!((clock.monotonic_ms(), clock.wall_ms()), (200_100, EPOCH_MS + 198_000));
@@ -168,12 +168,12 @@ mod tests {
         clock.jump(60_000, true);
         assert_eq!(clock.monotonic_ms(), 260_100);
         clock.drift(-500_000);
-        stand_at(Duration::from_secs(201));
+        set_time(Duration::from_secs(201));
         assert_eq!(clock.monotonic_ms(), 260_600);
-        clock.mend();
+        clock.reset();
         assert_eq!(clock.wall_ms(), EPOCH_MS + 201_000);
-        stand_at(Duration::from_secs(200));
+        set_time(Duration::from_secs(200));
         assert_eq!(clock.monotonic_ms(), 260_600, "the monotonic clock must not follow world time backwards");
-        stand_at(Duration::ZERO);
+        set_time(Duration::ZERO);
     }
 }

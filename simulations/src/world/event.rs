@@ -1,37 +1,37 @@
 //! Events of the world and their conversion to history notes.
 
-use kindred_check::{Kept, Note};
+use kindred_check::{RecoveredAccount, Note};
 
 use crate::faults::Injection;
-use crate::world::seat::Death;
+use crate::world::seat::ExitCause;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
     /// Simulated time.
     pub at_us: u64,
-    pub what: What,
+    pub kind: EventKind,
 }
 
 /// Nodes are identified by index.
 #[derive(Clone, Debug, PartialEq)]
-pub enum What {
+pub enum EventKind {
     Started {
         node: usize,
         /// True for a restart.
-        again: bool,
+        is_restart: bool,
     },
     /// The simulator killed a process or cut its machine's power.
     Killed {
         node: usize,
         /// `crash`, `power_loss`, `wipe` or `torn_write`.
-        how: &'static str,
+        cause: &'static str,
         /// Unsynced write batches that were lost.
         lost: usize,
     },
     /// A process died at a failpoint or of an error.
     Died {
         node: usize,
-        death: Death,
+        death: ExitCause,
     },
     Paused {
         node: usize,
@@ -67,16 +67,16 @@ pub enum What {
         /// The last committed entry that the survivor had.
         log_index: u64,
         /// The shard's accounts after the recovery.
-        accounts: Vec<Kept>,
+        accounts: Vec<RecoveredAccount>,
         /// Tickets opened by entries after `log_index`, which are lost.
         tickets: Vec<String>,
     },
 }
 
-impl What {
+impl EventKind {
     /// Converts the event to a history note; `name` maps a node index to its name. A pause is recorded by its effect
     /// and not also as an injection, so that readers do not count it twice.
-    pub fn note(&self, name: impl Fn(usize) -> String) -> Option<Note> {
+    pub fn to_note(&self, name: impl Fn(usize) -> String) -> Option<Note> {
         let kill = |node: usize, point: &str, log_index| Note::Kill {
             node: name(node),
             shard: None,
@@ -84,25 +84,25 @@ impl What {
             log_index,
         };
         Some(match self {
-            Self::Started { again: false, .. } | Self::SecondCluster { .. } => return None,
-            Self::Started { node, again: true } => Note::Restart { node: name(*node) },
-            Self::Killed { node, how, .. } => kill(*node, how, None),
-            Self::Died { node, death: Death::Point { point, log_index } } => kill(*node, point, Some(*log_index)),
-            Self::Died { node, death: Death::Storage(_) } => kill(*node, "sync_error", None),
-            Self::Died { node, death: Death::Start(_) } => kill(*node, "start", None),
+            Self::Started { is_restart: false, .. } | Self::SecondCluster { .. } => return None,
+            Self::Started { node, is_restart: true } => Note::Restart { node: name(*node) },
+            Self::Killed { node, cause, .. } => kill(*node, cause, None),
+            Self::Died { node, death: ExitCause::Failpoint { point, log_index } } => kill(*node, point, Some(*log_index)),
+            Self::Died { node, death: ExitCause::Storage(_) } => kill(*node, "sync_error", None),
+            Self::Died { node, death: ExitCause::Start(_) } => kill(*node, "start", None),
             Self::Paused { node } => Note::Freeze { node: name(*node) },
             Self::Resumed { node } => Note::Thaw { node: name(*node) },
             Self::Injected(Injection::Pause { .. }) | Self::Healed(Injection::Pause { .. }) => return None,
-            Self::Injected(what) => Note::Fault {
-                fault: what.fault().word().to_owned(),
-                node: what.node().map(&name),
-                peer: peer(what).map(&name),
-                detail: serde_json::to_string(what).ok(),
+            Self::Injected(injection) => Note::Fault {
+                fault: injection.fault().word().to_owned(),
+                node: injection.node().map(&name),
+                peer: peer(injection).map(&name),
+                detail: serde_json::to_string(injection).ok(),
             },
-            Self::Healed(what) => Note::Healed {
-                fault: what.fault().word().to_owned(),
-                node: what.node().map(&name),
-                peer: peer(what).map(&name),
+            Self::Healed(injection) => Note::Healed {
+                fault: injection.fault().word().to_owned(),
+                node: injection.node().map(&name),
+                peer: peer(injection).map(&name),
             },
             Self::Leader { shard, node, term } => Note::Leader { shard: *shard, node: name(*node), term: *term },
             Self::Installed { shard, node, log_index } => {
@@ -119,8 +119,8 @@ impl What {
     }
 }
 
-fn peer(what: &Injection) -> Option<usize> {
-    match what {
+fn peer(injection: &Injection) -> Option<usize> {
+    match injection {
         Injection::PartialPartition { b, .. } => Some(*b),
         Injection::LeaderTransfer { to, .. } => Some(*to),
         _ => None,

@@ -14,61 +14,61 @@ use tonic::body::Body;
 use tower::ServiceExt as _;
 
 /// Duration of a failed lookup. An immediate failure would make retries spin.
-const ASKS_FOR: Duration = Duration::from_millis(50);
+const FAILED_LOOKUP_DELAY: Duration = Duration::from_millis(50);
 
 /// A node's resolver. It outlives the node's processes.
 #[derive(Default)]
-pub(super) struct Names {
-    hidden: AtomicBool,
-    missed: AtomicU64,
+pub(super) struct Resolver {
+    failing: AtomicBool,
+    failed_lookups: AtomicU64,
 }
 
-impl Names {
-    pub(super) fn hide(&self, hidden: bool) {
-        self.hidden.store(hidden, Ordering::Relaxed);
+impl Resolver {
+    pub(super) fn set_failing(&self, failing: bool) {
+        self.failing.store(failing, Ordering::Relaxed);
     }
 
-    pub(super) fn missed(&self) -> u64 {
-        self.missed.load(Ordering::Relaxed)
+    pub(super) fn failed_lookups(&self) -> u64 {
+        self.failed_lookups.load(Ordering::Relaxed)
     }
 
-    async fn find(&self) -> io::Result<()> {
-        if !self.hidden.load(Ordering::Relaxed) {
+    async fn resolve(&self) -> io::Result<()> {
+        if !self.failing.load(Ordering::Relaxed) {
             return Ok(());
         }
-        self.missed.fetch_add(1, Ordering::Relaxed);
-        tokio::time::sleep(ASKS_FOR).await;
+        self.failed_lookups.fetch_add(1, Ordering::Relaxed);
+        tokio::time::sleep(FAILED_LOOKUP_DELAY).await;
         Err(io::Error::new(io::ErrorKind::NotFound, "injected: no such name"))
     }
 }
 
 /// A network that resolves a name before each new connection or, on the message network, before each call.
-pub(super) struct Resolving {
+pub(super) struct ResolvingNet {
     net: Arc<dyn Net>,
-    names: Arc<Names>,
+    resolver: Arc<Resolver>,
 }
 
-impl Resolving {
-    pub(super) fn new(net: Arc<dyn Net>, names: Arc<Names>) -> Self {
-        Self { net, names }
+impl ResolvingNet {
+    pub(super) fn new(net: Arc<dyn Net>, resolver: Arc<Resolver>) -> Self {
+        Self { net, resolver }
     }
 }
 
-impl Net for Resolving {
+impl Net for ResolvingNet {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>> {
-        let (net, names) = (self.net.clone(), self.names.clone());
+        let (net, resolver) = (self.net.clone(), self.resolver.clone());
         Box::pin(async move {
-            names.find().await?;
+            resolver.resolve().await?;
             net.dial(address).await
         })
     }
 
     fn calls(&self, address: &str) -> Option<CallService> {
-        let (calls, names) = (self.net.calls(address)?, self.names.clone());
+        let (calls, resolver) = (self.net.calls(address)?, self.resolver.clone());
         Some(CallService::new(tower::service_fn(move |request: Request<Body>| {
-            let (calls, names) = (calls.clone(), names.clone());
+            let (calls, resolver) = (calls.clone(), resolver.clone());
             async move {
-                names.find().await.map_err(|error| BoxError::from(Status::unavailable(error.to_string())))?;
+                resolver.resolve().await.map_err(|error| BoxError::from(Status::unavailable(error.to_string())))?;
                 calls.oneshot(request).await
             }
         })))

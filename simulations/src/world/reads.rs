@@ -9,14 +9,14 @@ use kindred_store::simulated::SimEngine;
 
 /// Outlives the node's processes.
 #[derive(Default)]
-pub(super) struct Reads {
+pub(super) struct ReadFaults {
     to_fail: AtomicU32,
     failed: AtomicU64,
 }
 
-impl Reads {
+impl ReadFaults {
     /// Makes the next `reads` reads fail.
-    pub(super) fn fail(&self, reads: u32) {
+    pub(super) fn fail_next(&self, reads: u32) {
         self.to_fail.store(reads, Ordering::Relaxed);
     }
 
@@ -24,9 +24,9 @@ impl Reads {
         self.failed.load(Ordering::Relaxed)
     }
 
-    fn pass(&self) -> Result<(), Error> {
-        let less = |left: u32| left.checked_sub(1);
-        if self.to_fail.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_err() {
+    fn check(&self) -> Result<(), Error> {
+        let decrement = |left: u32| left.checked_sub(1);
+        if self.to_fail.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_err() {
             return Ok(());
         }
         self.failed.fetch_add(1, Ordering::Relaxed);
@@ -35,41 +35,41 @@ impl Reads {
 }
 
 /// The storage engine that one process sees.
-pub(super) struct Reader {
+pub(super) struct FaultyEngine {
     disk: Arc<SimEngine>,
-    reads: Arc<Reads>,
+    faults: Arc<ReadFaults>,
 }
 
-impl Reader {
-    pub(super) fn new(disk: Arc<SimEngine>, reads: Arc<Reads>) -> Self {
-        Self { disk, reads }
+impl FaultyEngine {
+    pub(super) fn new(disk: Arc<SimEngine>, faults: Arc<ReadFaults>) -> Self {
+        Self { disk, faults }
     }
 }
 
-impl Read for Reader {
+impl Read for FaultyEngine {
     fn get(&self, column: Column, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.reads.pass()?;
+        self.faults.check()?;
         self.disk.get(column, key)
     }
 
     fn scan(&self, column: Column, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<Pair>, Error> {
-        self.reads.pass()?;
+        self.faults.check()?;
         self.disk.scan(column, from, to, limit)
     }
 
     fn last(&self, column: Column, from: &[u8], to: &[u8]) -> Result<Option<Pair>, Error> {
-        self.reads.pass()?;
+        self.faults.check()?;
         self.disk.last(column, from, to)
     }
 }
 
-impl Engine for Reader {
+impl Engine for FaultyEngine {
     fn commit(&self, batch: Batch, durability: Durability) -> Result<(), Error> {
         self.disk.commit(batch, durability)
     }
 
     fn snapshot(&self) -> Result<Box<dyn Read>, Error> {
-        self.reads.pass()?;
+        self.faults.check()?;
         self.disk.snapshot()
     }
 

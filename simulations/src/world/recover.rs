@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kindred_check::Kept;
+use kindred_check::RecoveredAccount;
 use kindred_core::command::Command;
 use kindred_core::id::ShardId;
 use kindred_core::state::{Key, Record};
@@ -16,72 +16,72 @@ use kindred_store::keys;
 use openraft::EntryPayload;
 
 use crate::world::rest::state;
-use crate::world::seat::Seat;
-use crate::world::{Failed, What, World};
+use crate::world::seat::SimNode;
+use crate::world::{SimError, EventKind, World};
 
 /// The first random stream used by recoveries.
-const OPERATOR: u64 = 300;
+const RECOVERY_RNG_STREAM: u64 = 300;
 /// Number of such streams. The restart count selects one, so that recoveries do not share a stream.
-const RECOVERIES_APART: u64 = 600;
+const RECOVERY_RNG_STREAMS: u64 = 600;
 
 impl World {
     /// Wipes every other node and recovers from the survivor's disk, as `kindred recover` does. Then heals all faults,
     /// which starts the other nodes with empty disks.
-    pub fn recover(&mut self, survivor: usize) -> Result<(), Failed> {
+    pub fn recover(&mut self, survivor: usize) -> Result<(), SimError> {
         self.crash(survivor)?;
-        let seat = self.seat(survivor)?;
-        seat.disk().set_free_bytes(None);
-        let map = recovery::latest_map(&[&*seat.disk()], &self.setup.map())?;
+        let sim_node = self.node(survivor)?;
+        sim_node.disk().set_free_bytes(None);
+        let map = recovery::latest_map(&[&*sim_node.disk()], &self.setup.map())?;
         let shards: Vec<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
-        let left: Vec<_> = shards.iter().map(|shard| self.left(&seat, *shard)).collect();
-        for node in self.serving().into_iter().filter(|node| *node != survivor) {
+        let prefixes: Vec<_> = shards.iter().map(|shard| self.surviving_prefix(&sim_node, *shard)).collect();
+        for node in self.members().into_iter().filter(|node| *node != survivor) {
             self.wipe(node)?;
         }
-        let (disk, env) = (seat.disk(), self.env(OPERATOR + self.restarts % RECOVERIES_APART));
-        let done = recovery::recover(&[&*disk], &map, &env, &mut |_| {})?;
+        let (disk, env) = (sim_node.disk(), self.env(RECOVERY_RNG_STREAM + self.restarts % RECOVERY_RNG_STREAMS));
+        let report = recovery::recover(&[&*disk], &map, &env, &mut |_| {})?;
         self.map = recovery::latest_map(&[&*disk], &map)?.into();
-        crate::trace::line(format_args!("recovered {} accounts in incarnation {}", done.accounts, done.incarnation));
-        for (shard, (log_index, tickets)) in shards.into_iter().zip(left) {
-            let accounts = accounts(&seat, shard);
-            self.tell(What::Recovered { shard: shard.0, node: survivor, log_index, accounts, tickets });
+        crate::trace::line(format_args!("recovered {} accounts in incarnation {}", report.accounts, report.incarnation));
+        for (shard, (log_index, tickets)) in shards.into_iter().zip(prefixes) {
+            let accounts = accounts(&sim_node, shard);
+            self.emit(EventKind::Recovered { shard: shard.0, node: survivor, log_index, accounts, tickets });
         }
         self.survivor = Some(survivor);
         self.heal()
     }
 
     /// A ready node that has every entry that any replica has applied. `None` while any node is impaired.
-    pub fn whole_node(&self) -> Option<usize> {
+    pub fn up_to_date_node(&self) -> Option<usize> {
         let applied =
-            |shard| self.serving_seats().filter_map(move |seat| state(seat, shard)).map(|((_, index), _)| index).max();
-        let has_all = |seat: &Seat| {
-            self.map.hosted().into_iter().all(|(shard, _)| Some(self.left(seat, shard).0) >= applied(shard))
+            |shard| self.member_nodes().filter_map(move |sim_node| state(sim_node, shard)).map(|((_, index), _)| index).max();
+        let has_all = |sim_node: &SimNode| {
+            self.map.hosted().into_iter().all(|(shard, _)| Some(self.surviving_prefix(sim_node, shard).0) >= applied(shard))
         };
-        self.serving_seats()
-            .find(|seat| self.impaired.is_empty() && self.is_ready(seat.node) && has_all(seat))
-            .map(|seat| seat.node)
+        self.member_nodes()
+            .find(|sim_node| self.impaired.is_empty() && self.is_ready(sim_node.index) && has_all(sim_node))
+            .map(|sim_node| sim_node.index)
     }
 
     /// The index of the last committed entry that the survivor has, and the tickets that later entries opened.
-    fn left(&self, survivor: &Seat, shard: ShardId) -> (u64, Vec<String>) {
+    fn surviving_prefix(&self, survivor: &SimNode, shard: ShardId) -> (u64, Vec<String>) {
         let logs: BTreeMap<usize, Vec<LogEntry>> =
-            self.serving_seats().map(|seat| (seat.node, log(seat.disk().as_ref(), shard))).collect();
-        let own: BTreeSet<LogId> = logs.get(&survivor.node).into_iter().flatten().map(|entry| entry.log_id).collect();
+            self.member_nodes().map(|sim_node| (sim_node.index, log(sim_node.disk().as_ref(), shard))).collect();
+        let own: BTreeSet<LogId> = logs.get(&survivor.index).into_iter().flatten().map(|entry| entry.log_id).collect();
         // The most up-to-date log has every committed entry. Two logs are identical up to their last common entry.
         let latest = logs.into_values().max_by_key(|log| log.last().map(|entry| entry.log_id)).unwrap_or_default();
         let shared = latest.iter().rfind(|entry| own.contains(&entry.log_id)).map_or(0, |entry| entry.log_id.index);
         let applied = state(survivor, shard).map_or(0, |((_, log_index), _)| log_index);
         let log_index = shared.max(applied);
-        (log_index, latest.iter().filter(|entry| entry.log_id.index > log_index).flat_map(opened).collect())
+        (log_index, latest.iter().filter(|entry| entry.log_id.index > log_index).flat_map(opened_tickets).collect())
     }
 }
 
 fn log(disk: &dyn Read, shard: ShardId) -> Vec<LogEntry> {
     let pairs = disk.scan(Column::Log, &keys::log(shard, 0), &keys::log_end(shard), usize::MAX).unwrap_or_default();
-    let entries = pairs.iter().filter_map(|(_, record)| LogEntry::decode(codec::open(Kind::Entry, record).ok()?).ok());
+    let entries = pairs.iter().filter_map(|(_, record)| LogEntry::decode(codec::unwrap_record(Kind::Entry, record).ok()?).ok());
     entries.collect()
 }
 
-fn opened(entry: &LogEntry) -> Vec<String> {
+fn opened_tickets(entry: &LogEntry) -> Vec<String> {
     let EntryPayload::Normal(data) = &entry.payload else { return Vec::new() };
     let commands = codec::decode_entry(&data.0).map(|entry| entry.commands).unwrap_or_default();
     let tickets = commands.iter().filter_map(|envelope| match &envelope.command {
@@ -92,13 +92,13 @@ fn opened(entry: &LogEntry) -> Vec<String> {
 }
 
 /// The shard's accounts on the node's disk.
-fn accounts(seat: &Seat, shard: ShardId) -> Vec<Kept> {
-    let pairs = state(seat, shard).map(|(_, pairs)| pairs).unwrap_or_default();
+fn accounts(sim_node: &SimNode, shard: ShardId) -> Vec<RecoveredAccount> {
+    let pairs = state(sim_node, shard).map(|(_, pairs)| pairs).unwrap_or_default();
     let accounts = pairs.iter().filter_map(|(key, value)| {
         let (_, _, key @ Key::Account(_)) = keys::parse_state(key).ok()? else { return None };
         match codec::decode_record(&key, value).ok()? {
             Record::Account(account) => {
-                Some(Kept { account: account.id.to_string(), set_version: account.set_version })
+                Some(RecoveredAccount { account: account.id.to_string(), set_version: account.set_version })
             }
             _ => None,
         }

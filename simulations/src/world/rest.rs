@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kindred_check::{Held, Note, TicketState};
+use kindred_check::{StoredTicket, Note, TicketState};
 use kindred_core::canonical::sha256;
 use kindred_core::id::{AccountId, Digest, ShardId};
 use kindred_core::model::{Ticket, TicketState as State};
@@ -13,11 +13,11 @@ use kindred_store::keys::{self, MetaKey};
 
 use crate::world::World;
 use crate::world::applied::digest;
-use crate::world::seat::Seat;
+use crate::world::seat::SimNode;
 
 /// A summary of one replica's stored state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rest {
+pub struct ReplicaState {
     pub node: usize,
     pub replica: u64,
     pub shard: ShardId,
@@ -29,16 +29,16 @@ pub struct Rest {
 
 impl World {
     /// Every replica stored on a cluster member, ordered by node and shard.
-    pub fn rests(&self) -> Vec<Rest> {
+    pub fn replica_states(&self) -> Vec<ReplicaState> {
         let shards = self.map.shards();
-        let all = self.serving_seats().flat_map(|seat| shards.iter().map(move |(shard, _)| (seat, *shard)));
-        all.filter_map(|(seat, shard)| rest(seat, shard)).collect()
+        let all = self.member_nodes().flat_map(|sim_node| shards.iter().map(move |(shard, _)| (sim_node, *shard)));
+        all.filter_map(|(sim_node, shard)| replica_state(sim_node, shard)).collect()
     }
 
     /// The digest of each account of a replica, as in [`crate::world::applied::Applied::digest`].
-    pub fn accounts(&self, rest: &Rest) -> BTreeMap<String, String> {
-        let Some((seat, ((generation, _), pairs))) =
-            self.seats.get(rest.node).and_then(|seat| Some((seat, state(seat, rest.shard)?)))
+    pub fn account_digests(&self, replica: &ReplicaState) -> BTreeMap<String, String> {
+        let Some((sim_node, ((generation, _), pairs))) =
+            self.nodes.get(replica.node).and_then(|sim_node| Some((sim_node, state(sim_node, replica.shard)?)))
         else {
             return BTreeMap::new();
         };
@@ -49,31 +49,31 @@ impl World {
                 _ => None,
             })
             .collect();
-        let disk = seat.disk();
+        let disk = sim_node.disk();
         let digests = accounts
             .iter()
-            .filter_map(|id| Some((id.to_string(), digest(disk.as_ref(), (rest.shard, generation), id)?.to_string())));
+            .filter_map(|id| Some((id.to_string(), digest(disk.as_ref(), (replica.shard, generation), id)?.to_string())));
         digests.collect()
     }
 
     /// Each replica's tickets, as history notes.
     pub fn tickets(&self) -> Vec<Note> {
         let mut notes = Vec::new();
-        for seat in self.serving_seats() {
+        for sim_node in self.member_nodes() {
             for (shard, _) in self.map.shards() {
-                let Some((_, pairs)) = state(seat, shard) else { continue };
-                let tickets: Vec<Held> = pairs
+                let Some((_, pairs)) = state(sim_node, shard) else { continue };
+                let tickets: Vec<StoredTicket> = pairs
                     .iter()
                     .filter_map(|(key, value)| match keys::parse_state(key).ok()? {
                         (_, _, key @ Key::Ticket(_)) => match decode_record(&key, value).ok()? {
-                            Record::Ticket(ticket) => Some(held(&ticket)),
+                            Record::Ticket(ticket) => Some(stored_ticket(&ticket)),
                             _ => None,
                         },
                         _ => None,
                     })
                     .collect();
                 if !tickets.is_empty() {
-                    notes.push(Note::Tickets { shard: shard.0, node: seat.name.clone(), tickets });
+                    notes.push(Note::Tickets { shard: shard.0, node: sim_node.name.clone(), tickets });
                 }
             }
         }
@@ -82,25 +82,25 @@ impl World {
 }
 
 /// The live generation, its last applied index and its records. `None` if there is no replica.
-pub(super) fn state(seat: &Seat, shard: ShardId) -> Option<((u32, u64), Vec<Pair>)> {
-    let disk = seat.disk();
+pub(super) fn state(sim_node: &SimNode, shard: ShardId) -> Option<((u32, u64), Vec<Pair>)> {
+    let disk = sim_node.disk();
     let applied = disk.get(Column::Meta, &keys::meta(shard, MetaKey::Applied)).ok()??;
-    let (generation, log_id) = kindred_replica::state::stood_at(&applied)?;
+    let (generation, log_id) = kindred_replica::state::decode_position(&applied)?;
     let (from, to) = keys::state_range(shard, generation);
     let pairs = disk.scan(Column::State, &from, &to, usize::MAX).ok()?;
     Some(((generation, log_id.map_or(0, |id| id.index)), pairs))
 }
 
-fn rest(seat: &Seat, shard: ShardId) -> Option<Rest> {
-    let ((generation, log_index), pairs) = state(seat, shard)?;
+fn replica_state(sim_node: &SimNode, shard: ShardId) -> Option<ReplicaState> {
+    let ((generation, log_index), pairs) = state(sim_node, shard)?;
     let prefix = keys::state_range(shard, generation).0.len();
     let parts: Vec<&[u8]> =
         pairs.iter().flat_map(|(key, value)| [&key[prefix.min(key.len())..], value.as_ref()]).collect();
-    let replica = super::observe::replica_of(seat.disk().as_ref(), shard)?;
-    Some(Rest { node: seat.node, replica, shard, log_index, digest: sha256(&parts) })
+    let replica = super::observe::read_replica_id(sim_node.disk().as_ref(), shard)?;
+    Some(ReplicaState { node: sim_node.index, replica, shard, log_index, digest: sha256(&parts) })
 }
 
-fn held(ticket: &Ticket) -> Held {
+fn stored_ticket(ticket: &Ticket) -> StoredTicket {
     let (state, session) = match &ticket.state {
         State::Open => (TicketState::Open, None),
         State::Scanned(_) => (TicketState::Scanned, None),
@@ -112,5 +112,5 @@ fn held(ticket: &Ticket) -> Held {
         State::Cancelled => (TicketState::Cancelled, None),
         State::Locked => (TicketState::Locked, None),
     };
-    Held { ticket: ticket.id.to_string(), state, session }
+    StoredTicket { ticket: ticket.id.to_string(), state, session }
 }

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use kindred_core::id::AccountId;
-use kindred_node::{NamedPoints, Node, Options};
+use kindred_node::{FailpointMode, Node, Options};
 use kindred_replica::Replicas;
 use kindred_store::engine::Error as StoreError;
 use kindred_store::log_writer::LogWriter;
 use kindred_store::simulated::SimEngine;
 use kindred_wire::net::Net;
-use kindred_wire::shards::{BoxFuture, Points};
+use kindred_wire::shards::{BoxFuture, FailpointHook};
 use openraft::async_runtime::WatchReceiver as _;
 use rand::{RngExt as _, rngs::StdRng};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -21,15 +21,15 @@ use crate::net::fabric::Fabric;
 use crate::net::rules::Host;
 use crate::net::tonic::Streams;
 use crate::world::clock::{self, NodeClock, env_with};
-use crate::world::names::{Names, Resolving};
-use crate::world::reads::{Reader, Reads};
+use crate::world::names::{Resolver, ResolvingNet};
+use crate::world::reads::{FaultyEngine, ReadFaults};
 use crate::world::setup::{GATEWAY_PORT, NODE_PORT, Setup};
 
 /// Why a process died during a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Death {
+pub enum ExitCause {
     /// It reached an armed failpoint.
-    Point {
+    Failpoint {
         point: String,
         log_index: u64,
     },
@@ -40,48 +40,48 @@ pub enum Death {
 }
 
 /// A command from the simulator to a running process.
-pub(super) enum Order {
+pub(super) enum NodeCommand {
     /// Transfers leadership of every shard that the node leads to the named node.
-    Transfer(String),
+    TransferLeadership(String),
 }
 
 /// Mutes a process on the network at the instant it dies.
-pub(super) enum Wire {
+pub(super) enum NetworkHandle {
     Messages(Arc<Fabric>, Host),
     Tonic(Arc<Streams>, String),
 }
 
 /// Kills a process in the middle of a step by cutting it off from disk and network. The world stops its tasks after the
 /// step.
-pub(super) struct Killer {
-    wire: Wire,
+pub(super) struct KillSwitch {
+    network: NetworkHandle,
     disk: Mutex<Arc<SimEngine>>,
-    death: Mutex<Option<Death>>,
+    death: Mutex<Option<ExitCause>>,
     /// The armed failpoint and the number of hits to skip.
     armed: Mutex<Option<(String, u32)>>,
 }
 
-impl Killer {
-    fn die(&self, death: Death) {
+impl KillSwitch {
+    fn die(&self, death: ExitCause) {
         let mut slot = self.death.lock();
         if slot.is_none() {
             *slot = Some(death);
-            self.disk.lock().cut();
-            match &self.wire {
-                Wire::Messages(fabric, host) => fabric.cut(*host),
-                Wire::Tonic(streams, host) => streams.cut(host, true),
+            self.disk.lock().power_off();
+            match &self.network {
+                NetworkHandle::Messages(fabric, host) => fabric.mute(*host),
+                NetworkHandle::Tonic(streams, host) => streams.set_muted(host, true),
             }
         }
     }
 
     /// Kills the process if this failpoint is armed and has no hits left to skip.
-    pub(super) fn pass(&self, point: &str, log_index: u64) {
+    pub(super) fn hit_failpoint(&self, point: &str, log_index: u64) {
         let mut armed = self.armed.lock();
         match &mut *armed {
             Some((name, skip)) if name == point && *skip == 0 => {
                 *armed = None;
                 drop(armed);
-                self.die(Death::Point { point: point.to_owned(), log_index });
+                self.die(ExitCause::Failpoint { point: point.to_owned(), log_index });
             }
             Some((name, skip)) if name == point => *skip -= 1,
             _ => {}
@@ -96,15 +96,15 @@ impl Killer {
         *self.armed.lock() = None;
     }
 
-    pub(super) fn take_death(&self) -> Option<Death> {
+    pub(super) fn take_death(&self) -> Option<ExitCause> {
         self.death.lock().take()
     }
 }
 
-impl Points for Killer {
+impl FailpointHook for KillSwitch {
     /// Never blocks. A killed process is already cut off, so it can safely keep running.
     fn reach(&self, point: &'static str, _: &AccountId, log_index: u64) -> BoxFuture<'static, ()> {
-        self.pass(point, log_index);
+        self.hit_failpoint(point, log_index);
         Box::pin(std::future::ready(()))
     }
 
@@ -113,44 +113,44 @@ impl Points for Killer {
     }
 }
 
-pub(super) struct Seat {
-    pub(super) node: usize,
+pub(super) struct SimNode {
+    pub(super) index: usize,
     pub(super) name: String,
     pub(super) clock: Arc<NodeClock>,
-    pub(super) killer: Arc<Killer>,
+    pub(super) kill_switch: Arc<KillSwitch>,
     pub(super) net: Arc<dyn Net>,
-    pub(super) reads: Arc<Reads>,
-    pub(super) names: Arc<Names>,
+    pub(super) read_faults: Arc<ReadFaults>,
+    pub(super) resolver: Arc<Resolver>,
     /// Whether the next process starts with the wrong configuration.
     pub(super) misconfigured: std::sync::atomic::AtomicBool,
     pub(super) up: std::sync::atomic::AtomicBool,
     starts: AtomicU64,
     sync_ms_max: Arc<AtomicU64>,
-    chance: Arc<Mutex<StdRng>>,
+    rng: Arc<Mutex<StdRng>>,
     replicas: Mutex<Weak<Replicas>>,
-    orders: Mutex<Option<UnboundedSender<Order>>>,
+    commands: Mutex<Option<UnboundedSender<NodeCommand>>>,
 }
 
-impl Seat {
-    pub(super) fn new(node: usize, name: String, wire: Wire, net: Arc<dyn Net>, chance: StdRng) -> Arc<Self> {
-        let killer =
-            Killer { wire, disk: Mutex::new(SimEngine::new()), death: Mutex::default(), armed: Mutex::default() };
-        let names: Arc<Names> = Arc::default();
+impl SimNode {
+    pub(super) fn new(index: usize, name: String, network: NetworkHandle, net: Arc<dyn Net>, rng: StdRng) -> Arc<Self> {
+        let kill_switch =
+            KillSwitch { network, disk: Mutex::new(SimEngine::new()), death: Mutex::default(), armed: Mutex::default() };
+        let resolver: Arc<Resolver> = Arc::default();
         Arc::new(Self {
-            node,
+            index,
             name,
             clock: Arc::default(),
-            killer: Arc::new(killer),
-            net: Arc::new(Resolving::new(net, names.clone())),
-            reads: Arc::default(),
-            names,
+            kill_switch: Arc::new(kill_switch),
+            net: Arc::new(ResolvingNet::new(net, resolver.clone())),
+            read_faults: Arc::default(),
+            resolver,
             misconfigured: false.into(),
             up: false.into(),
             starts: AtomicU64::new(0),
             sync_ms_max: Arc::default(),
-            chance: Arc::new(Mutex::new(chance)),
+            rng: Arc::new(Mutex::new(rng)),
             replicas: Mutex::default(),
-            orders: Mutex::default(),
+            commands: Mutex::default(),
         })
     }
 
@@ -159,20 +159,20 @@ impl Seat {
     }
 
     pub(super) fn disk(&self) -> Arc<SimEngine> {
-        self.killer.disk.lock().clone()
+        self.kill_switch.disk.lock().clone()
     }
 
     pub(super) fn replace_disk(&self, disk: Arc<SimEngine>) {
-        *self.killer.disk.lock() = disk;
+        *self.kill_switch.disk.lock() = disk;
     }
 
     /// Whether the process has died and the world has not cleaned it up yet.
     pub(super) fn has_died(&self) -> bool {
-        self.killer.disk.lock().is_torn() || self.killer.death.lock().is_some()
+        self.kill_switch.disk.lock().is_torn() || self.kill_switch.death.lock().is_some()
     }
 
     /// Delays each sync by up to `sync_ms_max`.
-    pub(super) fn slow(&self, sync_ms_max: u64) {
+    pub(super) fn set_sync_delay(&self, sync_ms_max: u64) {
         self.sync_ms_max.store(sync_ms_max, Ordering::Relaxed);
     }
 
@@ -181,38 +181,38 @@ impl Seat {
         self.replicas.lock().upgrade()
     }
 
-    pub(super) fn order(&self, order: Order) -> bool {
-        self.orders.lock().as_ref().is_some_and(|orders| orders.send(order).is_ok())
+    pub(super) fn send_command(&self, command: NodeCommand) -> bool {
+        self.commands.lock().as_ref().is_some_and(|commands| commands.send(command).is_ok())
     }
 
     /// Clears the state of a dead process. Call it before starting the next one.
-    pub(super) fn vacate(&self) {
+    pub(super) fn clear_process(&self) {
         self.up.store(false, Ordering::Relaxed);
         *self.replicas.lock() = Weak::new();
-        *self.orders.lock() = None;
-        self.killer.disarm();
-        let _ = self.killer.take_death();
+        *self.commands.lock() = None;
+        self.kill_switch.disarm();
+        let _ = self.kill_switch.take_death();
     }
 
     /// Runs one process until its runtime is dropped.
     pub(super) async fn run(self: Arc<Self>, setup: Setup) {
-        let (sender, mut orders) = unbounded_channel();
-        *self.orders.lock() = Some(sender);
+        let (sender, mut commands) = unbounded_channel();
+        *self.commands.lock() = Some(sender);
         let node = match Node::start(self.options(&setup)).await {
             Ok(node) => node,
             Err(error) => {
-                self.killer.die(Death::Start(error.to_string()));
+                self.kill_switch.die(ExitCause::Start(error.to_string()));
                 return std::future::pending().await;
             }
         };
         *self.replicas.lock() = Arc::downgrade(node.replicas());
-        self.obey(node.replicas(), &mut orders).await;
+        self.handle_commands(node.replicas(), &mut commands).await;
         std::future::pending().await
     }
 
-    async fn obey(&self, replicas: &Arc<Replicas>, orders: &mut UnboundedReceiver<Order>) {
-        while let Some(Order::Transfer(to)) = orders.recv().await {
-            for replica in replicas.all().into_iter().filter(|replica| replica.leads()) {
+    async fn handle_commands(&self, replicas: &Arc<Replicas>, commands: &mut UnboundedReceiver<NodeCommand>) {
+        while let Some(NodeCommand::TransferLeadership(to)) = commands.recv().await {
+            for replica in replicas.all().into_iter().filter(|replica| replica.is_leader()) {
                 let successor = {
                     let metrics = replica.raft.metrics();
                     let metrics = metrics.borrow_watched();
@@ -232,41 +232,41 @@ impl Seat {
         let engine = self.disk();
         let peers = setup.peers.iter().map(|node| (setup.name(*node), setup.address(*node)));
         // Each start gets its own random stream.
-        let process = 1_000 + (self.starts.fetch_add(1, Ordering::Relaxed) << 8) + self.node as u64;
+        let process = 1_000 + (self.starts.fetch_add(1, Ordering::Relaxed) << 8) + self.index as u64;
         Options {
-            engine: Arc::new(Reader::new(engine.clone(), self.reads.clone())),
+            engine: Arc::new(FaultyEngine::new(engine.clone(), self.read_faults.clone())),
             log_writer: self.log_writer(engine),
             env: env_with(self.clock.clone(), setup.seed, process),
             net: self.net.clone(),
             name: self.name.clone(),
-            address: setup.address(self.node),
-            region: setup.region(self.node).to_owned(),
-            zone: setup.zone(self.node).to_owned(),
+            address: setup.address(self.index),
+            region: setup.region(self.index).to_owned(),
+            zone: setup.zone(self.index).to_owned(),
             peers: peers.collect(),
-            founds_for: setup.founds_for.saturating_sub(clock::now()),
+            bootstrap_window: setup.bootstrap_window.saturating_sub(clock::now()),
             replace_after: setup.replace_after,
             map: setup.map(),
-            keks: setup.keks(self.node, self.misconfigured.load(Ordering::Relaxed)),
+            keks: setup.keks(self.index, self.misconfigured.load(Ordering::Relaxed)),
             listen_gateway: format!("0.0.0.0:{GATEWAY_PORT}"),
             listen_node: format!("0.0.0.0:{NODE_PORT}"),
-            raft: setup.knobs(self.node).raft(),
-            points: NamedPoints::Given(self.killer.clone()),
+            raft: setup.raft_settings(self.index).raft(),
+            failpoints: FailpointMode::Injected(self.kill_switch.clone()),
             limits: kindred_node::Limits::default(),
             plaintext: Some(kindred_node::Plaintext { gateway: setup.client_role }),
             operations: None,
-            tokens: kindred_node::Tokens::default(),
+            tokens: kindred_node::TokenOptions::default(),
         }
     }
 
     /// As in `kindred serve`: a failed sync ends the process.
     fn log_writer(&self, engine: Arc<SimEngine>) -> LogWriter {
-        let killer = self.killer.clone();
-        let on_failure = Box::new(move |error: StoreError| killer.die(Death::Storage(error.to_string())));
-        let (most, chance) = (self.sync_ms_max.clone(), self.chance.clone());
-        let pace = move || match most.load(Ordering::Relaxed) {
+        let kill_switch = self.kill_switch.clone();
+        let on_failure = Box::new(move |error: StoreError| kill_switch.die(ExitCause::Storage(error.to_string())));
+        let (max_ms, rng) = (self.sync_ms_max.clone(), self.rng.clone());
+        let sync_delay = move || match max_ms.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
-            most => Duration::from_millis(chance.lock().random_range(0..=most)),
+            max_ms => Duration::from_millis(rng.lock().random_range(0..=max_ms)),
         };
-        LogWriter::run_paced_task(engine, Some(on_failure), Arc::new(pace))
+        LogWriter::run_paced_task(engine, Some(on_failure), Arc::new(sync_delay))
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kindred_core::map::ShardMap;
-use kindred_node::Raft;
+use kindred_node::RaftOptions;
 use kindred_node::vault::Keks;
 use kindred_wire::caller::Role;
 use rand::RngExt as _;
@@ -29,7 +29,7 @@ pub enum Network {
 }
 
 impl Network {
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Tonic => "tonic",
             Self::Messages => "messages",
@@ -40,46 +40,46 @@ impl Network {
 impl std::str::FromStr for Network {
     type Err = String;
 
-    fn from_str(word: &str) -> Result<Self, String> {
+    fn from_str(name: &str) -> Result<Self, String> {
         [Self::Tonic, Self::Messages]
             .into_iter()
-            .find(|network| network.word() == word)
-            .ok_or_else(|| format!("unknown network `{word}`; expected tonic or messages"))
+            .find(|network| network.as_str() == name)
+            .ok_or_else(|| format!("unknown network `{name}`; expected tonic or messages"))
     }
 }
 
 /// Raft settings. They may differ between runs and, except for the timings, between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Knobs {
+pub struct RaftSettings {
     pub heartbeat_ms: u64,
     pub election_min_ms: u64,
     pub election_max_ms: u64,
     pub snapshot_every_entries: u64,
 }
 
-impl Default for Knobs {
+impl Default for RaftSettings {
     fn default() -> Self {
         Self { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500, snapshot_every_entries: 1_000 }
     }
 }
 
-impl Knobs {
+impl RaftSettings {
     /// WAN timings (`docs/reference/configuration.md`). The defaults suit a single region.
     #[must_use]
-    pub fn across_regions(self) -> Self {
+    pub fn with_wan_timings(self) -> Self {
         Self { heartbeat_ms: 300, election_min_ms: 1_500, election_max_ms: 2_500, ..self }
     }
 
     /// Picks one of the two documented sets of timings: WAN for 80% of the seeds.
     #[must_use]
-    pub fn documented(self, seed: u64) -> Self {
-        if clock::rng(seed, TIMINGS).random_bool(0.2) { self } else { self.across_regions() }
+    pub fn with_documented_timings(self, seed: u64) -> Self {
+        if clock::rng(seed, TIMINGS_RNG_STREAM).random_bool(0.2) { self } else { self.with_wan_timings() }
     }
 
     /// Picks a random snapshot interval and, for 25% of the seeds, nonstandard timings.
     #[must_use]
-    pub fn unusual(self, seed: u64) -> Self {
-        let mut rng = clock::rng(seed, KNOBS);
+    pub fn randomized(self, seed: u64) -> Self {
+        let mut rng = clock::rng(seed, SETTINGS_RNG_STREAM);
         let snapshot_every_entries = [4, 16, 64, 256, 1_000][rng.random_range(0..5)];
         let heartbeat_ms = [50, 100, 150, 250, 500][rng.random_range(0..5)];
         let election_min_ms = heartbeat_ms * rng.random_range(3..6);
@@ -91,8 +91,8 @@ impl Knobs {
         }
     }
 
-    pub(crate) fn raft(&self) -> Raft {
-        Raft {
+    pub(crate) fn raft(&self) -> RaftOptions {
+        RaftOptions {
             heartbeat_ms: self.heartbeat_ms,
             election_min_ms: self.election_min_ms,
             election_max_ms: self.election_max_ms,
@@ -102,11 +102,11 @@ impl Knobs {
 }
 
 /// Random streams of the simulator itself, far above those of processes and clients.
-const KNOBS: u64 = 1 << 40;
-const TIMINGS: u64 = (1 << 40) + 3;
-pub(crate) const WIRE: u64 = (1 << 40) + 1;
-pub(crate) const STRIKES: u64 = (1 << 40) + 2;
-pub(crate) const DISKS: u64 = 1 << 41;
+const SETTINGS_RNG_STREAM: u64 = 1 << 40;
+const TIMINGS_RNG_STREAM: u64 = (1 << 40) + 3;
+pub(crate) const NETWORK_RNG_STREAM: u64 = (1 << 40) + 1;
+pub(crate) const FAULT_RNG_STREAM: u64 = (1 << 40) + 2;
+pub(crate) const DISK_RNG_STREAM: u64 = 1 << 41;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Setup {
@@ -117,22 +117,22 @@ pub struct Setup {
     /// 1 to 27, assigned to the regions round-robin.
     pub nodes: usize,
     /// How many nodes bootstrap the cluster; `None` means all. The others are added explicitly.
-    pub founders: Option<usize>,
+    pub bootstrap_nodes: Option<usize>,
     /// `cluster.peers` of the next node to start.
     pub peers: BTreeSet<usize>,
     /// How long after the start of the run a cluster may be bootstrapped.
-    pub founds_for: Duration,
+    pub bootstrap_window: Duration,
     /// Downtime after which a node's voters are replaced.
     pub replace_after: Duration,
     /// Not counting the directory shard.
     pub shards_per_region: u32,
     /// Simulated time after which [`crate::world::World::step`] fails.
-    pub limit: Duration,
-    pub knobs: Knobs,
+    pub time_limit: Duration,
+    pub raft_settings: RaftSettings,
     /// Per-node overrides.
-    pub knobs_of: BTreeMap<usize, Knobs>,
+    pub raft_overrides: BTreeMap<usize, RaftSettings>,
     /// Per node, the regions whose secret keys it can decrypt. A node without an entry can decrypt all.
-    pub keys_of: BTreeMap<usize, Vec<usize>>,
+    pub key_regions: BTreeMap<usize, Vec<usize>>,
     /// The role that nodes grant to every client.
     pub client_role: Role,
 }
@@ -145,15 +145,15 @@ impl Setup {
             network,
             regions: 3,
             nodes: 3,
-            founders: None,
+            bootstrap_nodes: None,
             peers: BTreeSet::new(),
-            founds_for: Duration::from_secs(24 * 3_600),
+            bootstrap_window: Duration::from_secs(24 * 3_600),
             replace_after: Duration::from_secs(600),
             shards_per_region: 1,
-            limit: Duration::from_secs(120),
-            knobs: Knobs::default(),
-            knobs_of: BTreeMap::new(),
-            keys_of: BTreeMap::new(),
+            time_limit: Duration::from_secs(120),
+            raft_settings: RaftSettings::default(),
+            raft_overrides: BTreeMap::new(),
+            key_regions: BTreeMap::new(),
             client_role: Role::Operator,
         }
     }
@@ -171,8 +171,8 @@ impl Setup {
     }
 
     /// How many nodes bootstrap the cluster. They have the lowest indexes.
-    pub fn founders(&self) -> usize {
-        self.founders.unwrap_or(self.nodes).min(self.nodes)
+    pub fn bootstrap_nodes(&self) -> usize {
+        self.bootstrap_nodes.unwrap_or(self.nodes).min(self.nodes)
     }
 
     /// Every region has three zones.
@@ -192,20 +192,20 @@ impl Setup {
 
     /// The initial shard map.
     pub fn map(&self) -> ShardMap {
-        ShardMap::fixed(&self.region_names(), self.shards_per_region)
+        ShardMap::initial(&self.region_names(), self.shards_per_region)
     }
 
     /// The node's key-encryption keys, one per region. A misconfigured node lacks that of its own region.
-    pub(crate) fn keks(&self, node: usize, is_wrong: bool) -> Keks {
+    pub(crate) fn keks(&self, node: usize, is_misconfigured: bool) -> Keks {
         let home = node % self.regions.max(1);
         let has = |region: &usize| {
-            self.keys_of.get(&node).is_none_or(|regions| regions.contains(region)) && !(is_wrong && *region == home)
+            self.key_regions.get(&node).is_none_or(|regions| regions.contains(region)) && !(is_misconfigured && *region == home)
         };
         let keks: Vec<_> = (0..self.regions).filter(has).map(|region| (region, [region as u8 + 1; 32])).collect();
         Keks::new(keks.iter().map(|(region, kek)| (REGION_NAMES[*region], kek)))
     }
 
-    pub(crate) fn knobs(&self, node: usize) -> Knobs {
-        self.knobs_of.get(&node).copied().unwrap_or(self.knobs)
+    pub(crate) fn raft_settings(&self, node: usize) -> RaftSettings {
+        self.raft_overrides.get(&node).copied().unwrap_or(self.raft_settings)
     }
 }

@@ -7,24 +7,24 @@ use std::time::Duration;
 
 use kindred_wire::net::Net;
 
-use crate::faults::{Counts, Fault, Injection};
+use crate::faults::{FaultCounts, Fault, Injection};
 use crate::net::calls::MessageNet;
-use crate::net::digest::Trace;
+use crate::net::digest::TrafficDigest;
 use crate::net::fabric::Fabric;
 use crate::net::lockstep::Lockstep;
 use crate::net::tonic::{LATENCY, SimNet, Streams};
-use crate::world::Failed;
+use crate::world::SimError;
 use crate::world::clock;
-use crate::world::seat::{Seat, Wire};
-use crate::world::setup::{GATEWAY_PORT, Network, Setup, WIRE};
+use crate::world::seat::{SimNode, NetworkHandle};
+use crate::world::setup::{GATEWAY_PORT, Network, Setup, NETWORK_RNG_STREAM};
 
 /// Faults that TCP or a turmoil host cannot reproduce.
-pub const NOT_OVER_TONIC: [Fault; 5] =
+pub const UNSUPPORTED_OVER_TONIC: [Fault; 5] =
     [Fault::MessageDuplicate, Fault::MessageReorder, Fault::FeedReplay, Fault::FeedReorder, Fault::Pause];
 
 /// The combined effect of all active faults on the network.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Weather {
+pub(super) struct NetworkConditions {
     pub(super) loss: u32,
     pub(super) delay: (u32, u64),
     pub(super) duplicate: u32,
@@ -37,38 +37,38 @@ pub(super) struct Weather {
     pub(super) cut_off: BTreeSet<(usize, bool)>,
 }
 
-impl Weather {
+impl NetworkConditions {
     /// Of two faults of one kind, the higher rate applies.
-    pub(super) fn of<'a>(active: impl Iterator<Item = &'a Injection>, nodes: usize) -> Self {
-        let mut weather = Self::default();
+    pub(super) fn from_faults<'a>(active: impl Iterator<Item = &'a Injection>, nodes: usize) -> Self {
+        let mut conditions = Self::default();
         for injection in active {
             match injection {
-                Injection::MessageLoss { per_mille, .. } => weather.loss = weather.loss.max(*per_mille),
+                Injection::MessageLoss { per_mille, .. } => conditions.loss = conditions.loss.max(*per_mille),
                 Injection::MessageDelay { per_mille, extra_ms, .. } => {
-                    weather.delay = (weather.delay.0.max(*per_mille), weather.delay.1.max(extra_ms * 1_000));
+                    conditions.delay = (conditions.delay.0.max(*per_mille), conditions.delay.1.max(extra_ms * 1_000));
                 }
                 Injection::MessageDuplicate { per_mille, .. } => {
-                    weather.duplicate = weather.duplicate.max(*per_mille);
+                    conditions.duplicate = conditions.duplicate.max(*per_mille);
                 }
-                Injection::MessageReorder { per_mille, .. } => weather.reorder = weather.reorder.max(*per_mille),
-                Injection::FeedReplay { per_mille, .. } => weather.feed.0 = weather.feed.0.max(*per_mille),
-                Injection::FeedReorder { per_mille, .. } => weather.feed.1 = weather.feed.1.max(*per_mille),
-                Injection::Partition { nodes: apart, clients, .. } => {
-                    weather.split(apart, nodes, (true, true), *clients);
+                Injection::MessageReorder { per_mille, .. } => conditions.reorder = conditions.reorder.max(*per_mille),
+                Injection::FeedReplay { per_mille, .. } => conditions.feed.0 = conditions.feed.0.max(*per_mille),
+                Injection::FeedReorder { per_mille, .. } => conditions.feed.1 = conditions.feed.1.max(*per_mille),
+                Injection::Partition { nodes: isolated, clients, .. } => {
+                    conditions.partition(isolated, nodes, (true, true), *clients);
                 }
-                Injection::OneWayPartition { nodes: apart, clients, .. } => {
-                    weather.split(apart, nodes, (true, false), *clients);
+                Injection::OneWayPartition { nodes: isolated, clients, .. } => {
+                    conditions.partition(isolated, nodes, (true, false), *clients);
                 }
-                Injection::PartialPartition { a, b, .. } => weather.blocked.extend([(*a, *b), (*b, *a)]),
+                Injection::PartialPartition { a, b, .. } => conditions.blocked.extend([(*a, *b), (*b, *a)]),
                 _ => {}
             }
         }
-        weather
+        conditions
     }
 
-    fn split(&mut self, apart: &[usize], nodes: usize, (out, back): (bool, bool), clients: bool) {
-        for node in apart {
-            for other in (0..nodes).filter(|other| !apart.contains(other)) {
+    fn partition(&mut self, isolated: &[usize], nodes: usize, (out, back): (bool, bool), clients: bool) {
+        for node in isolated {
+            for other in (0..nodes).filter(|other| !isolated.contains(other)) {
                 self.blocked.extend(out.then_some((*node, other)));
                 self.blocked.extend(back.then_some((other, *node)));
             }
@@ -80,7 +80,7 @@ impl Weather {
     }
 }
 
-pub(super) enum Wires {
+pub(super) enum SimNetwork {
     Tonic(Box<Tonic>),
     Messages(Messages),
 }
@@ -90,7 +90,7 @@ pub(super) struct Tonic {
     streams: Arc<Streams>,
     nodes: Vec<String>,
     clients: Vec<String>,
-    known: BTreeSet<String>,
+    started: BTreeSet<String>,
     blocked: BTreeSet<(String, String)>,
 }
 
@@ -98,11 +98,11 @@ pub(super) struct Messages {
     fabric: Arc<Fabric>,
     lockstep: Lockstep,
     nodes: usize,
-    known: BTreeMap<usize, u64>,
+    starts: BTreeMap<usize, u64>,
 }
 
-impl Wires {
-    pub(super) fn new(setup: &Setup, trace: &Arc<Trace>) -> Self {
+impl SimNetwork {
+    pub(super) fn new(setup: &Setup, trace: &Arc<TrafficDigest>) -> Self {
         match setup.network {
             Network::Tonic => {
                 clock::follow_turmoil();
@@ -111,14 +111,14 @@ impl Wires {
                     streams: Streams::new(trace.clone()),
                     nodes: Vec::new(),
                     clients: Vec::new(),
-                    known: BTreeSet::new(),
+                    started: BTreeSet::new(),
                     blocked: BTreeSet::new(),
                 }))
             }
             Network::Messages => {
-                let fabric = Fabric::new(clock::rng(setup.seed, WIRE), setup.nodes, trace.clone());
+                let fabric = Fabric::new(clock::rng(setup.seed, NETWORK_RNG_STREAM), setup.nodes, trace.clone());
                 let lockstep = Lockstep::new(fabric.clone());
-                Self::Messages(Messages { fabric, lockstep, nodes: setup.nodes, known: BTreeMap::new() })
+                Self::Messages(Messages { fabric, lockstep, nodes: setup.nodes, starts: BTreeMap::new() })
             }
         }
     }
@@ -131,73 +131,73 @@ impl Wires {
     }
 
     /// Call this for every node, in order, before adding any client.
-    pub(super) fn add_node(&mut self, name: &str) -> (Wire, Arc<dyn Net>) {
+    pub(super) fn add_node(&mut self, name: &str) -> (NetworkHandle, Arc<dyn Net>) {
         match self {
             Self::Tonic(tonic) => {
                 tonic.nodes.push(name.to_owned());
                 let net = SimNet::new(name, GATEWAY_PORT, tonic.streams.clone());
-                (Wire::Tonic(tonic.streams.clone(), name.to_owned()), Arc::new(net))
+                (NetworkHandle::Tonic(tonic.streams.clone(), name.to_owned()), Arc::new(net))
             }
             Self::Messages(messages) => {
                 let next = messages.nodes_added();
                 let host = messages.fabric.add(name, next);
                 let net = MessageNet::new(messages.fabric.clone(), host);
-                (Wire::Messages(messages.fabric.clone(), host), Arc::new(net))
+                (NetworkHandle::Messages(messages.fabric.clone(), host), Arc::new(net))
             }
         }
     }
 
     /// Starts the node's process. Returns true for a restart.
-    pub(super) fn start(&mut self, seat: &Arc<Seat>, setup: &Setup) -> Result<bool, Failed> {
+    pub(super) fn start(&mut self, sim_node: &Arc<SimNode>, setup: &Setup) -> Result<bool, SimError> {
         match self {
             Self::Tonic(tonic) => {
-                tonic.streams.cut(&seat.name, false);
-                if !tonic.known.insert(seat.name.clone()) {
-                    tonic.sim.bounce(seat.name.as_str());
+                tonic.streams.set_muted(&sim_node.name, false);
+                if !tonic.started.insert(sim_node.name.clone()) {
+                    tonic.sim.bounce(sim_node.name.as_str());
                     return Ok(true);
                 }
-                let (seat, setup) = (seat.clone(), setup.clone());
-                tonic.sim.host(seat.name.clone(), move || {
-                    let (seat, setup) = (seat.clone(), setup.clone());
+                let (sim_node, setup) = (sim_node.clone(), setup.clone());
+                tonic.sim.host(sim_node.name.clone(), move || {
+                    let (sim_node, setup) = (sim_node.clone(), setup.clone());
                     async move {
-                        seat.run(setup).await;
+                        sim_node.run(setup).await;
                         Ok(())
                     }
                 });
                 Ok(false)
             }
             Self::Messages(messages) => {
-                let starts = messages.known.entry(seat.node).or_default();
+                let starts = messages.starts.entry(sim_node.index).or_default();
                 *starts += 1;
-                let seed = setup.seed ^ ((seat.node as u64) << 32) ^ (*starts << 48);
-                messages.fabric.up(seat.node);
-                messages.lockstep.start(seat.node, seed, seat.clone().run(setup.clone()))?;
+                let seed = setup.seed ^ ((sim_node.index as u64) << 32) ^ (*starts << 48);
+                messages.fabric.up(sim_node.index);
+                messages.lockstep.start(sim_node.index, seed, sim_node.clone().run(setup.clone()))?;
                 Ok(*starts > 1)
             }
         }
     }
 
     /// Stops the node's process. `silent` means that its machine is down too, so peers get no reset.
-    pub(super) fn stop(&mut self, seat: &Arc<Seat>, silent: bool) {
+    pub(super) fn stop(&mut self, sim_node: &Arc<SimNode>, silent: bool) {
         match self {
             Self::Tonic(tonic) => {
-                if tonic.known.contains(&seat.name) && tonic.sim.is_host_running(seat.name.as_str()) {
-                    tonic.sim.crash(seat.name.as_str());
+                if tonic.started.contains(&sim_node.name) && tonic.sim.is_host_running(sim_node.name.as_str()) {
+                    tonic.sim.crash(sim_node.name.as_str());
                 }
             }
             Self::Messages(messages) => {
-                messages.fabric.down(seat.node, silent);
-                messages.lockstep.stop(seat.node);
+                messages.fabric.down(sim_node.index, silent);
+                messages.lockstep.stop(sim_node.index);
             }
         }
     }
 
     /// Returns false if the network does not support pausing.
-    pub(super) fn pause(&mut self, seat: &Seat, paused: bool) -> bool {
+    pub(super) fn pause(&mut self, sim_node: &SimNode, paused: bool) -> bool {
         match self {
             Self::Tonic(_) => false,
             Self::Messages(messages) => {
-                messages.lockstep.pause(seat.node, paused);
+                messages.lockstep.pause(sim_node.index, paused);
                 true
             }
         }
@@ -236,14 +236,14 @@ impl Wires {
         }
     }
 
-    pub(super) fn step(&mut self) -> Result<(), Failed> {
+    pub(super) fn step(&mut self) -> Result<(), SimError> {
         match self {
             // The world tracks client completion itself.
             Self::Tonic(tonic) => {
                 clock::follow_turmoil();
                 let stepped = tonic.sim.step();
                 // Faults are injected between steps, where turmoil's clock is unavailable.
-                clock::stand_at(tonic.sim.elapsed());
+                clock::set_time(tonic.sim.elapsed());
                 stepped.map(|_| ())
             }
             Self::Messages(messages) => {
@@ -253,56 +253,56 @@ impl Wires {
         }
     }
 
-    pub(super) fn counts(&self) -> Counts {
+    pub(super) fn fault_counts(&self) -> FaultCounts {
         match self {
             Self::Tonic(tonic) => {
-                let mut counts = Counts::default();
-                let gone = tonic.nodes.iter().map(|name| u64::from(tonic.streams.replies_gone(name))).sum();
-                counts.add_many(Fault::ReplyLost, gone);
+                let mut counts = FaultCounts::default();
+                let dropped = tonic.nodes.iter().map(|name| u64::from(tonic.streams.replies_dropped(name))).sum();
+                counts.add_many(Fault::ReplyLost, dropped);
                 counts
             }
             Self::Messages(messages) => messages.fabric.rules(|rules| rules.counts.clone()),
         }
     }
 
-    pub(super) fn can(&self, fault: Fault) -> bool {
-        matches!(self, Self::Messages(_)) || !NOT_OVER_TONIC.contains(&fault)
+    pub(super) fn supports(&self, fault: Fault) -> bool {
+        matches!(self, Self::Messages(_)) || !UNSUPPORTED_OVER_TONIC.contains(&fault)
     }
 
     /// Resets the node's connections or, with `dead`, makes them half-open. Returns whether it had any.
-    pub(super) fn strike(&mut self, seat: &Seat, dead: bool) -> bool {
+    pub(super) fn break_connections(&mut self, sim_node: &SimNode, dead: bool) -> bool {
         match self {
-            Self::Tonic(tonic) => tonic.streams.strike(&seat.name, dead),
-            Self::Messages(messages) if dead => messages.fabric.half_open(seat.node),
-            Self::Messages(messages) => messages.fabric.reset(seat.node),
+            Self::Tonic(tonic) => tonic.streams.break_streams(&sim_node.name, dead),
+            Self::Messages(messages) if dead => messages.fabric.half_open(sim_node.index),
+            Self::Messages(messages) => messages.fabric.reset(sim_node.index),
         }
     }
 
-    pub(super) fn lose_replies(&mut self, seat: &Seat, answers: u32) {
+    pub(super) fn drop_replies(&mut self, sim_node: &SimNode, count: u32) {
         match self {
-            Self::Tonic(tonic) => tonic.streams.lose_replies(&seat.name, answers),
-            Self::Messages(messages) => messages.fabric.lose_replies(seat.node, answers),
+            Self::Tonic(tonic) => tonic.streams.drop_replies(&sim_node.name, count),
+            Self::Messages(messages) => messages.fabric.drop_replies(sim_node.index, count),
         }
     }
 
-    pub(super) fn keep_replies(&mut self) {
+    pub(super) fn stop_dropping_replies(&mut self) {
         match self {
-            Self::Tonic(tonic) => tonic.streams.keep_replies(),
-            Self::Messages(messages) => messages.fabric.keep_replies(),
+            Self::Tonic(tonic) => tonic.streams.stop_dropping_replies(),
+            Self::Messages(messages) => messages.fabric.stop_dropping_replies(),
         }
     }
 
-    pub(super) fn set(&mut self, weather: &Weather) {
+    pub(super) fn set_conditions(&mut self, conditions: &NetworkConditions) {
         match self {
-            Self::Tonic(tonic) => tonic.set(weather),
+            Self::Tonic(tonic) => tonic.set_conditions(conditions),
             Self::Messages(messages) => messages.fabric.rules(|rules| {
-                rules.loss = weather.loss;
-                rules.delay = weather.delay;
-                rules.duplicate = weather.duplicate;
-                rules.reorder = weather.reorder;
-                rules.feed = weather.feed;
-                rules.blocked.clone_from(&weather.blocked);
-                rules.cut_off.clone_from(&weather.cut_off);
+                rules.loss = conditions.loss;
+                rules.delay = conditions.delay;
+                rules.duplicate = conditions.duplicate;
+                rules.reorder = conditions.reorder;
+                rules.feed = conditions.feed;
+                rules.blocked.clone_from(&conditions.blocked);
+                rules.cut_off.clone_from(&conditions.cut_off);
             }),
         }
     }
@@ -310,7 +310,7 @@ impl Wires {
 
 impl Messages {
     fn nodes_added(&self) -> usize {
-        self.fabric.hosts()
+        self.fabric.host_count()
     }
 
     fn client_host(&mut self, name: &str) -> usize {
@@ -320,26 +320,26 @@ impl Messages {
 }
 
 impl Tonic {
-    fn set(&mut self, weather: &Weather) {
+    fn set_conditions(&mut self, conditions: &NetworkConditions) {
         // turmoil's TCP does not retransmit, so a lost segment hangs the connection.
-        self.sim.set_fail_rate(f64::from(weather.loss) / 1_000.0);
-        let extra = Duration::from_micros(if weather.delay.0 > 0 { weather.delay.1 } else { 0 });
+        self.sim.set_fail_rate(f64::from(conditions.loss) / 1_000.0);
+        let extra = Duration::from_micros(if conditions.delay.0 > 0 { conditions.delay.1 } else { 0 });
         self.sim.set_max_message_latency(LATENCY.1 + extra);
         let mut blocked = BTreeSet::new();
-        for (from, to) in &weather.blocked {
+        for (from, to) in &conditions.blocked {
             if let (Some(from), Some(to)) = (self.nodes.get(*from), self.nodes.get(*to)) {
                 blocked.insert((from.clone(), to.clone()));
             }
         }
-        for (node, inwards) in &weather.cut_off {
+        for (node, is_inbound) in &conditions.cut_off {
             for client in &self.clients {
                 let Some(node) = self.nodes.get(*node) else { continue };
-                let pair = if *inwards { (client, node) } else { (node, client) };
+                let pair = if *is_inbound { (client, node) } else { (node, client) };
                 blocked.insert((pair.0.clone(), pair.1.clone()));
             }
         }
         // turmoil knows only hosts that have started.
-        let known = |name: &String| self.known.contains(name) || self.clients.contains(name);
+        let known = |name: &String| self.started.contains(name) || self.clients.contains(name);
         blocked.retain(|(from, to)| known(from) && known(to));
         for (from, to) in blocked.difference(&self.blocked) {
             self.sim.partition_oneway(from.as_str(), to.as_str());

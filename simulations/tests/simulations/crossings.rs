@@ -4,18 +4,18 @@ use std::process::Command;
 
 /// A request between nodes, excluding Raft traffic.
 #[derive(Debug, PartialEq, Eq)]
-struct Asked {
+struct PeerRequest {
     from: String,
     to: String,
 }
 
 /// For each link of a run, the requests between the primary's approval and its receipt. Each region has one node.
-fn links(seed: u64) -> Vec<Vec<Asked>> {
+fn links(seed: u64) -> Vec<Vec<PeerRequest>> {
     let (seed, filter) = (seed.to_string(), "off,kindred_replica::transport::client=trace");
     let args = ["run", "abroad", "--seed", &seed, "--trace", filter];
-    let ran = Command::new(env!("CARGO_BIN_EXE_sim")).args(args).output().unwrap();
-    let (trace, error) = (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    assert!(ran.status.success(), "sim run abroad --seed {seed}\n{error}");
+    let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(args).output().unwrap();
+    let (trace, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "sim run abroad --seed {seed}\n{error}");
     let (mut links, mut link) = (Vec::new(), None);
     for line in trace.lines() {
         if line.ends_with("the phone approves") {
@@ -26,26 +26,26 @@ fn links(seed: u64) -> Vec<Vec<Asked>> {
             && ["KIND_SUBMIT", "KIND_QUERY"].iter().any(|kind| line.contains(kind))
         {
             let field = |name: &str| line.split_once(name).unwrap().1.split('"').next().unwrap().to_owned();
-            link.push(Asked { from: field("from=\""), to: field("to=\"") });
+            link.push(PeerRequest { from: field("from=\""), to: field("to=\"") });
         }
     }
     links
 }
 
 #[test]
-fn a_link_over_three_regions_takes_two_round_trips_between_them() {
-    let ask = |to: &str| Asked { from: "amsterdam-0".into(), to: to.into() };
+fn link_across_three_regions_takes_two_round_trips() {
+    let request_to = |to: &str| PeerRequest { from: "amsterdam-0".into(), to: to.into() };
     let mut both = 0;
     for seed in 1..=3 {
         let links = links(seed);
         assert_eq!(links.len(), 3, "seed {seed}");
-        for asked in links {
-            let by_frontend = asked.iter().filter(|asked| asked.from == "amsterdam-0").count();
-            assert!(by_frontend <= 2, "seed {seed}: {asked:?}");
+        for requests in links {
+            let by_frontend = requests.iter().filter(|requests| requests.from == "amsterdam-0").count();
+            assert!(by_frontend <= 2, "seed {seed}: {requests:?}");
             // No shard makes a nested request before it replies. The account's shard notifies the ticket's shard
             // afterwards, off the critical path.
-            assert!(asked.iter().take(by_frontend).all(|asked| asked.from == "amsterdam-0"), "seed {seed}: {asked:?}");
-            both += usize::from(asked.starts_with(&[ask("chennai-0"), ask("boston-0")]));
+            assert!(requests.iter().take(by_frontend).all(|requests| requests.from == "amsterdam-0"), "seed {seed}: {requests:?}");
+            both += usize::from(requests.starts_with(&[request_to("chennai-0"), request_to("boston-0")]));
         }
     }
     assert!(both > 0, "no region led its own shard, so no round trip was measured");

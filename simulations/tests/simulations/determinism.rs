@@ -4,14 +4,14 @@ use std::process::Command;
 
 fn run(scenario: &str, seed: u64) -> Vec<u8> {
     let seed = seed.to_string();
-    let ran =
+    let output =
         Command::new(env!("CARGO_BIN_EXE_sim")).args(["run", scenario, "--seed", &seed, "--trace"]).output().unwrap();
-    let tail = String::from_utf8_lossy(&ran.stdout).lines().rev().take(30).collect::<Vec<_>>().join("\n");
-    assert!(ran.status.success(), "sim run {scenario} --seed {seed}\n{tail}\n{}", String::from_utf8_lossy(&ran.stderr));
-    ran.stdout
+    let tail = String::from_utf8_lossy(&output.stdout).lines().rev().take(30).collect::<Vec<_>>().join("\n");
+    assert!(output.status.success(), "sim run {scenario} --seed {seed}\n{tail}\n{}", String::from_utf8_lossy(&output.stderr));
+    output.stdout
 }
 
-fn twice(scenario: &str, seed: u64) {
+fn assert_deterministic(scenario: &str, seed: u64) {
     let (first, second) = (run(scenario, seed), run(scenario, seed));
     assert!(first.len() > 10_000, "the trace is too short to include network traffic");
     if first != second {
@@ -22,30 +22,30 @@ fn twice(scenario: &str, seed: u64) {
 }
 
 #[test]
-fn a_link_over_tonic_gives_the_same_bytes_in_two_processes() {
-    twice("link", 1);
+fn link_over_tonic_is_deterministic() {
+    assert_deterministic("link", 1);
 }
 
 #[test]
-fn crashes_that_lose_unsynced_writes_give_the_same_bytes_in_two_processes_and_lose_no_session() {
+fn power_losses_are_deterministic_and_lose_no_session() {
     for seed in 1..=4 {
-        twice("crash", seed);
+        assert_deterministic("crash", seed);
     }
 }
 
 #[test]
-fn a_link_by_a_typed_code_gives_the_same_bytes_in_two_processes() {
-    twice("code", 1);
+fn link_by_typed_code_is_deterministic() {
+    assert_deterministic("code", 1);
 }
 
 #[test]
-fn another_seed_gives_another_run() {
+fn different_seeds_give_different_runs() {
     assert_ne!(run("link", 1), run("link", 2));
 }
 
 /// Without `tokio_unstable` the runtime cannot be seeded, and runs would silently become nondeterministic.
 #[test]
-fn a_build_that_could_not_seed_its_runtime_does_not_compile() {
+fn build_without_tokio_unstable_fails() {
     // Compilation always fails because no dependencies are passed. Only the presence of this error matters.
     let refuses = |flags: &[&str]| {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/lib.rs");

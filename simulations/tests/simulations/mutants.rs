@@ -9,7 +9,7 @@ use kindred_simulations::mutants::{Registry, directory};
 const LIST: &str = "crates/core/src/mutants.rs";
 
 /// Bugs that the registry must cover. These strings equal the `listed` values in `simulations/mutants/*.toml`.
-const ASKED_FOR: [&str; 37] = [
+const REQUIRED_BUGS: [&str; 37] = [
     "link writes back a stale cached set",
     "link at the limit evicts the oldest",
     "read-modify-write without version check",
@@ -50,26 +50,26 @@ const ASKED_FOR: [&str; 37] = [
 ];
 
 #[test]
-fn every_bug_that_was_asked_for_is_a_mutant_or_says_what_it_waits_for() {
+fn every_required_bug_is_a_mutant_or_pending() {
     let registry = Registry::load(&directory()).unwrap();
     let listed = registry.mutants.iter().filter_map(|mutant| mutant.listed.as_deref());
     let waiting = registry.waiting.iter().map(|waiting| waiting.listed.as_str());
-    assert_eq!(listed.chain(waiting).collect::<BTreeSet<_>>(), BTreeSet::from(ASKED_FOR));
+    assert_eq!(listed.chain(waiting).collect::<BTreeSet<_>>(), BTreeSet::from(REQUIRED_BUGS));
 }
 
 #[test]
-fn every_mutant_is_described_and_sits_where_its_description_says() {
+fn registry_matches_source() {
     let registry = Registry::load(&directory()).unwrap();
     let described: BTreeMap<_, _> = registry.mutants.iter().map(|m| (m.name.clone(), m.bug.clone())).collect();
     assert_eq!(listed(), described, "{LIST} and simulations/mutants/*.toml differ");
     let sites = call_sites();
     for mutant in &registry.mutants {
-        let said: BTreeSet<_> = mutant.sites.iter().map(PathBuf::from).collect();
-        assert!(!said.is_empty(), "{} lists no sites", mutant.name);
+        let declared: BTreeSet<_> = mutant.sites.iter().map(PathBuf::from).collect();
+        assert!(!declared.is_empty(), "{} lists no sites", mutant.name);
         // `sites` may also list files that only call the mutated code.
         let found = sites.get(&mutant.name).cloned().unwrap_or_default();
-        assert!(!found.is_empty() && found.is_subset(&said), "{}: declared {said:?}, found {found:?}", mutant.name);
-        assert!(said.iter().all(|path| text(path).contains("cfg(kindred_mutants)")), "{}: {said:?}", mutant.name);
+        assert!(!found.is_empty() && found.is_subset(&declared), "{}: declared {declared:?}, found {found:?}", mutant.name);
+        assert!(declared.iter().all(|path| text(path).contains("cfg(kindred_mutants)")), "{}: {declared:?}", mutant.name);
         assert!(!mutant.breaks.is_empty() && !mutant.found_by.is_empty(), "{}", mutant.name);
         let checks = ["passes", "not reached", "fooled", "bypassed"];
         assert!(checks.iter().any(|check| mutant.runtime_check.starts_with(check)), "{}", mutant.name);
@@ -80,7 +80,7 @@ fn every_mutant_is_described_and_sits_where_its_description_says() {
 }
 
 #[test]
-fn what_waits_names_a_stand_in_that_exists() {
+fn stand_ins_of_pending_mutants_exist() {
     let registry = Registry::load(&directory()).unwrap();
     for waiting in &registry.waiting {
         let exists = |name: &String| registry.mutants.iter().any(|mutant| mutant.name == *name);
@@ -91,7 +91,7 @@ fn what_waits_names_a_stand_in_that_exists() {
 
 #[test]
 #[cfg(not(kindred_mutants))]
-fn the_ordinary_simulator_holds_no_mutant_and_refuses_to_have_one() {
+fn normal_build_contains_no_mutant() {
     let binary = fs::read(env!("CARGO_BIN_EXE_sim")).unwrap();
     let names: Vec<_> = listed().into_keys().collect();
     assert_eq!(found_in(&binary, &names), Vec::<&str>::new());
@@ -132,10 +132,10 @@ fn listed() -> BTreeMap<String, String> {
 /// The files that test for each mutant.
 fn call_sites() -> BTreeMap<String, BTreeSet<PathBuf>> {
     let mut found: BTreeMap<String, BTreeSet<PathBuf>> = BTreeMap::new();
-    let mut open = vec![root().join("crates")];
-    while let Some(path) = open.pop() {
+    let mut pending = vec![root().join("crates")];
+    while let Some(path) = pending.pop() {
         if path.is_dir() {
-            open.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
         } else if path.extension().is_some_and(|extension| extension == "rs") && !path.ends_with(LIST) {
             let text = fs::read_to_string(&path).unwrap();
             for (at, _) in text.match_indices("mutants::is(\"") {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use kindred_client::revocations::Feed;
 use kindred_client::{Client, request_id};
 use kindred_core::id::ShardId;
-use kindred_simulations::faults::{Fault, Injection, Refused};
+use kindred_simulations::faults::{Fault, Injection, InjectError};
 use kindred_simulations::scenarios::owner::Owner;
-use kindred_simulations::world::{Death, Failed, Network, Setup, What, World};
+use kindred_simulations::world::{ExitCause, SimError, Network, Setup, EventKind, World};
 use kindred_wire::pb::error::v1::Reason;
 use kindred_wire::pb::session::v1::ValidateRequest;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -17,16 +17,16 @@ use kindred_wire::token::Audience;
 /// A world with one account that links a companion per second, up to four, and keeps validating its sessions.
 fn world(network: Network) -> World {
     let mut setup = Setup::new(7, network);
-    setup.knobs.snapshot_every_entries = 16;
+    setup.raft_settings.snapshot_every_entries = 16;
     let mut world = World::new(setup).unwrap();
     world.start_all().unwrap();
-    world.tap();
-    let (entrance, env) = (world.entrance("devices", &[0, 1, 2]), world.env(1));
-    world.client("devices", async move { load(&entrance.connect()?, env).await });
+    world.record_applied();
+    let (connector, env) = (world.connector("devices", &[0, 1, 2]), world.env(1));
+    world.client("devices", async move { load(&connector.connect()?, env).await });
     world
 }
 
-async fn load(client: &Client, env: kindred_core::env::Env) -> Result<(), Failed> {
+async fn load(client: &Client, env: kindred_core::env::Env) -> Result<(), SimError> {
     let mut owner = Owner::register(client, env, "alice", "boston").await?;
     for round in 0.. {
         if owner.sessions.len() < 5 {
@@ -48,51 +48,51 @@ async fn load(client: &Client, env: kindred_core::env::Env) -> Result<(), Failed
 }
 
 /// Runs the world to the end and returns what happened.
-fn finish(world: &mut World) -> Vec<What> {
+fn finish(world: &mut World) -> Vec<EventKind> {
     while !world.step().unwrap() {}
-    world.events().into_iter().map(|event| event.what).collect()
+    world.take_events().into_iter().map(|event| event.kind).collect()
 }
 
 /// Injects the fault after eight seconds, runs to the end and heals.
-fn struck(network: Network, injection: &Injection) -> (World, Vec<What>) {
+fn run_with_fault(network: Network, injection: &Injection) -> (World, Vec<EventKind>) {
     let mut world = world(network);
     world.run_for(Duration::from_secs(8)).unwrap();
     world.inject(injection).unwrap();
     let mut events = finish(&mut world);
     world.heal().unwrap();
-    events.extend(world.events().into_iter().map(|event| event.what));
+    events.extend(world.take_events().into_iter().map(|event| event.kind));
     (world, events)
 }
 
 #[track_caller]
-fn strikes(network: Network, injection: &Injection) -> (World, Vec<What>) {
-    let (world, events) = struck(network, injection);
-    assert!(world.counts().of(injection.fault()) > 0, "{} never fired", injection.fault());
+fn assert_fires(network: Network, injection: &Injection) -> (World, Vec<EventKind>) {
+    let (world, events) = run_with_fault(network, injection);
+    assert!(world.fault_counts().get(injection.fault()) > 0, "{} never fired", injection.fault());
     (world, events)
 }
 
-const BOTH: [Network; 2] = [Network::Messages, Network::Tonic];
+const NETWORKS: [Network; 2] = [Network::Messages, Network::Tonic];
 
 #[test]
-fn companions_link_in_a_world_without_faults_and_all_replicas_apply_the_same() {
-    for network in BOTH {
+fn replicas_agree_without_faults() {
+    for network in NETWORKS {
         let mut world = world(network);
         finish(&mut world);
-        let applied = world.applied();
+        let applied = world.take_applied();
         let latest = applied.iter().map(|one| one.set_version).max().unwrap();
         let last = applied.iter().find(|one| one.set_version == latest).unwrap();
         assert!(last.sessions.len() == 5 && last.ended.is_empty(), "{last:?}");
         let same = applied.iter().filter(|one| (one.log_index, &one.digest) == (last.log_index, &last.digest));
         assert_eq!(same.map(|one| &one.node).collect::<std::collections::BTreeSet<_>>().len(), 3);
         assert!(applied.iter().all(|one| one.commands_known || one.is_repeat), "the commands of some entry were not captured");
-        assert!(world.figures().leader_changes < 20);
-        assert!(world.counts().all().count() == 0);
+        assert!(world.stats().leader_changes < 20);
+        assert!(world.fault_counts().iter().count() == 0);
     }
 }
 
 #[test]
-fn a_partition_of_a_leader_brings_another_one_and_heals() {
-    for network in BOTH {
+fn partitioned_leader_is_replaced() {
+    for network in NETWORKS {
         let mut world = world(network);
         world.run_for(Duration::from_secs(8)).unwrap();
         let (leader, term) = world.leader(ShardId(200)).unwrap();
@@ -101,13 +101,13 @@ fn a_partition_of_a_leader_brings_another_one_and_heals() {
         let (next, later) = world.leader(ShardId(200)).unwrap();
         assert!(next != leader && later > term, "node {next} leads in term {later} after {leader} in {term}");
         let events = finish(&mut world);
-        assert!(events.iter().any(|what| matches!(what, What::Healed(Injection::Partition { .. }))));
+        assert!(events.iter().any(|kind| matches!(kind, EventKind::Healed(Injection::Partition { .. }))));
         assert!((0..3).all(|node| world.is_ready(node)));
     }
 }
 
 #[test]
-fn messages_are_lost_delayed_doubled_and_overtaken() {
+fn message_faults_fire() {
     let all = [
         Injection::MessageLoss { per_mille: 50, for_ms: 5_000 },
         Injection::MessageDelay { per_mille: 200, extra_ms: 100, for_ms: 5_000 },
@@ -115,17 +115,17 @@ fn messages_are_lost_delayed_doubled_and_overtaken() {
         Injection::MessageReorder { per_mille: 300, for_ms: 5_000 },
     ];
     for injection in &all {
-        let (world, _) = strikes(Network::Messages, injection);
-        assert!(world.counts().of(injection.fault()) > 10, "{}", injection.fault());
+        let (world, _) = assert_fires(Network::Messages, injection);
+        assert!(world.fault_counts().get(injection.fault()) > 10, "{}", injection.fault());
     }
 }
 
 #[test]
-fn what_a_gateway_is_told_comes_again_and_out_of_order_and_it_goes_on_hearing() {
+fn feed_survives_replay_and_reordering() {
     let mut world = world(Network::Messages);
-    let entrance = world.entrance("gateway", &[0, 1, 2]);
+    let connector = world.connector("gateway", &[0, 1, 2]);
     world.client("gateway", async move {
-        let mut feed = Feed::follow(&entrance.connect()?, BTreeMap::new());
+        let mut feed = Feed::follow(&connector.connect()?, BTreeMap::new());
         for _ in 0..60 {
             feed.next().await;
             feed.applied();
@@ -139,11 +139,11 @@ fn what_a_gateway_is_told_comes_again_and_out_of_order_and_it_goes_on_hearing() 
     ];
     faults.iter().for_each(|fault| world.inject(fault).unwrap());
     finish(&mut world);
-    assert!(faults.iter().all(|fault| world.counts().of(fault.fault()) > 0), "{:?}", world.counts());
+    assert!(faults.iter().all(|fault| world.fault_counts().get(fault.fault()) > 0), "{:?}", world.fault_counts());
 }
 
 #[test]
-fn what_the_network_of_all_layers_cannot_do_is_refused() {
+fn tonic_rejects_unsupported_faults() {
     let mut world = world(Network::Tonic);
     world.run_for(Duration::from_secs(1)).unwrap();
     for injection in [
@@ -153,12 +153,12 @@ fn what_the_network_of_all_layers_cannot_do_is_refused() {
         Injection::FeedReorder { per_mille: 1, for_ms: 0 },
         Injection::Pause { node: 0, for_ms: 1 },
     ] {
-        assert_eq!(world.inject(&injection), Err(Refused::Network(injection.fault())));
+        assert_eq!(world.inject(&injection), Err(InjectError::Network(injection.fault())));
     }
 }
 
 #[test]
-fn a_node_that_is_paused_beyond_its_lease_comes_back_a_follower() {
+fn leader_paused_beyond_its_lease_is_replaced() {
     let mut world = world(Network::Messages);
     world.run_for(Duration::from_secs(8)).unwrap();
     let (leader, term) = world.leader(ShardId(200)).unwrap();
@@ -167,12 +167,12 @@ fn a_node_that_is_paused_beyond_its_lease_comes_back_a_follower() {
     let (next, later) = world.leader(ShardId(200)).unwrap();
     assert!(next != leader && later > term);
     let events = finish(&mut world);
-    assert!(events.contains(&What::Resumed { node: leader }));
+    assert!(events.contains(&EventKind::Resumed { node: leader }));
 }
 
 #[test]
-fn a_process_dies_at_the_point_at_which_it_is_told_to() {
-    for network in BOTH {
+fn process_dies_at_armed_failpoint() {
+    for network in NETWORKS {
         for point in ["link.proposed", "link.appended", "link.synced", "link.applied", "ticket.approved"] {
             let mut world = world(network);
             world.run_for(Duration::from_millis(1_500)).unwrap();
@@ -182,29 +182,29 @@ fn a_process_dies_at_the_point_at_which_it_is_told_to() {
             }
             let events = finish(&mut world);
             let died =
-                |what: &What| matches!(what, What::Died { death: Death::Point { point: at, .. }, .. } if at == point);
-            assert!(events.iter().any(died), "{point} over {}: {events:?}", network.word());
-            assert!(world.counts().of(Fault::CrashAtPoint) > 0);
+                |kind: &EventKind| matches!(kind, EventKind::Died { death: ExitCause::Failpoint { point: at, .. }, .. } if at == point);
+            assert!(events.iter().any(died), "{point} over {}: {events:?}", network.as_str());
+            assert!(world.fault_counts().get(Fault::CrashAtPoint) > 0);
         }
     }
 }
 
 #[test]
-fn disks_lose_tear_fail_fill_and_slow_down() {
-    for network in BOTH {
-        strikes(network, &Injection::PowerLoss { nodes: vec![0, 1, 2], lose_per_mille: 1_000, down_ms: 500 });
-        let (_, events) = strikes(network, &Injection::TornWrite { node: 1, down_ms: 500 });
-        assert!(events.iter().any(|what| matches!(what, What::Killed { how: "torn_write", lost: 1.., .. })));
-        let (_, events) = strikes(network, &Injection::SyncError { node: 1, down_ms: 500 });
-        assert!(events.iter().any(|what| matches!(what, What::Died { death: Death::Storage(_), .. })));
-        strikes(network, &Injection::DiskFull { node: 1, free_bytes: 1_000, for_ms: 3_000 });
-        strikes(network, &Injection::ReadError { node: 1, reads: 30 });
-        strikes(network, &Injection::SlowDisk { node: 1, sync_ms_max: 300, for_ms: 3_000 });
+fn disk_faults_fire() {
+    for network in NETWORKS {
+        assert_fires(network, &Injection::PowerLoss { nodes: vec![0, 1, 2], lose_per_mille: 1_000, down_ms: 500 });
+        let (_, events) = assert_fires(network, &Injection::TornWrite { node: 1, down_ms: 500 });
+        assert!(events.iter().any(|kind| matches!(kind, EventKind::Killed { cause: "torn_write", lost: 1.., .. })));
+        let (_, events) = assert_fires(network, &Injection::SyncError { node: 1, down_ms: 500 });
+        assert!(events.iter().any(|kind| matches!(kind, EventKind::Died { death: ExitCause::Storage(_), .. })));
+        assert_fires(network, &Injection::DiskFull { node: 1, free_bytes: 1_000, for_ms: 3_000 });
+        assert_fires(network, &Injection::ReadError { node: 1, reads: 30 });
+        assert_fires(network, &Injection::SlowDisk { node: 1, sync_ms_max: 300, for_ms: 3_000 });
     }
 }
 
 #[test]
-fn bits_rot_on_a_minority_only_and_the_replica_is_made_anew() {
+fn data_loss_is_limited_to_a_minority_and_repaired() {
     for injection in [
         Injection::BitRotState { node: 2, records: 1_000 },
         Injection::BitRotLog { node: 2, records: 1_000 },
@@ -214,7 +214,7 @@ fn bits_rot_on_a_minority_only_and_the_replica_is_made_anew() {
         world.run_for(Duration::from_secs(8)).unwrap();
         world.inject(&injection).unwrap();
         let another = Injection::Wipe { node: 1, down_ms: 500 };
-        assert_eq!(world.inject(&another), Err(Refused::Majority(Fault::Wipe)));
+        assert_eq!(world.inject(&another), Err(InjectError::Majority(Fault::Wipe)));
         // Restart the node so that it reads the corrupt records instead of its caches.
         world.inject(&Injection::Crash { node: 2, down_ms: 500 }).ok();
         finish(&mut world);
@@ -226,7 +226,7 @@ fn bits_rot_on_a_minority_only_and_the_replica_is_made_anew() {
 }
 
 #[test]
-fn clocks_skew_drift_and_jump_and_nobody_is_signed_out() {
+fn clock_faults_end_no_session() {
     let mut world = world(Network::Messages);
     world.run_for(Duration::from_secs(5)).unwrap();
     for injection in [
@@ -238,61 +238,61 @@ fn clocks_skew_drift_and_jump_and_nobody_is_signed_out() {
         world.inject(&injection).unwrap();
     }
     finish(&mut world);
-    assert_eq!(world.counts().of(Fault::ClockJump), 2);
+    assert_eq!(world.fault_counts().get(Fault::ClockJump), 2);
 }
 
 #[test]
-fn faults_find_the_time_of_the_world_between_its_steps() {
-    for network in BOTH {
+fn world_time_is_available_between_steps() {
+    for network in NETWORKS {
         let mut world = world(network);
         world.run_for(Duration::from_secs(1)).unwrap();
-        assert_eq!(kindred_simulations::world::now(), world.elapsed(), "over {}", network.word());
+        assert_eq!(kindred_simulations::world::now(), world.elapsed(), "over {}", network.as_str());
     }
 }
 
 #[test]
-fn connections_break_go_dead_and_swallow_answers() {
-    for network in BOTH {
-        strikes(network, &Injection::ConnectionReset { node: 1 });
-        strikes(network, &Injection::HalfOpen { node: 1 });
+fn connection_faults_fire() {
+    for network in NETWORKS {
+        assert_fires(network, &Injection::ConnectionReset { node: 1 });
+        assert_fires(network, &Injection::HalfOpen { node: 1 });
         let mut world = world(network);
         world.run_for(Duration::from_millis(500)).unwrap();
         (0..3).for_each(|node| world.inject(&Injection::ReplyLost { node, answers: 1 }).unwrap());
         finish(&mut world);
-        assert!(world.counts().of(Fault::ReplyLost) > 0, "over {}", network.word());
+        assert!(world.fault_counts().get(Fault::ReplyLost) > 0, "over {}", network.as_str());
     }
 }
 
 #[test]
-fn a_node_that_finds_nobody_by_name_makes_no_new_connections_until_it_does() {
-    for network in BOTH {
+fn node_reconnects_after_dns_failure() {
+    for network in NETWORKS {
         let mut world = world(network);
         world.run_for(Duration::from_secs(8)).unwrap();
         world.inject(&Injection::NamesGone { node: 1, for_ms: 6_000 }).unwrap();
         world.inject(&Injection::ConnectionReset { node: 1 }).unwrap();
         world.run_for(Duration::from_secs(5)).unwrap();
-        assert!(world.counts().of(Fault::NamesGone) > 1, "over {}", network.word());
+        assert!(world.fault_counts().get(Fault::NamesGone) > 1, "over {}", network.as_str());
         finish(&mut world);
-        assert!((0..3).all(|node| world.is_ready(node)), "over {}", network.word());
+        assert!((0..3).all(|node| world.is_ready(node)), "over {}", network.as_str());
     }
 }
 
 #[test]
-fn a_wrong_configuration_is_rolled_back_and_the_node_serves_as_before() {
-    for network in BOTH {
-        let (world, events) = strikes(network, &Injection::BadConfig { node: 1, for_ms: 5_000 });
-        let restarts = events.iter().filter(|what| matches!(what, What::Started { node: 1, again: true }));
-        assert_eq!(restarts.count(), 2, "over {}: {events:?}", network.word());
-        assert!((0..3).all(|node| world.is_ready(node)), "over {}", network.word());
+fn node_recovers_from_bad_config() {
+    for network in NETWORKS {
+        let (world, events) = assert_fires(network, &Injection::BadConfig { node: 1, for_ms: 5_000 });
+        let restarts = events.iter().filter(|kind| matches!(kind, EventKind::Started { node: 1, is_restart: true }));
+        assert_eq!(restarts.count(), 2, "over {}: {events:?}", network.as_str());
+        assert!((0..3).all(|node| world.is_ready(node)), "over {}", network.as_str());
     }
 }
 
 /// Only over tonic: the message network detects a broken stream without keepalives.
 #[test]
-fn a_watch_whose_connection_has_gone_dead_goes_on_over_another() {
+fn watch_resumes_after_half_open_connection() {
     let mut world = World::new(Setup::new(7, Network::Tonic)).unwrap();
     world.start_all().unwrap();
-    let (watching, linking, env) = (world.entrance("devices", &[0]), world.entrance("devices", &[1, 2]), world.env(1));
+    let (watching, linking, env) = (world.connector("devices", &[0]), world.connector("devices", &[1, 2]), world.env(1));
     world.client("devices", async move {
         let (watching, linking) = (watching.connect()?, linking.connect()?);
         let mut owner = Owner::register(&linking, env, "alice", "boston").await?;
@@ -300,8 +300,8 @@ fn a_watch_whose_connection_has_gone_dead_goes_on_over_another() {
         watch.next().await?;
         tokio::time::sleep(Duration::from_secs(10)).await;
         owner.link(&linking, &linking).await?;
-        let told = tokio::time::timeout(Duration::from_secs(20), watch.next()).await;
-        told.map_err(|_| "the watch did not report the link")??;
+        let update = tokio::time::timeout(Duration::from_secs(20), watch.next()).await;
+        update.map_err(|_| "the watch did not report the link")??;
         Ok(())
     });
     world.run_for(Duration::from_secs(8)).unwrap();
@@ -310,13 +310,13 @@ fn a_watch_whose_connection_has_gone_dead_goes_on_over_another() {
 }
 
 #[test]
-fn leadership_moves_and_processes_die_again_and_again() {
-    for network in BOTH {
-        let (world, events) = strikes(
+fn restart_storm_and_leader_transfer_fire() {
+    for network in NETWORKS {
+        let (world, events) = assert_fires(
             network,
             &Injection::RestartStorm { nodes: vec![0, 1, 2], times: 2, every_ms: 2_000, down_ms: 300 },
         );
-        assert!(world.figures().restarts >= 6, "{events:?}");
+        assert!(world.stats().restarts >= 6, "{events:?}");
         let mut world = self::world(network);
         world.run_for(Duration::from_secs(8)).unwrap();
         let (leader, term) = world.leader(ShardId(1)).unwrap();
@@ -327,15 +327,15 @@ fn leadership_moves_and_processes_die_again_and_again() {
 }
 
 #[test]
-fn a_node_without_a_regions_keys_leaves_its_shards_to_others_and_serves_everybody() {
+fn node_without_region_keys_serves_but_does_not_lead() {
     let mut setup = Setup::new(7, Network::Messages);
     // Each region's keys are on two nodes. The bootstrap node lacks those of boston, the account's home region.
-    setup.keys_of = [(0, vec![0, 2]), (1, vec![0, 1]), (2, vec![1, 2])].into();
+    setup.key_regions = [(0, vec![0, 2]), (1, vec![0, 1]), (2, vec![1, 2])].into();
     let mut world = World::new(setup).unwrap();
     world.start_all().unwrap();
-    let (entrance, env) = (world.entrance("devices", &[0]), world.env(1));
+    let (connector, env) = (world.connector("devices", &[0]), world.env(1));
     world.client("devices", async move {
-        let client = entrance.connect()?;
+        let client = connector.connect()?;
         let mut owner = Owner::register(&client, env.clone(), "alice", "boston").await?;
         for _ in 0..4 {
             owner.link(&client, &client).await?;
@@ -343,10 +343,10 @@ fn a_node_without_a_regions_keys_leaves_its_shards_to_others_and_serves_everybod
             let request = ValidateRequest { token: renewed.token.ok_or("no token")?.jwt, ..ValidateRequest::default() };
             let mut verdict = client.validate(request.clone()).await?.verdict;
             // The shard loses its leader during this test.
-            while let Some(Verdict::Undetermined(doubt)) = &verdict
-                && doubt.reason() == Reason::ShardUnavailable
+            while let Some(Verdict::Undetermined(undetermined)) = &verdict
+                && undetermined.reason() == Reason::ShardUnavailable
             {
-                tokio::time::sleep(Duration::from_millis(doubt.retry_after_ms)).await;
+                tokio::time::sleep(Duration::from_millis(undetermined.retry_after_ms)).await;
                 verdict = client.validate(request.clone()).await?.verdict;
             }
             if !matches!(verdict, Some(Verdict::Valid(_))) {
@@ -373,31 +373,31 @@ fn print_world_digest() {
     let seed = std::env::var("WORLD_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
     let mut world = World::new(Setup::new(seed, network)).unwrap();
     world.start_all().unwrap();
-    let (entrance, env) = (world.entrance("devices", &[0, 1, 2]), world.env(1));
-    world.client("devices", async move { load(&entrance.connect()?, env).await });
+    let (connector, env) = (world.connector("devices", &[0, 1, 2]), world.env(1));
+    world.client("devices", async move { load(&connector.connect()?, env).await });
     world.run_for(Duration::from_secs(4)).unwrap();
     world.inject(&Injection::PowerLoss { nodes: vec![1], lose_per_mille: 500, down_ms: 700 }).unwrap();
     world.inject(&Injection::PartialPartition { a: 0, b: 2, for_ms: 2_000 }).unwrap();
     world.inject(&Injection::MessageLoss { per_mille: 20, for_ms: 2_000 }).unwrap();
     world.run_for(Duration::from_secs(8)).unwrap();
-    println!("digest {} of {} messages", world.digest(), world.figures().messages);
+    println!("digest {} of {} messages", world.digest(), world.stats().messages);
 }
 
 #[test]
-fn two_processes_with_one_seed_have_the_same_world_and_with_two_seeds_they_have_not() {
+fn digest_depends_only_on_the_seed() {
     let digest = |network: Network, seed: u64| {
-        let ran = std::process::Command::new(std::env::current_exe().unwrap())
+        let output = std::process::Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "world::print_world_digest", "--nocapture"])
-            .env("WORLD_NETWORK", network.word())
+            .env("WORLD_NETWORK", network.as_str())
             .env("WORLD_SEED", seed.to_string())
             .output()
             .unwrap();
-        let out = String::from_utf8_lossy(&ran.stdout).into_owned();
+        let out = String::from_utf8_lossy(&output.stdout).into_owned();
         out.lines().find(|line| line.contains("digest ")).expect("a digest").to_owned()
     };
-    for network in BOTH {
+    for network in NETWORKS {
         for seed in 1..=3 {
-            assert_eq!(digest(network, seed), digest(network, seed), "seed {seed} over {}", network.word());
+            assert_eq!(digest(network, seed), digest(network, seed), "seed {seed} over {}", network.as_str());
         }
         assert_ne!(digest(network, 1), digest(network, 2));
     }

@@ -7,7 +7,7 @@ use crate::timeline::{Position, Timeline};
 pub const SERVE: &str = "serve";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Calm {
+pub(crate) struct HealthyPeriod {
     pub(crate) from: Position,
     pub(crate) from_us: u64,
     /// The fault that ends the period; `Position::MAX` if there is none.
@@ -16,21 +16,21 @@ pub(crate) struct Calm {
     pub(crate) until_us: u64,
 }
 
-impl Calm {
-    pub(crate) fn has(&self, position: Position) -> bool {
+impl HealthyPeriod {
+    pub(crate) fn contains(&self, position: Position) -> bool {
         (self.from..self.until).contains(&position)
     }
 }
 
 /// All fault-free periods, in order.
-pub(crate) fn calm(timeline: &Timeline<'_>) -> Vec<Calm> {
-    let mut calm: Vec<Calm> = Vec::new();
+pub(crate) fn healthy_periods(timeline: &Timeline<'_>) -> Vec<HealthyPeriod> {
+    let mut healthy: Vec<HealthyPeriod> = Vec::new();
     for (at_us, position, note) in &timeline.notes {
-        let open = calm.last_mut().filter(|last| last.until == Position::MAX);
+        let open = healthy.last_mut().filter(|last| last.until == Position::MAX);
         match (note, open) {
             (Note::Step { name, .. }, None) if name == SERVE => {
                 let (from, from_us, until_us) = (*position, *at_us, timeline.end_us);
-                calm.push(Calm { from, from_us, until: Position::MAX, until_us });
+                healthy.push(HealthyPeriod { from, from_us, until: Position::MAX, until_us });
             }
             (Note::Fault { .. } | Note::Kill { .. } | Note::Freeze { .. }, Some(last)) => {
                 (last.until, last.until_us) = (*position, *at_us);
@@ -38,29 +38,29 @@ pub(crate) fn calm(timeline: &Timeline<'_>) -> Vec<Calm> {
             _ => {}
         }
     }
-    calm
+    healthy
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     #[test]
-    fn the_next_fault_ends_the_calm_and_the_next_step_begins_another() {
-        let mut story = Story::family();
-        story.serve();
-        story.pass(1_000);
+    fn period_runs_from_serve_step_to_next_fault() {
+        let mut history = HistoryBuilder::base();
+        history.serve();
+        history.advance(1_000);
         let fault = Note::Fault { fault: "partition".into(), node: None, peer: None, detail: None };
-        story.note(fault.clone());
-        story.note(fault);
-        story.serve();
-        story.list(3, &["s1", "s2", "s3"]);
-        let timeline = Timeline::new(&story.events).unwrap();
-        let found: Vec<_> = calm(&timeline).iter().map(|calm| (calm.from, calm.until)).collect();
+        history.note(fault.clone());
+        history.note(fault);
+        history.serve();
+        history.list(3, &["s1", "s2", "s3"]);
+        let timeline = Timeline::new(&history.events).unwrap();
+        let found: Vec<_> = healthy_periods(&timeline).iter().map(|healthy| (healthy.from, healthy.until)).collect();
         assert_eq!(found, [(6, 8), (10, Position::MAX)]);
-        let last = calm(&timeline)[1];
-        assert!(last.has(11) && !last.has(9) && last.until_us == story.events.last().unwrap().at_us);
+        let last = healthy_periods(&timeline)[1];
+        assert!(last.contains(11) && !last.contains(9) && last.until_us == history.events.last().unwrap().at_us);
     }
 }

@@ -5,32 +5,32 @@
 use kindred_test_support::fuzz;
 
 use crate::read::read;
-use crate::report::judge;
-use crate::story::Story;
+use crate::report::check_history;
+use crate::story::HistoryBuilder;
 
 #[test]
-fn a_mangled_history_is_refused_or_judged() {
-    let lines: Vec<_> = Story::good().events.iter().map(|event| serde_json::to_string(event).unwrap()).collect();
-    let whole = lines.join("\n");
-    assert!(read(whole.as_bytes()).is_ok());
-    fuzz::run_text(1, &[&whole], 1_000, |text| {
+fn fuzzed_history_is_rejected_or_checked() {
+    let lines: Vec<_> = HistoryBuilder::valid().events.iter().map(|event| serde_json::to_string(event).unwrap()).collect();
+    let sample = lines.join("\n");
+    assert!(read(sample.as_bytes()).is_ok());
+    fuzz::run_text(1, &[&sample], 1_000, |text| {
         let Ok(events) = read(text.as_bytes()) else { return };
         for event in &events {
             let line = serde_json::to_string(event).unwrap();
             let again = read(line.as_bytes()).unwrap();
             assert_eq!(serde_json::to_string(&again[0]).unwrap(), line);
         }
-        let _ = judge(&events);
+        let _ = check_history(&events);
     });
 }
 
 #[test]
-fn a_mangled_line_is_refused_or_an_event() {
-    let lines: Vec<_> = Story::good().events.iter().map(|event| serde_json::to_string(event).unwrap()).collect();
+fn fuzzed_line_is_rejected_or_parsed() {
+    let lines: Vec<_> = HistoryBuilder::valid().events.iter().map(|event| serde_json::to_string(event).unwrap()).collect();
     let samples: Vec<_> = lines.iter().map(String::as_str).collect();
     fuzz::run_text(2, &samples, 4_000, |text| {
         if let Ok(events) = read(text.as_bytes()) {
-            let _ = judge(&events);
+            let _ = check_history(&events);
         }
     });
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::note::{Held, Kept, Note, TicketState};
+pub use crate::note::{StoredTicket, RecoveredAccount, Note, TicketState};
 pub use crate::operation::{Level, Operation};
 
 /// Maximum events per history. A recorder drops further events and reports that from [`crate::Recorder::finish`].
@@ -63,7 +63,7 @@ pub struct Answer {
     pub seq: Option<u64>,
     /// The full session set at `set_version` (`list`, and the receipt of `approve`).
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub sessions: Option<Vec<Member>>,
+    pub sessions: Option<Vec<SetMember>>,
     /// The version that a mutation created or a read saw.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub set_version: Option<u64>,
@@ -97,7 +97,7 @@ pub struct Answer {
     pub log_index: Option<u64>,
     /// The events of a `watch`, in order of delivery.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub told: Vec<Told>,
+    pub told: Vec<WatchEvent>,
     /// The shard in which these sessions ended (`revocations`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
@@ -109,17 +109,17 @@ pub struct Answer {
 /// One event of an account watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
-pub enum Told {
+pub enum WatchEvent {
     /// The full set. Sent when a watch starts from 0 or the requested changes are no longer retained.
     Snapshot {
         set_version: u64,
-        sessions: Vec<Member>,
+        sessions: Vec<SetMember>,
     },
     /// The next change; its version is one above the last.
     Change {
         set_version: u64,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        added: Vec<Member>,
+        added: Vec<SetMember>,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         ended: Vec<Tombstone>,
     },
@@ -133,7 +133,7 @@ pub enum Told {
     },
 }
 
-impl Told {
+impl WatchEvent {
     pub fn set_version(&self) -> u64 {
         match self {
             Self::Snapshot { set_version, .. }
@@ -146,7 +146,7 @@ impl Told {
 
 /// A session in a set.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Member {
+pub struct SetMember {
     pub id: String,
     /// Absent if the reply lists only ids, as a receipt does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -220,7 +220,7 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn round(event: &Event, line: &str) {
+    fn assert_round_trip(event: &Event, line: &str) {
         assert_eq!(serde_json::to_string(event).unwrap(), line);
         assert_eq!(&serde_json::from_str::<Event>(line).unwrap(), event);
     }
@@ -230,53 +230,53 @@ mod tests {
     }
 
     #[test]
-    fn the_lines_of_the_format_stay_as_they_are() {
+    fn format_is_stable() {
         let unlink = Operation::Unlink { account: "a".into(), session: "s".into(), request: "r".into() };
-        round(
+        assert_round_trip(
             &event(Body::Call(unlink)),
             r#"{"id":7,"client":"phone","at_us":12,"kind":"call","op":"unlink","account":"a","session":"s","request":"r"}"#,
         );
         let answer = Answer { verdict: Some(Verdict::SignedOut), set_version: Some(3), ..Answer::default() };
-        round(
+        assert_round_trip(
             &event(Body::Return { op: "validate".into(), outcome: Outcome::Ok(Box::new(answer)) }),
             r#"{"id":7,"client":"phone","at_us":12,"kind":"return","op":"validate","outcome":"ok","set_version":3,"verdict":"SIGNED_OUT"}"#,
         );
-        round(
+        assert_round_trip(
             &event(Body::Return { op: "list".into(), outcome: Outcome::Unknown }),
             r#"{"id":7,"client":"phone","at_us":12,"kind":"return","op":"list","outcome":"unknown"}"#,
         );
         let refusal = Refusal { reason: "TICKET_EXPIRED".into(), tombstone: None };
-        round(
+        assert_round_trip(
             &event(Body::Return { op: "approve".into(), outcome: Outcome::Refused(refusal) }),
             r#"{"id":7,"client":"phone","at_us":12,"kind":"return","op":"approve","outcome":"refused","reason":"TICKET_EXPIRED"}"#,
         );
         let kill = Note::Kill { node: "n1".into(), shard: Some(2), point: "link.committed".into(), log_index: Some(9) };
-        round(
+        assert_round_trip(
             &event(Body::Note(kill)),
             r#"{"id":7,"client":"phone","at_us":12,"kind":"note","note":"kill","node":"n1","shard":2,"point":"link.committed","log_index":9}"#,
         );
     }
 
     #[test]
-    fn what_gateways_say_by_themselves_has_lines_of_its_own() {
+    fn gateway_operations_round_trip() {
         let (account, session, token) = ("a".into(), "s".into(), "t".into());
-        round(
+        assert_round_trip(
             &event(Body::Call(Operation::Check { account, session, token })),
             r#"{"id":7,"client":"phone","at_us":12,"kind":"call","op":"check","account":"a","session":"s","token":"t"}"#,
         );
-        round(
+        assert_round_trip(
             &event(Body::Call(Operation::Revocations)),
             r#"{"id":7,"client":"phone","at_us":12,"kind":"call","op":"revocations"}"#,
         );
         let answer = Answer { shard: Some(100), snapshot: true, ..Answer::default() };
-        round(
+        assert_round_trip(
             &event(Body::Return { op: "revocations".into(), outcome: Outcome::Ok(Box::new(answer)) }),
             r#"{"id":7,"client":"phone","at_us":12,"kind":"return","op":"revocations","outcome":"ok","shard":100,"snapshot":true}"#,
         );
     }
 
     #[test]
-    fn a_read_is_linearizable_unless_it_says_otherwise() {
+    fn reads_default_to_linearizable() {
         let line = r#"{"id":1,"client":"c","at_us":0,"kind":"call","op":"list","account":"a"}"#;
         let event: Event = serde_json::from_str(line).unwrap();
         assert!(matches!(event.body, Body::Call(op) if op.is_linearizable_read()));

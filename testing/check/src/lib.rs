@@ -42,12 +42,12 @@ mod story;
 pub mod timeline;
 pub mod views;
 
-pub use history::{Answer, Body, Event, Member, Outcome, Refusal, Told, Tombstone, Verdict};
-pub use note::{Held, Kept, Note, TicketState};
+pub use history::{Answer, Body, Event, SetMember, Outcome, Refusal, WatchEvent, Tombstone, Verdict};
+pub use note::{StoredTicket, RecoveredAccount, Note, TicketState};
 pub use operation::{Level, Operation};
 pub use read::{read, read_file};
-pub use recorder::{Pending, Recorder};
-pub use report::{Report, Violation, judge, judge_file};
+pub use recorder::{PendingCall, Recorder};
+pub use report::{Report, Violation, check_history, check_history_file};
 
 /// A history that cannot be read, written or indexed. Broken invariants are [`Violation`]s instead.
 #[derive(Debug, thiserror::Error)]

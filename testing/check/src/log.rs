@@ -17,24 +17,24 @@ mod law;
 mod owners;
 
 /// One entry breaks a session-set invariant.
-pub const LAW: &str = "log_law";
+pub const INVARIANTS: &str = "log_law";
 /// An account is in two shards or in none, or changed during a migration.
 pub const HOME: &str = "one_home";
 /// Replicas differ at the same index or version.
 pub const AGREEMENT: &str = "replicas_differ";
 /// Replicas differ, or lag too far, at the end of the run.
-pub const END: &str = "not_converged";
+pub const CONVERGENCE: &str = "not_converged";
 
 /// Log indexes and versions retained per account. A replica that lags further is compared only at the end.
 pub const INDEXES_KEPT: usize = 4_096;
 /// Maximum lag at the end, in entries. Some lag is normal, because a tick may be in flight.
-pub const BEHIND_MAX: u64 = 64;
+pub const LAG_MAX: u64 = 64;
 /// Further violations are dropped.
 const VIOLATIONS_MAX: usize = 1_000;
 
 /// The state of one account on one replica after one entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedState {
     pub node: String,
     pub replica: u64,
     pub shard: u32,
@@ -48,10 +48,10 @@ pub struct Applied {
     /// 0 if the account is not in this shard.
     pub home_epoch: u64,
     /// The account has migrated to another shard.
-    pub is_away: bool,
+    pub is_moved_out: bool,
     /// The account arrived with its slot and keeps its `home_epoch`. The source shard must no longer change it.
-    pub is_brought: bool,
-    pub sessions: Vec<Live>,
+    pub is_slot_import: bool,
+    pub sessions: Vec<LiveSession>,
     /// A stub has an empty command and version 0.
     pub tombstones: Vec<Tombstone>,
     /// Digest of all the account's records, for comparing replicas.
@@ -63,13 +63,13 @@ pub struct Applied {
     /// Sessions whose record the entry's commands may change without ending them, such as by a pin or key rotation.
     pub touched: Vec<String>,
     /// The entry's commands are unknown, so `linked`, `named` and `touched` are meaningless.
-    pub is_blind: bool,
+    pub has_unknown_commands: bool,
     /// Only `digest` is filled in, because another replica had the same state at this index.
-    pub is_repeat: bool,
+    pub is_digest_only: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Live {
+pub struct LiveSession {
     pub id: String,
     pub seq: u64,
     /// Digest of the session's record; empty if not computed.
@@ -92,7 +92,7 @@ pub struct ReplicaState {
 
 /// An account's state as first seen at one index.
 #[derive(Clone, Debug)]
-struct State {
+struct StateDigest {
     node: String,
     term: u64,
     digest: String,
@@ -100,11 +100,11 @@ struct State {
 
 /// What has been seen of one account in one shard.
 #[derive(Debug, Default)]
-struct Account {
+struct AccountHistory {
     /// The latest state, in full.
-    last: Applied,
+    last: AppliedState,
     /// By log index.
-    states: BTreeMap<u64, State>,
+    states: BTreeMap<u64, StateDigest>,
     /// The live sessions at each version.
     sets: BTreeMap<u64, BTreeMap<String, u64>>,
     /// Every `seq` ever assigned, and its session.
@@ -114,7 +114,7 @@ struct Account {
 /// The state of a running check.
 #[derive(Debug, Default)]
 pub struct LogCheck {
-    accounts: BTreeMap<(u32, String), Account>,
+    accounts: BTreeMap<(u32, String), AccountHistory>,
     owners: BTreeMap<String, owners::Owner>,
     found: Vec<Violation>,
     seen: u64,
@@ -127,34 +127,34 @@ impl LogCheck {
     }
 
     /// Checks the next applied state and returns its first violation. All violations are kept for [`Self::finish`].
-    pub fn applied(&mut self, applied: &Applied) -> Result<(), Violation> {
+    pub fn applied(&mut self, applied: &AppliedState) -> Result<(), Violation> {
         self.seen += 1;
         let account = self.accounts.entry((applied.shard, applied.account.clone())).or_default();
-        let mut wrong = Vec::new();
+        let mut problems = Vec::new();
         if let Some(known) = account.states.get(&applied.log_index) {
             self.compared += 1;
-            wrong.extend(differs(known, applied));
-        } else if applied.is_repeat {
+            problems.extend(mismatch(known, applied));
+        } else if applied.is_digest_only {
             // Too old to compare with a retained state. The first report of it was already checked.
         } else if account.states.is_empty() {
-            wrong.extend(law::first(applied));
-            wrong.extend(self.owners.entry(applied.account.clone()).or_default().see(applied));
+            problems.extend(law::first(applied));
+            problems.extend(self.owners.entry(applied.account.clone()).or_default().observe(applied));
             account.accept(applied);
         } else if account.last.log_index < applied.log_index {
-            wrong.extend(match (account.last.is_away, applied.is_away) {
+            problems.extend(match (account.last.is_moved_out, applied.is_moved_out) {
                 (false, false) => law::step(&account.last, applied),
                 // The account migrates back and may have changed elsewhere.
                 (true, false) => law::first(applied),
                 (_, true) => Vec::new(),
             });
-            wrong.extend(self.owners.entry(applied.account.clone()).or_default().see(applied));
+            problems.extend(self.owners.entry(applied.account.clone()).or_default().observe(applied));
             account.accept(applied);
         } else if account.states.first_key_value().is_some_and(|(oldest, _)| *oldest < applied.log_index) {
             let text = "the entry changed the account on this replica, but not on those that applied it earlier";
-            wrong.push((AGREEMENT, text.to_owned()));
+            problems.push((AGREEMENT, text.to_owned()));
         }
-        wrong.extend(account.numbers(applied));
-        let violations: Vec<_> = wrong.into_iter().map(|(rule, text)| violation(rule, applied, &text)).collect();
+        problems.extend(account.check_uniqueness(applied));
+        let violations: Vec<_> = problems.into_iter().map(|(rule, text)| violation(rule, applied, &text)).collect();
         let first = violations.first().cloned();
         let room = VIOLATIONS_MAX.saturating_sub(self.found.len());
         self.found.extend(violations.into_iter().take(room));
@@ -169,7 +169,7 @@ impl LogCheck {
     }
 
     /// The number of states checked, and how many of them were compared with another at the same index.
-    pub fn figures(&self) -> (u64, u64) {
+    pub fn counts(&self) -> (u64, u64) {
         (self.seen, self.compared)
     }
 
@@ -182,23 +182,23 @@ impl LogCheck {
         }
         for (shard, replicas) in by_shard {
             let last = replicas.iter().map(|replica| replica.log_index).max().unwrap_or_default();
-            let mut whole: BTreeMap<u64, &ReplicaState> = BTreeMap::new();
+            let mut by_index: BTreeMap<u64, &ReplicaState> = BTreeMap::new();
             for replica in replicas {
                 let subject = format!("shard {shard}");
-                let mut say = |text: String| found.push(Violation::new(END, &subject, text, []));
-                if replica.log_index + BEHIND_MAX < last {
-                    say(format!("{} is at index {}, but another replica is at {last}", replica.node, replica.log_index));
+                let mut report = |text: String| found.push(Violation::new(CONVERGENCE, &subject, text, []));
+                if replica.log_index + LAG_MAX < last {
+                    report(format!("{} is at index {}, but another replica is at {last}", replica.node, replica.log_index));
                 }
-                let other = *whole.entry(replica.log_index).or_insert(replica);
+                let other = *by_index.entry(replica.log_index).or_insert(replica);
                 if !replica.digest.is_empty() && !other.digest.is_empty() && replica.digest != other.digest {
                     let at = replica.log_index;
-                    say(format!("{} and {} have different states at index {at}", other.node, replica.node));
+                    report(format!("{} and {} have different states at index {at}", other.node, replica.node));
                 }
                 let accounts = self.accounts.range((shard, String::new())..).take_while(|((of, _), _)| *of == shard);
                 for ((_, id), account) in accounts {
                     let Some((at, state)) = account.states.range(..=replica.log_index).next_back() else { continue };
                     if let Some(digest) = replica.accounts.get(id).filter(|digest| **digest != state.digest) {
-                        say(format!(
+                        report(format!(
                             "{} has account {id} with digest {digest} at index {}, but {} had digest {} since index {at}",
                             replica.node, replica.log_index, state.node, state.digest
                         ));
@@ -210,10 +210,10 @@ impl LogCheck {
     }
 }
 
-impl Account {
-    fn accept(&mut self, applied: &Applied) {
-        let Applied { node, term, digest, .. } = applied.clone();
-        self.states.insert(applied.log_index, State { node, term, digest });
+impl AccountHistory {
+    fn accept(&mut self, applied: &AppliedState) {
+        let AppliedState { node, term, digest, .. } = applied.clone();
+        self.states.insert(applied.log_index, StateDigest { node, term, digest });
         while self.states.len() > INDEXES_KEPT {
             self.states.pop_first();
         }
@@ -224,12 +224,12 @@ impl Account {
     }
 
     /// Checks that each version has one set and each `seq` one session (I4, I5).
-    fn numbers(&mut self, applied: &Applied) -> Vec<(&'static str, String)> {
-        let mut wrong = Vec::new();
+    fn check_uniqueness(&mut self, applied: &AppliedState) -> Vec<(&'static str, String)> {
+        let mut problems = Vec::new();
         for live in &applied.sessions {
             let owner = self.seqs.entry(live.seq).or_insert_with(|| live.id.clone());
             if *owner != live.id {
-                wrong.push((LAW, format!("seq {} of session {owner} was reused for session {}", live.seq, live.id)));
+                problems.push((INVARIANTS, format!("seq {} of session {owner} was reused for session {}", live.seq, live.id)));
             }
         }
         if applied.set_version > 0 {
@@ -237,28 +237,28 @@ impl Account {
             let known = self.sets.entry(applied.set_version).or_insert_with(|| set.clone());
             if *known != set {
                 let version = applied.set_version;
-                wrong.push((AGREEMENT, format!("version {version} has two sets: {:?} and {:?}", known.keys(), set.keys())));
+                problems.push((AGREEMENT, format!("version {version} has two sets: {:?} and {:?}", known.keys(), set.keys())));
             }
         }
-        wrong
+        problems
     }
 }
 
-fn differs(known: &State, applied: &Applied) -> Option<(&'static str, String)> {
-    let State { node, term, digest } = known;
+fn mismatch(known: &StateDigest, applied: &AppliedState) -> Option<(&'static str, String)> {
+    let StateDigest { node, term, digest } = known;
     if *term != applied.term {
         return Some((AGREEMENT, format!("the entry has term {} here, but term {term} on {node}", applied.term)));
     }
     (*digest != applied.digest).then(|| (AGREEMENT, format!("the digest is {} here, but {digest} on {node}", applied.digest)))
 }
 
-fn violation(rule: &str, applied: &Applied, text: &str) -> Violation {
-    let Applied { node, replica, shard, log_index, account, at_us, .. } = applied;
+fn violation(rule: &str, applied: &AppliedState, text: &str) -> Violation {
+    let AppliedState { node, replica, shard, log_index, account, at_us, .. } = applied;
     let text = format!("account {account} on {node} (shard {shard}, replica {replica}) at index {log_index}: {text}");
     Violation { at_us: Some(*at_us), ..Violation::new(rule, account, text, []) }
 }
 
-fn ids(applied: &Applied) -> BTreeSet<&str> {
+fn ids(applied: &AppliedState) -> BTreeSet<&str> {
     applied.sessions.iter().map(|live| live.id.as_str()).collect()
 }
 

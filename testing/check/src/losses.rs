@@ -12,7 +12,7 @@ use crate::history::{Note, Operation, Verdict};
 use crate::timeline::{Position, Timeline};
 
 #[derive(Debug, Default)]
-pub(crate) struct Losses<'a> {
+pub(crate) struct RecoveryLosses<'a> {
     /// Per account, in the order of the notes.
     recoveries: BTreeMap<&'a str, Vec<Recovery>>,
     /// For each lost session, the versions from which it may be missing.
@@ -32,7 +32,7 @@ pub(crate) struct Recovery {
     log_index: u64,
 }
 
-impl<'a> Losses<'a> {
+impl<'a> RecoveryLosses<'a> {
     /// Requires `timeline.origins` to be filled in.
     pub(crate) fn new(timeline: &Timeline<'a>) -> Self {
         let mut recoveries: BTreeMap<&'a str, Vec<Recovery>> = BTreeMap::new();
@@ -44,30 +44,30 @@ impl<'a> Losses<'a> {
             }
         }
         let mut links = BTreeMap::new();
-        for (&session, birth) in timeline.births.iter().filter(|(_, birth)| !birth.is_primary) {
-            let (Some(version), Some(log_index)) = (birth.version, birth.log_index) else { continue };
-            let mut all = recoveries.get_mut(birth.account).into_iter().flatten();
+        for (&session, origin) in timeline.origins.iter().filter(|(_, origin)| !origin.is_primary) {
+            let (Some(version), Some(log_index)) = (origin.version, origin.log_index) else { continue };
+            let mut all = recoveries.get_mut(origin.account).into_iter().flatten();
             let lost = all.find(|recovery| version < recovery.set_version && recovery.log_index < log_index);
             if let Some(recovery) = lost {
                 recovery.lost += 1;
                 let from = recovery.set_version;
-                links.insert(session, from..shown_again(timeline, birth.account, session, from));
+                links.insert(session, from..readmitted_at(timeline, origin.account, session, from));
             }
         }
         Self { recoveries, links }
     }
 
-    pub(crate) fn has(&self, session: &str) -> bool {
+    pub(crate) fn is_lost(&self, session: &str) -> bool {
         self.links.contains_key(session)
     }
 
     /// Whether the set at `version` may lack the session.
-    pub(crate) fn excuse(&self, session: &str, version: Option<u64>) -> bool {
+    pub(crate) fn may_be_missing(&self, session: &str, version: Option<u64>) -> bool {
         self.links.get(session).zip(version).is_some_and(|(lost, version)| lost.contains(&version))
     }
 
     /// Whether the session was lost and, by `version`, readmitted.
-    pub(crate) fn is_back(&self, session: &str, version: Option<u64>) -> bool {
+    pub(crate) fn is_readmitted(&self, session: &str, version: Option<u64>) -> bool {
         self.links.get(session).zip(version).is_some_and(|(lost, version)| lost.end <= version)
     }
 
@@ -78,13 +78,13 @@ impl<'a> Losses<'a> {
 }
 
 /// The first version at or after `from` in which a reply shows the session.
-fn shown_again(timeline: &Timeline<'_>, account: &str, session: &str, from: u64) -> u64 {
+fn readmitted_at(timeline: &Timeline<'_>, account: &str, session: &str, from: u64) -> u64 {
     let shown = timeline.sets(account).filter(|set| set.sessions.iter().any(|member| member.id == session));
     let valid = timeline.of_account(account).filter_map(|op| {
         let answer = op.answer()?;
-        let is_it = matches!(op.op, Operation::Validate { session: of, .. } if of == session);
+        let is_match = matches!(op.op, Operation::Validate { session: of, .. } if of == session);
         let is_live = matches!(answer.verdict, Some(Verdict::Valid | Verdict::Suspended));
-        answer.set_version.filter(|_| is_it && is_live)
+        answer.set_version.filter(|_| is_match && is_live)
     });
     let versions = shown.filter_map(|set| set.version).chain(valid);
     versions.filter(|version| *version >= from).min().unwrap_or(u64::MAX)
@@ -92,118 +92,118 @@ fn shown_again(timeline: &Timeline<'_>, account: &str, session: &str, from: u64)
 
 #[cfg(test)]
 mod tests {
-    use crate::checkers::testing::found;
+    use crate::checkers::testing::findings;
     use crate::checkers::{Check, durable, linearizable, siblings, versions};
-    use crate::history::{Answer, Body, Kept, Level, Note, Operation, Outcome, Verdict};
-    use crate::story::Story;
+    use crate::history::{Answer, Body, RecoveredAccount, Level, Note, Operation, Outcome, Verdict};
+    use crate::story::HistoryBuilder;
 
     /// The version at which accounts resume.
-    const AFTER: u64 = 1_002;
+    const RESUMED: u64 = 1_002;
 
     /// The base history, with `s2` linked at log index 12 and `s3` at 13, followed by a recovery of the shard of
     /// `account` in which `log_index` is the last surviving entry.
-    fn recovered(log_index: u64, account: &str) -> Story {
-        let mut story = Story::family();
-        for event in &mut story.events {
+    fn recovered(log_index: u64, account: &str) -> HistoryBuilder {
+        let mut history = HistoryBuilder::base();
+        for event in &mut history.events {
             if let Body::Return { outcome: Outcome::Ok(answer), .. } = &mut event.body {
                 answer.log_index = answer.set_version.map(|version| 10 + version);
             }
         }
-        let accounts = vec![Kept { account: account.into(), set_version: AFTER }];
-        story.note(Note::Recovered { shard: 200, node: "n1".into(), log_index, accounts, tickets: Vec::new() });
-        story
+        let accounts = vec![RecoveredAccount { account: account.into(), set_version: RESUMED }];
+        history.note(Note::Recovered { shard: 200, node: "n1".into(), log_index, accounts, tickets: Vec::new() });
+        history
     }
 
     #[test]
-    fn a_link_that_was_lost_may_be_missing_until_it_is_back() {
-        let mut story = recovered(12, "a");
-        story.list(AFTER, &["s1", "s2"]);
-        story.list(AFTER + 1, &["s1", "s2", "s3"]);
+    fn lost_link_may_be_missing_until_readmitted() {
+        let mut history = recovered(12, "a");
+        history.list(RESUMED, &["s1", "s2"]);
+        history.list(RESUMED + 1, &["s1", "s2", "s3"]);
         let all: [Check; 4] = [siblings::check, durable::check, versions::check, linearizable::check];
         for check in all {
-            assert_eq!(found(check, &story), Vec::<String>::new());
+            assert_eq!(findings(check, &history), Vec::<String>::new());
         }
-        story.list(AFTER + 2, &["s1", "s2"]);
-        assert_eq!(found(siblings::check, &story), ["siblings_lost s3"]);
-        assert_eq!(found(durable::check, &story), ["durability_lost s3"]);
+        history.list(RESUMED + 2, &["s1", "s2"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
+        assert_eq!(findings(durable::check, &history), ["durability_lost s3"]);
     }
 
     #[test]
-    fn a_verdict_that_it_is_valid_says_that_it_is_back() {
-        let mut story = recovered(12, "a");
-        story.validate("s3", Verdict::Valid, AFTER + 1, None);
-        story.list(AFTER + 2, &["s1", "s2"]);
-        assert_eq!(found(siblings::check, &story), ["siblings_lost s3"]);
+    fn valid_verdict_counts_as_readmission() {
+        let mut history = recovered(12, "a");
+        history.validate("s3", Verdict::Valid, RESUMED + 1, None);
+        history.list(RESUMED + 2, &["s1", "s2"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
     }
 
     #[test]
-    fn what_was_left_is_not_excused() {
-        let mut story = recovered(12, "a");
-        story.list(AFTER, &["s1"]);
-        assert_eq!(found(siblings::check, &story), ["siblings_lost s2"]);
-        let mut story = recovered(13, "a");
-        story.list(AFTER, &["s1", "s2"]);
-        assert_eq!(found(siblings::check, &story), ["siblings_lost s3"]);
-        assert_eq!(found(durable::check, &story), ["durability_lost s3"]);
+    fn surviving_links_are_not_excused() {
+        let mut history = recovered(12, "a");
+        history.list(RESUMED, &["s1"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s2"]);
+        let mut history = recovered(13, "a");
+        history.list(RESUMED, &["s1", "s2"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
+        assert_eq!(findings(durable::check, &history), ["durability_lost s3"]);
     }
 
     #[test]
     fn accounts_of_other_shards_are_not_excused() {
-        let mut story = recovered(12, "b");
-        story.list(AFTER, &["s1", "s2"]);
-        assert_eq!(found(siblings::check, &story), ["siblings_lost s3"]);
+        let mut history = recovered(12, "b");
+        history.list(RESUMED, &["s1", "s2"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
     }
 
     #[test]
-    fn the_phone_is_not_excused() {
-        let mut story = recovered(0, "a");
-        story.list(AFTER, &[]);
-        assert_eq!(found(siblings::check, &story), ["siblings_lost s1"]);
+    fn primary_is_not_excused() {
+        let mut history = recovered(0, "a");
+        history.list(RESUMED, &[]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s1"]);
     }
 
     #[test]
-    fn a_version_of_before_the_recovery_is_not_excused() {
-        let mut story = recovered(12, "a");
-        story.list(4, &["s1", "s2"]);
-        assert_eq!(found(siblings::check, &story), ["siblings_lost s3"]);
+    fn version_before_recovery_is_not_excused() {
+        let mut history = recovered(12, "a");
+        history.list(4, &["s1", "s2"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
     }
 
     #[test]
-    fn a_link_of_after_the_recovery_is_not_excused() {
-        let mut story = recovered(12, "a");
-        let linked = Story::linked("s4", AFTER + 1, &["s1", "s2", "s4"]);
-        story.ok("phone", Story::approve("t4", "k4"), Answer { log_index: Some(1_020), ..linked });
-        story.list(AFTER + 2, &["s1", "s2"]);
-        assert_eq!(found(siblings::check, &story), ["siblings_lost s4"]);
+    fn link_after_recovery_is_not_excused() {
+        let mut history = recovered(12, "a");
+        let linked = HistoryBuilder::linked("s4", RESUMED + 1, &["s1", "s2", "s4"]);
+        history.ok("phone", HistoryBuilder::approve("t4", "k4"), Answer { log_index: Some(1_020), ..linked });
+        history.list(RESUMED + 2, &["s1", "s2"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s4"]);
     }
 
     #[test]
-    fn whoever_was_lost_is_not_signed_out() {
-        let mut story = recovered(12, "a");
-        story.validate("s3", Verdict::SignedOut, AFTER, Some("r0"));
-        assert_eq!(found(siblings::check, &story), ["siblings_lost s3"]);
+    fn lost_session_is_not_signed_out() {
+        let mut history = recovered(12, "a");
+        history.validate("s3", Verdict::SignedOut, RESUMED, Some("r0"));
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
     }
 
     #[test]
-    fn whoever_comes_back_has_one_other_number() {
-        let mut story = recovered(12, "a");
+    fn readmitted_session_gets_one_new_seq() {
+        let mut history = recovered(12, "a");
         let mut listed = |version, session: usize, seq| {
-            let mut answer = Story::linked("s3", version, &["s1", "s2", "s3"]);
+            let mut answer = HistoryBuilder::linked("s3", version, &["s1", "s2", "s3"]);
             answer.sessions.iter_mut().flatten().skip(session).take(1).for_each(|member| member.seq = Some(seq));
-            story.ok("reader", Operation::List { account: "a".into(), level: Level::Local }, answer);
-            found(versions::check, &story)
+            history.ok("reader", Operation::List { account: "a".into(), level: Level::Local }, answer);
+            findings(versions::check, &history)
         };
-        assert_eq!(listed(AFTER + 1, 2, AFTER), Vec::<String>::new());
-        assert_eq!(listed(AFTER + 2, 2, AFTER + 1), ["version_conflicts s3"]);
-        assert_eq!(listed(AFTER + 3, 1, AFTER + 2), ["version_conflicts s2", "version_conflicts s3"]);
+        assert_eq!(listed(RESUMED + 1, 2, RESUMED), Vec::<String>::new());
+        assert_eq!(listed(RESUMED + 2, 2, RESUMED + 1), ["version_conflicts s3"]);
+        assert_eq!(listed(RESUMED + 3, 1, RESUMED + 2), ["version_conflicts s2", "version_conflicts s3"]);
     }
 
     #[test]
-    fn a_recovery_explains_one_version_for_each_link_that_it_has_lost() {
-        let mut story = recovered(12, "a");
-        story.list(AFTER + 1, &["s1", "s2", "s3"]);
-        assert_eq!(found(linearizable::check, &story), Vec::<String>::new());
-        story.list(AFTER + 2, &["s1", "s2", "s3"]);
-        assert_eq!(found(linearizable::check, &story), [format!("not_linearizable a@{}", AFTER + 2)]);
+    fn each_lost_link_explains_one_version() {
+        let mut history = recovered(12, "a");
+        history.list(RESUMED + 1, &["s1", "s2", "s3"]);
+        assert_eq!(findings(linearizable::check, &history), Vec::<String>::new());
+        history.list(RESUMED + 2, &["s1", "s2", "s3"]);
+        assert_eq!(findings(linearizable::check, &history), [format!("not_linearizable a@{}", RESUMED + 2)]);
     }
 }

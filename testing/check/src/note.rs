@@ -72,7 +72,7 @@ pub enum Note {
         log_index: u64,
         /// The accounts in the shard.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        accounts: Vec<Kept>,
+        accounts: Vec<RecoveredAccount>,
         /// Tickets opened by lost entries.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         tickets: Vec<String>,
@@ -86,20 +86,20 @@ pub enum Note {
     Tickets {
         shard: u32,
         node: String,
-        tickets: Vec<Held>,
+        tickets: Vec<StoredTicket>,
     },
 }
 
 /// An account after a recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct RecoveredAccount {
     pub account: String,
     /// The version at which the account resumes; higher than any it had before.
     pub set_version: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
+pub struct StoredTicket {
     pub ticket: String,
     pub state: TicketState,
     /// Set in state `linked`.

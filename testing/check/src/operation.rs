@@ -180,7 +180,7 @@ pub enum Level {
 impl Operation {
     /// The operations that gateways perform locally. They continue while all nodes are down, so they are no measure of
     /// node availability.
-    pub const AT_GATEWAYS: [&str; 2] = ["check", "revocations"];
+    pub const GATEWAY_LOCAL: [&str; 2] = ["check", "revocations"];
 
     /// The value of the `op` field.
     pub fn name(&self) -> &'static str {

@@ -44,30 +44,30 @@ pub struct ReplicaLog {
 pub fn check(shard: u32, voters: Option<&[u64]>, logs: &[ReplicaLog]) -> Vec<Violation> {
     let mut found = Vec::new();
     let subject = format!("shard {shard}");
-    let mut say = |checker: &str, text: String| found.push(Violation::new(checker, &subject, text, []));
+    let mut report = |checker: &str, text: String| found.push(Violation::new(checker, &subject, text, []));
     for log in logs {
-        if let Some(text) = broken(log) {
-            say(NAME, text);
+        if let Some(text) = check_sequence(log) {
+            report(NAME, text);
         }
     }
     for (position, one) in logs.iter().enumerate() {
         for other in &logs[position + 1..] {
-            if let Some(text) = parted(one, other) {
-                say(NAME, text);
+            if let Some(text) = check_matching(one, other) {
+                report(NAME, text);
             }
         }
     }
-    if let Some(text) = voters.and_then(|voters| lonely(voters, logs)) {
-        say(QUORUM, text);
+    if let Some(text) = voters.and_then(|voters| check_quorum(voters, logs)) {
+        report(QUORUM, text);
     }
-    if let Some(text) = logs.iter().flat_map(|log| &log.entries).find_map(thinned) {
-        say(VOTERS, text);
+    if let Some(text) = logs.iter().flat_map(|log| &log.entries).find_map(check_voter_count) {
+        report(VOTERS, text);
     }
     found
 }
 
 /// Indexes must be consecutive and terms must not decrease.
-fn broken(log: &ReplicaLog) -> Option<String> {
+fn check_sequence(log: &ReplicaLog) -> Option<String> {
     let mut next = (log.first, 0);
     for Entry { index, term, .. } in &log.entries {
         if *index != next.0 || *term < next.1 {
@@ -84,17 +84,17 @@ fn broken(log: &ReplicaLog) -> Option<String> {
 
 /// Log matching: logs that share an index and term are identical up to that index. State machine safety: entries that
 /// both replicas know to be committed are identical.
-fn parted(one: &ReplicaLog, other: &ReplicaLog) -> Option<String> {
-    let theirs: BTreeMap<u64, &Entry> = other.entries.iter().map(|entry| (entry.index, entry)).collect();
+fn check_matching(one: &ReplicaLog, other: &ReplicaLog) -> Option<String> {
+    let other_entries: BTreeMap<u64, &Entry> = other.entries.iter().map(|entry| (entry.index, entry)).collect();
     let committed = one.committed.min(other.committed);
     let mut must_match = false;
-    for mine in one.entries.iter().rev() {
-        let Some(their) = theirs.get(&mine.index) else { continue };
-        must_match |= mine.term == their.term || mine.index <= committed;
-        if must_match && (mine.term, &mine.digest) != (their.term, &their.digest) {
+    for own_entry in one.entries.iter().rev() {
+        let Some(other_entry) = other_entries.get(&own_entry.index) else { continue };
+        must_match |= own_entry.term == other_entry.term || own_entry.index <= committed;
+        if must_match && (own_entry.term, &own_entry.digest) != (other_entry.term, &other_entry.digest) {
             return Some(format!(
                 "entry {} is {} with term {} on {}, but {} with term {} on {}",
-                mine.index, mine.digest, mine.term, one.node, their.digest, their.term, other.node
+                own_entry.index, own_entry.digest, own_entry.term, one.node, other_entry.digest, other_entry.term, other.node
             ));
         }
     }
@@ -102,7 +102,7 @@ fn parted(one: &ReplicaLog, other: &ReplicaLog) -> Option<String> {
 }
 
 /// The highest committed entry must be on a majority of the voters.
-fn lonely(voters: &[u64], logs: &[ReplicaLog]) -> Option<String> {
+fn check_quorum(voters: &[u64], logs: &[ReplicaLog]) -> Option<String> {
     let furthest = logs.iter().max_by_key(|log| log.committed)?;
     let last = furthest.committed;
     let committed = entry(furthest, last);
@@ -117,7 +117,7 @@ fn lonely(voters: &[u64], logs: &[ReplicaLog]) -> Option<String> {
 }
 
 /// A shard may have too few voters, as after a recovery, but must never remove one that it needs.
-fn thinned(entry: &Entry) -> Option<String> {
+fn check_voter_count(entry: &Entry) -> Option<String> {
     let (before, after) = entry.voters?;
     (after < before.min(VOTERS_MIN)).then(|| format!("entry {} leaves {after} of {before} voters", entry.index))
 }
@@ -142,70 +142,70 @@ mod tests {
         ReplicaLog { node: node.into(), replica, first: 1, entries, committed }
     }
 
-    fn found(logs: &[ReplicaLog]) -> Vec<String> {
+    fn findings(logs: &[ReplicaLog]) -> Vec<String> {
         check(200, Some(&[1, 2, 3]), logs).into_iter().map(|violation| violation.checker).collect()
     }
 
     #[test]
-    fn votes_come_and_move_and_only_spare_ones_go() {
+    fn only_spare_voters_may_be_removed() {
         for (change, expected) in
             [((1, 2), &[][..]), ((3, 3), &[]), ((4, 3), &[]), ((3, 2), &[VOTERS]), ((2, 1), &[VOTERS])]
         {
             let mut changed = log("n1", &[1], 0);
             changed.entries[0].voters = Some(change);
-            assert_eq!(found(&[changed]), expected, "{change:?}");
+            assert_eq!(findings(&[changed]), expected, "{change:?}");
         }
     }
 
     #[test]
-    fn logs_that_differ_only_behind_what_is_committed_are_good() {
+    fn uncommitted_tails_may_differ() {
         let logs = [log("n1", &[1, 1, 2, 2], 3), log("n2", &[1, 1, 2], 3), log("n3", &[1, 1, 1], 2)];
-        assert_eq!(found(&logs), Vec::<String>::new());
+        assert_eq!(findings(&logs), Vec::<String>::new());
         let mut purged = logs.clone();
         purged[1].first = 4;
         purged[1].entries.clear();
-        assert_eq!(found(&purged), Vec::<String>::new());
+        assert_eq!(findings(&purged), Vec::<String>::new());
     }
 
     #[test]
-    fn an_entry_of_one_term_is_one_entry() {
+    fn same_index_and_term_means_same_entry() {
         let mut logs = [log("n1", &[1, 1], 1), log("n2", &[1, 1], 1)];
         logs[1].entries[1].digest = "another".into();
-        assert_eq!(found(&logs), [NAME]);
+        assert_eq!(findings(&logs), [NAME]);
     }
 
     #[test]
-    fn what_is_before_a_matching_entry_matches() {
+    fn entries_before_a_match_must_match() {
         let mut logs = [log("n1", &[1, 1, 2], 0), log("n2", &[1, 1, 2], 0)];
         logs[1].entries[0].digest = "another".into();
-        assert_eq!(found(&logs), [NAME]);
+        assert_eq!(findings(&logs), [NAME]);
     }
 
     #[test]
-    fn what_two_know_to_be_committed_is_the_same() {
-        assert_eq!(found(&[log("n1", &[1, 1], 2), log("n2", &[1, 2], 2), log("n3", &[1, 1], 2)]), [NAME, NAME]);
+    fn committed_entries_must_match() {
+        assert_eq!(findings(&[log("n1", &[1, 1], 2), log("n2", &[1, 2], 2), log("n3", &[1, 1], 2)]), [NAME, NAME]);
     }
 
     #[test]
-    fn what_is_committed_is_held_by_a_majority() {
+    fn committed_entry_must_be_on_a_majority() {
         let logs = [log("n1", &[1, 1], 2), log("n2", &[1], 1), log("n3", &[1], 1)];
-        assert_eq!(found(&logs), [QUORUM]);
+        assert_eq!(findings(&logs), [QUORUM]);
         assert_eq!(check(200, None, &logs), [], "a disk was destroyed");
-        assert_eq!(found(&[log("n1", &[1, 1], 2), log("n2", &[1, 1], 1)]), Vec::<String>::new());
-        assert_eq!(found(&[log("n1", &[1, 1], 2), log("n2", &[1, 2], 1)]), [QUORUM], "a different entry at that index");
+        assert_eq!(findings(&[log("n1", &[1, 1], 2), log("n2", &[1, 1], 1)]), Vec::<String>::new());
+        assert_eq!(findings(&[log("n1", &[1, 1], 2), log("n2", &[1, 2], 1)]), [QUORUM], "a different entry at that index");
     }
 
     #[test]
-    fn who_only_follows_does_not_count_for_a_majority() {
+    fn learner_does_not_count_for_quorum() {
         let logs = [log("n1", &[1, 1], 2), log("n2", &[1], 1), log("n3", &[1], 1), log("n4", &[1, 1], 2)];
-        assert_eq!(found(&logs), [QUORUM]);
+        assert_eq!(findings(&logs), [QUORUM]);
     }
 
     #[test]
-    fn a_log_is_whole_and_in_order() {
-        assert_eq!(found(&[log("n1", &[2, 1], 0)]), [NAME]);
+    fn log_must_be_contiguous_and_ordered() {
+        assert_eq!(findings(&[log("n1", &[2, 1], 0)]), [NAME]);
         let mut gap = [log("n1", &[1, 1, 1], 0)];
         gap[0].entries.remove(1);
-        assert_eq!(found(&gap), [NAME]);
+        assert_eq!(findings(&gap), [NAME]);
     }
 }

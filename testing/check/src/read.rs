@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_damaged_line_is_named() {
+    fn error_names_the_invalid_line() {
         let good = r#"{"id":1,"client":"c","at_us":0,"kind":"call","op":"open","device_key":"k"}"#;
         assert_eq!(read(format!("{good}\n\n").as_bytes()).unwrap().len(), 1);
         for bad in ["{", r#"{"id":1}"#, r#"{"id":1,"client":"c","at_us":0,"kind":"call","op":"steal"}"#] {

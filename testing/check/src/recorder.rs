@@ -24,13 +24,13 @@ struct Inner {
     events: Vec<Event>,
     next_id: u64,
     last_us: u64,
-    trouble: Option<Error>,
+    first_error: Option<Error>,
 }
 
 /// An operation in flight. If dropped, it remains in the history as a call with an unknown outcome.
 #[derive(Debug)]
 #[must_use = "an operation without a recorded return has an unknown outcome"]
-pub struct Pending {
+pub struct PendingCall {
     id: u64,
     client: String,
     op: &'static str,
@@ -41,7 +41,7 @@ impl Recorder {
     pub fn in_memory(now_us: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
         Self {
             now_us: Box::new(now_us),
-            inner: Mutex::new(Inner { file: None, events: Vec::new(), next_id: 1, last_us: 0, trouble: None }),
+            inner: Mutex::new(Inner { file: None, events: Vec::new(), next_id: 1, last_us: 0, first_error: None }),
         }
     }
 
@@ -59,31 +59,31 @@ impl Recorder {
     }
 
     /// Call this *before* sending the request.
-    pub fn call(&self, client: &str, op: Operation) -> Pending {
+    pub fn call(&self, client: &str, op: Operation) -> PendingCall {
         let name = op.name();
         let mut inner = self.lock();
         let id = inner.take_id();
         inner.push(&self.now_us, id, client, Body::Call(op));
-        Pending { id, client: client.to_owned(), op: name }
+        PendingCall { id, client: client.to_owned(), op: name }
     }
 
     /// Call this *after* receiving the reply.
-    pub fn done(&self, pending: Pending, outcome: Outcome) {
+    pub fn done(&self, pending: PendingCall, outcome: Outcome) {
         let body = Body::Return { op: pending.op.to_owned(), outcome };
         self.lock().push(&self.now_us, pending.id, &pending.client, body);
     }
 
-    pub fn ok(&self, pending: Pending, answer: Answer) {
+    pub fn ok(&self, pending: PendingCall, answer: Answer) {
         self.done(pending, Outcome::Ok(Box::new(answer)));
     }
 
     /// Records a refusal that had no effect and never will.
-    pub fn refused(&self, pending: Pending, reason: &str, tombstone: Option<Tombstone>) {
+    pub fn refused(&self, pending: PendingCall, reason: &str, tombstone: Option<Tombstone>) {
         self.done(pending, Outcome::Refused(Refusal { reason: reason.to_owned(), tombstone }));
     }
 
     /// Records that the operation may or may not take effect.
-    pub fn unknown(&self, pending: Pending) {
+    pub fn unknown(&self, pending: PendingCall) {
         self.done(pending, Outcome::Unknown);
     }
 
@@ -100,8 +100,8 @@ impl Recorder {
     /// Returns the first recording error, or else syncs the file.
     pub fn finish(&self) -> Result<(), Error> {
         let mut inner = self.lock();
-        if let Some(trouble) = inner.trouble.take() {
-            return Err(trouble);
+        if let Some(error) = inner.first_error.take() {
+            return Err(error);
         }
         match &inner.file {
             Some((path, file)) => file.sync_all().map_err(|source| Error::Io { path: path.clone(), source }),
@@ -124,13 +124,13 @@ impl Inner {
     /// Reads the clock under the lock, so that timestamps follow line order.
     fn push(&mut self, now_us: &(dyn Fn() -> u64 + Send + Sync), id: u64, client: &str, body: Body) {
         if self.events.len() >= EVENTS_MAX {
-            self.trouble.get_or_insert(Error::TooLong { max: EVENTS_MAX });
+            self.first_error.get_or_insert(Error::TooLong { max: EVENTS_MAX });
             return;
         }
         self.last_us = now_us().max(self.last_us);
         let event = Event { id, client: client.to_owned(), at_us: self.last_us, body };
         if let Err(error) = self.write(&event) {
-            self.trouble.get_or_insert(error);
+            self.first_error.get_or_insert(error);
         }
         self.events.push(event);
     }
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_recorded_is_what_is_read() {
+    fn recorded_file_reads_back() {
         let path = std::env::temp_dir().join(format!("kindred-check-{}", std::process::id())).join("one.jsonl");
         let recorder = Recorder::to_file(&path, ticks()).unwrap();
         let open = recorder.call("web", Operation::Open { device_key: "k".into() });
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn many_threads_make_one_order() {
+    fn concurrent_events_are_totally_ordered() {
         let recorder = Recorder::in_memory(ticks());
         std::thread::scope(|scope| {
             for client in ["a", "b", "c", "d"] {

@@ -84,7 +84,7 @@ impl Report {
 }
 
 /// Runs every checker. An inconsistent history yields a `history` violation, never a clean report.
-pub fn judge(events: &[Event]) -> Report {
+pub fn check_history(events: &[Event]) -> Report {
     let timeline = match Timeline::new(events) {
         Ok(timeline) => timeline,
         Err(error) => {
@@ -133,50 +133,50 @@ pub fn judge(events: &[Event]) -> Report {
 }
 
 /// [`check_history`] for a JSON-lines file. Fails if the file cannot be read or parsed.
-pub fn judge_file(path: &Path) -> Result<Report, Error> {
-    Ok(judge(&read_file(path)?))
+pub fn check_history_file(path: &Path) -> Result<Report, Error> {
+    Ok(check_history(&read_file(path)?))
 }
 
 fn not_judged(timeline: &Timeline<'_>) -> Vec<String> {
-    let has = |is_it: fn(&Note) -> bool| timeline.notes.iter().any(|(_, _, note)| is_it(note));
-    let did = |is_it: fn(&Operation) -> bool| timeline.operations.iter().any(|op| is_it(op.op));
+    let has = |is_match: fn(&Note) -> bool| timeline.notes.iter().any(|(_, _, note)| is_match(note));
+    let did = |is_match: fn(&Operation) -> bool| timeline.operations.iter().any(|op| is_match(op.op));
     let is_checked = did(|op| matches!(op, Operation::Check { .. }));
-    let judged = [
+    let applicable = [
         (tickets::NAME, has(|note| matches!(note, Note::Tickets { .. }))),
         (elections::NAME, has(|note| matches!(note, Note::Leader { .. }))),
-        (liveness::NAME, liveness::is_judged(timeline)),
+        (liveness::NAME, liveness::is_applicable(timeline)),
         (failstatic::NAME, is_checked),
         (refusing::NAME, is_checked),
         (returning::NAME, is_checked),
         (revocations::NAME, did(|op| matches!(op, Operation::Revocations))),
     ];
-    judged.into_iter().filter(|(_, is_judged)| !is_judged).map(|(name, _)| name.to_owned()).collect()
+    applicable.into_iter().filter(|(_, is_applicable)| !is_applicable).map(|(name, _)| name.to_owned()).collect()
 }
 
 /// A session that is not validated after the power loss counts as unconfirmed.
 fn after_power_loss(timeline: &Timeline<'_>) -> Option<bool> {
-    let dark = timeline.notes.iter().filter_map(|(_, position, note)| match note {
+    let power_loss = timeline.notes.iter().filter_map(|(_, position, note)| match note {
         Note::Kill { point, .. } if point == "power_loss" => Some(*position),
         _ => None,
     });
-    let dark = dark.max()?;
+    let power_loss = power_loss.max()?;
     let unlinked = |account: &str, session: &str| {
-        let before = |op: &&Op<'_>| op.done.is_some_and(|done| done < dark);
+        let before = |op: &&Op<'_>| op.done.is_some_and(|done| done < power_loss);
         timeline.of_account(account).filter(before).any(|op| timeline.ended_by(op).contains(&session))
     };
     let confirmed = |account: &str, session: &str, verdict: Verdict| {
         timeline.of_account(account).any(|op| {
             matches!(op.op, Operation::Validate { session: of, .. } if of == session)
                 && op.op.is_linearizable_read()
-                && op.call > dark
+                && op.call > power_loss
                 && op.answer().is_some_and(|answer| answer.verdict == Some(verdict))
         })
     };
-    Some(timeline.births.iter().filter(|(_, birth)| birth.acknowledged < dark).all(|(session, birth)| {
-        if unlinked(birth.account, session) {
-            confirmed(birth.account, session, Verdict::SignedOut)
-        } else if timeline.named_from(birth.account, session) == Position::MAX {
-            confirmed(birth.account, session, Verdict::Valid)
+    Some(timeline.origins.iter().filter(|(_, origin)| origin.acknowledged < power_loss).all(|(session, origin)| {
+        if unlinked(origin.account, session) {
+            confirmed(origin.account, session, Verdict::SignedOut)
+        } else if timeline.named_from(origin.account, session) == Position::MAX {
+            confirmed(origin.account, session, Verdict::Valid)
         } else {
             // A command with an unknown outcome named it, so either verdict is correct.
             true
@@ -207,11 +207,11 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::history::{Answer, Body, Outcome};
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     #[test]
-    fn a_good_history_is_clean() {
-        let report = judge(&Story::good().events);
+    fn valid_history_is_clean() {
+        let report = check_history(&HistoryBuilder::valid().events);
         assert_eq!(report.violations, []);
         assert!(report.is_clean());
         assert_eq!((report.links_attempted, report.links_completed), (4, 3));
@@ -223,77 +223,77 @@ mod tests {
     }
 
     #[test]
-    fn a_violation_says_when_it_showed() {
-        let mut story = Story::family();
-        story.list(4, &["s1", "s3"]);
-        let last = story.events.last().unwrap().at_us;
-        assert_eq!(judge(&story.events).violations[0].at_us, Some(last));
+    fn violation_has_a_timestamp() {
+        let mut history = HistoryBuilder::base();
+        history.list(4, &["s1", "s3"]);
+        let last = history.events.last().unwrap().at_us;
+        assert_eq!(check_history(&history.events).violations[0].at_us, Some(last));
     }
 
     #[test]
-    fn a_bad_history_is_counted_by_session_not_by_sighting() {
-        let mut story = Story::family();
-        story.list(4, &["s1", "s3"]);
-        story.list(4, &["s1", "s3"]);
-        let report = judge(&story.events);
+    fn violations_are_counted_per_session() {
+        let mut history = HistoryBuilder::base();
+        history.list(4, &["s1", "s3"]);
+        history.list(4, &["s1", "s3"]);
+        let report = check_history(&history.events);
         assert_eq!((report.siblings_lost, report.durability_lost, report.duplicate_sessions), (1, 1, 0));
         let again: Report = serde_json::from_str(&serde_json::to_string(&report).unwrap()).unwrap();
         assert_eq!(again, report);
     }
 
     #[test]
-    fn a_history_that_does_not_fit_together_is_not_clean() {
-        let mut story = Story::family();
-        let first = story.events[0].id;
-        story.ret(first, Outcome::Unknown);
-        assert_eq!(judge(&story.events).violations[0].checker, "history");
+    fn inconsistent_history_is_not_clean() {
+        let mut history = HistoryBuilder::base();
+        let first = history.events[0].id;
+        history.ret(first, Outcome::Unknown);
+        assert_eq!(check_history(&history.events).violations[0].checker, "history");
     }
 
     #[test]
-    fn a_long_history_is_judged_in_one_sweep() {
+    fn long_history_is_checked_in_one_sweep() {
         // One hot account: a thousand devices are linked and unlinked. A quadratic checker would be visibly slow.
-        let mut story = Story::family();
+        let mut history = HistoryBuilder::base();
         let mut version = 3;
         for number in 4..1000 {
             let (session, ticket) = (format!("s{number}"), format!("t{number}"));
             let present = ["s1", "s2", "s3", session.as_str()];
-            let approve = Story::approve(&ticket, &ticket);
-            story.ok("phone", approve, Answer { seq: Some(number), ..Story::linked(&session, version + 1, &present) });
-            story.list(version + 1, &present);
-            let ended = Story::ended(&[(&session, &ticket, version + 2)]);
-            story.ok("phone", Story::unlink(&session, &ticket), ended);
+            let approve = HistoryBuilder::approve(&ticket, &ticket);
+            history.ok("phone", approve, Answer { seq: Some(number), ..HistoryBuilder::linked(&session, version + 1, &present) });
+            history.list(version + 1, &present);
+            let ended = HistoryBuilder::ended(&[(&session, &ticket, version + 2)]);
+            history.ok("phone", HistoryBuilder::unlink(&session, &ticket), ended);
             version += 2;
         }
-        let report = judge(&story.events);
+        let report = check_history(&history.events);
         assert_eq!((report.violations.len(), report.links_completed), (0, 998));
     }
 
     #[test]
-    fn after_a_power_loss_everybody_must_be_confirmed() {
-        let mut story = Story::family();
-        story.ok("phone", Story::unlink("s2", "r2"), Story::ended(&[("s2", "r2", 4)]));
-        assert_eq!(judge(&story.events).durable_after_power_loss, None);
-        story.validate("s3", Verdict::Valid, 4, None);
+    fn power_loss_requires_confirming_every_session() {
+        let mut history = HistoryBuilder::base();
+        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
+        assert_eq!(check_history(&history.events).durable_after_power_loss, None);
+        history.validate("s3", Verdict::Valid, 4, None);
         let kill = Note::Kill { node: "n1".into(), shard: None, point: "power_loss".into(), log_index: None };
-        let at_us = story.events.last().unwrap().at_us;
-        story.events.push(Event { id: 900, client: "demo".into(), at_us, body: Body::Note(kill) });
-        story.validate("s1", Verdict::Valid, 4, None);
-        story.validate("s2", Verdict::SignedOut, 4, Some("r2"));
-        story.validate("s3", Verdict::Undetermined, 4, None);
-        assert_eq!(judge(&story.events).durable_after_power_loss, Some(false), "s3 was not confirmed after the power loss");
-        story.validate("s3", Verdict::Valid, 4, None);
-        assert_eq!(judge(&story.events).durable_after_power_loss, Some(true));
+        let at_us = history.events.last().unwrap().at_us;
+        history.events.push(Event { id: 900, client: "demo".into(), at_us, body: Body::Note(kill) });
+        history.validate("s1", Verdict::Valid, 4, None);
+        history.validate("s2", Verdict::SignedOut, 4, Some("r2"));
+        history.validate("s3", Verdict::Undetermined, 4, None);
+        assert_eq!(check_history(&history.events).durable_after_power_loss, Some(false), "s3 was not confirmed after the power loss");
+        history.validate("s3", Verdict::Valid, 4, None);
+        assert_eq!(check_history(&history.events).durable_after_power_loss, Some(true));
     }
 
     #[test]
     fn failover_is_the_longest_gap_after_a_kill() {
-        let mut story = Story::family();
+        let mut history = HistoryBuilder::base();
         let kill = Note::Kill { node: "n1".into(), shard: None, point: "link.committed".into(), log_index: None };
-        let at_us = story.events.last().unwrap().at_us;
-        story.events.push(Event { id: 900, client: "demo".into(), at_us, body: Body::Note(kill) });
-        assert_eq!(judge(&story.events).failover_ms, None, "no mutation followed the kill");
-        story.ok("phone", Story::approve("t4", "k4"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        story.events.last_mut().unwrap().at_us = at_us + 700_000;
-        assert_eq!(judge(&story.events).failover_ms, Some(700));
+        let at_us = history.events.last().unwrap().at_us;
+        history.events.push(Event { id: 900, client: "demo".into(), at_us, body: Body::Note(kill) });
+        assert_eq!(check_history(&history.events).failover_ms, None, "no mutation followed the kill");
+        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        history.events.last_mut().unwrap().at_us = at_us + 700_000;
+        assert_eq!(check_history(&history.events).failover_ms, Some(700));
     }
 }

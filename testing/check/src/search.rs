@@ -17,33 +17,33 @@ use steps::{State, Step};
 /// Accounts with more operations are not searched.
 pub const OPERATIONS_MAX: usize = 200;
 /// The search gives up after visiting this many states.
-pub const POINTS_MAX: usize = 100_000;
+pub const STATES_MAX: usize = 100_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum SearchResult {
     /// An order exists that is consistent with real time and every reply.
-    Order,
-    NoOrder,
+    Linearizable,
+    NotLinearizable,
     /// A limit was exceeded, the operations are ambiguous, or the account predates the history.
     Undecided,
 }
 
 /// Searches for a linearization of `account`. If `versions` is false, ignores the reported versions.
-pub fn search(timeline: &Timeline<'_>, account: &str, versions: bool) -> Found {
-    let Some(steps) = steps::of(timeline, account, versions) else { return Found::Undecided };
+pub fn search(timeline: &Timeline<'_>, account: &str, versions: bool) -> SearchResult {
+    let Some(steps) = steps::for_account(timeline, account, versions) else { return SearchResult::Undecided };
     if steps.len() > OPERATIONS_MAX {
-        return Found::Undecided;
+        return SearchResult::Undecided;
     }
-    let mut search = Search { steps: &steps, tried: BTreeSet::new() };
-    search.from(Placed::default(), State::default())
+    let mut search = Search { steps: &steps, visited: BTreeSet::new() };
+    search.extend(StepSet::default(), State::default())
 }
 
 /// Bit set of the steps that are already linearized.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Placed([u64; OPERATIONS_MAX.div_ceil(64)]);
+struct StepSet([u64; OPERATIONS_MAX.div_ceil(64)]);
 
-impl Placed {
-    fn has(&self, index: usize) -> bool {
+impl StepSet {
+    fn contains(&self, index: usize) -> bool {
         self.0.get(index / 64).is_some_and(|bits| bits >> (index % 64) & 1 == 1)
     }
 
@@ -57,19 +57,19 @@ impl Placed {
 
 struct Search<'s, 'a> {
     steps: &'s [Step<'a>],
-    tried: BTreeSet<(Placed, State<'a>)>,
+    visited: BTreeSet<(StepSet, State<'a>)>,
 }
 
 impl<'a> Search<'_, 'a> {
     /// Tries to linearize the remaining steps. The recursion depth is bounded by the number of steps.
-    fn from(&mut self, mut placed: Placed, state: State<'a>) -> Found {
+    fn extend(&mut self, mut placed: StepSet, state: State<'a>) -> SearchResult {
         let steps = self.steps;
         loop {
-            let open = || steps.iter().enumerate().filter(|(index, _)| !placed.has(*index));
+            let open = || steps.iter().enumerate().filter(|(index, _)| !placed.contains(*index));
             // The earliest return among the remaining steps. A step called after it cannot come next.
-            let Some(limit) = open().filter_map(|(_, step)| step.done).min() else { return Found::Order };
+            let Some(limit) = open().filter_map(|(_, step)| step.done).min() else { return SearchResult::Linearizable };
             let can_be_next = |(_, step): &(usize, &Step<'a>)| step.call < limit;
-            let read = open().filter(can_be_next).find(|(_, step)| step.is_read() && step.after(&state).is_some());
+            let read = open().filter(can_be_next).find(|(_, step)| step.is_read() && step.apply(&state).is_some());
             let Some((index, _)) = read else {
                 let next: Vec<usize> = open().filter(can_be_next).map(|(index, _)| index).collect();
                 return self.branch(placed, state, &next);
@@ -78,21 +78,21 @@ impl<'a> Search<'_, 'a> {
         }
     }
 
-    fn branch(&mut self, placed: Placed, state: State<'a>, next: &[usize]) -> Found {
-        if self.tried.len() >= POINTS_MAX {
-            return Found::Undecided;
+    fn branch(&mut self, placed: StepSet, state: State<'a>, next: &[usize]) -> SearchResult {
+        if self.visited.len() >= STATES_MAX {
+            return SearchResult::Undecided;
         }
-        if !self.tried.insert((placed, state.clone())) {
-            return Found::NoOrder;
+        if !self.visited.insert((placed, state.clone())) {
+            return SearchResult::NotLinearizable;
         }
-        let mut verdict = Found::NoOrder;
+        let mut verdict = SearchResult::NotLinearizable;
         for index in next {
             let Some(step) = self.steps.get(*index).filter(|step| !step.is_read()) else { continue };
-            let Some(after) = step.after(&state) else { continue };
-            match self.from(placed.with(*index), after) {
-                Found::Order => return Found::Order,
-                Found::Undecided => verdict = Found::Undecided,
-                Found::NoOrder => {}
+            let Some(after) = step.apply(&state) else { continue };
+            match self.extend(placed.with(*index), after) {
+                SearchResult::Linearizable => return SearchResult::Linearizable,
+                SearchResult::Undecided => verdict = SearchResult::Undecided,
+                SearchResult::NotLinearizable => {}
             }
         }
         verdict
@@ -108,75 +108,75 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::history::{Operation, Outcome, Verdict};
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     #[track_caller]
-    fn both(story: &Story) -> (Found, Found) {
-        let timeline = Timeline::new(&story.events).unwrap();
+    fn both(history: &HistoryBuilder) -> (SearchResult, SearchResult) {
+        let timeline = Timeline::new(&history.events).unwrap();
         (search(&timeline, "a", true), search(&timeline, "a", false))
     }
 
     #[test]
-    fn a_good_history_has_an_order_wherever_it_breaks_off() {
-        let mut story = Story::good();
-        while story.events.len() > 2 {
-            assert_eq!(both(&story), (Found::Order, Found::Order), "after {} events", story.events.len());
-            story.events.pop();
+    fn valid_history_and_prefixes_are_linearizable() {
+        let mut history = HistoryBuilder::valid();
+        while history.events.len() > 2 {
+            assert_eq!(both(&history), (SearchResult::Linearizable, SearchResult::Linearizable), "after {} events", history.events.len());
+            history.events.pop();
         }
     }
 
     #[test]
-    fn a_set_that_no_order_explains_is_found_without_versions_too() {
-        let mut story = Story::family();
-        story.list(3, &["s1", "s3"]);
-        assert_eq!(both(&story), (Found::NoOrder, Found::NoOrder));
+    fn impossible_set_is_detected_without_versions() {
+        let mut history = HistoryBuilder::base();
+        history.list(3, &["s1", "s3"]);
+        assert_eq!(both(&history), (SearchResult::NotLinearizable, SearchResult::NotLinearizable));
     }
 
     #[test]
-    fn a_read_that_goes_back_has_no_order() {
-        let mut story = Story::family();
-        story.ok("phone", Story::unlink("s2", "r2"), Story::ended(&[("s2", "r2", 4)]));
-        story.validate("s2", Verdict::Valid, 3, None);
-        assert_eq!(both(&story), (Found::NoOrder, Found::NoOrder));
+    fn stale_read_is_not_linearizable() {
+        let mut history = HistoryBuilder::base();
+        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
+        history.validate("s2", Verdict::Valid, 3, None);
+        assert_eq!(both(&history), (SearchResult::NotLinearizable, SearchResult::NotLinearizable));
     }
 
     #[test]
-    fn versions_tell_what_sets_do_not() {
-        let mut story = Story::family();
-        story.list(2, &["s1", "s2", "s3"]);
-        assert_eq!(both(&story), (Found::NoOrder, Found::Order));
+    fn wrong_version_is_detected_only_with_versions() {
+        let mut history = HistoryBuilder::base();
+        history.list(2, &["s1", "s2", "s3"]);
+        assert_eq!(both(&history), (SearchResult::NotLinearizable, SearchResult::Linearizable));
     }
 
     #[test]
-    fn an_unknown_change_may_come_late_or_never() {
-        let mut story = Story::family();
-        let unlink = story.call("phone", Story::unlink("s2", "r2"));
-        story.ret(unlink, Outcome::Unknown);
-        story.list(3, &["s1", "s2", "s3"]);
-        story.list(4, &["s1", "s3"]);
-        assert_eq!(both(&story), (Found::Order, Found::Order));
-        story.list(4, &["s1", "s2", "s3"]);
-        assert_eq!(both(&story), (Found::NoOrder, Found::NoOrder));
+    fn unknown_mutation_may_apply_late_or_never() {
+        let mut history = HistoryBuilder::base();
+        let unlink = history.call("phone", HistoryBuilder::unlink("s2", "r2"));
+        history.ret(unlink, Outcome::Unknown);
+        history.list(3, &["s1", "s2", "s3"]);
+        history.list(4, &["s1", "s3"]);
+        assert_eq!(both(&history), (SearchResult::Linearizable, SearchResult::Linearizable));
+        history.list(4, &["s1", "s2", "s3"]);
+        assert_eq!(both(&history), (SearchResult::NotLinearizable, SearchResult::NotLinearizable));
     }
 
     #[test]
-    fn an_account_that_is_older_than_the_history_is_not_judged() {
-        let mut story = Story::default();
-        story.list(3, &["s1"]);
-        assert_eq!(both(&story), (Found::Undecided, Found::Undecided));
+    fn preexisting_account_is_undecided() {
+        let mut history = HistoryBuilder::default();
+        history.list(3, &["s1"]);
+        assert_eq!(both(&history), (SearchResult::Undecided, SearchResult::Undecided));
     }
 
     #[test]
-    fn many_unknown_changes_are_no_explosion() {
-        let mut story = Story::family();
+    fn many_unknown_mutations_stay_tractable() {
+        let mut history = HistoryBuilder::base();
         for number in 4..18 {
             let ticket = format!("t{number}");
-            let id = story.call(&ticket, Story::approve(&ticket, &ticket));
-            story.ret(id, Outcome::Unknown);
+            let id = history.call(&ticket, HistoryBuilder::approve(&ticket, &ticket));
+            history.ret(id, Outcome::Unknown);
         }
-        story.list(3, &["s1", "s2"]);
+        history.list(3, &["s1", "s2"]);
         let op = Operation::List { account: "a".into(), level: Default::default() };
-        story.call("reader", op);
-        assert_eq!(both(&story), (Found::NoOrder, Found::NoOrder));
+        history.call("reader", op);
+        assert_eq!(both(&history), (SearchResult::NotLinearizable, SearchResult::NotLinearizable));
     }
 }

@@ -1,46 +1,46 @@
 //! Builds short histories for tests.
 
-use crate::history::{Answer, Body, Event, Level, Member, Note, Operation, Outcome, Refusal, Tombstone, Verdict};
+use crate::history::{Answer, Body, Event, Level, SetMember, Note, Operation, Outcome, Refusal, Tombstone, Verdict};
 
 /// Uses account `a` unless stated otherwise.
 #[derive(Default)]
-pub(crate) struct Story {
+pub(crate) struct HistoryBuilder {
     pub(crate) events: Vec<Event>,
 }
 
-impl Story {
+impl HistoryBuilder {
     /// Account `a` with primary `s1` (version 1) and companions `s2` (ticket `t2`, version 2) and `s3` (`t3`, 3).
-    pub(crate) fn family() -> Self {
-        let mut story = Self::default();
+    pub(crate) fn base() -> Self {
+        let mut history = Self::default();
         let primary = Answer { session: Some("s1".into()), seq: Some(1), set_version: Some(1), ..Answer::default() };
-        story.ok("phone", Operation::Register { account: "a".into(), device_key: "k1".into() }, primary);
-        story.ok("phone", Self::approve("t2", "k2"), Self::linked("s2", 2, &["s1", "s2"]));
-        story.ok("phone", Self::approve("t3", "k3"), Self::linked("s3", 3, &["s1", "s2", "s3"]));
-        story
+        history.ok("phone", Operation::Register { account: "a".into(), device_key: "k1".into() }, primary);
+        history.ok("phone", Self::approve("t2", "k2"), Self::linked("s2", 2, &["s1", "s2"]));
+        history.ok("phone", Self::approve("t3", "k3"), Self::linked("s3", 3, &["s1", "s2", "s3"]));
+        history
     }
 
     /// A valid history: the base history plus an unlink of `s2`, unknown outcomes and retries.
-    pub(crate) fn good() -> Self {
-        let mut story = Self::family();
-        story.list(3, &["s1", "s2", "s3"]);
+    pub(crate) fn valid() -> Self {
+        let mut history = Self::base();
+        history.list(3, &["s1", "s2", "s3"]);
         // A link whose reply is lost. The companion's watch reports it, and the primary retries later.
-        let lost = story.call("phone", Self::approve("t4", "k4"));
-        story.ret(lost, Outcome::Unknown);
+        let lost = history.call("phone", Self::approve("t4", "k4"));
+        history.ret(lost, Outcome::Unknown);
         let watch = Operation::WatchLinked { ticket: "t4".into(), device_key: "k4".into() };
-        story.ok("web4", watch, Answer { sessions: None, ..Self::linked("s4", 4, &[]) });
-        story.ok("phone", Self::unlink("s2", "r2"), Self::ended(&[("s2", "r2", 5)]));
-        story.ok("phone", Self::approve("t4", "k4"), Self::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        story.list(5, &["s1", "s3", "s4"]);
-        story.validate("s2", Verdict::SignedOut, 5, Some("r2"));
-        story.validate("s3", Verdict::Valid, 5, None);
-        story.validate("s4", Verdict::Undetermined, 5, None);
-        let refused = story.call("web2", Self::unlink("s3", "r7"));
+        history.ok("web4", watch, Answer { sessions: None, ..Self::linked("s4", 4, &[]) });
+        history.ok("phone", Self::unlink("s2", "r2"), Self::ended(&[("s2", "r2", 5)]));
+        history.ok("phone", Self::approve("t4", "k4"), Self::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        history.list(5, &["s1", "s3", "s4"]);
+        history.validate("s2", Verdict::SignedOut, 5, Some("r2"));
+        history.validate("s3", Verdict::Valid, 5, None);
+        history.validate("s4", Verdict::Undetermined, 5, None);
+        let refused = history.call("web2", Self::unlink("s3", "r7"));
         let tombstone = Some(Self::tombstone("s2", "r2", 5));
-        story.ret(refused, Outcome::Refused(Refusal { reason: "SIGNED_OUT".into(), tombstone }));
+        history.ret(refused, Outcome::Refused(Refusal { reason: "SIGNED_OUT".into(), tombstone }));
         // A link that never returns may or may not appear in later sets.
-        story.call("phone", Self::approve("t5", "k5"));
-        story.list(6, &["s1", "s3", "s4", "s5"]);
-        story
+        history.call("phone", Self::approve("t5", "k5"));
+        history.list(6, &["s1", "s3", "s4", "s5"]);
+        history
     }
 
     pub(crate) fn note(&mut self, note: Note) {
@@ -81,7 +81,7 @@ impl Story {
     }
 
     /// Issues the token `t-SESSION`, signed by key `k`.
-    pub(crate) fn renewed(&mut self, session: &str) {
+    pub(crate) fn renew(&mut self, session: &str) {
         let answer = Answer { token: Some(format!("t-{session}")), key: Some("k".into()), ..Answer::default() };
         self.ok(session, Operation::Renew { account: "a".into(), session: session.into() }, answer);
     }
@@ -95,7 +95,7 @@ impl Story {
     }
 
     /// Delivers revocations to gateway `feed`, each with its index in the log of shard 100.
-    pub(crate) fn revoked(&mut self, sessions: &[(&str, u64)]) -> u64 {
+    pub(crate) fn revoke(&mut self, sessions: &[(&str, u64)]) -> u64 {
         let stub = |(session, log_index): &(&str, u64)| Tombstone {
             log_index: *log_index,
             ..Tombstone { command: String::new(), ..Self::tombstone(session, "", 0) }
@@ -110,7 +110,7 @@ impl Story {
     }
 
     /// Advances the clock.
-    pub(crate) fn pass(&mut self, us: u64) {
+    pub(crate) fn advance(&mut self, us: u64) {
         self.note(Note::Step { name: "later".into(), ms: us / 1_000 });
         self.events.iter_mut().next_back().into_iter().for_each(|event| event.at_us += us);
     }
@@ -125,10 +125,10 @@ impl Story {
         }
     }
 
-    pub(crate) fn replace(ticket: &str, key: &str, victim: &str) -> Operation {
+    pub(crate) fn replace(ticket: &str, key: &str, target: &str) -> Operation {
         match Self::approve(ticket, key) {
             Operation::Approve { account, ticket, device_key, request, .. } => {
-                Operation::Approve { account, ticket, device_key, request, replaces: Some(victim.into()) }
+                Operation::Approve { account, ticket, device_key, request, replaces: Some(target.into()) }
             }
             other => other,
         }
@@ -162,7 +162,7 @@ impl Story {
     }
 
     fn set(version: u64, sessions: &[&str]) -> Answer {
-        let member = |id: &&str| Member { id: (*id).into(), seq: id[1..].parse().ok() };
+        let member = |id: &&str| SetMember { id: (*id).into(), seq: id[1..].parse().ok() };
         Answer {
             account: Some("a".into()),
             sessions: Some(sessions.iter().map(member).collect()),

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Error;
 use crate::commands::Commands;
-use crate::history::{Answer, Body, Event, Member, Note, Operation, Outcome, Told, Tombstone, Verdict};
-use crate::losses::Losses;
+use crate::history::{Answer, Body, Event, SetMember, Note, Operation, Outcome, WatchEvent, Tombstone, Verdict};
+use crate::losses::RecoveryLosses;
 use crate::views::{self, Gap, View};
 
 /// Position of an event in the history.
@@ -21,7 +21,7 @@ pub struct Timeline<'a> {
     /// Each note with its time in µs and its position.
     pub notes: Vec<(u64, Position, &'a Note)>,
     /// The sessions whose creation a reply reported.
-    pub births: BTreeMap<&'a str, Birth<'a>>,
+    pub origins: BTreeMap<&'a str, SessionOrigin<'a>>,
     /// Each account's operations, as indexes into [`Self::operations`].
     pub accounts: BTreeMap<&'a str, Vec<usize>>,
     /// Watch events that skipped, repeated or went back a version.
@@ -33,7 +33,7 @@ pub struct Timeline<'a> {
     /// The commands that name several sessions.
     commands: Commands<'a>,
     /// Links lost in recoveries.
-    pub(crate) losses: Losses<'a>,
+    pub(crate) losses: RecoveryLosses<'a>,
 }
 
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ pub struct Op<'a> {
 
 /// How a session was created.
 #[derive(Clone, Debug)]
-pub struct Birth<'a> {
+pub struct SessionOrigin<'a> {
     pub account: &'a str,
     /// The version that its creation produced, if reported.
     pub version: Option<u64>,
@@ -65,10 +65,10 @@ pub struct Birth<'a> {
     /// Position of the first reply that reported the session.
     pub acknowledged: Position,
     /// Earliest call of the operation that created it.
-    pub asked: Position,
-    pub asked_us: u64,
+    pub requested: Position,
+    pub requested_us: u64,
     /// The operation that reported it first.
-    pub told_by: u64,
+    pub reported_by: u64,
     /// Its initial device key.
     pub device_key: &'a str,
     pub is_primary: bool,
@@ -76,12 +76,12 @@ pub struct Birth<'a> {
 
 /// A full session set that a reply showed.
 #[derive(Clone, Debug)]
-pub struct SetSeen<'a> {
+pub struct SetObservation<'a> {
     pub op: &'a Op<'a>,
     pub done: Position,
     /// The set's version, if reported.
     pub version: Option<u64>,
-    pub sessions: &'a [Member],
+    pub sessions: &'a [SetMember],
     /// True for a linearizable read. Local reads, receipts and watches may arrive long after the set was current.
     pub is_current: bool,
 }
@@ -106,16 +106,16 @@ impl<'a> Timeline<'a> {
         let mut by_id: BTreeMap<u64, usize> = BTreeMap::new();
         let mut last_us = 0;
         for (position, event) in events.iter().enumerate() {
-            let wrong = |what| Error::Order { position, id: event.id, what };
+            let inconsistent = |what| Error::Order { position, id: event.id, what };
             if event.at_us < last_us {
-                return Err(wrong("timestamp is earlier than the previous event's"));
+                return Err(inconsistent("timestamp is earlier than the previous event's"));
             }
             last_us = event.at_us;
             match &event.body {
                 Body::Note(note) => notes.push((event.at_us, position, note)),
                 Body::Call(op) => {
                     if by_id.insert(event.id, operations.len()).is_some() {
-                        return Err(wrong("duplicate call id"));
+                        return Err(inconsistent("duplicate call id"));
                     }
                     operations.push(Op {
                         id: event.id,
@@ -131,13 +131,13 @@ impl<'a> Timeline<'a> {
                     });
                 }
                 Body::Return { op, outcome } => {
-                    let index = *by_id.get(&event.id).ok_or_else(|| wrong("return without a matching call"))?;
+                    let index = *by_id.get(&event.id).ok_or_else(|| inconsistent("return without a matching call"))?;
                     let called = &mut operations[index];
                     if called.done.is_some() {
-                        return Err(wrong("duplicate return id"));
+                        return Err(inconsistent("duplicate return id"));
                     }
                     if called.op.name() != op || called.client != event.client {
-                        return Err(wrong("return has a different operation or client than its call"));
+                        return Err(inconsistent("return has a different operation or client than its call"));
                     }
                     called.done = Some(position);
                     called.done_us = event.at_us;
@@ -148,13 +148,13 @@ impl<'a> Timeline<'a> {
             }
         }
         let commands = Commands::new(&operations);
-        let (views, gaps) = views::follow(&operations);
-        let (births, accounts) = (BTreeMap::new(), BTreeMap::new());
-        let (end_us, losses) = (last_us, Losses::default());
-        let mut timeline = Self { operations, notes, births, accounts, gaps, end_us, views, commands, losses };
+        let (views, gaps) = views::replay(&operations);
+        let (origins, accounts) = (BTreeMap::new(), BTreeMap::new());
+        let (end_us, losses) = (last_us, RecoveryLosses::default());
+        let mut timeline = Self { operations, notes, origins, accounts, gaps, end_us, views, commands, losses };
         timeline.find_accounts();
-        timeline.find_births();
-        timeline.losses = Losses::new(&timeline);
+        timeline.find_origins();
+        timeline.losses = RecoveryLosses::new(&timeline);
         Ok(timeline)
     }
 
@@ -167,7 +167,7 @@ impl<'a> Timeline<'a> {
         if op.is_refused() {
             return false;
         }
-        self.commands.names(op, session, self.births.get(session))
+        self.commands.names(op, session, self.origins.get(session))
     }
 
     /// Earliest call that names `session`, after which it may have ended. `Position::MAX` if there is none.
@@ -180,7 +180,7 @@ impl<'a> Timeline<'a> {
         let Some(answer) = op.answer() else { return Vec::new() };
         match op.op {
             Operation::Unlink { session, .. } => vec![session],
-            Operation::Approve { replaces: Some(victim), .. } => vec![victim],
+            Operation::Approve { replaces: Some(target), .. } => vec![target],
             Operation::UnlinkOthers { .. } | Operation::ReplacePrimary { .. } | Operation::Delete { .. } => {
                 answer.tombstones.iter().map(|t| t.session.as_str()).collect()
             }
@@ -189,8 +189,8 @@ impl<'a> Timeline<'a> {
     }
 
     /// Every session set shown for `account`, including those derived from watches.
-    pub fn sets<'t>(&'t self, account: &str) -> impl Iterator<Item = SetSeen<'t>> + use<'t, 'a> {
-        let told = self.views.get(account).into_iter().flatten().map(|view| SetSeen {
+    pub fn sets<'t>(&'t self, account: &str) -> impl Iterator<Item = SetObservation<'t>> + use<'t, 'a> {
+        let reported = self.views.get(account).into_iter().flatten().map(|view| SetObservation {
             op: &self.operations[view.op],
             done: view.done,
             version: Some(view.version),
@@ -199,7 +199,7 @@ impl<'a> Timeline<'a> {
         });
         let answered = self.of_account(account).filter_map(|op| {
             let answer = op.answer()?;
-            Some(SetSeen {
+            Some(SetObservation {
                 op,
                 done: op.done?,
                 version: answer.set_version,
@@ -207,7 +207,7 @@ impl<'a> Timeline<'a> {
                 is_current: op.op.is_linearizable_read(),
             })
         });
-        answered.chain(told)
+        answered.chain(reported)
     }
 
     /// Every SIGNED_OUT verdict of a node or gateway, and every refusal due to an ended session.
@@ -264,8 +264,8 @@ impl<'a> Timeline<'a> {
         }
         for (index, op) in self.operations.iter_mut().enumerate() {
             if let Operation::WatchLinked { ticket, .. } = op.op {
-                let told = op.answer().and_then(|answer| answer.account.as_deref());
-                op.account = told.or_else(|| by_ticket.get(ticket.as_str()).copied());
+                let reported = op.answer().and_then(|answer| answer.account.as_deref());
+                op.account = reported.or_else(|| by_ticket.get(ticket.as_str()).copied());
             }
             if let Some(account) = op.account {
                 self.accounts.entry(account).or_default().push(index);
@@ -273,11 +273,11 @@ impl<'a> Timeline<'a> {
         }
     }
 
-    fn find_births(&mut self) {
-        let mut asked: BTreeMap<&'a str, (Position, u64)> = BTreeMap::new();
+    fn find_origins(&mut self) {
+        let mut requested: BTreeMap<&'a str, (Position, u64)> = BTreeMap::new();
         for op in &self.operations {
             if let Operation::Approve { ticket, .. } = op.op {
-                asked.entry(ticket).or_insert((op.call, op.called_us));
+                requested.entry(ticket).or_insert((op.call, op.called_us));
             }
         }
         for op in &self.operations {
@@ -292,26 +292,26 @@ impl<'a> Timeline<'a> {
             };
             let (Some(answer), Some(done), Some(account)) = (op.answer(), op.done, op.account) else { continue };
             let Some(session) = answer.session.as_deref() else { continue };
-            let (asked, asked_us) =
-                ticket.and_then(|ticket| asked.get(ticket).copied()).unwrap_or((op.call, op.called_us));
-            let birth = self.births.entry(session).or_insert_with(|| Birth {
+            let (requested, requested_us) =
+                ticket.and_then(|ticket| requested.get(ticket).copied()).unwrap_or((op.call, op.called_us));
+            let origin = self.origins.entry(session).or_insert_with(|| SessionOrigin {
                 account,
                 version: None,
                 seq: None,
                 log_index: None,
                 acknowledged: done,
-                asked,
-                asked_us,
-                told_by: op.id,
+                requested,
+                requested_us,
+                reported_by: op.id,
                 device_key: key,
                 is_primary: ticket.is_none(),
             });
-            if done < birth.acknowledged {
-                (birth.acknowledged, birth.told_by) = (done, op.id);
+            if done < origin.acknowledged {
+                (origin.acknowledged, origin.reported_by) = (done, op.id);
             }
-            birth.version = birth.version.or(answer.set_version);
-            birth.seq = birth.seq.or(answer.seq);
-            birth.log_index = birth.log_index.or(answer.log_index);
+            origin.version = origin.version.or(answer.set_version);
+            origin.seq = origin.seq.or(answer.seq);
+            origin.log_index = origin.log_index.or(answer.log_index);
         }
     }
 }
@@ -331,14 +331,14 @@ impl<'a> Op<'a> {
     }
 }
 
-fn ended(told: &Told) -> &[Tombstone] {
-    match told {
-        Told::Change { ended, .. } => ended,
-        Told::Snapshot { .. } | Told::Same { .. } | Told::Deleted { .. } => &[],
+fn ended(reported: &WatchEvent) -> &[Tombstone] {
+    match reported {
+        WatchEvent::Change { ended, .. } => ended,
+        WatchEvent::Snapshot { .. } | WatchEvent::Same { .. } | WatchEvent::Deleted { .. } => &[],
     }
 }
 
-pub(crate) fn ids(sessions: &[Member]) -> BTreeSet<&str> {
+pub(crate) fn ids(sessions: &[SetMember]) -> BTreeSet<&str> {
     sessions.iter().map(|member| member.id.as_str()).collect()
 }
 
@@ -346,22 +346,22 @@ pub(crate) fn ids(sessions: &[Member]) -> BTreeSet<&str> {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     #[test]
-    fn a_missing_return_is_unknown_and_names() {
-        let mut story = Story::family();
-        story.call("phone", Story::unlink("s2", "r9"));
-        let timeline = Timeline::new(&story.events).unwrap();
-        assert_eq!(timeline.named_from("a", "s2"), story.events.len() - 1);
+    fn call_without_return_still_names_its_target() {
+        let mut history = HistoryBuilder::base();
+        history.call("phone", HistoryBuilder::unlink("s2", "r9"));
+        let timeline = Timeline::new(&history.events).unwrap();
+        assert_eq!(timeline.named_from("a", "s2"), history.events.len() - 1);
         assert_eq!(timeline.named_from("a", "s1"), Position::MAX);
     }
 
     #[test]
     fn unlink_others_names_only_sessions_of_its_version() {
-        let mut story = Story::family();
-        story.call("phone", Story::unlink_others("s1", "r9", Some(2)));
-        let timeline = Timeline::new(&story.events).unwrap();
+        let mut history = HistoryBuilder::base();
+        history.call("phone", HistoryBuilder::unlink_others("s1", "r9", Some(2)));
+        let timeline = Timeline::new(&history.events).unwrap();
         let others = timeline.operations.last().unwrap();
         assert!(timeline.names(others, "s2"), "linked under version 2");
         assert!(!timeline.names(others, "s3"), "linked under version 3");
@@ -369,23 +369,23 @@ mod tests {
     }
 
     #[test]
-    fn the_answer_to_unlink_others_tells_whom_its_lost_attempts_named() {
-        let mut story = Story::family();
-        let lost = story.call("phone", Story::unlink_others("s1", "r9", None));
-        story.ret(lost, Outcome::Unknown);
-        story.ok("phone", Story::unlink_others("s1", "r9", None), Story::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]));
-        story.ok("phone", Story::approve("t4", "k4"), Story::linked("s4", 5, &["s1", "s4"]));
-        let timeline = Timeline::new(&story.events).unwrap();
+    fn unlink_others_reply_applies_to_lost_attempts() {
+        let mut history = HistoryBuilder::base();
+        let lost = history.call("phone", HistoryBuilder::unlink_others("s1", "r9", None));
+        history.ret(lost, Outcome::Unknown);
+        history.ok("phone", HistoryBuilder::unlink_others("s1", "r9", None), HistoryBuilder::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]));
+        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 5, &["s1", "s4"]));
+        let timeline = Timeline::new(&history.events).unwrap();
         assert_eq!(timeline.named_from("a", "s4"), Position::MAX, "linked after the command");
         assert_eq!(timeline.named_from("a", "s2"), timeline.operations[3].call);
         assert_eq!(timeline.ended_by(&timeline.operations[4]), ["s2", "s3"]);
     }
 
     #[test]
-    fn events_that_do_not_fit_together_are_refused() {
-        let mut story = Story::family();
-        let id = story.events[0].id;
-        story.ret(id, Outcome::Unknown);
-        assert!(matches!(Timeline::new(&story.events), Err(Error::Order { .. })));
+    fn inconsistent_events_are_rejected() {
+        let mut history = HistoryBuilder::base();
+        let id = history.events[0].id;
+        history.ret(id, Outcome::Unknown);
+        assert!(matches!(Timeline::new(&history.events), Err(Error::Order { .. })));
     }
 }

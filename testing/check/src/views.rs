@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Member, Operation, Told, Tombstone};
+use crate::history::{SetMember, Operation, WatchEvent, Tombstone};
 use crate::timeline::{Op, Position};
 
 /// A session set derived from a watch.
@@ -13,7 +13,7 @@ pub(crate) struct View {
     pub(crate) done: Position,
     pub(crate) version: u64,
     /// Sorted by id.
-    pub(crate) sessions: Vec<Member>,
+    pub(crate) sessions: Vec<SetMember>,
 }
 
 /// A watch event that does not follow from the earlier ones.
@@ -29,32 +29,32 @@ pub struct Gap {
 struct Watcher {
     version: u64,
     /// `None` if the watch started midway or had a gap.
-    set: Option<BTreeMap<String, Member>>,
-    is_over: bool,
+    set: Option<BTreeMap<String, SetMember>>,
+    is_deleted: bool,
 }
 
 /// Replays every client's watches in order of delivery.
-pub(crate) fn follow<'a>(operations: &[Op<'a>]) -> (BTreeMap<&'a str, Vec<View>>, Vec<Gap>) {
+pub(crate) fn replay<'a>(operations: &[Op<'a>]) -> (BTreeMap<&'a str, Vec<View>>, Vec<Gap>) {
     let mut views: BTreeMap<&str, Vec<View>> = BTreeMap::new();
     let mut gaps = Vec::new();
     let mut watchers: BTreeMap<(&str, &str), Watcher> = BTreeMap::new();
-    let told = operations.iter().enumerate().filter_map(|(index, op)| match op.op {
+    let replies = operations.iter().enumerate().filter_map(|(index, op)| match op.op {
         Operation::Watch { account, from } => Some((op.done?, index, account.as_str(), *from)),
         _ => None,
     });
-    let mut told: Vec<_> = told.collect();
-    told.sort_unstable();
-    for (done, index, account, from) in told {
+    let mut replies: Vec<_> = replies.collect();
+    replies.sort_unstable();
+    for (done, index, account, from) in replies {
         let Some(answer) = operations[index].answer() else { continue };
-        let held = watchers.entry((operations[index].client, account)).or_default();
-        held.resume(from);
+        let watcher = watchers.entry((operations[index].client, account)).or_default();
+        watcher.resume(from);
         for step in &answer.told {
-            if let Err(text) = held.take(step) {
+            if let Err(text) = watcher.apply(step) {
                 gaps.push(Gap { op: index, text });
             }
-            if let Some(set) = held.set.as_ref().filter(|_| !matches!(step, Told::Same { .. })) {
+            if let Some(set) = watcher.set.as_ref().filter(|_| !matches!(step, WatchEvent::Same { .. })) {
                 let sessions = set.values().cloned().collect();
-                views.entry(account).or_default().push(View { op: index, done, version: held.version, sessions });
+                views.entry(account).or_default().push(View { op: index, done, version: watcher.version, sessions });
             }
         }
     }
@@ -71,43 +71,43 @@ impl Watcher {
         }
     }
 
-    fn take(&mut self, step: &Told) -> Result<(), String> {
-        let (had, version) = (self.version, step.set_version());
+    fn apply(&mut self, step: &WatchEvent) -> Result<(), String> {
+        let (previous, version) = (self.version, step.set_version());
         // A resumed watch may repeat the deletion.
-        if self.is_over && matches!(step, Told::Deleted { .. }) && version == had {
+        if self.is_deleted && matches!(step, WatchEvent::Deleted { .. }) && version == previous {
             return Ok(());
         }
-        if self.is_over {
+        if self.is_deleted {
             return Err(format!("version {version} arrived after the account was deleted"));
         }
         match step {
-            Told::Snapshot { sessions, .. } => {
+            WatchEvent::Snapshot { sessions, .. } => {
                 self.version = version;
                 self.set = Some(sessions.iter().map(|member| (member.id.clone(), member.clone())).collect());
             }
-            Told::Change { added, ended, .. } => {
+            WatchEvent::Change { added, ended, .. } => {
                 self.version = version;
-                if version != had.saturating_add(1) {
+                if version != previous.saturating_add(1) {
                     self.set = None;
-                    return Err(format!("version {version} arrived after version {had}"));
+                    return Err(format!("version {version} arrived after version {previous}"));
                 }
-                return self.fold(added, ended);
+                return self.apply_change(added, ended);
             }
-            Told::Same { .. } if version != had => {
-                return Err(format!("heartbeat reports version {version}, but the last delivered version was {had}"));
+            WatchEvent::Same { .. } if version != previous => {
+                return Err(format!("heartbeat reports version {version}, but the last delivered version was {previous}"));
             }
-            Told::Same { .. } => {}
-            Told::Deleted { .. } => {
-                (self.version, self.set, self.is_over) = (version, Some(BTreeMap::new()), true);
+            WatchEvent::Same { .. } => {}
+            WatchEvent::Deleted { .. } => {
+                (self.version, self.set, self.is_deleted) = (version, Some(BTreeMap::new()), true);
             }
         }
-        if version < had {
-            return Err(format!("version {version} arrived after version {had}"));
+        if version < previous {
+            return Err(format!("version {version} arrived after version {previous}"));
         }
         Ok(())
     }
 
-    fn fold(&mut self, added: &[Member], ended: &[Tombstone]) -> Result<(), String> {
+    fn apply_change(&mut self, added: &[SetMember], ended: &[Tombstone]) -> Result<(), String> {
         let version = self.version;
         if let Some(other) = ended.iter().find(|t| t.set_version != version && !t.is_stub()) {
             return Err(format!(

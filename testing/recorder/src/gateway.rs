@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use kindred_check::{Answer, Operation, Pending, Recorder};
+use kindred_check::{Answer, Operation, PendingCall, Recorder};
 use kindred_client::Client;
 use kindred_client::gateway::{Gateway, Verdict};
-use kindred_client::revocations::{Feed, News};
+use kindred_client::revocations::{Feed, FeedEvent};
 use kindred_core::id::{AccountId, SessionId};
 
 use crate::{Token, record};
@@ -13,17 +13,17 @@ use crate::{Token, record};
 /// A gateway that verifies tokens locally, and its name in the history. A gateway that restarts without its state must
 /// get a new name.
 #[derive(Clone)]
-pub struct Edge {
-    pub who: String,
+pub struct RecordingGateway {
+    pub actor: String,
     pub gateway: Gateway,
 }
 
-impl Edge {
+impl RecordingGateway {
     /// Checks a token of this session and records the verdict.
-    pub fn check(&self, recorder: &Recorder, (of, target): (&AccountId, SessionId), token: &Token) -> Verdict {
-        let (account, session) = (of.to_string(), target.to_string());
+    pub fn check(&self, recorder: &Recorder, (account_id, target): (&AccountId, SessionId), token: &Token) -> Verdict {
+        let (account, session) = (account_id.to_string(), target.to_string());
         let op = Operation::Check { account, session, token: token.name().to_owned() };
-        let pending = recorder.call(&self.who, op);
+        let pending = recorder.call(&self.actor, op);
         let verdict = self.gateway.check(&token.jwt);
         recorder.ok(pending, record::checked(&verdict));
         verdict
@@ -31,17 +31,17 @@ impl Edge {
 }
 
 /// A subscriber of the revocation feed that records the ended sessions it receives.
-pub struct Follower<'a> {
+pub struct FeedFollower<'a> {
     recorder: &'a Recorder,
-    who: &'a str,
+    actor: &'a str,
     feed: Feed,
-    waiting: Option<Pending>,
+    pending: Option<PendingCall>,
 }
 
-impl<'a> Follower<'a> {
+impl<'a> FeedFollower<'a> {
     /// Subscribes to all shards from the beginning.
-    pub fn new(recorder: &'a Recorder, who: &'a str, client: &Client) -> Self {
-        Self { recorder, who, feed: Feed::follow(client, BTreeMap::new()), waiting: None }
+    pub fn new(recorder: &'a Recorder, actor: &'a str, client: &Client) -> Self {
+        Self { recorder, actor, feed: Feed::follow(client, BTreeMap::new()), pending: None }
     }
 
     /// Resumes from the current positions through another client.
@@ -50,18 +50,18 @@ impl<'a> Follower<'a> {
     }
 
     /// Waits for the next event and marks it as applied. Cancel-safe.
-    pub async fn next(&mut self) -> News {
-        if self.waiting.is_none() {
-            self.waiting = Some(self.recorder.call(self.who, Operation::Revocations));
+    pub async fn next(&mut self) -> FeedEvent {
+        if self.pending.is_none() {
+            self.pending = Some(self.recorder.call(self.actor, Operation::Revocations));
         }
-        let news = self.feed.next().await;
+        let event = self.feed.next().await;
         // Events without an ended session are not recorded.
-        if let Some(told) = record::revoked(&news).filter(|told: &Answer| !told.tombstones.is_empty())
-            && let Some(pending) = self.waiting.take()
+        if let Some(answer) = record::revoked(&event).filter(|answer: &Answer| !answer.tombstones.is_empty())
+            && let Some(pending) = self.pending.take()
         {
-            self.recorder.ok(pending, told);
+            self.recorder.ok(pending, answer);
         }
         self.feed.applied();
-        news
+        event
     }
 }

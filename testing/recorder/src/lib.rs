@@ -27,9 +27,9 @@ use kindred_client::Error;
 use kindred_wire::reason::Retry;
 use kindred_wire::status::{LOST_REGION, metadata, tombstone};
 
-pub use ask::Ask;
-pub use gateway::{Edge, Follower};
-pub use pairing::{Asked, Shown, told_end};
+pub use ask::RecordingClient;
+pub use gateway::{RecordingGateway, FeedFollower};
+pub use pairing::{PreparedApproval, DisplayedTicket, ticket_outcome};
 pub use tokens::Token;
 pub use watch::Watcher;
 
@@ -38,8 +38,8 @@ pub use watch::Watcher;
 pub fn refusal(error: &Error) -> Option<Refusal> {
     let reason = error.reason()?;
     // The outcome of a ticket is unknown while its region is unreachable.
-    let is_lost = error.status().is_some_and(|status| metadata(status).contains_key(LOST_REGION));
-    if is_lost || matches!(reason.retry(), Retry::After | Retry::SameRequestId) {
+    let is_region_unreachable = error.status().is_some_and(|status| metadata(status).contains_key(LOST_REGION));
+    if is_region_unreachable || matches!(reason.retry(), Retry::After | Retry::SameRequestId) {
         return None;
     }
     let tombstone = error.status().and_then(tombstone).map(|t| record::tombstone(&t));
@@ -55,11 +55,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_refusal_without_any_effect_is_recorded_as_one() {
-        let of = |failure: Failure| refusal(&Error::from(tonic::Status::from(failure)));
-        assert_eq!(of(Failure::new(Reason::OutcomeUnknown)), None);
-        assert_eq!(of(Failure::new(Reason::ShardUnavailable)), None);
+    fn only_errors_without_effect_are_refusals() {
+        let refusal_of = |failure: Failure| refusal(&Error::from(tonic::Status::from(failure)));
+        assert_eq!(refusal_of(Failure::new(Reason::OutcomeUnknown)), None);
+        assert_eq!(refusal_of(Failure::new(Reason::ShardUnavailable)), None);
         assert_eq!(refusal(&Error::from(tonic::Status::unavailable("broken pipe"))), None);
-        assert_eq!(of(Failure::new(Reason::TicketExpired)).unwrap().reason, "TICKET_EXPIRED");
+        assert_eq!(refusal_of(Failure::new(Reason::TicketExpired)).unwrap().reason, "TICKET_EXPIRED");
     }
 }

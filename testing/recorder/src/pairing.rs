@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kindred_check::{Answer, Operation};
 use kindred_client::watch::TicketWatch;
-use kindred_client::{Device, Error, Member, Qr};
+use kindred_client::{Device, Error, LinkedDevice, Qr};
 use kindred_core::code::Code;
 use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, TicketId};
 use kindred_core::model::{Receipt, Requester};
@@ -15,11 +15,11 @@ use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use tonic::Status;
 
-use crate::{Ask, record};
+use crate::{RecordingClient, record};
 
 /// An open ticket and the companion that displays its QR code.
 #[derive(Clone)]
-pub struct Shown {
+pub struct DisplayedTicket {
     /// The companion's name in the history.
     pub name: String,
     pub device: Device,
@@ -29,7 +29,7 @@ pub struct Shown {
 
 /// A signed approval request, with the fields that the history records. It can be sent any number of times.
 #[derive(Clone)]
-pub struct Asked {
+pub struct PreparedApproval {
     pub account: AccountId,
     pub ticket: TicketId,
     /// The companion's key.
@@ -40,7 +40,7 @@ pub struct Asked {
     pub message: pairing::ApproveTicketRequest,
 }
 
-impl Ask<'_> {
+impl RecordingClient<'_> {
     pub async fn open(
         self,
         device: &Device,
@@ -55,22 +55,22 @@ impl Ask<'_> {
     pub async fn open_code(
         self,
         device: &Device,
-        (of, requester): (&AccountId, &Requester),
+        (account_id, requester): (&AccountId, &Requester),
         request: RequestId,
     ) -> Result<pairing::OpenTicketReply, Error> {
-        let op = Operation::OpenCode { device_key: device.key().to_string(), account: of.to_string() };
-        self.attempt(op, self.client.open_code(device, requester, of, request), record::opened).await
+        let op = Operation::OpenCode { device_key: device.key().to_string(), account: account_id.to_string() };
+        self.attempt(op, self.client.open_code(device, requester, account_id, request), record::opened).await
     }
 
     /// Submits a typed code. Set `wrong` if no companion was given this code for the account.
     pub async fn scan_code(
         self,
-        by: &Member,
+        signer: &LinkedDevice,
         (code, wrong): (&Code, bool),
         request: RequestId,
-    ) -> Result<(Member, pairing::ScanTicketReply), Error> {
-        let op = Operation::ScanCode { account: by.account.to_string(), wrong };
-        let mut member = by.clone();
+    ) -> Result<(LinkedDevice, pairing::ScanTicketReply), Error> {
+        let op = Operation::ScanCode { account: signer.account.to_string(), wrong };
+        let mut member = signer.clone();
         let call = async {
             let reply = self.client.scan_code(&mut member, code, request).await?;
             Ok((member, reply))
@@ -81,12 +81,12 @@ impl Ask<'_> {
     /// Scans a ticket. Also returns the scanning device, whose `auth_epoch` may have advanced.
     pub async fn scan(
         self,
-        by: &Member,
+        signer: &LinkedDevice,
         (ticket, reference): (&TicketId, &[u8]),
         request: RequestId,
-    ) -> Result<(Member, pairing::ScanTicketReply), Error> {
-        let op = Operation::Scan { account: by.account.to_string(), ticket: ticket.to_string() };
-        let mut member = by.clone();
+    ) -> Result<(LinkedDevice, pairing::ScanTicketReply), Error> {
+        let op = Operation::Scan { account: signer.account.to_string(), ticket: ticket.to_string() };
+        let mut member = signer.clone();
         let call = async {
             let reply = self.client.scan(&mut member, reference, request).await?;
             Ok((member, reply))
@@ -94,15 +94,15 @@ impl Ask<'_> {
         self.attempt(op, call, |(_, reply)| record::scanned(reply)).await
     }
 
-    pub async fn approve(self, asked: &Asked) -> Result<Receipt, Error> {
+    pub async fn approve(self, approval: &PreparedApproval) -> Result<Receipt, Error> {
         let op = Operation::Approve {
-            account: asked.account.to_string(),
-            ticket: asked.ticket.to_string(),
-            device_key: asked.device_key.to_string(),
-            request: asked.request.to_string(),
-            replaces: asked.replaces.map(|session| session.to_string()),
+            account: approval.account.to_string(),
+            ticket: approval.ticket.to_string(),
+            device_key: approval.device_key.to_string(),
+            request: approval.request.to_string(),
+            replaces: approval.replaces.map(|session| session.to_string()),
         };
-        self.attempt(op, self.client.send_approval(asked.message.clone()), record::receipt).await
+        self.attempt(op, self.client.send_approval(approval.message.clone()), record::receipt).await
     }
 
     /// Watches a ticket as its companion until it is linked or refused, or the timeout expires.
@@ -110,7 +110,7 @@ impl Ask<'_> {
         self,
         (device, ticket): (&Device, &TicketId),
         request: RequestId,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<(AccountId, Receipt), Error> {
         let op = Operation::WatchLinked { ticket: ticket.to_string(), device_key: device.key().to_string() };
         let answer = |(account, receipt): &(AccountId, Receipt)| Answer {
@@ -118,21 +118,21 @@ impl Ask<'_> {
             ..record::receipt(receipt)
         };
         let watch = self.client.watch_ticket_as(device, ticket, request);
-        let followed = async {
-            let told = tokio::time::timeout(within, told_end(watch)).await;
-            told.unwrap_or_else(|_| Err(Error::from(Status::deadline_exceeded("timed out waiting for the ticket's outcome"))))
+        let watching = async {
+            let outcome = tokio::time::timeout(timeout, ticket_outcome(watch)).await;
+            outcome.unwrap_or_else(|_| Err(Error::from(Status::deadline_exceeded("timed out waiting for the ticket's outcome"))))
         };
-        self.attempt(op, followed, answer).await
+        self.attempt(op, watching, answer).await
     }
 
     pub async fn deny(
         self,
-        by: &Member,
+        signer: &LinkedDevice,
         ticket: &TicketId,
         request: RequestId,
     ) -> Result<pairing::DenyTicketReply, Error> {
-        let op = Operation::Deny { account: by.account.to_string(), ticket: ticket.to_string() };
-        self.attempt(op, self.client.deny(by, ticket, request), |_| Answer::default()).await
+        let op = Operation::Deny { account: signer.account.to_string(), ticket: ticket.to_string() };
+        self.attempt(op, self.client.deny(signer, ticket, request), |_| Answer::default()).await
     }
 
     /// Cancels a ticket as its companion. The reply may report that the ticket is already linked.
@@ -148,12 +148,12 @@ impl Ask<'_> {
 }
 
 /// Follows a ticket watch to its end. Returns the receipt, or the ticket's refusal as an error.
-pub async fn told_end(mut watch: TicketWatch) -> Result<(AccountId, Receipt), Error> {
+pub async fn ticket_outcome(mut watch: TicketWatch) -> Result<(AccountId, Receipt), Error> {
     while let Some(pairing::WatchTicketReply { event, .. }) = watch.next().await? {
         match event {
             Some(Event::Linked(linked)) => {
                 let account = convert::account_id(&linked.account, "account")?;
-                return Ok((account, convert::receipt_in(linked.receipt)?));
+                return Ok((account, convert::decode_receipt(linked.receipt)?));
             }
             Some(Event::Refused(refusal)) => {
                 let reason = Reason::from_name(refusal.reason().as_str_name()).ok_or(Invalid("reason"))?;

@@ -1,8 +1,8 @@
 //! Converts API replies to history answers.
 
-use kindred_check::{Answer, Member, Tombstone, Verdict};
+use kindred_check::{Answer, SetMember, Tombstone, Verdict};
 use kindred_client::gateway;
-use kindred_client::revocations::{Ended, News};
+use kindred_client::revocations::{EndedSession, FeedEvent};
 use kindred_core::id::{SessionId, hex};
 use kindred_core::model::Receipt;
 use kindred_wire::pb::account::v1::{RegisterReply, ReplacePrimaryReply};
@@ -35,7 +35,7 @@ pub fn scanned(reply: &pairing::ScanTicketReply) -> Answer {
 
 /// Records the session set as it is after the link.
 pub fn receipt(receipt: &Receipt) -> Answer {
-    let after = receipt.sessions_after.iter().map(|id| Member { id: id.to_string(), seq: None }).collect();
+    let after = receipt.sessions_after.iter().map(|id| SetMember { id: id.to_string(), seq: None }).collect();
     Answer {
         session: Some(receipt.session.to_string()),
         seq: Some(receipt.seq),
@@ -47,7 +47,7 @@ pub fn receipt(receipt: &Receipt) -> Answer {
 }
 
 pub fn listed(reply: &session::ListSessionsReply) -> Answer {
-    let member = |s: &session::SessionRecord| Member { id: hex(&s.session), seq: Some(s.seq) };
+    let member = |s: &session::SessionRecord| SetMember { id: hex(&s.session), seq: Some(s.seq) };
     Answer {
         sessions: Some(reply.sessions.iter().map(member).collect()),
         set_version: Some(reply.set_version),
@@ -101,10 +101,10 @@ pub fn checked(verdict: &gateway::Verdict) -> Answer {
 }
 
 /// Converts a feed event that carries ended sessions. Returns `None` for other events.
-pub fn revoked(news: &News) -> Option<Answer> {
-    let (News::Ended { shard, sessions, .. } | News::Snapshot { shard, sessions, .. }) = news else { return None };
-    let of = |ended: &Ended| stub(&ended.session, ended.reason, ended.log_index);
-    let (tombstones, snapshot) = (sessions.iter().map(of).collect(), matches!(news, News::Snapshot { .. }));
+pub fn revoked(event: &FeedEvent) -> Option<Answer> {
+    let (FeedEvent::Ended { shard, sessions, .. } | FeedEvent::Snapshot { shard, sessions, .. }) = event else { return None };
+    let to_stub = |ended: &EndedSession| stub(&ended.session, ended.reason, ended.log_index);
+    let (tombstones, snapshot) = (sessions.iter().map(to_stub).collect(), matches!(event, FeedEvent::Snapshot { .. }));
     Some(Answer { shard: Some(*shard), tombstones, snapshot, ..Answer::default() })
 }
 
@@ -154,13 +154,13 @@ pub fn explained(reply: &session::WhySignedOutReply) -> Answer {
     Answer { tombstones: ended.into_iter().collect(), ..Answer::default() }
 }
 
-pub fn tombstone(told: &session::Tombstone) -> Tombstone {
+pub fn tombstone(source: &session::Tombstone) -> Tombstone {
     Tombstone {
-        session: told.session.as_ref().map(|s| hex(&s.session)).unwrap_or_default(),
-        reason: told.reason().as_str_name().to_owned(),
-        command: hex(&told.command),
-        log_index: told.log_index,
-        set_version: told.set_version,
+        session: source.session.as_ref().map(|s| hex(&s.session)).unwrap_or_default(),
+        reason: source.reason().as_str_name().to_owned(),
+        command: hex(&source.command),
+        log_index: source.log_index,
+        set_version: source.set_version,
     }
 }
 
@@ -169,26 +169,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_doubt_is_no_verdict_about_the_session_and_no_version() {
+    fn empty_reply_is_undetermined_without_a_version() {
         let answer = validated(&session::ValidateReply::default());
         assert_eq!((answer.verdict, answer.set_version), (Some(Verdict::Undetermined), None));
     }
 
     #[test]
-    fn what_a_gateway_says_is_recorded_with_what_it_has_of_the_proof() {
+    fn gateway_sign_out_is_recorded_with_a_stub() {
         let (session, reason) = (SessionId([7; 16]), session::EndReason::SelfLogout);
         let out = gateway::SignedOut { session, seq: 2, reason, log_index: 5 };
         let answer = checked(&gateway::Verdict::SignedOut(out));
         assert_eq!((answer.verdict, answer.problem), (Some(Verdict::SignedOut), None));
         assert!(answer.tombstones[0].is_stub() && answer.tombstones[0].log_index == 5);
-        let ended = Ended { session, seq: 2, reason, log_index: 5, keep_ms: 1 };
-        let told = revoked(&News::Snapshot { shard: 100, sessions: vec![ended], position: None });
-        assert!(told.is_some_and(|told| told.snapshot && told.tombstones == answer.tombstones));
-        assert_eq!(revoked(&News::Alive { shard: 100, age_ms: 0, key_set_version: 0 }), None);
+        let ended = EndedSession { session, seq: 2, reason, log_index: 5, keep_ms: 1 };
+        let source = revoked(&FeedEvent::Snapshot { shard: 100, sessions: vec![ended], position: None });
+        assert!(source.is_some_and(|source| source.snapshot && source.tombstones == answer.tombstones));
+        assert_eq!(revoked(&FeedEvent::Alive { shard: 100, age_ms: 0, key_set_version: 0 }), None);
     }
 
     #[test]
-    fn a_sign_out_is_recorded_with_its_proof() {
+    fn sign_out_is_recorded_with_its_tombstone() {
         let proof = session::Tombstone {
             session: Some(session::SessionRecord { session: vec![7; 16].into(), ..Default::default() }),
             reason: session::EndReason::SelfLogout.into(),

@@ -1,12 +1,12 @@
 //! Recorded calls for tokens and region keys.
 
 use kindred_check::{Answer, Level, Operation};
-use kindred_client::{Error, Member};
+use kindred_client::{Error, LinkedDevice};
 use kindred_core::id::{AccountId, RequestId, SessionId};
 use kindred_wire::pb::session::v1 as session;
-use kindred_wire::token::{Audience, key_named};
+use kindred_wire::token::{Audience, unverified_kid};
 
-use crate::{Ask, record};
+use crate::{RecordingClient, record};
 
 /// A token and its name in the history.
 #[derive(Clone, Debug)]
@@ -19,9 +19,9 @@ pub struct Token {
 }
 
 impl Token {
-    fn read(jwt: &str) -> Option<Self> {
+    fn parse(jwt: &str) -> Option<Self> {
         let (_, signature) = jwt.rsplit_once('.')?;
-        let (key, name) = (key_named(jwt)?, signature.get(..22)?.to_owned());
+        let (key, name) = (unverified_kid(jwt)?, signature.get(..22)?.to_owned());
         Some(Self { jwt: jwt.to_owned(), name, key })
     }
 
@@ -32,10 +32,10 @@ impl Token {
     /// Forges a token with these claims and this signature under the header of `other`, which names another key.
     /// Returns `None` if the headers are equal.
     #[must_use]
-    pub fn under(&self, other: &Self) -> Option<Self> {
+    pub fn with_header_of(&self, other: &Self) -> Option<Self> {
         let (_, rest) = self.jwt.split_once('.')?;
-        let (head, _) = other.jwt.split_once('.')?;
-        let jwt = format!("{head}.{rest}");
+        let (header, _) = other.jwt.split_once('.')?;
+        let jwt = format!("{header}.{rest}");
         (jwt != self.jwt).then(|| Self {
             jwt,
             name: format!("{} under {}", self.name, other.key),
@@ -44,13 +44,13 @@ impl Token {
     }
 }
 
-impl Ask<'_> {
+impl RecordingClient<'_> {
     /// Renews the signer's token. Returns `None` if the new token cannot be parsed.
-    pub async fn renew(self, by: &Member, request: RequestId) -> Result<Option<Token>, Error> {
-        let op = Operation::Renew { account: by.account.to_string(), session: by.session.to_string() };
+    pub async fn renew(self, signer: &LinkedDevice, request: RequestId) -> Result<Option<Token>, Error> {
+        let op = Operation::Renew { account: signer.account.to_string(), session: signer.session.to_string() };
         let call = async {
-            let reply = self.client.renew_token(by, Audience::Edge, || 0, request).await?;
-            Ok(Token::read(&reply.token.unwrap_or_default().jwt))
+            let reply = self.client.renew_token(signer, Audience::Edge, || 0, request).await?;
+            Ok(Token::parse(&reply.token.unwrap_or_default().jwt))
         };
         let answer = |token: &Option<Token>| Answer {
             token: token.as_ref().map(|token| token.name.clone()),
@@ -61,14 +61,14 @@ impl Ask<'_> {
     }
 
     /// Validates a token at a node, linearizably.
-    pub async fn judge(
+    pub async fn validate_token(
         self,
-        (of, target): (&AccountId, SessionId),
+        (account_id, target): (&AccountId, SessionId),
         token: &Token,
     ) -> Result<session::ValidateReply, Error> {
         let request = session::ValidateRequest { token: token.jwt.clone(), ..session::ValidateRequest::default() };
         let op = Operation::Validate {
-            account: of.to_string(),
+            account: account_id.to_string(),
             session: target.to_string(),
             level: Level::Linearizable,
             token: Some(token.name.clone()),
@@ -77,7 +77,7 @@ impl Ask<'_> {
     }
 
     /// Rotates a region's signing key immediately or, with `retires`, retires the key.
-    pub async fn turn_key(self, key: &str, retires: bool) -> Result<(), Error> {
+    pub async fn rotate_region_key(self, key: &str, retires: bool) -> Result<(), Error> {
         let op = Operation::TurnKey { key: key.to_owned(), retires };
         let call = async {
             match retires {

@@ -2,13 +2,13 @@
 
 use futures::StreamExt as _;
 use http::uri::PathAndQuery;
-use kindred_client::{Approve, Client, Device, Member};
+use kindred_client::{Approve, Client, Device, LinkedDevice};
 use kindred_core::arguments;
 use kindred_core::id::{AccountId, RequestId, SessionId, TicketId};
 use kindred_core::limits::ENVELOPE_BYTES_MAX;
 use kindred_core::model::Requester;
-use kindred_tests::people::{Shown, about};
-use kindred_tests::{Cluster, Options, People, REGIONS, SOON, eventually, story};
+use kindred_tests::people::{PendingTicket, device_info};
+use kindred_tests::{Cluster, Options, TestUsers, REGIONS, WAIT_TIMEOUT, eventually, run_test};
 use kindred_wire::convert::{self, raw};
 use kindred_wire::net::channel;
 use kindred_wire::pb::account::v1::account_client::AccountClient;
@@ -29,7 +29,7 @@ use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse
 
 #[tokio::test]
 async fn health_and_reflection_are_served() {
-    story(async {
+    run_test(async {
         let cluster = Cluster::start(Options::default()).await.unwrap();
         for node in &cluster.nodes {
             let channel = channel(cluster.net.clone(), &node.gateway).unwrap();
@@ -61,26 +61,26 @@ async fn health_and_reflection_are_served() {
 async fn reflect(channel: &Channel, message: MessageRequest) -> MessageResponse {
     let request = ServerReflectionRequest { host: String::new(), message_request: Some(message) };
     let mut client = ServerReflectionClient::new(channel.clone());
-    let mut answers = client.server_reflection_info(tokio_stream::once(request)).await.unwrap().into_inner();
-    let answer: ServerReflectionResponse = answers.next().await.unwrap().unwrap();
-    answer.message_response.unwrap()
+    let mut responses = client.server_reflection_info(tokio_stream::once(request)).await.unwrap().into_inner();
+    let response: ServerReflectionResponse = responses.next().await.unwrap().unwrap();
+    response.message_response.unwrap()
 }
 
 #[tokio::test]
 async fn every_refusal_carries_error_info() {
-    story(async {
+    run_test(async {
         let mut cluster = Cluster::start(Options::default()).await.unwrap();
         let world = World::new(&cluster).await;
         let before = world.client.sessions(&world.phone.account, "").await.unwrap();
 
         let mut problems = Vec::new();
-        for row in [out_of_bounds(&world), by_others(&world), unknown(&world).await].into_iter().flatten() {
-            let Row { what, call, code, reason, field } = row;
-            let status = call.refusal(what, &world).await;
-            let seen = status.as_ref().map(|status| (status.code(), Reason::of(status)));
-            let named = status.as_ref().and_then(|status| metadata(status).get("field").cloned());
-            if seen != Some((code, Some(reason))) || (!field.is_empty() && named.as_deref() != Some(field)) {
-                problems.push(format!("{what}: {seen:?} (field {named:?}), not {code:?} {reason:?} (field `{field}`)"));
+        for case in [malformed_requests(&world), unauthorized_requests(&world), unknown_targets(&world).await].into_iter().flatten() {
+            let Case { name, call, code, reason, field } = case;
+            let status = call.refusal(name, &world).await;
+            let actual = status.as_ref().map(|status| (status.code(), Reason::of(status)));
+            let actual_field = status.as_ref().and_then(|status| metadata(status).get("field").cloned());
+            if actual != Some((code, Some(reason))) || (!field.is_empty() && actual_field.as_deref() != Some(field)) {
+                problems.push(format!("{name}: {actual:?} (field {actual_field:?}), not {code:?} {reason:?} (field `{field}`)"));
             }
         }
         assert!(problems.is_empty(), "\n  {}\n", problems.join("\n  "));
@@ -94,15 +94,15 @@ async fn every_refusal_carries_error_info() {
             assert_eq!(node.check_health().await, Ok(()), "{}", node.name);
         }
         // The ticket that many of the refused calls targeted is still usable.
-        let receipt = world.client.approve(&world.phone, &world.shown.approve().unwrap(), world.people.request()).await;
+        let receipt = world.client.approve(&world.phone, &world.pending.approve().unwrap(), world.users.request_id()).await;
         assert_eq!(receipt.unwrap().version_before, before.set_version);
     })
     .await;
 }
 
 /// A call and the error that it must return.
-struct Row {
-    what: &'static str,
+struct Case {
+    name: &'static str,
     call: Call,
     code: Code,
     reason: Reason,
@@ -110,12 +110,12 @@ struct Row {
     field: &'static str,
 }
 
-fn row(what: &'static str, call: impl Into<Call>, reason: Reason) -> Row {
-    Row { what, call: call.into(), code: reason.code(), reason, field: "" }
+fn case(name: &'static str, call: impl Into<Call>, reason: Reason) -> Case {
+    Case { name, call: call.into(), code: reason.code(), reason, field: "" }
 }
 
-fn invalid(what: &'static str, call: impl Into<Call>, field: &'static str) -> Row {
-    Row { field, ..row(what, call, Reason::InvalidRequest) }
+fn invalid(name: &'static str, call: impl Into<Call>, field: &'static str) -> Case {
+    Case { field, ..case(name, call, Reason::InvalidRequest) }
 }
 
 macro_rules! calls {
@@ -168,48 +168,48 @@ calls! {
 
 impl Call {
     /// Returns the call's error, or `None` if it succeeded. Retries while the shard is unavailable.
-    async fn refusal(&self, what: &str, world: &World) -> Option<Status> {
-        let answer = eventually(what, SOON, async || match self.send(world).await.err() {
+    async fn refusal(&self, name: &str, world: &World) -> Option<Status> {
+        let response = eventually(name, WAIT_TIMEOUT, async || match self.send(world).await.err() {
             Some(status) if status.code() == Code::Unavailable => Err(status.to_string()),
             status => Ok(status),
         });
-        answer.await.unwrap()
+        response.await.unwrap()
     }
 }
 
 /// An account with companions, and a ticket that its primary has scanned.
 struct World {
-    people: People,
+    users: TestUsers,
     client: Client,
     channel: Channel,
-    phone: Member,
-    companion: Member,
-    sibling: Member,
-    unlinked: Member,
-    shown: Shown,
+    phone: LinkedDevice,
+    companion: LinkedDevice,
+    sibling: LinkedDevice,
+    unlinked: LinkedDevice,
+    pending: PendingTicket,
     /// Id of the completed request that set the limit to 5.
-    done: RequestId,
+    used_request_id: RequestId,
 }
 
 impl World {
     async fn new(cluster: &Cluster) -> Self {
         let client = cluster.client(&[0, 1, 2]).unwrap();
-        let people = People::new(&client).await.unwrap();
-        let mut phone = people.register(&client, "ann", REGIONS[0]).await.unwrap();
-        let companion = people.link(&mut phone, &client, &client).await.unwrap().member;
-        let sibling = people.link(&mut phone, &client, &client).await.unwrap().member;
-        let unlinked = people.link(&mut phone, &client, &client).await.unwrap().member;
-        client.unlink(&phone, &unlinked.session, people.request()).await.unwrap();
-        let done = people.request();
-        client.set_limit(&phone, 5, done).await.unwrap();
+        let users = TestUsers::new(&client).await.unwrap();
+        let mut phone = users.register(&client, "ann", REGIONS[0]).await.unwrap();
+        let companion = users.link(&mut phone, &client, &client).await.unwrap().companion;
+        let sibling = users.link(&mut phone, &client, &client).await.unwrap().companion;
+        let unlinked = users.link(&mut phone, &client, &client).await.unwrap().companion;
+        client.unlink(&phone, &unlinked.session, users.request_id()).await.unwrap();
+        let used_request_id = users.request_id();
+        client.set_limit(&phone, 5, used_request_id).await.unwrap();
         // These calls are refused, but give each device a nonce for signing the raw requests.
-        for member in [&companion, &unlinked] {
-            client.unlink(member, &phone.session, people.request()).await.unwrap_err();
+        for signer in [&companion, &unlinked] {
+            client.unlink(signer, &phone.session, users.request_id()).await.unwrap_err();
         }
-        let shown = people.open(&client).await.unwrap();
-        client.scan(&mut phone, &shown.qr.reference, people.request()).await.unwrap();
+        let pending = users.open(&client).await.unwrap();
+        client.scan(&mut phone, &pending.qr.reference, users.request_id()).await.unwrap();
         let channel = channel(cluster.net.clone(), &cluster.nodes[0].gateway).unwrap();
-        Self { people, client, channel, phone, companion, sibling, unlinked, shown, done }
+        Self { users, client, channel, phone, companion, sibling, unlinked, pending, used_request_id }
     }
 
     fn accounts(&self) -> AccountClient<Channel> {
@@ -228,59 +228,59 @@ impl World {
         raw(self.phone.account.as_bytes())
     }
 
-    fn approval(&self, shown: &Shown) -> pairing::ApproveTicketRequest {
-        self.client.approval(&self.phone, &shown.approve().unwrap(), self.people.request())
+    fn approval(&self, pending: &PendingTicket) -> pairing::ApproveTicketRequest {
+        self.client.approval(&self.phone, &pending.approve().unwrap(), self.users.request_id())
     }
 
     fn scan(&self, reference: &[u8]) -> pairing::ScanTicketRequest {
-        let proof = Some(self.phone.sign_scan(self.people.request(), reference));
+        let proof = Some(self.phone.sign_scan(self.users.request_id(), reference));
         pairing::ScanTicketRequest { proof, reference: raw(reference), ..pairing::ScanTicketRequest::default() }
     }
 
     /// An OpenTicket request whose device key is not the signer's.
-    fn opening(&self, signer: &Device) -> pairing::OpenTicketRequest {
+    fn open_ticket(&self, signer: &Device) -> pairing::OpenTicketRequest {
         let requester = Requester::default();
         pairing::OpenTicketRequest {
-            proof: Some(signer.sign_open(self.people.request(), &requester)),
-            device_key: raw(self.people.device().key().as_bytes()),
+            proof: Some(signer.sign_open(self.users.request_id(), &requester)),
+            device_key: raw(self.users.new_device().key().as_bytes()),
             requester: Some(convert::requester(&requester)),
             ..pairing::OpenTicketRequest::default()
         }
     }
 
     fn registration(&self, id: &AccountId, region: &str) -> account::RegisterRequest {
-        let (device, about) = (self.people.device(), about("phone"));
+        let (device, info) = (self.users.new_device(), device_info("phone"));
         account::RegisterRequest {
-            proof: Some(device.sign_register(self.people.request(), id, &about)),
+            proof: Some(device.sign_register(self.users.request_id(), id, &info)),
             account: raw(id.as_bytes()),
             device_key: raw(device.key().as_bytes()),
-            device: Some(convert::device(&about)),
+            device: Some(convert::device(&info)),
             home_region: region.to_owned(),
         }
     }
 
-    fn unlink(&self, member: &Member, target: &SessionId) -> session::UnlinkRequest {
-        let hash = arguments::unlink(&member.account, target);
-        let proof = Some(member.sign(arguments::METHOD_UNLINK, self.people.request(), &hash));
+    fn unlink(&self, signer: &LinkedDevice, target: &SessionId) -> session::UnlinkRequest {
+        let hash = arguments::unlink(&signer.account, target);
+        let proof = Some(signer.sign(arguments::METHOD_UNLINK, self.users.request_id(), &hash));
         session::UnlinkRequest { proof, session: raw(target.as_bytes()), ..session::UnlinkRequest::default() }
     }
 
     /// A ReplacePrimary request without a proof of possession.
     fn replacement(&self, keep_companions: Option<bool>) -> account::ReplacePrimaryRequest {
-        let (device, about) = (self.people.device(), about("phone"));
-        let hash = arguments::replace_primary(&self.phone.account, &device.key(), &about, true);
+        let (device, info) = (self.users.new_device(), device_info("phone"));
+        let hash = arguments::replace_primary(&self.phone.account, &device.key(), &info, true);
         account::ReplacePrimaryRequest {
-            proof: Some(self.phone.sign(arguments::METHOD_REPLACE_PRIMARY, self.people.request(), &hash)),
+            proof: Some(self.phone.sign(arguments::METHOD_REPLACE_PRIMARY, self.users.request_id(), &hash)),
             device_key: raw(device.key().as_bytes()),
-            device: Some(convert::device(&about)),
+            device: Some(convert::device(&info)),
             keep_companions,
             ..account::ReplacePrimaryRequest::default()
         }
     }
 
-    fn deletion(&self, member: &Member) -> account::DeleteRequest {
-        let hash = arguments::delete(&member.account);
-        let proof = Some(member.sign(arguments::METHOD_DELETE, self.people.request(), &hash));
+    fn deletion(&self, signer: &LinkedDevice) -> account::DeleteRequest {
+        let hash = arguments::delete(&signer.account);
+        let proof = Some(signer.sign(arguments::METHOD_DELETE, self.users.request_id(), &hash));
         account::DeleteRequest { proof, ..account::DeleteRequest::default() }
     }
 
@@ -299,27 +299,27 @@ impl World {
 }
 
 /// Requests with missing, malformed or oversized fields.
-fn out_of_bounds(world: &World) -> Vec<Row> {
+fn malformed_requests(world: &World) -> Vec<Case> {
     let validate = |account: &[u8], session: &[u8]| session::ValidateRequest {
         account: raw(account),
         session: raw(session),
         ..session::ValidateRequest::default()
     };
-    let nameless = session::WhySignedOutRequest { account: world.account(), ..Default::default() };
+    let no_session = session::WhySignedOutRequest { account: world.account(), ..Default::default() };
     let envelope = |length: usize| pairing::ApproveTicketRequest {
         envelope: vec![7; length].into(),
-        ..world.approval(&world.shown)
+        ..world.approval(&world.pending)
     };
-    let limit = |limit: u32| world.limit(limit, world.people.request());
+    let limit = |limit: u32| world.limit(limit, world.users.request_id());
     // Field 3 is a varint in ValidateRequest but bytes in this message.
-    let shapeless = session::SessionRecord { device_key: raw(&[1; 32]), ..session::SessionRecord::default() };
-    let stolen = Call::Path("/kindred.session.v1.Session/Steal", session::SessionRecord::default());
+    let wrong_type = session::SessionRecord { device_key: raw(&[1; 32]), ..session::SessionRecord::default() };
+    let unknown_method = Call::Path("/kindred.session.v1.Session/Steal", session::SessionRecord::default());
     vec![
         invalid("an empty Validate", validate(b"", b""), "account"),
         invalid("a session of 15 bytes", validate(b"ann", &[1; 15]), "session"),
         invalid("an account of 65 bytes", validate(&[b'a'; 65], &[1; 16]), "account"),
         invalid("an empty ListSessions", session::ListSessionsRequest::default(), "account"),
-        invalid("WhySignedOut without a session", nameless, "which"),
+        invalid("WhySignedOut without a session", no_session, "which"),
         invalid("an empty RotateDeviceKey", session::RotateDeviceKeyRequest::default(), "proof"),
         invalid("ReplacePrimary without keep_companions", world.replacement(None), "keep_companions"),
         invalid("ReplacePrimary without proof of possession", world.replacement(Some(true)), "possession"),
@@ -331,86 +331,86 @@ fn out_of_bounds(world: &World) -> Vec<Row> {
         invalid("a limit of 65", limit(65), "limit"),
         invalid("an envelope over 64 KiB", envelope(ENVELOPE_BYTES_MAX + 1), "envelope"),
         invalid("a message over 128 KiB", envelope(4 * ENVELOPE_BYTES_MAX), ""),
-        invalid("a body of the wrong type", Call::Path("/kindred.session.v1.Session/Validate", shapeless), ""),
-        Row { code: Code::Unimplemented, ..invalid("an unknown method", stolen, "") },
+        invalid("a body of the wrong type", Call::Path("/kindred.session.v1.Session/Validate", wrong_type), ""),
+        Case { code: Code::Unimplemented, ..invalid("an unknown method", unknown_method, "") },
     ]
 }
 
 /// Requests with the wrong signer, a signature over other arguments, or an unauthorized caller.
-fn by_others(world: &World) -> Vec<Row> {
-    let stranger = Member { device: world.people.device(), ..world.phone.clone() };
+fn unauthorized_requests(world: &World) -> Vec<Case> {
+    let wrong_key = LinkedDevice { device: world.users.new_device(), ..world.phone.clone() };
     let mut swapped = world.unlink(&world.phone, &world.companion.session);
     swapped.session = raw(world.phone.session.as_bytes());
-    let other_key = Approve { device_key: stranger.device.key(), ..world.shown.approve().unwrap() };
-    let other_key = world.client.approval(&world.phone, &other_key, world.people.request());
-    let mut other_envelope = world.approval(&world.shown);
+    let other_key = Approve { device_key: wrong_key.device.key(), ..world.pending.approve().unwrap() };
+    let other_key = world.client.approval(&world.phone, &other_key, world.users.request_id());
+    let mut other_envelope = world.approval(&world.pending);
     other_envelope.envelope = raw(b"another envelope");
-    let mut forged = world.approval(&world.shown);
+    let mut forged = world.approval(&world.pending);
     forged.approval.as_mut().unwrap().signature = raw(&[5; 64]);
-    let ticket = world.shown.qr.ticket().unwrap();
+    let ticket = world.pending.qr.ticket().unwrap();
     let cancelled = pairing::CancelTicketRequest {
-        proof: Some(stranger.device.sign_cancel(world.people.request(), &ticket)),
+        proof: Some(wrong_key.device.sign_cancel(world.users.request_id(), &ticket)),
         ticket: raw(ticket.as_bytes()),
     };
     let watched = pairing::WatchTicketRequest {
         ticket: raw(ticket.as_bytes()),
         access: Some(pairing::watch_ticket_request::Access::WatchSecret(raw(&[3; 32]))),
     };
-    let claimed = world.registration(&world.phone.account, REGIONS[1]);
+    let duplicate = world.registration(&world.phone.account, REGIONS[1]);
     vec![
-        row("an unlink without a proof", session::UnlinkRequest::default(), Reason::CallerNotAllowed),
-        row("UnlinkOthers without a proof", session::UnlinkOthersRequest::default(), Reason::CallerNotAllowed),
-        row("a pin without a proof", session::PinRequest::default(), Reason::CallerNotAllowed),
-        row("a replacement without a proof", account::ReplacePrimaryRequest::default(), Reason::CallerNotAllowed),
-        row("a deletion without a proof", account::DeleteRequest::default(), Reason::CallerNotAllowed),
-        row("a lock by a gateway", account::LockRequest::default(), Reason::CallerNotAllowed),
-        row("an unlock by a gateway", account::UnlockRequest::default(), Reason::CallerNotAllowed),
-        row("a deletion by a companion", world.deletion(&world.companion), Reason::CallerNotAllowed),
-        row("an unlink signed with the wrong key", world.unlink(&stranger, &world.companion.session), Reason::ProofInvalid),
-        row("an unlink with an altered target", swapped, Reason::ProofInvalid),
-        row("an approval of another key", other_key, Reason::ApprovalInvalid),
-        row("an approval with another envelope", other_envelope, Reason::ApprovalInvalid),
-        row("a forged approval", forged, Reason::ProofInvalid),
-        row("a ticket for another device's key", world.opening(&stranger.device), Reason::ProofInvalid),
-        row("a cancel signed with the wrong key", cancelled, Reason::ProofInvalid),
-        row("a watch with a wrong secret", watched, Reason::ProofInvalid),
-        row("registering an existing account", claimed, Reason::AccountExists),
-        row("an unlink by an ended session", world.unlink(&world.unlinked, &world.sibling.session), Reason::SignedOut),
-        row("an unlink by a quarantined session", world.unlink(&world.companion, &world.sibling.session), Reason::QuarantinedActor),
-        row("an unlink of the primary", world.unlink(&world.companion, &world.phone.session), Reason::CallerNotAllowed),
-        row("a reused request id", world.limit(6, world.done), Reason::RequestIdReused),
+        case("an unlink without a proof", session::UnlinkRequest::default(), Reason::CallerNotAllowed),
+        case("UnlinkOthers without a proof", session::UnlinkOthersRequest::default(), Reason::CallerNotAllowed),
+        case("a pin without a proof", session::PinRequest::default(), Reason::CallerNotAllowed),
+        case("a replacement without a proof", account::ReplacePrimaryRequest::default(), Reason::CallerNotAllowed),
+        case("a deletion without a proof", account::DeleteRequest::default(), Reason::CallerNotAllowed),
+        case("a lock by a gateway", account::LockRequest::default(), Reason::CallerNotAllowed),
+        case("an unlock by a gateway", account::UnlockRequest::default(), Reason::CallerNotAllowed),
+        case("a deletion by a companion", world.deletion(&world.companion), Reason::CallerNotAllowed),
+        case("an unlink signed with the wrong key", world.unlink(&wrong_key, &world.companion.session), Reason::ProofInvalid),
+        case("an unlink with an altered target", swapped, Reason::ProofInvalid),
+        case("an approval of another key", other_key, Reason::ApprovalInvalid),
+        case("an approval with another envelope", other_envelope, Reason::ApprovalInvalid),
+        case("a forged approval", forged, Reason::ProofInvalid),
+        case("a ticket for another device's key", world.open_ticket(&wrong_key.device), Reason::ProofInvalid),
+        case("a cancel signed with the wrong key", cancelled, Reason::ProofInvalid),
+        case("a watch with a wrong secret", watched, Reason::ProofInvalid),
+        case("registering an existing account", duplicate, Reason::AccountExists),
+        case("an unlink by an ended session", world.unlink(&world.unlinked, &world.sibling.session), Reason::SignedOut),
+        case("an unlink by a quarantined session", world.unlink(&world.companion, &world.sibling.session), Reason::QuarantinedActor),
+        case("an unlink of the primary", world.unlink(&world.companion, &world.phone.session), Reason::CallerNotAllowed),
+        case("a reused request id", world.limit(6, world.used_request_id), Reason::RequestIdReused),
     ]
 }
 
 /// Requests for accounts, sessions, tickets, regions and versions that do not exist.
-async fn unknown(world: &World) -> Vec<Row> {
-    let nobody = account::GetAccountRequest { account: raw(b"nobody"), home_region: String::new() };
+async fn unknown_targets(world: &World) -> Vec<Case> {
+    let unknown_account = account::GetAccountRequest { account: raw(b"nobody"), home_region: String::new() };
     let list = session::ListSessionsRequest { account: raw(b"nobody"), home_region: REGIONS[1].to_owned() };
-    let never = SessionId([8; 16]);
+    let unknown_session = SessionId([8; 16]);
     let why = session::WhySignedOutRequest {
         account: world.account(),
-        which: Some(session::why_signed_out_request::Which::Session(raw(never.as_bytes()))),
+        which: Some(session::why_signed_out_request::Which::Session(raw(unknown_session.as_bytes()))),
         home_region: String::new(),
     };
     let approval = |ticket: TicketId| {
-        let what = Approve { ticket, ..world.shown.approve().unwrap() };
-        world.client.approval(&world.phone, &what, world.people.request())
+        let name = Approve { ticket, ..world.pending.approve().unwrap() };
+        world.client.approval(&world.phone, &name, world.users.request_id())
     };
-    let mut unshown = world.shown.qr.reference.clone();
-    *unshown.last_mut().unwrap() ^= 1;
-    let unscanned = world.people.open(&world.client).await.unwrap();
-    let elsewhere = world.registration(&AccountId::new(b"ben").unwrap(), "atlantis");
+    let mut unissued = world.pending.qr.reference.clone();
+    *unissued.last_mut().unwrap() ^= 1;
+    let unscanned = world.users.open(&world.client).await.unwrap();
+    let unknown_region = world.registration(&AccountId::new(b"ben").unwrap(), "atlantis");
     let future = session::WatchAccountRequest { account: world.account(), from_set_version: 99, ..Default::default() };
     vec![
-        row("an unknown account", nobody, Reason::AccountNotFound),
-        row("listing an unknown account", list, Reason::AccountNotFound),
-        row("WhySignedOut for an unknown session", why, Reason::SessionUnknown),
-        row("an unlink of an unknown session", world.unlink(&world.phone, &never), Reason::SessionUnknown),
-        row("an approval of an unknown ticket", approval(TicketId([0; 16])), Reason::TicketNotFound),
-        row("a ticket of an unknown region", approval(TicketId([0xff; 16])), Reason::TicketNotFound),
-        row("a reference that was never issued", world.scan(&unshown), Reason::TicketNotFound),
-        row("an approval before the scan", world.approval(&unscanned), Reason::TicketNotReady),
-        invalid("an unknown home region", elsewhere, "home_region"),
-        row("a watch from a future version", future, Reason::SetVersionConflict),
+        case("an unknown account", unknown_account, Reason::AccountNotFound),
+        case("listing an unknown account", list, Reason::AccountNotFound),
+        case("WhySignedOut for an unknown session", why, Reason::SessionUnknown),
+        case("an unlink of an unknown session", world.unlink(&world.phone, &unknown_session), Reason::SessionUnknown),
+        case("an approval of an unknown ticket", approval(TicketId([0; 16])), Reason::TicketNotFound),
+        case("a ticket of an unknown region", approval(TicketId([0xff; 16])), Reason::TicketNotFound),
+        case("a reference that was never issued", world.scan(&unissued), Reason::TicketNotFound),
+        case("an approval before the scan", world.approval(&unscanned), Reason::TicketNotReady),
+        invalid("an unknown home region", unknown_region, "home_region"),
+        case("a watch from a future version", future, Reason::SetVersionConflict),
     ]
 }

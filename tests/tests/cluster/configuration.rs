@@ -6,16 +6,16 @@ use std::process::Output;
 const USAGE: i32 = 2;
 
 /// A directory with the keys and certificates for a valid configuration.
-struct Place {
+struct Fixture {
     dir: tempfile::TempDir,
 }
 
-impl Place {
+impl Fixture {
     fn new() -> Self {
         let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
         let run = |arguments: &[&str]| {
-            let ran = kindred_tests::kindred().unwrap().args(arguments).current_dir(dir.path()).output().unwrap();
-            assert!(ran.status.success(), "{arguments:?}: {ran:?}");
+            let output = kindred_tests::kindred().unwrap().args(arguments).current_dir(dir.path()).output().unwrap();
+            assert!(output.status.success(), "{arguments:?}: {output:?}");
         };
         run(&["keys", "new", "--regions", "eu", "--out", "keys"]);
         run(&["keys", "new", "--regions", "eu,us", "--out", "others"]);
@@ -24,7 +24,7 @@ impl Place {
         Self { dir }
     }
 
-    fn good(&self) -> String {
+    fn valid_config(&self) -> String {
         format!(
             "[node]\nname = \"a\"\nregion = \"eu\"\ndata_dir = {:?}\n\n[listen]\ngateway = \"127.0.0.1:0\"\n\
              node = \"127.0.0.1:0\"\noperations = \"127.0.0.1:0\"\n\n[cluster]\nregions = [\"eu\"]\n\
@@ -62,7 +62,7 @@ fn serve(file: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Outpu
 }
 
 /// (text to replace, replacement, text that the error must contain).
-const WRONG: &[(&str, &str, &str)] = &[
+const INVALID_EDITS: &[(&str, &str, &str)] = &[
     ("heartbeat_ms = 75", "heartbeats_ms = 75", "heartbeats_ms"),
     ("[raft]", "[rafts]", "rafts"),
     ("region = \"eu\"\n", "region = \"eu\"\ncolour = \"blue\"\n", "colour"),
@@ -147,45 +147,45 @@ const WRONG: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
-fn the_configuration_refuses_unknown_keys_and_wrong_values_with_exit_code_2() {
-    let place = Place::new();
+fn invalid_configuration_exits_with_code_2() {
+    let fixture = Fixture::new();
     let mut problems = Vec::new();
-    for (instead_of, written, named) in WRONG.iter().copied() {
-        let text = place.good().replace(instead_of, written);
-        assert_ne!(text, place.good(), "`{instead_of}` is not in the file");
+    for (original, replacement, expected) in INVALID_EDITS.iter().copied() {
+        let text = fixture.valid_config().replace(original, replacement);
+        assert_ne!(text, fixture.valid_config(), "`{original}` is not in the file");
         // A real start must reject everything that `--check` rejects.
         for arguments in [&["--check"][..], &[]] {
-            let ran = place.serve(&text, arguments, &[]);
-            let told = String::from_utf8_lossy(&ran.stderr);
-            let is_one_line = told.trim().lines().count() == 1 || named == "kindred.toml";
-            if ran.status.code() != Some(USAGE) || !told.contains(named) || !is_one_line {
-                problems.push(format!("{written:?} {arguments:?}: {}, {:?}", ran.status, told.trim()));
+            let output = fixture.serve(&text, arguments, &[]);
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            let is_one_line = stderr.trim().lines().count() == 1 || expected == "kindred.toml";
+            if output.status.code() != Some(USAGE) || !stderr.contains(expected) || !is_one_line {
+                problems.push(format!("{replacement:?} {arguments:?}: {}, {:?}", output.status, stderr.trim()));
             }
         }
     }
     assert!(problems.is_empty(), "\n  {}\n", problems.join("\n  "));
-    assert!(!place.data().exists(), "a rejected configuration created the data directory");
+    assert!(!fixture.data().exists(), "a rejected configuration created the data directory");
 }
 
 #[test]
-fn a_configuration_that_is_good_is_said_to_be_good_and_starts_nothing() {
-    let place = Place::new();
-    let ran = place.serve(&place.good(), &["--check"], &[]);
-    assert!(ran.status.success(), "{ran:?}");
-    assert!(String::from_utf8_lossy(&ran.stdout).contains("the configuration is valid"), "{ran:?}");
-    assert!(!place.data().exists());
-    let nowhere = serve(&place.dir.path().join("nowhere.toml"), &["--check"], &[]);
-    assert_eq!(nowhere.status.code(), Some(USAGE), "{nowhere:?}");
+fn check_accepts_valid_configuration_without_starting() {
+    let fixture = Fixture::new();
+    let output = fixture.serve(&fixture.valid_config(), &["--check"], &[]);
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stdout).contains("the configuration is valid"), "{output:?}");
+    assert!(!fixture.data().exists());
+    let missing_file = serve(&fixture.dir.path().join("nowhere.toml"), &["--check"], &[]);
+    assert_eq!(missing_file.status.code(), Some(USAGE), "{missing_file:?}");
 }
 
 #[test]
 fn the_environment_overrides_the_file_and_flags_override_both() {
-    let place = Place::new();
-    let told = |arguments: &[&str], environment: &[(&str, &str)]| {
-        let ran = place.serve(&place.good(), &[&["--check"], arguments].concat(), environment);
-        (ran.status.code(), String::from_utf8_lossy(&ran.stderr).into_owned())
+    let fixture = Fixture::new();
+    let stderr = |arguments: &[&str], environment: &[(&str, &str)]| {
+        let output = fixture.serve(&fixture.valid_config(), &[&["--check"], arguments].concat(), environment);
+        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    for (environment, named) in [
+    for (environment, expected) in [
         (("KINDRED_NODE__NAME", "z"), "`z`"),
         (("KINDRED_NODE__REGION", "mars"), "`mars`"),
         (("KINDRED_RAFT__HEARTBEAT_MS", "0"), "heartbeat_ms"),
@@ -194,56 +194,56 @@ fn the_environment_overrides_the_file_and_flags_override_both() {
         (("KINDRED_CLUSTER__KEY_ENCRYPTION_KEY", "/no/keys"), "/no/keys"),
         (("KINDRED_COLOUR__OF_SKY", "blue"), "colour"),
     ] {
-        let (code, text) = told(&[], &[environment]);
-        assert!(code == Some(USAGE) && text.contains(named), "{environment:?}: {code:?} {text}");
+        let (code, text) = stderr(&[], &[environment]);
+        assert!(code == Some(USAGE) && text.contains(expected), "{environment:?}: {code:?} {text}");
     }
-    let (code, text) = told(&["--name", "a"], &[("KINDRED_NODE__NAME", "z")]);
+    let (code, text) = stderr(&["--name", "a"], &[("KINDRED_NODE__NAME", "z")]);
     assert_eq!(code, Some(0), "the flag wins: {text}");
-    let (code, text) = told(&["--name", "y"], &[("KINDRED_NODE__NAME", "a")]);
+    let (code, text) = stderr(&["--name", "y"], &[("KINDRED_NODE__NAME", "a")]);
     assert!(code == Some(USAGE) && text.contains("`y`"), "the flag wins: {code:?} {text}");
     // Variables that stand for CLI flags are not configuration keys.
-    let (code, text) = told(&[], &[("KINDRED_ADDRESS", "127.0.0.1:1"), ("KINDRED_RAFT__HEARTBEAT_MS", "50")]);
+    let (code, text) = stderr(&[], &[("KINDRED_ADDRESS", "127.0.0.1:1"), ("KINDRED_RAFT__HEARTBEAT_MS", "50")]);
     assert_eq!(code, Some(0), "{text}");
 }
 
 #[test]
-fn a_node_without_a_section_about_tls_says_what_to_write() {
-    let place = Place::new();
-    let text = place.good();
+fn missing_tls_section_error_lists_the_options() {
+    let fixture = Fixture::new();
+    let text = fixture.valid_config();
     let (before, after) = (text.find("[tls]").unwrap(), text.find("[limits]").unwrap());
-    let ran = place.serve(&[&text[..before], &text[after..]].concat(), &[], &[]);
-    let told = String::from_utf8_lossy(&ran.stderr);
-    assert_eq!(ran.status.code(), Some(USAGE), "{told}");
+    let output = fixture.serve(&[&text[..before], &text[after..]].concat(), &[], &[]);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(USAGE), "{stderr}");
     for word in ["[tls]", "mode = \"mutual\"", "mode = \"plaintext\"", "certificate", "kindred certificates"] {
-        assert!(told.contains(word), "{word}: {told}");
+        assert!(stderr.contains(word), "{word}: {stderr}");
     }
 }
 
 #[test]
-fn a_certificate_that_is_not_for_this_node_is_refused() {
-    let place = Place::new();
-    let with = |holder: &str| place.good().replace("/tls/a.", &format!("/tls/{holder}."));
+fn certificate_of_another_identity_is_refused() {
+    let fixture = Fixture::new();
+    let with = |holder: &str| fixture.valid_config().replace("/tls/a.", &format!("/tls/{holder}."));
     for holder in ["b", "gateway", "operator"] {
-        let ran = place.serve(&with(holder), &["--check"], &[]);
-        let told = String::from_utf8_lossy(&ran.stderr);
-        assert!(ran.status.code() == Some(USAGE) && told.contains("/node/a"), "{holder}: {ran:?}");
+        let output = fixture.serve(&with(holder), &["--check"], &[]);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(USAGE) && stderr.contains("/node/a"), "{holder}: {output:?}");
     }
 }
 
 #[test]
-fn what_is_no_file_of_keys_is_refused_and_is_not_told() {
+fn invalid_key_file_is_refused_without_leaking_it() {
     use std::os::unix::fs::PermissionsExt as _;
-    let place = Place::new();
+    let fixture = Fixture::new();
     // A bare key without the header line.
     let key = kindred_core::id::hex(&[5; 32]);
-    std::fs::write(place.path("keys"), format!("{key}\n")).unwrap();
-    let refused = |because: &str| {
-        let ran = place.serve(&place.good(), &["--check"], &[]);
-        let told = String::from_utf8_lossy(&ran.stderr);
-        assert!(ran.status.code() == Some(USAGE) && told.contains(because), "{ran:?}");
-        assert!(!told.contains(&key), "{told}");
+    std::fs::write(fixture.path("keys"), format!("{key}\n")).unwrap();
+    let assert_refused = |expected: &str| {
+        let output = fixture.serve(&fixture.valid_config(), &["--check"], &[]);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(USAGE) && stderr.contains(expected), "{output:?}");
+        assert!(!stderr.contains(&key), "{stderr}");
     };
-    refused("kindred-key-encryption-keys 1");
-    std::fs::set_permissions(place.path("keys"), std::fs::Permissions::from_mode(0o644)).unwrap();
-    refused("chmod 600");
+    assert_refused("kindred-key-encryption-keys 1");
+    std::fs::set_permissions(fixture.path("keys"), std::fs::Permissions::from_mode(0o644)).unwrap();
+    assert_refused("chmod 600");
 }

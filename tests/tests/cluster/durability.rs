@@ -1,44 +1,44 @@
 //! P6: an acknowledged command is on disk on a majority.
 
 use futures::future::join_all;
-use kindred_client::{Client, Member};
+use kindred_client::{Client, LinkedDevice};
 use kindred_core::id::{RegionIndex, SessionId};
 use kindred_core::model::Receipt;
 use kindred_tests::people::{Level, validate};
-use kindred_tests::trace::{self, Synced};
-use kindred_tests::{Cluster, Options, People, REGIONS, SOON, Told, eventually, story};
+use kindred_tests::trace::{self, SyncTimes};
+use kindred_tests::{Cluster, Options, TestUsers, REGIONS, WAIT_TIMEOUT, ValidationResult, eventually, run_test};
 
 #[tokio::test]
 async fn a_link_is_acknowledged_only_after_fdatasync_on_a_majority() {
-    story(async {
-        if let Err(error) = trace::check() {
+    run_test(async {
+        if let Err(error) = trace::check_strace() {
             panic!("{error}");
         }
         let cluster = Cluster::start(Options { is_traced: true, ..Options::default() }).await.unwrap();
         let all = cluster.client(&[0, 1, 2]).unwrap();
-        let people = People::new(&all).await.unwrap();
-        let mut phone = people.register(&all, "ann", REGIONS[0]).await.unwrap();
+        let users = TestUsers::new(&all).await.unwrap();
+        let mut phone = users.register(&all, "ann", REGIONS[0]).await.unwrap();
         // A ticket opened in the home region links in one log entry. A cross-region ticket takes entries in both
         // shards.
-        for (opened_in, at) in [(0, "in the home region"), (1, "in another region")] {
+        for (opened_in, location) in [(0, "in the home region"), (1, "in another region")] {
             let companion = cluster.client(&[opened_in]).unwrap();
-            let shown = people.open(&companion).await.unwrap();
-            all.scan(&mut phone, &shown.qr.reference, people.request()).await.unwrap();
-            let approval = all.approval(&phone, &shown.approve().unwrap(), people.request());
+            let pending = users.open(&companion).await.unwrap();
+            all.scan(&mut phone, &pending.qr.reference, users.request_id()).await.unwrap();
+            let approval = all.approval(&phone, &pending.approve().unwrap(), users.request_id());
 
             let sent_us = trace::now_us();
             let receipt = all.send_approval(approval).await.unwrap();
             let acknowledged_us = trace::now_us();
 
-            let home = cluster.map().account(RegionIndex(0), &phone.account).unwrap();
+            let home = cluster.shard_map().account(RegionIndex(0), &phone.account).unwrap();
             let traces: Vec<_> = (0..REGIONS.len()).map(|node| cluster.trace(node).unwrap()).collect();
-            let disks: Vec<_> = traces.iter().map(|calls| trace::synced(calls, home, receipt.log_index)).collect();
-            println!("a ticket opened {at}: entry {} of shard {home}", receipt.log_index);
+            let disks: Vec<_> = traces.iter().map(|calls| trace::sync_times(calls, home, receipt.log_index)).collect();
+            println!("a ticket opened {location}: entry {} of shard {home}", receipt.log_index);
             for (region, synced) in REGIONS.iter().zip(&disks) {
-                println!("  {region:9} {}", tell(synced.as_ref(), sent_us));
+                println!("  {region:9} {}", describe(synced.as_ref(), sent_us));
             }
             println!("  receipt   {} µs after the approval was sent", acknowledged_us - sent_us);
-            let is_before = |synced: &&Synced| sent_us <= synced.written_us && synced.synced_us <= acknowledged_us;
+            let is_before = |synced: &&SyncTimes| sent_us <= synced.written_us && synced.synced_us <= acknowledged_us;
             let in_time = disks.iter().flatten().filter(is_before).count();
             assert!(in_time >= 2, "only {in_time} of 3 nodes had it on disk before the receipt: {disks:?}");
         }
@@ -46,40 +46,40 @@ async fn a_link_is_acknowledged_only_after_fdatasync_on_a_majority() {
     .await;
 }
 
-fn tell(synced: Option<&Synced>, sent_us: u64) -> String {
+fn describe(synced: Option<&SyncTimes>, sent_us: u64) -> String {
     let Some(synced) = synced else { return "not on disk yet".to_owned() };
     let [written, began, ended] =
-        [synced.written_us, synced.sync_began_us, synced.synced_us].map(|at| at.saturating_sub(sent_us));
+        [synced.written_us, synced.sync_began_us, synced.synced_us].map(|location| location.saturating_sub(sent_us));
     format!("written at {written} µs, fdatasync from {began} to {ended} µs")
 }
 
 #[tokio::test]
 async fn kill_all_and_restart_keeps_every_session() {
-    story(async {
+    run_test(async {
         let mut cluster = Cluster::start(Options::default()).await.unwrap();
         let all = cluster.client(&[0, 1, 2]).unwrap();
-        let people = People::new(&all).await.unwrap();
-        let mut families = Vec::new();
+        let users = TestUsers::new(&all).await.unwrap();
+        let mut accounts = Vec::new();
         for (home, account) in [(0, "ann"), (1, "ben"), (2, "cleo")] {
-            families.push(Family::new(&people, &cluster, &all, account, home).await);
+            accounts.push(TestAccount::new(&users, &cluster, &all, account, home).await);
         }
         let mut before = Vec::new();
-        for family in &families {
-            before.push(all.sessions(&family.phone.account, "").await.unwrap());
+        for test_account in &accounts {
+            before.push(all.sessions(&test_account.phone.account, "").await.unwrap());
         }
 
         cluster.kill_all();
         for node in &mut cluster.nodes {
             node.spawn().unwrap();
         }
-        cluster.serves().await.unwrap();
+        cluster.wait_serving().await.unwrap();
 
-        for (family, before) in families.iter().zip(before) {
-            assert_eq!(all.sessions(&family.phone.account, "").await.unwrap(), before);
+        for (test_account, before) in accounts.iter().zip(before) {
+            assert_eq!(all.sessions(&test_account.phone.account, "").await.unwrap(), before);
             for node in 0..REGIONS.len() {
-                let client = cluster.once(node).unwrap();
-                join_all(family.live.iter().map(|session| family.told(&client, session, Told::Valid))).await;
-                family.told(&client, &family.unlinked, Told::SignedOut).await;
+                let client = cluster.single_attempt_client(node).unwrap();
+                join_all(test_account.live.iter().map(|session| test_account.assert_verdict(&client, session, ValidationResult::Valid))).await;
+                test_account.assert_verdict(&client, &test_account.unlinked, ValidationResult::SignedOut).await;
             }
         }
     })
@@ -87,33 +87,33 @@ async fn kill_all_and_restart_keeps_every_session() {
 }
 
 /// An account with two live companions and an unlinked one.
-struct Family {
-    phone: Member,
+struct TestAccount {
+    phone: LinkedDevice,
     live: Vec<SessionId>,
     unlinked: SessionId,
 }
 
-impl Family {
-    async fn new(people: &People, cluster: &Cluster, all: &Client, account: &str, home: usize) -> Self {
-        let mut phone = people.register(all, account, REGIONS[home]).await.unwrap();
+impl TestAccount {
+    async fn new(users: &TestUsers, cluster: &Cluster, all: &Client, account: &str, home: usize) -> Self {
+        let mut phone = users.register(all, account, REGIONS[home]).await.unwrap();
         let mut receipts: Vec<Receipt> = Vec::new();
         for node in 0..REGIONS.len() {
             let companion = cluster.client(&[node]).unwrap();
-            receipts.push(people.link(&mut phone, &companion, all).await.unwrap().receipt);
+            receipts.push(users.link(&mut phone, &companion, all).await.unwrap().receipt);
         }
         let unlinked = receipts[0].session;
-        all.unlink(&phone, &unlinked, people.request()).await.unwrap();
+        all.unlink(&phone, &unlinked, users.request_id()).await.unwrap();
         let live = [phone.session, receipts[1].session, receipts[2].session].to_vec();
         Self { phone, live, unlinked }
     }
 
     /// UNDETERMINED is allowed until the shards have leaders again; a wrong verdict never is.
-    async fn told(&self, client: &Client, session: &SessionId, expected: Told) {
-        eventually("a verdict", SOON, async || {
+    async fn assert_verdict(&self, client: &Client, session: &SessionId, expected: ValidationResult) {
+        eventually("a verdict", WAIT_TIMEOUT, async || {
             match validate(client, &self.phone.account, session, Level::Linearizable).await {
-                told if told == expected => Ok(()),
-                wrong @ (Told::Valid | Told::SignedOut) => panic!("{session} is {wrong:?}, not {expected:?}"),
-                doubt => Err(format!("{doubt:?}")),
+                result if result == expected => Ok(()),
+                wrong @ (ValidationResult::Valid | ValidationResult::SignedOut) => panic!("{session} is {wrong:?}, not {expected:?}"),
+                other => Err(format!("{other:?}")),
             }
         })
         .await

@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use kindred_tests::{Cluster, Options, story};
+use kindred_tests::{Cluster, Options, run_test};
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
@@ -27,33 +27,33 @@ fn interpreter() -> PathBuf {
 }
 
 /// Runs the client, and kills it if the test ends first.
-async fn foreign(args: &[&OsStr]) -> Output {
+async fn run_python_client(args: &[&OsStr]) -> Output {
     let mut command = tokio::process::Command::new(interpreter());
     command.arg(root().join("tests/foreign/run.py")).args(args).kill_on_drop(true);
     command.output().await.unwrap()
 }
 
-fn told(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat()
 }
 
-async fn lives_with(cluster: &Cluster, tls: Option<&Path>) {
+async fn run_lifecycle(cluster: &Cluster, tls: Option<&Path>) {
     let (page, protos) = (root().join("docs/reference/encoding.md"), root().join("proto"));
     let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.gateway.as_str()).collect();
     let nodes = nodes.join(",");
     let web = OsStr::new(&cluster.nodes[0].web);
     let mut args = vec![OsStr::new("cluster"), page.as_os_str(), protos.as_os_str(), OsStr::new(&nodes), web];
     args.extend(tls.map(Path::as_os_str));
-    let output = foreign(&args).await;
-    assert!(output.status.success(), "{}", told(&output));
+    let output = run_python_client(&args).await;
+    assert!(output.status.success(), "{}", output_text(&output));
 }
 
 #[tokio::test]
-async fn the_foreign_client_makes_every_vector_of_the_page_and_notices_a_wrong_digit() {
-    story(async {
+async fn recomputes_documented_vectors_and_detects_a_wrong_digit() {
+    run_test(async {
         let page = root().join("docs/reference/encoding.md");
-        let right = foreign(&[OsStr::new("vectors"), page.as_os_str()]).await;
-        assert!(right.status.success(), "{}", told(&right));
+        let right = run_python_client(&[OsStr::new("vectors"), page.as_os_str()]).await;
+        assert!(right.status.success(), "{}", output_text(&right));
 
         let text = std::fs::read_to_string(&page).unwrap();
         let line = text.lines().find(|line| line.starts_with("ticket id  ")).unwrap();
@@ -61,30 +61,30 @@ async fn the_foreign_client_makes_every_vector_of_the_page_and_notices_a_wrong_d
         let dir = tempfile::tempdir().unwrap();
         let copy = dir.path().join("encoding.md");
         std::fs::write(&copy, text.replace(line, &format!("{}{digit}", &line[..line.len() - 1]))).unwrap();
-        let wrong = foreign(&[OsStr::new("vectors"), copy.as_os_str()]).await;
+        let wrong = run_python_client(&[OsStr::new("vectors"), copy.as_os_str()]).await;
         assert!(
-            !wrong.status.success() && told(&wrong).contains("vectors that differ:\nticket id:"),
+            !wrong.status.success() && output_text(&wrong).contains("vectors that differ:\nticket id:"),
             "{}",
-            told(&wrong)
+            output_text(&wrong)
         );
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_client_from_protos_and_docs_alone_lives_with_a_cluster_over_mutual_tls() {
-    story(async {
+async fn account_lifecycle_over_mutual_tls() {
+    run_test(async {
         let cluster = Cluster::start(Options::default()).await.unwrap();
-        lives_with(&cluster, Some(&cluster.tls())).await;
+        run_lifecycle(&cluster, Some(&cluster.tls_dir())).await;
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_client_from_protos_and_docs_alone_lives_with_a_cluster_in_plaintext() {
-    story(async {
+async fn account_lifecycle_in_plaintext() {
+    run_test(async {
         let cluster = Cluster::start(Options { is_plaintext: true, ..Options::default() }).await.unwrap();
-        lives_with(&cluster, None).await;
+        run_lifecycle(&cluster, None).await;
     })
     .await;
 }

@@ -34,10 +34,10 @@ use tokio::task::{JoinHandle, spawn_blocking};
 /// Starts `kindred ctl` in the background. Yields its JSON output, or standard error if it fails.
 fn ctl(cluster: &Cluster, args: &[&str]) -> JoinHandle<Result<Value, String>> {
     let mut command = kindred().unwrap();
-    command.arg("ctl").args(args).arg("--tls").arg(cluster.tls());
+    command.arg("ctl").args(args).arg("--tls").arg(cluster.tls_dir());
     command.args(["--output", "json", "--address", &cluster.nodes[0].gateway]);
     spawn_blocking(move || match command.output().unwrap() {
-        ran if ran.status.success() => Ok(serde_json::from_slice(&ran.stdout).unwrap()),
-        ran => Err(String::from_utf8_lossy(&ran.stderr).into_owned()),
+        output if output.status.success() => Ok(serde_json::from_slice(&output.stdout).unwrap()),
+        output => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
     })
 }

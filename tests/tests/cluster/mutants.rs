@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 #[test]
-fn the_shipped_binary_holds_no_mutant() {
+fn shipped_binary_contains_no_mutant() {
     let list = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("crates/core/src/mutants.rs");
     let list = fs::read_to_string(list).unwrap();
     let names = list.lines().filter_map(|line| line.trim().strip_prefix("mutant(\"")?.split('"').next());
@@ -17,7 +17,7 @@ fn the_shipped_binary_holds_no_mutant() {
 }
 
 /// Substring search anchored on dashes: every name has one, and the binary has few.
-fn holds(binary: &[u8], name: &[u8]) -> bool {
+fn contains_name(binary: &[u8], name: &[u8]) -> bool {
     let dash = name.iter().position(|byte| *byte == b'-').expect("kebab case");
     let is_at = |at: usize| at.checked_sub(dash).and_then(|from| binary.get(from..from + name.len())) == Some(name);
     binary.iter().enumerate().filter(|(_, byte)| **byte == b'-').any(|(at, _)| is_at(at))

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 use std::process::Output;
 
-use kindred_client::Member;
+use kindred_client::LinkedDevice;
 use kindred_core::id::SessionId;
 use kindred_tests::http::get;
 use kindred_tests::people::{Level, validate};
-use kindred_tests::{Cluster, Options, People, REGIONS, SOON, Told, eventually, kindred, story};
+use kindred_tests::{Cluster, Options, TestUsers, REGIONS, WAIT_TIMEOUT, ValidationResult, eventually, kindred, run_test};
 use serde_json::Value;
 
 const SURVIVOR: usize = 1;
@@ -18,39 +18,39 @@ fn recover(cluster: &Cluster, args: &[&str]) -> Output {
 }
 
 #[track_caller]
-fn value(ran: &Output) -> Value {
-    assert!(ran.status.success(), "{ran:?}");
-    serde_json::from_slice(&ran.stdout).unwrap()
+fn json_output(output: &Output) -> Value {
+    assert!(output.status.success(), "{output:?}");
+    serde_json::from_slice(&output.stdout).unwrap()
 }
 
 #[track_caller]
-fn refused(ran: &Output, code: i32, why: &str) {
-    let told = String::from_utf8_lossy(&ran.stderr);
-    assert!(ran.status.code() == Some(code) && told.contains(why), "{ran:?}");
+fn assert_refused(output: &Output, code: i32, reason: &str) {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(code) && stderr.contains(reason), "{output:?}");
 }
 
-fn data(cluster: &Cluster, node: usize) -> PathBuf {
+fn data_dir(cluster: &Cluster, node: usize) -> PathBuf {
     cluster.nodes[node].config().with_file_name("data")
 }
 
-struct Household {
-    phone: Member,
+struct TestAccount {
+    phone: LinkedDevice,
     sessions: Vec<SessionId>,
 }
 
-impl Household {
-    async fn link(&mut self, people: &People, cluster: &Cluster, through: &[usize]) {
+impl TestAccount {
+    async fn link(&mut self, users: &TestUsers, cluster: &Cluster, through: &[usize]) {
         let client = cluster.client(through).unwrap();
-        let receipt = people.link(&mut self.phone, &client, &client).await.unwrap().receipt;
+        let receipt = users.link(&mut self.phone, &client, &client).await.unwrap().receipt;
         assert_eq!(receipt.sessions_before, self.sessions, "a sibling is lost");
         self.sessions.push(receipt.session);
     }
 
-    async fn is_valid(&self, cluster: &Cluster, nodes: &[usize]) {
+    async fn assert_valid(&self, cluster: &Cluster, nodes: &[usize]) {
         for node in nodes {
-            let client = cluster.once(*node).unwrap();
+            let client = cluster.single_attempt_client(*node).unwrap();
             for session in &self.sessions {
-                eventually(&format!("a verdict through {}", cluster.nodes[*node].name), SOON, async || match validate(
+                eventually(&format!("a verdict through {}", cluster.nodes[*node].name), WAIT_TIMEOUT, async || match validate(
                     &client,
                     &self.phone.account,
                     session,
@@ -58,9 +58,9 @@ impl Household {
                 )
                 .await
                 {
-                    Told::Valid => Ok(()),
-                    Told::SignedOut => panic!("{session} was reported as signed out"),
-                    doubt => Err(format!("{doubt:?}")),
+                    ValidationResult::Valid => Ok(()),
+                    ValidationResult::SignedOut => panic!("{session} was reported as signed out"),
+                    other => Err(format!("{other:?}")),
                 })
                 .await
                 .unwrap();
@@ -70,60 +70,60 @@ impl Household {
 }
 
 #[tokio::test]
-async fn the_survivor_of_three_becomes_the_cluster_and_nobody_is_signed_out() {
-    story(async {
+async fn recovery_from_one_node_keeps_all_sessions() {
+    run_test(async {
         let mut cluster = Cluster::start(Options::default()).await.unwrap();
         let all = cluster.client(&[0, 1, 2]).unwrap();
-        let people = People::new(&all).await.unwrap();
-        let phone = people.register(&all, "ann", REGIONS[0]).await.unwrap();
-        let mut household = Household { sessions: vec![phone.session], phone };
-        household.link(&people, &cluster, &[2, 0, 1]).await;
-        cluster.level(&[0, 1, 2]).await.unwrap();
-        refused(&recover(&cluster, &[]), 1, "is the node stopped?");
+        let users = TestUsers::new(&all).await.unwrap();
+        let phone = users.register(&all, "ann", REGIONS[0]).await.unwrap();
+        let mut test_account = TestAccount { sessions: vec![phone.session], phone };
+        test_account.link(&users, &cluster, &[2, 0, 1]).await;
+        cluster.wait_converged(&[0, 1, 2]).await.unwrap();
+        assert_refused(&recover(&cluster, &[]), 1, "is the node stopped?");
 
         // Two nodes are lost. One's data directory is set aside and returns after the recovery.
         cluster.kill_all();
-        let kept = data(&cluster, 2).with_file_name("kept");
-        std::fs::rename(data(&cluster, 2), &kept).unwrap();
+        let old_data = data_dir(&cluster, 2).with_file_name("kept");
+        std::fs::rename(data_dir(&cluster, 2), &old_data).unwrap();
         cluster.nodes[0].wipe().unwrap();
 
-        let looked = value(&recover(&cluster, &[]));
-        let name = people.cluster().to_string();
-        assert_eq!((&looked["cluster"], &looked["whole"]), (&Value::from(&*name), &Value::from(false)));
-        assert_eq!(looked["shards"].as_array().unwrap().len(), cluster.map().shards().len());
-        refused(&recover(&cluster, &["--accept-loss", "another"]), 2, &name);
-        let with_another = value(&recover(&cluster, &["--also", kept.to_str().unwrap()]));
+        let dry_run = json_output(&recover(&cluster, &[]));
+        let name = users.cluster().to_string();
+        assert_eq!((&dry_run["cluster"], &dry_run["whole"]), (&Value::from(&*name), &Value::from(false)));
+        assert_eq!(dry_run["shards"].as_array().unwrap().len(), cluster.shard_map().shards().len());
+        assert_refused(&recover(&cluster, &["--accept-loss", "another"]), 2, &name);
+        let with_another = json_output(&recover(&cluster, &["--also", old_data.to_str().unwrap()]));
         assert_eq!(with_another["whole"], true, "two of three would have been enough");
 
-        let done = value(&recover(&cluster, &["--accept-loss", &name]));
+        let done = json_output(&recover(&cluster, &["--accept-loss", &name]));
         assert_eq!((&done["incarnation"], &done["accounts"], &done["missing"]), (&1.into(), &1.into(), &0.into()));
         cluster.nodes[SURVIVOR].spawn().unwrap();
-        household.is_valid(&cluster, &[SURVIVOR]).await;
-        household.link(&people, &cluster, &[SURVIVOR]).await;
+        test_account.assert_valid(&cluster, &[SURVIVOR]).await;
+        test_account.link(&users, &cluster, &[SURVIVOR]).await;
 
         // Empty replacement nodes join under the old names.
         for node in [0, 2] {
             cluster.nodes[node].spawn().unwrap();
         }
-        cluster.serves().await.unwrap();
-        cluster.level(&[0, 1, 2]).await.unwrap();
-        household.link(&people, &cluster, &[2, 1]).await;
-        household.is_valid(&cluster, &[0, 1, 2]).await;
+        cluster.wait_serving().await.unwrap();
+        cluster.wait_converged(&[0, 1, 2]).await.unwrap();
+        test_account.link(&users, &cluster, &[2, 1]).await;
+        test_account.assert_valid(&cluster, &[0, 1, 2]).await;
 
         // The old data directory is fenced, and the node reports why.
         cluster.nodes[2].kill();
         cluster.nodes[2].wipe().unwrap();
-        std::fs::rename(&kept, data(&cluster, 2)).unwrap();
+        std::fs::rename(&old_data, data_dir(&cluster, 2)).unwrap();
         cluster.nodes[2].spawn().unwrap();
         let port = cluster.nodes[2].operations.clone();
-        eventually("the old data directory to be fenced", SOON, async || match get(&port, "/readyz").await? {
+        eventually("the old data directory to be fenced", WAIT_TIMEOUT, async || match get(&port, "/readyz").await? {
             (503, body) if body.contains("recovered without this data directory") => Ok(()),
             (code, body) => Err(format!("{code} {body}")),
         })
         .await
         .unwrap();
-        household.link(&people, &cluster, &[0, 1]).await;
-        household.is_valid(&cluster, &[0, 1]).await;
+        test_account.link(&users, &cluster, &[0, 1]).await;
+        test_account.assert_valid(&cluster, &[0, 1]).await;
     })
     .await;
 }

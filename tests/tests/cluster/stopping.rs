@@ -8,58 +8,58 @@ use parking_lot::Mutex;
 use kindred_cli::launcher::Signal;
 use kindred_core::id::{AccountId, SessionId};
 use kindred_tests::people::{Level, validate};
-use kindred_tests::{Cluster, Options, People, REGIONS, Told, story};
+use kindred_tests::{Cluster, Options, TestUsers, REGIONS, ValidationResult, run_test};
 
-const STOPS_WITHIN: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Upper bound on shutdown when no peer can take over leadership.
-const ALL_STOP_WITHIN: Duration = Duration::from_secs(15);
+const ALL_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[tokio::test]
-async fn sigterm_hands_leadership_over_and_exits_cleanly() {
-    story(async {
+async fn sigterm_transfers_leadership_and_exits_cleanly() {
+    run_test(async {
         let mut cluster = Cluster::start(Options::default()).await.unwrap();
         let all = cluster.client(&[0, 1, 2]).unwrap();
-        let people = People::new(&all).await.unwrap();
-        let mut phone = people.register(&all, "ann", REGIONS[0]).await.unwrap();
-        let companion = people.link(&mut phone, &all, &all).await.unwrap();
+        let users = TestUsers::new(&all).await.unwrap();
+        let mut phone = users.register(&all, "ann", REGIONS[0]).await.unwrap();
+        let companion = users.link(&mut phone, &all, &all).await.unwrap();
         let leader = 0;
-        cluster.leads_at_home(leader).await.unwrap();
+        cluster.wait_home_leader(leader).await.unwrap();
         let others: Vec<_> = (0..REGIONS.len()).filter(|node| *node != leader).collect();
-        let clients = [cluster.once(others[0]).unwrap(), cluster.once(others[1]).unwrap()];
-        let (watch, is_over) = (Verdicts::default(), AtomicBool::new(false));
-        let asking = async {
-            let sessions = [phone.session, companion.member.session];
-            let ask = |client| watch.ask(client, &phone.account, &sessions, &is_over);
-            tokio::join!(ask(&clients[0]), ask(&clients[1]));
+        let clients = [cluster.single_attempt_client(others[0]).unwrap(), cluster.single_attempt_client(others[1]).unwrap()];
+        let (verdicts, is_done) = (Verdicts::default(), AtomicBool::new(false));
+        let validating = async {
+            let sessions = [phone.session, companion.companion.session];
+            let poll = |client| verdicts.validate_until_done(client, &phone.account, &sessions, &is_done);
+            tokio::join!(poll(&clients[0]), poll(&clients[1]));
         };
         let stopping = async {
-            watch.wait_for_more(10).await;
+            verdicts.wait_for_more(10).await;
             cluster.nodes[leader].signal(Signal::TERM).unwrap();
-            let status = cluster.nodes[leader].ended(STOPS_WITHIN).await.unwrap();
+            let status = cluster.nodes[leader].wait_exit(STOP_TIMEOUT).await.unwrap();
             assert_eq!(status.code(), Some(0), "{status}");
             // Leadership was transferred: by the time the node exits, every shard already has another leader.
             let now = cluster.nodes[others[0]].status().await.unwrap();
-            let left = &cluster.nodes[leader].name;
-            assert!(now.values().all(|shard| !shard.leader.is_empty() && shard.leader != *left), "{now:?}");
-            watch.wait_for_more(10).await;
-            is_over.store(true, Ordering::Relaxed);
+            let stopped = &cluster.nodes[leader].name;
+            assert!(now.values().all(|shard| !shard.leader.is_empty() && shard.leader != *stopped), "{now:?}");
+            verdicts.wait_for_more(10).await;
+            is_done.store(true, Ordering::Relaxed);
         };
-        tokio::join!(asking, stopping);
-        println!("{watch:?}");
+        tokio::join!(validating, stopping);
+        println!("{verdicts:?}");
 
-        cluster.level(&others).await.unwrap();
+        cluster.wait_converged(&others).await.unwrap();
         let rest = cluster.client(&others).unwrap();
-        people.link(&mut phone, &rest, &rest).await.unwrap();
+        users.link(&mut phone, &rest, &rest).await.unwrap();
         cluster.nodes[leader].spawn().unwrap();
-        cluster.serves().await.unwrap();
+        cluster.wait_serving().await.unwrap();
 
         // When all nodes stop at once, none can take over, but they still exit cleanly.
         for node in &cluster.nodes {
             node.signal(Signal::TERM).unwrap();
         }
         for node in &mut cluster.nodes {
-            let status = node.ended(ALL_STOP_WITHIN).await.unwrap();
+            let status = node.wait_exit(ALL_STOP_TIMEOUT).await.unwrap();
             assert_eq!(status.code(), Some(0), "{}: {status}", node.name);
         }
     })
@@ -70,31 +70,31 @@ async fn sigterm_hands_leadership_over_and_exits_cleanly() {
 #[derive(Debug, Default)]
 struct Verdicts {
     valid: AtomicU32,
-    doubtful: AtomicU32,
-    doubts: Mutex<BTreeSet<String>>,
+    undetermined: AtomicU32,
+    reasons: Mutex<BTreeSet<String>>,
 }
 
 impl Verdicts {
     /// Validates the sessions in a loop until stopped. UNDETERMINED is allowed during a leadership transfer.
-    async fn ask(
+    async fn validate_until_done(
         &self,
         client: &kindred_client::Client,
         account: &AccountId,
         sessions: &[SessionId],
-        is_over: &AtomicBool,
+        is_done: &AtomicBool,
     ) {
         for session in sessions.iter().cycle() {
-            if is_over.load(Ordering::Relaxed) {
+            if is_done.load(Ordering::Relaxed) {
                 return;
             }
             match validate(client, account, session, Level::Linearizable).await {
-                Told::Valid => self.valid.fetch_add(1, Ordering::Relaxed),
-                Told::SignedOut => panic!("{session} was reported as signed out"),
-                Told::Undetermined(why) => {
-                    self.doubts.lock().insert(why);
-                    self.doubtful.fetch_add(1, Ordering::Relaxed)
+                ValidationResult::Valid => self.valid.fetch_add(1, Ordering::Relaxed),
+                ValidationResult::SignedOut => panic!("{session} was reported as signed out"),
+                ValidationResult::Undetermined(reason) => {
+                    self.reasons.lock().insert(reason);
+                    self.undetermined.fetch_add(1, Ordering::Relaxed)
                 }
-                Told::Nothing(why) => panic!("a running node gave no verdict: {why}"),
+                ValidationResult::NoVerdict(reason) => panic!("a running node gave no verdict: {reason}"),
             };
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
@@ -102,7 +102,7 @@ impl Verdicts {
 
     async fn wait_for_more(&self, count: u32) {
         let until = self.valid.load(Ordering::Relaxed) + count;
-        kindred_tests::eventually("validations", kindred_tests::SOON, async || {
+        kindred_tests::eventually("validations", kindred_tests::WAIT_TIMEOUT, async || {
             let now = self.valid.load(Ordering::Relaxed);
             if now >= until { Ok(()) } else { Err(format!("{now} of {until}")) }
         })

@@ -1,7 +1,7 @@
 //! Token signing keys are published over HTTP and survive a power failure.
 
-use kindred_tests::http::{ask, get};
-use kindred_tests::{Cluster, Options, People, REGIONS, SOON, eventually, story};
+use kindred_tests::http::{send_request, get};
+use kindred_tests::{Cluster, Options, TestUsers, REGIONS, WAIT_TIMEOUT, eventually, run_test};
 use kindred_wire::pb::session::v1::ValidateRequest;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::token::Audience;
@@ -9,19 +9,19 @@ use kindred_wire::token::Audience;
 const JWKS: &str = "/.well-known/jwks.json";
 
 #[tokio::test]
-async fn keys_are_published_for_caches_and_outlive_the_loss_of_all_nodes() {
-    story(async {
+async fn keys_are_cacheable_and_survive_a_full_restart() {
+    run_test(async {
         let mut cluster = Cluster::start(Options::default()).await.unwrap();
         let client = cluster.client(&[0, 1, 2]).unwrap();
-        let people = People::new(&client).await.unwrap();
-        let phone = people.register(&client, "ann", REGIONS[1]).await.unwrap();
-        let renew = async || client.renew_token(&phone, Audience::Edge, || 0, people.request()).await;
+        let users = TestUsers::new(&client).await.unwrap();
+        let phone = users.register(&client, "ann", REGIONS[1]).await.unwrap();
+        let renew = async || client.renew_token(&phone, Audience::Edge, || 0, users.request_id()).await;
         let token = renew().await.unwrap().token.unwrap().jwt;
 
         let web = cluster.nodes[2].web.clone();
         // Each region has one active key and two upcoming ones.
-        let (head, keys) = eventually("all keys to be published", SOON, async || {
-            let (head, keys) = ask(&web, &format!("GET {JWKS}"), "").await?;
+        let (head, keys) = eventually("all keys to be published", WAIT_TIMEOUT, async || {
+            let (head, keys) = send_request(&web, &format!("GET {JWKS}"), "").await?;
             match keys.matches("\"kid\"").count() {
                 9 => Ok((head, keys)),
                 count => Err(format!("{count} keys: {head}")),
@@ -31,12 +31,12 @@ async fn keys_are_published_for_caches_and_outlive_the_loss_of_all_nodes() {
         .unwrap();
         let tag = head.lines().find_map(|line| line.strip_prefix("etag: ")).expect("an ETag");
         assert!(head.contains("cache-control: public, max-age=300"), "{head}");
-        let (again, nothing) = ask(&web, &format!("GET {JWKS}"), &format!("if-none-match: {tag}\r\n")).await.unwrap();
-        assert!(again.starts_with("HTTP/1.1 304") && nothing.is_empty(), "{again}");
-        assert!(ask(&web, &format!("POST {JWKS}"), "").await.unwrap().0.starts_with("HTTP/1.1 405"));
+        let (again, body) = send_request(&web, &format!("GET {JWKS}"), &format!("if-none-match: {tag}\r\n")).await.unwrap();
+        assert!(again.starts_with("HTTP/1.1 304") && body.is_empty(), "{again}");
+        assert!(send_request(&web, &format!("POST {JWKS}"), "").await.unwrap().0.starts_with("HTTP/1.1 405"));
         assert_eq!(get(&web, "/metrics").await.unwrap().0, 404, "metrics are served only on the operations port");
         // This shard has no accounts. The header has no `stale-if-error`: caches must not serve an old list on errors.
-        let (list, _) = ask(&web, "GET /statuslists/300/0", "").await.unwrap();
+        let (list, _) = send_request(&web, "GET /statuslists/300/0", "").await.unwrap();
         assert!(list.starts_with("HTTP/1.1 200"), "{list}");
         assert!(list.lines().any(|line| line == "cache-control: public, max-age=10"), "{list}");
         assert_eq!(get(&web, "/statuslists/300/2").await.unwrap().0, 404);
@@ -45,7 +45,7 @@ async fn keys_are_published_for_caches_and_outlive_the_loss_of_all_nodes() {
         for node in &mut cluster.nodes {
             node.spawn().unwrap();
         }
-        cluster.serves().await.unwrap();
+        cluster.wait_serving().await.unwrap();
         assert_eq!(get(&web, JWKS).await.unwrap(), (200, keys));
         let reply = client.validate(ValidateRequest { token, ..ValidateRequest::default() }).await.unwrap();
         assert!(matches!(reply.verdict, Some(Verdict::Valid(_))), "{reply:?}");

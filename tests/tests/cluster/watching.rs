@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kindred_core::digest;
 use kindred_core::id::{AccountId, DeviceKey, Digest, RegionIndex, RequestId, SessionId};
 use kindred_core::model::{Actor, Device, EndReason, Role, Session, Tombstone};
-use kindred_tests::{Cluster, Options, People, REGIONS, SOON, eventually, story};
+use kindred_tests::{Cluster, Options, TestUsers, REGIONS, WAIT_TIMEOUT, eventually, run_test};
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 
@@ -14,24 +14,24 @@ const COMPANIONS: u64 = 5;
 
 #[tokio::test]
 async fn watch_account_is_gapless() {
-    story(async {
+    run_test(async {
         let mut cluster = Cluster::start(Options::default()).await.unwrap();
         // The watched node leads the account's shard. Writes go through the other nodes.
-        let (watched, acting) = (cluster.client(&[2, 0, 1]).unwrap(), cluster.client(&[0, 1]).unwrap());
-        let people = People::new(&acting).await.unwrap();
-        let mut phone = people.register(&acting, "ann", REGIONS[2]).await.unwrap();
+        let (watched, writer) = (cluster.client(&[2, 0, 1]).unwrap(), cluster.client(&[0, 1]).unwrap());
+        let users = TestUsers::new(&writer).await.unwrap();
+        let mut phone = users.register(&writer, "ann", REGIONS[2]).await.unwrap();
         let account = phone.account.clone();
-        acting.set_limit(&phone, 8, people.request()).await.unwrap();
-        cluster.leads_at_home(2).await.unwrap();
+        writer.set_limit(&phone, 8, users.request_id()).await.unwrap();
+        cluster.wait_home_leader(2).await.unwrap();
 
-        let seen = AtomicU64::new(0);
+        let last_version = AtomicU64::new(0);
         let watching = async {
             let mut watch = watched.watch_account(&account, 0, "");
             let mut changes: Vec<pb::SetChange> = Vec::new();
-            while seen.load(Ordering::Relaxed) < 1 + 2 * COMPANIONS {
-                match tokio::time::timeout(SOON, watch.next()).await.expect("timed out waiting for the watch").unwrap() {
+            while last_version.load(Ordering::Relaxed) < 1 + 2 * COMPANIONS {
+                match tokio::time::timeout(WAIT_TIMEOUT, watch.next()).await.expect("timed out waiting for the watch").unwrap() {
                     Event::Change(change) => {
-                        seen.store(change.version, Ordering::Relaxed);
+                        last_version.store(change.version, Ordering::Relaxed);
                         changes.push(change);
                     }
                     Event::Heartbeat(_) | Event::Records(_) => {}
@@ -42,13 +42,13 @@ async fn watch_account_is_gapless() {
             }
             changes
         };
-        let acts = async {
+        let writes = async {
             let mut sessions = Vec::new();
             for number in 1..=COMPANIONS {
-                sessions.push(people.link(&mut phone, &acting, &acting).await.unwrap().member.session);
+                sessions.push(users.link(&mut phone, &writer, &writer).await.unwrap().companion.session);
                 if number == 2 {
                     // Kill the node once the watch has delivered some changes and more are to come.
-                    eventually("the watch", SOON, async || match seen.load(Ordering::Relaxed) {
+                    eventually("the watch", WAIT_TIMEOUT, async || match last_version.load(Ordering::Relaxed) {
                         0 => Err("no change received yet".to_owned()),
                         _ => Ok(()),
                     })
@@ -58,15 +58,15 @@ async fn watch_account_is_gapless() {
                 }
             }
             for session in &sessions {
-                acting.unlink(&phone, session, people.request()).await.unwrap();
+                writer.unlink(&phone, session, users.request_id()).await.unwrap();
             }
         };
-        let (changes, ()) = tokio::join!(watching, acts);
+        let (changes, ()) = tokio::join!(watching, writes);
 
         let versions: Vec<_> = changes.iter().map(|change| change.version).collect();
         assert_eq!(versions, (1..=1 + 2 * COMPANIONS).collect::<Vec<_>>());
         let end = verify_chain(&account, &changes);
-        let listed = acting.sessions(&account, "").await.unwrap();
+        let listed = writer.sessions(&account, "").await.unwrap();
         assert_eq!((listed.set_version, listed.set_digest.as_ref()), (1 + 2 * COMPANIONS, end.as_bytes()));
     })
     .await;
@@ -102,7 +102,7 @@ fn session(record: &pb::SessionRecord) -> Session {
         record_version: 0,
         quarantine_until_ms: 0,
         pinned: false,
-        presence: Default::default(),
+        activity: Default::default(),
         status_index: 0,
         connection: None,
     }

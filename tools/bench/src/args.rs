@@ -15,7 +15,7 @@ use super::{compare, edge, idle, outage};
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct Args {
     #[command(subcommand)]
-    pub(super) what: Option<What>,
+    pub(super) what: Option<BenchCommand>,
     /// Operations to measure, comma separated.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = ALL)]
     pub(super) operations: Vec<Operation>,
@@ -57,7 +57,7 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 1)]
     pub(super) seed: u64,
     #[command(flatten)]
-    pub(super) local: Local,
+    pub(super) local: ClusterArgs,
     /// Number of home regions. With 1, and one shard per region, all links go to one Raft group.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=3))]
     pub(super) homes: u32,
@@ -71,7 +71,7 @@ pub(super) struct Args {
 
 /// Options of the local cluster, shared by all commands that start one.
 #[derive(Debug, Clone, clap::Args)]
-pub(super) struct Local {
+pub(super) struct ClusterArgs {
     /// Links to prepare and then measure per batch. Batches are needed because a ticket expires after 160 s.
     #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub(super) round: u32,
@@ -93,7 +93,7 @@ pub(super) struct Local {
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum What {
+pub(super) enum BenchCommand {
     /// Run the same workload against Kindred, etcd, PostgreSQL and Redis, and print the ratios.
     ///
     /// Exit codes: 0 all measurements are valid, even if targets are missed · 1 a measurement was rejected or a system
@@ -191,7 +191,7 @@ impl Args {
     }
 
     /// Duration of each timed measurement.
-    pub(super) fn span(&self) -> Duration {
+    pub(super) fn duration(&self) -> Duration {
         Duration::from_secs(u64::from(self.seconds))
     }
 }
@@ -203,17 +203,17 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         args: Args,
     }
 
     fn parse(words: &[&str]) -> Result<Args, clap::Error> {
-        Line::try_parse_from([&["bench"], words].concat()).map(|line| line.args)
+        CommandLine::try_parse_from([&["bench"], words].concat()).map(|line| line.args)
     }
 
     #[test]
-    fn a_mix_must_add_up_to_a_hundred() {
+    fn mix_must_sum_to_100() {
         assert_eq!(parse(&[]).unwrap().mix, Mix { validate: 90, link: 5, list: 5 });
         assert_eq!(parse(&["--mix", "80,0,20"]).unwrap().mix, Mix { validate: 80, link: 0, list: 20 });
         for wrong in ["90,5", "90,5,6", "90,x,5", "4294967295,1,100", ""] {
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_makes_the_loop_open_and_in_flight_makes_a_sweep() {
+    fn rate_selects_open_loop_and_in_flight_sweeps() {
         assert!(matches!(parse(&["--in-flight", "1,16,64,256"]).unwrap().paces()[..], [Pace::Closed(1), _, _, _]));
         assert!(matches!(parse(&["--rate", "500"]).unwrap().paces()[..], [Pace::Open(_)]));
         assert!(parse(&["--rate", "500", "--in-flight", "1"]).is_err());

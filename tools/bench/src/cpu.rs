@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// CPU use during one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub(super) struct Cpu {
+pub(super) struct CpuUsage {
     pub(super) wall: Duration,
     /// CPU seconds of the servers, including their child processes.
     pub(super) servers_s: f64,
@@ -15,7 +15,7 @@ pub(super) struct Cpu {
     pub(super) generator_s: f64,
 }
 
-impl Cpu {
+impl CpuUsage {
     pub(super) fn add(&mut self, other: Self) {
         self.wall += other.wall;
         self.servers_s += other.servers_s;
@@ -33,21 +33,21 @@ impl Cpu {
     }
 }
 
-pub(super) struct Stopwatch {
+pub(super) struct CpuTimer {
     pids: Vec<u32>,
     started: Instant,
     before: (f64, f64),
 }
 
-impl Stopwatch {
+impl CpuTimer {
     /// `pids` are the server processes.
     pub(super) fn start(pids: Vec<u32>) -> Self {
         let before = (servers_s(&pids), own_s());
         Self { pids, started: Instant::now(), before }
     }
 
-    pub(super) fn stop(self) -> Cpu {
-        Cpu {
+    pub(super) fn stop(self) -> CpuUsage {
+        CpuUsage {
             wall: self.started.elapsed(),
             servers_s: (servers_s(&self.pids) - self.before.0).max(0.0),
             generator_s: (own_s() - self.before.1).max(0.0),
@@ -78,11 +78,11 @@ fn seconds(ticks: u64) -> f64 {
 
 /// Resident set size of a process, or `None` if it has exited.
 pub(super) fn resident_bytes(pid: u32) -> Option<u64> {
-    resident_in(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?)
+    parse_rss(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?)
 }
 
 /// Parses `VmRSS:    1234 kB` from proc_pid_status(5), where kB is 1,024 bytes.
-fn resident_in(status: &str) -> Option<u64> {
+fn parse_rss(status: &str) -> Option<u64> {
     let size = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     Some(size.trim().strip_suffix("kB")?.trim_end().parse::<u64>().ok()? << 10)
 }
@@ -94,7 +94,7 @@ fn own_s() -> f64 {
 
 fn servers_s(pids: &[u32]) -> f64 {
     let all = processes();
-    pids.iter().map(|pid| tree(&all, *pid, &|pid, stat| seconds(stat.own).max(scheduled_s(pid)))).sum()
+    pids.iter().map(|pid| tree_cpu_s(&all, *pid, &|pid, stat| seconds(stat.own).max(scheduled_s(pid)))).sum()
 }
 
 /// CPU seconds of a process's live threads, from schedstat. Clock ticks are too coarse: they report zero for hundreds
@@ -118,10 +118,10 @@ fn processes() -> BTreeMap<u32, Stat> {
 }
 
 /// CPU seconds of a process and all its descendants, including reaped ones. `own` returns those of one process.
-fn tree(all: &BTreeMap<u32, Stat>, pid: u32, own: &dyn Fn(u32, &Stat) -> f64) -> f64 {
+fn tree_cpu_s(all: &BTreeMap<u32, Stat>, pid: u32, own: &dyn Fn(u32, &Stat) -> f64) -> f64 {
     let Some(stat) = all.get(&pid) else { return 0.0 };
     let children = all.iter().filter(|(child, stat)| stat.parent == pid && **child != pid);
-    own(pid, stat) + seconds(stat.reaped) + children.map(|(child, _)| tree(all, *child, own)).sum::<f64>()
+    own(pid, stat) + seconds(stat.reaped) + children.map(|(child, _)| tree_cpu_s(all, *child, own)).sum::<f64>()
 }
 
 #[cfg(test)]
@@ -129,31 +129,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_with_parentheses_and_spaces_moves_no_field() {
+    fn stat_parses_name_with_parentheses_and_spaces() {
         let text = "7 (a (b) c) S 3 7 7 0 -1 4194560 100 0 0 0 11 22 33 44 20 0 1 0 500 1000 10 1844";
         assert_eq!(parse(text), Some(Stat { parent: 3, own: 33, reaped: 77 }));
         assert_eq!(parse("7 (short) S 3"), None);
     }
 
     #[test]
-    fn memory_is_told_in_kibibytes() {
-        assert_eq!(resident_in("Name:\tkindred\nVmRSS:\t    1234 kB\nThreads:\t3"), Some(1234 * 1024));
-        assert_eq!(resident_in("Name:\tzombie"), None);
+    fn rss_is_parsed_as_kibibytes() {
+        assert_eq!(parse_rss("Name:\tkindred\nVmRSS:\t    1234 kB\nThreads:\t3"), Some(1234 * 1024));
+        assert_eq!(parse_rss("Name:\tzombie"), None);
         assert!(resident_bytes(std::process::id()) > Some(1 << 20));
     }
 
     #[test]
-    fn a_server_pays_for_its_children() {
+    fn cpu_time_includes_descendants() {
         let stat = |parent, own, reaped| Stat { parent, own, reaped };
         let all =
             BTreeMap::from([(1, stat(0, 5, 0)), (2, stat(1, 10, 1)), (3, stat(2, 100, 0)), (4, stat(1, 1000, 0))]);
         let own = |_: u32, stat: &Stat| seconds(stat.own);
-        assert!((tree(&all, 2, &own) - seconds(111)).abs() < 1e-9);
-        assert_eq!(tree(&all, 9, &own), 0.0);
+        assert!((tree_cpu_s(&all, 2, &own) - seconds(111)).abs() < 1e-9);
+        assert_eq!(tree_cpu_s(&all, 9, &own), 0.0);
     }
 
     #[test]
-    fn this_process_is_found_and_has_used_something() {
+    fn own_process_has_cpu_time() {
         assert!(processes().contains_key(&std::process::id()));
         assert!(servers_s(&[std::process::id()]) > 0.0);
     }

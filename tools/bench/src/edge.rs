@@ -26,17 +26,17 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::lab::tell;
+use super::lab::print_status;
 
 const REGION: &str = "home";
 const ISSUER: &str = "https://kindred.invalid";
 const SHARD: u32 = 100;
 /// Revocations per snapshot part.
-const PART: u32 = 2_000;
+const SNAPSHOT_PART_SIZE: u32 = 2_000;
 /// Number of tokens in the small-cache measurement.
-const FEW: usize = 30_000;
+const SMALL_CACHE_TOKENS: usize = 30_000;
 /// Tokens per timed batch. They fill half of a 32 KiB L1 cache.
-const READ: usize = 26;
+const BATCH_TOKENS: usize = 26;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -60,7 +60,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let signer = Signer::new(&env.random());
     let listener = Arc::new(Tcp).listen("127.0.0.1:0".to_owned()).await?;
     let address = listener.local_addr()?;
-    let node = Node { keys: keys(&signer), revoked: args.revoked };
+    let node = FakeNode { keys: keys(&signer), revoked: args.revoked };
     let services = tonic::transport::Server::builder()
         .add_service(KeysServer::new(node.clone()))
         .add_service(RevocationsServer::new(node));
@@ -75,72 +75,72 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let per_revocation = (resident_bytes()?.saturating_sub(before)) / u64::from(args.revoked);
     serving.abort();
 
-    tell(&format!("signing {} tokens", args.tokens));
+    print_status(&format!("signing {} tokens", args.tokens));
     let now_s = env.clock.wall_ms() / 1_000;
-    let tokens = on_all_cores(args.tokens, |number| token(number, now_s, &signer));
-    let (few, others) = tokens.split_at(FEW);
+    let tokens = parallel_map(args.tokens, |number| token(number, now_s, &signer));
+    let (few, others) = tokens.split_at(SMALL_CACHE_TOKENS);
     let before = resident_bytes()?;
-    let new = check(&gateway, few, few.len())?;
-    let among_few = check(&gateway, few, args.checks as usize)?;
-    tell("caching the remaining tokens");
-    on_all_cores(args.tokens - FEW as u32, |number| _ = black_box(gateway.check(&others[number as usize])));
+    let uncached_rate = measure_checks(&gateway, few, few.len())?;
+    let small_cache_rate = measure_checks(&gateway, few, args.checks as usize)?;
+    print_status("caching the remaining tokens");
+    parallel_map(args.tokens - SMALL_CACHE_TOKENS as u32, |number| _ = black_box(gateway.check(&others[number as usize])));
     let per_token = (resident_bytes()?.saturating_sub(before)) / tokens.len() as u64;
-    let among_all = check(&gateway, &tokens, args.checks as usize)?;
+    let full_cache_rate = measure_checks(&gateway, &tokens, args.checks as usize)?;
     // The cache may drop about one token in a thousand while it grows. Each check of such a token verifies its
     // signature.
     ensure!(gateway.status().tokens * 100 >= tokens.len() * 99, "{:?}", gateway.status());
 
-    let figures = [("remembered, among 30000", among_few), ("remembered, among all", among_all), ("new", new)];
+    let results = [("remembered, among 30000", small_cache_rate), ("remembered, among all", full_cache_rate), ("new", uncached_rate)];
     if args.output == Output::Json {
-        let figures = figures.map(|(what, per_s)| json!({ "tokens": what, "checks_per_s": per_s.round() }));
+        let results = results.map(|(label, per_s)| json!({ "tokens": label, "checks_per_s": per_s.round() }));
         return output::json(&json!({
-            "tokens": args.tokens, "revoked": args.revoked, "one_core": figures,
+            "tokens": args.tokens, "revoked": args.revoked, "one_core": results,
             "bytes_per_token": per_token, "bytes_per_revocation": per_revocation,
         }));
     }
-    let mut shown = table(&["token", "checks/s on one core", "ns per check"]);
-    for (what, per_s) in figures {
-        shown.add_row([what.to_owned(), format!("{per_s:.0}"), format!("{:.0}", 1e9 / per_s)]);
+    let mut grid = table(&["token", "checks/s on one core", "ns per check"]);
+    for (label, per_s) in results {
+        grid.add_row([label.to_owned(), format!("{per_s:.0}"), format!("{:.0}", 1e9 / per_s)]);
     }
-    println!("{shown}\nmemory: {per_token} bytes per token, {per_revocation} per revoked session");
+    println!("{grid}\nmemory: {per_token} bytes per token, {per_revocation} per revoked session");
     Ok(())
 }
 
 /// Runs `count` checks spread over `tokens` and returns checks per second. A real gateway has just read the token that
 /// it checks, so each batch is copied into the CPU cache before timing starts.
-fn check(gateway: &Gateway, tokens: &[String], count: usize) -> anyhow::Result<f64> {
+fn measure_checks(gateway: &Gateway, tokens: &[String], count: usize) -> anyhow::Result<f64> {
     // A large stride avoids locality that a real gateway would not have.
-    const STEP: usize = 7_368_787;
-    let (mut at, mut valid, mut checking) = (0, 0, Duration::ZERO);
-    let mut texts = vec![String::new(); READ];
-    let rounds = count.div_ceil(READ);
+    const STRIDE: usize = 7_368_787;
+    let (mut at, mut valid, mut elapsed) = (0, 0, Duration::ZERO);
+    let mut texts = vec![String::new(); BATCH_TOKENS];
+    let rounds = count.div_ceil(BATCH_TOKENS);
     for _ in 0..rounds {
         for text in &mut texts {
             text.clear();
             text.push_str(&tokens[at]);
-            at = (at + STEP) % tokens.len();
+            at = (at + STRIDE) % tokens.len();
         }
-        let began = Instant::now();
+        let started = Instant::now();
         valid += texts.iter().filter(|text| matches!(black_box(gateway.check(text)), Verdict::Valid(_))).count();
-        checking += began.elapsed();
+        elapsed += started.elapsed();
     }
-    let checked = rounds * READ;
+    let checked = rounds * BATCH_TOKENS;
     ensure!(valid == checked, "only {valid} of {checked} tokens were accepted");
-    Ok(checked as f64 / checking.as_secs_f64())
+    Ok(checked as f64 / elapsed.as_secs_f64())
 }
 
 /// Maps `make` over `0..count` on all cores.
-fn on_all_cores<T: Send>(count: u32, make: impl Fn(u32) -> T + Sync) -> Vec<T> {
+fn parallel_map<T: Send>(count: u32, make: impl Fn(u32) -> T + Sync) -> Vec<T> {
     let cores = std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
     let part = count.div_ceil(cores).max(1);
     std::thread::scope(|scope| {
         let parts: Vec<_> = (0..count.div_ceil(part)).collect();
         let make = &make;
-        let made = parts
+        let handles = parts
             .into_iter()
             .map(|at| scope.spawn(move || (at * part..count.min((at + 1) * part)).map(make).collect::<Vec<_>>()));
-        let made: Vec<_> = made.collect();
-        made.into_iter().flat_map(|part| part.join().unwrap_or_default()).collect()
+        let handles: Vec<_> = handles.collect();
+        handles.into_iter().flat_map(|part| part.join().unwrap_or_default()).collect()
     })
 }
 
@@ -179,26 +179,26 @@ fn keys(signer: &Signer) -> pb::GetKeysReply {
 
 /// Serves signing keys and a revocation snapshot.
 #[derive(Clone)]
-struct Node {
+struct FakeNode {
     keys: pb::GetKeysReply,
     revoked: u32,
 }
 
 #[tonic::async_trait]
-impl Keys for Node {
+impl Keys for FakeNode {
     async fn get_keys(&self, _: Request<pb::GetKeysRequest>) -> Result<Response<pb::GetKeysReply>, Status> {
         Ok(Response::new(self.keys.clone()))
     }
 }
 
 #[tonic::async_trait]
-impl Revocations for Node {
+impl Revocations for FakeNode {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<pb::WatchReply, Status>> + Send>>;
 
     async fn watch(&self, _: Request<Streaming<pb::WatchRequest>>) -> Result<Response<Self::WatchStream>, Status> {
         let revoked = self.revoked;
-        let parts = (0..revoked.div_ceil(PART)).map(move |part| {
-            let numbers = part * PART..revoked.min((part + 1) * PART);
+        let parts = (0..revoked.div_ceil(SNAPSHOT_PART_SIZE)).map(move |part| {
+            let numbers = part * SNAPSHOT_PART_SIZE..revoked.min((part + 1) * SNAPSHOT_PART_SIZE);
             let last = numbers.end == revoked;
             let revocations = numbers.map(revocation).collect();
             reply(last, Event::Snapshot(pb::SnapshotPart { revocations, last, suspensions: Vec::new() }))
@@ -219,8 +219,8 @@ impl Revocations for Node {
     }
 }
 
-fn reply(is_placed: bool, event: Event) -> pb::WatchReply {
-    let position = is_placed.then(|| Position { log_index: 1, ..Position::default() });
+fn reply(has_position: bool, event: Event) -> pb::WatchReply {
+    let position = has_position.then(|| Position { log_index: 1, ..Position::default() });
     pb::WatchReply { shard: SHARD, position, event: Some(event), ..Default::default() }
 }
 

@@ -9,12 +9,12 @@ use kindred_core::env::Env;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::args::Local;
-use super::cpu::{Stopwatch, resident_bytes};
-use super::lab::{Lab, busy, tell, terms_begun};
+use super::args::ClusterArgs;
+use super::cpu::{CpuTimer, resident_bytes};
+use super::lab::{Harness, spinner, print_status, count_new_terms};
 
 /// Delay before measuring, so that leaders move to their home regions and startup writes are cleaned up.
-const CALM_AFTER: Duration = Duration::from_secs(10);
+const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -26,13 +26,13 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(5..=3600))]
     seconds: u32,
     #[command(flatten)]
-    local: Local,
+    local: ClusterArgs,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
-struct Rest {
+struct IdleUsage {
     groups: usize,
     /// Average cores used by each node.
     cores: Vec<f64>,
@@ -40,44 +40,44 @@ struct Rest {
     memory: Vec<u64>,
     /// Log entries applied per node. An idle group still writes one occasionally.
     entries: u64,
-    terms_begun: u64,
+    new_terms: u64,
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let env = kindred_client::env::real();
-    let mut rests = Vec::new();
+    let mut usages = Vec::new();
     for shards in &args.shards {
-        let rest = rest(args, &env, *shards).await?;
-        tell(&format!("{} groups: the busiest node uses {:.1} % of a core", rest.groups, 100.0 * rest.busiest()));
-        rests.push(rest);
+        let usage = measure_idle(args, &env, *shards).await?;
+        print_status(&format!("{} groups: the busiest node uses {:.1} % of a core", usage.groups, 100.0 * usage.busiest()));
+        usages.push(usage);
     }
     match args.output {
-        Output::Json => output::json(&to_json(args, &rests)),
+        Output::Json => output::json(&to_json(args, &usages)),
         Output::Table => {
-            print(args, &rests);
+            print(args, &usages);
             Ok(())
         }
     }
 }
 
-async fn rest(args: &Args, env: &Env, shards: u32) -> anyhow::Result<Rest> {
-    let mut lab = Lab::start(env, &args.local, &format!("idle-{shards}"), 3, shards).await?;
-    let groups = lab.map().shards().len();
-    let bar = busy(&format!("measuring {groups} idle groups"));
-    sleep(CALM_AFTER).await;
-    let (before, terms) = (lab.level().await?, lab.terms().await);
-    let watches: Vec<_> = lab.pids().into_iter().map(|pid| Stopwatch::start(vec![pid])).collect();
+async fn measure_idle(args: &Args, env: &Env, shards: u32) -> anyhow::Result<IdleUsage> {
+    let mut harness = Harness::start(env, &args.local, &format!("idle-{shards}"), 3, shards).await?;
+    let groups = harness.shard_map().shards().len();
+    let bar = spinner(&format!("measuring {groups} idle groups"));
+    sleep(SETTLE_TIME).await;
+    let (before, terms) = (harness.wait_caught_up().await?, harness.terms().await);
+    let timers: Vec<_> = harness.pids().into_iter().map(|pid| CpuTimer::start(vec![pid])).collect();
     sleep(Duration::from_secs(args.seconds.into())).await;
-    let cores = watches.into_iter().map(|watch| watch.stop().server_cores()).collect();
-    let memory = lab.pids().into_iter().map(resident_bytes).collect::<Option<_>>().context("a node has exited")?;
-    let terms_begun = terms_begun(&terms, &lab.terms().await);
-    let entries = lab.all_applied(&before).await?;
+    let cores = timers.into_iter().map(|timer| timer.stop().server_cores()).collect();
+    let memory = harness.pids().into_iter().map(resident_bytes).collect::<Option<_>>().context("a node has exited")?;
+    let new_terms = count_new_terms(&terms, &harness.terms().await);
+    let entries = harness.check_all_applied(&before).await?;
     bar.finish_and_clear();
-    lab.cluster.kill_all();
-    Ok(Rest { groups, cores, memory, entries, terms_begun })
+    harness.cluster.kill_all();
+    Ok(IdleUsage { groups, cores, memory, entries, new_terms })
 }
 
-impl Rest {
+impl IdleUsage {
     fn busiest(&self) -> f64 {
         self.cores.iter().copied().fold(0.0, f64::max)
     }
@@ -88,32 +88,32 @@ impl Rest {
     }
 
     /// Extra memory per node for each group beyond those of `baseline`, or `None` if there are no extra groups.
-    fn memory_of_a_group(&self, least: &Self) -> Option<u64> {
-        let more = self.groups.checked_sub(least.groups).filter(|more| *more > 0)?;
-        Some(self.memory().saturating_sub(least.memory()) / more as u64)
+    fn memory_per_group(&self, baseline: &Self) -> Option<u64> {
+        let extra_groups = self.groups.checked_sub(baseline.groups).filter(|extra_groups| *extra_groups > 0)?;
+        Some(self.memory().saturating_sub(baseline.memory()) / extra_groups as u64)
     }
 }
 
-fn least(rests: &[Rest]) -> Option<&Rest> {
-    rests.iter().min_by_key(|rest| rest.groups)
+fn smallest_cluster(usages: &[IdleUsage]) -> Option<&IdleUsage> {
+    usages.iter().min_by_key(|usage| usage.groups)
 }
 
-fn print(args: &Args, rests: &[Rest]) {
-    let mut shown =
+fn print(args: &Args, usages: &[IdleUsage]) {
+    let mut grid =
         table(&["groups", "% of a core, per node", "memory, MiB", "per group, KiB", "entries", "elections"]);
-    for rest in rests {
-        let cores: Vec<_> = rest.cores.iter().map(|cores| format!("{:.1}", 100.0 * cores)).collect();
-        let of_a_group = least(rests).and_then(|least| rest.memory_of_a_group(least));
-        shown.add_row([
-            rest.groups.to_string(),
+    for usage in usages {
+        let cores: Vec<_> = usage.cores.iter().map(|cores| format!("{:.1}", 100.0 * cores)).collect();
+        let per_group = smallest_cluster(usages).and_then(|baseline| usage.memory_per_group(baseline));
+        grid.add_row([
+            usage.groups.to_string(),
             cores.join(" "),
-            (rest.memory() >> 20).to_string(),
-            of_a_group.map_or_else(|| "-".to_owned(), |bytes| (bytes >> 10).to_string()),
-            rest.entries.to_string(),
-            rest.terms_begun.to_string(),
+            (usage.memory() >> 20).to_string(),
+            per_group.map_or_else(|| "-".to_owned(), |bytes| (bytes >> 10).to_string()),
+            usage.entries.to_string(),
+            usage.new_terms.to_string(),
         ]);
     }
-    println!("{shown}");
+    println!("{grid}");
     println!(
         "{} idle nodes, {} s per cluster; memory is per node, and memory per group is relative to the smallest cluster",
         REGIONS.len(),
@@ -121,18 +121,18 @@ fn print(args: &Args, rests: &[Rest]) {
     );
 }
 
-fn to_json(args: &Args, rests: &[Rest]) -> Value {
-    let rest = |rest: &Rest| {
+fn to_json(args: &Args, usages: &[IdleUsage]) -> Value {
+    let usage = |usage: &IdleUsage| {
         json!({
-            "groups": rest.groups,
-            "cores": rest.cores,
-            "memory_bytes": rest.memory,
-            "memory_bytes_per_group": least(rests).and_then(|least| rest.memory_of_a_group(least)),
-            "entries_applied_by_every_replica": rest.entries,
-            "terms_begun": rest.terms_begun,
+            "groups": usage.groups,
+            "cores": usage.cores,
+            "memory_bytes": usage.memory,
+            "memory_bytes_per_group": smallest_cluster(usages).and_then(|baseline| usage.memory_per_group(baseline)),
+            "entries_applied_by_every_replica": usage.entries,
+            "terms_begun": usage.new_terms,
         })
     };
-    json!({ "nodes": REGIONS.len(), "seconds": args.seconds, "clusters": rests.iter().map(rest).collect::<Vec<_>>() })
+    json!({ "nodes": REGIONS.len(), "seconds": args.seconds, "clusters": usages.iter().map(usage).collect::<Vec<_>>() })
 }
 
 #[cfg(test)]
@@ -140,11 +140,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_costs_what_is_more_than_in_the_smallest_cluster() {
-        let rest = |groups, memory| Rest { groups, cores: vec![0.5], memory, entries: 0, terms_begun: 0 };
-        let rests = [rest(64, vec![700, 900]), rest(4, vec![100, 300])];
-        assert_eq!(least(&rests).map(|least| least.groups), Some(4));
-        assert_eq!(rests[0].memory_of_a_group(&rests[1]), Some(10));
-        assert_eq!(rests[1].memory_of_a_group(&rests[1]), None);
+    fn memory_per_group_is_relative_to_smallest_cluster() {
+        let usage = |groups, memory| IdleUsage { groups, cores: vec![0.5], memory, entries: 0, new_terms: 0 };
+        let usages = [usage(64, vec![700, 900]), usage(4, vec![100, 300])];
+        assert_eq!(smallest_cluster(&usages).map(|baseline| baseline.groups), Some(4));
+        assert_eq!(usages[0].memory_per_group(&usages[1]), Some(10));
+        assert_eq!(usages[1].memory_per_group(&usages[1]), None);
     }
 }

@@ -8,67 +8,67 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use kindred_cli::cluster::{Cluster, Ground, Options};
+use kindred_cli::cluster::{Cluster, Topology, Options};
 use kindred_cli::launcher::NodeProcess;
-use kindred_cli::points::{Doors, Replicas};
-use kindred_client::{Client, Patience};
+use kindred_cli::points::{FailpointClients, Replicas};
+use kindred_client::{Client, RetryPolicy};
 use kindred_core::env::Env;
 use kindred_core::map::ShardMap;
 use kindred_wire::net::{Net, channel};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use super::args::Local;
-use super::cpu::{Cpu, Stopwatch};
-use super::load::Load;
-use super::prepare::{Live, Workshop};
+use super::args::ClusterArgs;
+use super::cpu::{CpuUsage, CpuTimer};
+use super::load::CallStats;
+use super::prepare::{LiveSession, Fixtures};
 use super::replicas;
 
-const LEVEL_WITHIN: Duration = Duration::from_secs(30);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time allowed for leaders to move to their home regions.
-const SETTLED_WITHIN: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(50);
+const LEADER_PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running cluster and the connections to it.
-pub(super) struct Lab<'a> {
+pub(super) struct Harness<'a> {
     pub(super) cluster: Cluster,
-    pub(super) doors: Doors,
-    pub(super) workshop: Workshop<'a>,
+    pub(super) failpoints: FailpointClients,
+    pub(super) fixtures: Fixtures<'a>,
     /// Raw channels to the gateway port, indexed by connection number, then node.
     pub(super) channels: Vec<Vec<Channel>>,
     /// Sessions available for validation.
-    pub(super) live: RefCell<Vec<Live>>,
+    pub(super) live_sessions: RefCell<Vec<LiveSession>>,
     /// Links prepared per batch.
-    pub(super) round: usize,
+    pub(super) batch_size: usize,
     pub(super) shards_per_region: u32,
     /// Network transport with a gateway's credentials.
     pub(super) net: Arc<dyn Net>,
 }
 
 /// Call statistics and CPU use of one run.
-pub(super) struct Measured {
-    pub(super) load: Load,
-    pub(super) cpu: Cpu,
+pub(super) struct Measurement {
+    pub(super) stats: CallStats,
+    pub(super) cpu: CpuUsage,
 }
 
-impl Measured {
+impl Measurement {
     pub(super) fn new() -> anyhow::Result<Self> {
-        Ok(Self { load: Load::new()?, cpu: Cpu::default() })
+        Ok(Self { stats: CallStats::new()?, cpu: CpuUsage::default() })
     }
 
     /// Merges another run of the same workload.
     pub(super) fn add(&mut self, other: &Self) -> anyhow::Result<()> {
         self.cpu.add(other.cpu);
-        self.load.add(&other.load)
+        self.stats.add(&other.stats)
     }
 }
 
-impl<'a> Lab<'a> {
+impl<'a> Harness<'a> {
     /// Starts the cluster. `name` is its subdirectory of `--data`.
     pub(super) async fn start(
         env: &'a Env,
-        local: &Local,
+        local: &ClusterArgs,
         name: &str,
         homes: u32,
         shards_per_region: u32,
@@ -77,41 +77,41 @@ impl<'a> Lab<'a> {
         let options = Options {
             binary: kindred_cli::process::server_binary()?,
             data,
-            points: true,
+            failpoints: true,
             log: local.log.clone(),
             shards_per_region,
             snapshot_every_entries: None,
             is_plaintext: local.plaintext,
             worker_threads: local.threads as usize,
-            ground: Ground::Here,
+            topology: Topology::Loopback,
         };
         let cluster = Cluster::start(options, env).await?;
         let net = cluster.net.clone();
         let gateways = cluster.gateways();
-        let doors = Doors::new(&net, cluster.nodes.iter().map(|n| (n.name.as_str(), n.gateway.as_str())))?;
-        let workshop = Workshop::new(env, clients(&net, &gateways, Patience::default())?, homes as usize).await?;
-        let to_all = || gateways.iter().map(|gateway| to(&net, gateway)).collect::<anyhow::Result<Vec<_>>>();
-        let channels = (0..local.connections).map(|_| to_all()).collect::<anyhow::Result<_>>()?;
-        let (live, round) = (RefCell::default(), local.round as usize);
-        let lab = Self { cluster, doors, workshop, channels, live, round, shards_per_region, net };
-        lab.settle().await?;
-        Ok(lab)
+        let failpoints = FailpointClients::new(&net, cluster.nodes.iter().map(|n| (n.name.as_str(), n.gateway.as_str())))?;
+        let fixtures = Fixtures::new(env, pinned_clients(&net, &gateways, RetryPolicy::default())?, homes as usize).await?;
+        let connect_all = || gateways.iter().map(|gateway| open_channel(&net, gateway)).collect::<anyhow::Result<Vec<_>>>();
+        let channels = (0..local.connections).map(|_| connect_all()).collect::<anyhow::Result<_>>()?;
+        let (live_sessions, batch_size) = (RefCell::default(), local.round as usize);
+        let harness = Self { cluster, failpoints, fixtures, channels, live_sessions, batch_size, shards_per_region, net };
+        harness.wait_for_home_leaders().await?;
+        Ok(harness)
     }
 
-    pub(super) fn map(&self) -> ShardMap {
-        ShardMap::fixed(&self.workshop.regions, self.shards_per_region)
+    pub(super) fn shard_map(&self) -> ShardMap {
+        ShardMap::initial(&self.fixtures.regions, self.shards_per_region)
     }
 
     /// Waits until every shard's leader is in its home region. Leadership moves there after startup, and a transfer
     /// during a measurement would cause errors.
-    pub(super) async fn settle(&self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + SETTLED_WITHIN;
-        for (shard, home) in self.map().shards() {
+    pub(super) async fn wait_for_home_leaders(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + LEADER_PLACEMENT_TIMEOUT;
+        for (shard, home) in self.shard_map().shards() {
             while let Some(home) = home.map(|home| usize::from(home.0))
-                && self.doors.leader(shard, SETTLED_WITHIN).await? != home
+                && self.failpoints.leader(shard, LEADER_PLACEMENT_TIMEOUT).await? != home
             {
                 anyhow::ensure!(Instant::now() < deadline, "the leader of shard {shard} did not move to its home region in time");
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
@@ -126,20 +126,20 @@ impl<'a> Lab<'a> {
     }
 
     /// Waits for all replicas to catch up and returns their applied positions.
-    pub(super) async fn level(&self) -> anyhow::Result<Replicas> {
-        self.doors.level(LEVEL_WITHIN).await
+    pub(super) async fn wait_caught_up(&self) -> anyhow::Result<Replicas> {
+        self.failpoints.wait_converged(CATCH_UP_TIMEOUT).await
     }
 
     /// Returns the entries applied per node since `before`. Fails unless every replica applied all of them.
-    pub(super) async fn all_applied(&self, before: &Replicas) -> anyhow::Result<u64> {
-        let after = self.level().await?;
-        Ok(replicas::same_work(before, &after)?.values().sum())
+    pub(super) async fn check_all_applied(&self, before: &Replicas) -> anyhow::Result<u64> {
+        let after = self.wait_caught_up().await?;
+        Ok(replicas::check_applied_entries(before, &after)?.values().sum())
     }
 
     /// The highest term of each shard on any node.
     pub(super) async fn terms(&self) -> BTreeMap<u32, u64> {
         let mut terms = BTreeMap::new();
-        for status in self.doors.status().await.into_iter().flatten().flatten() {
+        for status in self.failpoints.status().await.into_iter().flatten().flatten() {
             let term = terms.entry(status.shard).or_default();
             *term = status.term.max(*term);
         }
@@ -147,63 +147,63 @@ impl<'a> Lab<'a> {
     }
 
     /// Runs `run` and records the CPU use of the nodes.
-    pub(super) async fn measure(&self, run: impl Future<Output = anyhow::Result<Load>>) -> anyhow::Result<Measured> {
+    pub(super) async fn measure(&self, run: impl Future<Output = anyhow::Result<CallStats>>) -> anyhow::Result<Measurement> {
         measure(self.pids(), run).await
     }
 }
 
 /// Counts the Raft terms started between two readings: elections, including failed ones, and leadership transfers.
-pub(super) fn terms_begun(before: &BTreeMap<u32, u64>, after: &BTreeMap<u32, u64>) -> u64 {
+pub(super) fn count_new_terms(before: &BTreeMap<u32, u64>, after: &BTreeMap<u32, u64>) -> u64 {
     after.iter().map(|(shard, term)| term.saturating_sub(before.get(shard).copied().unwrap_or(*term))).sum()
 }
 
 /// Runs `run` and records the CPU use of the processes `pids`.
 pub(super) async fn measure(
     pids: Vec<u32>,
-    run: impl Future<Output = anyhow::Result<Load>>,
-) -> anyhow::Result<Measured> {
-    let watch = Stopwatch::start(pids);
-    let load = run.await?;
-    Ok(Measured { load, cpu: watch.stop() })
+    run: impl Future<Output = anyhow::Result<CallStats>>,
+) -> anyhow::Result<Measurement> {
+    let timer = CpuTimer::start(pids);
+    let stats = run.await?;
+    Ok(Measurement { stats, cpu: timer.stop() })
 }
 
-pub(super) fn to(net: &Arc<dyn Net>, address: &str) -> anyhow::Result<Channel> {
+pub(super) fn open_channel(net: &Arc<dyn Net>, address: &str) -> anyhow::Result<Channel> {
     Ok(channel(net.clone(), address)?)
 }
 
 /// Returns one client per node, each pinned to its node.
-pub(super) fn clients(net: &Arc<dyn Net>, gateways: &[String], patience: Patience) -> anyhow::Result<Vec<Client>> {
+pub(super) fn pinned_clients(net: &Arc<dyn Net>, gateways: &[String], retry_policy: RetryPolicy) -> anyhow::Result<Vec<Client>> {
     let client = |gateway: &String| {
         let client = Client::connect(net.clone(), std::slice::from_ref(gateway))?;
-        Ok(client.with_patience(patience))
+        Ok(client.with_retry_policy(retry_policy))
     };
     gateways.iter().map(client).collect()
 }
 
 /// A progress bar on stderr, drawn only on a terminal. Stdout is reserved for results.
-pub(super) fn progress(length: usize, what: &str) -> ProgressBar {
+pub(super) fn progress(length: usize, message: &str) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(Some(length as u64), ProgressDrawTarget::stderr());
     if let Ok(style) = ProgressStyle::with_template("{spinner:.cyan} {bar:32.cyan/white.dim} {pos}/{len} {msg}") {
         bar.set_style(style.progress_chars("━━─"));
     }
-    bar.set_message(what.to_owned());
+    bar.set_message(message.to_owned());
     bar.enable_steady_tick(Duration::from_millis(120));
     bar
 }
 
 /// A spinner for work of unknown length.
-pub(super) fn busy(what: &str) -> ProgressBar {
+pub(super) fn spinner(message: &str) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
     if let Ok(style) = ProgressStyle::with_template("{spinner:.cyan} {elapsed} {msg}") {
         bar.set_style(style);
     }
-    bar.set_message(what.to_owned());
+    bar.set_message(message.to_owned());
     bar.enable_steady_tick(Duration::from_millis(120));
     bar
 }
 
 /// Prints a status line to stderr.
-pub(super) fn tell(line: &str) {
+pub(super) fn print_status(line: &str) {
     let dim = if std::io::stderr().is_terminal() { ("\x1b[2m", "\x1b[0m") } else { ("", "") };
     eprintln!("{}{line}{}", dim.0, dim.1);
 }
@@ -213,9 +213,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn terms_are_counted_for_the_shards_that_were_there() {
+    fn new_terms_ignore_new_shards() {
         let before = BTreeMap::from([(100, 3), (200, 7)]);
-        assert_eq!(terms_begun(&before, &BTreeMap::from([(100, 5), (200, 7), (300, 9)])), 2);
-        assert_eq!(terms_begun(&before, &before), 0);
+        assert_eq!(count_new_terms(&before, &BTreeMap::from([(100, 5), (200, 7), (300, 9)])), 2);
+        assert_eq!(count_new_terms(&before, &before), 0);
     }
 }

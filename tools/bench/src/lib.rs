@@ -36,12 +36,12 @@ use kindred_cli::output::{self, Exit, Output, exit};
 use kindred_cli::process::interrupted;
 use kindred_wire::pb::session::v1::Level;
 
-use self::args::{Args, Operation, What};
+use self::args::{Args, Operation, BenchCommand};
 use self::drive::Pace;
-use self::lab::{Lab, Measured, tell, terms_begun};
-use self::prepare::Opened;
-use self::report::{Point, Proof};
-use self::validate::Popularity;
+use self::lab::{Harness, Measurement, print_status, count_new_terms};
+use self::prepare::TicketOrigin;
+use self::report::{Point, ClusterHealth};
+use self::validate::KeyDistribution;
 use self::watch::FanOut;
 
 /// Entry point of `kindred-bench`.
@@ -53,29 +53,29 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let work = async {
         match &args.what {
             None => bench(&args).await,
-            Some(What::Compare(compare)) => compare::run(compare).await,
-            Some(What::Edge(checks)) => edge::run(checks).await,
-            Some(What::Outage(outage)) => outage::run(outage).await,
-            Some(What::Idle(idle)) => idle::run(idle).await,
+            Some(BenchCommand::Compare(compare)) => compare::run(compare).await,
+            Some(BenchCommand::Edge(checks)) => edge::run(checks).await,
+            Some(BenchCommand::Outage(outage)) => outage::run(outage).await,
+            Some(BenchCommand::Idle(idle)) => idle::run(idle).await,
         }
     };
     tokio::select! {
         biased;
         () = interrupted() => Err(Exit::error(exit::FAILED, "interrupted; all started servers were stopped")),
-        done = work => done,
+        result = work => result,
     }
 }
 
 async fn bench(args: &Args) -> anyhow::Result<()> {
     let env = kindred_client::env::real();
-    let mut lab = Lab::start(&env, &args.local, "kindred", args.homes, args.shards).await?;
-    let (before, terms) = (lab.level().await?, lab.terms().await);
+    let mut harness = Harness::start(&env, &args.local, "kindred", args.homes, args.shards).await?;
+    let (before, terms) = (harness.wait_caught_up().await?, harness.terms().await);
     let mut points = Vec::new();
     for operation in &args.operations {
         for pace in args.paces() {
-            let measured = operate(args, &lab, *operation, &pace).await?;
-            let point = Point { operation: *operation, pace, measured };
-            tell(&point.line());
+            let measurement = run_operation(args, &harness, *operation, &pace).await?;
+            let point = Point { operation: *operation, pace, measurement };
+            print_status(&point.summary());
             points.push(point);
             if matches!(operation, Operation::Watch | Operation::Revocation) {
                 // These workloads ignore the pace, so one run is enough.
@@ -83,49 +83,49 @@ async fn bench(args: &Args) -> anyhow::Result<()> {
             }
         }
     }
-    let entries = lab.all_applied(&before).await?;
-    let proof = Proof { entries, terms_begun: terms_begun(&terms, &lab.terms().await) };
-    lab.cluster.kill_all();
+    let entries = harness.check_all_applied(&before).await?;
+    let health = ClusterHealth { entries, new_terms: count_new_terms(&terms, &harness.terms().await) };
+    harness.cluster.kill_all();
     match args.output {
-        Output::Json => output::json(&report::to_json(args, &points, proof))?,
-        Output::Table => report::print(args, &points, proof),
+        Output::Json => output::json(&report::to_json(args, &points, health))?,
+        Output::Table => report::print(args, &points, health),
     }
-    match points.iter().map(|point| point.measured.load.failed()).sum() {
+    match points.iter().map(|point| point.measurement.stats.failed()).sum() {
         0_u64 => Ok(()),
         failed => Err(Exit::error(exit::FAILED, format!("{failed} calls failed; see the errors above"))),
     }
 }
 
-async fn operate(args: &Args, lab: &Lab<'_>, operation: Operation, pace: &Pace) -> anyhow::Result<Measured> {
-    let (links, span) = (args.links as usize, args.span());
-    let popularity = Popularity { zipf: args.zipf, seed: args.seed };
+async fn run_operation(args: &Args, harness: &Harness<'_>, operation: Operation, pace: &Pace) -> anyhow::Result<Measurement> {
+    let (links, duration) = (args.links as usize, args.duration());
+    let popularity = KeyDistribution { zipf: args.zipf, seed: args.seed };
     use Operation::{Mixed, Validate, ValidateLocal, ValidateStream};
     if matches!(operation, Validate | ValidateStream | ValidateLocal | Mixed) {
-        lab.populate().await?;
+        harness.populate().await?;
     }
     match operation {
-        Operation::Link => lab.links(Opened::AtHome, links, pace).await,
-        Operation::LinkStream => lab.links_together(links, pace).await,
-        Operation::LinkAbroad => lab.links(Opened::Elsewhere, links, pace).await,
-        Operation::LinkShard => lab.links_at_shard(links, pace).await,
-        Operation::Validate => lab.validations(Level::Linearizable, span, pace, popularity).await,
-        Operation::ValidateStream => lab.streamed(span, pace, popularity).await,
-        Operation::ValidateLocal => lab.validations(Level::Local, span, pace, popularity).await,
-        Operation::Mixed => lab.mixed(args.mix, span, pace, popularity).await,
-        Operation::Pairing => lab.pairings(links / 4, pace).await,
-        Operation::Revocation => lab.revocations(args.gateways as usize, args.changes as usize).await,
+        Operation::Link => harness.links(TicketOrigin::HomeRegion, links, pace).await,
+        Operation::LinkStream => harness.batched_links(links, pace).await,
+        Operation::LinkAbroad => harness.links(TicketOrigin::OtherRegion, links, pace).await,
+        Operation::LinkShard => harness.shard_links(links, pace).await,
+        Operation::Validate => harness.validations(Level::Linearizable, duration, pace, popularity).await,
+        Operation::ValidateStream => harness.streamed_validations(duration, pace, popularity).await,
+        Operation::ValidateLocal => harness.validations(Level::Local, duration, pace, popularity).await,
+        Operation::Mixed => harness.mixed(args.mix, duration, pace, popularity).await,
+        Operation::Pairing => harness.pairings(links / 4, pace).await,
+        Operation::Revocation => harness.revocations(args.gateways as usize, args.changes as usize).await,
         Operation::Watch => {
             let (watchers, accounts) = (args.watchers as usize, args.watched as usize);
-            lab.fan_out(FanOut { watchers, accounts, changes: args.changes as usize }).await
+            harness.fan_out(FanOut { watchers, accounts, changes: args.changes as usize }).await
         }
     }
 }
 
-impl Lab<'_> {
+impl Harness<'_> {
     /// Ensures that there are primary and companion sessions to validate.
     async fn populate(&self) -> anyhow::Result<()> {
-        if self.live.borrow().len() < self.round {
-            self.links(Opened::AtHome, self.round, &Pace::Closed(64)).await?;
+        if self.live_sessions.borrow().len() < self.batch_size {
+            self.links(TicketOrigin::HomeRegion, self.batch_size, &Pace::Closed(64)).await?;
         }
         Ok(())
     }

@@ -16,11 +16,11 @@ pub(super) const QUANTILES: [(&str, f64); 5] =
     [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("max", 1.0)];
 
 #[derive(Clone)]
-pub(super) struct Load {
+pub(super) struct CallStats {
     /// Length of the measurement window.
     pub(super) elapsed: Duration,
     /// 1, or the batch size for batched calls.
-    pub(super) answers_per_call: u64,
+    pub(super) operations_per_call: u64,
     /// Latencies of successful calls.
     latency_us: Histogram<u64>,
     /// Latencies by kind of call, for mixed workloads.
@@ -29,11 +29,11 @@ pub(super) struct Load {
     pub(super) errors: BTreeMap<String, u64>,
 }
 
-impl Load {
+impl CallStats {
     pub(super) fn new() -> anyhow::Result<Self> {
         let latency_us = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3)?;
-        let (elapsed, answers_per_call) = (Duration::ZERO, 1);
-        Ok(Self { elapsed, answers_per_call, latency_us, kinds: BTreeMap::new(), errors: BTreeMap::new() })
+        let (elapsed, operations_per_call) = (Duration::ZERO, 1);
+        Ok(Self { elapsed, operations_per_call, latency_us, kinds: BTreeMap::new(), errors: BTreeMap::new() })
     }
 
     /// Records a successful call.
@@ -46,18 +46,18 @@ impl Load {
         }
     }
 
-    pub(super) fn fail(&mut self, name: String) {
+    pub(super) fn record_error(&mut self, name: String) {
         *self.errors.entry(name).or_default() += 1;
     }
 
     /// Merges another run of the same workload.
     pub(super) fn add(&mut self, other: &Self) -> anyhow::Result<()> {
         self.elapsed += other.elapsed;
-        self.answers_per_call = other.answers_per_call;
+        self.operations_per_call = other.operations_per_call;
         self.latency_us.add(&other.latency_us)?;
         for (kind, histogram) in &other.kinds {
             match self.kinds.get_mut(kind) {
-                Some(ours) => ours.add(histogram)?,
+                Some(existing) => existing.add(histogram)?,
                 None => drop(self.kinds.insert(kind, histogram.clone())),
             }
         }
@@ -74,14 +74,14 @@ impl Load {
     }
 
     /// Number of successful operations in the measurement window.
-    pub(super) fn answered(&self) -> u64 {
-        self.latency_us.len() * self.answers_per_call
+    pub(super) fn succeeded(&self) -> u64 {
+        self.latency_us.len() * self.operations_per_call
     }
 
     pub(super) fn per_second(&self) -> f64 {
         let seconds = self.elapsed.as_secs_f64();
         // The count is small enough to convert to `f64` exactly.
-        if seconds > 0.0 { self.answered() as f64 / seconds } else { 0.0 }
+        if seconds > 0.0 { self.succeeded() as f64 / seconds } else { 0.0 }
     }
 
     pub(super) fn quantile_ms(&self, quantile: f64) -> f64 {
@@ -96,7 +96,7 @@ impl Load {
         let quantile = |(name, quantile): &(&str, f64)| (format!("{name}_ms"), json!(self.quantile_ms(*quantile)));
         json!({
             "per_second": self.per_second(),
-            "answered": self.answered(),
+            "answered": self.succeeded(),
             "elapsed_ms": u64::try_from(self.elapsed.as_millis()).unwrap_or(u64::MAX),
             "latency": QUANTILES.iter().map(quantile).collect::<serde_json::Map<_, _>>(),
             "errors": self.errors,
@@ -105,7 +105,7 @@ impl Load {
 }
 
 /// The label under which a failed call is counted: its `Reason`, or else its gRPC code.
-pub(super) fn name_of(status: &Status) -> String {
+pub(super) fn status_label(status: &Status) -> String {
     Reason::of(status).map_or_else(|| format!("{:?}", status.code()), |reason| reason.name().to_owned())
 }
 
@@ -114,17 +114,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_add_up_by_kind_and_by_error() {
-        let mut one = Load::new().unwrap();
+    fn merge_sums_kinds_and_errors() {
+        let mut one = CallStats::new().unwrap();
         one.elapsed = Duration::from_secs(1);
         one.record(Duration::from_millis(2), Some("link"));
         let mut two = one.clone();
         two.record(Duration::from_millis(8), Some("list"));
-        two.fail("BUSY".into());
+        two.record_error("BUSY".into());
         one.add(&two).unwrap();
-        assert_eq!((one.answered(), one.per_second(), one.failed()), (3, 1.5, 1));
+        assert_eq!((one.succeeded(), one.per_second(), one.failed()), (3, 1.5, 1));
         let lists = one.of_kind(&one.kinds["list"]);
-        assert_eq!((lists.answered(), lists.quantile_ms(1.0).round()), (1, 8.0));
+        assert_eq!((lists.succeeded(), lists.quantile_ms(1.0).round()), (1, 8.0));
         assert_eq!(one.kinds["link"].len(), 2);
     }
 }

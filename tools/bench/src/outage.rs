@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::StreamExt as _;
-use kindred_cli::connect::failed;
+use kindred_cli::connect::rpc_error;
 use kindred_cli::launcher::{self, free_ports};
 use kindred_cli::output::{self, Exit, Output, exit, table};
 use kindred_cli::process::server_binary;
 use kindred_client::gateway::{Gateway, Options, Verdict};
-use kindred_client::{Client, Member, request_id};
+use kindred_client::{Client, LinkedDevice, request_id};
 use kindred_core::env::Env;
 use kindred_wire::token::Audience;
 use serde_json::json;
@@ -25,21 +25,21 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::args::Local;
-use super::drive::{Answer, Pace, Span, drive};
-use super::households::Household;
-use super::lab::{Lab, progress, tell};
-use super::load::Load;
+use super::args::ClusterArgs;
+use super::drive::{CallResult, Pace, RunLength, drive};
+use super::households::TestAccount;
+use super::lab::{Harness, progress, print_status};
+use super::load::CallStats;
 
 /// Concurrent token renewals.
-const AT_ONCE: usize = 32;
+const RENEW_CONCURRENCY: usize = 32;
 /// Connections to the sidecar, each with one request in flight.
-const LINES: usize = 32;
+const SIDECAR_CONNECTIONS: usize = 32;
 /// Time allowed for the gateways to accept tokens, and for restarted nodes to become ready.
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time allowed for a revocation to reach a gateway.
-const REFUSED_WITHIN: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(1);
+const REVOCATION_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -54,23 +54,23 @@ pub(super) struct Args {
     #[arg(long, value_name = "PROGRAM", conflicts_with = "plaintext")]
     example: Option<PathBuf>,
     #[command(flatten)]
-    local: Local,
+    local: ClusterArgs,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
 /// A token and its expected verdict.
-struct Shown {
+struct TokenCase {
     token: String,
     expected: &'static str,
 }
 
 /// The result of checking every session once.
 struct Pass {
-    at: &'static str,
-    when: &'static str,
-    load: Load,
+    checker: &'static str,
+    phase: &'static str,
+    stats: CallStats,
 }
 
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
@@ -79,154 +79,154 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
         return Err(Exit::error(exit::USAGE, "--unlinked must be at most half of --sessions"));
     }
     let env = kindred_client::env::real();
-    let mut lab = Lab::start(&env, &args.local, "kindred", 3, 1).await?;
-    let households = lab.households(count).await?;
-    let companions = households.iter().flat_map(|household| household.companions.iter().map(move |c| (household, c)));
+    let mut harness = Harness::start(&env, &args.local, "kindred", 3, 1).await?;
+    let accounts = harness.import_accounts(count).await?;
+    let companions = accounts.iter().flat_map(|account| account.companions.iter().map(move |c| (account, c)));
     let companions: Vec<_> = companions.collect();
-    let (ending, staying) = companions.split_at_checked(unlinked).context("--unlinked exceeds the number of companions")?;
-    let phones = households.iter().map(|household| (household.home, &household.phone));
+    let (to_unlink, to_keep) = companions.split_at_checked(unlinked).context("--unlinked exceeds the number of companions")?;
+    let primaries = accounts.iter().map(|account| (account.home, &account.primary));
     // The companions to unlink come last.
-    let members = phones.chain(staying.iter().chain(ending).map(|(household, companion)| (household.home, *companion)));
-    let mut shown = lab.renewed(members.collect()).await?;
-    let edges = Edges::start(&lab, &env, &shown).await?;
-    let example = args.example.as_deref().map(|program| Example::start(program, &lab, &shown[0])).transpose()?;
+    let devices = primaries.chain(to_keep.iter().chain(to_unlink).map(|(account, companion)| (account.home, *companion)));
+    let mut input = harness.renew_tokens(devices.collect()).await?;
+    let gateways = Gateways::start(&harness, &env, &input).await?;
+    let example = args.example.as_deref().map(|program| ExampleGateway::start(program, &harness, &input[0])).transpose()?;
 
-    lab.cluster.kill_all();
-    tell("killed all nodes");
+    harness.cluster.kill_all();
+    print_status("killed all nodes");
     let mut passes = vec![
-        edges.gateway("no node", &shown).await?,
-        edges.sidecar("no node, first check", &shown).await?,
-        edges.sidecar("no node, known token", &shown).await?,
+        gateways.gateway("no node", &input).await?,
+        gateways.sidecar("no node, first check", &input).await?,
+        gateways.sidecar("no node, known token", &input).await?,
     ];
     if let Some(example) = example.map(RefCell::new) {
-        let check = async |_: usize, shown: &Shown| example.borrow_mut().lets_in(shown);
-        passes.push(Pass { at: "example gateway", when: "no node", load: each(&shown, 1, check).await? });
+        let check = async |_: usize, input: &TokenCase| example.borrow_mut().expect_accepted(input);
+        passes.push(Pass { checker: "example gateway", phase: "no node", stats: check_all(&input, 1, check).await? });
     }
-    for node in &mut lab.cluster.nodes {
+    for node in &mut harness.cluster.nodes {
         node.spawn()?;
     }
-    lab.cluster.ready(READY_WITHIN).await?;
-    lab.settle().await?;
-    tell("restarted all nodes");
-    let refused = edges.end(&lab, ending, &mut shown[count - unlinked..]).await?;
-    passes.push(edges.gateway("nodes are back", &shown).await?);
-    passes.push(edges.sidecar("nodes are back", &shown).await?);
-    lab.cluster.kill_all();
+    harness.cluster.wait_ready(READY_TIMEOUT).await?;
+    harness.wait_for_home_leaders().await?;
+    print_status("restarted all nodes");
+    let refused = gateways.unlink_all(&harness, to_unlink, &mut input[count - unlinked..]).await?;
+    passes.push(gateways.gateway("nodes are back", &input).await?);
+    passes.push(gateways.sidecar("nodes are back", &input).await?);
+    harness.cluster.kill_all();
     report(args, &passes, &refused)
 }
 
-impl Lab<'_> {
+impl Harness<'_> {
     /// Renews a token for each device, preserving order.
-    async fn renewed(&self, members: Vec<(usize, &Member)>) -> anyhow::Result<Vec<Shown>> {
-        let bar = progress(members.len(), "tokens");
-        let renewed = futures::stream::iter(members).map(async |(home, member)| {
-            let (client, request) = (&self.workshop.clients[home], request_id(self.workshop.env));
-            let reply = client.renew_token(member, Audience::Edge, || 0, request).await;
+    async fn renew_tokens(&self, devices: Vec<(usize, &LinkedDevice)>) -> anyhow::Result<Vec<TokenCase>> {
+        let bar = progress(devices.len(), "tokens");
+        let renewed = futures::stream::iter(devices).map(async |(home, device)| {
+            let (client, request) = (&self.fixtures.clients[home], request_id(self.fixtures.env));
+            let reply = client.renew_token(device, Audience::Edge, || 0, request).await;
             bar.inc(1);
-            let token = reply.map_err(|error| failed("renew", &error))?.token.context("the renewal reply has no token")?.jwt;
-            Ok::<_, anyhow::Error>(Shown { token, expected: "VALID" })
+            let token = reply.map_err(|error| rpc_error("renew", &error))?.token.context("the renewal reply has no token")?.jwt;
+            Ok::<_, anyhow::Error>(TokenCase { token, expected: "VALID" })
         });
-        let shown: Vec<_> = renewed.buffered(AT_ONCE).collect().await;
+        let input: Vec<_> = renewed.buffered(RENEW_CONCURRENCY).collect().await;
         bar.finish_and_clear();
-        shown.into_iter().collect()
+        input.into_iter().collect()
     }
 }
 
 /// The in-process gateway and the sidecar.
-struct Edges {
+struct Gateways {
     gateway: Gateway,
     sidecar: Sidecar,
 }
 
-impl Edges {
+impl Gateways {
     /// Starts both and waits until they accept tokens.
-    async fn start(lab: &Lab<'_>, env: &Env, shown: &[Shown]) -> anyhow::Result<Self> {
-        let client = Client::connect(lab.net.clone(), &lab.cluster.gateways())?;
-        let tokens_max = (2 * shown.len()).max(1_000);
+    async fn start(harness: &Harness<'_>, env: &Env, input: &[TokenCase]) -> anyhow::Result<Self> {
+        let client = Client::connect(harness.net.clone(), &harness.cluster.gateways())?;
+        let tokens_max = (2 * input.len()).max(1_000);
         let gateway = Gateway::start(&client, env, Options { tokens_max, ..Options::default() })?;
-        let sidecar = Sidecar::start(lab, tokens_max)?;
-        let edges = Self { gateway, sidecar };
+        let sidecar = Sidecar::start(harness, tokens_max)?;
+        let gateways = Self { gateway, sidecar };
         // These tokens cover all regions, so every region's keys must be loaded.
         let ready = async {
-            for shown in shown.iter().take(LINES) {
-                while says(&edges.gateway.check(&shown.token)) != "VALID" {
-                    sleep(PAUSE).await;
+            for input in input.iter().take(SIDECAR_CONNECTIONS) {
+                while verdict_name(&gateways.gateway.check(&input.token)) != "VALID" {
+                    sleep(POLL_INTERVAL).await;
                 }
-                while edges.sidecar.says(0, &shown.token).await.as_deref().ok() != Some("VALID") {
-                    sleep(PAUSE).await;
+                while gateways.sidecar.verdict(0, &input.token).await.as_deref().ok() != Some("VALID") {
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         };
-        timeout(READY_WITHIN, ready).await.context("the gateways did not accept valid tokens in time")?;
-        Ok(edges)
+        timeout(READY_TIMEOUT, ready).await.context("the gateways did not accept valid tokens in time")?;
+        Ok(gateways)
     }
 
-    async fn gateway(&self, when: &'static str, shown: &[Shown]) -> anyhow::Result<Pass> {
-        let check = async |_: usize, shown: &Shown| judged(says(&self.gateway.check(&shown.token)), shown);
-        Ok(Pass { at: "gateway", when, load: each(shown, 1, check).await? })
+    async fn gateway(&self, phase: &'static str, input: &[TokenCase]) -> anyhow::Result<Pass> {
+        let check = async |_: usize, input: &TokenCase| expect_verdict(verdict_name(&self.gateway.check(&input.token)), input);
+        Ok(Pass { checker: "gateway", phase, stats: check_all(input, 1, check).await? })
     }
 
-    async fn sidecar(&self, when: &'static str, shown: &[Shown]) -> anyhow::Result<Pass> {
-        let check = async |line: usize, shown: &Shown| {
-            let said = self.sidecar.says(line, &shown.token).await.map_err(|error| error.to_string())?;
-            judged(said, shown)
+    async fn sidecar(&self, phase: &'static str, input: &[TokenCase]) -> anyhow::Result<Pass> {
+        let check = async |line: usize, input: &TokenCase| {
+            let actual = self.sidecar.verdict(line, &input.token).await.map_err(|error| error.to_string())?;
+            expect_verdict(actual, input)
         };
-        Ok(Pass { at: "sidecar", when, load: each(shown, LINES, check).await? })
+        Ok(Pass { checker: "sidecar", phase, stats: check_all(input, SIDECAR_CONNECTIONS, check).await? })
     }
 
     /// Unlinks the companions and measures the time from each reply until the sidecar refuses the token.
-    async fn end(
+    async fn unlink_all(
         &self,
-        lab: &Lab<'_>,
-        companions: &[(&Household, &Member)],
-        shown: &mut [Shown],
-    ) -> anyhow::Result<Load> {
-        let (mut load, bar) = (Load::new()?, progress(shown.len(), "sessions unlinked"));
-        for (number, ((household, companion), shown)) in companions.iter().zip(shown).enumerate() {
-            let (client, request) = (&lab.workshop.clients[household.home], request_id(lab.workshop.env));
-            let ended = client.unlink(&household.phone, &companion.session, request).await;
-            ended.map_err(|error| failed("unlink", &error))?;
-            let answered = Instant::now();
-            shown.expected = "SIGNED_OUT";
-            let at_sidecar = refusal(async || self.sidecar.says(0, &shown.token).await).await?;
-            let took = answered.elapsed();
-            let at_gateway = refusal(async || Ok(says(&self.gateway.check(&shown.token)))).await?;
-            match judged(at_sidecar, shown).and(judged(at_gateway, shown)) {
+        harness: &Harness<'_>,
+        companions: &[(&TestAccount, &LinkedDevice)],
+        input: &mut [TokenCase],
+    ) -> anyhow::Result<CallStats> {
+        let (mut stats, bar) = (CallStats::new()?, progress(input.len(), "sessions unlinked"));
+        for (number, ((account, companion), input)) in companions.iter().zip(input).enumerate() {
+            let (client, request) = (&harness.fixtures.clients[account.home], request_id(harness.fixtures.env));
+            let ended = client.unlink(&account.primary, &companion.session, request).await;
+            ended.map_err(|error| rpc_error("unlink", &error))?;
+            let replied_at = Instant::now();
+            input.expected = "SIGNED_OUT";
+            let at_sidecar = wait_for_refusal(async || self.sidecar.verdict(0, &input.token).await).await?;
+            let latency = replied_at.elapsed();
+            let at_gateway = wait_for_refusal(async || Ok(verdict_name(&self.gateway.check(&input.token)))).await?;
+            match expect_verdict(at_sidecar, input).and(expect_verdict(at_gateway, input)) {
                 // Skip the first sample: the gateways may still be reconnecting.
                 Ok(_) if number == 0 => {}
-                Ok(_) => load.record(took, None),
-                Err(wrong) => load.fail(wrong),
+                Ok(_) => stats.record(latency, None),
+                Err(wrong) => stats.record_error(wrong),
             }
             bar.inc(1);
         }
         bar.finish_and_clear();
-        Ok(load)
+        Ok(stats)
     }
 }
 
-async fn each(shown: &[Shown], in_flight: usize, check: impl AsyncFn(usize, &Shown) -> Answer) -> anyhow::Result<Load> {
+async fn check_all(input: &[TokenCase], in_flight: usize, check: impl AsyncFn(usize, &TokenCase) -> CallResult) -> anyhow::Result<CallStats> {
     let at = Cell::new(0);
-    let next = || shown.get(at.replace(at.get() + 1));
-    drive(&Pace::Closed(in_flight), Span::Calls(shown.len() as u64), next, check).await
+    let next = || input.get(at.replace(at.get() + 1));
+    drive(&Pace::Closed(in_flight), RunLength::Calls(input.len() as u64), next, check).await
 }
 
 /// Polls until the verdict is not VALID or the timeout expires, and returns the last verdict.
-async fn refusal(mut ask: impl AsyncFnMut() -> io::Result<String>) -> anyhow::Result<String> {
-    let deadline = Instant::now() + REFUSED_WITHIN;
+async fn wait_for_refusal(mut probe: impl AsyncFnMut() -> io::Result<String>) -> anyhow::Result<String> {
+    let deadline = Instant::now() + REVOCATION_TIMEOUT;
     loop {
-        let said = ask().await?;
-        if said != "VALID" || Instant::now() >= deadline {
-            return Ok(said);
+        let actual = probe().await?;
+        if actual != "VALID" || Instant::now() >= deadline {
+            return Ok(actual);
         }
-        sleep(PAUSE).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn judged(said: String, shown: &Shown) -> Answer {
-    if said == shown.expected { Ok(None) } else { Err(format!("{said} instead of {}", shown.expected)) }
+fn expect_verdict(actual: String, input: &TokenCase) -> CallResult {
+    if actual == input.expected { Ok(None) } else { Err(format!("{actual} instead of {}", input.expected)) }
 }
 
-fn says(verdict: &Verdict) -> String {
+fn verdict_name(verdict: &Verdict) -> String {
     match verdict {
         Verdict::Valid(_) => "VALID".to_owned(),
         Verdict::SignedOut(_) => "SIGNED_OUT".to_owned(),
@@ -235,33 +235,33 @@ fn says(verdict: &Verdict) -> String {
 }
 
 /// The client crate's example gateway, killed on drop. It prints one line for each token on stdin.
-struct Example {
+struct ExampleGateway {
     child: Child,
     tokens: ChildStdin,
     lines: io::Lines<io::BufReader<ChildStdout>>,
 }
 
-impl Example {
+impl ExampleGateway {
     /// Starts the example and waits until it accepts `first`.
-    fn start(program: &Path, lab: &Lab<'_>, first: &Shown) -> anyhow::Result<Self> {
+    fn start(program: &Path, harness: &Harness<'_>, first: &TokenCase) -> anyhow::Result<Self> {
         let mut command = Command::new(program);
-        command.env("KINDRED_ADDRESS", lab.cluster.gateways().join(","));
-        command.envs(lab.cluster.tls.iter().map(|dir| ("KINDRED_TLS", dir)));
+        command.env("KINDRED_ADDRESS", harness.cluster.gateways().join(","));
+        command.envs(harness.cluster.tls.iter().map(|dir| ("KINDRED_TLS", dir)));
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start the example gateway")?;
         let (tokens, lines) = child.stdin.take().zip(child.stdout.take()).context("open the pipes of the example gateway")?;
         let mut example = Self { child, tokens, lines: io::BufReader::new(lines).lines() };
-        example.lets_in(first).map_err(anyhow::Error::msg)?;
+        example.expect_accepted(first).map_err(anyhow::Error::msg)?;
         Ok(example)
     }
 
-    fn lets_in(&mut self, shown: &Shown) -> Answer {
-        writeln!(self.tokens, "{}", shown.token).map_err(|error| error.to_string())?;
-        let said = self.lines.next().and_then(Result::ok).ok_or("the example has ended")?;
-        if said.starts_with("accepted:") { Ok(None) } else { Err(said) }
+    fn expect_accepted(&mut self, input: &TokenCase) -> CallResult {
+        writeln!(self.tokens, "{}", input.token).map_err(|error| error.to_string())?;
+        let actual = self.lines.next().and_then(Result::ok).ok_or("the example has ended")?;
+        if actual.starts_with("accepted:") { Ok(None) } else { Err(actual) }
     }
 }
 
-impl Drop for Example {
+impl Drop for ExampleGateway {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -272,39 +272,39 @@ impl Drop for Example {
 struct Sidecar {
     child: Child,
     address: String,
-    lines: Vec<Mutex<Option<BufReader<TcpStream>>>>,
+    connections: Vec<Mutex<Option<BufReader<TcpStream>>>>,
 }
 
 impl Sidecar {
-    fn start(lab: &Lab<'_>, tokens_max: usize) -> anyhow::Result<Self> {
+    fn start(harness: &Harness<'_>, tokens_max: usize) -> anyhow::Result<Self> {
         let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
         let mut command = launcher::command(&server_binary()?, None);
         command.args(["edge", "--lifeline", "--log", "error", "--listen", &address]);
-        command.args(["--address", &lab.cluster.gateways().join(","), "--tokens", &tokens_max.to_string()]);
-        match &lab.cluster.tls {
+        command.args(["--address", &harness.cluster.gateways().join(","), "--tokens", &tokens_max.to_string()]);
+        match &harness.cluster.tls {
             Some(dir) => command.arg("--tls").arg(dir),
             None => command.arg("--plaintext"),
         };
         let child = command.stdin(Stdio::piped()).spawn().context("start the sidecar")?;
-        Ok(Self { child, address, lines: (0..LINES).map(|_| Mutex::default()).collect() })
+        Ok(Self { child, address, connections: (0..SIDECAR_CONNECTIONS).map(|_| Mutex::default()).collect() })
     }
 
     /// Requests a token's verdict on the given connection, as NGINX would.
-    async fn says(&self, line: usize, token: &str) -> io::Result<String> {
-        let mut kept = self.lines[line % LINES].lock().await;
-        if let Some(mut stream) = kept.take()
-            && let Ok((said, is_last)) = ask(&mut stream, token).await
+    async fn verdict(&self, line: usize, token: &str) -> io::Result<String> {
+        let mut slot = self.connections[line % SIDECAR_CONNECTIONS].lock().await;
+        if let Some(mut stream) = slot.take()
+            && let Ok((actual, is_closing)) = request_verdict(&mut stream, token).await
         {
-            *kept = (!is_last).then_some(stream);
-            return Ok(said);
+            *slot = (!is_closing).then_some(stream);
+            return Ok(actual);
         }
         // There is no connection yet, or the sidecar closed it at its maximum age.
         let stream = TcpStream::connect(&self.address).await?;
         stream.set_nodelay(true)?;
         let mut stream = BufReader::new(stream);
-        let (said, is_last) = ask(&mut stream, token).await?;
-        *kept = (!is_last).then_some(stream);
-        Ok(said)
+        let (actual, is_closing) = request_verdict(&mut stream, token).await?;
+        *slot = (!is_closing).then_some(stream);
+        Ok(actual)
     }
 }
 
@@ -316,31 +316,31 @@ impl Drop for Sidecar {
 }
 
 /// Returns the verdict and whether the sidecar is closing the connection.
-async fn ask(stream: &mut BufReader<TcpStream>, token: &str) -> io::Result<(String, bool)> {
+async fn request_verdict(stream: &mut BufReader<TcpStream>, token: &str) -> io::Result<(String, bool)> {
     let request = format!("GET / HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {token}\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let (mut head, mut line) = (BTreeMap::new(), String::new());
+    let (mut headers, mut line) = (BTreeMap::new(), String::new());
     stream.read_line(&mut line).await?;
-    let is_let_in = line.starts_with("HTTP/1.1 200 ");
+    let is_accepted = line.starts_with("HTTP/1.1 200 ");
     loop {
         line.clear();
         if stream.read_line(&mut line).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let Some((name, value)) = line.trim_end().split_once(": ") else { break };
-        head.insert(name.to_owned(), value.to_owned());
+        headers.insert(name.to_owned(), value.to_owned());
     }
-    let length = head.get("content-length").and_then(|length| length.parse().ok()).unwrap_or_default();
+    let length = headers.get("content-length").and_then(|length| length.parse().ok()).unwrap_or_default();
     stream.read_exact(&mut vec![0; length]).await?;
-    let verdict = head.remove("x-kindred-verdict").unwrap_or_default();
-    let said = if is_let_in == (verdict == "VALID") { verdict } else { format!("{verdict} with another's code") };
-    Ok((said, head.get("connection").is_some_and(|value| value == "close")))
+    let verdict = headers.remove("x-kindred-verdict").unwrap_or_default();
+    let actual = if is_accepted == (verdict == "VALID") { verdict } else { format!("{verdict} with another's code") };
+    Ok((actual, headers.get("connection").is_some_and(|value| value == "close")))
 }
 
-fn report(args: &Args, passes: &[Pass], refused: &Load) -> anyhow::Result<()> {
-    let wrong: u64 = passes.iter().map(|pass| pass.load.failed()).sum::<u64>() + refused.failed();
+fn report(args: &Args, passes: &[Pass], refused: &CallStats) -> anyhow::Result<()> {
+    let wrong: u64 = passes.iter().map(|pass| pass.stats.failed()).sum::<u64>() + refused.failed();
     if args.output == Output::Json {
-        let pass = |Pass { at, when, load }: &Pass| json!({ "at": at, "when": when, "wrong": load.errors, "checks_per_s": load.per_second().round() });
+        let pass = |Pass { checker, phase, stats }: &Pass| json!({ "at": checker, "when": phase, "wrong": stats.errors, "checks_per_s": stats.per_second().round() });
         output::json(&json!({
             "sessions": args.sessions,
             "unlinked": args.unlinked,
@@ -350,19 +350,19 @@ fn report(args: &Args, passes: &[Pass], refused: &Load) -> anyhow::Result<()> {
             "wrong": wrong,
         }))?;
     } else {
-        let mut shown = table(&["checked by", "while", "sessions", "wrong", "checks/s"]);
-        for Pass { at, when, load } in passes {
-            let (failed, per_s) = (load.failed().to_string(), format!("{:.0}", load.per_second()));
-            shown.add_row([(*at).to_owned(), (*when).to_owned(), args.sessions.to_string(), failed, per_s]);
+        let mut input = table(&["checked by", "while", "sessions", "wrong", "checks/s"]);
+        for Pass { checker, phase, stats } in passes {
+            let (failed, per_s) = (stats.failed().to_string(), format!("{:.0}", stats.per_second()));
+            input.add_row([(*checker).to_owned(), (*phase).to_owned(), args.sessions.to_string(), failed, per_s]);
         }
-        println!("{shown}");
+        println!("{input}");
         println!(
             "{} unlinked: the sidecar refused them {:.0} ms (median), {:.0} ms (max) after the Unlink reply",
             args.unlinked,
             refused.quantile_ms(0.5),
             refused.quantile_ms(1.0)
         );
-        for (error, count) in passes.iter().map(|pass| &pass.load).chain([refused]).flat_map(|load| &load.errors) {
+        for (error, count) in passes.iter().map(|pass| &pass.stats).chain([refused]).flat_map(|stats| &stats.errors) {
             println!("{count} × {error}");
         }
     }

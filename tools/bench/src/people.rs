@@ -4,83 +4,83 @@ use std::cell::Cell;
 
 use anyhow::Context as _;
 use futures::StreamExt as _;
-use kindred_cli::connect::failed;
-use kindred_client::{Approve, Client, Device, Error, Member, Patience, Qr, request_id};
+use kindred_cli::connect::rpc_error;
+use kindred_client::{Approve, Client, Device, Error, LinkedDevice, RetryPolicy, Qr, request_id};
 use kindred_core::id::AccountId;
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_core::model::Requester;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 
-use super::drive::{Answer, Pace, Span, drive};
-use super::lab::{Lab, Measured, clients, progress};
-use super::load::name_of;
-use super::prepare::about;
-use super::raw::ANSWER_WITHIN;
+use super::drive::{CallResult, Pace, RunLength, drive};
+use super::lab::{Harness, Measurement, pinned_clients, progress};
+use super::load::status_label;
+use super::prepare::device_info;
+use super::raw::CALL_TIMEOUT;
 
 /// Concurrent registrations.
-const AT_ONCE: usize = 32;
+const REGISTER_CONCURRENCY: usize = 32;
 
 /// A primary and the index of its home region.
 pub(super) struct Owner {
     pub(super) home: usize,
-    pub(super) phone: Member,
+    pub(super) primary: LinkedDevice,
 }
 
-impl Lab<'_> {
+impl Harness<'_> {
     /// Measures complete pairings, including signing. The companion opens and watches a ticket in the home region; the
     /// primary scans and approves it. A pairing ends when the primary has its receipt and the companion sees LINKED.
-    pub(super) async fn pairings(&self, count: usize, pace: &Pace) -> anyhow::Result<Measured> {
+    pub(super) async fn pairings(&self, count: usize, pace: &Pace) -> anyhow::Result<Measurement> {
         let per_account = COMPANION_LIMIT_DEFAULT as usize;
         let count = match pace {
             Pace::Closed(in_flight) => count.max(8 * in_flight),
             Pace::Open(_) => count.max(100),
         };
-        let owners = self.owners(count.div_ceil(per_account)).await?;
+        let owners = self.register_owners(count.div_ceil(per_account)).await?;
         // No retries: a failure must show up in the results.
-        let patience = Patience { attempts: 1, attempt: ANSWER_WITHIN, ..Patience::default() };
-        let clients = clients(&self.net, &self.cluster.gateways(), patience)?;
+        let retry_policy = RetryPolicy { attempts: 1, attempt: CALL_TIMEOUT, ..RetryPolicy::default() };
+        let clients = pinned_clients(&self.net, &self.cluster.gateways(), retry_policy)?;
         let bar = progress(count, "pairings");
-        let at = Cell::new(0);
+        let cursor = Cell::new(0);
         let next = || {
-            let number = at.replace(at.get() + 1);
+            let number = cursor.replace(cursor.get() + 1);
             // Round-robin keeps the pairings of one account far apart.
             (number < count).then(|| &owners[number % owners.len()])
         };
         let call = async |_: usize, owner: &Owner| {
-            let paired = tokio::time::timeout(ANSWER_WITHIN, self.pair(&clients[owner.home], owner)).await;
+            let paired = tokio::time::timeout(CALL_TIMEOUT, self.pair(&clients[owner.home], owner)).await;
             bar.inc(1);
             paired.unwrap_or_else(|_| Err("not told in time".to_owned()))
         };
-        let measured = self.measure(drive(pace, Span::Calls(count as u64), next, call)).await?;
+        let measurement = self.measure(drive(pace, RunLength::Calls(count as u64), next, call)).await?;
         bar.finish_and_clear();
-        Ok(measured)
+        Ok(measurement)
     }
 
-    async fn pair(&self, client: &Client, owner: &Owner) -> Answer {
-        let env = self.workshop.env;
-        let companion = Device::new(&env.random(), self.workshop.cluster);
-        let requester = Requester { device: about("web"), location: "bench".into() };
-        let opened = client.open(&companion, &requester, request_id(env)).await.map_err(name)?;
+    async fn pair(&self, client: &Client, owner: &Owner) -> CallResult {
+        let env = self.fixtures.env;
+        let companion = Device::new(&env.random(), self.fixtures.cluster);
+        let requester = Requester { device: device_info("web"), location: "bench".into() };
+        let opened = client.open(&companion, &requester, request_id(env)).await.map_err(error_label)?;
         let qr = Qr::parse(&opened.qr_payload).ok_or("malformed QR code")?;
         let ticket = qr.ticket().ok_or("malformed QR code")?;
         let approved = async {
-            let mut phone = owner.phone.clone();
-            client.scan(&mut phone, &qr.reference, request_id(env)).await.map_err(name)?;
-            let what = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: Vec::new() };
-            client.approve(&phone, &what, request_id(env)).await.map_err(name)
+            let mut primary = owner.primary.clone();
+            client.scan(&mut primary, &qr.reference, request_id(env)).await.map_err(error_label)?;
+            let approval = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: Vec::new() };
+            client.approve(&primary, &approval, request_id(env)).await.map_err(error_label)
         };
-        let told = async {
+        let linked_session = async {
             let mut watch = client.watch_ticket(&ticket, Access::WatchSecret(opened.watch_secret));
             loop {
-                match watch.next().await.map_err(name)?.and_then(|reply| reply.event) {
+                match watch.next().await.map_err(error_label)?.and_then(|reply| reply.event) {
                     Some(Event::Linked(linked)) => return Ok(linked.session),
                     Some(Event::Refused(_)) | None => return Err("the companion was refused".to_owned()),
                     Some(_) => {}
                 }
             }
         };
-        let (receipt, session) = futures::try_join!(approved, told)?;
+        let (receipt, session) = futures::try_join!(approved, linked_session)?;
         if receipt.session.as_bytes() == session.as_ref() {
             Ok(None)
         } else {
@@ -89,30 +89,30 @@ impl Lab<'_> {
     }
 
     /// Registers accounts without companions, assigning home regions round-robin.
-    pub(super) async fn owners(&self, count: usize) -> anyhow::Result<Vec<Owner>> {
+    pub(super) async fn register_owners(&self, count: usize) -> anyhow::Result<Vec<Owner>> {
         let bar = progress(count, "accounts");
-        let made = futures::stream::iter(0..count).map(async |number| {
-            let owner = self.owner(number % self.workshop.homes).await;
+        let registrations = futures::stream::iter(0..count).map(async |number| {
+            let owner = self.register_owner(number % self.fixtures.homes).await;
             bar.inc(1);
             owner
         });
-        let owners: Vec<_> = made.buffer_unordered(AT_ONCE).collect().await;
+        let owners: Vec<_> = registrations.buffer_unordered(REGISTER_CONCURRENCY).collect().await;
         bar.finish_and_clear();
         owners.into_iter().collect()
     }
 
-    async fn owner(&self, home: usize) -> anyhow::Result<Owner> {
-        let workshop = &self.workshop;
-        let account = AccountId::new(&workshop.env.random::<16>()).context("account id")?;
-        let device = Device::new(&workshop.env.random(), workshop.cluster);
-        let (region, request) = (&workshop.regions[home], request_id(workshop.env));
-        let registered = workshop.clients[home].register(&device, &account, &about("phone"), region, request).await;
-        let (phone, _) = registered.map_err(|error| failed("register", &error))?;
-        Ok(Owner { home, phone })
+    async fn register_owner(&self, home: usize) -> anyhow::Result<Owner> {
+        let fixtures = &self.fixtures;
+        let account = AccountId::new(&fixtures.env.random::<16>()).context("account id")?;
+        let device = Device::new(&fixtures.env.random(), fixtures.cluster);
+        let (region, request) = (&fixtures.regions[home], request_id(fixtures.env));
+        let registered = fixtures.clients[home].register(&device, &account, &device_info("phone"), region, request).await;
+        let (primary, _) = registered.map_err(|error| rpc_error("register", &error))?;
+        Ok(Owner { home, primary })
     }
 }
 
 /// The label under which a client error is counted.
-pub(super) fn name(error: Error) -> String {
-    error.status().map_or_else(|| "malformed answer".to_owned(), name_of)
+pub(super) fn error_label(error: Error) -> String {
+    error.status().map_or_else(|| "malformed answer".to_owned(), status_label)
 }

@@ -13,7 +13,7 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(20);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Calls `path` (`/package.Service/Method`) without retries.
 pub(super) async fn unary<R: Message + Default + 'static>(
@@ -24,60 +24,60 @@ pub(super) async fn unary<R: Message + Default + 'static>(
     let call = async {
         let mut grpc = tonic::client::Grpc::new(channel.clone());
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        grpc.unary(Request::new(request), PathAndQuery::from_static(path), Encoded(PhantomData)).await
+        grpc.unary(Request::new(request), PathAndQuery::from_static(path), PreEncodedCodec(PhantomData)).await
     };
-    match tokio::time::timeout(ANSWER_WITHIN, call).await {
-        Ok(answer) => Ok(answer?.into_inner()),
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
+        Ok(reply) => Ok(reply?.into_inner()),
         Err(_) => Err(Status::deadline_exceeded("no answer in time")),
     }
 }
 
 /// A bidirectional stream with one request in flight at a time.
-pub(super) struct Conversation<R> {
-    say: mpsc::Sender<Bytes>,
-    hear: BoxFuture<'static, Result<Streaming<R>, Status>>,
-    begun: Option<Streaming<R>>,
+pub(super) struct RequestStream<R> {
+    requests: mpsc::Sender<Bytes>,
+    opening: BoxFuture<'static, Result<Streaming<R>, Status>>,
+    replies: Option<Streaming<R>>,
 }
 
-impl<R: Message + Default + 'static> Conversation<R> {
+impl<R: Message + Default + 'static> RequestStream<R> {
     /// The stream opens with the first request.
-    pub(super) fn begin(channel: &Channel, path: &'static str) -> Self {
-        let (say, said) = mpsc::channel(1);
+    pub(super) fn new(channel: &Channel, path: &'static str) -> Self {
+        let (requests, receiver) = mpsc::channel(1);
         let channel = channel.clone();
-        let hear = async move {
+        let replies = async move {
             let mut grpc = tonic::client::Grpc::new(channel);
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-            let request = Request::new(ReceiverStream::new(said));
-            let answer = grpc.streaming(request, PathAndQuery::from_static(path), Encoded(PhantomData)).await;
-            answer.map(tonic::Response::into_inner)
+            let request = Request::new(ReceiverStream::new(receiver));
+            let reply = grpc.streaming(request, PathAndQuery::from_static(path), PreEncodedCodec(PhantomData)).await;
+            reply.map(tonic::Response::into_inner)
         };
-        Self { say, hear: Box::pin(hear), begun: None }
+        Self { requests, opening: Box::pin(replies), replies: None }
     }
 
     /// Sends a request and waits for its reply.
-    pub(super) async fn ask(&mut self, message: Bytes) -> Result<R, Status> {
+    pub(super) async fn call(&mut self, message: Bytes) -> Result<R, Status> {
         let ended = || Status::unavailable("the stream has ended");
-        let answer = async {
-            self.say.send(message).await.map_err(|_| ended())?;
-            let mut hear = match self.begun.take() {
-                Some(begun) => begun,
-                None => (&mut self.hear).await?,
+        let reply = async {
+            self.requests.send(message).await.map_err(|_| ended())?;
+            let mut replies = match self.replies.take() {
+                Some(stream) => stream,
+                None => (&mut self.opening).await?,
             };
-            let answer = hear.message().await?.ok_or_else(ended)?;
-            self.begun = Some(hear);
-            Ok(answer)
+            let reply = replies.message().await?.ok_or_else(ended)?;
+            self.replies = Some(replies);
+            Ok(reply)
         };
-        match tokio::time::timeout(ANSWER_WITHIN, answer).await {
-            Ok(answer) => answer,
+        match tokio::time::timeout(CALL_TIMEOUT, reply).await {
+            Ok(reply) => reply,
             Err(_) => Err(Status::deadline_exceeded("no answer in time")),
         }
     }
 }
 
 /// Codec that passes request bytes through and decodes replies.
-struct Encoded<R>(PhantomData<fn() -> R>);
+struct PreEncodedCodec<R>(PhantomData<fn() -> R>);
 
-impl<R: Message + Default + 'static> Codec for Encoded<R> {
+impl<R: Message + Default + 'static> Codec for PreEncodedCodec<R> {
     type Encode = Bytes;
     type Decode = R;
     type Encoder = Self;
@@ -92,7 +92,7 @@ impl<R: Message + Default + 'static> Codec for Encoded<R> {
     }
 }
 
-impl<R> Encoder for Encoded<R> {
+impl<R> Encoder for PreEncodedCodec<R> {
     type Item = Bytes;
     type Error = Status;
 
@@ -102,7 +102,7 @@ impl<R> Encoder for Encoded<R> {
     }
 }
 
-impl<R: Message + Default> Decoder for Encoded<R> {
+impl<R: Message + Default> Decoder for PreEncodedCodec<R> {
     type Item = R;
     type Error = Status;
 

@@ -6,23 +6,23 @@ use serde_json::{Value, json};
 
 use super::args::{Args, Mix, Operation};
 use super::drive::Pace;
-use super::lab::Measured;
-use super::load::{Load, QUANTILES};
+use super::lab::Measurement;
+use super::load::{CallStats, QUANTILES};
 
 /// The result of one operation at one load level.
 pub(super) struct Point {
     pub(super) operation: Operation,
     pub(super) pace: Pace,
-    pub(super) measured: Measured,
+    pub(super) measurement: Measurement,
 }
 
 /// Evidence that the cluster was healthy during the run.
 #[derive(Clone, Copy)]
-pub(super) struct Proof {
+pub(super) struct ClusterHealth {
     /// Log entries applied per node.
     pub(super) entries: u64,
     /// Raft terms started during the run; 0 if no leader changed.
-    pub(super) terms_begun: u64,
+    pub(super) new_terms: u64,
 }
 
 impl Point {
@@ -36,33 +36,33 @@ impl Point {
     }
 
     /// A one-line summary for progress output.
-    pub(super) fn line(&self) -> String {
-        let load = &self.measured.load;
+    pub(super) fn summary(&self) -> String {
+        let stats = &self.measurement.stats;
         format!(
             "{} at {}: {:.0} per second, p50 {:.1} ms, p99 {:.1} ms, {} errors",
             self.operation,
             self.pace(),
-            load.per_second(),
-            load.quantile_ms(0.5),
-            load.quantile_ms(0.99),
-            load.failed()
+            stats.per_second(),
+            stats.quantile_ms(0.5),
+            stats.quantile_ms(0.99),
+            stats.failed()
         )
     }
 
     fn rows(&self) -> Vec<Vec<String>> {
-        let Measured { load, cpu } = &self.measured;
-        let mut rows = vec![row(&self.operation.to_string(), &self.pace(), load)];
-        let generator = format!("{:.2} + {:.2}", cpu.server_cores(), cpu.generator_cores());
-        rows[0].push(generator);
-        for (kind, histogram) in &load.kinds {
-            rows.push(row(&format!("  {kind}"), "", &load.of_kind(histogram)));
+        let Measurement { stats, cpu } = &self.measurement;
+        let mut rows = vec![row(&self.operation.to_string(), &self.pace(), stats)];
+        let cores = format!("{:.2} + {:.2}", cpu.server_cores(), cpu.generator_cores());
+        rows[0].push(cores);
+        for (kind, histogram) in &stats.kinds {
+            rows.push(row(&format!("  {kind}"), "", &stats.of_kind(histogram)));
         }
         rows
     }
 
     fn to_json(&self) -> Value {
-        let Measured { load, cpu } = &self.measured;
-        let mut value = load.to_json();
+        let Measurement { stats, cpu } = &self.measurement;
+        let mut value = stats.to_json();
         value["name"] = json!(self.operation.to_string());
         match &self.pace {
             _ if matches!(self.operation, Operation::Watch | Operation::Revocation) => {}
@@ -74,37 +74,37 @@ impl Point {
             "servers_s": cpu.servers_s,
             "generator_s": cpu.generator_s,
         });
-        let kinds = load.kinds.iter().map(|(kind, histogram)| ((*kind).to_owned(), load.of_kind(histogram).to_json()));
+        let kinds = stats.kinds.iter().map(|(kind, histogram)| ((*kind).to_owned(), stats.of_kind(histogram).to_json()));
         value["kinds"] = Value::Object(kinds.collect());
         value
     }
 }
 
-fn row(name: &str, pace: &str, load: &Load) -> Vec<String> {
+fn row(name: &str, pace: &str, stats: &CallStats) -> Vec<String> {
     let mut row = vec![
         name.to_owned(),
         pace.to_owned(),
-        format!("{:.0}", load.per_second()),
-        load.answered().to_string(),
-        load.failed().to_string(),
+        format!("{:.0}", stats.per_second()),
+        stats.succeeded().to_string(),
+        stats.failed().to_string(),
     ];
-    row.extend(QUANTILES.iter().map(|(_, quantile)| format!("{:.1}", load.quantile_ms(*quantile))));
+    row.extend(QUANTILES.iter().map(|(_, quantile)| format!("{:.1}", stats.quantile_ms(*quantile))));
     row
 }
 
-pub(super) fn print(args: &Args, points: &[Point], proof: Proof) {
+pub(super) fn print(args: &Args, points: &[Point], health: ClusterHealth) {
     let mut header = vec!["", "at", "per second", "answered", "errors"];
     let names: Vec<_> = QUANTILES.iter().map(|(name, _)| format!("{name} ms")).collect();
     header.extend(names.iter().map(String::as_str));
     header.push("cores");
-    let mut shown = table(&header);
+    let mut grid = table(&header);
     for row in points.iter().flat_map(Point::rows) {
-        shown.add_row(row);
+        grid.add_row(row);
     }
-    for column in shown.column_iter_mut().skip(1) {
+    for column in grid.column_iter_mut().skip(1) {
         column.set_cell_alignment(comfy_table::CellAlignment::Right);
     }
-    println!("{shown}");
+    println!("{grid}");
     let Mix { validate, link, list } = args.mix;
     println!(
         "at: calls in flight, or open-loop calls per second, over {} connections; the first tenth is warm-up;\n\
@@ -117,17 +117,17 @@ pub(super) fn print(args: &Args, points: &[Point], proof: Proof) {
         args.zipf,
         args.watchers,
         args.watched,
-        proof.entries,
-        proof.terms_begun,
+        health.entries,
+        health.new_terms,
     );
     for point in points {
-        for (error, count) in &point.measured.load.errors {
+        for (error, count) in &point.measurement.stats.errors {
             println!("{} at {}: {count} × {error}", point.operation, point.pace());
         }
     }
 }
 
-pub(super) fn to_json(args: &Args, points: &[Point], proof: Proof) -> Value {
+pub(super) fn to_json(args: &Args, points: &[Point], health: ClusterHealth) -> Value {
     json!({
         "nodes": REGIONS.len(),
         "connections_per_node": args.local.connections,
@@ -138,7 +138,7 @@ pub(super) fn to_json(args: &Args, points: &[Point], proof: Proof) -> Value {
         "watchers": args.watchers,
         "watched_accounts": args.watched,
         "operations": points.iter().map(Point::to_json).collect::<Vec<_>>(),
-        "entries_applied_by_every_replica": proof.entries,
-        "terms_begun": proof.terms_begun,
+        "entries_applied_by_every_replica": health.entries,
+        "terms_begun": health.new_terms,
     })
 }

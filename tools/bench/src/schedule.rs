@@ -55,13 +55,13 @@ impl Schedule {
 }
 
 /// Picks key indexes from a Zipf or uniform distribution.
-pub(super) struct Keys {
+pub(super) struct KeyPicker {
     count: usize,
     zipf: Option<Zipf<f64>>,
     rng: StdRng,
 }
 
-impl Keys {
+impl KeyPicker {
     /// Key k of `count` is picked in proportion to 1 / k^exponent. Exponent 0 is uniform.
     pub(super) fn new(count: usize, exponent: f64, seed: u64) -> anyhow::Result<Self> {
         anyhow::ensure!(count > 0, "there are no keys to choose from");
@@ -89,13 +89,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn constant_arrivals_are_equally_far_apart() {
+    fn constant_arrivals_are_evenly_spaced() {
         let starts: Vec<_> = Schedule::new(Arrivals::Constant, 200.0, 1).starts().take(3).collect();
         assert_eq!(starts, [5, 10, 15].map(Duration::from_millis));
     }
 
     #[test]
-    fn poisson_arrivals_keep_the_rate_scatter_as_they_should_and_repeat_by_seed() {
+    fn poisson_arrivals_match_rate_distribution_and_seed() {
         let starts: Vec<_> = Schedule::new(Arrivals::Poisson, 1_000.0, 7).starts().take(20_000).collect();
         assert_eq!(starts, Schedule::new(Arrivals::Poisson, 1_000.0, 7).starts().take(20_000).collect::<Vec<_>>());
         assert_ne!(starts[..9], Schedule::new(Arrivals::Poisson, 1_000.0, 8).starts().take(9).collect::<Vec<_>>());
@@ -108,23 +108,23 @@ mod tests {
     }
 
     #[test]
-    fn zipf_keys_are_as_popular_as_their_rank_says() {
-        let mut keys = Keys::new(1_000, 1.0, 3).unwrap();
-        let mut taken = vec![0_u32; 1_000];
+    fn zipf_frequency_follows_rank() {
+        let mut keys = KeyPicker::new(1_000, 1.0, 3).unwrap();
+        let mut counts = vec![0_u32; 1_000];
         for _ in 0..100_000 {
-            taken[keys.pick()] += 1;
+            counts[keys.pick()] += 1;
         }
         // The sum of 1/k up to 1,000 is 7.485, so the first key gets 13.4 % and the tenth 1.34 %.
-        assert!((12_900..13_900).contains(&taken[0]), "first: {}", taken[0]);
-        assert!((1_200..1_480).contains(&taken[9]), "tenth: {}", taken[9]);
+        assert!((12_900..13_900).contains(&counts[0]), "first: {}", counts[0]);
+        assert!((1_200..1_480).contains(&counts[9]), "tenth: {}", counts[9]);
     }
 
     #[test]
-    fn without_an_exponent_all_keys_are_equal() {
-        let mut keys = Keys::new(10, 0.0, 3).unwrap();
-        let mut taken = [0_u32; 10];
-        (0..10_000).for_each(|_| taken[keys.pick()] += 1);
-        assert!(taken.iter().all(|count| (850..1_150).contains(count)), "{taken:?}");
-        assert!(Keys::new(0, 1.0, 3).is_err());
+    fn zero_exponent_is_uniform() {
+        let mut keys = KeyPicker::new(10, 0.0, 3).unwrap();
+        let mut counts = [0_u32; 10];
+        (0..10_000).for_each(|_| counts[keys.pick()] += 1);
+        assert!(counts.iter().all(|count| (850..1_150).contains(count)), "{counts:?}");
+        assert!(KeyPicker::new(0, 1.0, 3).is_err());
     }
 }

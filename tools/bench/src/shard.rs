@@ -13,8 +13,8 @@ use kindred_replica::codec::Compact as _;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Streaming;
 
-use super::lab::{Lab, to};
-use super::raw::ANSWER_WITHIN;
+use super::lab::{Harness, open_channel};
+use super::raw::CALL_TIMEOUT;
 
 /// Generated from `kindred/raft/v1/peer.proto`.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used)]
@@ -28,61 +28,61 @@ use proto::{Failure, Frame, Frames, Kind};
 
 const QUEUED_MAX: usize = 4_096;
 /// Submissions per message.
-const PACKED_MAX: usize = 256;
+const BATCH_MAX: usize = 256;
 /// Decoding limit. One message can carry many replies.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
-const LEADER_WITHIN: Duration = Duration::from_secs(10);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Waiting = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Frame>>>>;
+type PendingReplies = Arc<Mutex<BTreeMap<u64, oneshot::Sender<Frame>>>>;
 
-pub(super) struct ShardDoor {
+pub(super) struct ShardClient {
     shard: ShardId,
     queue: mpsc::Sender<Frame>,
-    waiting: Waiting,
+    pending: PendingReplies,
     correlation: AtomicU64,
 }
 
-impl ShardDoor {
+impl ShardClient {
     /// Connects to the leader under another node's name, because a leader accepts only cluster members. The stream
     /// carries only submissions, so that node is unaffected.
-    pub(super) async fn open(lab: &Lab<'_>, shard: ShardId) -> anyhow::Result<Self> {
-        let nodes = &lab.cluster.nodes;
-        let leader = lab.doors.leader(shard, LEADER_WITHIN).await?;
+    pub(super) async fn open(harness: &Harness<'_>, shard: ShardId) -> anyhow::Result<Self> {
+        let nodes = &harness.cluster.nodes;
+        let leader = harness.failpoints.leader(shard, LEADER_TIMEOUT).await?;
         let name = &nodes[(leader + 1) % nodes.len()].name;
         let config = Config::load(&nodes[leader].dir.join("kindred.toml"), Overrides::default())?;
-        let net = kindred_cli::connect::net(lab.cluster.tls.as_deref(), name)?;
+        let net = kindred_cli::connect::net(harness.cluster.tls.as_deref(), name)?;
         let (queue, frames) = mpsc::channel(QUEUED_MAX);
         let mut hello = BytesMut::new();
         // Must match `Hello` in `kindred-replica`: format, cluster, node id, name.
-        kindred_replica::FORMAT.put(&mut hello);
-        true.put(&mut hello);
-        hello.extend_from_slice(lab.workshop.cluster.as_bytes());
-        0_u64.put(&mut hello);
-        name.clone().put(&mut hello);
+        kindred_replica::FORMAT.write_to(&mut hello);
+        true.write_to(&mut hello);
+        hello.extend_from_slice(harness.fixtures.cluster.as_bytes());
+        0_u64.write_to(&mut hello);
+        name.clone().write_to(&mut hello);
         queue.send(frame(0, 0, Kind::Hello, hello.freeze())).await.context("greet")?;
-        let mut client = PeerClient::new(to(&net, &config.listen.node)?).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let mut answers = client.exchange(packed(frames)).await.context("connect to the leader")?.into_inner();
-        let first = answers.message().await.context("read the leader's handshake reply")?;
-        let Some(welcome) = first.and_then(|frames| frames.frames.into_iter().next()) else {
+        let mut client = PeerClient::new(open_channel(&net, &config.listen.node)?).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let mut replies = client.exchange(batch_frames(frames)).await.context("connect to the leader")?.into_inner();
+        let first = replies.message().await.context("read the leader's handshake reply")?;
+        let Some(handshake_reply) = first.and_then(|frames| frames.frames.into_iter().next()) else {
             bail!("the leader of shard {shard} did not reply to the handshake");
         };
-        ensure!(welcome.failure() == Failure::None, "the leader of shard {shard} rejected the handshake");
-        let waiting = Waiting::default();
-        tokio::spawn(receive(answers, waiting.clone()));
-        Ok(Self { shard, queue, waiting, correlation: AtomicU64::new(1) })
+        ensure!(handshake_reply.failure() == Failure::None, "the leader of shard {shard} rejected the handshake");
+        let pending = PendingReplies::default();
+        tokio::spawn(dispatch_replies(replies, pending.clone()));
+        Ok(Self { shard, queue, pending, correlation: AtomicU64::new(1) })
     }
 
     /// Submits an encoded command and waits for the reply.
     pub(super) async fn submit(&self, payload: Bytes) -> Result<Bytes, String> {
         let correlation = self.correlation.fetch_add(1, Ordering::Relaxed);
-        let (answer, answered) = oneshot::channel();
-        self.waiting.lock().insert(correlation, answer);
+        let (sender, receiver) = oneshot::channel();
+        self.pending.lock().insert(correlation, sender);
         let sent = self.queue.send(frame(self.shard.0, correlation, Kind::Submit, payload)).await;
         let frame = match sent {
-            Ok(()) => tokio::time::timeout(ANSWER_WITHIN, answered).await,
+            Ok(()) => tokio::time::timeout(CALL_TIMEOUT, receiver).await,
             Err(_) => return Err("stream broken".to_owned()),
         };
-        self.waiting.lock().remove(&correlation);
+        self.pending.lock().remove(&correlation);
         match frame {
             Ok(Ok(frame)) if frame.failure() == Failure::None => Ok(frame.payload),
             Ok(Ok(frame)) => Err(frame.failure().as_str_name().to_owned()),
@@ -97,23 +97,23 @@ fn frame(shard: u32, correlation: u64, kind: Kind, payload: Bytes) -> Frame {
 }
 
 /// Batches queued frames into messages.
-fn packed(queue: mpsc::Receiver<Frame>) -> impl futures::Stream<Item = Frames> + Send + 'static {
+fn batch_frames(queue: mpsc::Receiver<Frame>) -> impl futures::Stream<Item = Frames> + Send + 'static {
     futures::stream::unfold(queue, |mut queue| async move {
         let mut frames = Vec::new();
-        let count = queue.recv_many(&mut frames, PACKED_MAX).await;
+        let count = queue.recv_many(&mut frames, BATCH_MAX).await;
         (count > 0).then_some((Frames { frames }, queue))
     })
 }
 
 /// Dispatches replies by correlation id. When the stream ends, all pending submissions fail.
-async fn receive(mut answers: Streaming<Frames>, waiting: Waiting) {
-    while let Ok(Some(frames)) = answers.message().await {
-        let mut waiting = waiting.lock();
+async fn dispatch_replies(mut replies: Streaming<Frames>, pending: PendingReplies) {
+    while let Ok(Some(frames)) = replies.message().await {
+        let mut pending = pending.lock();
         for frame in frames.frames {
-            if let Some(answer) = waiting.remove(&frame.correlation) {
-                let _ = answer.send(frame);
+            if let Some(sender) = pending.remove(&frame.correlation) {
+                let _ = sender.send(frame);
             }
         }
     }
-    waiting.lock().clear();
+    pending.lock().clear();
 }

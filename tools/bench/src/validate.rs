@@ -11,27 +11,27 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::args::Mix;
-use super::drive::{Answer, Pace, Span, drive};
-use super::lab::{Lab, Measured, busy};
-use super::link::{Approval, encoded};
-use super::load::name_of;
-use super::prepare::{Live, Opened};
+use super::drive::{CallResult, Pace, RunLength, drive};
+use super::lab::{Harness, Measurement, spinner};
+use super::link::{EncodedApproval, encode_approval};
+use super::load::status_label;
+use super::prepare::{LiveSession, TicketOrigin};
 use super::raw::unary;
-use super::schedule::Keys;
+use super::schedule::KeyPicker;
 
 const VALIDATE: &str = "/kindred.session.v1.Session/Validate";
 const LIST: &str = "/kindred.session.v1.Session/ListSessions";
 
 /// The distribution from which sessions are picked.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Popularity {
+pub(super) struct KeyDistribution {
     /// Zipf exponent; 0 is uniform.
     pub(super) zipf: f64,
     pub(super) seed: u64,
 }
 
 /// Encoded `Validate` and `ListSessions` requests for one session.
-struct Question {
+struct SessionRequests {
     home: usize,
     validate: Bytes,
     list: Bytes,
@@ -39,103 +39,103 @@ struct Question {
 
 /// One call of the mixed workload.
 enum Call<'a> {
-    Validate(&'a Question),
-    List(&'a Question),
-    Link(&'a Approval),
+    Validate(&'a SessionRequests),
+    List(&'a SessionRequests),
+    Link(&'a EncodedApproval),
 }
 
-impl Lab<'_> {
+impl Harness<'_> {
     /// Measures validations of live sessions on the node in each account's home region.
     pub(super) async fn validations(
         &self,
         level: session::Level,
-        span: Duration,
+        duration: Duration,
         pace: &Pace,
-        popularity: Popularity,
-    ) -> anyhow::Result<Measured> {
-        let questions = self.questions(level);
-        let keys = RefCell::new(Keys::new(questions.len(), popularity.zipf, popularity.seed)?);
-        let bar = busy(&format!("validations, {}", level.as_str_name()));
-        let next = || questions.get(keys.borrow_mut().pick());
-        let call = async |worker: usize, item: &Question| self.validate(worker, item).await;
-        let measured = self.measure(drive(pace, Span::Time(span), next, call)).await?;
+        popularity: KeyDistribution,
+    ) -> anyhow::Result<Measurement> {
+        let requests = self.session_requests(level);
+        let keys = RefCell::new(KeyPicker::new(requests.len(), popularity.zipf, popularity.seed)?);
+        let bar = spinner(&format!("validations, {}", level.as_str_name()));
+        let next = || requests.get(keys.borrow_mut().pick());
+        let call = async |worker: usize, item: &SessionRequests| self.validate(worker, item).await;
+        let measurement = self.measure(drive(pace, RunLength::Time(duration), next, call)).await?;
         bar.finish_and_clear();
-        Ok(measured)
+        Ok(measurement)
     }
 
     /// Measures a random mix of validations, links and listings. Pauses to prepare more approvals when they run out.
     pub(super) async fn mixed(
         &self,
         mix: Mix,
-        span: Duration,
+        duration: Duration,
         pace: &Pace,
-        popularity: Popularity,
-    ) -> anyhow::Result<Measured> {
-        let questions = self.questions(session::Level::Linearizable);
-        let keys = RefCell::new(Keys::new(questions.len(), popularity.zipf, popularity.seed)?);
-        let (mut measured, mut left) = (Measured::new()?, span);
-        while !left.is_zero() {
-            let ready: Vec<_> = match mix.link {
+        popularity: KeyDistribution,
+    ) -> anyhow::Result<Measurement> {
+        let requests = self.session_requests(session::Level::Linearizable);
+        let keys = RefCell::new(KeyPicker::new(requests.len(), popularity.zipf, popularity.seed)?);
+        let (mut measurement, mut remaining) = (Measurement::new()?, duration);
+        while !remaining.is_zero() {
+            let approvals: Vec<_> = match mix.link {
                 0 => Vec::new(),
-                _ => self.prepared(Opened::AtHome, self.round).await?.into_iter().map(encoded).collect(),
+                _ => self.prepare_approvals(TicketOrigin::HomeRegion, self.batch_size).await?.into_iter().map(encode_approval).collect(),
             };
-            let began = Instant::now();
-            measured.add(&self.mixed_for((mix, left), pace, (&questions, &keys), &ready).await?)?;
-            left = left.saturating_sub(began.elapsed());
+            let started = Instant::now();
+            measurement.add(&self.mixed_batch((mix, remaining), pace, (&requests, &keys), &approvals).await?)?;
+            remaining = remaining.saturating_sub(started.elapsed());
         }
-        Ok(measured)
+        Ok(measurement)
     }
 
     /// Runs the mix until the time is up or the approvals run out.
-    async fn mixed_for(
+    async fn mixed_batch(
         &self,
-        (mix, span): (Mix, Duration),
+        (mix, duration): (Mix, Duration),
         pace: &Pace,
-        (questions, keys): (&[Question], &RefCell<Keys>),
-        ready: &[Approval],
-    ) -> anyhow::Result<Measured> {
-        let bar = busy("mixed calls");
-        let at = Cell::new(0);
+        (requests, keys): (&[SessionRequests], &RefCell<KeyPicker>),
+        approvals: &[EncodedApproval],
+    ) -> anyhow::Result<Measurement> {
+        let bar = spinner("mixed calls");
+        let cursor = Cell::new(0);
         let next = || {
             let mut keys = keys.borrow_mut();
-            let chance = keys.percent();
-            if (mix.validate..mix.validate + mix.link).contains(&chance) {
-                return ready.get(at.replace(at.get() + 1)).map(Call::Link);
+            let roll = keys.percent();
+            if (mix.validate..mix.validate + mix.link).contains(&roll) {
+                return approvals.get(cursor.replace(cursor.get() + 1)).map(Call::Link);
             }
-            let question = questions.get(keys.pick())?;
-            Some(if chance < mix.validate { Call::Validate(question) } else { Call::List(question) })
+            let request = requests.get(keys.pick())?;
+            Some(if roll < mix.validate { Call::Validate(request) } else { Call::List(request) })
         };
         let call = async |worker: usize, item: Call<'_>| match item {
-            Call::Validate(question) => self.validate(worker, question).await.map(|_| Some("validate")),
-            Call::List(question) => self.list(worker, question).await.map(|_| Some("list")),
+            Call::Validate(request) => self.validate(worker, request).await.map(|_| Some("validate")),
+            Call::List(request) => self.list(worker, request).await.map(|_| Some("list")),
             Call::Link(approval) => self.approve(worker, approval).await.map(|_| Some("link")),
         };
-        let measured = self.measure(drive(pace, Span::Time(span), next, call)).await?;
+        let measurement = self.measure(drive(pace, RunLength::Time(duration), next, call)).await?;
         bar.finish_and_clear();
-        Ok(measured)
+        Ok(measurement)
     }
 
-    async fn validate(&self, worker: usize, question: &Question) -> Answer {
-        let channel = self.channel(worker, question.home);
+    async fn validate(&self, worker: usize, request: &SessionRequests) -> CallResult {
+        let channel = self.channel(worker, request.home);
         let reply: session::ValidateReply =
-            unary(channel, VALIDATE, question.validate.clone()).await.map_err(|status| name_of(&status))?;
+            unary(channel, VALIDATE, request.validate.clone()).await.map_err(|status| status_label(&status))?;
         match reply.verdict {
             Some(Verdict::Valid(_)) => Ok(None),
-            Some(Verdict::Undetermined(doubt)) => Err(format!("UNDETERMINED {}", doubt.reason().as_str_name())),
+            Some(Verdict::Undetermined(undetermined)) => Err(format!("UNDETERMINED {}", undetermined.reason().as_str_name())),
             _ => Err("wrong verdict".to_owned()),
         }
     }
 
-    async fn list(&self, worker: usize, question: &Question) -> Answer {
-        let channel = self.channel(worker, question.home);
+    async fn list(&self, worker: usize, request: &SessionRequests) -> CallResult {
+        let channel = self.channel(worker, request.home);
         let reply: session::ListSessionsReply =
-            unary(channel, LIST, question.list.clone()).await.map_err(|status| name_of(&status))?;
+            unary(channel, LIST, request.list.clone()).await.map_err(|status| status_label(&status))?;
         if reply.sessions.is_empty() { Err("empty list".to_owned()) } else { Ok(None) }
     }
 
-    fn questions(&self, level: session::Level) -> Vec<Question> {
-        let question = |live: &Live| {
-            let (account, home_region) = (raw(live.account.as_bytes()), self.workshop.regions[live.home].clone());
+    fn session_requests(&self, level: session::Level) -> Vec<SessionRequests> {
+        let request = |live: &LiveSession| {
+            let (account, home_region) = (raw(live.account.as_bytes()), self.fixtures.regions[live.home].clone());
             let validate = session::ValidateRequest {
                 account: account.clone(),
                 session: raw(live.session.as_bytes()),
@@ -144,8 +144,8 @@ impl Lab<'_> {
                 ..session::ValidateRequest::default()
             };
             let list = session::ListSessionsRequest { account, home_region };
-            Question { home: live.home, validate: validate.encode_to_vec().into(), list: list.encode_to_vec().into() }
+            SessionRequests { home: live.home, validate: validate.encode_to_vec().into(), list: list.encode_to_vec().into() }
         };
-        self.live.borrow().iter().map(question).collect()
+        self.live_sessions.borrow().iter().map(request).collect()
     }
 }

@@ -11,14 +11,14 @@ use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::lab::{Lab, Measured, busy, progress};
-use super::link::encoded;
-use super::load::Load;
-use super::people::{Owner, name};
-use super::prepare::Ready;
+use super::lab::{Harness, Measurement, spinner, progress};
+use super::link::encode_approval;
+use super::load::CallStats;
+use super::people::{Owner, error_label};
+use super::prepare::SignedApproval;
 
 /// Time allowed for all watches to start, or to report a change.
-const TOLD_WITHIN: Duration = Duration::from_secs(20);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FanOut {
@@ -30,47 +30,47 @@ pub(super) struct FanOut {
 }
 
 /// The set versions reported by the watches on one account.
-struct Told {
+struct WatchProgress {
     /// Per version: how many watches reported it, and when the last one did.
     versions: RefCell<BTreeMap<u64, (usize, Instant)>>,
     progress: Notify,
 }
 
-impl Lab<'_> {
+impl Harness<'_> {
     /// Measures the latency until the last watch reports each change. Watches are spread over the nodes.
-    pub(super) async fn fan_out(&self, shape: FanOut) -> anyhow::Result<Measured> {
-        let owners = self.owners(shape.accounts).await?;
-        let told: Vec<_> =
-            owners.iter().map(|_| Told { versions: RefCell::default(), progress: Notify::new() }).collect();
-        let watches = owners.iter().zip(&told).flat_map(|(owner, told)| {
+    pub(super) async fn fan_out(&self, shape: FanOut) -> anyhow::Result<Measurement> {
+        let owners = self.register_owners(shape.accounts).await?;
+        let tracker: Vec<_> =
+            owners.iter().map(|_| WatchProgress { versions: RefCell::default(), progress: Notify::new() }).collect();
+        let watches = owners.iter().zip(&tracker).flat_map(|(owner, tracker)| {
             (0..shape.watchers).map(move |number| {
-                let client = &self.workshop.clients[number % self.workshop.clients.len()];
-                let region = &self.workshop.regions[owner.home];
-                told.follow(client.watch_account(&owner.phone.account, 0, region))
+                let client = &self.fixtures.clients[number % self.fixtures.clients.len()];
+                let region = &self.fixtures.regions[owner.home];
+                tracker.follow(client.watch_account(&owner.primary.account, 0, region))
             })
         });
         let changes = async {
-            let bar = busy("starting watches");
-            for told in &told {
+            let bar = spinner("starting watches");
+            for tracker in &tracker {
                 // Every watch first reports the registration, which is version 1.
-                told.wait_for(1, shape.watchers).await.context("timed out waiting for the watches to start")?;
+                tracker.wait_for(1, shape.watchers).await.context("timed out waiting for the watches to start")?;
             }
             bar.finish_and_clear();
             let bar = progress(shape.accounts * shape.changes, "changes delivered");
-            let load = RefCell::new(Load::new()?);
+            let stats = RefCell::new(CallStats::new()?);
             let started = Instant::now();
-            let all = owners.iter().zip(&told).map(async |(owner, told)| {
+            let all = owners.iter().zip(&tracker).map(async |(owner, tracker)| {
                 for number in 0..shape.changes {
-                    self.change(owner, told, shape.watchers, number % 2 == 0, &load).await?;
+                    self.change(owner, tracker, shape.watchers, number % 2 == 0, &stats).await?;
                     bar.inc(1);
                 }
                 Ok::<_, anyhow::Error>(())
             });
             futures::future::try_join_all(all).await?;
             bar.finish_and_clear();
-            let mut load = load.into_inner();
-            load.elapsed = started.elapsed();
-            Ok(load)
+            let mut stats = stats.into_inner();
+            stats.elapsed = started.elapsed();
+            Ok(stats)
         };
         let watching = async {
             let first_error = futures::future::select_all(watches.map(Box::pin)).await.0;
@@ -79,7 +79,7 @@ impl Lab<'_> {
         self.measure(async {
             tokio::select! {
                 biased;
-                load = changes => load,
+                stats = changes => stats,
                 error = watching => error,
             }
         })
@@ -90,56 +90,56 @@ impl Lab<'_> {
     async fn change(
         &self,
         owner: &Owner,
-        told: &Told,
+        tracker: &WatchProgress,
         watchers: usize,
         is_link: bool,
-        load: &RefCell<Load>,
+        stats: &RefCell<CallStats>,
     ) -> anyhow::Result<()> {
-        let (phone, home, workshop) = (&owner.phone, owner.home, &self.workshop);
-        let version = told.last() + 1;
+        let (primary, home, fixtures) = (&owner.primary, owner.home, &self.fixtures);
+        let version = tracker.latest_version() + 1;
         let started = if is_link {
-            let message = workshop.ticket(phone.clone(), home, home).await?;
-            let item = encoded(Ready { home, account: phone.account.clone(), message });
+            let message = fixtures.prepare_ticket(primary.clone(), home, home).await?;
+            let item = encode_approval(SignedApproval { home, account: primary.account.clone(), message });
             let started = Instant::now();
             if let Err(error) = self.approve(0, &item).await {
-                load.borrow_mut().fail(error);
+                stats.borrow_mut().record_error(error);
                 return Ok(());
             }
             started
         } else {
-            let sessions = workshop.clients[home].sessions(&phone.account, &workshop.regions[home]).await;
-            let sessions = sessions.map_err(|error| anyhow::anyhow!("list sessions: {}", name(error)))?.sessions;
-            let companion = sessions.iter().find(|s| s.session.as_ref() != phone.session.as_bytes());
+            let sessions = fixtures.clients[home].sessions(&primary.account, &fixtures.regions[home]).await;
+            let sessions = sessions.map_err(|error| anyhow::anyhow!("list sessions: {}", error_label(error)))?.sessions;
+            let companion = sessions.iter().find(|s| s.session.as_ref() != primary.session.as_bytes());
             // The preceding link failed and was already counted as an error.
             let Some(companion) = companion else { return Ok(()) };
             let target = kindred_wire::convert::session_id(&companion.session, "session")?;
             // Later workloads must not validate this session.
-            self.live.borrow_mut().retain(|live| live.session != target);
+            self.live_sessions.borrow_mut().retain(|live| live.session != target);
             let started = Instant::now();
-            if let Err(error) = workshop.clients[home].unlink(phone, &target, request_id(workshop.env)).await {
-                load.borrow_mut().fail(name(error));
+            if let Err(error) = fixtures.clients[home].unlink(primary, &target, request_id(fixtures.env)).await {
+                stats.borrow_mut().record_error(error_label(error));
                 return Ok(());
             }
             started
         };
-        let Some(last) = told.wait_for(version, watchers).await else {
-            load.borrow_mut().fail("not told in time".to_owned());
+        let Some(last) = tracker.wait_for(version, watchers).await else {
+            stats.borrow_mut().record_error("not told in time".to_owned());
             return Ok(());
         };
-        load.borrow_mut().record(last.saturating_duration_since(started), None);
-        ensure!(told.last() == version, "a watch reported version {}, but the latest is {version}", told.last());
+        stats.borrow_mut().record(last.saturating_duration_since(started), None);
+        ensure!(tracker.latest_version() == version, "a watch reported version {}, but the latest is {version}", tracker.latest_version());
         Ok(())
     }
 }
 
-impl Told {
+impl WatchProgress {
     /// Records the changes from one watch until it fails, and returns the error label.
     async fn follow(&self, mut watch: AccountWatch) -> String {
         loop {
             let version = match watch.next().await {
                 Ok(Event::Change(change)) => change.version,
                 Ok(_) => continue,
-                Err(error) => return name(error),
+                Err(error) => return error_label(error),
             };
             let now = Instant::now();
             self.versions.borrow_mut().entry(version).and_modify(|seen| *seen = (seen.0 + 1, now)).or_insert((1, now));
@@ -160,11 +160,11 @@ impl Told {
                 progress.await;
             }
         };
-        tokio::time::timeout(TOLD_WITHIN, all).await.ok()
+        tokio::time::timeout(DELIVERY_TIMEOUT, all).await.ok()
     }
 
     /// The highest version that any watch has reported.
-    fn last(&self) -> u64 {
+    fn latest_version(&self) -> u64 {
         self.versions.borrow().last_key_value().map_or(0, |(version, _)| *version)
     }
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kindred_check::Recorder;
-use kindred_cli::cluster::{Cluster, Ground, Options, REGIONS};
+use kindred_cli::cluster::{Cluster, Topology, Options, REGIONS};
 use kindred_cli::output::{Exit, Output, exit};
-use kindred_cli::points::Doors;
+use kindred_cli::points::FailpointClients;
 use kindred_cli::process::{interrupted, server_binary};
 use kindred_client::Client;
 use kindred_core::map::ShardMap;
@@ -68,34 +68,34 @@ impl<'a> Run<'a> {
     /// Starts one node per region and connects a driver to them.
     pub(crate) async fn start(
         &self,
-        ground: Ground,
+        topology: Topology,
         snapshot_every_entries: Option<u64>,
         timing: Timing,
-    ) -> anyhow::Result<(Cluster, Doors, Harness)> {
+    ) -> anyhow::Result<(Cluster, FailpointClients, Harness)> {
         let env = kindred_client::env::real();
         let options = Options {
             binary: server_binary()?,
             data: Some(self.root.clone()),
-            points: true,
+            failpoints: true,
             log: self.args.log.clone(),
             shards_per_region: 1,
             snapshot_every_entries,
             is_plaintext: self.args.plaintext,
             worker_threads: 1,
-            ground,
+            topology,
         };
         let cluster = Cluster::start(options, &env).await?;
-        let doors = Doors::new(&cluster.net, cluster.nodes.iter().map(|node| (&*node.name, &*node.gateway)))?;
+        let failpoints = FailpointClients::new(&cluster.net, cluster.nodes.iter().map(|node| (&*node.name, &*node.gateway)))?;
         let connect = |addresses: &[String]| Client::connect(cluster.net.clone(), addresses);
         let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.gateway.clone()).collect();
         let (any_node, nodes) = (connect(&addresses)?, addresses.chunks(1).map(connect).collect::<Result<_, _>>()?);
         let (id, _) = any_node.cluster().await.context("request the cluster id")?;
         let regions = REGIONS.map(String::from).to_vec();
-        let map = ShardMap::fixed(&regions, 1);
+        let map = ShardMap::initial(&regions, 1);
         let states = Arc::new(NodeStates(cluster.nodes.iter().map(|node| (node.name.clone(), true.into())).collect()));
         let connections = Connections { cluster: id, regions, nodes, any_node };
         let driver = Driver::new(self.recorder.clone(), env, connections, states.clone(), timing);
-        Ok((cluster, doors, Harness { driver, map, states, is_over: false.into() }))
+        Ok((cluster, failpoints, Harness { driver, map, states, is_over: false.into() }))
     }
 
     /// The history's path, if the file outlives the run.

@@ -34,7 +34,7 @@ impl Config {
         }
         self.check_tokens()?;
         self.limits.check()?;
-        self.tls.as_ref().with_context(|| format!("missing [tls] section; {}", super::tls::WHAT_TO_WRITE))?.check()?;
+        self.tls.as_ref().with_context(|| format!("missing [tls] section; {}", super::tls::MISSING_SECTION_HINT))?.check()?;
         if !matches!(self.telemetry.log_format.as_str(), "text" | "json") {
             bail!("telemetry.log_format `{}` must be `text` or `json`", self.telemetry.log_format);
         }
@@ -66,7 +66,7 @@ impl Config {
     }
 
     fn check_listen(&self) -> anyhow::Result<()> {
-        let mut taken = BTreeSet::new();
+        let mut used = BTreeSet::new();
         for (key, address) in [
             ("listen.gateway", &self.listen.gateway),
             ("listen.node", &self.listen.node),
@@ -77,7 +77,7 @@ impl Config {
                 continue;
             }
             let port = check_address(key, address)?;
-            if port != 0 && !taken.insert(address) {
+            if port != 0 && !used.insert(address) {
                 bail!("{key} `{address}` is already used by another listener; give each listener its own port");
             }
         }
@@ -145,25 +145,25 @@ impl Config {
     /// Checks that the data directory is writable or can be created. Leaves no files behind.
     pub fn check_data_dir(&self) -> anyhow::Result<()> {
         let dir = &self.node.data_dir;
-        let failed = || format!("node.data_dir `{}` is not a writable directory", dir.display());
+        let unwritable = || format!("node.data_dir `{}` is not a writable directory", dir.display());
         if dir.as_os_str().is_empty() {
             bail!("node.data_dir is empty; set it to a directory path");
         }
         if dir.symlink_metadata().is_ok() {
-            return tempfile::tempfile_in(dir).map(drop).with_context(failed);
+            return tempfile::tempfile_in(dir).map(drop).with_context(unwritable);
         }
         // The directory would be created under its nearest existing ancestor.
-        let above =
-            dir.ancestors().skip(1).map(|above| if above.as_os_str().is_empty() { Path::new(".") } else { above });
-        let nearest = above.into_iter().find(|above| above.symlink_metadata().is_ok()).with_context(failed)?;
-        tempfile::tempdir_in(nearest).map(drop).with_context(failed)
+        let ancestor =
+            dir.ancestors().skip(1).map(|ancestor| if ancestor.as_os_str().is_empty() { Path::new(".") } else { ancestor });
+        let nearest = ancestor.into_iter().find(|ancestor| ancestor.symlink_metadata().is_ok()).with_context(unwritable)?;
+        tempfile::tempdir_in(nearest).map(drop).with_context(unwritable)
     }
 }
 
 /// Checks that `name` is safe to use in certificate identities, metrics and messages.
 pub fn check_name(key: &str, name: &str) -> anyhow::Result<()> {
-    let is_good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
-    if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(is_good) {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+    if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
         bail!("{key}: invalid name `{name}`; use 1 to {NAME_BYTES_MAX} characters from A-Z a-z 0-9 . _ -");
     }
     Ok(())
@@ -172,8 +172,8 @@ pub fn check_name(key: &str, name: &str) -> anyhow::Result<()> {
 /// Token verifiers compare the issuer exactly and derive the metadata URL from it (RFC 8414 §2, §3).
 fn check_issuer(issuer: &str) -> anyhow::Result<()> {
     let host = issuer.strip_prefix("https://").unwrap_or_default();
-    let is_good = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b".-:[]".contains(&byte);
-    if host.is_empty() || issuer.len() > ISSUER_BYTES_MAX || !host.bytes().all(is_good) {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b".-:[]".contains(&byte);
+    if host.is_empty() || issuer.len() > ISSUER_BYTES_MAX || !host.bytes().all(is_allowed) {
         bail!(
             "tokens.issuer `{issuer}` must be https:// followed by a lowercase host, with no path or trailing slash \
              and at most {ISSUER_BYTES_MAX} characters"

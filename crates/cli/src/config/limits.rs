@@ -49,10 +49,10 @@ impl Default for Limits {
             streams_per_connection_max: limits.streams_per_connection_max.into(),
             header_bytes_max: limits.header_bytes_max.into(),
             request_bytes_max: limits.request_bytes_max as u64,
-            handshake_ms: ms(limits.handshake_within),
-            call_ms: ms(limits.call_within),
+            handshake_ms: ms(limits.handshake_timeout),
+            call_ms: ms(limits.call_timeout),
             keepalive_interval_ms: ms(limits.keepalive_interval),
-            keepalive_timeout_ms: ms(limits.keepalive_within),
+            keepalive_timeout_ms: ms(limits.keepalive_timeout),
             connection_age_ms: ms(limits.connection_age),
             node_connection_age_ms: ms(limits.node_connection_age),
             connection_grace_ms: ms(limits.connection_grace),
@@ -91,18 +91,18 @@ impl Limits {
 
     /// Converts to the node's type. Values that pass [`Self::check`] convert without loss.
     pub fn for_node(&self) -> kindred_node::Limits {
-        let count = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
-        let small = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
+        let to_usize = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
+        let to_u32 = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
         kindred_node::Limits {
-            connections_max: count(self.connections_max),
-            node_connections_max: count(self.node_connections_max),
-            streams_per_connection_max: small(self.streams_per_connection_max),
-            header_bytes_max: small(self.header_bytes_max),
-            request_bytes_max: count(self.request_bytes_max),
-            handshake_within: Duration::from_millis(self.handshake_ms),
-            call_within: Duration::from_millis(self.call_ms),
+            connections_max: to_usize(self.connections_max),
+            node_connections_max: to_usize(self.node_connections_max),
+            streams_per_connection_max: to_u32(self.streams_per_connection_max),
+            header_bytes_max: to_u32(self.header_bytes_max),
+            request_bytes_max: to_usize(self.request_bytes_max),
+            handshake_timeout: Duration::from_millis(self.handshake_ms),
+            call_timeout: Duration::from_millis(self.call_ms),
             keepalive_interval: Duration::from_millis(self.keepalive_interval_ms),
-            keepalive_within: Duration::from_millis(self.keepalive_timeout_ms),
+            keepalive_timeout: Duration::from_millis(self.keepalive_timeout_ms),
             connection_age: Duration::from_millis(self.connection_age_ms),
             node_connection_age: Duration::from_millis(self.node_connection_age_ms),
             connection_grace: Duration::from_millis(self.connection_grace_ms),

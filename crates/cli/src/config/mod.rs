@@ -228,7 +228,7 @@ impl Config {
         let config: Self = builder
             .build()
             .and_then(config::Config::try_deserialize)
-            .map_err(explained)
+            .map_err(with_hint)
             .with_context(|| format!("configuration {}", file.display()))?;
         config.check()?;
         Ok(config)
@@ -254,12 +254,12 @@ impl Config {
 }
 
 /// Adds a hint to the error for the obsolete key `ticket_keys`.
-fn explained(error: config::ConfigError) -> anyhow::Error {
-    let told = error.to_string();
-    match told.contains("`ticket_keys`") {
+fn with_hint(error: config::ConfigError) -> anyhow::Error {
+    let message = error.to_string();
+    match message.contains("`ticket_keys`") {
         true => {
             anyhow::anyhow!(
-                "{told}: remove this key; the cluster generates its own ticket keys (docs/how-to/rotate-keys.md)"
+                "{message}: remove this key; the cluster generates its own ticket keys (docs/how-to/rotate-keys.md)"
             )
         }
         false => error.into(),
@@ -275,8 +275,8 @@ fn environment(variables: impl Iterator<Item = (String, String)>) -> config::Env
 /// Deserializes an integer, also from a string as environment variables supply it. The `config` crate would round
 /// fractions and read `true` as 1.
 fn whole<'de, D: Deserializer<'de>, T: TryFrom<i128>>(deserializer: D) -> Result<T, D::Error> {
-    struct Whole;
-    impl serde::de::Visitor<'_> for Whole {
+    struct IntegerVisitor;
+    impl serde::de::Visitor<'_> for IntegerVisitor {
         type Value = i128;
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.write_str("an integer")
@@ -294,7 +294,7 @@ fn whole<'de, D: Deserializer<'de>, T: TryFrom<i128>>(deserializer: D) -> Result
             value.parse().map_err(|_| E::invalid_value(serde::de::Unexpected::Str(value), &self))
         }
     }
-    let value = deserializer.deserialize_any(Whole)?;
+    let value = deserializer.deserialize_any(IntegerVisitor)?;
     T::try_from(value).map_err(|_| serde::de::Error::custom(format!("{value} is out of range")))
 }
 
@@ -325,14 +325,14 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_file_is_enough() {
+    fn minimal_file_uses_defaults() {
         let config = load(FILE).unwrap();
         assert_eq!(config.listen.gateway, "127.0.0.1:7400");
         assert_eq!(config.raft.heartbeat_ms, 75);
     }
 
     #[test]
-    fn the_environment_sets_keys_of_sections_and_nothing_else() {
+    fn environment_sets_only_section_keys() {
         let variables =
             [("KINDRED_RAFT__HEARTBEAT_MS", "50"), ("KINDRED_ADDRESS", "x:1"), ("KINDRED_CONFIG", "y"), ("HOME", "z")];
         let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -345,19 +345,19 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_is_an_error_that_names_it() {
+    fn unknown_key_is_named_in_error() {
         let error = load(&FILE.replace("[listen]", "[listen]\ngatewayy = \"x\"")).unwrap_err();
         assert!(format!("{error:#}").contains("gatewayy"), "{error:#}");
     }
 
     #[test]
-    fn a_file_of_ticket_keys_is_a_thing_of_the_past_and_the_message_says_so() {
+    fn obsolete_ticket_keys_setting_is_explained() {
         let error = load(&FILE.replace("[tls]", "ticket_keys = \"/tmp/keys\"\n[tls]")).unwrap_err();
         assert!(format!("{error:#}").contains("generates its own ticket keys"), "{error:#}");
     }
 
     #[test]
-    fn a_node_that_is_not_among_the_peers_says_where_it_is() {
+    fn node_outside_peers_needs_address() {
         assert!(load(&FILE.replace("name = \"a\"", "name = \"b\"")).is_err());
         let config = load(&FILE.replace("name = \"a\"", "name = \"b\"\naddress = \"127.0.0.1:2\"")).unwrap();
         assert_eq!(config.address().unwrap(), "127.0.0.1:2");

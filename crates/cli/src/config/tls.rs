@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::whole;
 
 /// Hint shown when the section is missing.
-pub const WHAT_TO_WRITE: &str = "add [tls] with mode = \"mutual\" and the PEM files certificate, key and trust \
+pub const MISSING_SECTION_HINT: &str = "add [tls] with mode = \"mutual\" and the PEM files certificate, key and trust \
      (`kindred certificates` generates them for development), or, on a private \
      network only, with mode = \"plaintext\"";
 
@@ -79,7 +79,7 @@ impl Tls {
     }
 
     /// Returns the role of every client of `listen.gateway` in plaintext mode.
-    pub fn granted(&self) -> anyhow::Result<Role> {
+    pub fn granted_role(&self) -> anyhow::Result<Role> {
         match self.plaintext_role.as_deref() {
             None | Some("gateway") => Ok(Role::Gateway),
             Some("operator") => Ok(Role::Operator),
@@ -100,7 +100,7 @@ impl Tls {
             Mode::Plaintext if self.certificate.is_some() || self.key.is_some() || self.trust.is_some() => {
                 bail!("tls.certificate, tls.key and tls.trust are not allowed with tls.mode `plaintext`; remove them")
             }
-            Mode::Plaintext => self.granted().map(drop),
+            Mode::Plaintext => self.granted_role().map(drop),
         }
     }
 }

@@ -19,7 +19,7 @@ use futures::StreamExt as _;
 use futures::stream;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, RequestId, SessionId, hex};
-use kindred_core::limits::SESSIONS_ASKED_MAX;
+use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -27,19 +27,19 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
 use super::verdict::{Session, SignedOut};
-use crate::revocations::{Ended, News};
+use crate::revocations::{EndedSession, FeedEvent};
 use crate::{Client, Error};
 
 /// Interval between polls for takeovers.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum concurrent lookups of the gateway that took a connection over.
-const ASKED_AT_ONCE: usize = 16;
+const CONCURRENT_LOOKUPS: usize = 16;
 /// Maximum concurrent registrations. After an outage all devices reconnect at once, and the excess waits.
-const TOLD_AT_ONCE: usize = 256;
+const CONCURRENT_REGISTRATIONS: usize = 256;
 
 /// Why a device connection must close.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Lost {
+pub enum CloseReason {
     /// Another connection took over. The device keeps its credentials and reconnects only at the user's request.
     Replaced {
         /// The gateway that has the new connection, which may be this one.
@@ -56,9 +56,9 @@ pub struct Connection {
     session: SessionId,
     number: u64,
     /// Distinguishes local connections that have the same number.
-    ticket: u64,
-    lost: watch::Receiver<Option<Lost>>,
-    of: Arc<Connections>,
+    local_id: u64,
+    closed: watch::Receiver<Option<CloseReason>>,
+    connections: Arc<Connections>,
 }
 
 impl Connection {
@@ -68,10 +68,10 @@ impl Connection {
     }
 
     /// Waits until the connection is taken over or its session ends.
-    pub async fn lost(&mut self) -> Lost {
-        let lost = self.lost.wait_for(Option::is_some).await.ok().and_then(|lost| lost.clone());
-        match lost {
-            Some(why) => why,
+    pub async fn closed(&mut self) -> CloseReason {
+        let closed = self.closed.wait_for(Option::is_some).await.ok().and_then(|closed| closed.clone());
+        match closed {
+            Some(reason) => reason,
             // The sender is gone, so no close reason can arrive.
             None => std::future::pending().await,
         }
@@ -80,9 +80,9 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let mut held = self.of.held();
-        if held.get(&self.session).is_some_and(|held| held.ticket == self.ticket) {
-            held.remove(&self.session);
+        let mut entry = self.connections.entries();
+        if entry.get(&self.session).is_some_and(|entry| entry.local_id == self.local_id) {
+            entry.remove(&self.session);
         }
     }
 }
@@ -91,20 +91,20 @@ impl Drop for Connection {
 pub(crate) struct Connections {
     name: String,
     env: Env,
-    tickets: AtomicU64,
-    telling: Semaphore,
-    held: Mutex<BTreeMap<SessionId, Held>>,
+    next_local_id: AtomicU64,
+    registrations: Semaphore,
+    entries: Mutex<BTreeMap<SessionId, Entry>>,
 }
 
-struct Held {
+struct Entry {
     account: AccountId,
     number: u64,
-    ticket: u64,
-    lost: watch::Sender<Option<Lost>>,
+    local_id: u64,
+    closed: watch::Sender<Option<CloseReason>>,
 }
 
 /// A copy of one open connection, for polling without the lock.
-struct Looked {
+struct OpenConnection {
     account: AccountId,
     session: SessionId,
     number: u64,
@@ -113,12 +113,12 @@ struct Looked {
 impl Connections {
     pub(crate) fn new(name: Option<String>, env: &Env) -> Self {
         let name = name.unwrap_or_else(|| format!("gateway-{}", hex(&env.random::<8>())));
-        let (tickets, telling) = (AtomicU64::new(0), Semaphore::new(TOLD_AT_ONCE));
-        Self { name, env: env.clone(), tickets, telling, held: Mutex::default() }
+        let (next_local_id, registrations) = (AtomicU64::new(0), Semaphore::new(CONCURRENT_REGISTRATIONS));
+        Self { name, env: env.clone(), next_local_id, registrations, entries: Mutex::default() }
     }
 
-    fn held(&self) -> MutexGuard<'_, BTreeMap<SessionId, Held>> {
-        self.held.lock()
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<SessionId, Entry>> {
+        self.entries.lock()
     }
 
     /// Registers the connection with the cluster and starts tracking it.
@@ -130,55 +130,55 @@ impl Connections {
         continues: u64,
     ) -> Result<Connection, Error> {
         // The semaphore is never closed.
-        let _turn = self.telling.acquire().await.ok();
-        let (request, ticket) = (RequestId(self.env.random()), self.tickets.fetch_add(1, Ordering::Relaxed));
+        let _permit = self.registrations.acquire().await.ok();
+        let (request, local_id) = (RequestId(self.env.random()), self.next_local_id.fetch_add(1, Ordering::Relaxed));
         let number = client.acquire_connection(token, &self.name, continues, request).await?.number;
-        Ok(self.hold(session, number, ticket))
+        Ok(self.track(session, number, local_id))
     }
 
     /// Tracks a connection and closes the older one if the session already has one here.
-    pub(super) fn hold(self: &Arc<Self>, session: &Session, number: u64, ticket: u64) -> Connection {
-        let (account, (told, lost)) = (session.account.clone(), watch::channel(None));
-        let by_another = Lost::Replaced { gateway: self.name.clone(), since_wall_ms: self.env.clock.wall_ms() };
-        let mut held = self.held();
+    pub(super) fn track(self: &Arc<Self>, session: &Session, number: u64, local_id: u64) -> Connection {
+        let (account, (notifier, closed)) = (session.account.clone(), watch::channel(None));
+        let takeover = CloseReason::Replaced { gateway: self.name.clone(), since_wall_ms: self.env.clock.wall_ms() };
+        let mut entry = self.entries();
         // Replies may arrive out of connection-number order.
-        if held.get(&session.id).is_some_and(|other| (other.number, other.ticket) > (number, ticket)) {
-            replaced(&told, by_another);
-        } else if let Some(before) = held.insert(session.id, Held { account, number, ticket, lost: told }) {
-            replaced(&before.lost, by_another);
+        if entry.get(&session.id).is_some_and(|other| (other.number, other.local_id) > (number, local_id)) {
+            mark_replaced(&notifier, takeover);
+        } else if let Some(before) = entry.insert(session.id, Entry { account, number, local_id, closed: notifier }) {
+            mark_replaced(&before.closed, takeover);
         }
-        drop(held);
-        Connection { session: session.id, number, ticket, lost, of: self.clone() }
+        drop(entry);
+        Connection { session: session.id, number, local_id, closed, connections: self.clone() }
     }
 
     /// Closes the connections of these sessions, if they have any.
     pub(crate) fn end(&self, ended: Vec<SignedOut>) {
         for ended in ended {
-            if let Some(held) = self.held().get(&ended.session) {
-                held.lost.send_replace(Some(Lost::SignedOut(ended)));
+            if let Some(entry) = self.entries().get(&ended.session) {
+                entry.closed.send_replace(Some(CloseReason::SignedOut(ended)));
             }
         }
     }
 
-    fn looked(&self) -> Vec<Looked> {
-        let one = |(session, held): (&SessionId, &Held)| Looked {
-            account: held.account.clone(),
+    fn open_connections(&self) -> Vec<OpenConnection> {
+        let connection = |(session, entry): (&SessionId, &Entry)| OpenConnection {
+            account: entry.account.clone(),
             session: *session,
-            number: held.number,
+            number: entry.number,
         };
-        self.held().iter().filter(|(_, held)| held.lost.borrow().is_none()).map(one).collect()
+        self.entries().iter().filter(|(_, entry)| entry.closed.borrow().is_none()).map(connection).collect()
     }
 
     /// Polls any replica for higher connection numbers. If the replica lags, a later poll sees the takeover.
-    async fn look(&self, client: &Client, some: &[Looked]) {
-        let question = |one: &Looked| pb::Question {
-            account: raw(one.account.as_bytes()),
-            session: raw(one.session.as_bytes()),
+    async fn poll(&self, client: &Client, batch: &[OpenConnection]) {
+        let question = |connection: &OpenConnection| pb::Question {
+            account: raw(connection.account.as_bytes()),
+            session: raw(connection.session.as_bytes()),
             ..pb::Question::default()
         };
         let message = pb::ValidateStreamRequest {
             level: pb::Level::Local.into(),
-            questions: some.iter().map(question).collect(),
+            questions: batch.iter().map(question).collect(),
             ..pb::ValidateStreamRequest::default()
         };
         let Ok(answer) = client.validate_many(message).await else { return };
@@ -186,43 +186,43 @@ impl Connections {
             Some(Verdict::Valid(valid)) => valid.connection,
             _ => 0,
         });
-        let lost = some.iter().zip(numbers).filter(|(one, number)| *number > one.number).map(|(one, _)| one);
-        stream::iter(lost).for_each_concurrent(ASKED_AT_ONCE, |one| self.lose(client, one)).await;
+        let closed = batch.iter().zip(numbers).filter(|(connection, number)| *number > connection.number).map(|(connection, _)| connection);
+        stream::iter(closed).for_each_concurrent(CONCURRENT_LOOKUPS, |connection| self.close_replaced(client, connection)).await;
     }
 
     /// Looks up the gateway that took over, and closes the local connection.
-    async fn lose(&self, client: &Client, one: &Looked) {
+    async fn close_replaced(&self, client: &Client, connection: &OpenConnection) {
         let question = pb::ValidateRequest {
-            account: raw(one.account.as_bytes()),
-            session: raw(one.session.as_bytes()),
+            account: raw(connection.account.as_bytes()),
+            session: raw(connection.session.as_bytes()),
             ..pb::ValidateRequest::default()
         };
         let Ok(pb::ValidateReply { verdict: Some(Verdict::Valid(valid)), .. }) = client.validate(question).await else {
             return;
         };
         let Some(by) = valid.session.and_then(|session| session.connection) else { return };
-        if let Some(held) = self.held().get(&one.session).filter(|held| held.number < by.number) {
-            replaced(&held.lost, Lost::Replaced { gateway: by.gateway, since_wall_ms: by.since_wall_ms });
+        if let Some(entry) = self.entries().get(&connection.session).filter(|entry| entry.number < by.number) {
+            mark_replaced(&entry.closed, CloseReason::Replaced { gateway: by.gateway, since_wall_ms: by.since_wall_ms });
         }
     }
 }
 
 /// Does not overwrite an earlier close reason, such as a sign-out.
-fn replaced(lost: &watch::Sender<Option<Lost>>, by: Lost) {
-    lost.send_if_modified(|told| {
-        let is_news = told.is_none();
-        if is_news {
-            *told = Some(by);
+fn mark_replaced(closed: &watch::Sender<Option<CloseReason>>, by: CloseReason) {
+    closed.send_if_modified(|notifier| {
+        let is_first = notifier.is_none();
+        if is_first {
+            *notifier = Some(by);
         }
-        is_news
+        is_first
     });
 }
 
 /// All sessions that the event revokes. Not filtered by current connections, because a device may connect while the
 /// event is being applied.
-pub(crate) fn ended(news: &News) -> Vec<SignedOut> {
-    let (News::Ended { sessions, .. } | News::Snapshot { sessions, .. }) = news else { return Vec::new() };
-    let signed_out = |ended: &Ended| SignedOut {
+pub(crate) fn revoked_sessions(event: &FeedEvent) -> Vec<SignedOut> {
+    let (FeedEvent::Ended { sessions, .. } | FeedEvent::Snapshot { sessions, .. }) = event else { return Vec::new() };
+    let signed_out = |ended: &EndedSession| SignedOut {
         session: ended.session,
         seq: ended.seq,
         reason: ended.reason,
@@ -232,11 +232,11 @@ pub(crate) fn ended(news: &News) -> Vec<SignedOut> {
 }
 
 /// Polls all connections for takeovers until the gateway is dropped.
-pub(crate) async fn follow(connections: Arc<Connections>, client: Client) {
+pub(crate) async fn poll_takeovers(connections: Arc<Connections>, client: Client) {
     loop {
-        sleep(LOOK_EVERY).await;
-        for some in connections.looked().chunks(SESSIONS_ASKED_MAX) {
-            connections.look(&client, some).await;
+        sleep(POLL_INTERVAL).await;
+        for batch in connections.open_connections().chunks(SESSIONS_PER_QUERY_MAX) {
+            connections.poll(&client, batch).await;
         }
     }
 }

@@ -13,9 +13,9 @@ use kindred_wire::signing::{Signer, kid};
 use prost::Message as _;
 
 use super::keys::Keys;
-use super::knowledge::Knowledge;
+use super::knowledge::GatewayState;
 use super::stored;
-use crate::revocations::{EndReason, Ended, News, Position};
+use crate::revocations::{EndReason, EndedSession, FeedEvent, Position};
 use crate::env;
 
 const SHARD: u32 = 100;
@@ -28,38 +28,38 @@ fn keys(version: u64) -> GetKeysReply {
 }
 
 #[test]
-fn files_of_gateways() {
+fn fuzzed_state_file() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("known");
-    let begun = || Knowledge::new(env::real(), 86_400_000, 1_000);
-    let whole = begun();
-    whole.take_keys(keys(1));
+    let new_state = || GatewayState::new(env::real(), 86_400_000, 1_000);
+    let original = new_state();
+    original.apply_keys(keys(1));
     let (session, reason) = (SessionId([2; 16]), EndReason::SelfLogout);
-    let sessions = vec![Ended { session, seq: 3, reason, log_index: 40, keep_ms: 3_600_000 }];
-    let news = News::Ended { shard: SHARD, sessions, position: Position::default() };
-    whole.take_news(news, &BTreeMap::from([(SHARD, Position::default())]), &BTreeSet::from([SHARD]));
-    stored::write(&whole, &path).unwrap();
+    let sessions = vec![EndedSession { session, seq: 3, reason, log_index: 40, keep_ms: 3_600_000 }];
+    let event = FeedEvent::Ended { shard: SHARD, sessions, position: Position::default() };
+    original.apply_event(event, &BTreeMap::from([(SHARD, Position::default())]), &BTreeSet::from([SHARD]));
+    stored::write(&original, &path).unwrap();
 
     let message = std::fs::read(&path).unwrap().split_off(Digest::LEN);
     fuzz::run(1, vec![message], 500, |message| {
         // Recompute the checksum, so that the fuzzed bytes reach the decoder.
         std::fs::write(&path, [sha256(&[message]).as_bytes(), message].concat()).unwrap();
-        let knowledge = begun();
-        match bounded(message, || stored::read(&knowledge, &path)) {
-            Ok(()) => assert!(knowledge.ended(&SessionId([1; 16])).is_none()),
+        let state = new_state();
+        match bounded(message, || stored::read(&state, &path)) {
+            Ok(()) => assert!(state.ended(&SessionId([1; 16])).is_none()),
             Err(error) => assert_eq!(error.kind(), ErrorKind::InvalidData),
         }
     });
 }
 
 #[test]
-fn keys_of_tokens() {
-    let present = Keys::default().next(keys(3)).unwrap();
+fn fuzzed_key_set() {
+    let current = Keys::default().next(keys(3)).unwrap();
     fuzz::run(2, vec![keys(4).encode_to_vec()], 3_000, |bytes| {
-        let Ok(told) = GetKeysReply::decode(bytes) else { return };
-        let (version, is_other) = (told.version, told.issuer != present.set.issuer);
-        if let Some(next) = bounded(bytes, || present.next(told)) {
-            assert!(next.set.version == version && (is_other || version > 3), "{:?}", next.told);
+        let Ok(reply) = GetKeysReply::decode(bytes) else { return };
+        let (version, is_other) = (reply.version, reply.issuer != current.set.issuer);
+        if let Some(next) = bounded(bytes, || current.next(reply)) {
+            assert!(next.set.version == version && (is_other || version > 3), "{:?}", next.reply);
         }
     });
 }

@@ -8,14 +8,14 @@ use kindred_wire::pb::edge::v1::GetKeysReply;
 use kindred_wire::signing::{KeySet, kid};
 
 /// Slots in the table of published keys. If two keys collide, one key's tokens are verified on every check.
-const SIGNERS_MAX: usize = 1_024;
+const PUBLISHED_KEY_SLOTS: usize = 1_024;
 
 /// One accepted key set.
 #[derive(Default)]
 pub(crate) struct Keys {
     pub(crate) set: KeySet,
     /// The original reply, for the state file.
-    pub(crate) told: GetKeysReply,
+    pub(crate) reply: GetKeysReply,
     /// A number per key id, for the token cache. Numbers are stable and never reused.
     numbers: BTreeMap<String, u32>,
     latest_number: u32,
@@ -24,15 +24,15 @@ pub(crate) struct Keys {
 impl Keys {
     /// Builds the next key set. Returns `None`, which keeps the current set, if the reply has no usable key or is not a
     /// newer version from the same issuer. A different issuer's set is accepted at any version.
-    pub(crate) fn next(&self, told: GetKeysReply) -> Option<Self> {
-        let is_same_cluster = told.issuer == self.set.issuer;
-        if is_same_cluster && told.version <= self.set.version {
+    pub(crate) fn next(&self, reply: GetKeysReply) -> Option<Self> {
+        let is_same_cluster = reply.issuer == self.set.issuer;
+        if is_same_cluster && reply.version <= self.set.version {
             return None;
         }
         let ids =
-            told.keys.iter().filter_map(|key| Some((key.region.clone(), RegionKeyId::from_slice(&key.public_key)?)));
+            reply.keys.iter().filter_map(|key| Some((key.region.clone(), RegionKeyId::from_slice(&key.public_key)?)));
         let ids: Vec<_> = ids.collect();
-        let set = KeySet::new(told.issuer.clone(), told.version, ids.iter().cloned());
+        let set = KeySet::new(reply.issuer.clone(), reply.version, ids.iter().cloned());
         let known = ids.into_iter().map(|(region, id)| kid(&region, &id)).filter(|kid| set.get(kid).is_some());
         let mut latest_number = self.latest_number;
         let numbered = known.map(|kid| {
@@ -44,7 +44,7 @@ impl Keys {
             (kid, number)
         });
         let numbers: BTreeMap<_, _> = numbered.collect();
-        (!numbers.is_empty()).then_some(Self { set, told, numbers, latest_number })
+        (!numbers.is_empty()).then_some(Self { set, reply, numbers, latest_number })
     }
 
     pub(crate) fn number(&self, kid: &str) -> Option<u32> {
@@ -53,25 +53,25 @@ impl Keys {
 }
 
 /// A lock-free set of the published keys' numbers, against which cached tokens are checked.
-pub(crate) struct Signers(Vec<AtomicU32>);
+pub(crate) struct PublishedKeys(Vec<AtomicU32>);
 
-impl Default for Signers {
+impl Default for PublishedKeys {
     fn default() -> Self {
-        Self((0..SIGNERS_MAX).map(|_| AtomicU32::new(0)).collect())
+        Self((0..PUBLISHED_KEY_SLOTS).map(|_| AtomicU32::new(0)).collect())
     }
 }
 
-impl Signers {
+impl PublishedKeys {
     /// False once the key is no longer published, which invalidates its cached tokens.
-    pub(crate) fn has(&self, number: u32) -> bool {
-        self.0[number as usize % SIGNERS_MAX].load(Ordering::Relaxed) == number
+    pub(crate) fn contains(&self, number: u32) -> bool {
+        self.0[number as usize % PUBLISHED_KEY_SLOTS].load(Ordering::Relaxed) == number
     }
 
     /// Replaces the contents with the keys of this set.
     pub(crate) fn replace(&self, keys: &Keys) {
-        for (place, at) in self.0.iter().zip(0..) {
-            let number = keys.numbers.values().copied().find(|number| *number as usize % SIGNERS_MAX == at);
-            place.store(number.unwrap_or_default(), Ordering::Relaxed);
+        for (slot, index) in self.0.iter().zip(0..) {
+            let number = keys.numbers.values().copied().find(|number| *number as usize % PUBLISHED_KEY_SLOTS == index);
+            slot.store(number.unwrap_or_default(), Ordering::Relaxed);
         }
     }
 }

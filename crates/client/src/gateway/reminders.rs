@@ -17,84 +17,84 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kindred_core::id::SessionId;
 use kindred_core::incarnation::of;
-use kindred_core::limits::SESSIONS_ASKED_MAX;
+use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::pb::edge::v1::revocations_client::RevocationsClient;
 use tokio::time::sleep;
 
-use super::knowledge::Knowledge;
+use super::knowledge::GatewayState;
 use super::revoked::SLICES;
 use super::stored::revocation;
-use crate::revocations::{Ended, News};
+use crate::revocations::{EndedSession, FeedEvent};
 use crate::{Client, Error, may_retry};
 
-const AGAIN_AFTER: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The replays that are being prepared or sent.
 #[derive(Default)]
-pub(crate) struct Reminders {
+pub(crate) struct RevocationReplay {
     /// The sessions in each unfinished snapshot. Tracked only for shards with an earlier position.
-    named: BTreeMap<u32, BTreeSet<SessionId>>,
-    sending: FuturesUnordered<BoxFuture<'static, ()>>,
+    snapshots: BTreeMap<u32, BTreeSet<SessionId>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
-impl Reminders {
+impl RevocationReplay {
     /// Must see each feed event before the gateway state applies it.
-    pub(crate) fn hear(&mut self, news: &News, knowledge: &Arc<Knowledge>, client: &Client) {
-        let News::Snapshot { shard, sessions, position } = news else { return };
-        let Some(before) = knowledge.revoked().positions.get(shard).copied() else { return };
-        let named = self.named.entry(*shard).or_default();
-        named.extend(sessions.iter().map(|ended| ended.session));
+    pub(crate) fn observe(&mut self, event: &FeedEvent, state: &Arc<GatewayState>, client: &Client) {
+        let FeedEvent::Snapshot { shard, sessions, position } = event else { return };
+        let Some(before) = state.revoked().positions.get(shard).copied() else { return };
+        let in_snapshot = self.snapshots.entry(*shard).or_default();
+        in_snapshot.extend(sessions.iter().map(|ended| ended.session));
         let Some(position) = position else { return };
-        let named = self.named.remove(shard).unwrap_or_default();
+        let in_snapshot = self.snapshots.remove(shard).unwrap_or_default();
         if position.incarnation > before.incarnation {
             let (shard, incarnation) = (*shard, position.incarnation);
-            let (knowledge, client) = (knowledge.clone(), client.clone());
-            knowledge.change(|revoked, _| _ = revoked.owed.entry(shard).or_insert(before));
-            self.sending.push(Box::pin(async move {
-                let forgotten = forgotten(&knowledge, (shard, incarnation), &named).await;
-                remind(&client, shard, &forgotten).await;
-                knowledge.change(|revoked, _| _ = revoked.owed.remove(&shard));
+            let (state, client) = (state.clone(), client.clone());
+            state.update_revocations(|revoked, _| _ = revoked.replay_positions.entry(shard).or_insert(before));
+            self.in_flight.push(Box::pin(async move {
+                let lost = lost_revocations(&state, (shard, incarnation), &in_snapshot).await;
+                remind(&client, shard, &lost).await;
+                state.update_revocations(|revoked, _| _ = revoked.replay_positions.remove(&shard));
             }));
         }
     }
 
     /// Drives the replays in flight. Never returns.
-    pub(crate) async fn send(&mut self) {
-        while self.sending.next().await.is_some() {}
+    pub(crate) async fn drive(&mut self) {
+        while self.in_flight.next().await.is_some() {}
         pending().await
     }
 }
 
 /// The revocations from earlier incarnations that are missing from the new snapshot.
-async fn forgotten(knowledge: &Knowledge, (shard, incarnation): (u32, u64), named: &BTreeSet<SessionId>) -> Vec<Ended> {
-    let (mut forgotten, shards) = (Vec::new(), knowledge.revoked().shards().clone());
+async fn lost_revocations(state: &GatewayState, (shard, incarnation): (u32, u64), in_snapshot: &BTreeSet<SessionId>) -> Vec<EndedSession> {
+    let (mut lost, shards) = (Vec::new(), state.revoked().shards().clone());
     // A recovery may undo a shard's creation, which returns its accounts to their previous shard.
-    let is_its = |at: u32| at == shard || !shards.contains_key(&at);
+    let belongs_to_shard = |at: u32| at == shard || !shards.contains_key(&at);
     for slice in 0..SLICES {
-        let now_ms = knowledge.now_ms();
-        let is_forgotten =
-            |ended: &Ended| ended.keep_ms > 0 && of(ended.log_index) < incarnation && !named.contains(&ended.session);
-        let of_shard = |(at, ended): (u32, Ended)| (is_its(at) && is_forgotten(&ended)).then_some(ended);
-        forgotten.extend(knowledge.revoked().told(slice, now_ms).filter_map(of_shard));
+        let now_ms = state.now_ms();
+        let is_lost =
+            |ended: &EndedSession| ended.keep_ms > 0 && of(ended.log_index) < incarnation && !in_snapshot.contains(&ended.session);
+        let of_shard = |(at, ended): (u32, EndedSession)| (belongs_to_shard(at) && is_lost(&ended)).then_some(ended);
+        lost.extend(state.revoked().export_slice(slice, now_ms).filter_map(of_shard));
         tokio::task::yield_now().await;
     }
-    forgotten
+    lost
 }
 
 /// Retries until the cluster accepts the revocations or refuses them permanently.
-async fn remind(client: &Client, shard: u32, forgotten: &[Ended]) {
-    if !forgotten.is_empty() {
+async fn remind(client: &Client, shard: u32, lost: &[EndedSession]) {
+    if !lost.is_empty() {
         tracing::info!(
             shard,
-            sessions = forgotten.len(),
+            sessions = lost.len(),
             "replaying revocations that the cluster lost in a recovery"
         );
     }
-    for some in forgotten.chunks(SESSIONS_ASKED_MAX) {
+    for batch in lost.chunks(SESSIONS_PER_QUERY_MAX) {
         let mut after = Some(Bytes::new());
         while let Some(at) = after.take() {
-            match client.remind(shard, some, at.clone()).await {
+            match client.remind(shard, batch, at.clone()).await {
                 Ok(next) => after = next,
                 Err(error) if error.status().is_some_and(|status| !may_retry(status)) => {
                     tracing::warn!(shard, %error, "the cluster refused the revocation replay");
@@ -102,7 +102,7 @@ async fn remind(client: &Client, shard: u32, forgotten: &[Ended]) {
                 }
                 Err(_) => {
                     after = Some(at);
-                    sleep(AGAIN_AFTER).await;
+                    sleep(RETRY_INTERVAL).await;
                 }
             }
         }
@@ -112,7 +112,7 @@ async fn remind(client: &Client, shard: u32, forgotten: &[Ended]) {
 impl Client {
     /// Reports up to 512 sessions that had ended before a disaster recovery to `shard`. Pass an empty `after` at first.
     /// While the result is `Some`, call again with it as `after`.
-    pub async fn remind(&self, shard: u32, ended: &[Ended], after: Bytes) -> Result<Option<Bytes>, Error> {
+    pub async fn remind(&self, shard: u32, ended: &[EndedSession], after: Bytes) -> Result<Option<Bytes>, Error> {
         let revocations = ended.iter().copied().map(revocation).collect();
         let message = pb::RemindRequest { shard, revocations, after };
         let reply = self.call(message, async |c, r| RevocationsClient::new(c).remind(r).await).await?;

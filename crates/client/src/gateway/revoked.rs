@@ -9,42 +9,42 @@ use std::sync::Arc;
 
 use kindred_core::id::SessionId;
 
-use super::marks::Marks;
-use super::tokens::{Place, place_of};
+use super::marks::RevocationFilter;
+use super::tokens::{SessionHash, session_hash};
 use super::verdict::SignedOut;
-use crate::revocations::{Ended, News, Position, Suspended};
+use crate::revocations::{EndedSession, FeedEvent, Position, SuspendedSession};
 
 /// Revocations expire in buckets of this duration.
-const SPAN_MS: i64 = 10 * 60_000;
+const EXPIRY_BUCKET_MS: i64 = 10 * 60_000;
 /// The set is copied in this many slices, so that a check waits for at most one.
 pub(crate) const SLICES: usize = 256;
 /// Maximum removals per feed event, which bounds how long the write lock is held.
-const LEAVING_MAX: usize = 1_024;
+const EXPIRIES_PER_EVENT_MAX: usize = 1_024;
 
 /// Times are milliseconds on the gateway's monotonic clock, negative before its start.
 #[derive(Default)]
-pub(crate) struct Revoked {
+pub(crate) struct RevocationSet {
     sessions: Sessions,
     /// Keyed by shard as well, because one shard may lift a suspension that another still holds. Small, and empty while
     /// all regions are reachable.
-    suspended: BTreeMap<(Place, SessionId, u32), Denied>,
+    suspended: BTreeMap<(SessionHash, SessionId, u32), Suspension>,
     /// Covers both revoked and suspended sessions.
-    pub(crate) marks: Arc<Marks>,
+    pub(crate) filter: Arc<RevocationFilter>,
     /// Revoked sessions by expiry bucket.
-    leaving: BTreeMap<i64, Vec<SessionId>>,
+    expiries: BTreeMap<i64, Vec<SessionId>>,
     /// Per shard, the time up to which no revocation is missing; `None` until its first snapshot is complete.
     shards: BTreeMap<u32, Option<i64>>,
     /// The positions from which the feed resumes.
     pub(crate) positions: BTreeMap<u32, Position>,
     /// The pre-recovery positions of shards with an unfinished revocation replay. The state file stores these instead,
     /// so that a restarted gateway repeats the replay.
-    pub(crate) owed: BTreeMap<u32, Position>,
+    pub(crate) replay_positions: BTreeMap<u32, Position>,
     /// Every shard's revocations have been complete at least once.
-    is_whole: bool,
+    is_complete: bool,
 }
 
 #[derive(Clone, Copy)]
-struct Denied {
+struct Suspension {
     since_ms: i64,
     until_ms: i64,
 }
@@ -59,12 +59,12 @@ impl Default for Sessions {
 }
 
 impl Sessions {
-    fn near(&self, place: Place) -> &BTreeMap<SessionId, Entry> {
-        &self.0[(place >> 48) as usize]
+    fn partition(&self, hash: SessionHash) -> &BTreeMap<SessionId, Entry> {
+        &self.0[(hash >> 48) as usize]
     }
 
-    fn near_mut(&mut self, place: Place) -> &mut BTreeMap<SessionId, Entry> {
-        &mut self.0[(place >> 48) as usize]
+    fn partition_mut(&mut self, hash: SessionHash) -> &mut BTreeMap<SessionId, Entry> {
+        &mut self.0[(hash >> 48) as usize]
     }
 
     fn slice(&self, slice: usize) -> impl Iterator<Item = &Entry> {
@@ -77,9 +77,9 @@ impl Sessions {
 }
 
 /// The key range of the suspensions that share the top 16 bits of the hash.
-fn beside(place: Place) -> RangeInclusive<(Place, SessionId, u32)> {
-    let rest = Place::MAX >> 16;
-    (place & !rest, SessionId([0; SessionId::LEN]), 0)..=(place | rest, SessionId([u8::MAX; SessionId::LEN]), u32::MAX)
+fn partition_range(hash: SessionHash) -> RangeInclusive<(SessionHash, SessionId, u32)> {
+    let rest = SessionHash::MAX >> 16;
+    (hash & !rest, SessionId([0; SessionId::LEN]), 0)..=(hash | rest, SessionId([u8::MAX; SessionId::LEN]), u32::MAX)
 }
 
 struct Entry {
@@ -88,24 +88,24 @@ struct Entry {
     until_ms: i64,
 }
 
-impl Revoked {
+impl RevocationSet {
     pub(crate) fn get(&self, session: &SessionId) -> Option<SignedOut> {
         #[cfg(kindred_mutants)]
         if kindred_core::mutants::is("filter-unconfirmed") {
             // Mutant: treats a hit in a small filter as a revocation, without the exact lookup.
             let all = self.sessions.0.iter().flat_map(BTreeMap::values);
-            let alike = all.map(|entry| entry.ended).find(|ended| ended.session.0[0] % 16 == session.0[0] % 16);
-            return alike.map(|ended| SignedOut { session: *session, ..ended });
+            let similar = all.map(|entry| entry.ended).find(|ended| ended.session.0[0] % 16 == session.0[0] % 16);
+            return similar.map(|ended| SignedOut { session: *session, ..ended });
         }
-        self.sessions.near(place_of(session)).get(session).map(|entry| entry.ended)
+        self.sessions.partition(session_hash(session)).get(session).map(|entry| entry.ended)
     }
 
     /// How long the session has been suspended, if it is.
     pub(crate) fn suspended(&self, session: &SessionId, now_ms: i64) -> Option<u64> {
-        let place = place_of(session);
-        let by_shard = self.suspended.range((place, *session, 0)..=(place, *session, u32::MAX));
+        let hash = session_hash(session);
+        let by_shard = self.suspended.range((hash, *session, 0)..=(hash, *session, u32::MAX));
         let since_ms =
-            by_shard.filter(|(_, denied)| denied.until_ms > now_ms).map(|(_, denied)| denied.since_ms).min()?;
+            by_shard.filter(|(_, suspension)| suspension.until_ms > now_ms).map(|(_, suspension)| suspension.since_ms).min()?;
         Some(u64::try_from(now_ms.saturating_sub(since_ms)).unwrap_or_default())
     }
 
@@ -120,11 +120,11 @@ impl Revoked {
     /// The completeness times of the least and the most current shard. `None` until all shards have reported.
     pub(crate) fn complete_ms(&self) -> Option<(i64, i64)> {
         let known = || self.shards.values().flatten().copied();
-        known().min().zip(known().max()).filter(|_| self.is_whole)
+        known().min().zip(known().max()).filter(|_| self.is_complete)
     }
 
     /// Sets the list of shards. An empty list means that no node has sent one yet.
-    pub(crate) fn name(&mut self, shards: &BTreeSet<u32>) {
+    pub(crate) fn set_shards(&mut self, shards: &BTreeSet<u32>) {
         if shards.is_empty() {
             return;
         }
@@ -140,124 +140,124 @@ impl Revoked {
     }
 
     /// Applies a feed event.
-    pub(crate) fn take(&mut self, news: News, now_ms: i64) {
+    pub(crate) fn apply(&mut self, event: FeedEvent, now_ms: i64) {
         #[cfg(kindred_mutants)]
-        if kindred_core::mutants::is("snapshot-removes") && matches!(news, News::Snapshot { .. }) {
+        if kindred_core::mutants::is("snapshot-removes") && matches!(event, FeedEvent::Snapshot { .. }) {
             self.sessions = Sessions::default();
         }
-        match news {
+        match event {
             // Only a heartbeat advances the completeness time.
-            News::Ended { shard, sessions, .. } | News::Snapshot { shard, sessions, .. } => {
+            FeedEvent::Ended { shard, sessions, .. } | FeedEvent::Snapshot { shard, sessions, .. } => {
                 self.add(shard, sessions, now_ms);
             }
-            News::Suspended { shard, sessions } => self.suspend(shard, sessions, now_ms),
-            News::Alive { shard, age_ms, .. } => {
+            FeedEvent::Suspended { shard, sessions } => self.suspend(shard, sessions, now_ms),
+            FeedEvent::Alive { shard, age_ms, .. } => {
                 let complete_ms = now_ms.saturating_sub_unsigned(age_ms);
                 let known = self.shards.entry(shard).or_default();
                 *known = Some(known.map_or(complete_ms, |before| before.max(complete_ms)));
-                self.is_whole |= self.shards.values().all(Option::is_some);
+                self.is_complete |= self.shards.values().all(Option::is_some);
             }
         }
-        self.part(now_ms);
+        self.expire(now_ms);
     }
 
-    fn add(&mut self, shard: u32, sessions: Vec<Ended>, now_ms: i64) {
-        for Ended { session, seq, reason, log_index, keep_ms } in sessions {
+    fn add(&mut self, shard: u32, sessions: Vec<EndedSession>, now_ms: i64) {
+        for EndedSession { session, seq, reason, log_index, keep_ms } in sessions {
             let until_ms = now_ms.saturating_add_unsigned(keep_ms);
             self.end(SignedOut { session, seq, reason, log_index }, shard, until_ms);
         }
     }
 
     /// Adds or lifts suspensions. A suspension lasts until it is lifted or expires, even if its shard is unreachable.
-    pub(crate) fn suspend(&mut self, shard: u32, sessions: Vec<Suspended>, now_ms: i64) {
-        for Suspended { session, since_ms, keep_ms } in sessions {
-            let place = place_of(&session);
+    pub(crate) fn suspend(&mut self, shard: u32, sessions: Vec<SuspendedSession>, now_ms: i64) {
+        for SuspendedSession { session, since_ms, keep_ms } in sessions {
+            let hash = session_hash(&session);
             if keep_ms == 0 {
-                self.suspended.remove(&(place, session, shard));
+                self.suspended.remove(&(hash, session, shard));
                 continue;
             }
             let (since_ms, until_ms) =
                 (now_ms.saturating_sub_unsigned(since_ms), now_ms.saturating_add_unsigned(keep_ms));
-            self.suspended.insert((place, session, shard), Denied { since_ms, until_ms });
-            self.marks.add(place);
+            self.suspended.insert((hash, session, shard), Suspension { since_ms, until_ms });
+            self.filter.add(hash);
         }
     }
 
     /// All suspensions with their shards, with times relative to `now_ms`.
-    pub(crate) fn told_suspended(&self, now_ms: i64) -> impl Iterator<Item = (u32, Suspended)> {
+    pub(crate) fn export_suspensions(&self, now_ms: i64) -> impl Iterator<Item = (u32, SuspendedSession)> {
         let past = |ms: i64| u64::try_from(ms).unwrap_or_default();
-        self.suspended.iter().map(move |((_, session, shard), denied)| {
-            let Denied { since_ms, until_ms } = *denied;
+        self.suspended.iter().map(move |((_, session, shard), suspension)| {
+            let Suspension { since_ms, until_ms } = *suspension;
             let (since_ms, keep_ms) = (past(now_ms.saturating_sub(since_ms)), past(until_ms.saturating_sub(now_ms)));
-            (*shard, Suspended { session: *session, since_ms, keep_ms })
+            (*shard, SuspendedSession { session: *session, since_ms, keep_ms })
         })
     }
 
     /// Adds a revocation. If it already exists, keeps the later expiry.
     pub(crate) fn end(&mut self, ended: SignedOut, shard: u32, until_ms: i64) {
-        let place = place_of(&ended.session);
-        match self.sessions.near_mut(place).entry(ended.session) {
-            Slot::Occupied(mut told) => told.get_mut().until_ms = told.get().until_ms.max(until_ms),
+        let hash = session_hash(&ended.session);
+        match self.sessions.partition_mut(hash).entry(ended.session) {
+            Slot::Occupied(mut existing) => existing.get_mut().until_ms = existing.get().until_ms.max(until_ms),
             Slot::Vacant(new) => {
                 new.insert(Entry { shard, ended, until_ms });
-                self.marks.add(place);
-                self.leaving.entry(span(until_ms)).or_default().push(ended.session);
+                self.filter.add(hash);
+                self.expiries.entry(expiry_bucket(until_ms)).or_default().push(ended.session);
             }
         }
     }
 
     /// Removes expired suspensions and a bounded number of expired revocations.
-    fn part(&mut self, now_ms: i64) {
-        self.suspended.retain(|_, denied| denied.until_ms > now_ms);
-        for _ in 0..LEAVING_MAX {
-            let Some(mut first) = self.leaving.first_entry().filter(|first| *first.key() < span(now_ms)) else {
+    fn expire(&mut self, now_ms: i64) {
+        self.suspended.retain(|_, suspension| suspension.until_ms > now_ms);
+        for _ in 0..EXPIRIES_PER_EVENT_MAX {
+            let Some(mut first) = self.expiries.first_entry().filter(|first| *first.key() < expiry_bucket(now_ms)) else {
                 return;
             };
             let Some(session) = first.get_mut().pop() else {
                 first.remove();
                 continue;
             };
-            let place = place_of(&session);
-            match self.sessions.near(place).get(&session).map(|entry| entry.until_ms) {
+            let hash = session_hash(&session);
+            match self.sessions.partition(hash).get(&session).map(|entry| entry.until_ms) {
                 // A repeated revocation extended its retention.
                 Some(until_ms) if until_ms > now_ms => {
-                    self.leaving.entry(span(until_ms)).or_default().push(session);
+                    self.expiries.entry(expiry_bucket(until_ms)).or_default().push(session);
                 }
                 _ => {
-                    let near = self.sessions.near_mut(place);
-                    near.remove(&session);
+                    let partition = self.sessions.partition_mut(hash);
+                    partition.remove(&session);
                     // A suspended session may share its filter bits.
-                    let denied = self.suspended.range(beside(place)).map(|((place, ..), _)| *place);
-                    self.marks.replace(place, near.keys().map(place_of).chain(denied));
+                    let suspension = self.suspended.range(partition_range(hash)).map(|((hash, ..), _)| *hash);
+                    self.filter.remove(hash, partition.keys().map(session_hash).chain(suspension));
                 }
             }
         }
     }
 
     /// One of the [`SLICES`] slices of the revocations, with their shards and with times relative to `now_ms`.
-    pub(crate) fn told(&self, slice: usize, now_ms: i64) -> impl Iterator<Item = (u32, Ended)> {
+    pub(crate) fn export_slice(&self, slice: usize, now_ms: i64) -> impl Iterator<Item = (u32, EndedSession)> {
         self.sessions.slice(slice).map(move |entry| {
             let SignedOut { session, seq, reason, log_index } = entry.ended;
             let keep_ms = u64::try_from(entry.until_ms.saturating_sub(now_ms)).unwrap_or_default();
-            (entry.shard, Ended { session, seq, reason, log_index, keep_ms })
+            (entry.shard, EndedSession { session, seq, reason, log_index, keep_ms })
         })
     }
 
     /// Restores one shard from the state file.
-    pub(crate) fn restore(&mut self, shard: u32, complete_ms: Option<i64>, sessions: Vec<Ended>, now_ms: i64) {
+    pub(crate) fn restore(&mut self, shard: u32, complete_ms: Option<i64>, sessions: Vec<EndedSession>, now_ms: i64) {
         self.add(shard, sessions, now_ms);
         self.shards.insert(shard, complete_ms);
     }
 
     /// Completes a restore. A shard last complete before `since_ms` is too stale and must report again.
-    pub(crate) fn restored(&mut self, since_ms: i64) {
+    pub(crate) fn finish_restore(&mut self, since_ms: i64) {
         for known in self.shards.values_mut() {
             *known = known.filter(|complete_ms| *complete_ms > since_ms);
         }
-        self.is_whole = !self.shards.is_empty() && self.shards.values().all(Option::is_some);
+        self.is_complete = !self.shards.is_empty() && self.shards.values().all(Option::is_some);
     }
 }
 
-fn span(until_ms: i64) -> i64 {
-    until_ms.div_euclid(SPAN_MS)
+fn expiry_bucket(until_ms: i64) -> i64 {
+    until_ms.div_euclid(EXPIRY_BUCKET_MS)
 }

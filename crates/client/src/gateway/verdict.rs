@@ -4,7 +4,7 @@ use std::fmt;
 
 use kindred_core::id::{AccountId, SessionId};
 use kindred_wire::pb::session::v1::EndReason;
-use kindred_wire::token::Problem;
+use kindred_wire::token::TokenError;
 
 /// What a gateway should do with a device that presents a token. After any verdict other than [`Self::SignedOut`], the
 /// device keeps its credentials.
@@ -21,9 +21,9 @@ pub enum Verdict {
         since_ms: u64,
     },
     /// The token is no longer usable. The device should renew it.
-    Stale(Problem),
+    Stale(TokenError),
     /// The token is not valid for this gateway. The device should obtain a new one.
-    Malformed(Problem),
+    Malformed(TokenError),
     /// No verdict is possible right now. Retry later.
     Undetermined {
         /// How long to wait before retrying.

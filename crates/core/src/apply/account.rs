@@ -1,16 +1,16 @@
 //! Session-set commands. Every membership change goes through [`Tx::checked_change`], which asserts the invariants
 //! before anything is written.
 
-use super::{Step, Tx, ticket::oversized};
+use super::{StepResult, Tx, ticket::oversized_field};
 use crate::canonical::sha256;
-use crate::command::{Aggregate, Command, Decision, Effect, Envelope, Outcome, Proven};
+use crate::command::{Aggregate, Command, Decision, Effect, Envelope, Outcome, Principal};
 use crate::id::{AccountId, DeviceKey, RequestId, SessionId, TicketId};
 use crate::limits;
 use crate::model::{
     Account, Actor, Approval, ApprovalKind, EndReason, Receipt, Rejection, Role, Session, SetChange, TicketOutcome,
     Tombstone,
 };
-use crate::rules::{self, Act, Verdict};
+use crate::rules::{self, Action, Permission};
 use crate::state::{Key, ReadError, Record, Timer};
 use crate::{digest, incarnation, invariants};
 
@@ -33,17 +33,17 @@ impl Tx<'_> {
         })
     }
 
-    pub(super) fn register(&mut self, envelope: &Envelope) -> Step {
+    pub(super) fn register(&mut self, envelope: &Envelope) -> StepResult {
         let Command::Register { account: id, claim, home, device_key, device } = &envelope.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
-        if envelope.proven != Proven::Key(*device_key) {
+        if envelope.principal != Principal::Key(*device_key) {
             return Ok(Err(Rejection::ProofInvalid));
         }
         if *home != self.region {
             return Ok(Err(Rejection::InvalidRequest("home")));
         }
-        if let Some(field) = oversized(device) {
+        if let Some(field) = oversized_field(device) {
             return Ok(Err(Rejection::InvalidRequest(field)));
         }
         if self.account(id)?.is_some() || self.get(&Key::Deleted(id.clone()))?.is_some() {
@@ -53,18 +53,18 @@ impl Tx<'_> {
             id: id.clone(),
             home: *home,
             home_epoch: 1,
-            auth_epoch: incarnation::begun(1, self.log_index),
-            set_version: incarnation::begun(0, self.log_index),
+            auth_epoch: incarnation::initial(1, self.log_index),
+            set_version: incarnation::initial(0, self.log_index),
             set_digest: digest::empty(id),
-            next_session_seq: incarnation::begun(1, self.log_index),
+            next_session_seq: incarnation::initial(1, self.log_index),
             companion_limit: limits::COMPANION_LIMIT_DEFAULT,
             claim: *claim,
             registered_at_ms: self.now(),
             sessions: Vec::new(),
             locked_at_ms: None,
-            record_version: incarnation::begun(0, self.log_index),
-            moves: Default::default(),
-            past: Vec::new(),
+            record_version: incarnation::initial(0, self.log_index),
+            migration: Default::default(),
+            audit_trail: Vec::new(),
         };
         let before = account.clone();
         let session = self.new_session(&mut account, envelope, Role::Primary, *device_key);
@@ -77,11 +77,11 @@ impl Tx<'_> {
     }
 
     /// Decides the ticket exactly once. A repeat returns the recorded outcome.
-    pub(super) fn link(&mut self, envelope: &Envelope) -> Step {
+    pub(super) fn link(&mut self, envelope: &Envelope) -> StepResult {
         let Command::Link { ticket, approval, .. } = &envelope.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
-        let decided = self.decided(&approval.account, ticket)?;
+        let decided = self.ticket_outcome(&approval.account, ticket)?;
         #[cfg(kindred_mutants)]
         let decided = decided.filter(|_| !crate::mutants::is("link-twice"));
         if let Some(outcome) = decided {
@@ -112,8 +112,8 @@ impl Tx<'_> {
         outcome
     }
 
-    pub(super) fn decide(&mut self, account: &AccountId, ticket: &TicketId, decision: Decision) -> Step {
-        let decided = self.decided(account, ticket)?;
+    pub(super) fn decide(&mut self, account: &AccountId, ticket: &TicketId, decision: Decision) -> StepResult {
+        let decided = self.ticket_outcome(account, ticket)?;
         #[cfg(kindred_mutants)]
         let decided =
             decided.filter(|_| !crate::mutants::is("decide-overwrites-link") && !crate::mutants::is("sweep-unchecked"));
@@ -129,7 +129,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Decided(outcome)))
     }
 
-    pub(super) fn decided(&self, account: &AccountId, ticket: &TicketId) -> Result<Option<TicketOutcome>, ReadError> {
+    pub(super) fn ticket_outcome(&self, account: &AccountId, ticket: &TicketId) -> Result<Option<TicketOutcome>, ReadError> {
         Ok(match self.get(&Key::Outcome(account.clone(), *ticket))? {
             Some(Record::Outcome(outcome)) => Some(outcome),
             _ => None,
@@ -158,7 +158,7 @@ impl Tx<'_> {
         let Command::Link { ticket, device_key, device, approver_key, .. } = &envelope.command else {
             return Err(Rejection::InvalidRequest("command"));
         };
-        let victim = may_link(&account, approval, ticket, (device_key, approver_key.as_ref()), self.now())?;
+        let victim = check_link(&account, approval, ticket, (device_key, approver_key.as_ref()), self.now())?;
         let before = account.clone();
         let mut ended = Vec::new();
         if let Some((victim, reason)) = victim
@@ -166,7 +166,7 @@ impl Tx<'_> {
         {
             let actor = Actor::Session(approval.approver);
             let session = account.sessions.remove(position);
-            ended.push(self.tomb(&account, session, reason, actor, envelope));
+            ended.push(self.new_tombstone(&account, session, reason, actor, envelope));
         }
         #[cfg(kindred_mutants)]
         if crate::mutants::is("relink-ends-platform") {
@@ -174,7 +174,7 @@ impl Tx<'_> {
             let (gone, kept) = std::mem::take(&mut account.sessions).into_iter().partition::<Vec<_>, _>(is_same);
             account.sessions = kept;
             let by = || Actor::Session(approval.approver);
-            let tomb = |s: Session| self.tomb(&account, s, EndReason::ReplacedByLink, by(), envelope);
+            let tomb = |s: Session| self.new_tombstone(&account, s, EndReason::ReplacedByLink, by(), envelope);
             ended.extend(gone.into_iter().map(tomb));
         }
         let session = self.new_session(&mut account, envelope, Role::Companion, *device_key);
@@ -200,30 +200,30 @@ impl Tx<'_> {
         })
     }
 
-    pub(super) fn unlink(&mut self, envelope: &Envelope, id: &AccountId, target: &SessionId) -> Step {
+    pub(super) fn unlink(&mut self, envelope: &Envelope, id: &AccountId, target: &SessionId) -> StepResult {
         let Some(mut account) = self.account(id)? else { return Ok(Err(Rejection::AccountNotFound)) };
-        let actor = match &envelope.proven {
-            Proven::Token(shown) if shown == target => account.sessions.iter().find(|s| s.id == *shown).cloned(),
-            proven => match self.actor(&account, proven)? {
+        let actor = match &envelope.principal {
+            Principal::Token(bearer) if bearer == target => account.sessions.iter().find(|s| s.id == *bearer).cloned(),
+            principal => match self.actor(&account, principal)? {
                 Ok(actor) => actor,
                 Err(rejection) => return Ok(Err(rejection)),
             },
         };
         let position = account.sessions.iter().position(|s| s.id == *target);
         #[cfg(kindred_mutants)]
-        let position = self.position_by_mistake(&account, target, position)?;
+        let position = self.mutant_position(&account, target, position)?;
         let Some(position) = position else {
-            return self.ended_before(id, target);
+            return self.ended_reply(id, target);
         };
-        let (act, target) = (Act::of(&envelope.command), &account.sessions[position]);
-        let reason = match rules::judge(&account, act, actor.as_ref(), Some(target), self.now()) {
-            Ok(Verdict::Ends(reason)) => reason,
+        let (action, target) = (Action::of(&envelope.command), &account.sessions[position]);
+        let reason = match rules::authorize(&account, action, actor.as_ref(), Some(target), self.now()) {
+            Ok(Permission::Ends(reason)) => reason,
             Ok(_) => return Ok(Err(Rejection::CallerNotAllowed)),
             Err(rejection) => {
                 #[cfg(kindred_mutants)]
                 if crate::mutants::is("refused-unlink-leaves-tombstone") {
-                    let (reason, by) = (EndReason::UserUnlinkedFromSibling, actor_of(&envelope.proven));
-                    let tombstone = self.tomb(&account, target.clone(), reason, by, envelope);
+                    let (reason, by) = (EndReason::UserUnlinkedFromSibling, actor_of(&envelope.principal));
+                    let tombstone = self.new_tombstone(&account, target.clone(), reason, by, envelope);
                     self.put(Key::Tombstone(id.clone(), target.id), Record::Tombstone(tombstone));
                 }
                 return Ok(Err(rejection));
@@ -231,13 +231,13 @@ impl Tx<'_> {
         };
         let before = account.clone();
         let session = account.sessions.remove(position);
-        let tombstone = self.tomb(&account, session, reason, actor_of(&envelope.proven), envelope);
+        let tombstone = self.new_tombstone(&account, session, reason, actor_of(&envelope.principal), envelope);
         self.commit_set(&before, account, Vec::new(), vec![tombstone.clone()], envelope.request);
         Ok(Ok(Outcome::Ended(Box::new(tombstone))))
     }
 
     #[cfg(kindred_mutants)]
-    fn position_by_mistake(
+    fn mutant_position(
         &self,
         account: &Account,
         target: &SessionId,
@@ -256,7 +256,7 @@ impl Tx<'_> {
     }
 
     /// The reply for a session that is not live: its tombstone, its stub or SessionUnknown.
-    pub(super) fn ended_before(&self, id: &AccountId, session: &SessionId) -> Step {
+    pub(super) fn ended_reply(&self, id: &AccountId, session: &SessionId) -> StepResult {
         if let Some(tombstone) = self.tombstone(id, session)? {
             return Ok(Ok(Outcome::Ended(Box::new(tombstone))));
         }
@@ -273,9 +273,9 @@ impl Tx<'_> {
         id: &AccountId,
         keep: &SessionId,
         set_version: u64,
-    ) -> Step {
-        let (before, actor) = match self.asked(envelope, id, None)? {
-            Ok(asked) => asked,
+    ) -> StepResult {
+        let (before, actor) = match self.authorize(envelope, id, None)? {
+            Ok(authorized) => authorized,
             Err(rejection) => return Ok(Err(rejection)),
         };
         let mut account = before.clone();
@@ -293,12 +293,12 @@ impl Tx<'_> {
         }
         account.auth_epoch += 1;
         account.sessions.clear();
-        let (by, mut tombstones) = (actor_of(&envelope.proven), Vec::new());
+        let (by, mut tombstones) = (actor_of(&envelope.principal), Vec::new());
         for session in &before.sessions {
-            let act = Act::UnlinkOthers;
-            match rules::judge(&before, act, actor.as_ref(), Some(session), self.now()) {
-                Ok(Verdict::Ends(reason)) if session.id != *keep => {
-                    tombstones.push(self.tomb(&account, session.clone(), reason, by.clone(), envelope));
+            let action = Action::UnlinkOthers;
+            match rules::authorize(&before, action, actor.as_ref(), Some(session), self.now()) {
+                Ok(Permission::Ends(reason)) if session.id != *keep => {
+                    tombstones.push(self.new_tombstone(&account, session.clone(), reason, by.clone(), envelope));
                 }
                 _ => account.sessions.push(session.clone()),
             }
@@ -309,14 +309,14 @@ impl Tx<'_> {
 
     /// Loads the account and the acting session, and checks the command against the permission table. `target` is
     /// `None` for the whole account.
-    pub(super) fn asked(
+    pub(super) fn authorize(
         &self,
         envelope: &Envelope,
         id: &AccountId,
         target: Option<&SessionId>,
     ) -> Result<Result<(Account, Option<Session>), Rejection>, ReadError> {
         let Some(account) = self.account(id)? else { return Ok(Err(Rejection::AccountNotFound)) };
-        let actor = match self.actor(&account, &envelope.proven)? {
+        let actor = match self.actor(&account, &envelope.principal)? {
             Ok(actor) => actor,
             Err(rejection) => return Ok(Err(rejection)),
         };
@@ -324,16 +324,16 @@ impl Tx<'_> {
         if found == Some(None) {
             return Ok(Err(Rejection::SessionUnknown));
         }
-        let act = Act::of(&envelope.command);
-        let verdict = rules::judge(&account, act, actor.as_ref(), found.flatten(), self.now());
-        Ok(verdict.map(|_| (account, actor)))
+        let action = Action::of(&envelope.command);
+        let permission = rules::authorize(&account, action, actor.as_ref(), found.flatten(), self.now());
+        Ok(permission.map(|_| (account, actor)))
     }
 
     /// The session behind a proof, or `None` for an operator. An ended session is rejected with its tombstone.
-    fn actor(&self, account: &Account, proven: &Proven) -> Result<Result<Option<Session>, Rejection>, ReadError> {
-        let Proven::Session { session, key, auth_epoch } = proven else {
-            return Ok(match proven {
-                Proven::Operator(_) => Ok(None),
+    fn actor(&self, account: &Account, principal: &Principal) -> Result<Result<Option<Session>, Rejection>, ReadError> {
+        let Principal::Session { session, key, auth_epoch } = principal else {
+            return Ok(match principal {
+                Principal::Operator(_) => Ok(None),
                 _ => Err(Rejection::ProofInvalid),
             });
         };
@@ -390,7 +390,7 @@ impl Tx<'_> {
             record_version: 1,
             quarantine_until_ms: 0,
             pinned: false,
-            presence: self.seen_now(),
+            activity: self.seen_now(),
             status_index: self.next_status_index(),
             connection: None,
         }
@@ -398,14 +398,14 @@ impl Tx<'_> {
 
     /// Indexes are shard-wide and dense, which keeps the status lists short.
     pub(super) fn next_status_index(&mut self) -> u64 {
-        if !self.gives_places {
+        if !self.assigns_status_indexes {
             return 0;
         }
         self.shard.last_status_index += 1;
         self.shard.last_status_index
     }
 
-    pub(super) fn tomb(
+    pub(super) fn new_tombstone(
         &self,
         account: &Account,
         session: Session,
@@ -436,7 +436,7 @@ impl Tx<'_> {
         ended: Vec<Tombstone>,
         command: RequestId,
     ) -> Account {
-        let (account, change) = self.lawful_change(before, account, added, ended, command);
+        let (account, change) = self.checked_change(before, account, added, ended, command);
         if let Some(change) = change {
             let ended = &change.ended[..];
             #[cfg(kindred_mutants)]
@@ -468,7 +468,7 @@ impl Tx<'_> {
     ///
     /// # Panics
     /// If the change violates an invariant; see [`super::apply`].
-    pub(super) fn lawful_change(
+    pub(super) fn checked_change(
         &mut self,
         before: &Account,
         mut account: Account,
@@ -494,8 +494,8 @@ impl Tx<'_> {
             log_index: self.log_index,
             wall_ms: self.wall_ms,
         };
-        if let Err(broken) = invariants::check_change(before, &account, &change) {
-            panic!("session-set invariant violated, stopping this replica: {broken}");
+        if let Err(violation) = invariants::check_change(before, &account, &change) {
+            panic!("session-set invariant violated, stopping this replica: {violation}");
         }
         self.revoke(before, &change.ended);
         (account, Some(change))
@@ -512,8 +512,8 @@ impl Tx<'_> {
         named: Option<&SessionId>,
     ) -> Account {
         account.record_version += 1;
-        if let Err(broken) = invariants::check_records(before, &account, named) {
-            panic!("session-set invariant violated, stopping this replica: {broken}");
+        if let Err(violation) = invariants::check_records(before, &account, named) {
+            panic!("session-set invariant violated, stopping this replica: {violation}");
         }
         self.touched.push(Aggregate::Account(account.id.clone()));
         self.put(Key::Account(account.id.clone()), Record::Account(account.clone()));
@@ -522,7 +522,7 @@ impl Tx<'_> {
 }
 
 /// Validates a link. Returns the session that it replaces, if any.
-fn may_link(
+fn check_link(
     account: &Account,
     approval: &Approval,
     ticket: &TicketId,
@@ -546,14 +546,14 @@ fn may_link(
     if approval.ticket != *ticket || !is_for_key {
         return Err(Rejection::ApprovalInvalid);
     }
-    rules::judge(account, Act::Link, Some(approver), None, now_ms)?;
+    rules::authorize(account, Action::Link, Some(approver), None, now_ms)?;
     let victim = match approval.kind {
         ApprovalKind::Link => None,
         ApprovalKind::LinkReplacing(id) => {
             let victim = account.sessions.iter().find(|s| s.id == id).ok_or(Rejection::SessionUnknown)?;
-            match rules::judge(account, Act::LinkReplacing, Some(approver), Some(victim), now_ms)? {
-                Verdict::Ends(reason) => Some((id, reason)),
-                Verdict::May | Verdict::Spared => return Err(Rejection::CallerNotAllowed),
+            match rules::authorize(account, Action::LinkReplacing, Some(approver), Some(victim), now_ms)? {
+                Permission::Ends(reason) => Some((id, reason)),
+                Permission::Allow | Permission::Skip => return Err(Rejection::CallerNotAllowed),
             }
         }
     };
@@ -580,10 +580,10 @@ fn may_link(
     Ok(victim)
 }
 
-pub(super) fn actor_of(proven: &Proven) -> Actor {
-    match proven {
-        Proven::Session { session, .. } | Proven::Token(session) => Actor::Session(*session),
-        Proven::Operator(name) => Actor::Operator(name.clone()),
-        Proven::Cluster | Proven::Key(_) => Actor::Operator(String::new()),
+pub(super) fn actor_of(principal: &Principal) -> Actor {
+    match principal {
+        Principal::Session { session, .. } | Principal::Token(session) => Actor::Session(*session),
+        Principal::Operator(name) => Actor::Operator(name.clone()),
+        Principal::Cluster | Principal::Key(_) => Actor::Operator(String::new()),
     }
 }

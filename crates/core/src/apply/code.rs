@@ -9,10 +9,10 @@
 //! These notifications may arrive late, twice or out of order. Regardless, at most one code is attached and a closed
 //! code stays closed.
 
-use super::ticket::closed;
-use super::{Step, Tx};
-use crate::code::{AttachedCode, Codes, Standing};
-use crate::command::{Aggregate, Effect, Envelope, Outcome, Proven};
+use super::ticket::rejection_for;
+use super::{StepResult, Tx};
+use crate::code::{AttachedCode, Codes, CodeState};
+use crate::command::{Aggregate, Effect, Envelope, Outcome, Principal};
 use crate::id::{AccountId, TicketId};
 use crate::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, CODES_KEPT_MS, CODES_OVER_MAX};
 use crate::model::{Method, Rejection, Requester, Scan, Ticket, TicketState};
@@ -20,9 +20,9 @@ use crate::state::{Key, ReadError, Record, Timer};
 
 impl Tx<'_> {
     /// Trusts the leader's `is_correct`, as it does for signatures: checking the code needs the ticket key.
-    pub(super) fn scan_code(&mut self, envelope: &Envelope, id: &TicketId, scan: &Scan, right: bool) -> Step {
-        let proven = Proven::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
-        if envelope.proven != proven {
+    pub(super) fn scan_code(&mut self, envelope: &Envelope, id: &TicketId, scan: &Scan, is_correct: bool) -> StepResult {
+        let principal = Principal::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
+        if envelope.principal != principal {
             return Ok(Err(Rejection::ProofInvalid));
         }
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
@@ -33,17 +33,17 @@ impl Tx<'_> {
             TicketState::Open | TicketState::Scanned(_) if self.now() >= ticket.deadline_ms => {
                 Ok(Err(Rejection::TicketExpired))
             }
-            TicketState::Open | TicketState::Scanned(_) if right => {
+            TicketState::Open | TicketState::Scanned(_) if is_correct => {
                 let scan = Scan { scanned_at_ms: self.now(), ..scan.clone() };
                 self.advance(ticket, TicketState::Scanned(scan))
             }
-            TicketState::Open | TicketState::Scanned(_) => self.wrong_try(ticket),
-            _ => Ok(Err(closed(&ticket.state))),
+            TicketState::Open | TicketState::Scanned(_) => self.count_failed_attempt(ticket),
+            _ => Ok(Err(rejection_for(&ticket.state))),
         }
     }
 
     /// Counts a failed attempt, even after a correct one: the limit is per ticket.
-    fn wrong_try(&mut self, mut ticket: Ticket) -> Step {
+    fn count_failed_attempt(&mut self, mut ticket: Ticket) -> StepResult {
         let Method::Code { wrong_tries, .. } = &mut ticket.method else { return Ok(Err(Rejection::TicketNotFound)) };
         *wrong_tries = wrong_tries.saturating_add(1);
         let left = CODE_TRIES_MAX.saturating_sub(*wrong_tries);
@@ -53,7 +53,7 @@ impl Tx<'_> {
     }
 
     /// Notifies the account's shard when a CODE ticket opens, is scanned, or stops accepting codes.
-    pub(super) fn tell_home(&mut self, before: &TicketState, ticket: &Ticket) {
+    pub(super) fn notify_home(&mut self, before: &TicketState, ticket: &Ticket) {
         let Method::Code { account, .. } = &ticket.method else { return };
         let (account, id) = (account.clone(), ticket.id);
         match (before, &ticket.state) {
@@ -70,7 +70,7 @@ impl Tx<'_> {
     }
 
     /// The new code replaces the current one, unless that has already been typed.
-    pub(super) fn attach_code(&mut self, account: &AccountId, ticket: &TicketId, requester: &Requester) -> Step {
+    pub(super) fn attach_code(&mut self, account: &AccountId, ticket: &TicketId, requester: &Requester) -> StepResult {
         if self.account(account)?.is_none() {
             return Ok(Err(Rejection::AccountNotFound));
         }
@@ -81,48 +81,48 @@ impl Tx<'_> {
         }
         let now_ms = self.now();
         let is_held =
-            |code: &AttachedCode| code.standing == Standing::Held && now_ms < code.attached_at_ms + CODE_TICKET_TTL_MS;
+            |code: &AttachedCode| code.standing == CodeState::Held && now_ms < code.attached_at_ms + CODE_TICKET_TTL_MS;
         if codes.attached.as_ref().is_some_and(is_held) {
-            over(&mut codes, *ticket);
+            mark_closed(&mut codes, *ticket);
         } else {
             let (ticket, requester) = (*ticket, requester.clone());
-            let code = AttachedCode { ticket, requester, attached_at_ms: now_ms, standing: Standing::Waiting };
+            let code = AttachedCode { ticket, requester, attached_at_ms: now_ms, standing: CodeState::Waiting };
             if let Some(older) = codes.attached.replace(code) {
-                over(&mut codes, older.ticket);
+                mark_closed(&mut codes, older.ticket);
             }
         }
         self.put_codes(account, codes);
         Ok(Ok(Outcome::Done))
     }
 
-    pub(super) fn hold_code(&mut self, account: &AccountId, ticket: &TicketId) -> Step {
+    pub(super) fn hold_code(&mut self, account: &AccountId, ticket: &TicketId) -> StepResult {
         let Some(mut codes) = self.codes(account)? else { return Ok(Ok(Outcome::Done)) };
-        let waiting = |code: &&mut AttachedCode| code.ticket == *ticket && code.standing == Standing::Waiting;
+        let waiting = |code: &&mut AttachedCode| code.ticket == *ticket && code.standing == CodeState::Waiting;
         if let Some(code) = codes.attached.as_mut().filter(waiting) {
-            code.standing = Standing::Held;
+            code.standing = CodeState::Held;
             self.put_codes(account, codes);
         }
         Ok(Ok(Outcome::Done))
     }
 
     /// Records the ticket as closed even if it is not attached, because AttachCode may still be in flight.
-    pub(super) fn detach_code(&mut self, account: &AccountId, ticket: &TicketId) -> Step {
+    pub(super) fn detach_code(&mut self, account: &AccountId, ticket: &TicketId) -> StepResult {
         if self.account(account)?.is_none() {
             return Ok(Err(Rejection::AccountNotFound));
         }
         let mut codes = self.codes(account)?.unwrap_or_default();
         match &mut codes.attached {
-            Some(code) if code.ticket == *ticket && code.standing == Standing::Over => return Ok(Ok(Outcome::Done)),
-            Some(code) if code.ticket == *ticket => code.standing = Standing::Over,
+            Some(code) if code.ticket == *ticket && code.standing == CodeState::Over => return Ok(Ok(Outcome::Done)),
+            Some(code) if code.ticket == *ticket => code.standing = CodeState::Over,
             _ if codes.over.contains(ticket) => return Ok(Ok(Outcome::Done)),
-            _ => over(&mut codes, *ticket),
+            _ => mark_closed(&mut codes, *ticket),
         }
         self.put_codes(account, codes);
         Ok(Ok(Outcome::Done))
     }
 
     /// Removes a deleted or migrated account's codes, which contain requester details.
-    pub(super) fn forget_codes(&mut self, account: &AccountId) -> Result<(), ReadError> {
+    pub(super) fn delete_codes(&mut self, account: &AccountId) -> Result<(), ReadError> {
         if let Some(codes) = self.codes(account)? {
             self.delete(Key::Timer(codes.until_ms, Timer::CodesRemoval(account.clone())));
             self.delete(Key::Codes(account.clone()));
@@ -149,7 +149,7 @@ impl Tx<'_> {
     }
 }
 
-fn over(codes: &mut Codes, ticket: TicketId) {
+fn mark_closed(codes: &mut Codes, ticket: TicketId) {
     codes.over.push(ticket);
     let surplus = codes.over.len().saturating_sub(CODES_OVER_MAX);
     codes.over.drain(..surplus);

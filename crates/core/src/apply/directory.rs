@@ -1,6 +1,6 @@
 //! Directory shard commands, which map accounts to home regions.
 
-use super::{Step, Tx};
+use super::{StepResult, Tx};
 use crate::command::Outcome;
 use crate::id::{AccountId, ClaimId, RegionIndex};
 use crate::model::{DirectoryEntry, DirectoryState, Rejection};
@@ -15,7 +15,7 @@ impl Tx<'_> {
     }
 
     /// The first claim wins. Repeating it returns the same reply.
-    pub(super) fn claim(&mut self, account: &AccountId, claim: &ClaimId, home: RegionIndex) -> Step {
+    pub(super) fn claim(&mut self, account: &AccountId, claim: &ClaimId, home: RegionIndex) -> StepResult {
         if let Some(entry) = self.directory(account)? {
             // A deleted account's id is never reused, even under the same claim.
             let same = entry.claim == *claim && entry.state != DirectoryState::Deleted;
@@ -27,7 +27,7 @@ impl Tx<'_> {
     }
 
     /// Marks the claim as confirmed. A claim that did not win changes nothing.
-    pub(super) fn confirm_claim(&mut self, account: &AccountId, claim: &ClaimId, home_epoch: u64) -> Step {
+    pub(super) fn confirm_claim(&mut self, account: &AccountId, claim: &ClaimId, home_epoch: u64) -> StepResult {
         let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
         if entry.claim != *claim {
             return Ok(Err(Rejection::AccountExists));
@@ -45,7 +45,7 @@ impl Tx<'_> {
         account: &AccountId,
         (from, to): (RegionIndex, RegionIndex),
         home_epoch: u64,
-    ) -> Step {
+    ) -> StepResult {
         let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
         let is_next = match entry.state {
             // The source has the account, so ConfirmClaim is merely late.
@@ -61,7 +61,7 @@ impl Tx<'_> {
     }
 
     /// Marks the account as deleted, whether or not its claim was confirmed.
-    pub(super) fn mark_deleted(&mut self, account: &AccountId, claim: &ClaimId) -> Step {
+    pub(super) fn mark_deleted(&mut self, account: &AccountId, claim: &ClaimId) -> StepResult {
         let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
         if entry.claim != *claim {
             return Ok(Err(Rejection::AccountExists));

@@ -8,25 +8,25 @@ use crate::state::{Key, ReadError, Record};
 
 impl Tx<'_> {
     /// Reduces the tombstone, if it still exists. The key index keeps pointing to the session.
-    pub(super) fn age(&mut self, account: &AccountId, session: &SessionId) -> Result<bool, ReadError> {
+    pub(super) fn age_tombstone(&mut self, account: &AccountId, session: &SessionId) -> Result<bool, ReadError> {
         if let Some(tombstone) = self.tombstone(account, session)? {
-            self.reduce(account, &tombstone);
+            self.reduce_to_stub(account, &tombstone);
         }
         Ok(true)
     }
 
     /// Reduces one batch of a deleted account's tombstones. Returns the count and whether it was the last batch.
     /// Reading the view suffices, because a deleted account gains no tombstones.
-    pub(super) fn erase_some(&mut self, account: &AccountId) -> Result<(usize, bool), ReadError> {
+    pub(super) fn erase_batch(&mut self, account: &AccountId) -> Result<(usize, bool), ReadError> {
         let tombstones = self.view.tombstones(account, TICK_ERASES_MAX)?;
         let erased = tombstones.len();
         for tombstone in tombstones {
-            self.reduce(account, &tombstone);
+            self.reduce_to_stub(account, &tombstone);
         }
         Ok((erased, erased < TICK_ERASES_MAX))
     }
 
-    fn reduce(&mut self, account: &AccountId, tombstone: &Tombstone) {
+    fn reduce_to_stub(&mut self, account: &AccountId, tombstone: &Tombstone) {
         let session = tombstone.session.id;
         self.delete(Key::Tombstone(account.clone(), session));
         self.put(Key::Stub(account.clone(), session), Record::Stub(tombstone.into()));

@@ -1,32 +1,32 @@
 //! Account import. As in a registration, the id is first claimed in the directory shard, and an existing account is
 //! never overwritten.
 
-use super::{Step, Tx};
+use super::{StepResult, Tx};
 use crate::bundle::Bundle;
-use crate::command::{Aggregate, Command, Effect, Envelope, Outcome, Proven};
+use crate::command::{Aggregate, Command, Effect, Envelope, Outcome, Principal};
 use crate::id::ClaimId;
-use crate::incarnation::begun;
+use crate::incarnation::initial;
 use crate::invariants;
 use crate::limits::{INCARNATION_NUMBERS, OUTCOME_TTL_MS, TOMBSTONE_TTL_MS};
 use crate::model::{Account, Rejection, Stub, TicketOutcome};
-use crate::past::{Changed, RecordChange};
-use crate::presence::Presence;
+use crate::past::{AuditKind, AuditEvent};
+use crate::presence::Activity;
 use crate::state::{Key, Record, Timer};
 
 impl Tx<'_> {
     /// Idempotent by its claim, which is derived from the request id and the bundle.
-    pub(super) fn install(&mut self, envelope: &Envelope) -> Step {
+    pub(super) fn install(&mut self, envelope: &Envelope) -> StepResult {
         let Command::Install { bundle, claim, home } = &envelope.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
-        if !matches!(envelope.proven, Proven::Operator(_)) {
+        if !matches!(envelope.principal, Principal::Operator(_)) {
             return Ok(Err(Rejection::CallerNotAllowed));
         }
         if *home != self.region {
             return Ok(Err(Rejection::InvalidRequest("home")));
         }
-        if let Err(what) = bundle.check() {
-            return Ok(Err(Rejection::InvalidRequest(what)));
+        if let Err(field) = bundle.check() {
+            return Ok(Err(Rejection::InvalidRequest(field)));
         }
         if let Some(found) = self.account(&bundle.account.id)? {
             // A device may have registered under the claim of an interrupted import; that account has `home_epoch` 1.
@@ -44,30 +44,30 @@ impl Tx<'_> {
     /// the current incarnation, because the lost writes may include this same import. Both epochs rise, which voids
     /// every approval, proof and command from before the import (I16, I22).
     fn write_bundle(&mut self, envelope: &Envelope, bundle: &Bundle, claim: &ClaimId) -> Account {
-        let Bundle { mut account, tombstones, stubs, key_marks, linked, .. } = bundle.clone().rebased(self.now());
+        let Bundle { mut account, tombstones, stubs, key_hashes, linked, .. } = bundle.clone().rebased(self.now());
         // Idle clocks, gateway connections and tokens do not carry over from the other cluster, so reset them.
         for session in &mut account.sessions {
-            let seen_wall_ms = session.presence.seen_wall_ms;
-            session.presence = Presence { seen_wall_ms, ..self.seen_now() };
+            let seen_wall_ms = session.activity.seen_wall_ms;
+            session.activity = Activity { seen_wall_ms, ..self.seen_now() };
             (session.status_index, session.connection) = (self.next_status_index(), None);
         }
-        let record_version = begun(account.record_version, self.log_index);
-        let came =
-            RecordChange { version: record_version, ..self.noted(&account, envelope, (Changed::Imported, 0), None) };
+        let record_version = initial(account.record_version, self.log_index);
+        let imported =
+            AuditEvent { version: record_version, ..self.audit_event(&account, envelope, (AuditKind::Imported, 0), None) };
         let account = Account {
-            past: vec![came],
+            audit_trail: vec![imported],
             home: self.region,
             home_epoch: account.home_epoch + 1,
-            auth_epoch: begun(account.auth_epoch + 1, self.log_index),
-            set_version: begun(account.set_version, self.log_index),
-            next_session_seq: begun(account.next_session_seq, self.log_index),
+            auth_epoch: initial(account.auth_epoch + 1, self.log_index),
+            set_version: initial(account.set_version, self.log_index),
+            next_session_seq: initial(account.next_session_seq, self.log_index),
             record_version,
             claim: *claim,
-            moves: Default::default(),
+            migration: Default::default(),
             ..account
         };
-        if let Err(broken) = invariants::check_account(&account) {
-            panic!("session-set invariant violated, stopping this replica: {broken}");
+        if let Err(violation) = invariants::check_account(&account) {
+            panic!("session-set invariant violated, stopping this replica: {violation}");
         }
         let id = &account.id;
         for mut tombstone in tombstones {
@@ -79,8 +79,8 @@ impl Tx<'_> {
         for stub in stubs {
             self.put(Key::Stub(id.clone(), stub.session), Record::Stub(Stub { status_index: 0, ..stub }));
         }
-        for (mark, session) in key_marks {
-            self.put(Key::KeyIndex(id.clone(), mark), Record::KeyIndex(session));
+        for (hash, session) in key_hashes {
+            self.put(Key::KeyIndex(id.clone(), hash), Record::KeyIndex(session));
         }
         for (ticket, receipt) in linked {
             self.put(Key::Outcome(id.clone(), ticket), Record::Outcome(TicketOutcome::Linked(receipt)));

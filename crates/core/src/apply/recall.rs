@@ -1,74 +1,74 @@
 //! Applies repairs after a lossy recovery. See [`crate::recovery::repair`].
 
-use super::{Step, Tx};
-use crate::command::{Envelope, Outcome, Proven};
+use super::{StepResult, Tx};
+use crate::command::{Envelope, Outcome, Principal};
 use crate::id::{AccountId, SessionId};
 use crate::incarnation::{self, of};
 use crate::limits::{LABEL_BYTES_MAX, QUARANTINE_MS, REMINDERS_MAX, REVOCATION_TTL_MS};
 use crate::model::{Account, Actor, Device, Rejection, Role, Session, Stub};
-use crate::past::{Changed, RecordChange};
-use crate::recall::{Forgotten, Recall};
+use crate::past::{AuditKind, AuditEvent};
+use crate::recall::{LostSession, Repair};
 use crate::state::{Key, ReadError, Record, Timer};
 
 impl Tx<'_> {
-    pub(super) fn recall(&mut self, envelope: &Envelope, recall: &Recall) -> Step {
-        if envelope.proven != Proven::Cluster {
+    pub(super) fn repair(&mut self, envelope: &Envelope, step: &Repair) -> StepResult {
+        if envelope.principal != Principal::Cluster {
             return Ok(Err(Rejection::CallerNotAllowed));
         }
-        match recall {
-            Recall::Note(ended) => {
+        match step {
+            Repair::Record(ended) => {
                 for stub in ended.iter().take(REMINDERS_MAX) {
-                    self.note(stub)?;
+                    self.record_revocation(stub)?;
                 }
             }
-            Recall::End { gateway, sessions } => {
+            Repair::Revoke { gateway, sessions } => {
                 for (account, _) in sessions {
-                    if let Some(whereabouts) = self.elsewhere(account)? {
-                        return Ok(Err(Rejection::AccountElsewhere(whereabouts)));
+                    if let Some(redirect) = self.redirect_for(account)? {
+                        return Ok(Err(Rejection::AccountElsewhere(redirect)));
                     }
                 }
                 for (account, session) in sessions.iter().take(REMINDERS_MAX) {
-                    self.end_again(envelope, gateway, (account, session))?;
+                    self.revoke_replayed(envelope, gateway, (account, session))?;
                 }
             }
-            Recall::Tell(sessions) => {
+            Repair::Publish(sessions) => {
                 for session in sessions.iter().take(REMINDERS_MAX) {
-                    self.tell_again(session)?;
+                    self.publish_replayed(session)?;
                 }
             }
-            Recall::Readmit(forgotten) => return self.readmit(envelope, forgotten),
+            Repair::Readmit(lost) => return self.readmit(envelope, lost),
         }
         Ok(Ok(Outcome::Done))
     }
 
-    pub(super) fn is_recalling(&self) -> bool {
-        incarnation::is_recalling(&self.shard)
+    pub(super) fn is_in_repair_window(&self) -> bool {
+        incarnation::is_in_repair_window(&self.shard)
     }
 
     /// Records a revocation from before the recovery, so that the session cannot be readmitted.
-    fn note(&mut self, ended: &Stub) -> Result<(), ReadError> {
-        let is_lost = self.is_recalling() && of(ended.log_index) < of(self.log_index);
-        if is_lost && self.remembered(&ended.session)?.is_none() {
+    fn record_revocation(&mut self, ended: &Stub) -> Result<(), ReadError> {
+        let is_lost = self.is_in_repair_window() && of(ended.log_index) < of(self.log_index);
+        if is_lost && self.replayed_revocation(&ended.session)?.is_none() {
             self.put(Key::Forgotten(ended.session), Record::Stub(Stub { status_index: 0, ..*ended }));
             self.set_timer(self.now() + REVOCATION_TTL_MS, Timer::ForgottenRemoval(ended.session));
         }
         Ok(())
     }
 
-    fn remembered(&self, session: &SessionId) -> Result<Option<Stub>, ReadError> {
+    fn replayed_revocation(&self, session: &SessionId) -> Result<Option<Stub>, ReadError> {
         Ok(match self.get(&Key::Forgotten(*session))? {
             Some(Record::Stub(stub)) => Some(stub),
             _ => None,
         })
     }
 
-    fn end_again(
+    fn revoke_replayed(
         &mut self,
         envelope: &Envelope,
         gateway: &str,
         (id, session): (&AccountId, &SessionId),
     ) -> Result<(), ReadError> {
-        let (Some(stub), Some(before)) = (self.remembered(session)?, self.account(id)?) else { return Ok(()) };
+        let (Some(stub), Some(before)) = (self.replayed_revocation(session)?, self.account(id)?) else { return Ok(()) };
         let Some(position) = before.sessions.iter().position(|s| s.id == *session) else { return Ok(()) };
         let mut account = before.clone();
         let ended = account.sessions.remove(position);
@@ -77,7 +77,7 @@ impl Tx<'_> {
         while actor.len() > LABEL_BYTES_MAX {
             actor.pop();
         }
-        let tombstone = self.tomb(&account, ended, stub.reason, Actor::Operator(actor), envelope);
+        let tombstone = self.new_tombstone(&account, ended, stub.reason, Actor::Operator(actor), envelope);
         self.commit_set(&before, account, Vec::new(), vec![tombstone], envelope.request);
         // The tombstone supersedes the record.
         self.delete(Key::Forgotten(*session));
@@ -85,34 +85,34 @@ impl Tx<'_> {
     }
 
     /// Publishes the revocation once, for gateways that missed it. It then belongs to the current incarnation.
-    fn tell_again(&mut self, session: &SessionId) -> Result<(), ReadError> {
-        let noted = self.remembered(session)?.filter(|stub| of(stub.log_index) < of(self.log_index));
-        if let Some(stub) = noted {
-            let told = Stub { log_index: self.log_index, ..stub };
-            self.put(Key::Forgotten(*session), Record::Stub(told));
-            self.revoked.push(told);
+    fn publish_replayed(&mut self, session: &SessionId) -> Result<(), ReadError> {
+        let recorded = self.replayed_revocation(session)?.filter(|stub| of(stub.log_index) < of(self.log_index));
+        if let Some(stub) = recorded {
+            let published = Stub { log_index: self.log_index, ..stub };
+            self.put(Key::Forgotten(*session), Record::Stub(published));
+            self.revoked.push(published);
         }
         Ok(())
     }
 
     /// Restores a lost session under its old id, as a quarantined companion, or restores a lost key rotation.
     /// Idempotent.
-    fn readmit(&mut self, envelope: &Envelope, forgotten: &Forgotten) -> Step {
-        let Forgotten { account: id, session, device_key, key_generation, platform, set_version } = forgotten;
+    fn readmit(&mut self, envelope: &Envelope, lost: &LostSession) -> StepResult {
+        let LostSession { account: id, session, device_key, key_generation, platform, set_version } = lost;
         let Some(before) = self.account(id)? else { return Ok(Err(Rejection::AccountNotFound)) };
-        let held = before.sessions.iter().find(|s| s.id == *session);
-        if let Some(held) = held.filter(|held| held.device_key == *device_key) {
-            return Ok(Ok(Outcome::Session(Box::new(held.clone()))));
+        let live = before.sessions.iter().find(|s| s.id == *session);
+        if let Some(live) = live.filter(|live| live.device_key == *device_key) {
+            return Ok(Ok(Outcome::Session(Box::new(live.clone()))));
         }
-        let may_be_lost = self.is_recalling() && of(*set_version) < of(before.set_version);
+        let may_be_lost = self.is_in_repair_window() && of(*set_version) < of(before.set_version);
         if !may_be_lost || platform.len() > LABEL_BYTES_MAX {
             return Ok(Err(Rejection::SessionUnknown));
         }
-        let known = self.ended_before(id, session)?;
-        if known.is_ok() {
-            return Ok(known);
+        let ended = self.ended_reply(id, session)?;
+        if ended.is_ok() {
+            return Ok(ended);
         }
-        if let Some(stub) = self.remembered(session)? {
+        if let Some(stub) = self.replayed_revocation(session)? {
             return Ok(Ok(Outcome::EndedBefore(stub)));
         }
         if before.locked_at_ms.is_some() {
@@ -121,15 +121,15 @@ impl Tx<'_> {
         if let Some(same) = before.sessions.iter().find(|s| s.device_key == *device_key) {
             return Ok(Err(Rejection::DeviceKeyAlreadyLinked { session: same.id }));
         }
-        if let Some(held) = held {
-            return Ok(match *key_generation > held.key_generation {
-                true => Ok(self.rekey(envelope, &before, forgotten)),
+        if let Some(live) = live {
+            return Ok(match *key_generation > live.key_generation {
+                true => Ok(self.rekey(envelope, &before, lost)),
                 false => Err(Rejection::ProofInvalid),
             });
         }
         // An account registered after the recovery is a different account. An UnlinkOthers since the recovery was meant
         // to end this session too, but could not name it.
-        if !incarnation::is_open(&before) {
+        if !incarnation::allows_readmission(&before) {
             return Ok(Err(Rejection::SessionUnknown));
         }
         let now = before.sessions.iter().filter(|s| s.role == Role::Companion).count();
@@ -152,17 +152,17 @@ impl Tx<'_> {
     }
 
     /// Restores a lost key rotation.
-    fn rekey(&mut self, envelope: &Envelope, before: &Account, forgotten: &Forgotten) -> Outcome {
+    fn rekey(&mut self, envelope: &Envelope, before: &Account, lost: &LostSession) -> Outcome {
         let mut account = before.clone();
-        let Some(session) = account.sessions.iter_mut().find(|s| s.id == forgotten.session) else {
+        let Some(session) = account.sessions.iter_mut().find(|s| s.id == lost.session) else {
             return Outcome::Done;
         };
-        session.device_key = forgotten.device_key;
+        session.device_key = lost.device_key;
         session.key_generation += 1;
         session.record_version += 1;
         let session = session.clone();
-        let rotated = self.noted(before, envelope, (Changed::KeyRotated, session.key_generation), Some(session.id));
-        account.note(RecordChange { actor: Actor::Session(session.id), ..rotated });
+        let rotated = self.audit_event(before, envelope, (AuditKind::KeyRotated, session.key_generation), Some(session.id));
+        account.push_audit_event(AuditEvent { actor: Actor::Session(session.id), ..rotated });
         self.commit_records(before, account, Some(&session.id));
         Outcome::Session(Box::new(session))
     }

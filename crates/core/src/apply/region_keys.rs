@@ -1,22 +1,22 @@
 //! Applies region key steps. The logic is in [`crate::crypto::region_keys`].
 
-use super::{Step, Tx};
-use crate::command::{Outcome, Proven};
+use super::{StepResult, Tx};
+use crate::command::{Outcome, Principal};
 use crate::limits::SEALED_KEY_BYTES_MAX;
 use crate::model::Rejection;
 use crate::region_keys::{KeyStep, RegionKeys};
 use crate::state::{Key, Record};
 
 impl Tx<'_> {
-    pub(super) fn turn_region_keys(&mut self, proven: &Proven, step: &KeyStep) -> Step {
-        let may = match step {
-            KeyStep::Publish { .. } | KeyStep::Turn => *proven == Proven::Cluster,
-            KeyStep::Rotate { .. } | KeyStep::Retire(_) => matches!(proven, Proven::Operator(_)),
+    pub(super) fn update_region_keys(&mut self, principal: &Principal, step: &KeyStep) -> StepResult {
+        let is_allowed = match step {
+            KeyStep::Publish { .. } | KeyStep::Advance => *principal == Principal::Cluster,
+            KeyStep::Rotate { .. } | KeyStep::Retire(_) => matches!(principal, Principal::Operator(_)),
         };
-        if !may {
+        if !is_allowed {
             return Ok(Err(Rejection::CallerNotAllowed));
         }
-        if matches!(step, KeyStep::Publish { sealed, .. } if sealed.len() > SEALED_KEY_BYTES_MAX) {
+        if matches!(step, KeyStep::Publish { encrypted, .. } if encrypted.len() > SEALED_KEY_BYTES_MAX) {
             return Ok(Err(Rejection::InvalidRequest("sealed")));
         }
         let before = match self.get(&Key::RegionKeys)? {

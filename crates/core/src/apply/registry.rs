@@ -1,18 +1,18 @@
 //! Applies registry steps. The logic is in [`crate::cluster::registry`].
 
-use super::{Step, Tx};
-use crate::command::{Outcome, Proven};
+use super::{StepResult, Tx};
+use crate::command::{Outcome, Principal};
 use crate::model::Rejection;
 use crate::registry::{Registry, RegistryStep};
 use crate::state::{Key, Record};
 
 impl Tx<'_> {
-    pub(super) fn registry(&mut self, proven: &Proven, step: &RegistryStep) -> Step {
-        let may = match step {
-            RegistryStep::Announce { .. } | RegistryStep::Close { .. } => *proven == Proven::Cluster,
-            _ => matches!(proven, Proven::Operator(_)),
+    pub(super) fn registry(&mut self, principal: &Principal, step: &RegistryStep) -> StepResult {
+        let is_allowed = match step {
+            RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. } => *principal == Principal::Cluster,
+            _ => matches!(principal, Principal::Operator(_)),
         };
-        if !may {
+        if !is_allowed {
             return Ok(Err(Rejection::CallerNotAllowed));
         }
         let before = match self.get(&Key::Registry)? {
@@ -26,7 +26,7 @@ impl Tx<'_> {
                 }
                 Ok(Outcome::Done)
             }
-            Err(refused) => Err(refused),
+            Err(rejection) => Err(rejection),
         })
     }
 }

@@ -4,7 +4,7 @@
 use super::Tx;
 use crate::command::{Aggregate, Answer};
 use crate::limits::{REVOCATION_TTL_MS, REVOCATIONS_SEEN_MAX};
-use crate::model::{Account, Revoked, Stub, Tombstone};
+use crate::model::{Account, RevocationBatch, Stub, Tombstone};
 use crate::state::{Key, ReadError, Record, Shard, Timer, View};
 
 /// Entries per read, initially and while they are large.
@@ -16,18 +16,18 @@ impl Tx<'_> {
     /// Every session that ends passes through here.
     pub(super) fn revoke(&mut self, account: &Account, ended: &[Tombstone]) {
         self.revoked.extend(ended.iter().map(Stub::from));
-        self.end_places(account, ended);
+        self.revoke_former_indexes(account, ended);
     }
 
     /// Called once per entry, after its commands.
-    pub(super) fn write_revoked(&mut self) {
-        let (sessions, places) = (std::mem::take(&mut self.revoked), std::mem::take(&mut self.places));
+    pub(super) fn write_revocations(&mut self) {
+        let (sessions, status_indexes) = (std::mem::take(&mut self.revoked), std::mem::take(&mut self.status_indexes));
         let notices = std::mem::take(&mut self.notices);
-        if sessions.is_empty() && places.is_empty() && notices.is_empty() {
+        if sessions.is_empty() && status_indexes.is_empty() && notices.is_empty() {
             return;
         }
         let previous = std::mem::replace(&mut self.shard.last_revoked, self.log_index);
-        let revoked = Revoked { previous, at_ms: self.now(), sessions, places, notices };
+        let revoked = RevocationBatch { previous, at_ms: self.now(), sessions, status_indexes, notices };
         self.put(Key::Revoked(self.log_index), Record::Revoked(revoked));
         self.set_timer(self.now() + REVOCATION_TTL_MS, Timer::RevokedRemoval(self.log_index));
         self.touched.push(Aggregate::Revoked);
@@ -35,17 +35,17 @@ impl Tx<'_> {
 }
 
 /// The retained revocations after log index `after`, as many as fit in one answer.
-pub(crate) fn revoked(view: &dyn View, after: u64) -> Result<Answer, ReadError> {
-    let (places, last) = match view.get(&Key::Shard)? {
+pub(crate) fn revocations_after(view: &dyn View, after: u64) -> Result<Answer, ReadError> {
+    let (status_indexes, last) = match view.get(&Key::Shard)? {
         Some(Record::Shard(Shard { last_status_index, last_revoked, .. })) => (last_status_index, last_revoked),
         _ => (0, 0),
     };
     let (mut at, mut found, mut sessions, mut limit) = (after, Vec::new(), 0, ENTRIES_READ_MIN);
     while at < last && sessions < REVOCATIONS_SEEN_MAX {
         let read = view.revoked(at, limit)?;
-        let brought: usize = read.iter().map(|(_, revoked)| revoked.count()).sum();
-        let is_little = brought < REVOCATIONS_SEEN_MAX / 16;
-        limit = if is_little { (2 * limit).min(ENTRIES_READ_MAX) } else { ENTRIES_READ_MIN };
+        let count: usize = read.iter().map(|(_, revoked)| revoked.count()).sum();
+        let is_small = count < REVOCATIONS_SEEN_MAX / 16;
+        limit = if is_small { (2 * limit).min(ENTRIES_READ_MAX) } else { ENTRIES_READ_MIN };
         if read.is_empty() {
             break;
         }
@@ -56,5 +56,5 @@ pub(crate) fn revoked(view: &dyn View, after: u64) -> Result<Answer, ReadError> 
             }
         }
     }
-    Ok(Answer::Revoked { last, places, entries: found })
+    Ok(Answer::Revoked { last, last_status_index: status_indexes, entries: found })
 }

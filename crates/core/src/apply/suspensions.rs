@@ -1,15 +1,15 @@
 //! Stores unlinks for accounts whose home region is unreachable. This shard does not have the account: the frontend
 //! authorizes the request ([`crate::account::suspension::suspend_command`]), and the home region decides it.
 
-use super::{Step, Tx};
-use crate::command::{Envelope, Outcome, Proven};
+use super::{StepResult, Tx};
+use crate::command::{Envelope, Outcome, Principal};
 use crate::id::{AccountId, DeviceKey, RequestId, SessionId};
 use crate::limits::{
-    SUSPENSION_LINGERS_MS, SUSPENSION_MS_MAX, SUSPENSION_TOLD_EVERY_MS, SUSPENSION_TOLD_FOR_MS, SUSPENSIONS_MAX,
+    SUSPENSION_LINGERS_MS, SUSPENSION_MS_MAX, SUSPENSION_NOTICE_INTERVAL_MS, SUSPENSION_NOTICE_TTL_MS, SUSPENSIONS_MAX,
 };
 use crate::model::Rejection;
 use crate::state::{Key, ReadError, Record, Timer};
-use crate::suspension::{Notice, SignedUnlink, Suspension};
+use crate::suspension::{SuspensionNotice, SignedUnlink, Suspension};
 
 impl Tx<'_> {
     /// Idempotent by session: a repeat returns the original start time.
@@ -18,8 +18,8 @@ impl Tx<'_> {
         envelope: &Envelope,
         (account, session): (&AccountId, &SessionId),
         (key, unlink): (&DeviceKey, &SignedUnlink),
-    ) -> Step {
-        if envelope.proven != (Proven::Session { session: unlink.by, key: *key, auth_epoch: unlink.auth_epoch }) {
+    ) -> StepResult {
+        if envelope.principal != (Principal::Session { session: unlink.signer, key: *key, auth_epoch: unlink.auth_epoch }) {
             return Ok(Err(Rejection::ProofInvalid));
         }
         // The account's own shard ends sessions; it never suspends them.
@@ -27,7 +27,7 @@ impl Tx<'_> {
             return Ok(Err(Rejection::InvalidRequest("home")));
         }
         let mut all = self.suspensions(account)?;
-        if let Some(at) = all.iter().position(|known| known.session == *session) {
+        if let Some(at) = all.iter().position(|existing| existing.session == *session) {
             let since_ms = all[at].since_ms;
             // The home region rejects an unlink signed under an old epoch or a rotated key, so keep the latest.
             let is_later =
@@ -40,7 +40,7 @@ impl Tx<'_> {
         }
         if all.len() >= SUSPENSIONS_MAX {
             // Evict a session that has already ended: the home region publishes that itself.
-            let Some(ended) = all.iter().position(|known| known.unlink.is_none()) else {
+            let Some(ended) = all.iter().position(|existing| existing.unlink.is_none()) else {
                 return Ok(Err(Rejection::InvalidRequest("limit")));
             };
             let ended = all.remove(ended);
@@ -48,8 +48,8 @@ impl Tx<'_> {
         }
         let since_ms = self.now();
         let mut suspension = Suspension { session: *session, since_ms, due_ms: 0, unlink: Some(unlink.clone()) };
-        self.look_again(account, &mut suspension, SUSPENSION_TOLD_EVERY_MS);
-        self.tell(&suspension);
+        self.schedule_suspension(account, &mut suspension, SUSPENSION_NOTICE_INTERVAL_MS);
+        self.publish_notice(&suspension);
         all.push(suspension);
         self.put_suspensions(account, all)?;
         Ok(Ok(Outcome::Suspended { since_ms }))
@@ -62,20 +62,20 @@ impl Tx<'_> {
         (account, session): (&AccountId, &SessionId),
         request: &RequestId,
         has_ended: bool,
-    ) -> Step {
+    ) -> StepResult {
         let mut all = self.suspensions(account)?;
-        let is_it = |known: &Suspension| {
-            known.session == *session && known.unlink.as_ref().is_some_and(|unlink| unlink.request == *request)
+        let is_match = |existing: &Suspension| {
+            existing.session == *session && existing.unlink.as_ref().is_some_and(|unlink| unlink.request == *request)
         };
-        if let Some(at) = all.iter().position(is_it) {
-            let mut known = all.remove(at);
-            self.delete(Key::Timer(known.due_ms, Timer::Suspension(account.clone(), *session)));
+        if let Some(at) = all.iter().position(is_match) {
+            let mut existing = all.remove(at);
+            self.delete(Key::Timer(existing.due_ms, Timer::Suspension(account.clone(), *session)));
             if has_ended {
-                known.unlink = None;
-                self.look_again(account, &mut known, SUSPENSION_LINGERS_MS);
-                all.insert(at, known);
+                existing.unlink = None;
+                self.schedule_suspension(account, &mut existing, SUSPENSION_LINGERS_MS);
+                all.insert(at, existing);
             } else {
-                self.tell_lifted(&known);
+                self.publish_lifted(&existing);
             }
             self.put_suspensions(account, all)?;
         }
@@ -83,55 +83,55 @@ impl Tx<'_> {
     }
 
     /// Handles the suspension's timer: removes the suspension or renews its notice.
-    pub(super) fn look_at_suspension(&mut self, account: &AccountId, session: &SessionId) -> Result<(), ReadError> {
+    pub(super) fn on_suspension_timer(&mut self, account: &AccountId, session: &SessionId) -> Result<(), ReadError> {
         let mut all = self.suspensions(account)?;
-        let Some(at) = all.iter().position(|known| known.session == *session) else { return Ok(()) };
-        let mut known = all.remove(at);
-        let is_over = self.now() >= known.since_ms + SUSPENSION_MS_MAX;
-        match &known.unlink {
+        let Some(at) = all.iter().position(|existing| existing.session == *session) else { return Ok(()) };
+        let mut existing = all.remove(at);
+        let is_expired = self.now() >= existing.since_ms + SUSPENSION_MS_MAX;
+        match &existing.unlink {
             None => {}
-            Some(_) if is_over => self.tell_lifted(&known),
+            Some(_) if is_expired => self.publish_lifted(&existing),
             Some(_) => {
-                self.look_again(account, &mut known, SUSPENSION_TOLD_EVERY_MS);
-                self.tell(&known);
-                all.insert(at, known);
+                self.schedule_suspension(account, &mut existing, SUSPENSION_NOTICE_INTERVAL_MS);
+                self.publish_notice(&existing);
+                all.insert(at, existing);
             }
         }
         self.put_suspensions(account, all)
     }
 
     /// Takes over suspensions that migrated here with their slot, and publishes them.
-    pub(super) fn take_suspensions(&mut self, account: &AccountId, all: Vec<Suspension>) -> Result<(), ReadError> {
-        for known in &all {
-            self.set_timer(known.due_ms, Timer::Suspension(account.clone(), known.session));
-            self.tell(known);
+    pub(super) fn adopt_suspensions(&mut self, account: &AccountId, all: Vec<Suspension>) -> Result<(), ReadError> {
+        for existing in &all {
+            self.set_timer(existing.due_ms, Timer::Suspension(account.clone(), existing.session));
+            self.publish_notice(existing);
         }
         self.put_suspensions(account, all)
     }
 
     /// Lifts this shard's notices for suspensions that migrated away. Gateways follow the destination shard from now
     /// on.
-    pub(super) fn give_suspensions(&mut self, account: &AccountId) -> Result<(), ReadError> {
-        for known in self.suspensions(account)? {
-            self.delete(Key::Timer(known.due_ms, Timer::Suspension(account.clone(), known.session)));
-            self.tell_lifted(&known);
+    pub(super) fn release_suspensions(&mut self, account: &AccountId) -> Result<(), ReadError> {
+        for existing in self.suspensions(account)? {
+            self.delete(Key::Timer(existing.due_ms, Timer::Suspension(account.clone(), existing.session)));
+            self.publish_lifted(&existing);
         }
         self.put_suspensions(account, Vec::new())
     }
 
-    fn look_again(&mut self, account: &AccountId, suspension: &mut Suspension, after_ms: u64) {
+    fn schedule_suspension(&mut self, account: &AccountId, suspension: &mut Suspension, after_ms: u64) {
         suspension.due_ms = self.now() + after_ms;
         self.set_timer(suspension.due_ms, Timer::Suspension(account.clone(), suspension.session));
     }
 
-    fn tell(&mut self, suspension: &Suspension) {
+    fn publish_notice(&mut self, suspension: &Suspension) {
         let Suspension { session, since_ms, .. } = *suspension;
-        self.notices.push(Notice { session, since_ms, until_ms: self.now() + SUSPENSION_TOLD_FOR_MS });
+        self.notices.push(SuspensionNotice { session, since_ms, until_ms: self.now() + SUSPENSION_NOTICE_TTL_MS });
     }
 
-    fn tell_lifted(&mut self, suspension: &Suspension) {
+    fn publish_lifted(&mut self, suspension: &Suspension) {
         let Suspension { session, since_ms, .. } = *suspension;
-        self.notices.push(Notice { session, since_ms, until_ms: 0 });
+        self.notices.push(SuspensionNotice { session, since_ms, until_ms: 0 });
     }
 
     fn suspensions(&self, account: &AccountId) -> Result<Vec<Suspension>, ReadError> {
@@ -145,8 +145,8 @@ impl Tx<'_> {
     fn put_suspensions(&mut self, account: &AccountId, all: Vec<Suspension>) -> Result<(), ReadError> {
         let key = Key::Suspensions(account.clone());
         match (self.get(&key)?.is_some(), all.is_empty()) {
-            (false, false) => self.shard.suspending += 1,
-            (true, true) => self.shard.suspending = self.shard.suspending.saturating_sub(1),
+            (false, false) => self.shard.suspended_accounts += 1,
+            (true, true) => self.shard.suspended_accounts = self.shard.suspended_accounts.saturating_sub(1),
             _ => {}
         }
         if all.is_empty() {

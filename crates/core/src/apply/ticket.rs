@@ -1,9 +1,9 @@
 //! The ticket state machine: OPEN → SCANNED → APPROVED → settled.
 
-use super::{Step, Tx};
+use super::{StepResult, Tx};
 use crate::canonical::sha256;
 use crate::code::MatchNumber;
-use crate::command::{Aggregate, Command, Envelope, Outcome, Proven};
+use crate::command::{Aggregate, Command, Envelope, Outcome, Principal};
 use crate::id::TicketId;
 use crate::model::{Device, Method, Rejection, Scan, Ticket, TicketOutcome, TicketState};
 use crate::state::{Key, ReadError, Record, Timer};
@@ -18,14 +18,14 @@ impl Tx<'_> {
     }
 
     /// Moves the ticket to state `to`, updates its timers and returns it.
-    pub(super) fn advance(&mut self, mut ticket: Ticket, to: TicketState) -> Step {
+    pub(super) fn advance(&mut self, mut ticket: Ticket, to: TicketState) -> StepResult {
         let before = std::mem::replace(&mut ticket.state, to);
         ticket.version += 1;
-        let lawful = invariants::check_step(&before, &ticket.state).and_then(|()| invariants::check_ticket(&ticket));
-        if let Err(broken) = lawful {
-            panic!("ticket invariant violated, stopping this replica: {broken}");
+        let checked = invariants::check_transition(&before, &ticket.state).and_then(|()| invariants::check_ticket(&ticket));
+        if let Err(violation) = checked {
+            panic!("ticket invariant violated, stopping this replica: {violation}");
         }
-        self.tell_home(&before, &ticket);
+        self.notify_home(&before, &ticket);
         match &before {
             TicketState::Open | TicketState::Scanned(_) => {
                 self.delete(Key::Timer(ticket.deadline_ms, Timer::TicketDeadline(ticket.id)));
@@ -53,17 +53,17 @@ impl Tx<'_> {
         }
     }
 
-    pub(super) fn open(&mut self, envelope: &Envelope) -> Step {
+    pub(super) fn open(&mut self, envelope: &Envelope) -> StepResult {
         let Command::Open { ticket: id, device_key, method, requester, key } = &envelope.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
-        if envelope.proven != Proven::Key(*device_key) {
+        if envelope.principal != Principal::Key(*device_key) {
             return Ok(Err(Rejection::ProofInvalid));
         }
         if *id != TicketId::compose(id.region(), id.slot(), device_key, &envelope.request) {
             return Ok(Err(Rejection::InvalidRequest("ticket")));
         }
-        if let Some(field) = oversized(&requester.device) {
+        if let Some(field) = oversized_field(&requester.device) {
             return Ok(Err(Rejection::InvalidRequest(field)));
         }
         if requester.location.len() > limits::LABEL_BYTES_MAX {
@@ -94,9 +94,9 @@ impl Tx<'_> {
         self.advance(ticket, TicketState::Open)
     }
 
-    pub(super) fn scan(&mut self, envelope: &Envelope, id: &TicketId, scan: &Scan) -> Step {
-        let proven = Proven::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
-        if envelope.proven != proven {
+    pub(super) fn scan(&mut self, envelope: &Envelope, id: &TicketId, scan: &Scan) -> StepResult {
+        let principal = Principal::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
+        if envelope.principal != principal {
             return Ok(Err(Rejection::ProofInvalid));
         }
         let Some(ticket) = self.ticket(id)?.filter(|ticket| ticket.method == Method::Qr) else {
@@ -119,11 +119,11 @@ impl Tx<'_> {
                 let scan = Scan { scanned_at_ms: self.now(), ..scan.clone() };
                 self.advance(ticket, TicketState::Scanned(scan))
             }
-            _ => Ok(Err(closed(&ticket.state))),
+            _ => Ok(Err(rejection_for(&ticket.state))),
         }
     }
 
-    pub(super) fn approve(&mut self, envelope: &Envelope) -> Step {
+    pub(super) fn approve(&mut self, envelope: &Envelope) -> StepResult {
         let Command::Approve { ticket: id, approval, envelope: bytes, number } = &envelope.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
@@ -133,16 +133,16 @@ impl Tx<'_> {
             TicketState::Open => return Ok(Err(Rejection::TicketNotReady)),
             // The same approval under a new request id. A different approval (another replaced session or envelope) is
             // too late and must not be reported as accepted.
-            TicketState::Approved { approval: standing, .. } if standing == approval => {
+            TicketState::Approved { approval: existing, .. } if existing == approval => {
                 return Ok(Ok(Outcome::Ticket(Box::new(ticket))));
             }
-            other => return Ok(Err(closed(other))),
+            other => return Ok(Err(rejection_for(other))),
         };
         if approval.auth_epoch != scan.auth_epoch {
             return Ok(Err(Rejection::EpochChanged { auth_epoch: scan.auth_epoch }));
         }
-        let proven = Proven::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
-        if envelope.proven != proven {
+        let principal = Principal::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
+        if envelope.principal != principal {
             return Ok(Err(Rejection::ProofInvalid));
         }
         if self.now() >= ticket.deadline_ms || self.now() > scan.scanned_at_ms.saturating_add(approval.lifetime_ms) {
@@ -175,7 +175,7 @@ impl Tx<'_> {
             approved_by: envelope.request,
         };
         let approved = Ticket { state: approved, ..ticket.clone() };
-        match self.finish_at_home(&approved)? {
+        match self.settle_locally(&approved)? {
             Some(settled) => self.advance(ticket, settled),
             None => self.advance(ticket, approved.state),
         }
@@ -183,28 +183,28 @@ impl Tx<'_> {
 
     /// If the ticket and its account are in the same shard, links and settles the ticket in the entry that approves it.
     /// Otherwise returns `None`.
-    fn finish_at_home(&mut self, ticket: &Ticket) -> Result<Option<TicketState>, ReadError> {
-        let (TicketState::Approved { scan, .. }, Some(link)) = (&ticket.state, super::link_of(ticket)) else {
+    fn settle_locally(&mut self, ticket: &Ticket) -> Result<Option<TicketState>, ReadError> {
+        let (TicketState::Approved { scan, .. }, Some(link)) = (&ticket.state, super::link_command(ticket)) else {
             return Ok(None);
         };
         if ticket.id.region() != self.region || scan.home != self.region {
             return Ok(None);
         }
-        let Some(account) = self.account(&scan.account)?.filter(|account| self.takes_changes(account)) else {
+        let Some(account) = self.account(&scan.account)?.filter(|account| self.is_writable(account)) else {
             return Ok(None);
         };
-        let outcome = match self.decided(&scan.account, &ticket.id)? {
+        let outcome = match self.ticket_outcome(&scan.account, &ticket.id)? {
             Some(outcome) => outcome,
             None => self.link_undecided(&link, &ticket.id, Some(account)),
         };
-        Ok(settled(&ticket.state, &outcome))
+        Ok(settled_state(&ticket.state, &outcome))
     }
 
-    pub(super) fn deny(&mut self, envelope: &Envelope, id: &TicketId) -> Step {
+    pub(super) fn deny(&mut self, envelope: &Envelope, id: &TicketId) -> StepResult {
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
         match &ticket.state {
             TicketState::Scanned(scan) => {
-                let by_approver = matches!(&envelope.proven, Proven::Session { session, key, .. }
+                let by_approver = matches!(&envelope.principal, Principal::Session { session, key, .. }
                     if *session == scan.approver && *key == scan.approver_key);
                 if !by_approver {
                     return Ok(Err(Rejection::ProofInvalid));
@@ -213,14 +213,14 @@ impl Tx<'_> {
             }
             TicketState::Denied => Ok(Ok(Outcome::Ticket(Box::new(ticket)))),
             TicketState::Open => Ok(Err(Rejection::TicketNotReady)),
-            other => Ok(Err(closed(other))),
+            other => Ok(Err(rejection_for(other))),
         }
     }
 
     /// An APPROVED ticket is returned unchanged: the caller must cancel it at the account's shard.
-    pub(super) fn cancel(&mut self, envelope: &Envelope, id: &TicketId) -> Step {
+    pub(super) fn cancel(&mut self, envelope: &Envelope, id: &TicketId) -> StepResult {
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
-        if envelope.proven != Proven::Key(ticket.device_key) {
+        if envelope.principal != Principal::Key(ticket.device_key) {
             return Ok(Err(Rejection::ProofInvalid));
         }
         match &ticket.state {
@@ -233,11 +233,11 @@ impl Tx<'_> {
         }
     }
 
-    pub(super) fn expire(&mut self, tickets: &[TicketId]) -> Step {
+    pub(super) fn expire(&mut self, tickets: &[TicketId]) -> StepResult {
         for id in tickets.iter().take(limits::EXPIRE_TICKETS_MAX) {
             let Some(ticket) = self.ticket(id)? else { continue };
             let waiting = matches!(ticket.state, TicketState::Open | TicketState::Scanned(_));
-            if waiting && ticket.deadline_ms <= self.now() && self.shard.changes(|| Some(id.slot())) {
+            if waiting && ticket.deadline_ms <= self.now() && self.shard.accepts_writes(|| Some(id.slot())) {
                 let _ = self.advance(ticket, TicketState::Expired)?;
             }
         }
@@ -245,9 +245,9 @@ impl Tx<'_> {
     }
 
     /// Records the account's decision. An already settled ticket is returned unchanged.
-    pub(super) fn settle(&mut self, id: &TicketId, outcome: &TicketOutcome) -> Step {
+    pub(super) fn settle(&mut self, id: &TicketId, outcome: &TicketOutcome) -> StepResult {
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
-        match settled(&ticket.state, outcome) {
+        match settled_state(&ticket.state, outcome) {
             Some(settled) => self.advance(ticket, settled),
             None => Ok(Ok(Outcome::Ticket(Box::new(ticket)))),
         }
@@ -255,7 +255,7 @@ impl Tx<'_> {
 }
 
 /// The state of an APPROVED ticket after `outcome`; `None` in any other state.
-fn settled(state: &TicketState, outcome: &TicketOutcome) -> Option<TicketState> {
+fn settled_state(state: &TicketState, outcome: &TicketOutcome) -> Option<TicketState> {
     let TicketState::Approved { scan, envelope, .. } = state else { return None };
     let account = scan.account.clone();
     Some(match outcome {
@@ -269,7 +269,7 @@ fn settled(state: &TicketState, outcome: &TicketOutcome) -> Option<TicketState> 
 }
 
 /// The rejection for a step that the ticket's state does not allow.
-pub(crate) fn closed(state: &TicketState) -> Rejection {
+pub(crate) fn rejection_for(state: &TicketState) -> Rejection {
     match state {
         TicketState::Locked => Rejection::TicketLocked,
         TicketState::Expired => Rejection::TicketExpired,
@@ -282,7 +282,7 @@ pub(crate) fn closed(state: &TicketState) -> Rejection {
 }
 
 /// The name of the first field of `device` that exceeds its limit.
-pub(crate) fn oversized(device: &Device) -> Option<&'static str> {
+pub(crate) fn oversized_field(device: &Device) -> Option<&'static str> {
     if device.platform.len() > limits::LABEL_BYTES_MAX {
         Some("platform")
     } else if device.app_version.len() > limits::LABEL_BYTES_MAX {

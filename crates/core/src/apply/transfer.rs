@@ -1,126 +1,126 @@
 //! Applies the steps of a slot migration ([`crate::migration::slots`]).
 
-use super::{Step, Tx};
-use crate::clocks::Clocks;
+use super::{StepResult, Tx};
+use crate::clocks::TimeRebase;
 use crate::command::{Aggregate, Effect, Outcome};
 use crate::id::{AccountId, ShardId};
-use crate::limits::{MOVE_TAKEOVER_MS, PARCEL_RECORDS_MAX};
+use crate::limits::{MOVE_TAKEOVER_MS, SLOT_BATCH_RECORDS_MAX};
 use crate::map::{FIRST_EPOCH, ShardMap};
 use crate::model::Rejection;
 use crate::slots::Slots;
 use crate::state::{Key, ReadError, Record};
-use crate::transfer::{Holding, Parcel, TransferStep};
+use crate::transfer::{SlotOwnership, SlotBatch, SlotMigrationStep};
 
 impl Tx<'_> {
-    pub(super) fn transfer(&mut self, step: &TransferStep) -> Step {
+    pub(super) fn transfer(&mut self, step: &SlotMigrationStep) -> StepResult {
         let known = match self.get(&Key::Map)? {
             Some(Record::Map(map)) => Some(*map),
             _ => None,
         };
         let epoch = known.as_ref().map_or(FIRST_EPOCH, |map| map.epoch);
-        let is_done = match (step, known, self.shard.holding) {
-            (TransferStep::Decide(next), Some(known), _) if **next == known => true,
+        let is_done = match (step, known, self.shard.ownership) {
+            (SlotMigrationStep::Decide(next), Some(known), _) if **next == known => true,
             // Gateways replay a lost revocation to the shard that published it, so the session must stay there.
-            (TransferStep::Decide(_), ..) if self.is_recalling() => {
+            (SlotMigrationStep::Decide(_), ..) if self.is_in_repair_window() => {
                 return Ok(Err(Rejection::InvalidRequest("recovery")));
             }
-            (TransferStep::Decide(next), known, _) => {
+            (SlotMigrationStep::Decide(next), known, _) => {
                 let follows = next.epoch == epoch + 1 && known.is_none_or(|known| known.moving().is_none());
                 if follows {
                     self.put(Key::Map, Record::Map(next.clone()));
                 }
                 follows
             }
-            (TransferStep::Learn { shard, map }, ..) => {
+            (SlotMigrationStep::Learn { shard, map }, ..) => {
                 if map.epoch > epoch {
-                    self.go_by(*shard, map.as_ref().clone());
+                    self.adopt_map(*shard, map.as_ref().clone());
                 }
                 true
             }
-            (step, Some(map), Some(holding)) => self.under(&map, holding, step)?,
+            (step, Some(map), Some(ownership)) => self.apply_transfer_step(&map, ownership, step)?,
             _ => false,
         };
         Ok(if is_done { Ok(Outcome::Done) } else { Err(Rejection::WrongShard) })
     }
 
     /// Applies a step of the source or destination. Returns false if it does not apply to this shard under `map`.
-    fn under(&mut self, map: &ShardMap, holding: Holding, step: &TransferStep) -> Result<bool, ReadError> {
-        let gives = |epoch: u64| map.moving().filter(|transfer| epoch == map.epoch && transfer.from == holding.shard);
+    fn apply_transfer_step(&mut self, map: &ShardMap, ownership: SlotOwnership, step: &SlotMigrationStep) -> Result<bool, ReadError> {
+        let as_source = |epoch: u64| map.moving().filter(|transfer| epoch == map.epoch && transfer.from == ownership.shard);
         match step {
-            TransferStep::Freeze { epoch, slots }
-                if gives(*epoch).is_some() && slots.without(&map.to_go()).is_empty() =>
+            SlotMigrationStep::Freeze { epoch, slots }
+                if as_source(*epoch).is_some() && slots.without(&map.remaining_slots()).is_empty() =>
             {
-                if holding.frozen.is_empty() {
-                    self.shard.holding = Some(Holding { frozen: *slots, ..holding });
+                if ownership.frozen.is_empty() {
+                    self.shard.ownership = Some(SlotOwnership { frozen: *slots, ..ownership });
                 }
             }
-            TransferStep::Bring(parcel) if parcel.epoch == map.epoch => {
-                let Some(transfer) = map.moving().filter(|transfer| transfer.to == holding.shard) else {
+            SlotMigrationStep::Stage(batch) if batch.epoch == map.epoch => {
+                let Some(transfer) = map.moving().filter(|transfer| transfer.to == ownership.shard) else {
                     return Ok(false);
                 };
-                self.take_in(parcel, transfer.from, &map.to_go())?;
+                self.import_batch(batch, transfer.from, &map.remaining_slots())?;
             }
-            TransferStep::Fence { epoch } if !holding.frozen.is_empty() => {
-                let Some(transfer) = gives(*epoch) else { return Ok(false) };
-                self.go_by(holding.shard, map.given(&transfer, &holding.frozen));
+            SlotMigrationStep::Fence { epoch } if !ownership.frozen.is_empty() => {
+                let Some(transfer) = as_source(*epoch) else { return Ok(false) };
+                self.adopt_map(ownership.shard, map.with_slots_moved(&transfer, &ownership.frozen));
             }
-            TransferStep::Clear { epoch, keys } if *epoch == map.epoch => {
-                let is_stray = |key: &&Key| key.slot().is_some_and(|slot| !holding.owned.contains(slot));
-                keys.iter().take(PARCEL_RECORDS_MAX).filter(is_stray).try_for_each(|key| self.clear(key))?;
+            SlotMigrationStep::Clear { epoch, keys } if *epoch == map.epoch => {
+                let is_stray = |key: &&Key| key.slot().is_some_and(|slot| !ownership.owned.contains(slot));
+                keys.iter().take(SLOT_BATCH_RECORDS_MAX).filter(is_stray).try_for_each(|key| self.clear(key))?;
             }
-            TransferStep::Finish { epoch } if gives(*epoch).is_some() && map.to_go().is_empty() => {
-                self.go_by(holding.shard, map.finished());
+            SlotMigrationStep::Finish { epoch } if as_source(*epoch).is_some() && map.remaining_slots().is_empty() => {
+                self.adopt_map(ownership.shard, map.finished());
             }
             _ => return Ok(false),
         }
         Ok(true)
     }
 
-    fn go_by(&mut self, shard: ShardId, map: ShardMap) {
+    fn adopt_map(&mut self, shard: ShardId, map: ShardMap) {
         let owned = map.slots(shard);
-        let since_ms = self.shard.holding.filter(|held| held.owned == owned).map_or(self.now(), |held| held.since_ms);
-        self.shard.holding = map.home(shard).map(|_| Holding { shard, owned, frozen: Slots::default(), since_ms });
+        let since_ms = self.shard.ownership.filter(|current| current.owned == owned).map_or(self.now(), |current| current.since_ms);
+        self.shard.ownership = map.home(shard).map(|_| SlotOwnership { shard, owned, frozen: Slots::default(), since_ms });
         self.put(Key::Map, Record::Map(Box::new(map)));
     }
 
-    fn take_in(&mut self, parcel: &Parcel, from: ShardId, expected: &Slots) -> Result<(), ReadError> {
+    fn import_batch(&mut self, batch: &SlotBatch, from: ShardId, expected: &Slots) -> Result<(), ReadError> {
         // A new shard adopts the source's clocks, or no record could be older than the shard. It has no timers yet.
-        if self.shard.holding.is_some_and(|holding| holding.owned.is_empty()) {
-            self.shard.time_ms = self.now().max(parcel.time_ms);
-            self.shard.idle_ms = self.shard.idle_ms.max(parcel.idle_ms);
+        if self.shard.ownership.is_some_and(|ownership| ownership.owned.is_empty()) {
+            self.shard.time_ms = self.now().max(batch.time_ms);
+            self.shard.idle_ms = self.shard.idle_ms.max(batch.idle_ms);
         }
-        let clocks =
-            Clocks { from_ms: parcel.time_ms, now_ms: self.now(), idle: Some((parcel.idle_ms, self.shard.idle_ms)) };
-        for (key, record) in parcel.records.iter().take(PARCEL_RECORDS_MAX) {
+        let rebase =
+            TimeRebase { from_ms: batch.time_ms, now_ms: self.now(), idle: Some((batch.idle_ms, self.shard.idle_ms)) };
+        for (key, record) in batch.records.iter().take(SLOT_BATCH_RECORDS_MAX) {
             // Frozen records are identical in every copy, so existing ones are skipped. Key index entries are always
             // written, because the ones derived here may reflect only some of the tombstones.
             let is_new = matches!(key, Key::KeyIndex(..)) || self.get(key)?.is_none();
             if is_new && key.slot().is_some_and(|slot| expected.contains(slot)) {
                 let mut record = record.clone();
-                clocks.record(&mut record);
-                self.keep(key, record, from)?;
+                rebase.record(&mut record);
+                self.import_record(key, record, from)?;
             }
         }
         Ok(())
     }
 
     /// Writes a migrated record with its timer, and resumes any account migration that it belongs to.
-    fn keep(&mut self, key: &Key, mut record: Record, from: ShardId) -> Result<(), ReadError> {
+    fn import_record(&mut self, key: &Key, mut record: Record, from: ShardId) -> Result<(), ReadError> {
         match (key, &mut record) {
-            (Key::Suspensions(id), Record::Suspensions(all)) => return self.take_suspensions(id, std::mem::take(all)),
+            (Key::Suspensions(id), Record::Suspensions(all)) => return self.adopt_suspensions(id, std::mem::take(all)),
             (Key::Account(id), Record::Account(account)) => {
-                self.relist(account, (self.region, Some(from)));
-                if let Some(leaving) = &mut account.moves.leaving {
+                self.reassign_status_indexes(account, (self.region, Some(from)));
+                if let Some(outbound) = &mut account.migration.outbound {
                     // A payload staged earlier lacks the new status-list indexes, so start a new attempt.
-                    leaving.home_epoch += u64::from(!leaving.is_fenced);
-                    self.see_to_move(id, leaving.home_epoch, 0);
+                    outbound.home_epoch += u64::from(!outbound.is_fenced);
+                    self.schedule_move(id, outbound.home_epoch, 0);
                 }
             }
-            (_, Record::Reply(kept)) => kept.shard = kept.shard.or(Some(from)),
-            (Key::Luggage(id), Record::Luggage(luggage)) => self.see_to_move(id, luggage.home_epoch, MOVE_TAKEOVER_MS),
+            (_, Record::Reply(stored)) => stored.shard = stored.shard.or(Some(from)),
+            (Key::Luggage(id), Record::Luggage(payload)) => self.schedule_move(id, payload.home_epoch, MOVE_TAKEOVER_MS),
             _ => {}
         }
-        if let Some((due_ms, timer)) = self.keeping(key, &record) {
+        if let Some((due_ms, timer)) = self.timer_for(key, &record) {
             self.set_timer(due_ms, timer);
         }
         self.put(key.clone(), record);
@@ -128,7 +128,7 @@ impl Tx<'_> {
     }
 
     /// Schedules the leader to drive an outbound or inbound account migration after `after_ms`.
-    pub(super) fn see_to_move(&mut self, id: &AccountId, home_epoch: u64, after_ms: u64) {
+    pub(super) fn schedule_move(&mut self, id: &AccountId, home_epoch: u64, after_ms: u64) {
         self.emit_at(self.now() + after_ms, Effect::MoveHome { account: id.clone(), home_epoch });
         self.touched.push(Aggregate::Moves);
     }
@@ -136,10 +136,10 @@ impl Tx<'_> {
     /// Batched removal timers are left in place; they find nothing when they fire.
     fn clear(&mut self, key: &Key) -> Result<(), ReadError> {
         if let Key::Suspensions(id) = key {
-            return self.give_suspensions(id);
+            return self.release_suspensions(id);
         }
-        let timer = self.get(key)?.and_then(|record| self.keeping(key, &record));
-        if let Some((due_ms, timer)) = timer.filter(|(_, timer)| !timer.may_share()) {
+        let timer = self.get(key)?.and_then(|record| self.timer_for(key, &record));
+        if let Some((due_ms, timer)) = timer.filter(|(_, timer)| !timer.is_batchable()) {
             self.delete(Key::Timer(due_ms, timer));
         }
         self.delete(key.clone());

@@ -3,22 +3,22 @@
 
 use kindred_core::bundle::Bundle;
 use kindred_core::canonical::sha256;
-use kindred_core::command::{Command, Outcome, Proven};
+use kindred_core::command::{Command, Outcome, Principal};
 use kindred_core::id::ShardId;
 use kindred_core::limits::*;
 use kindred_core::model::{Device, Rejection, Requester, Session, SetChange, Stub, TicketOutcome};
-use kindred_core::moving::{Listed, Luggage};
+use kindred_core::moving::{FormerStatusIndex, AccountPayload};
 use kindred_core::state::{Key, Record};
 use kindred_core::suspension::Suspension;
-use kindred_core::transfer::Parcel;
+use kindred_core::transfer::SlotBatch;
 
-use crate::support::samples::{Samples, kept, stub};
+use crate::support::samples::{Samples, stored_reply, stub};
 use crate::support::*;
 
 const KIB: usize = 1_024;
 
 #[test]
-fn the_limits_are_those_that_operators_read() {
+fn documented_limits_match_the_constants() {
     macro_rules! named {
         ($($limit:expr),*) => { [$((stringify!($limit), u64::try_from($limit).unwrap())),*] };
     }
@@ -45,8 +45,8 @@ fn the_limits_are_those_that_operators_read() {
         SILENCE_MS,
         TOMBSTONE_TTL_MS,
         SUSPENSION_MS_MAX,
-        SUSPENSION_TOLD_FOR_MS,
-        SUSPENSION_TOLD_EVERY_MS,
+        SUSPENSION_NOTICE_TTL_MS,
+        SUSPENSION_NOTICE_INTERVAL_MS,
         TOKEN_TTL_MS,
         TOKEN_SHORT_TTL_MS,
         TOKEN_RENEW_MS,
@@ -54,19 +54,19 @@ fn the_limits_are_those_that_operators_read() {
         FAILSTATIC_MS_MAX,
         REVOCATION_TTL_MS,
         REGION_KEY_AHEAD_MS,
-        REGION_KEY_TURN_MS,
+        REGION_KEY_ROTATION_MS,
         REGION_KEY_PASSIVE_MS,
         SIGNER_AGE_MS_MAX,
         NODES_MAX,
         SHARDS_PER_REGION_MAX,
         ENTRY_BYTES_MAX,
         BUNDLE_BYTES_MAX,
-        LUGGAGE_BYTES_MAX,
-        PARCEL_BYTES_MAX,
+        ACCOUNT_PAYLOAD_BYTES_MAX,
+        SLOT_BATCH_BYTES_MAX,
         INCARNATIONS_MAX
     ];
     let rows = include_str!("../../../../docs/reference/limits.md").lines().filter(|line| line.ends_with("` |"));
-    let told = rows.map(|row| {
+    let documented = rows.map(|row| {
         let cells: Vec<_> = row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect();
         let (number, unit) = cells[2].split_once(' ').unwrap_or((cells[2], ""));
         let unit = match unit {
@@ -81,11 +81,11 @@ fn the_limits_are_those_that_operators_read() {
         };
         (cells[3], number.replace(',', "").parse::<u64>().unwrap() * unit)
     });
-    assert_eq!(told.collect::<Vec<_>>(), limits);
+    assert_eq!(documented.collect::<Vec<_>>(), limits);
 }
 
 #[test]
-fn labels_may_be_as_long_as_their_bound() {
+fn label_lengths_are_bounded() {
     let opened = |more: [usize; 4]| {
         let label = |at: usize| "x".repeat(LABEL_BYTES_MAX + more[at]);
         let device = Device {
@@ -96,7 +96,7 @@ fn labels_may_be_as_long_as_their_bound() {
         let mut open = open(1, 1);
         let Command::Open { requester, .. } = &mut open.command else { panic!("expected Open") };
         *requester = Requester { device, location: label(3) };
-        answer(&Shard::default().run(open))
+        reply_name(&Shard::default().run(open))
     };
     assert_eq!(opened([0; 4]), "open");
     for longer in 0..4 {
@@ -105,52 +105,52 @@ fn labels_may_be_as_long_as_their_bound() {
 }
 
 #[test]
-fn a_record_weighs_by_what_it_holds() {
+fn record_size_estimates_are_stable() {
     let mut samples = Samples::new();
     for limit in 5..17 {
-        samples.shard.ask(Proven::Operator("ops".into()), Command::SetLimit { account: account(1), limit }).unwrap();
+        samples.shard.submit(Principal::Operator("ops".into()), Command::SetLimit { account: account(1), limit }).unwrap();
     }
     let mut ann = samples.shard.account(&account(1));
-    ann.moves.listed =
-        vec![Listed { home: ABROAD, shard: Some(ShardId(200)), session: nobody(1), status_index: 1, until_ms: 1 }; 64];
+    ann.migration.former_indexes =
+        vec![FormerStatusIndex { home: OTHER_REGION, shard: Some(ShardId(200)), session: unknown_session(1), status_index: 1, until_ms: 1 }; 64];
     let ended = vec![samples.tablet.clone(); 5];
     let receipt = samples.bundle().linked.into_iter().map(|(_, receipt)| receipt).find(|receipt| receipt.seq == 3);
-    let weights = [
+    let sizes = [
         (Record::Stub(stub(1)), 256),
         (Record::Outcome(TicketOutcome::Linked(receipt.unwrap())), 356),
         (Record::Ticket(samples.approved(vec![0; ENVELOPE_BYTES_MAX])), 69 * KIB),
         (Record::Account(ann), 10 * KIB),
         (Record::Change(SetChange { ended: ended.clone(), ..samples.change(3) }), 7 * KIB),
-        (kept(Ok(Outcome::EndedOthers { tombstones: ended, set_version: 4, auth_epoch: 2 })), 6 * KIB),
+        (stored_reply(Ok(Outcome::EndedOthers { tombstones: ended, set_version: 4, auth_epoch: 2 })), 6 * KIB),
         (
-            Record::Suspensions(vec![Suspension { session: nobody(1), since_ms: 0, due_ms: 0, unlink: None }; 64]),
+            Record::Suspensions(vec![Suspension { session: unknown_session(1), since_ms: 0, due_ms: 0, unlink: None }; 64]),
             17 * KIB,
         ),
     ];
-    for (record, weight) in &weights {
-        assert_eq!(record.weight(), *weight, "{record:?}");
+    for (record, size) in &sizes {
+        assert_eq!(record.size_estimate(), *size, "{record:?}");
     }
-    let sum: usize = weights.iter().map(|(_, weight)| weight).sum();
-    let luggage = samples.luggage(weights.map(|(record, _)| (Key::Shard, record)).into());
-    let records = vec![(Key::Luggage(account(1)), Record::Luggage(Box::new(luggage)))];
-    assert_eq!(Parcel { epoch: 1, time_ms: 0, idle_ms: 0, records }.weight(), sum);
+    let sum: usize = sizes.iter().map(|(_, size)| size).sum();
+    let payload = samples.payload(sizes.map(|(record, _)| (Key::Shard, record)).into());
+    let records = vec![(Key::Luggage(account(1)), Record::Luggage(Box::new(payload)))];
+    assert_eq!(SlotBatch { epoch: 1, time_ms: 0, idle_ms: 0, records }.size_estimate(), sum);
 }
 
 #[test]
-fn old_changes_stay_behind_when_luggage_is_full_and_nothing_else_does() {
+fn full_payload_drops_only_old_changes() {
     let samples = Samples::new();
-    let heavy = SetChange { ended: vec![samples.tablet.clone(); 63], ..samples.change(4) };
+    let large = SetChange { ended: vec![samples.tablet.clone(); 63], ..samples.change(4) };
     let moved = |record: &dyn Fn(u64) -> (Key, Record)| {
         let mut shard = samples.shard.clone();
         shard.memory.records.extend((10..60).map(record));
-        shard.ask(Proven::Operator("ops".into()), Command::MoveHome { account: account(1), to: ABROAD })?;
-        Ok(Luggage::pack(&shard.memory, &account(1)).unwrap().unwrap())
+        shard.submit(Principal::Operator("ops".into()), Command::MoveHome { account: account(1), to: OTHER_REGION })?;
+        Ok(AccountPayload::collect(&shard.memory, &account(1)).unwrap().unwrap())
     };
-    let luggage = moved(&|version| (Key::Change(account(1), version), Record::Change(heavy.clone()))).unwrap();
-    let has = |key| luggage.records.iter().any(|(packed, _)| *packed == key);
+    let payload = moved(&|version| (Key::Change(account(1), version), Record::Change(large.clone()))).unwrap();
+    let has = |key| payload.records.iter().any(|(packed, _)| *packed == key);
     assert!(has(Key::Account(account(1))) && has(Key::Change(account(1), 59)) && !has(Key::Change(account(1), 10)));
-    assert!(luggage.weight() <= LUGGAGE_BYTES_MAX);
-    let reply = kept(Ok(Outcome::EndedOthers { tombstones: heavy.ended.clone(), set_version: 4, auth_epoch: 2 }));
+    assert!(payload.size_estimate() <= ACCOUNT_PAYLOAD_BYTES_MAX);
+    let reply = stored_reply(Ok(Outcome::EndedOthers { tombstones: large.ended.clone(), set_version: 4, auth_epoch: 2 }));
     assert_eq!(
         moved(&|n| (Key::AccountReply(account(1), request(n)), reply.clone())),
         Err(Rejection::InvalidRequest("size"))
@@ -167,13 +167,13 @@ fn with_stubs(stubs: usize) -> Bundle {
 }
 
 #[test]
-fn a_bundle_weighs_by_what_it_holds() {
+fn bundle_size_estimate_is_stable() {
     let mut bundle = with_stubs(3);
-    bundle.key_marks = vec![(sha256(&[]), stub(4).session)];
+    bundle.key_hashes = vec![(sha256(&[]), stub(4).session)];
     bundle.account.sessions[0].device =
         Device { platform: "ios".into(), display_name: vec![1; 20], ..Device::default() };
-    assert_eq!((bundle.weight(), bundle.check()), (2_999, Ok(())));
-    let room = BUNDLE_BYTES_MAX - bundle.weight();
+    assert_eq!((bundle.size_estimate(), bundle.check()), (2_999, Ok(())));
+    let room = BUNDLE_BYTES_MAX - bundle.size_estimate();
     for (more, wrong) in [(0, "tombstones.device"), (1, "size")] {
         bundle.tombstones[0].session.device.display_name = vec![0; room + more];
         assert_eq!(bundle.check(), Err(wrong));
@@ -182,7 +182,7 @@ fn a_bundle_weighs_by_what_it_holds() {
 }
 
 #[test]
-fn a_bundle_has_as_many_companions_as_an_account_can() {
+fn bundle_companions_are_bounded() {
     for (companions, checked) in [(COMPANION_LIMIT_MAX, Ok(())), (COMPANION_LIMIT_MAX + 1, Err("sessions"))] {
         let mut bundle = with_stubs(companions as usize - 1);
         let laptop = bundle.account.sessions[1].clone();
@@ -193,7 +193,7 @@ fn a_bundle_has_as_many_companions_as_an_account_can() {
 }
 
 #[test]
-fn numbers_and_times_of_a_bundle_go_up_to_their_bounds() {
+fn bundle_counters_and_times_are_bounded() {
     let checked = |change: fn(&mut Bundle)| {
         let mut bundle = with_stubs(2);
         change(&mut bundle);
@@ -205,12 +205,12 @@ fn numbers_and_times_of_a_bundle_go_up_to_their_bounds() {
     assert_eq!(checked(|b| b.tombstones[0].session.seq = b.account.next_session_seq), Err("session.seq"));
     assert_eq!(checked(|b| b.stubs[1].seq = b.account.next_session_seq), Err("session.seq"));
     assert_eq!(checked(|b| b.stubs[0].session = b.account.sessions[0].id), Err("session.seq"));
-    assert_eq!(checked(|b| b.key_marks = vec![(sha256(&[]), b.stubs[0].session); 2]), Err("key_marks"));
+    assert_eq!(checked(|b| b.key_hashes = vec![(sha256(&[]), b.stubs[0].session); 2]), Err("key_marks"));
     assert_eq!(checked(|b| b.linked[1] = b.linked[0].clone()), Err("linked"));
 }
 
 #[test]
-fn an_account_is_exported_whole_or_named_as_too_large() {
+fn account_is_exported_or_reported_too_large() {
     for (stubs, exported) in [(BUNDLE_RECORDS_MAX, vec![BUNDLE_RECORDS_MAX, 0]), (BUNDLE_RECORDS_MAX + 1, vec![0])] {
         let mut samples = Samples::new();
         samples.shard.registered(2);
@@ -230,7 +230,7 @@ fn an_account_is_exported_whole_or_named_as_too_large() {
 }
 
 #[test]
-fn a_page_ends_before_the_account_that_does_not_fit() {
+fn export_page_stops_at_its_size_limit() {
     let mut samples = Samples::new();
     samples.shard.registered(2);
     for id in [1, 2].map(account) {

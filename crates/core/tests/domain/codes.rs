@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::{Shard, TICKET_KEYS, answer, approval, approve, envelope, key, proven, request, scan, ticket_id};
-use kindred_core::code::{Code, MatchNumber, Standing};
-use kindred_core::command::{Answer, Command, Effect, Envelope, Proven, Query, Reply};
+use crate::support::{Shard, TICKET_KEYS, reply_name, approval, approve, envelope, key, session_principal, request, scan, ticket_id};
+use kindred_core::code::{Code, MatchNumber, CodeState};
+use kindred_core::command::{Answer, Command, Effect, Envelope, Principal, Query, Reply};
 use kindred_core::id::{AccountId, Digest, RequestId, TicketId};
 use kindred_core::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, CODES_KEPT_MS, CODES_OVER_MAX};
 use kindred_core::model::{Method, Rejection, Requester, Session, TicketState};
@@ -26,7 +26,7 @@ fn open(n: u8, opened_by: u64, account: &AccountId) -> Envelope {
     let method = Method::Code { account: account.clone(), wrong_tries: 3 };
     let requester = Requester { location: format!("place {n}"), ..Requester::default() };
     let command = Command::Open { ticket: ticket_id(n, opened_by), device_key: key(n), method, requester, key: None };
-    envelope(request(opened_by), Proven::Key(key(n)), command)
+    envelope(request(opened_by), Principal::Key(key(n)), command)
 }
 
 impl Pairing {
@@ -35,38 +35,38 @@ impl Pairing {
         let ann = shard.registered(1);
         let mut pairing = Self { shard, ticket: ticket_id(NEW, 77), ann };
         pairing.shard.run(open(NEW, 77, &pairing.ann.0.clone())).unwrap();
-        pairing.told_home();
+        pairing.deliver_notifications();
         pairing
     }
 
-    fn typed(&self, account: &AccountId, session: &Session, word: u8) -> (Proven, Command) {
+    fn scan_command(&self, account: &AccountId, session: &Session, guess: u8) -> (Principal, Command) {
         let account = self.shard.account(account);
         // Guess 0 is the correct code.
         let command = Command::ScanCode {
             ticket: self.ticket,
             scan: scan(&account, session),
-            tried: Digest([word; 32]),
-            right: word == 0,
+            attempt_digest: Digest([guess; 32]),
+            is_correct: guess == 0,
         };
-        (proven(&account, session), command)
+        (session_principal(&account, session), command)
     }
 
-    fn tries(&mut self, word: u8) -> Reply {
-        let (proven, command) = self.typed(&self.ann.0, &self.ann.1, word);
-        self.shard.ask(proven, command)
+    fn attempt(&mut self, guess: u8) -> Reply {
+        let (principal, command) = self.scan_command(&self.ann.0, &self.ann.1, guess);
+        self.shard.submit(principal, command)
     }
 
-    fn tries_as(&mut self, id: RequestId, word: u8) -> Reply {
-        let (proven, command) = self.typed(&self.ann.0, &self.ann.1, word);
-        self.shard.run(envelope(id, proven, command))
+    fn attempt_as(&mut self, id: RequestId, guess: u8) -> Reply {
+        let (principal, command) = self.scan_command(&self.ann.0, &self.ann.1, guess);
+        self.shard.run(envelope(id, principal, command))
     }
 
-    fn approves(&mut self, number: Option<MatchNumber>) -> Reply {
+    fn submit_approval(&mut self, number: Option<MatchNumber>) -> Reply {
         let account = self.shard.account(&self.ann.0);
-        let said = approval(&account, &self.ann.1, &self.ticket, NEW);
-        let Command::Approve { ticket, approval, envelope, .. } = approve(self.ticket, said) else { panic!() };
+        let signed = approval(&account, &self.ann.1, &self.ticket, NEW);
+        let Command::Approve { ticket, approval, envelope, .. } = approve(self.ticket, signed) else { panic!() };
         let command = Command::Approve { ticket, approval, envelope, number };
-        self.shard.ask(proven(&account, &self.ann.1), command)
+        self.shard.submit(session_principal(&account, &self.ann.1), command)
     }
 
     fn number(&self) -> Option<MatchNumber> {
@@ -85,7 +85,7 @@ impl Pairing {
     }
 
     /// Delivers the outbox's code notifications to the account.
-    fn told_home(&mut self) {
+    fn deliver_notifications(&mut self) {
         for item in self.shard.memory.outbox(0, 100).unwrap() {
             let command = match item.effect {
                 Effect::AttachCode { account, ticket, requester } => Command::AttachCode { account, ticket, requester },
@@ -101,98 +101,98 @@ impl Pairing {
     fn attached(&self) -> Option<TicketId> {
         let query = Query::Code(self.ann.0.clone());
         match read(&self.shard.memory, &TICKET_KEYS, self.shard.now(), &query).unwrap() {
-            Answer::Code(code) => code.filter(|code| code.standing != Standing::Over).map(|code| code.ticket),
+            Answer::Code(code) => code.filter(|code| code.state != CodeState::Over).map(|code| code.ticket),
             other => panic!("{other:?}"),
         }
     }
 
     /// Opens a newer ticket for ann and delivers its notification.
-    fn opens_another(&mut self, n: u8) -> TicketId {
+    fn open_another(&mut self, n: u8) -> TicketId {
         self.shard.run(open(n, 900, &self.ann.0.clone())).unwrap();
-        self.told_home();
+        self.deliver_notifications();
         ticket_id(n, 900)
     }
 }
 
 #[test]
-fn five_wrong_codes_lock_the_ticket_and_the_right_one_comes_too_late() {
+fn five_wrong_codes_lock_the_ticket() {
     let mut pairing = Pairing::opened();
     for left in (0..CODE_TRIES_MAX).rev() {
         assert_eq!(pairing.state(), "open");
-        assert_eq!(pairing.tries(1 + left), Err(Rejection::CodeMismatch { left }));
+        assert_eq!(pairing.attempt(1 + left), Err(Rejection::CodeMismatch { left }));
     }
     assert_eq!(pairing.state(), "locked");
-    assert_eq!(pairing.tries(0), Err(Rejection::TicketLocked));
-    assert_eq!(pairing.tries(9), Err(Rejection::TicketLocked));
-    assert_eq!(pairing.approves(pairing.number()), Err(Rejection::TicketLocked));
-    pairing.told_home();
+    assert_eq!(pairing.attempt(0), Err(Rejection::TicketLocked));
+    assert_eq!(pairing.attempt(9), Err(Rejection::TicketLocked));
+    assert_eq!(pairing.submit_approval(pairing.number()), Err(Rejection::TicketLocked));
+    pairing.deliver_notifications();
     assert_eq!(pairing.attached(), None, "the code is detached");
 }
 
 #[test]
-fn a_try_that_is_sent_again_is_one_try_and_the_same_id_with_another_code_is_refused() {
+fn retried_attempt_counts_once() {
     let mut pairing = Pairing::opened();
     for _ in 0..4 {
-        assert_eq!(pairing.tries_as(request(5), 1), Err(Rejection::CodeMismatch { left: 4 }));
+        assert_eq!(pairing.attempt_as(request(5), 1), Err(Rejection::CodeMismatch { left: 4 }));
     }
     assert_eq!(pairing.wrong_tries(), 1);
-    assert_eq!(pairing.tries_as(request(5), 0), Err(Rejection::RequestIdReused));
+    assert_eq!(pairing.attempt_as(request(5), 0), Err(Rejection::RequestIdReused));
     assert_eq!(pairing.state(), "open");
-    assert_eq!(answer(&pairing.tries(0)), "scanned");
+    assert_eq!(reply_name(&pairing.attempt(0)), "scanned");
 }
 
 #[test]
-fn a_wrong_code_counts_after_the_right_one_too() {
+fn wrong_code_counts_after_a_correct_one() {
     let mut pairing = Pairing::opened();
-    assert_eq!(answer(&pairing.tries(0)), "scanned");
+    assert_eq!(reply_name(&pairing.attempt(0)), "scanned");
     for left in (0..CODE_TRIES_MAX).rev() {
-        assert_eq!(pairing.tries(1 + left), Err(Rejection::CodeMismatch { left }));
+        assert_eq!(pairing.attempt(1 + left), Err(Rejection::CodeMismatch { left }));
     }
     assert_eq!(pairing.state(), "locked");
-    assert_eq!(pairing.approves(pairing.number()), Err(Rejection::TicketLocked));
+    assert_eq!(pairing.submit_approval(pairing.number()), Err(Rejection::TicketLocked));
 }
 
 #[test]
-fn a_code_is_approved_with_its_number_and_with_nothing_else() {
+fn approval_needs_the_match_number() {
     let mut pairing = Pairing::opened();
-    assert_eq!(pairing.approves(pairing.number()), Err(Rejection::TicketNotReady));
-    pairing.tries(0).unwrap();
+    assert_eq!(pairing.submit_approval(pairing.number()), Err(Rejection::TicketNotReady));
+    pairing.attempt(0).unwrap();
     let other = MatchNumber::new((pairing.number().unwrap().number() + 1) % 10_000);
-    assert_eq!(pairing.approves(None), Err(Rejection::StepUpRequired));
-    assert_eq!(pairing.approves(other), Err(Rejection::StepUpRequired));
+    assert_eq!(pairing.submit_approval(None), Err(Rejection::StepUpRequired));
+    assert_eq!(pairing.submit_approval(other), Err(Rejection::StepUpRequired));
     assert_eq!(pairing.state(), "scanned");
-    assert_eq!(answer(&pairing.approves(pairing.number())), "approved");
+    assert_eq!(reply_name(&pairing.submit_approval(pairing.number())), "approved");
 }
 
 #[test]
-fn a_code_ticket_is_found_by_its_account_alone() {
+fn code_ticket_is_scannable_only_by_its_account() {
     let mut pairing = Pairing::opened();
     let bob = pairing.shard.registered(2);
-    let (by_bob, typed_by_bob) = pairing.typed(&bob.0, &bob.1, 0);
-    assert_eq!(pairing.shard.ask(by_bob, typed_by_bob), Err(Rejection::TicketNotFound));
+    let (by_bob, typed_by_bob) = pairing.scan_command(&bob.0, &bob.1, 0);
+    assert_eq!(pairing.shard.submit(by_bob, typed_by_bob), Err(Rejection::TicketNotFound));
     // A CODE ticket cannot be scanned by ref.
     let ann = pairing.shard.account(&pairing.ann.0);
     let by_ref = Command::Scan { ticket: pairing.ticket, scan: scan(&ann, &pairing.ann.1) };
-    assert_eq!(pairing.shard.ask(proven(&ann, &pairing.ann.1), by_ref), Err(Rejection::TicketNotFound));
+    assert_eq!(pairing.shard.submit(session_principal(&ann, &pairing.ann.1), by_ref), Err(Rejection::TicketNotFound));
     // A QR ticket cannot be scanned by code.
     pairing.shard.run(crate::support::open(NEW, 78)).unwrap();
     pairing.ticket = ticket_id(NEW, 78);
-    assert_eq!(pairing.tries(0), Err(Rejection::TicketNotFound));
+    assert_eq!(pairing.attempt(0), Err(Rejection::TicketNotFound));
     // An attempt without a proof by the named session is not counted.
     pairing.ticket = ticket_id(NEW, 77);
-    let (_, typed) = pairing.typed(&pairing.ann.0, &pairing.ann.1, 1);
-    assert_eq!(pairing.shard.ask(Proven::Key(key(1)), typed), Err(Rejection::ProofInvalid));
+    let (_, typed) = pairing.scan_command(&pairing.ann.0, &pairing.ann.1, 1);
+    assert_eq!(pairing.shard.submit(Principal::Key(key(1)), typed), Err(Rejection::ProofInvalid));
     assert_eq!(pairing.wrong_tries(), 0);
 }
 
 #[test]
-fn a_code_lives_for_three_minutes() {
+fn code_expires_after_its_ttl() {
     let mut pairing = Pairing::opened();
     pairing.shard.sleep(CODE_TICKET_TTL_MS - 1);
-    assert_eq!(answer(&pairing.tries(1)), "CodeMismatch");
+    assert_eq!(reply_name(&pairing.attempt(1)), "CodeMismatch");
     assert_eq!(pairing.attached(), Some(pairing.ticket));
     pairing.shard.sleep(1);
-    assert_eq!(pairing.tries(0), Err(Rejection::TicketExpired));
+    assert_eq!(pairing.attempt(0), Err(Rejection::TicketExpired));
     assert_eq!(pairing.wrong_tries(), 1, "an attempt after expiry is not counted");
     assert_eq!(pairing.attached(), None);
     pairing.shard.by_cluster(Command::Expire { tickets: vec![pairing.ticket] }).unwrap();
@@ -200,34 +200,34 @@ fn a_code_lives_for_three_minutes() {
 }
 
 #[test]
-fn a_newer_code_replaces_an_older_one_that_nobody_typed_and_waits_for_one_that_somebody_did() {
+fn newer_code_replaces_only_an_untyped_one() {
     let mut pairing = Pairing::opened();
     assert_eq!(pairing.attached(), Some(pairing.ticket));
-    let second = pairing.opens_another(101);
+    let second = pairing.open_another(101);
     assert_eq!(pairing.attached(), Some(second));
     // The older ticket stays open, so that it cannot be told apart from a ticket for a nonexistent account.
     assert_eq!(pairing.state(), "open");
 
     pairing.ticket = second;
-    pairing.tries(0).unwrap();
-    pairing.told_home();
-    pairing.opens_another(102);
+    pairing.attempt(0).unwrap();
+    pairing.deliver_notifications();
+    pairing.open_another(102);
     assert_eq!(pairing.attached(), Some(second), "a typed code is not replaced");
     let ann = pairing.shard.account(&pairing.ann.0);
-    pairing.shard.ask(proven(&ann, &pairing.ann.1), Command::Deny { ticket: second }).unwrap();
-    pairing.told_home();
+    pairing.shard.submit(session_principal(&ann, &pairing.ann.1), Command::Deny { ticket: second }).unwrap();
+    pairing.deliver_notifications();
     assert_eq!(pairing.attached(), None, "the code opened in the meantime is not attached later");
-    let fourth = pairing.opens_another(103);
+    let fourth = pairing.open_another(103);
     assert_eq!(pairing.attached(), Some(fourth));
 }
 
 #[test]
-fn what_home_is_told_late_or_twice_brings_no_code_back() {
+fn late_notification_revives_no_code() {
     let mut pairing = Pairing::opened();
     let attach =
         |ticket| Command::AttachCode { account: crate::support::account(1), ticket, requester: Requester::default() };
     let first = pairing.ticket;
-    let second = pairing.opens_another(101);
+    let second = pairing.open_another(101);
     pairing.shard.by_cluster(attach(first)).unwrap();
     assert_eq!(pairing.attached(), Some(second));
     // Detached before it was attached.
@@ -253,7 +253,7 @@ fn what_home_is_told_late_or_twice_brings_no_code_back() {
 }
 
 #[test]
-fn a_ticket_for_an_account_that_nobody_has_is_like_any_other_but_that_nobody_finds_it() {
+fn ticket_does_not_reveal_whether_account_exists() {
     let mut pairing = Pairing::opened();
     let nobody = AccountId::new(b"nobody").unwrap();
     let (known, unknown) = (open(101, 5, &crate::support::account(1)), open(101, 6, &nobody));
@@ -267,21 +267,21 @@ fn a_ticket_for_an_account_that_nobody_has_is_like_any_other_but_that_nobody_fin
     (a.id, a.opened_by, a.method) = (b.id, b.opened_by, b.method.clone());
     assert_eq!(a, b);
     b.state = TicketState::Open;
-    pairing.told_home();
+    pairing.deliver_notifications();
     assert_eq!(pairing.shard.count(|key| *key == Key::Codes(nobody.clone())), 0);
     let attach = Command::AttachCode { account: nobody, ticket: b.id, requester: Requester::default() };
     assert_eq!(pairing.shard.by_cluster(attach), Err(Rejection::AccountNotFound));
 }
 
 #[test]
-fn a_second_account_at_one_qr_code_is_refused_once_and_the_companion_hears_of_it() {
+fn second_account_scan_marks_ticket_contested() {
     let mut shard = Shard::default();
     let (ann, bob) = (shard.registered(1), shard.registered(2));
     shard.run(crate::support::open(NEW, 77)).unwrap();
     let ticket = ticket_id(NEW, 77);
-    let scans = |shard: &mut Shard, who: &(AccountId, Session)| {
-        let account = shard.account(&who.0);
-        shard.ask(proven(&account, &who.1), Command::Scan { ticket, scan: scan(&account, &who.1) })
+    let scans = |shard: &mut Shard, scanner: &(AccountId, Session)| {
+        let account = shard.account(&scanner.0);
+        shard.submit(session_principal(&account, &scanner.1), Command::Scan { ticket, scan: scan(&account, &scanner.1) })
     };
     scans(&mut shard, &ann).unwrap();
     let version = shard.ticket(&ticket).version;
@@ -296,63 +296,63 @@ fn a_second_account_at_one_qr_code_is_refused_once_and_the_companion_hears_of_it
 }
 
 #[derive(Clone, Debug)]
-enum Act {
-    Try { request: u64, word: u8 },
+enum Event {
+    Attempt { request: u64, guess: u8 },
     Approve { with_number: bool },
     Deny,
     Cancel,
     Sleep(u64),
     Expire,
     OpenAnother(u8),
-    TellHome,
-    TellAgain { late: u8 },
+    Deliver,
+    Redeliver { late: u8 },
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        12 => (0..9u64, prop_oneof![1 => Just(0u8), 6 => 1..4u8]).prop_map(|(request, word)| Act::Try { request, word }),
-        2 => any::<bool>().prop_map(|with_number| Act::Approve { with_number }),
-        1 => Just(Act::Deny),
-        1 => Just(Act::Cancel),
-        2 => prop::sample::select(vec![1_000u64, 100_000]).prop_map(Act::Sleep),
-        1 => Just(Act::Expire),
-        2 => (101..104u8).prop_map(Act::OpenAnother),
-        3 => Just(Act::TellHome),
-        3 => (0..4u8).prop_map(|late| Act::TellAgain { late }),
+        12 => (0..9u64, prop_oneof![1 => Just(0u8), 6 => 1..4u8]).prop_map(|(request, guess)| Event::Attempt { request, guess }),
+        2 => any::<bool>().prop_map(|with_number| Event::Approve { with_number }),
+        1 => Just(Event::Deny),
+        1 => Just(Event::Cancel),
+        2 => prop::sample::select(vec![1_000u64, 100_000]).prop_map(Event::Sleep),
+        1 => Just(Event::Expire),
+        2 => (101..104u8).prop_map(Event::OpenAnother),
+        3 => Just(Event::Deliver),
+        3 => (0..4u8).prop_map(|late| Event::Redeliver { late }),
     ]
 }
 
 /// In any order of events: each request id with a wrong code counts once, up to five; LOCKED is terminal; approval
 /// needs the match number; and the attached code is never on the closed list.
-fn holds(acts: &[Act]) -> Result<(), TestCaseError> {
+fn check_history(events: &[Event]) -> Result<(), TestCaseError> {
     let mut pairing = Pairing::opened();
     let (first, mut counted) = (pairing.ticket, BTreeSet::new());
-    for act in acts {
+    for act in events {
         let before = pairing.shard.ticket(&first);
         match act {
-            Act::Try { request: n, word } => {
-                let reply = pairing.tries_as(request(*n), *word);
+            Event::Attempt { request: n, guess } => {
+                let reply = pairing.attempt_as(request(*n), *guess);
                 if matches!(reply, Err(Rejection::CodeMismatch { .. })) {
                     counted.insert(*n);
                 }
             }
-            Act::Approve { with_number } => {
+            Event::Approve { with_number } => {
                 let number = pairing.number().filter(|_| *with_number);
-                let reply = pairing.approves(number);
+                let reply = pairing.submit_approval(number);
                 let approved = |state: &TicketState| matches!(state, TicketState::Approved { .. });
                 let now = pairing.shard.ticket(&first).state;
                 prop_assert!(*with_number || !approved(&now) || approved(&before.state), "{reply:?}");
             }
-            Act::Deny => {
+            Event::Deny => {
                 let ann = pairing.shard.account(&pairing.ann.0);
-                let _ = pairing.shard.ask(proven(&ann, &pairing.ann.1), Command::Deny { ticket: first });
+                let _ = pairing.shard.submit(session_principal(&ann, &pairing.ann.1), Command::Deny { ticket: first });
             }
-            Act::Cancel => _ = pairing.shard.ask(Proven::Key(key(NEW)), Command::Cancel { ticket: first }),
-            Act::Sleep(ms) => pairing.shard.sleep(*ms),
-            Act::Expire => _ = pairing.shard.by_cluster(Command::Expire { tickets: vec![first] }),
-            Act::OpenAnother(n) => _ = pairing.shard.run(open(*n, 900, &pairing.ann.0.clone())),
-            Act::TellHome => pairing.told_home(),
-            Act::TellAgain { late } => {
+            Event::Cancel => _ = pairing.shard.submit(Principal::Key(key(NEW)), Command::Cancel { ticket: first }),
+            Event::Sleep(ms) => pairing.shard.sleep(*ms),
+            Event::Expire => _ = pairing.shard.by_cluster(Command::Expire { tickets: vec![first] }),
+            Event::OpenAnother(n) => _ = pairing.shard.run(open(*n, 900, &pairing.ann.0.clone())),
+            Event::Deliver => pairing.deliver_notifications(),
+            Event::Redeliver { late } => {
                 let (account, ticket) = (pairing.ann.0.clone(), first);
                 let _ = pairing.shard.by_cluster(match late {
                     0 => Command::AttachCode { account, ticket, requester: Requester::default() },
@@ -368,8 +368,8 @@ fn holds(acts: &[Act]) -> Result<(), TestCaseError> {
         prop_assert!(pairing.wrong_tries() <= CODE_TRIES_MAX);
         prop_assert_eq!(locked(&now.state), pairing.wrong_tries() == CODE_TRIES_MAX);
         prop_assert!(!locked(&before.state) || before == now, "LOCKED is terminal");
-        let kept = pairing.shard.memory.get(&Key::Codes(pairing.ann.0.clone())).unwrap();
-        if let Some(Record::Codes(codes)) = kept {
+        let stored = pairing.shard.memory.get(&Key::Codes(pairing.ann.0.clone())).unwrap();
+        if let Some(Record::Codes(codes)) = stored {
             prop_assert!(codes.over.len() <= CODES_OVER_MAX);
             prop_assert!(codes.attached.is_none_or(|code| !codes.over.contains(&code.ticket)));
         }
@@ -386,15 +386,15 @@ proptest! {
     })]
 
     #[test]
-    fn tries_never_exceed_five_a_locked_ticket_never_links_and_one_code_is_attached_at_most(
-        acts in prop::collection::vec(act(), 1..60)
+    fn code_invariants_hold_for_random_events(
+        events in prop::collection::vec(event(), 1..60)
     ) {
-        holds(&acts)?;
+        check_history(&events)?;
     }
 }
 
 #[test]
-fn no_code_can_be_taken_for_a_ref() {
+fn code_and_ref_hashes_differ() {
     use kindred_core::arguments;
     let code = Code::parse("BCDF-GHJK").unwrap();
     assert_ne!(arguments::scan_code(&code), arguments::scan(code.letters()));

@@ -1,6 +1,6 @@
 //! The invariant checks reject states that `apply` never produces.
 
-use kindred_core::invariants::{check_account, check_change, check_records, check_step, check_ticket};
+use kindred_core::invariants::{check_account, check_change, check_records, check_transition, check_ticket};
 use kindred_core::limits::CODE_TRIES_MAX;
 use kindred_core::model::{Account, Method, Ticket, TicketState};
 
@@ -8,7 +8,7 @@ use crate::support::samples::Samples;
 use crate::support::*;
 
 #[test]
-fn a_link_over_the_limit_or_one_that_skips_a_version_is_stopped() {
+fn link_over_limit_or_skipped_version_is_detected() {
     let mut samples = Samples::new();
     let before = samples.account.clone();
     samples.shard.linked(&before.id, &before.sessions[0], 9);
@@ -21,7 +21,7 @@ fn a_link_over_the_limit_or_one_that_skips_a_version_is_stopped() {
 }
 
 #[test]
-fn only_the_session_that_is_named_changes_and_only_in_what_may() {
+fn only_allowed_fields_of_the_named_session_may_change() {
     let mut before = Samples::new().account;
     before.sessions[1].status_index = 0;
     let passes = |named: usize, change: fn(&mut Account)| {
@@ -38,15 +38,15 @@ fn only_the_session_that_is_named_changes_and_only_in_what_may() {
 }
 
 #[test]
-fn two_sessions_never_have_one_number() {
+fn duplicate_seq_is_detected() {
     let mut ann = Samples::new().account;
     ann.sessions[1].seq = ann.sessions[0].seq;
     assert!(check_account(&ann).is_err());
 }
 
 #[test]
-fn a_ticket_that_is_over_stays_so_and_is_locked_by_its_last_guess() {
-    assert!(check_step(&TicketState::Expired, &TicketState::Open).is_err());
+fn invalid_ticket_states_are_detected() {
+    assert!(check_transition(&TicketState::Expired, &TicketState::Open).is_err());
     let ticket = Samples::new().ticket;
     let passes = |wrong_tries| {
         let method = || Method::Code { account: account(1), wrong_tries };

@@ -1,7 +1,7 @@
 //! Account management: lock, pin, key rotation, primary replacement and deletion.
 
 use crate::support::*;
-use kindred_core::command::{Answer, Command, Effect, Outcome, Proven, Query, Reply, SessionStatus};
+use kindred_core::command::{Answer, Command, Effect, Outcome, Principal, Query, Reply, SessionStatus};
 use kindred_core::id::{AccountId, DeviceKey, SessionId};
 use kindred_core::limits::{CHANGES_KEPT, TICK_ERASES_MAX, TOMBSTONE_TTL_MS};
 use kindred_core::model::{
@@ -10,11 +10,11 @@ use kindred_core::model::{
 use kindred_core::query::answer;
 use kindred_core::state::{Key, Record, View as _};
 
-fn ops() -> Proven {
-    Proven::Operator("ops".into())
+fn ops() -> Principal {
+    Principal::Operator("ops".into())
 }
 
-struct Family {
+struct Fixture {
     shard: Shard,
     id: AccountId,
     primary: Session,
@@ -22,24 +22,24 @@ struct Family {
     tablet: Session,
 }
 
-fn family() -> Family {
+fn fixture() -> Fixture {
     let mut shard = Shard::default();
     let (id, primary) = shard.registered(1);
     shard.by_cluster(Command::Claim { account: id.clone(), claim: claim(1), home: REGION }).unwrap();
     let [laptop, tablet] = [10, 11].map(|n| shard.linked(&id, &primary, n));
-    shard.grow_up();
-    Family { shard, id, primary, laptop, tablet }
+    shard.pass_quarantine();
+    Fixture { shard, id, primary, laptop, tablet }
 }
 
-impl Family {
-    fn by(&self, session: &Session) -> Proven {
+impl Fixture {
+    fn principal(&self, session: &Session) -> Principal {
         let now = self.shard.account(&self.id);
         let session = now.sessions.iter().find(|s| s.id == session.id).unwrap_or(session).clone();
-        proven(&now, &session)
+        session_principal(&now, &session)
     }
 
     fn lock(&mut self, locked: bool) -> Reply {
-        self.shard.ask(ops(), Command::Lock { account: self.id.clone(), locked })
+        self.shard.submit(ops(), Command::Lock { account: self.id.clone(), locked })
     }
 
     fn status(&self, session: &SessionId) -> SessionStatus {
@@ -53,24 +53,24 @@ impl Family {
         answer(&self.shard.memory, &crate::support::TICKET_KEYS, self.shard.now(), query).unwrap()
     }
 
-    fn replace(&mut self, by: Proven, n: u8, keep_companions: bool) -> Reply {
+    fn replace(&mut self, by: Principal, n: u8, keep_companions: bool) -> Reply {
         let ends = self.shard.account(&self.id).sessions;
         let ends = ends.iter().filter(|s| s.role == Role::Primary || !keep_companions).map(|s| s.id).collect();
         let (account, device) = (self.id.clone(), Device { platform: "phone".into(), ..Device::default() });
-        self.shard.ask(by, Command::ReplacePrimary { account, device_key: key(n), device, keep_companions, ends })
+        self.shard.submit(by, Command::ReplacePrimary { account, device_key: key(n), device, keep_companions, ends })
     }
 
-    fn delete(&mut self, by: Proven) -> Reply {
+    fn delete(&mut self, by: Principal) -> Reply {
         let set_version = self.shard.account(&self.id).set_version;
-        self.shard.ask(by, Command::Delete { account: self.id.clone(), set_version })
+        self.shard.submit(by, Command::Delete { account: self.id.clone(), set_version })
     }
 
-    fn rotate(&mut self, by: Proven, session: &Session, device_key: DeviceKey) -> Reply {
+    fn rotate(&mut self, by: Principal, session: &Session, device_key: DeviceKey) -> Reply {
         let command = Command::RotateDeviceKey { account: self.id.clone(), session: session.id, device_key };
-        self.shard.ask(by, command)
+        self.shard.submit(by, command)
     }
 
-    fn tick_until_still(&mut self) {
+    fn tick_until_idle(&mut self) {
         for _ in 0..64 {
             self.shard.by_cluster(Command::Tick).unwrap();
         }
@@ -78,8 +78,8 @@ impl Family {
 }
 
 #[test]
-fn a_lock_ends_nobody_says_suspended_and_voids_what_was_approved() {
-    let mut family = family();
+fn lock_suspends_sessions_and_voids_approvals() {
+    let mut family = fixture();
     let before = family.shard.account(&family.id);
     let ticket = ticket_id(50, 1);
     let approved = link(ticket, 50, approval(&before, &family.primary, &ticket, 50));
@@ -102,15 +102,15 @@ fn a_lock_ends_nobody_says_suspended_and_voids_what_was_approved() {
     let (id, primary) = (family.id.clone(), family.primary.clone());
     let reply = family.shard.link(&id, &primary, 51, kindred_core::model::ApprovalKind::Link);
     assert_eq!(reply, refused(Rejection::AccountLocked));
-    let by = family.by(&family.primary.clone());
+    let by = family.principal(&family.primary.clone());
     let session = family.laptop.id;
     let unlink = Command::Unlink { account: family.id.clone(), session };
-    assert_eq!(family.shard.ask(by, unlink.clone()), Err(Rejection::AccountLocked));
+    assert_eq!(family.shard.submit(by, unlink.clone()), Err(Rejection::AccountLocked));
     // A session may still end itself, and an operator may still act.
-    let by = family.by(&family.laptop.clone());
-    assert_eq!(reason(&family.shard.ask(by, unlink)), EndReason::SelfLogout);
+    let by = family.principal(&family.laptop.clone());
+    assert_eq!(reason(&family.shard.submit(by, unlink)), EndReason::SelfLogout);
     let revoke = Command::Revoke { account: family.id.clone(), session: family.tablet.id };
-    assert_eq!(reason(&family.shard.ask(ops(), revoke)), EndReason::CredentialCompromised);
+    assert_eq!(reason(&family.shard.submit(ops(), revoke)), EndReason::CredentialCompromised);
 
     let version = family.shard.account(&family.id).set_version;
     assert_eq!(family.lock(false), Ok(Outcome::Locked { locked: false, auth_epoch: 3, set_version: version }));
@@ -119,15 +119,15 @@ fn a_lock_ends_nobody_says_suspended_and_voids_what_was_approved() {
 }
 
 #[test]
-fn a_pinned_companion_outlives_its_siblings_wishes_and_not_its_owners() {
-    let mut family = family();
+fn pin_protects_from_siblings_but_not_from_primary() {
+    let mut family = fixture();
     let pin = |pinned| Command::Pin { account: account(1), session: SessionId([0; 16]), pinned };
-    let pin = |family: &Family, pinned| match pin(pinned) {
+    let pin = |family: &Fixture, pinned| match pin(pinned) {
         Command::Pin { pinned, .. } => Command::Pin { account: family.id.clone(), session: family.laptop.id, pinned },
         other => other,
     };
-    let by = family.by(&family.primary.clone());
-    let pinned = match family.shard.ask(by, pin(&family, true)) {
+    let by = family.principal(&family.primary.clone());
+    let pinned = match family.shard.submit(by, pin(&family, true)) {
         Ok(Outcome::Changed { session, set_version }) => {
             assert_eq!(set_version, family.shard.account(&family.id).set_version);
             *session
@@ -138,32 +138,32 @@ fn a_pinned_companion_outlives_its_siblings_wishes_and_not_its_owners() {
     let account = family.shard.account(&family.id);
     assert_eq!(account.sessions, [family.primary.clone(), pinned.clone(), family.tablet.clone()]);
 
-    let (by, keep) = (family.by(&family.tablet.clone()), family.tablet.id);
+    let (by, keep) = (family.principal(&family.tablet.clone()), family.tablet.id);
     let others = Command::UnlinkOthers { account: family.id.clone(), keep, set_version: account.set_version };
-    let Ok(Outcome::EndedOthers { tombstones, .. }) = family.shard.ask(by, others) else { panic!("refused") };
+    let Ok(Outcome::EndedOthers { tombstones, .. }) = family.shard.submit(by, others) else { panic!("refused") };
     assert!(tombstones.is_empty(), "the primary and the pinned session are skipped");
-    let by = family.by(&family.primary.clone());
+    let by = family.principal(&family.primary.clone());
     assert!(
-        matches!(family.shard.ask(by, pin(&family, true)), Ok(Outcome::Changed { session, .. }) if session.record_version == 2)
+        matches!(family.shard.submit(by, pin(&family, true)), Ok(Outcome::Changed { session, .. }) if session.record_version == 2)
     );
     let keep = family.primary.id;
     let set_version = family.shard.account(&family.id).set_version;
     let others = Command::UnlinkOthers { account: family.id.clone(), keep, set_version };
-    let by = family.by(&family.primary.clone());
-    let Ok(Outcome::EndedOthers { tombstones, .. }) = family.shard.ask(by, others) else { panic!("refused") };
+    let by = family.principal(&family.primary.clone());
+    let Ok(Outcome::EndedOthers { tombstones, .. }) = family.shard.submit(by, others) else { panic!("refused") };
     assert_eq!(tombstones.iter().map(|t| t.session.id).collect::<Vec<_>>(), [pinned.id, family.tablet.id]);
 }
 
 #[test]
-fn after_a_rotation_the_old_key_proves_nothing_and_nothing_else_has_changed() {
-    let mut family = family();
+fn rotation_only_invalidates_the_old_key() {
+    let mut family = fixture();
     let before = family.shard.account(&family.id);
-    let old = family.by(&family.laptop.clone());
+    let old = family.principal(&family.laptop.clone());
     let (session, ticket) = (family.laptop.clone(), ticket_id(50, 1));
     // An approval by the old key is in flight during the rotation.
     let approved = approval(&before, &session, &ticket, 50);
     let approver_key = Some(session.device_key);
-    let on_its_way =
+    let in_flight =
         Command::Link { ticket, device_key: key(50), device: Device::default(), approval: approved, approver_key };
 
     let taken = family.tablet.device_key;
@@ -182,37 +182,37 @@ fn after_a_rotation_the_old_key_proves_nothing_and_nothing_else_has_changed() {
     );
 
     assert_eq!(family.rotate(old, &session, key(71)), Err(Rejection::ProofInvalid));
-    assert_eq!(family.shard.by_cluster(on_its_way), refused(Rejection::ApprovalInvalid));
+    assert_eq!(family.shard.by_cluster(in_flight), refused(Rejection::ApprovalInvalid));
     // The new key authenticates the same session.
-    let by = family.by(&session);
-    let gone = family.shard.ask(by, Command::Unlink { account: family.id.clone(), session: session.id });
+    let by = family.principal(&session);
+    let gone = family.shard.submit(by, Command::Unlink { account: family.id.clone(), session: session.id });
     assert_eq!((reason(&gone), ended(&gone).session.device_key), (EndReason::SelfLogout, key(70)));
-    let by_key = |family: &Family, n| family.shard.memory.ended_by_key(&family.id, &key(n)).unwrap();
+    let by_key = |family: &Fixture, n| family.shard.memory.ended_by_key(&family.id, &key(n)).unwrap();
     assert_eq!((by_key(&family, 70), by_key(&family, 10)), (Some(session.id), None));
 }
 
 #[test]
-fn a_ticket_approved_with_the_old_key_links_nobody_through_any_path() {
-    let mut family = family();
+fn approval_by_rotated_key_does_not_link() {
+    let mut family = fixture();
     let account = family.shard.account(&family.id);
     let ticket = ticket_id(50, 9);
     family.shard.run(open(50, 9)).unwrap();
-    let (by, scan) = (family.by(&family.laptop.clone()), scan(&account, &family.laptop));
-    family.shard.ask(by.clone(), Command::Scan { ticket, scan }).unwrap();
+    let (by, scan) = (family.principal(&family.laptop.clone()), scan(&account, &family.laptop));
+    family.shard.submit(by.clone(), Command::Scan { ticket, scan }).unwrap();
     let approval = approval(&account, &family.laptop, &ticket, 50);
     family.rotate(by.clone(), &family.laptop.clone(), key(70)).unwrap();
-    family.shard.ask(by, approve(ticket, approval)).unwrap();
+    family.shard.submit(by, approve(ticket, approval)).unwrap();
     let found = family.shard.ticket(&ticket);
     assert!(matches!(found.state, TicketState::Approved { .. }), "the ticket's shard does not know of the rotation");
-    let link = kindred_core::apply::link_of(&found).unwrap();
+    let link = kindred_core::apply::link_command(&found).unwrap();
     assert_eq!(family.shard.run(link), refused(Rejection::ApprovalInvalid));
 }
 
 #[test]
-fn another_phone_keeps_every_companion_if_the_owner_says_so() {
-    let mut family = family();
+fn replace_primary_can_keep_companions() {
+    let mut family = fixture();
     let before = family.shard.account(&family.id);
-    let by = family.by(&family.primary.clone());
+    let by = family.principal(&family.primary.clone());
     let Ok(Outcome::Replaced { session, tombstones, set_version, auth_epoch }) = family.replace(by.clone(), 80, true)
     else {
         panic!("refused")
@@ -228,13 +228,13 @@ fn another_phone_keeps_every_companion_if_the_owner_says_so() {
     assert!(
         matches!(family.replace(by, 81, true), Err(Rejection::SessionEnded(t)) if t.reason == EndReason::PrimaryReplaced)
     );
-    let by = family.by(&new.clone());
-    assert!(family.shard.ask(by, Command::SetLimit { account: family.id.clone(), limit: 5 }).is_ok());
+    let by = family.principal(&new.clone());
+    assert!(family.shard.submit(by, Command::SetLimit { account: family.id.clone(), limit: 5 }).is_ok());
 }
 
 #[test]
-fn another_phone_ends_every_companion_only_if_the_owner_says_so_each_with_its_own_tombstone() {
-    let mut family = family();
+fn replace_primary_can_end_companions() {
+    let mut family = fixture();
     let before = family.shard.account(&family.id);
     let Ok(Outcome::Replaced { tombstones, set_version, .. }) = family.replace(ops(), 80, false) else {
         panic!("refused")
@@ -249,8 +249,8 @@ fn another_phone_ends_every_companion_only_if_the_owner_says_so_each_with_its_ow
 }
 
 #[test]
-fn a_replacement_names_what_it_ends_or_ends_nothing() {
-    let mut family = family();
+fn replace_primary_must_name_the_sessions_it_ends() {
+    let mut family = fixture();
     let before = family.shard.account(&family.id);
     let current = before.set_version;
     let command = |keep_companions, ends: &[SessionId], n| Command::ReplacePrimary {
@@ -268,26 +268,26 @@ fn a_replacement_names_what_it_ends_or_ends_nothing() {
         (false, vec![primary]),
         (false, vec![primary, laptop]),
         (false, vec![laptop, primary, tablet]),
-        (false, vec![primary, laptop, tablet, nobody(1)]),
+        (false, vec![primary, laptop, tablet, unknown_session(1)]),
     ] {
-        let reply = family.shard.ask(ops(), command(keep, &ends, 80));
+        let reply = family.shard.submit(ops(), command(keep, &ends, 80));
         assert_eq!(reply, Err(Rejection::SetVersionConflict { current }), "{keep} {ends:?}");
     }
-    let reply = family.shard.ask(ops(), command(true, &[primary], 10));
+    let reply = family.shard.submit(ops(), command(true, &[primary], 10));
     assert_eq!(reply, Err(Rejection::DeviceKeyAlreadyLinked { session: laptop }));
     assert_eq!(family.shard.account(&family.id), before);
     // A new primary can be added even if the old one has already ended.
-    family.shard.ask(ops(), Command::Unlink { account: family.id.clone(), session: primary }).unwrap();
-    assert!(family.shard.ask(ops(), command(true, &[], 80)).is_ok());
+    family.shard.submit(ops(), Command::Unlink { account: family.id.clone(), session: primary }).unwrap();
+    assert!(family.shard.submit(ops(), command(true, &[], 80)).is_ok());
 }
 
 #[test]
-fn a_deleted_account_leaves_stubs_and_its_id_and_nothing_of_anybody() {
-    let mut family = family();
+fn deletion_leaves_stubs_and_no_personal_data() {
+    let mut family = fixture();
     let (id, before) = (family.id.clone(), family.shard.account(&family.id));
-    let by = family.by(&family.primary.clone());
+    let by = family.principal(&family.primary.clone());
     let unlink = Command::Unlink { account: id.clone(), session: family.tablet.id };
-    family.shard.ask(by.clone(), unlink).unwrap();
+    family.shard.submit(by.clone(), unlink).unwrap();
     let Ok(Outcome::Deleted { stubs, set_version }) = family.delete(by) else { panic!("refused") };
     assert_eq!(set_version, before.set_version + 2);
     let live = [&family.primary, &family.laptop];
@@ -301,12 +301,12 @@ fn a_deleted_account_leaves_stubs_and_its_id_and_nothing_of_anybody() {
     assert!(
         matches!(family.status(&family.tablet.id), SessionStatus::Ended(t) if t.reason == EndReason::UserUnlinkedFromPrimary)
     );
-    assert_eq!(family.status(&nobody(1)), SessionStatus::Unknown);
+    assert_eq!(family.status(&unknown_session(1)), SessionStatus::Unknown);
     assert!(matches!(family.read(&Query::Account(id.clone())), Answer::Deleted(d) if d.set_version == set_version));
     assert!(matches!(family.read(&Query::Changes(id.clone(), 1)), Answer::Deleted(_)));
 
     // After erasure no key or name remains, but a key's holder can still look up its session.
-    family.tick_until_still();
+    family.tick_until_idle();
     assert!(
         matches!(family.status(&family.tablet.id), SessionStatus::Stub(s) if s.reason == EndReason::UserUnlinkedFromPrimary)
     );
@@ -322,7 +322,7 @@ fn a_deleted_account_leaves_stubs_and_its_id_and_nothing_of_anybody() {
     assert_eq!(left, 0);
     // Stored replies contain full session records, but expire after a day.
     family.shard.sleep(25 * HOUR_MS);
-    family.tick_until_still();
+    family.tick_until_idle();
     for (key, record) in &family.shard.memory.records {
         let text = format!("{record:?}");
         assert!(!text.contains("DeviceKey(") || matches!(key, Key::Ticket(_)), "{key:?}: {text}");
@@ -330,12 +330,12 @@ fn a_deleted_account_leaves_stubs_and_its_id_and_nothing_of_anybody() {
 }
 
 #[test]
-fn a_deleted_id_is_never_registered_again() {
-    let mut family = family();
+fn deleted_id_cannot_be_registered_again() {
+    let mut family = fixture();
     let (id, claim_of) = (family.id.clone(), claim(1));
     family.delete(ops()).unwrap();
     let again = register(&id, key(90));
-    assert_eq!(family.shard.ask(Proven::Key(key(90)), again.clone()), Err(Rejection::AccountExists));
+    assert_eq!(family.shard.submit(Principal::Key(key(90)), again.clone()), Err(Rejection::AccountExists));
     let effect = family.shard.memory.records.values().find_map(|record| match record {
         Record::Outbox(item) => Some(item.effect.clone()).filter(|e| matches!(e, Effect::MarkDeleted { .. })),
         _ => None,
@@ -359,30 +359,30 @@ fn a_deleted_id_is_never_registered_again() {
         let reply = family.shard.by_cluster(Command::Claim { account: id.clone(), claim: claim(n), home: REGION });
         assert_eq!(reply, Err(Rejection::AccountExists), "claim {n}");
     }
-    let elsewhere = Command::MarkDeleted { account: account(7), claim: claim(1) };
-    assert_eq!(family.shard.by_cluster(elsewhere), Err(Rejection::AccountNotFound));
+    let unknown = Command::MarkDeleted { account: account(7), claim: claim(1) };
+    assert_eq!(family.shard.by_cluster(unknown), Err(Rejection::AccountNotFound));
 }
 
 #[test]
-fn an_account_with_a_long_past_is_erased_step_by_step() {
-    let mut family = family();
-    family.shard.unwatched();
+fn large_account_is_erased_in_batches() {
+    let mut family = fixture();
+    family.shard.skip_checks();
     let (id, primary) = (family.id.clone(), family.primary.clone());
     let many = TICK_ERASES_MAX + 9;
     for n in 0..many {
         let session = family.shard.linked(&id, &primary, 100 + u8::try_from(n % 5).unwrap()).id;
-        family.shard.ask(ops(), Command::Unlink { account: id.clone(), session }).unwrap();
+        family.shard.submit(ops(), Command::Unlink { account: id.clone(), session }).unwrap();
     }
     family.delete(ops()).unwrap();
-    let tombstones = |family: &Family| family.shard.count(|key| matches!(key, Key::Tombstone(..)));
-    let stubs = |family: &Family| family.shard.count(|key| matches!(key, Key::Stub(..)));
+    let tombstones = |family: &Fixture| family.shard.count(|key| matches!(key, Key::Tombstone(..)));
+    let stubs = |family: &Fixture| family.shard.count(|key| matches!(key, Key::Stub(..)));
     assert_eq!((tombstones(&family), stubs(&family)), (many, 3));
     // Two Ticks in one entry read the same view, so they erase only one batch.
     family.shard.entry(
         0,
         vec![
-            envelope(request(1), Proven::Cluster, Command::Tick),
-            envelope(request(2), Proven::Cluster, Command::Tick),
+            envelope(request(1), Principal::Cluster, Command::Tick),
+            envelope(request(2), Principal::Cluster, Command::Tick),
         ],
     );
     assert_eq!((tombstones(&family), stubs(&family)), (9, many + 3 - 9));
@@ -392,27 +392,27 @@ fn an_account_with_a_long_past_is_erased_step_by_step() {
 }
 
 #[test]
-fn a_tombstone_is_whole_for_ninety_days_and_then_a_stub_that_still_says_signed_out() {
-    let mut family = family();
-    let (by, session) = (family.by(&family.primary.clone()), family.laptop.id);
+fn tombstone_becomes_a_stub_after_its_ttl() {
+    let mut family = fixture();
+    let (by, session) = (family.principal(&family.primary.clone()), family.laptop.id);
     let unlink = Command::Unlink { account: family.id.clone(), session };
-    let tombstone = ended(&family.shard.ask(by.clone(), unlink.clone()));
+    let tombstone = ended(&family.shard.submit(by.clone(), unlink.clone()));
     family.shard.sleep(TOMBSTONE_TTL_MS - 1);
-    family.tick_until_still();
+    family.tick_until_idle();
     assert_eq!(family.status(&session), SessionStatus::Ended(Box::new(tombstone.clone())));
     family.shard.sleep(1);
-    family.tick_until_still();
+    family.tick_until_idle();
     let stub = Stub::from(&tombstone);
     assert_eq!(family.status(&session), SessionStatus::Stub(stub));
     // Lookup by key and a repeated Unlink also return the stub.
     let by_key = Query::SessionByKey(family.id.clone(), family.laptop.device_key);
     assert!(matches!(family.read(&by_key), Answer::Session { status: SessionStatus::Stub(s), .. } if s == stub));
-    assert_eq!(family.shard.ask(by, unlink), Ok(Outcome::EndedBefore(stub)));
+    assert_eq!(family.shard.submit(by, unlink), Ok(Outcome::EndedBefore(stub)));
 }
 
 #[test]
-fn a_link_to_a_deleted_account_is_refused_and_its_ticket_is_told() {
-    let mut family = family();
+fn link_to_deleted_account_is_refused() {
+    let mut family = fixture();
     let (account, ticket) = (family.shard.account(&family.id), ticket_id(50, 1));
     let command = link(ticket, 50, approval(&account, &family.primary, &ticket, 50));
     family.delete(ops()).unwrap();

@@ -1,89 +1,89 @@
 //! The audit trail records each non-membership change with its actor and command.
 
 use crate::support::*;
-use kindred_core::command::{Command, Proven};
+use kindred_core::command::{Command, Principal};
 use kindred_core::id::SessionId;
 use kindred_core::invariants::check_records;
 use kindred_core::limits::RECORD_CHANGES_KEPT;
 use kindred_core::model::{Account, Actor};
-use kindred_core::past::Changed;
+use kindred_core::past::AuditKind;
 
-fn ops() -> Proven {
-    Proven::Operator("ops".into())
+fn ops() -> Principal {
+    Principal::Operator("ops".into())
 }
 
 #[test]
-fn every_change_is_there_with_its_cause_and_repeats_and_links_are_not() {
+fn changes_are_audited_but_repeats_and_links_are_not() {
     let mut shard = Shard::default();
-    let (id, phone) = shard.registered(1);
-    let laptop = shard.linked(&id, &phone, 10);
-    shard.grow_up();
-    assert!(shard.account(&id).past.is_empty());
+    let (id, primary) = shard.registered(1);
+    let laptop = shard.linked(&id, &primary, 10);
+    shard.pass_quarantine();
+    assert!(shard.account(&id).audit_trail.is_empty());
     let pin = |pinned| Command::Pin { account: id.clone(), session: laptop.id, pinned };
     let limit = |limit| Command::SetLimit { account: id.clone(), limit };
     let lock = |locked| Command::Lock { account: id.clone(), locked };
     // The second of each pair changes nothing and must not be recorded.
     for command in [pin(true), pin(false), limit(7), lock(true), lock(false)] {
-        shard.ask(ops(), command.clone()).unwrap();
-        shard.ask(ops(), command).unwrap();
+        shard.submit(ops(), command.clone()).unwrap();
+        shard.submit(ops(), command).unwrap();
     }
-    let by = proven(&shard.account(&id), &laptop);
+    let by = session_principal(&shard.account(&id), &laptop);
     let rotate = Command::RotateDeviceKey { account: id.clone(), session: laptop.id, device_key: key(70) };
-    shard.ask(by, rotate).unwrap();
+    shard.submit(by, rotate).unwrap();
 
     let account = shard.account(&id);
-    let told: Vec<_> = account.past.iter().map(|change| (change.what, change.value, change.session)).collect();
+    let events: Vec<_> = account.audit_trail.iter().map(|change| (change.kind, change.value, change.session)).collect();
     let expected = [
-        (Changed::Pinned, 0, Some(laptop.id)),
-        (Changed::Unpinned, 0, Some(laptop.id)),
-        (Changed::Limit, 7, None),
-        (Changed::Locked, 0, None),
-        (Changed::Unlocked, 0, None),
-        (Changed::KeyRotated, 2, Some(laptop.id)),
+        (AuditKind::Pinned, 0, Some(laptop.id)),
+        (AuditKind::Unpinned, 0, Some(laptop.id)),
+        (AuditKind::Limit, 7, None),
+        (AuditKind::Locked, 0, None),
+        (AuditKind::Unlocked, 0, None),
+        (AuditKind::KeyRotated, 2, Some(laptop.id)),
     ];
-    assert_eq!(told, expected);
-    assert_eq!(account.past.last().unwrap().version, account.record_version);
-    assert!(account.past.windows(2).all(|two| two[0].log_index < two[1].log_index));
-    let (last, others) = account.past.split_last().unwrap();
+    assert_eq!(events, expected);
+    assert_eq!(account.audit_trail.last().unwrap().version, account.record_version);
+    assert!(account.audit_trail.windows(2).all(|two| two[0].log_index < two[1].log_index));
+    let (last, others) = account.audit_trail.split_last().unwrap();
     assert_eq!(last.actor, Actor::Session(laptop.id));
     assert!(others.iter().all(|change| change.actor == Actor::Operator("ops".into())));
     // A link adds no audit event.
-    shard.linked(&id, &phone, 11);
-    assert_eq!(shard.account(&id).past, account.past);
+    shard.linked(&id, &primary, 11);
+    assert_eq!(shard.account(&id).audit_trail, account.audit_trail);
 }
 
 #[test]
-fn only_the_latest_are_kept() {
+fn only_the_latest_events_are_kept() {
     let mut shard = Shard::default();
     let (id, _) = shard.registered(1);
     for n in 0..RECORD_CHANGES_KEPT + 10 {
-        shard.ask(ops(), Command::Lock { account: id.clone(), locked: n % 2 == 0 }).unwrap();
+        shard.submit(ops(), Command::Lock { account: id.clone(), locked: n % 2 == 0 }).unwrap();
     }
     let account = shard.account(&id);
-    assert_eq!((account.past.len(), account.past[0].version), (RECORD_CHANGES_KEPT, 11));
+    assert_eq!((account.audit_trail.len(), account.audit_trail[0].version), (RECORD_CHANGES_KEPT, 11));
 }
 
 #[test]
-fn nobody_writes_the_past_anew() {
+fn rewritten_audit_trail_is_detected() {
     let mut shard = Shard::default();
     let (id, _) = shard.registered(1);
     for locked in [true, false, true] {
-        shard.ask(ops(), Command::Lock { account: id.clone(), locked }).unwrap();
+        shard.submit(ops(), Command::Lock { account: id.clone(), locked }).unwrap();
     }
     let before = shard.account(&id);
     let after = Account { record_version: before.record_version + 1, ..before.clone() };
     assert_eq!(check_records(&before, &after, None), Ok(()));
-    type Spoil = fn(&mut Account);
-    let spoils: [Spoil; 5] = [
-        |a| a.past.clear(),
-        |a| drop(a.past.remove(0)),
-        |a| drop(a.past.pop()),
-        |a| a.past[1].session = Some(SessionId([1; 16])),
-        |a| a.past.push(a.past[0].clone()),
+    type Corruption = fn(&mut Account);
+    let corruptions: [Corruption; 5] = [
+        |a| a.audit_trail.clear(),
+        |a| drop(a.audit_trail.remove(0)),
+        |a| drop(a.audit_trail.pop()),
+        |a| a.audit_trail[1].session = Some(SessionId([1; 16])),
+        |a| a.audit_trail.push(a.audit_trail[0].clone()),
     ];
-    for (n, spoil) in spoils.into_iter().enumerate() {
+    for (n, corrupt) in corruptions.into_iter().enumerate() {
         let mut after = after.clone();
-        spoil(&mut after);
+        corrupt(&mut after);
         assert!(check_records(&before, &after, None).is_err(), "{n}");
     }
 }

@@ -1,8 +1,8 @@
 //! Queries, client-side digest verification, ref windows and shard routing.
 
-use crate::support::{HOUR_MS, REGION, Shard, TICKET_KEY, TICKET_KEYS, account, key, nobody, open, proven, ticket_id};
+use crate::support::{HOUR_MS, REGION, Shard, TICKET_KEY, TICKET_KEYS, account, key, unknown_session, open, session_principal, ticket_id};
 use kindred_core::canonical::TicketKey;
-use kindred_core::command::{Answer, Command, Proven, Query, SessionStatus, TicketAnswer};
+use kindred_core::command::{Answer, Command, Principal, Query, SessionStatus, TicketAnswer};
 use kindred_core::digest;
 use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId, Slot, TicketId};
 use kindred_core::invariants::check_change;
@@ -12,26 +12,26 @@ use kindred_core::model::{Account, ApprovalKind, EndReason, Role, Session, SetCh
 use kindred_core::query::answer;
 use kindred_core::ticket_keys::TicketKeys;
 
-fn ask(shard: &Shard, query: &Query) -> Answer {
+fn run_query(shard: &Shard, query: &Query) -> Answer {
     answer(&shard.memory, &TICKET_KEYS, shard.now(), query).unwrap()
 }
 
 fn status(shard: &Shard, account: &AccountId, session: SessionId) -> (SessionStatus, Option<u64>) {
-    match ask(shard, &Query::Session(account.clone(), session)) {
+    match run_query(shard, &Query::Session(account.clone(), session)) {
         Answer::Session { status, set_version } => (status, set_version),
         other => panic!("{other:?}"),
     }
 }
 
 fn changes(shard: &Shard, account: &AccountId, from: u64) -> Vec<SetChange> {
-    match ask(shard, &Query::Changes(account.clone(), from)) {
+    match run_query(shard, &Query::Changes(account.clone(), from)) {
         Answer::Changes { changes, .. } => changes,
         other => panic!("{other:?}"),
     }
 }
 
 /// An account after links, a replacement and unlinks, left with the primary and one companion.
-fn lived() -> (Shard, AccountId, Session) {
+fn account_with_history() -> (Shard, AccountId, Session) {
     let mut shard = Shard::default();
     let (id, primary) = shard.registered(1);
     for n in 10..13 {
@@ -40,37 +40,37 @@ fn lived() -> (Shard, AccountId, Session) {
     let victim = shard.account(&id).sessions[1].id;
     crate::support::receipt(&shard.link(&id, &primary, 20, ApprovalKind::LinkReplacing(victim)));
     let session = shard.account(&id).sessions[1].id;
-    shard.ask(proven(&shard.account(&id), &primary), Command::Unlink { account: id.clone(), session }).unwrap();
+    shard.submit(session_principal(&shard.account(&id), &primary), Command::Unlink { account: id.clone(), session }).unwrap();
     let set_version = shard.account(&id).set_version;
     let others = Command::UnlinkOthers { account: id.clone(), keep: primary.id, set_version };
-    shard.ask(proven(&shard.account(&id), &primary), others).unwrap();
+    shard.submit(session_principal(&shard.account(&id), &primary), others).unwrap();
     shard.linked(&id, &primary, 30);
     (shard, id, primary)
 }
 
 #[test]
-fn a_session_is_active_ended_or_unknown_and_unknown_is_never_ended() {
-    let (shard, id, primary) = lived();
+fn session_status_is_active_ended_or_unknown() {
+    let (shard, id, primary) = account_with_history();
     let version = Some(shard.account(&id).set_version);
     assert_eq!(status(&shard, &id, primary.id), (SessionStatus::Active(Box::new(primary)), version));
-    assert_eq!(status(&shard, &id, nobody(1)), (SessionStatus::Unknown, version));
-    assert_eq!(status(&shard, &account(9), nobody(1)), (SessionStatus::Unknown, None), "unknown account");
+    assert_eq!(status(&shard, &id, unknown_session(1)), (SessionStatus::Unknown, version));
+    assert_eq!(status(&shard, &account(9), unknown_session(1)), (SessionStatus::Unknown, None), "unknown account");
     let ended = changes(&shard, &id, 0).into_iter().flat_map(|change| change.ended);
     let mut count = 0;
     for tombstone in ended {
-        let told = status(&shard, &id, tombstone.session.id);
-        assert_eq!(told, (SessionStatus::Ended(Box::new(tombstone)), version));
+        let actual = status(&shard, &id, tombstone.session.id);
+        assert_eq!(actual, (SessionStatus::Ended(Box::new(tombstone)), version));
         count += 1;
     }
     assert_eq!(count, 4);
 }
 
 #[test]
-fn a_device_key_finds_its_live_session_or_its_latest_tombstone() {
+fn lookup_by_key_finds_live_or_latest_session() {
     let mut shard = Shard::default();
     let (id, primary) = shard.registered(1);
     let (other, other_primary) = shard.registered(2);
-    let by_key = |shard: &Shard, id: &AccountId| match ask(shard, &Query::SessionByKey(id.clone(), key(10))) {
+    let by_key = |shard: &Shard, id: &AccountId| match run_query(shard, &Query::SessionByKey(id.clone(), key(10))) {
         Answer::Session { status, .. } => status,
         answer => panic!("{answer:?}"),
     };
@@ -80,7 +80,7 @@ fn a_device_key_finds_its_live_session_or_its_latest_tombstone() {
         let session = shard.linked(&id, &primary, 10);
         assert_eq!(by_key(&shard, &id), SessionStatus::Active(Box::new(session.clone())));
         let unlink = Command::Unlink { account: id.clone(), session: session.id };
-        last = Some(crate::support::ended(&shard.ask(proven(&shard.account(&id), &primary), unlink)));
+        last = Some(crate::support::ended(&shard.submit(session_principal(&shard.account(&id), &primary), unlink)));
     }
     shard.linked(&other, &other_primary, 10);
     assert_eq!(by_key(&shard, &id), SessionStatus::Ended(Box::new(last.unwrap())), "the latest tombstone of this account");
@@ -105,8 +105,8 @@ impl Client {
 }
 
 #[test]
-fn a_client_that_follows_the_changes_arrives_at_the_account_from_any_version() {
-    let (shard, id, _) = lived();
+fn changes_rebuild_the_set_from_any_version() {
+    let (shard, id, _) = account_with_history();
     let account = shard.account(&id);
     let all = changes(&shard, &id, 0);
     for from in 0..=account.set_version {
@@ -120,24 +120,24 @@ fn a_client_that_follows_the_changes_arrives_at_the_account_from_any_version() {
 }
 
 #[test]
-fn the_digest_tells_every_difference_between_two_changes() {
-    let (shard, id, _) = lived();
+fn digest_covers_every_field_of_a_change() {
+    let (shard, id, _) = account_with_history();
     let change = changes(&shard, &id, 0).into_iter().find(|c| !c.added.is_empty() && !c.ended.is_empty()).unwrap();
     let base = digest::next(&digest::empty(&id), change.version, &change.added, &change.ended);
-    let with = |spoil: fn(&mut SetChange)| {
+    let with = |corrupt: fn(&mut SetChange)| {
         let mut change = change.clone();
-        spoil(&mut change);
+        corrupt(&mut change);
         digest::next(&digest::empty(&id), change.version, &change.added, &change.ended)
     };
     let others = [
         digest::next(&digest::empty(&account(2)), change.version, &change.added, &change.ended),
         with(|c| c.version += 1),
         with(|c| c.added.clear()),
-        with(|c| c.added[0].id = nobody(1)),
+        with(|c| c.added[0].id = unknown_session(1)),
         with(|c| c.added[0].seq += 1),
         with(|c| c.added[0].device_key = key(99)),
         with(|c| c.ended.clear()),
-        with(|c| c.ended[0].session.id = nobody(1)),
+        with(|c| c.ended[0].session.id = unknown_session(1)),
         with(|c| c.ended[0].session.seq += 1),
         with(|c| c.ended[0].reason = EndReason::AdminRevoked),
     ];
@@ -147,13 +147,13 @@ fn the_digest_tells_every_difference_between_two_changes() {
 }
 
 #[test]
-fn changes_that_are_no_longer_kept_are_not_half_told() {
+fn partially_expired_changes_are_not_returned() {
     let mut shard = Shard::default();
     let (id, primary) = shard.registered(1);
-    shard.unwatched();
+    shard.skip_checks();
     for _ in 0..=CHANGES_KEPT / 2 {
         let session = shard.linked(&id, &primary, 10).id;
-        shard.ask(proven(&shard.account(&id), &primary), Command::Unlink { account: id.clone(), session }).unwrap();
+        shard.submit(session_principal(&shard.account(&id), &primary), Command::Unlink { account: id.clone(), session }).unwrap();
     }
     let version = shard.account(&id).set_version;
     let oldest = version - CHANGES_KEPT;
@@ -163,8 +163,8 @@ fn changes_that_are_no_longer_kept_are_not_half_told() {
 }
 
 #[test]
-fn a_version_from_the_future_has_no_changes_after_it() {
-    let (shard, id, _) = lived();
+fn future_version_has_no_changes() {
+    let (shard, id, _) = account_with_history();
     let version = shard.account(&id).set_version;
     for from in [version, version + 1, u64::MAX - 1, u64::MAX] {
         assert_eq!(changes(&shard, &id, from), []);
@@ -172,19 +172,19 @@ fn a_version_from_the_future_has_no_changes_after_it() {
 }
 
 #[test]
-fn what_is_not_here_is_answered_with_nothing() {
+fn missing_records_give_empty_answers() {
     let shard = Shard::default();
     let ticket = TicketId([1; 16]);
-    assert_eq!(ask(&shard, &Query::Account(account(1))), Answer::Account(None));
-    assert_eq!(ask(&shard, &Query::Directory(account(1))), Answer::Directory(None));
-    assert_eq!(ask(&shard, &Query::Outcome(account(1), ticket)), Answer::Outcome(None));
-    assert_eq!(ask(&shard, &Query::Ticket(ticket)), Answer::Ticket(None));
+    assert_eq!(run_query(&shard, &Query::Account(account(1))), Answer::Account(None));
+    assert_eq!(run_query(&shard, &Query::Directory(account(1))), Answer::Directory(None));
+    assert_eq!(run_query(&shard, &Query::Outcome(account(1), ticket)), Answer::Outcome(None));
+    assert_eq!(run_query(&shard, &Query::Ticket(ticket)), Answer::Ticket(None));
     let changes = Answer::Changes { account: None, changes: Vec::new() };
-    assert_eq!(ask(&shard, &Query::Changes(account(1), 0)), changes);
+    assert_eq!(run_query(&shard, &Query::Changes(account(1), 0)), changes);
 }
 
 fn ticket(shard: &Shard, id: TicketId) -> TicketAnswer {
-    match ask(shard, &Query::Ticket(id)) {
+    match run_query(shard, &Query::Ticket(id)) {
         Answer::Ticket(Some(answer)) => *answer,
         other => panic!("{other:?}"),
     }
@@ -217,7 +217,7 @@ fn refs_rotate_after_a_minute_and_then_every_twenty_seconds() {
 }
 
 #[test]
-fn a_replica_that_is_behind_or_far_ahead_in_time_still_answers() {
+fn ticket_query_tolerates_any_clock_value() {
     let mut shard = Shard::default();
     shard.sleep(HOUR_MS);
     shard.run(open(50, 1)).unwrap();
@@ -228,7 +228,7 @@ fn a_replica_that_is_behind_or_far_ahead_in_time_still_answers() {
 }
 
 #[test]
-fn a_replica_without_the_regions_key_shows_neither_ref_nor_secret() {
+fn replica_without_key_returns_no_ref_or_secret() {
     let mut shard = Shard::default();
     shard.run(open(50, 1)).unwrap();
     // A replica with other keys knows that this key was removed. A replica with no keys does not.
@@ -245,7 +245,7 @@ fn a_replica_without_the_regions_key_shows_neither_ref_nor_secret() {
 fn every_slot_of_every_region_has_exactly_one_owner() {
     let regions: Vec<String> = ["east", "west", "north"].map(str::to_owned).into();
     for per_region in [1, 2, 3, 7, 100, 1_024] {
-        let map = ShardMap::fixed(&regions, per_region);
+        let map = ShardMap::initial(&regions, per_region);
         let all = map.shards();
         let mut ids: Vec<_> = all.iter().map(|(id, _)| *id).collect();
         ids.dedup();
@@ -264,8 +264,8 @@ fn every_slot_of_every_region_has_exactly_one_owner() {
 }
 
 #[test]
-fn tickets_and_accounts_are_found_where_their_ids_say() {
-    let map = ShardMap::fixed(&["east".to_owned(), "west".to_owned()], 4);
+fn ids_route_to_their_shards() {
+    let map = ShardMap::initial(&["east".to_owned(), "west".to_owned()], 4);
     assert_eq!(map.region("west"), Some(RegionIndex(1)));
     assert_eq!(map.region("south"), None);
     let ticket = TicketId::compose(RegionIndex(1), Slot(1023), &key(1), &crate::support::request(1));
@@ -284,8 +284,8 @@ fn tickets_and_accounts_are_found_where_their_ids_say() {
 
 /// The invariant checks detect each corrupted change.
 #[test]
-fn a_broken_change_is_recognised() {
-    let (shard, id, primary) = lived();
+fn invalid_link_change_is_detected() {
+    let (shard, id, primary) = account_with_history();
     let after = shard.account(&id);
     let change = changes(&shard, &id, after.set_version - 1).remove(0);
     let before = Account {
@@ -296,8 +296,8 @@ fn a_broken_change_is_recognised() {
         ..after.clone()
     };
     assert_eq!(check_change(&before, &after, &change), Ok(()));
-    type Spoil = fn(&mut Account, &mut SetChange);
-    let spoils: [(&str, Spoil); 15] = [
+    type Corruption = fn(&mut Account, &mut SetChange);
+    let corruptions: [(&str, Corruption); 15] = [
         ("I1", |a, _| a.sessions[0].device.platform = "changed".into()),
         ("I1", |_, c| c.added.clear()),
         ("I1", |a, _| drop(a.sessions.pop())),
@@ -317,11 +317,11 @@ fn a_broken_change_is_recognised() {
         ("I8", |a, _| a.companion_limit = 0),
         ("I22", |a, _| a.auth_epoch -= 1),
     ];
-    for (n, (law, spoil)) in spoils.into_iter().enumerate() {
+    for (n, (invariant, corrupt)) in corruptions.into_iter().enumerate() {
         let (mut after, mut change) = (after.clone(), change.clone());
-        spoil(&mut after, &mut change);
-        let broken = check_change(&before, &after, &change).unwrap_err();
-        assert!(broken.contains(law), "{n}: {broken}");
+        corrupt(&mut after, &mut change);
+        let violation = check_change(&before, &after, &change).unwrap_err();
+        assert!(violation.contains(invariant), "{n}: {violation}");
     }
     let mut twice = after.clone();
     twice.sessions[1].device_key = twice.sessions[0].device_key;
@@ -333,26 +333,26 @@ fn a_broken_change_is_recognised() {
 }
 
 #[test]
-fn a_departure_without_or_with_a_wrong_tombstone_is_recognised() {
+fn missing_or_wrong_tombstone_is_detected() {
     let mut shard = Shard::default();
     let (id, primary) = shard.registered(1);
     let session = shard.linked(&id, &primary, 10);
     let before = shard.account(&id);
-    shard.ask(Proven::Operator("ops".into()), Command::Unlink { account: id.clone(), session: session.id }).unwrap();
+    shard.submit(Principal::Operator("ops".into()), Command::Unlink { account: id.clone(), session: session.id }).unwrap();
     let (after, change) = (shard.account(&id), changes(&shard, &id, 2).remove(0));
     assert_eq!(check_change(&before, &after, &change), Ok(()));
-    type Spoil = fn(&mut Account, &mut SetChange);
-    let spoils: [(&str, Spoil); 4] = [
+    type Corruption = fn(&mut Account, &mut SetChange);
+    let corruptions: [(&str, Corruption); 4] = [
         ("I2", |_, c| c.ended.clear()),
         ("I3", |_, c| c.ended[0].session.seq = 9),
         ("I3", |_, c| c.ended.push(c.ended[0].clone())),
         ("I3", |a, c| a.sessions.push(c.ended[0].session.clone())),
     ];
-    for (law, spoil) in spoils {
+    for (invariant, corrupt) in corruptions {
         let (mut after, mut change) = (after.clone(), change.clone());
-        spoil(&mut after, &mut change);
-        let broken = check_change(&before, &after, &change).unwrap_err();
-        assert!(broken.contains(law), "{broken}");
+        corrupt(&mut after, &mut change);
+        let violation = check_change(&before, &after, &change).unwrap_err();
+        assert!(violation.contains(invariant), "{violation}");
     }
     assert!(after.sessions.iter().all(|s| s.role == Role::Primary));
 }

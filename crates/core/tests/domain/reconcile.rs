@@ -1,17 +1,17 @@
 //! Reconcile with current, stale, wrong, future and foreign views.
 
 use crate::support::*;
-use kindred_core::command::{Answer, Command, Proven, Query};
+use kindred_core::command::{Answer, Command, Principal, Query};
 use kindred_core::digest;
 use kindred_core::id::{AccountId, Digest, SessionId};
 use kindred_core::limits::CHANGES_KEPT;
 use kindred_core::model::{Account, ApprovalKind, Session};
 use kindred_core::query::answer;
-use kindred_core::reconcile::{Believed, Differences, Set, Standing, Verdict, omitted};
+use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, Verdict, omitted};
 use proptest::prelude::*;
 
 /// An account with its session set at every version.
-struct Past {
+struct History {
     shard: Shard,
     id: AccountId,
     primary: Session,
@@ -19,21 +19,21 @@ struct Past {
     sets: Vec<(Digest, Vec<(SessionId, u64)>)>,
 }
 
-fn past() -> Past {
+fn new_history() -> History {
     let mut shard = Shard::default();
     let (id, primary) = shard.registered(1);
     let sets = vec![(digest::empty(&id), vec![])];
-    let mut past = Past { shard, id, primary, sets };
-    past.note();
-    past
+    let mut history = History { shard, id, primary, sets };
+    history.record_version();
+    history
 }
 
-impl Past {
+impl History {
     fn account(&self) -> Account {
         self.shard.account(&self.id)
     }
 
-    fn note(&mut self) {
+    fn record_version(&mut self) {
         let account = self.account();
         assert_eq!(account.set_version, self.sets.len() as u64);
         self.sets.push((account.set_digest, account.sessions.iter().map(|s| (s.id, s.seq)).collect()));
@@ -42,35 +42,35 @@ impl Past {
     fn link(&mut self, n: u8) -> SessionId {
         let primary = self.primary.clone();
         let session = self.shard.linked(&self.id, &primary, n).id;
-        self.note();
+        self.record_version();
         session
     }
 
     fn replace(&mut self, victim: SessionId, n: u8) {
         receipt(&self.shard.link(&self.id, &self.primary.clone(), n, ApprovalKind::LinkReplacing(victim)));
-        self.note();
+        self.record_version();
     }
 
     fn unlink(&mut self, session: SessionId) {
         let command = Command::Unlink { account: self.id.clone(), session };
-        self.shard.ask(Proven::Operator("ops".into()), command).unwrap();
-        self.note();
+        self.shard.submit(Principal::Operator("ops".into()), command).unwrap();
+        self.record_version();
     }
 
-    fn by_digest(&self, version: u64) -> Believed {
+    fn by_digest(&self, version: u64) -> ClientView {
         let set = Set::Digest(self.sets[usize::try_from(version).unwrap()].0);
-        Believed { set_version: version, set }
+        ClientView { set_version: version, set }
     }
 
-    fn by_list(&self, version: u64) -> Believed {
+    fn by_list(&self, version: u64) -> ClientView {
         let set = Set::Sessions(self.sets[usize::try_from(version).unwrap()].1.clone());
-        Believed { set_version: version, set }
+        ClientView { set_version: version, set }
     }
 
     /// Runs Reconcile and checks that it does not change the state.
-    fn verdict(&self, believed: &Believed) -> Verdict {
+    fn verdict(&self, view: &ClientView) -> Verdict {
         let before = self.shard.memory.clone();
-        let query = Query::Reconcile(self.id.clone(), believed.clone());
+        let query = Query::Reconcile(self.id.clone(), view.clone());
         let Answer::Reconcile(Some(compared)) = answer(&self.shard.memory, &TICKET_KEYS, 0, &query).unwrap() else {
             panic!("no answer");
         };
@@ -79,8 +79,8 @@ impl Past {
         compared.verdict
     }
 
-    fn differences(&self, believed: &Believed) -> Differences {
-        match self.verdict(believed) {
+    fn differences(&self, view: &ClientView) -> Differences {
+        match self.verdict(view) {
             Verdict::Diverged(differences) => differences,
             other => panic!("{other:?}"),
         }
@@ -88,32 +88,32 @@ impl Past {
 }
 
 /// A history with links, a replacement and an unlink.
-fn eventful() -> (Past, SessionId) {
-    let mut past = past();
-    let first = past.link(10);
-    let second = past.link(11);
-    past.replace(first, 12);
-    past.unlink(second);
-    past.link(13);
-    (past, second)
+fn sample_history() -> (History, SessionId) {
+    let mut history = new_history();
+    let first = history.link(10);
+    let second = history.link(11);
+    history.replace(first, 12);
+    history.unlink(second);
+    history.link(13);
+    (history, second)
 }
 
 #[test]
-fn every_view_that_was_once_right_is_in_sync_or_behind_by_exactly_what_came_since() {
-    let (past, _) = eventful();
-    let now = past.account().set_version;
+fn past_view_is_behind_by_the_later_changes() {
+    let (history, _) = sample_history();
+    let now = history.account().set_version;
     for version in 0..=now {
-        for believed in [past.by_digest(version), past.by_list(version)] {
-            match past.verdict(&believed) {
+        for view in [history.by_digest(version), history.by_list(version)] {
+            match history.verdict(&view) {
                 Verdict::InSync => assert_eq!(version, now),
                 Verdict::Behind { changes, ended, stubs } => {
                     assert!(stubs.is_empty(), "no tombstone has become a stub yet");
                     let versions: Vec<_> = changes.iter().map(|c| c.version).collect();
                     assert_eq!(versions, (version + 1..=now).collect::<Vec<_>>());
                     // For a list, every session that has ended comes with its tombstone.
-                    if let Set::Sessions(held) = &believed.set {
-                        let live = &past.sets.last().unwrap().1;
-                        let left = held.iter().filter(|s| !live.contains(s)).count();
+                    if let Set::Sessions(listed) = &view.set {
+                        let live = &history.sets.last().unwrap().1;
+                        let left = listed.iter().filter(|s| !live.contains(s)).count();
                         assert_eq!(ended.len(), left);
                     }
                 }
@@ -124,102 +124,102 @@ fn every_view_that_was_once_right_is_in_sync_or_behind_by_exactly_what_came_sinc
 }
 
 #[test]
-fn a_digest_that_never_was_is_met_with_the_first_that_differs() {
-    let (past, _) = eventful();
-    let now = past.account().set_version;
+fn wrong_digest_reports_first_mismatch() {
+    let (history, _) = sample_history();
+    let now = history.account().set_version;
     for version in 0..now {
-        let wrong = Believed { set_version: version, set: Set::Digest(Digest([9; 32])) };
+        let wrong = ClientView { set_version: version, set: Set::Digest(Digest([9; 32])) };
         let at = usize::try_from(version + 1).unwrap();
-        let expected = Differences { digest: Some((version + 1, past.sets[at].0)), ..Differences::default() };
-        assert_eq!(past.differences(&wrong), expected);
+        let expected = Differences { digest: Some((version + 1, history.sets[at].0)), ..Differences::default() };
+        assert_eq!(history.differences(&wrong), expected);
     }
     for version in [now, now + 1, u64::MAX] {
-        let wrong = Believed { set_version: version, set: Set::Digest(Digest([9; 32])) };
-        assert_eq!(past.differences(&wrong).digest, Some((now, past.account().set_digest)));
+        let wrong = ClientView { set_version: version, set: Set::Digest(Digest([9; 32])) };
+        assert_eq!(history.differences(&wrong).digest, Some((now, history.account().set_digest)));
     }
     // The current digest with a future version.
-    let ahead = Believed { set_version: now + 1, set: Set::Digest(past.account().set_digest) };
-    assert!(past.differences(&ahead).digest.is_some());
+    let ahead = ClientView { set_version: now + 1, set: Set::Digest(history.account().set_digest) };
+    assert!(history.differences(&ahead).digest.is_some());
 }
 
 #[test]
-fn a_list_that_differs_is_told_what_differs_and_unknown_is_never_ended() {
-    let (past, ended) = eventful();
-    let now = past.account().set_version;
-    let live = past.sets.last().unwrap().1.clone();
-    let seq = past.shard.tombstone(&past.id, &ended).unwrap().session.seq;
-    let mut held = live[1..].to_vec();
-    held.extend([(ended, seq), (nobody(9), 77), (live[0].0, 55)]);
-    let differences = past.differences(&Believed { set_version: now, set: Set::Sessions(held) });
-    let told: Vec<_> = differences.unexpected.iter().map(|u| (u.session, u.standing.clone())).collect();
-    let tombstone = Box::new(past.shard.tombstone(&past.id, &ended).unwrap());
-    assert_eq!(told.len(), 3);
-    assert!(told.contains(&(ended, Standing::Ended(tombstone))));
-    assert!(told.contains(&(nobody(9), Standing::Unknown)));
-    assert!(told.contains(&(live[0].0, Standing::OtherSeq(live[0].1))));
+fn wrong_list_reports_each_difference() {
+    let (history, ended) = sample_history();
+    let now = history.account().set_version;
+    let live = history.sets.last().unwrap().1.clone();
+    let seq = history.shard.tombstone(&history.id, &ended).unwrap().session.seq;
+    let mut listed = live[1..].to_vec();
+    listed.extend([(ended, seq), (unknown_session(9), 77), (live[0].0, 55)]);
+    let differences = history.differences(&ClientView { set_version: now, set: Set::Sessions(listed) });
+    let actual: Vec<_> = differences.unexpected.iter().map(|u| (u.session, u.state.clone())).collect();
+    let tombstone = Box::new(history.shard.tombstone(&history.id, &ended).unwrap());
+    assert_eq!(actual.len(), 3);
+    assert!(actual.contains(&(ended, StoredState::Ended(tombstone))));
+    assert!(actual.contains(&(unknown_session(9), StoredState::Unknown)));
+    assert!(actual.contains(&(live[0].0, StoredState::OtherSeq(live[0].1))));
     assert_eq!(differences.missing, []);
     // A tombstone matches only under its own seq.
-    let wrong_seq = Believed { set_version: now - 1, set: Set::Sessions(vec![(ended, seq + 1)]) };
-    assert_eq!(past.differences(&wrong_seq).unexpected[0].standing, Standing::Unknown);
+    let wrong_seq = ClientView { set_version: now - 1, set: Set::Sessions(vec![(ended, seq + 1)]) };
+    assert_eq!(history.differences(&wrong_seq).unexpected[0].state, StoredState::Unknown);
 }
 
 #[test]
-fn a_list_with_a_session_too_few_has_diverged_at_its_own_version_and_names_it() {
-    let (past, _) = eventful();
-    let now = past.account().set_version;
-    for (session, _) in past.sets.last().unwrap().1.clone() {
-        let less: Vec<_> = past.sets.last().unwrap().1.iter().copied().filter(|(id, _)| *id != session).collect();
-        let differences = past.differences(&Believed { set_version: now, set: Set::Sessions(less.clone()) });
+fn incomplete_list_reports_the_missing_session() {
+    let (history, _) = sample_history();
+    let now = history.account().set_version;
+    for (session, _) in history.sets.last().unwrap().1.clone() {
+        let less: Vec<_> = history.sets.last().unwrap().1.iter().copied().filter(|(id, _)| *id != session).collect();
+        let differences = history.differences(&ClientView { set_version: now, set: Set::Sessions(less.clone()) });
         assert_eq!((differences.missing, differences.unexpected), (vec![session], vec![]));
-        let account = past.account();
+        let account = history.account();
         assert_eq!(omitted(&account, &less).iter().map(|s| s.id).collect::<Vec<_>>(), [session]);
     }
     // An old list that was incomplete at its own version.
-    let mut early = past.sets[3].1.clone();
+    let mut early = history.sets[3].1.clone();
     early.pop();
-    assert!(matches!(past.verdict(&Believed { set_version: 3, set: Set::Sessions(early) }), Verdict::Diverged(_)));
+    assert!(matches!(history.verdict(&ClientView { set_version: 3, set: Set::Sessions(early) }), Verdict::Diverged(_)));
 }
 
 #[test]
-fn a_session_under_another_number_counts_as_omitted() {
-    let past = past();
-    let account = past.account();
+fn session_with_wrong_seq_counts_as_omitted() {
+    let history = new_history();
+    let account = history.account();
     let wrong = [(account.sessions[0].id, account.sessions[0].seq + 1)];
     assert_eq!(omitted(&account, &wrong).len(), 1);
 }
 
 #[test]
-fn a_view_older_than_what_is_kept_gets_the_set_as_a_whole_and_tombstones_for_what_has_ended() {
-    let mut past = past();
-    past.shard.unwatched();
-    let old = past.link(10);
+fn view_older_than_retention_gets_only_tombstones() {
+    let mut history = new_history();
+    history.shard.skip_checks();
+    let old = history.link(10);
     for _ in 0..CHANGES_KEPT / 2 {
-        let next = past.link(11);
-        past.unlink(next);
+        let next = history.link(11);
+        history.unlink(next);
     }
-    past.unlink(old);
-    let now = past.account().set_version;
+    history.unlink(old);
+    let now = history.account().set_version;
     let edge = now - CHANGES_KEPT;
     for version in [edge - 1, 2] {
-        let verdict = past.verdict(&past.by_digest(version));
+        let verdict = history.verdict(&history.by_digest(version));
         assert_eq!(verdict, Verdict::Behind { changes: vec![], ended: vec![], stubs: vec![] });
-        let Verdict::Behind { changes, ended, .. } = past.verdict(&past.by_list(version)) else { panic!() };
+        let Verdict::Behind { changes, ended, .. } = history.verdict(&history.by_list(version)) else { panic!() };
         let ids: Vec<_> = ended.iter().map(|t| t.session.id).collect();
         assert!(changes.is_empty() && ids.contains(&old));
     }
-    let Verdict::Behind { changes, .. } = past.verdict(&past.by_digest(edge)) else { panic!() };
+    let Verdict::Behind { changes, .. } = history.verdict(&history.by_digest(edge)) else { panic!() };
     assert_eq!(changes.len() as u64, CHANGES_KEPT);
     // The oldest retained version is still checked.
-    let wrong = Believed { set_version: edge, set: Set::Digest(Digest([9; 32])) };
-    assert!(past.differences(&wrong).digest.is_some());
+    let wrong = ClientView { set_version: edge, set: Set::Digest(Digest([9; 32])) };
+    assert!(history.differences(&wrong).digest.is_some());
     // An unknown session is reported even in a very old view.
-    let strange = Believed { set_version: 2, set: Set::Sessions(vec![(nobody(1), 2)]) };
-    assert_eq!(past.differences(&strange).unexpected[0].standing, Standing::Unknown);
+    let strange = ClientView { set_version: 2, set: Set::Sessions(vec![(unknown_session(1), 2)]) };
+    assert_eq!(history.differences(&strange).unexpected[0].state, StoredState::Unknown);
 }
 
 #[test]
-fn an_account_that_is_not_here_has_no_view() {
-    let query = Query::Reconcile(account(9), Believed { set_version: 0, set: Set::Sessions(vec![]) });
+fn unknown_account_has_no_verdict() {
+    let query = Query::Reconcile(account(9), ClientView { set_version: 0, set: Set::Sessions(vec![]) });
     assert_eq!(answer(&Shard::default().memory, &TICKET_KEYS, 0, &query).unwrap(), Answer::Reconcile(None));
 }
 
@@ -233,47 +233,47 @@ proptest! {
 
     /// The verdict is IN_SYNC or BEHIND exactly if the view equals the set at its version.
     #[test]
-    fn in_sync_or_behind_means_that_the_view_was_the_set(
-        deeds in proptest::collection::vec((any::<u8>(), 0..3u8), 0..12),
+    fn only_a_past_set_is_in_sync_or_behind(
+        ops in proptest::collection::vec((any::<u8>(), 0..3u8), 0..12),
         version in 0..14u64,
         taken in 0..14usize,
         dropped in proptest::option::of(any::<u8>()),
         renumbered in proptest::option::weighted(0.3, any::<u8>()),
     ) {
-        let mut past = past();
-        for (n, (pick, deed)) in (20..).zip(deeds) {
-            let companions = past.sets.last().unwrap().1[1..].to_vec();
+        let mut history = new_history();
+        for (n, (pick, op)) in (20..).zip(ops) {
+            let companions = history.sets.last().unwrap().1[1..].to_vec();
             match companions.get(usize::from(pick) % companions.len().max(1)) {
-                Some((victim, _)) if deed == 1 => past.replace(*victim, n),
-                Some((session, _)) if deed == 2 || companions.len() == 4 => past.unlink(*session),
-                _ => _ = past.link(n),
+                Some((victim, _)) if op == 1 => history.replace(*victim, n),
+                Some((session, _)) if op == 2 || companions.len() == 4 => history.unlink(*session),
+                _ => _ = history.link(n),
             }
         }
-        let mut held = past.sets[taken.min(past.sets.len() - 1)].1.clone();
-        if let Some(at) = dropped.filter(|_| !held.is_empty()) {
-            held.remove(usize::from(at) % held.len());
+        let mut listed = history.sets[taken.min(history.sets.len() - 1)].1.clone();
+        if let Some(at) = dropped.filter(|_| !listed.is_empty()) {
+            listed.remove(usize::from(at) % listed.len());
         }
-        if let Some(at) = renumbered.filter(|_| !held.is_empty()) {
-            let at = usize::from(at) % held.len();
-            held[at].1 += 1;
+        if let Some(at) = renumbered.filter(|_| !listed.is_empty()) {
+            let at = usize::from(at) % listed.len();
+            listed[at].1 += 1;
         }
-        let was = past.sets.get(usize::try_from(version).unwrap()).map(|(_, set)| set.clone());
-        let verdict = past.verdict(&Believed { set_version: version, set: Set::Sessions(held.clone()) });
-        prop_assert_eq!(!matches!(verdict, Verdict::Diverged(_)), was == Some(held));
+        let was = history.sets.get(usize::try_from(version).unwrap()).map(|(_, set)| set.clone());
+        let verdict = history.verdict(&ClientView { set_version: version, set: Set::Sessions(listed.clone()) });
+        prop_assert_eq!(!matches!(verdict, Verdict::Diverged(_)), was == Some(listed));
     }
 }
 
 #[test]
-fn a_session_that_ended_long_ago_is_told_as_ended_and_not_as_unknown() {
-    let (mut past, ended) = eventful();
-    past.shard.sleep(kindred_core::limits::TOMBSTONE_TTL_MS);
+fn stub_is_reported_as_ended() {
+    let (mut history, ended) = sample_history();
+    history.shard.sleep(kindred_core::limits::TOMBSTONE_TTL_MS);
     for _ in 0..4 {
-        past.shard.by_cluster(Command::Tick).unwrap();
+        history.shard.by_cluster(Command::Tick).unwrap();
     }
-    let seq = past.shard.stub(&past.id, &ended).unwrap().seq;
-    let held = Believed { set_version: past.account().set_version, set: Set::Sessions(vec![(ended, seq)]) };
-    let standing = &past.differences(&held).unexpected[0].standing;
-    assert!(matches!(standing, Standing::EndedBefore(stub) if stub.session == ended), "{standing:?}");
-    let Verdict::Behind { stubs, .. } = past.verdict(&past.by_list(3)) else { panic!() };
+    let seq = history.shard.stub(&history.id, &ended).unwrap().seq;
+    let listed = ClientView { set_version: history.account().set_version, set: Set::Sessions(vec![(ended, seq)]) };
+    let state = &history.differences(&listed).unexpected[0].state;
+    assert!(matches!(state, StoredState::EndedBefore(stub) if stub.session == ended), "{state:?}");
+    let Verdict::Behind { stubs, .. } = history.verdict(&history.by_list(3)) else { panic!() };
     assert!(!stubs.is_empty());
 }

@@ -1,7 +1,7 @@
 //! Authorization and storage of region key steps.
 
 use crate::support::Shard;
-use kindred_core::command::{Answer, Command, Outcome, Proven, Query};
+use kindred_core::command::{Answer, Command, Outcome, Principal, Query};
 use kindred_core::id::{RegionIndex, RegionKeyId};
 use kindred_core::limits::SEALED_KEY_BYTES_MAX;
 use kindred_core::model::Rejection;
@@ -9,38 +9,38 @@ use kindred_core::region_keys::{KeyStep, Purpose};
 use kindred_core::state::Key;
 
 #[test]
-fn the_cluster_makes_keys_and_operators_turn_them() {
+fn cluster_publishes_keys_and_operators_rotate_them() {
     let mut shard = Shard::default();
     let id = RegionKeyId([1; 32]);
-    let publish = KeyStep::Publish { purpose: Purpose::Ticket, region: RegionIndex(0), id, sealed: vec![2; 60] };
-    let operator = || Proven::Operator("root".into());
-    let steps = [publish.clone(), KeyStep::Turn, KeyStep::Rotate { from: id, at_once: true }, KeyStep::Retire(id)];
+    let publish = KeyStep::Publish { purpose: Purpose::Ticket, region: RegionIndex(0), id, encrypted: vec![2; 60] };
+    let operator = || Principal::Operator("root".into());
+    let steps = [publish.clone(), KeyStep::Advance, KeyStep::Rotate { from: id, at_once: true }, KeyStep::Retire(id)];
     for (step, is_operators) in steps.into_iter().zip([false, false, true, true]) {
-        let (may, may_not) = if is_operators { (operator(), Proven::Cluster) } else { (Proven::Cluster, operator()) };
+        let (allowed, denied) = if is_operators { (operator(), Principal::Cluster) } else { (Principal::Cluster, operator()) };
         let command = Command::RegionKeys(step);
         let before = shard.memory.records.get(&Key::RegionKeys).cloned();
-        assert_eq!(shard.ask(may_not, command.clone()), Err(Rejection::CallerNotAllowed));
+        assert_eq!(shard.submit(denied, command.clone()), Err(Rejection::CallerNotAllowed));
         assert_eq!(shard.memory.records.get(&Key::RegionKeys).cloned(), before);
-        assert_eq!(shard.ask(may, command), Ok(Outcome::Done));
+        assert_eq!(shard.submit(allowed, command), Ok(Outcome::Done));
     }
     let huge = KeyStep::Publish {
         purpose: Purpose::Ticket,
         region: RegionIndex(0),
         id,
-        sealed: vec![2; SEALED_KEY_BYTES_MAX + 1],
+        encrypted: vec![2; SEALED_KEY_BYTES_MAX + 1],
     };
-    let refused = shard.ask(Proven::Cluster, Command::RegionKeys(huge));
+    let refused = shard.submit(Principal::Cluster, Command::RegionKeys(huge));
     assert_eq!(refused, Err(Rejection::InvalidRequest("sealed")));
 }
 
 #[test]
-fn a_key_is_published_beside_those_that_there_are() {
+fn publish_keeps_existing_keys() {
     let mut shard = Shard::default();
     for n in [1, 2] {
         let (region, id) = (RegionIndex(n.into()), RegionKeyId([n; 32]));
         shard
-            .by_cluster(Command::RegionKeys(KeyStep::Publish { purpose: Purpose::Ticket, region, id, sealed: vec![n] }))
+            .by_cluster(Command::RegionKeys(KeyStep::Publish { purpose: Purpose::Ticket, region, id, encrypted: vec![n] }))
             .unwrap();
     }
-    assert!(matches!(shard.says(&Query::RegionKeys), Answer::RegionKeys(all) if all.keys.len() == 2));
+    assert!(matches!(shard.query(&Query::RegionKeys), Answer::RegionKeys(all) if all.keys.len() == 2));
 }

@@ -3,95 +3,95 @@
 use std::collections::BTreeSet;
 
 use crate::support::*;
-use kindred_core::command::{Command, Outcome, Proven, Reply};
+use kindred_core::command::{Command, Outcome, Principal, Reply};
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::model::{Actor, ApprovalKind, Device, EndReason, Rejection, Role, Session, TicketOutcome};
-use kindred_core::rules::{Act, Rule, TABLE, Target, Who, is_for_operators, is_open_while_locked, rule};
+use kindred_core::rules::{Action, Rule, TABLE, Target, ActorKind, is_for_operators, is_allowed_while_locked, rule};
 
 /// An account with a primary and two companions of each kind (established, pinned, quarantined), so that actor and
 /// target can differ.
-struct Family {
+struct Fixture {
     shard: Shard,
     id: AccountId,
     primary: Session,
-    old: [Session; 2],
+    established: [Session; 2],
     pinned: [Session; 2],
-    young: [Session; 2],
+    quarantined: [Session; 2],
 }
 
-fn family() -> Family {
+fn fixture() -> Fixture {
     let mut shard = Shard::default();
     let (id, primary) = shard.registered(1);
-    let ops = || Proven::Operator("ops".into());
-    shard.ask(ops(), Command::SetLimit { account: id.clone(), limit: 9 }).unwrap();
-    let old = [10, 11].map(|n| shard.linked(&id, &primary, n));
+    let ops = || Principal::Operator("ops".into());
+    shard.submit(ops(), Command::SetLimit { account: id.clone(), limit: 9 }).unwrap();
+    let established = [10, 11].map(|n| shard.linked(&id, &primary, n));
     let pinned = [12, 13].map(|n| {
         let session = shard.linked(&id, &primary, n).id;
-        match shard.ask(ops(), Command::Pin { account: id.clone(), session, pinned: true }) {
+        match shard.submit(ops(), Command::Pin { account: id.clone(), session, pinned: true }) {
             Ok(Outcome::Changed { session, .. }) => *session,
             other => panic!("{other:?}"),
         }
     });
-    shard.grow_up();
-    let young = [14, 15].map(|n| shard.linked(&id, &primary, n));
-    Family { shard, id, primary, old, pinned, young }
+    shard.pass_quarantine();
+    let quarantined = [14, 15].map(|n| shard.linked(&id, &primary, n));
+    Fixture { shard, id, primary, established, pinned, quarantined }
 }
 
-impl Family {
+impl Fixture {
     fn target(&self, target: Target) -> Option<Session> {
         match target {
             Target::Whole => None,
             Target::Primary => Some(self.primary.clone()),
-            Target::Companion => Some(self.old[0].clone()),
+            Target::Companion => Some(self.established[0].clone()),
             Target::Pinned => Some(self.pinned[0].clone()),
         }
     }
 
     /// The session that represents this actor; `None` for actors without one.
-    fn session(&self, who: Who, target: Target) -> Option<Session> {
-        match who {
-            Who::Itself => self.target(target),
-            Who::Young => Some(self.young[0].clone()),
-            Who::Companion => Some(self.old[1].clone()),
-            Who::Primary => Some(self.primary.clone()),
-            Who::Operator | Who::Key | Who::Cluster => None,
+    fn session(&self, actor_kind: ActorKind, target: Target) -> Option<Session> {
+        match actor_kind {
+            ActorKind::Itself => self.target(target),
+            ActorKind::Quarantined => Some(self.quarantined[0].clone()),
+            ActorKind::Companion => Some(self.established[1].clone()),
+            ActorKind::Primary => Some(self.primary.clone()),
+            ActorKind::Operator | ActorKind::Key | ActorKind::Cluster => None,
         }
     }
 
-    fn proven(&self, who: Who, target: Target) -> Proven {
-        match (who, self.session(who, target)) {
-            (_, Some(session)) => proven(&self.shard.account(&self.id), &session),
-            (Who::Operator, None) => Proven::Operator("ops".into()),
-            (Who::Key, None) => Proven::Key(key(99)),
-            (_, None) => Proven::Cluster,
+    fn principal(&self, actor_kind: ActorKind, target: Target) -> Principal {
+        match (actor_kind, self.session(actor_kind, target)) {
+            (_, Some(session)) => session_principal(&self.shard.account(&self.id), &session),
+            (ActorKind::Operator, None) => Principal::Operator("ops".into()),
+            (ActorKind::Key, None) => Principal::Key(key(99)),
+            (_, None) => Principal::Cluster,
         }
     }
 
     /// The command for the action; `None` for actions that are tested elsewhere.
-    fn command(&self, act: Act, target: Target, by: Option<&Session>) -> Option<Command> {
+    fn command(&self, action: Action, target: Target, by: Option<&Session>) -> Option<Command> {
         let account = self.shard.account(&self.id);
         let (id, set_version) = (self.id.clone(), account.set_version);
         let session = self.target(target).map(|s| s.id);
-        Some(match act {
-            Act::Unlink => Command::Unlink { account: id, session: session? },
-            Act::Revoke => Command::Revoke { account: id, session: session? },
-            Act::Pin => Command::Pin { account: id, session: session?, pinned: target != Target::Pinned },
-            Act::RotateDeviceKey => Command::RotateDeviceKey { account: id, session: session?, device_key: key(77) },
-            Act::SetLimit => Command::SetLimit { account: id, limit: 8 },
-            Act::Lock => Command::Lock { account: id, locked: account.locked_at_ms.is_none() },
-            Act::MoveHome => Command::MoveHome { account: id, to: ABROAD },
-            Act::Delete => Command::Delete { account: id, set_version },
-            Act::UnlinkOthers => {
+        Some(match action {
+            Action::Unlink => Command::Unlink { account: id, session: session? },
+            Action::Revoke => Command::Revoke { account: id, session: session? },
+            Action::Pin => Command::Pin { account: id, session: session?, pinned: target != Target::Pinned },
+            Action::RotateDeviceKey => Command::RotateDeviceKey { account: id, session: session?, device_key: key(77) },
+            Action::SetLimit => Command::SetLimit { account: id, limit: 8 },
+            Action::Lock => Command::Lock { account: id, locked: account.locked_at_ms.is_none() },
+            Action::MoveHome => Command::MoveHome { account: id, to: OTHER_REGION },
+            Action::Delete => Command::Delete { account: id, set_version },
+            Action::UnlinkOthers => {
                 Command::UnlinkOthers { account: id, keep: by.map_or(self.primary.id, |s| s.id), set_version }
             }
-            Act::ReplacePrimary => {
+            Action::ReplacePrimary => {
                 let (device, ends) = (Device::default(), account.sessions.iter().map(|s| s.id).collect());
                 Command::ReplacePrimary { account: id, device_key: key(77), device, keep_companions: false, ends }
             }
             // These need other fixtures: see the `import`, `region_keys`, `registry`, `activity`, `connections` and
             // `suspensions` tests.
-            Act::Install | Act::TurnKeys | Act::PlaceNodes | Act::Sweep | Act::Connect | Act::Suspend => return None,
-            Act::Link | Act::LinkReplacing | Act::Decide | Act::Begin | Act::Bookkeeping => return None,
+            Action::Install | Action::RotateKeys | Action::PlaceNodes | Action::Sweep | Action::Connect | Action::Suspend => return None,
+            Action::Link | Action::LinkReplacing | Action::Decide | Action::Begin | Action::Bookkeeping => return None,
         })
     }
 
@@ -108,13 +108,13 @@ impl Family {
     }
 }
 
-fn refusal_of(cell: Rule) -> &'static str {
+fn expected_rejection(cell: Rule) -> &'static str {
     match cell {
-        Rule::No => "CallerNotAllowed",
-        Rule::TooYoung => "QuarantinedActor",
+        Rule::Deny => "CallerNotAllowed",
+        Rule::Quarantine => "QuarantinedActor",
         Rule::IsPinned => "SessionPinned",
-        Rule::Unproved => "ProofInvalid",
-        Rule::May | Rule::Ends(_) | Rule::Spared => "",
+        Rule::NoProof => "ProofInvalid",
+        Rule::Allow | Rule::Ends(_) | Rule::Skip => "",
     }
 }
 
@@ -127,32 +127,32 @@ fn name_of(reply: &Reply) -> String {
 
 /// Actions on one session or on the whole account, which end at most their target.
 #[test]
-fn every_single_act_is_what_its_cell_says() {
-    let whole = [Act::SetLimit, Act::Lock, Act::MoveHome];
-    let single = [Act::Unlink, Act::Revoke, Act::Pin, Act::RotateDeviceKey].into_iter().chain(whole);
+fn single_target_actions_follow_the_table() {
+    let whole = [Action::SetLimit, Action::Lock, Action::MoveHome];
+    let single = [Action::Unlink, Action::Revoke, Action::Pin, Action::RotateDeviceKey].into_iter().chain(whole);
     let single: Vec<_> = single.collect();
     let mut cells = 0;
-    for (act, target, locked, who) in all(&single) {
-        let mut family = family();
-        let by = family.session(who, target);
+    for (action, target, locked, actor_kind) in combinations(&single) {
+        let mut family = fixture();
+        let by = family.session(actor_kind, target);
         // Skip impossible cells: an account is not a session, and some actions apply only to accounts.
         let is_whole = target == Target::Whole;
-        if (who == Who::Itself && is_whole) || (whole.contains(&act) && !is_whole) {
+        if (actor_kind == ActorKind::Itself && is_whole) || (whole.contains(&action) && !is_whole) {
             continue;
         }
         // The primary acting on itself uses the `Itself` column.
-        let who = if who == Who::Primary && target == Target::Primary { Who::Itself } else { who };
+        let actor_kind = if actor_kind == ActorKind::Primary && target == Target::Primary { ActorKind::Itself } else { actor_kind };
         if locked {
             family.lock();
         }
-        let Some(command) = family.command(act, target, by.as_ref()) else { continue };
-        let (proven, before) = (family.proven(who, target), family.live());
-        let reply = family.shard.ask(proven, command);
+        let Some(command) = family.command(action, target, by.as_ref()) else { continue };
+        let (principal, before) = (family.principal(actor_kind, target), family.live());
+        let reply = family.shard.submit(principal, command);
         let gone: Vec<_> = before.difference(&family.live()).copied().collect();
-        let cell = rule(act, target, who);
-        let context = format!("{who:?} {act:?} {target:?}, locked {locked}: {reply:?}");
-        let refused = match refusal_of(cell) {
-            "" if locked && !is_open_while_locked(act, who) => "AccountLocked",
+        let cell = rule(action, target, actor_kind);
+        let context = format!("{actor_kind:?} {action:?} {target:?}, locked {locked}: {reply:?}");
+        let refused = match expected_rejection(cell) {
+            "" if locked && !is_allowed_while_locked(action, actor_kind) => "AccountLocked",
             refused => refused,
         };
         assert_eq!(name_of(&reply), refused, "{context}");
@@ -173,29 +173,29 @@ fn every_single_act_is_what_its_cell_says() {
 
 /// Actions that end several sessions: whether they are allowed, which sessions end, and with what reason.
 #[test]
-fn every_act_upon_many_is_what_its_cells_say() {
-    for (act, _, locked, who) in all(&[Act::UnlinkOthers, Act::ReplacePrimary, Act::Delete]) {
-        if who == Who::Itself {
+fn multi_target_actions_follow_the_table() {
+    for (action, _, locked, actor_kind) in combinations(&[Action::UnlinkOthers, Action::ReplacePrimary, Action::Delete]) {
+        if actor_kind == ActorKind::Itself {
             continue;
         }
-        let mut family = family();
-        let by = family.session(who, Target::Whole);
+        let mut family = fixture();
+        let by = family.session(actor_kind, Target::Whole);
         if locked {
             family.lock();
         }
-        let command = family.command(act, Target::Whole, by.as_ref()).unwrap();
-        let (proven, before) = (family.proven(who, Target::Whole), family.shard.account(&family.id));
-        let reply = family.shard.ask(proven, command);
-        let context = format!("{who:?} {act:?}, locked {locked}: {reply:?}");
-        let refused = match refusal_of(rule(act, Target::Whole, who)) {
-            "" if locked && !is_open_while_locked(act, who) => "AccountLocked",
+        let command = family.command(action, Target::Whole, by.as_ref()).unwrap();
+        let (principal, before) = (family.principal(actor_kind, Target::Whole), family.shard.account(&family.id));
+        let reply = family.shard.submit(principal, command);
+        let context = format!("{actor_kind:?} {action:?}, locked {locked}: {reply:?}");
+        let refused = match expected_rejection(rule(action, Target::Whole, actor_kind)) {
+            "" if locked && !is_allowed_while_locked(action, actor_kind) => "AccountLocked",
             refused => refused,
         };
         assert_eq!(name_of(&reply), refused, "{context}");
         let live = family.live();
         for session in &before.sessions {
-            let column = if by.as_ref().is_some_and(|s| s.id == session.id) { Who::Itself } else { who };
-            let cell = rule(act, Target::of(Some(session)), column);
+            let column = if by.as_ref().is_some_and(|s| s.id == session.id) { ActorKind::Itself } else { actor_kind };
+            let cell = rule(action, Target::of(Some(session)), column);
             match cell {
                 Rule::Ends(reason) if refused.is_empty() => {
                     assert!(!live.contains(&session.id), "{context}: {cell:?}");
@@ -209,24 +209,24 @@ fn every_act_upon_many_is_what_its_cells_say() {
 
 /// For links, the actor is the approver.
 #[test]
-fn every_link_is_what_its_cell_says() {
-    for (act, target, locked, who) in all(&[Act::Link, Act::LinkReplacing]) {
-        let mut family = family();
-        let Some(approver) = family.session(who, target) else { continue };
-        let kind = match (act, family.target(target)) {
-            (Act::Link, None) => ApprovalKind::Link,
-            (Act::LinkReplacing, Some(victim)) => ApprovalKind::LinkReplacing(victim.id),
+fn links_follow_the_table() {
+    for (action, target, locked, actor_kind) in combinations(&[Action::Link, Action::LinkReplacing]) {
+        let mut family = fixture();
+        let Some(approver) = family.session(actor_kind, target) else { continue };
+        let kind = match (action, family.target(target)) {
+            (Action::Link, None) => ApprovalKind::Link,
+            (Action::LinkReplacing, Some(victim)) => ApprovalKind::LinkReplacing(victim.id),
             _ => continue,
         };
-        let who = if who == Who::Primary && target == Target::Primary { Who::Itself } else { who };
+        let actor_kind = if actor_kind == ActorKind::Primary && target == Target::Primary { ActorKind::Itself } else { actor_kind };
         if locked {
             family.lock();
         }
         let (id, before) = (family.id.clone(), family.live());
         let reply = family.shard.link(&id, &approver, 50, kind);
-        let cell = rule(act, target, who);
-        let context = format!("{who:?} {act:?} {target:?}, locked {locked}: {reply:?}");
-        let refused = match refusal_of(cell) {
+        let cell = rule(action, target, actor_kind);
+        let context = format!("{actor_kind:?} {action:?} {target:?}, locked {locked}: {reply:?}");
+        let refused = match expected_rejection(cell) {
             // Permission to link is checked first.
             _ if locked => "AccountLocked",
             refused => refused,
@@ -243,42 +243,42 @@ fn every_link_is_what_its_cell_says() {
 }
 
 #[test]
-fn the_table_is_whole() {
+fn table_is_complete() {
     let mut rows = BTreeSet::new();
-    for (act, target, cells) in TABLE {
-        assert!(rows.insert((*act, *target)), "two rows for {act:?} {target:?}");
-        for (who, cell) in Who::ALL.iter().zip(cells) {
-            assert_eq!(rule(*act, *target, *who), *cell);
+    for (action, target, cells) in TABLE {
+        assert!(rows.insert((*action, *target)), "two rows for {action:?} {target:?}");
+        for (actor_kind, cell) in ActorKind::ALL.iter().zip(cells) {
+            assert_eq!(rule(*action, *target, *actor_kind), *cell);
         }
     }
-    for act in Act::ALL {
-        assert!(rows.iter().any(|(of, _)| *of == act), "{act:?} has no row");
+    for action in Action::ALL {
+        assert!(rows.iter().any(|(of, _)| *of == action), "{action:?} has no row");
     }
 }
 
 #[test]
-fn every_reason_is_somebodys_and_the_laws_show_in_the_table() {
-    let ends = |act, target, who| match rule(act, target, who) {
+fn table_covers_all_reasons_and_upholds_invariants() {
+    let ends = |action, target, actor_kind| match rule(action, target, actor_kind) {
         Rule::Ends(reason) => Some(reason),
         _ => None,
     };
     let mut reasons = BTreeSet::new();
-    for act in Act::ALL {
+    for action in Action::ALL {
         for target in Target::ALL {
-            for who in Who::ALL {
-                let Some(reason) = ends(act, target, who) else { continue };
+            for actor_kind in ActorKind::ALL {
+                let Some(reason) = ends(action, target, actor_kind) else { continue };
                 reasons.insert(reason);
                 assert_ne!(target, Target::Whole);
                 // I20: a quarantined session ends only itself.
-                assert_ne!(who, Who::Young, "{act:?}");
+                assert_ne!(actor_kind, ActorKind::Quarantined, "{action:?}");
                 // Ending a session needs a proof or an operator.
-                assert!(!matches!(who, Who::Key | Who::Cluster), "{act:?}");
-                if target == Target::Primary && who != Who::Operator {
+                assert!(!matches!(actor_kind, ActorKind::Key | ActorKind::Cluster), "{action:?}");
+                if target == Target::Primary && actor_kind != ActorKind::Operator {
                     // Only the primary can end itself, and only by replacement or account deletion.
-                    assert!(who == Who::Itself && matches!(act, Act::ReplacePrimary | Act::Delete), "{act:?} {who:?}");
+                    assert!(actor_kind == ActorKind::Itself && matches!(action, Action::ReplacePrimary | Action::Delete), "{action:?} {actor_kind:?}");
                 }
                 if target == Target::Pinned {
-                    assert_ne!(who, Who::Companion, "{act:?}: a sibling ends a pinned session");
+                    assert_ne!(actor_kind, ActorKind::Companion, "{action:?}: a sibling ends a pinned session");
                 }
             }
         }
@@ -288,35 +288,35 @@ fn every_reason_is_somebodys_and_the_laws_show_in_the_table() {
         all.sort();
         all
     });
-    assert!(!is_for_operators(Act::Decide) && !is_for_operators(Act::Bookkeeping) && is_for_operators(Act::Lock));
+    assert!(!is_for_operators(Action::Decide) && !is_for_operators(Action::Bookkeeping) && is_for_operators(Action::Lock));
 }
 
 #[test]
-fn what_the_table_calls_a_session_follows_from_its_record() {
-    let family = family();
+fn target_is_derived_from_the_session() {
+    let family = fixture();
     assert_eq!(Target::of(Some(&family.primary)), Target::Primary);
-    assert_eq!(Target::of(Some(&family.old[0])), Target::Companion);
+    assert_eq!(Target::of(Some(&family.established[0])), Target::Companion);
     assert_eq!(Target::of(Some(&family.pinned[0])), Target::Pinned);
     assert_eq!(Target::of(None), Target::Whole);
     let pinned_primary = Session { role: Role::Primary, pinned: true, ..family.pinned[0].clone() };
     assert_eq!(Target::of(Some(&pinned_primary)), Target::Primary);
 }
 
-impl Family {
+impl Fixture {
     /// Locks the account. Later principals use the new epoch, so only the lock can reject them.
     fn lock(&mut self) {
         let lock = Command::Lock { account: self.id.clone(), locked: true };
-        self.shard.ask(Proven::Operator("ops".into()), lock).unwrap();
+        self.shard.submit(Principal::Operator("ops".into()), lock).unwrap();
         assert!(self.shard.account(&self.id).locked_at_ms.is_some());
     }
 }
 
-fn all(acts: &[Act]) -> Vec<(Act, Target, bool, Who)> {
+fn combinations(actions: &[Action]) -> Vec<(Action, Target, bool, ActorKind)> {
     let mut all = Vec::new();
-    for act in acts {
+    for action in actions {
         for target in Target::ALL {
             for locked in [false, true] {
-                all.extend(Who::ALL.into_iter().map(|who| (*act, target, locked, who)));
+                all.extend(ActorKind::ALL.into_iter().map(|actor_kind| (*action, target, locked, actor_kind)));
             }
         }
     }
@@ -324,9 +324,9 @@ fn all(acts: &[Act]) -> Vec<(Act, Target, bool, Who)> {
 }
 
 #[test]
-fn a_refusal_names_the_pinned_session() {
-    let mut family = family();
-    let (by, session) = (family.proven(Who::Companion, Target::Whole), family.pinned[0].id);
-    let reply = family.shard.ask(by, Command::Unlink { account: family.id.clone(), session });
+fn rejection_names_the_pinned_session() {
+    let mut family = fixture();
+    let (by, session) = (family.principal(ActorKind::Companion, Target::Whole), family.pinned[0].id);
+    let reply = family.shard.submit(by, Command::Unlink { account: family.id.clone(), session });
     assert_eq!(reply, Err(Rejection::SessionPinned { session }));
 }

@@ -8,7 +8,7 @@ use kindred_core::limits::SHARDS_PER_REGION_MAX;
 use kindred_core::map::ShardMap;
 use kindred_core::model::TicketOutcome;
 use kindred_core::moving::MoveStep;
-use kindred_core::recall::{Forgotten, Recall};
+use kindred_core::recall::{LostSession, Repair};
 use kindred_core::slots::Slots;
 use kindred_core::state::Key;
 use kindred_core::transfer::Stage;
@@ -17,11 +17,11 @@ use crate::support::samples::Samples;
 use crate::support::*;
 
 fn map(regions: usize, shards_per_region: u32) -> ShardMap {
-    ShardMap::fixed(&(0..regions).map(|n| format!("region-{n}")).collect::<Vec<_>>(), shards_per_region)
+    ShardMap::initial(&(0..regions).map(|n| format!("region-{n}")).collect::<Vec<_>>(), shards_per_region)
 }
 
 #[test]
-fn slots_are_told_in_as_few_ranges_as_it_takes() {
+fn slots_form_maximal_ranges() {
     let slots = Slots::range(3..70).with(&Slots::range(60..80)).with(&Slots::range(1_023..2_000));
     assert_eq!(slots.ranges(), [3..80, 1_023..1_024]);
     assert_eq!(format!("{slots:?}"), "[3..80, 1023..1024]");
@@ -30,10 +30,10 @@ fn slots_are_told_in_as_few_ranges_as_it_takes() {
 
 /// A command without a slot would be accepted even by a shard that no longer owns the data.
 #[test]
-fn whatever_is_about_one_account_or_ticket_has_its_slot() {
+fn single_account_and_ticket_operations_have_a_slot() {
     let samples = Samples::new();
-    let (ann, ticket, session) = (|| samples.account.id.clone(), ticket_id(2, 1), nobody(1));
-    let forgotten = Forgotten {
+    let (ann, ticket, session) = (|| samples.account.id.clone(), ticket_id(2, 1), unknown_session(1));
+    let lost = LostSession {
         account: ann(),
         session,
         device_key: key(1),
@@ -42,12 +42,12 @@ fn whatever_is_about_one_account_or_ticket_has_its_slot() {
         set_version: 1,
     };
     let of_account = [
-        Command::MoveHome { account: ann(), to: ABROAD },
-        Command::Move(MoveStep::Bring(Box::new(samples.luggage(Vec::new())))),
-        Command::Move(MoveStep::Enter { account: ann(), home_epoch: 2 }),
+        Command::MoveHome { account: ann(), to: OTHER_REGION },
+        Command::Move(MoveStep::Stage(Box::new(samples.payload(Vec::new())))),
+        Command::Move(MoveStep::Activate { account: ann(), home_epoch: 2 }),
         Command::Lift { account: ann(), session, request: request(1), has_ended: false },
         Command::Install { bundle: Box::new(samples.bundle()), claim: claim(1), home: REGION },
-        Command::Recall(Recall::Readmit(Box::new(forgotten))),
+        Command::Recall(Repair::Readmit(Box::new(lost))),
     ];
     for command in of_account {
         assert_eq!(command.slot(), Some(ann().slot()), "{command:?}");
@@ -61,28 +61,28 @@ fn whatever_is_about_one_account_or_ticket_has_its_slot() {
 }
 
 #[test]
-fn a_split_makes_a_shard_behind_all_first_ones_however_many_those_are() {
+fn split_id_is_above_all_initial_ids() {
     let first = map(101, 1);
-    let (last, made) = (ShardId(10_100), ShardId(10_101));
+    let (last, created) = (ShardId(10_100), ShardId(10_101));
     assert_eq!(
         first.split(last).unwrap().transfer.unwrap().to,
-        made,
+        created,
         "shards of other regions do not count against its limit"
     );
     assert!(first.shards().len() > SHARDS_PER_REGION_MAX as usize);
-    assert!(first.is_first(last) && !first.is_first(made));
+    assert!(first.is_initial(last) && !first.is_initial(created));
 }
 
 #[test]
-fn a_transfer_is_known_by_the_epoch_in_which_it_began() {
+fn migration_records_its_start_epoch() {
     let first = map(1, 2);
     for next in [first.split(ShardId(100)).unwrap(), first.merge(ShardId(101), ShardId(100)).unwrap()] {
-        assert_eq!(next.at(Stage::Moving).transfer.unwrap().since, next.epoch);
+        assert_eq!(next.with_stage(Stage::Moving).transfer.unwrap().start_epoch, next.epoch);
     }
 }
 
 #[test]
-fn shards_of_the_directory_share_the_slots_evenly() {
+fn directory_shards_split_slots_evenly() {
     let map = ShardMap { directory: (1..=4).map(ShardId).collect(), ..map(1, 1) };
     let mut seen = BTreeSet::new();
     for id in (0..40).map(account) {
@@ -93,11 +93,11 @@ fn shards_of_the_directory_share_the_slots_evenly() {
 }
 
 #[test]
-fn an_account_may_have_lived_in_the_same_slots_of_any_region_and_anywhere_once_slots_have_moved() {
+fn all_shards_overlap_after_a_reshard() {
     let first = map(2, 2);
-    assert_eq!(first.alike(ShardId(101)), [101, 201].map(ShardId));
+    assert_eq!(first.overlapping(ShardId(101)), [101, 201].map(ShardId));
     assert_eq!(first.home(ShardId(201)), Some(RegionIndex(1)));
     let later = first.merge(ShardId(201), ShardId(200)).unwrap();
-    assert_eq!(later.alike(ShardId(101)), [100, 101, 200, 201].map(ShardId));
-    assert_eq!(later.alike(ShardId(1)), []);
+    assert_eq!(later.overlapping(ShardId(101)), [100, 101, 200, 201].map(ShardId));
+    assert_eq!(later.overlapping(ShardId(1)), []);
 }

@@ -1,11 +1,11 @@
 //! The ticket state machine: a table of every command in every state, then races, retries and timers.
 
 use crate::support::*;
-use kindred_core::command::{Command, Decision, Effect, Outcome, Proven, Reply};
+use kindred_core::command::{Command, Decision, Effect, Outcome, Principal, Reply};
 use kindred_core::id::{AccountId, TicketId};
 use kindred_core::limits;
 use kindred_core::model::{Approval, ApprovalKind, Rejection, Session, TicketOutcome, TicketState};
-use kindred_core::state::{Key, Record, Timer, View as _, due};
+use kindred_core::state::{Key, Record, Timer, View as _, due_timers};
 
 /// The companion's key.
 const NEW: u8 = 100;
@@ -66,15 +66,15 @@ impl Pairing {
     fn step(&mut self, step: &str) -> Reply {
         let ticket = self.ticket;
         let (ann, bob) = (self.shard.account(&self.ann.0), self.shard.account(&self.bob.0));
-        let (by_ann, by_bob) = (proven(&ann, &self.ann.1), proven(&bob, &self.bob.1));
-        let by_device = Proven::Key(key(NEW));
+        let (by_ann, by_bob) = (session_principal(&ann, &self.ann.1), session_principal(&bob, &self.bob.1));
+        let by_device = Principal::Key(key(NEW));
         if let Some(step) = step.strip_prefix("late ") {
             self.shard.sleep(limits::QR_TICKET_TTL_MS);
             return self.step(step);
         }
-        let settle = |outcome| (Proven::Cluster, Command::Settle { ticket, outcome });
-        let other_victim = ApprovalKind::LinkReplacing(nobody(5));
-        let (proven, command) = match step {
+        let settle = |outcome| (Principal::Cluster, Command::Settle { ticket, outcome });
+        let other_victim = ApprovalKind::LinkReplacing(unknown_session(5));
+        let (principal, command) = match step {
             "open" => return self.shard.run(open(NEW, OPENED_BY)),
             "scan" => (by_ann, Command::Scan { ticket, scan: scan(&ann, &self.ann.1) }),
             "scan by another" => (by_bob, Command::Scan { ticket, scan: scan(&bob, &self.bob.1) }),
@@ -84,15 +84,15 @@ impl Pairing {
             "deny" => (by_ann, Command::Deny { ticket }),
             "deny by another" => (by_bob, Command::Deny { ticket }),
             "cancel" => (by_device, Command::Cancel { ticket }),
-            "cancel by another" => (Proven::Key(key(9)), Command::Cancel { ticket }),
-            "expire" => (Proven::Cluster, Command::Expire { tickets: vec![ticket] }),
+            "cancel by another" => (Principal::Key(key(9)), Command::Cancel { ticket }),
+            "expire" => (Principal::Cluster, Command::Expire { tickets: vec![ticket] }),
             "settle linked" => settle(self.linked()),
             "settle refused" => settle(TicketOutcome::Refused(Rejection::ApprovalInvalid)),
             "settle cancelled" => settle(TicketOutcome::Cancelled),
             "settle expired" => settle(TicketOutcome::Expired),
             _ => panic!("no step {step}"),
         };
-        self.shard.ask(proven, command)
+        self.shard.submit(principal, command)
     }
 
     fn linked(&mut self) -> TicketOutcome {
@@ -313,14 +313,14 @@ const TABLE: &[(&str, [&str; 9])] = &[
 ];
 
 #[test]
-fn every_command_in_every_state_does_what_the_table_says() {
+fn transitions_match_the_table() {
     for (step, row) in TABLE {
         for (state, expected) in STATES.iter().zip(row) {
             let mut pairing = Pairing::at(state);
             let before = pairing.shard.memory.records.get(&Key::Ticket(pairing.ticket)).cloned();
             let reply = pairing.step(step);
-            let (said, leads_to) = expected.split_once(" → ").unwrap_or((expected, state));
-            assert_eq!((answer(&reply).as_str(), pairing.state()), (said, leads_to), "{step} in {state}");
+            let (replied, leads_to) = expected.split_once(" → ").unwrap_or((expected, state));
+            assert_eq!((reply_name(&reply).as_str(), pairing.state()), (replied, leads_to), "{step} in {state}");
             let after = pairing.shard.memory.records.get(&Key::Ticket(pairing.ticket)).cloned();
             assert_eq!(before != after, expected.contains('→'), "{step} in {state} changes the ticket");
         }
@@ -329,7 +329,7 @@ fn every_command_in_every_state_does_what_the_table_says() {
 
 /// I13: every open ticket has a deadline or saga timer, every closed one a removal timer, and none has two.
 #[test]
-fn every_state_has_exactly_the_timer_that_belongs_to_it() {
+fn every_state_has_exactly_one_timer() {
     for (step, row) in TABLE {
         for (state, _) in STATES.iter().zip(row) {
             let mut pairing = Pairing::at(state);
@@ -352,62 +352,62 @@ fn every_state_has_exactly_the_timer_that_belongs_to_it() {
 }
 
 #[test]
-fn an_approval_that_does_not_cover_everything_is_refused() {
-    type Spoil = fn(&mut Approval);
-    let spoil: [(&str, Spoil); 6] = [
+fn mismatched_approval_is_rejected() {
+    type Corruption = fn(&mut Approval);
+    let corrupt: [(&str, Corruption); 6] = [
         ("account", |a| a.account = account(2)),
         ("ticket", |a| a.ticket = ticket_id(NEW, 1)),
         ("key", |a| a.device_key_hash = kindred_core::canonical::sha256(&[key(9).as_bytes()])),
-        ("approver", |a| a.approver = nobody(9)),
+        ("approver", |a| a.approver = unknown_session(9)),
         ("envelope", |a| a.envelope_hash = kindred_core::canonical::sha256(&[b"another"])),
         ("epoch", |a| a.auth_epoch += 1),
     ];
-    for (field, spoil) in spoil {
+    for (field, corrupt) in corrupt {
         let mut pairing = Pairing::at("scanned");
         let mut approval = pairing.approval();
-        spoil(&mut approval);
-        let by_ann = proven(&pairing.shard.account(&pairing.ann.0), &pairing.ann.1);
-        let reply = pairing.shard.ask(by_ann, approve(pairing.ticket, approval));
+        corrupt(&mut approval);
+        let by_ann = session_principal(&pairing.shard.account(&pairing.ann.0), &pairing.ann.1);
+        let reply = pairing.shard.submit(by_ann, approve(pairing.ticket, approval));
         let expected = if field == "epoch" { "EpochChanged" } else { "ApprovalInvalid" };
-        assert_eq!((answer(&reply).as_str(), pairing.state()), (expected, "scanned"), "{field}");
+        assert_eq!((reply_name(&reply).as_str(), pairing.state()), (expected, "scanned"), "{field}");
     }
 }
 
 #[test]
-fn an_approval_ends_with_its_lifetime_counted_from_the_scan() {
+fn approval_lifetime_starts_at_the_scan() {
     let mut pairing = Pairing::at("scanned");
     let approval = Approval { lifetime_ms: 30_000, ..pairing.approval() };
-    let by_ann = proven(&pairing.shard.account(&pairing.ann.0), &pairing.ann.1);
+    let by_ann = session_principal(&pairing.shard.account(&pairing.ann.0), &pairing.ann.1);
     let mut late = pairing.shard.clone();
     pairing.shard.sleep(30_000);
-    let reply = pairing.shard.ask(by_ann.clone(), approve(pairing.ticket, approval.clone()));
-    assert_eq!(answer(&reply), "approved");
+    let reply = pairing.shard.submit(by_ann.clone(), approve(pairing.ticket, approval.clone()));
+    assert_eq!(reply_name(&reply), "approved");
     late.sleep(30_001);
-    assert_eq!(answer(&late.ask(by_ann, approve(pairing.ticket, approval))), "TicketExpired");
+    assert_eq!(reply_name(&late.submit(by_ann, approve(pairing.ticket, approval))), "TicketExpired");
 }
 
 #[test]
-fn an_envelope_over_its_bound_is_refused() {
+fn oversized_envelope_is_rejected() {
     let mut pairing = Pairing::at("scanned");
-    let by_ann = proven(&pairing.shard.account(&pairing.ann.0), &pairing.ann.1);
+    let by_ann = session_principal(&pairing.shard.account(&pairing.ann.0), &pairing.ann.1);
     let envelope = vec![0; limits::ENVELOPE_BYTES_MAX + 1];
     let command = Command::Approve { ticket: pairing.ticket, approval: pairing.approval(), envelope, number: None };
-    assert_eq!(pairing.shard.ask(by_ann, command), Err(Rejection::InvalidRequest("envelope")));
+    assert_eq!(pairing.shard.submit(by_ann, command), Err(Rejection::InvalidRequest("envelope")));
 }
 
 #[test]
-fn a_ticket_is_opened_only_under_the_id_that_its_key_and_request_make() {
+fn ticket_id_must_match_key_and_request() {
     let mut shard = Shard::default();
     let mut wrong = open(NEW, OPENED_BY);
     wrong.request = request(OPENED_BY + 1);
     assert_eq!(shard.run(wrong), Err(Rejection::InvalidRequest("ticket")));
     let mut stranger = open(NEW, OPENED_BY);
-    stranger.proven = Proven::Key(key(9));
+    stranger.principal = Principal::Key(key(9));
     assert_eq!(shard.run(stranger), Err(Rejection::ProofInvalid));
 }
 
 #[test]
-fn cancel_and_link_never_both_win_whichever_comes_first() {
+fn cancel_and_link_race_has_one_winner() {
     for cancel_first in [true, false] {
         for one_entry in [true, false] {
             let mut pairing = Pairing::at("approved");
@@ -416,17 +416,17 @@ fn cancel_and_link_never_both_win_whichever_comes_first() {
             let decide = Command::DecideTicket { account: account.clone(), ticket: pairing.ticket, decision };
             let link = link(pairing.ticket, NEW, pairing.approval());
             let mut commands =
-                vec![envelope(request(1), Proven::Cluster, link), envelope(request(2), Proven::Cluster, decide)];
+                vec![envelope(request(1), Principal::Cluster, link), envelope(request(2), Principal::Cluster, decide)];
             if cancel_first {
                 commands.reverse();
             }
             let entries = if one_entry { vec![commands] } else { commands.into_iter().map(|c| vec![c]).collect() };
-            let mut said = Vec::new();
+            let mut replied = Vec::new();
             for entry in entries {
-                said.extend(pairing.shard.entry(0, entry).into_iter().map(|(reply, _)| reply));
+                replied.extend(pairing.shard.entry(0, entry).into_iter().map(|(reply, _)| reply));
             }
-            assert_eq!(said[0], said[1], "both get the same outcome");
-            let cancelled = said[0] == Ok(Outcome::Decided(TicketOutcome::Cancelled));
+            assert_eq!(replied[0], replied[1], "both get the same outcome");
+            let cancelled = replied[0] == Ok(Outcome::Decided(TicketOutcome::Cancelled));
             assert_eq!(cancelled, cancel_first);
             let live = pairing.shard.account(&account).sessions.len();
             assert_eq!(live, if cancel_first { 1 } else { 2 });
@@ -444,16 +444,16 @@ fn cancel_and_link_never_both_win_whichever_comes_first() {
 }
 
 #[test]
-fn a_repeated_request_is_answered_with_the_ticket_as_it_is_now() {
+fn retry_returns_the_current_ticket() {
     let mut pairing = Pairing::at("scanned");
-    let by_ann = proven(&pairing.shard.account(&pairing.ann.0), &pairing.ann.1);
+    let by_ann = session_principal(&pairing.shard.account(&pairing.ann.0), &pairing.ann.1);
     let approve = envelope(request(1), by_ann, approve(pairing.ticket, pairing.approval()));
     let (first, decided_at) = pairing.shard.entry(0, vec![approve.clone()]).remove(0);
-    assert_eq!(answer(&first), "approved");
+    assert_eq!(reply_name(&first), "approved");
     let outcome = pairing.linked();
     pairing.shard.by_cluster(Command::Settle { ticket: pairing.ticket, outcome }).unwrap();
     let (again, index) = pairing.shard.entry(0, vec![approve.clone()]).remove(0);
-    assert_eq!((answer(&again).as_str(), index), ("linked", decided_at), "a retry returns the original log index");
+    assert_eq!((reply_name(&again).as_str(), index), ("linked", decided_at), "a retry returns the original log index");
 
     let mut refused = Pairing::at("scanned");
     refused.shard.run(approve.clone()).unwrap();
@@ -462,20 +462,20 @@ fn a_repeated_request_is_answered_with_the_ticket_as_it_is_now() {
 }
 
 #[test]
-fn a_second_scan_by_the_same_account_renews_what_the_approval_is_checked_against() {
+fn rescan_refreshes_the_epoch() {
     let mut pairing = Pairing::at("scanned");
     let account = pairing.shard.account(&pairing.ann.0);
-    let by_ann = proven(&account, &pairing.ann.1);
+    let by_ann = session_principal(&account, &pairing.ann.1);
     let others =
         Command::UnlinkOthers { account: account.id.clone(), keep: pairing.ann.1.id, set_version: account.set_version };
-    pairing.shard.ask(by_ann, others).unwrap();
-    assert_eq!(answer(&pairing.step("approve")), "EpochChanged");
+    pairing.shard.submit(by_ann, others).unwrap();
+    assert_eq!(reply_name(&pairing.step("approve")), "EpochChanged");
     pairing.step("scan").unwrap();
-    assert_eq!(answer(&pairing.step("approve")), "approved");
+    assert_eq!(reply_name(&pairing.step("approve")), "approved");
 }
 
 #[test]
-fn a_settled_ticket_goes_a_day_later_and_its_decision_stays() {
+fn outcome_outlives_the_settled_ticket() {
     let mut pairing = Pairing::at("approved");
     let outcome = pairing.linked();
     let settle = Command::Settle { ticket: pairing.ticket, outcome: outcome.clone() };
@@ -497,23 +497,23 @@ fn a_settled_ticket_goes_a_day_later_and_its_decision_stays() {
 }
 
 #[test]
-fn what_one_entry_lets_go_at_one_moment_goes_by_one_timer_and_not_before() {
+fn removals_of_one_entry_share_a_timer() {
     let mut shard = Shard::default();
     let opened: Vec<_> = (1..=40).map(|n| open(n, OPENED_BY)).collect();
     let tickets: Vec<_> = (1..=40).map(|n| ticket_id(n, OPENED_BY)).collect();
     shard.entry(0, opened);
-    let kept = |shard: &Shard| shard.count(|key| matches!(key, Key::TicketReply(..)));
+    let stored = |shard: &Shard| shard.count(|key| matches!(key, Key::TicketReply(..)));
     let removals = |shard: &Shard| shard.count(|key| matches!(key, Key::Timer(_, timer) if timer.is_removal()));
-    assert_eq!((kept(&shard), removals(&shard)), (40, 1));
+    assert_eq!((stored(&shard), removals(&shard)), (40, 1));
     shard.sleep(limits::QR_TICKET_TTL_MS);
     shard.by_cluster(Command::Expire { tickets: tickets.clone() }).unwrap();
     assert_eq!(removals(&shard), 2);
     shard.sleep(limits::RESULT_TTL_MS - limits::QR_TICKET_TTL_MS - 1);
     shard.by_cluster(Command::Tick).unwrap();
-    assert_eq!(kept(&shard), 40);
+    assert_eq!(stored(&shard), 40);
     shard.sleep(1);
     shard.by_cluster(Command::Tick).unwrap();
-    assert_eq!((kept(&shard), removals(&shard)), (0, 1), "the stored replies have expired");
+    assert_eq!((stored(&shard), removals(&shard)), (0, 1), "the stored replies have expired");
     assert_eq!(shard.count(|key| matches!(key, Key::Ticket(_))), 40, "the tickets have not expired");
     shard.sleep(limits::TICKET_KEPT_MS);
     shard.by_cluster(Command::Tick).unwrap();
@@ -521,7 +521,7 @@ fn what_one_entry_lets_go_at_one_moment_goes_by_one_timer_and_not_before() {
 }
 
 #[test]
-fn a_removal_does_not_starve_behind_sagas_that_cannot_end() {
+fn stuck_sagas_do_not_starve_removals() {
     let mut pairing = Pairing::at("denied");
     let stuck = limits::TICK_REMOVALS_MAX + limits::TIMERS_SEEN_MAX + 1;
     for n in 0..u64::try_from(stuck).unwrap() {
@@ -536,7 +536,7 @@ fn a_removal_does_not_starve_behind_sagas_that_cannot_end() {
 }
 
 #[test]
-fn what_a_busy_hour_left_behind_goes_at_once_and_hides_no_deadline() {
+fn removal_backlog_clears_in_one_round() {
     let mut pairing = Pairing::at("open");
     // More expired replies than one timer scan covers.
     let busy = AccountId::new(b"busy").unwrap();
@@ -546,7 +546,7 @@ fn what_a_busy_hour_left_behind_goes_at_once_and_hides_no_deadline() {
     }
     pairing.shard.sleep(limits::QR_TICKET_TTL_MS);
     let find = |shard: &Shard, wanted: fn(&Timer) -> bool| {
-        due(&shard.memory, shard.now(), 1, |_, timer| wanted(timer)).unwrap().len()
+        due_timers(&shard.memory, shard.now(), 1, |_, timer| wanted(timer)).unwrap().len()
     };
     let is_deadline = |timer: &Timer| matches!(timer, Timer::TicketDeadline(_));
     assert_eq!(find(&pairing.shard, is_deadline), 0, "hidden");
@@ -560,7 +560,7 @@ fn what_a_busy_hour_left_behind_goes_at_once_and_hides_no_deadline() {
 }
 
 #[test]
-fn a_look_at_the_timers_passes_over_the_unwanted_ones_in_order() {
+fn timer_scan_filters_in_order() {
     let mut shard = Shard::default();
     for n in 0..1_000u64 {
         let timer = if n % 100 == 99 { Timer::TicketDeadline } else { Timer::Saga };
@@ -568,7 +568,7 @@ fn a_look_at_the_timers_passes_over_the_unwanted_ones_in_order() {
     }
     let deadlines = |_: u64, timer: &Timer| matches!(timer, Timer::TicketDeadline(_));
     let dues = |until_ms, limit| -> Vec<u64> {
-        due(&shard.memory, until_ms, limit, deadlines).unwrap().into_iter().map(|(due_ms, _)| due_ms).collect()
+        due_timers(&shard.memory, until_ms, limit, deadlines).unwrap().into_iter().map(|(due_ms, _)| due_ms).collect()
     };
     assert_eq!(dues(u64::MAX, 3), [99, 199, 299]);
     assert_eq!(dues(250, 3), [99, 199]);
@@ -580,7 +580,7 @@ fn two_ticks_in_one_entry_do_not_remove_what_was_written_between_them() {
     let mut pairing = Pairing::at("open");
     pairing.step("late expire").unwrap();
     pairing.shard.sleep(limits::RESULT_TTL_MS);
-    let tick = || envelope(request(0), Proven::Cluster, Command::Tick);
+    let tick = || envelope(request(0), Principal::Cluster, Command::Tick);
     pairing.shard.entry(0, vec![tick(), open(NEW, OPENED_BY), tick()]);
     assert_eq!(pairing.state(), "open", "the reopened ticket survives");
     let reply = Key::TicketReply(pairing.ticket, request(OPENED_BY));
@@ -588,7 +588,7 @@ fn two_ticks_in_one_entry_do_not_remove_what_was_written_between_them() {
 }
 
 #[test]
-fn one_expire_names_no_more_than_its_bound() {
+fn expire_is_bounded() {
     let mut shard = Shard::default();
     let count = u64::try_from(limits::EXPIRE_TICKETS_MAX + 1).unwrap();
     let tickets: Vec<_> = (0..count).map(|n| ticket_id(NEW, n)).collect();

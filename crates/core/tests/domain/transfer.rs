@@ -1,97 +1,97 @@
 //! Slot migration: each slot has at most one owner and no record is lost, even if steps are delayed or repeated.
 
-use kindred_core::command::{Answer, Brief, Command, Effect, Outcome, Proven, Query, Reply};
+use kindred_core::command::{Answer, SessionStatusSummary, Command, Effect, Outcome, Principal, Query, Reply};
 use kindred_core::id::{AccountId, RegionIndex, ShardId, Slot};
 use kindred_core::limits::{QR_TICKET_TTL_MS, SHARDS_PER_REGION_MAX};
-use kindred_core::map::{ShardMap, Unchanged};
+use kindred_core::map::{ShardMap, ReshardError};
 use kindred_core::model::{Rejection, Session, TicketState};
 use kindred_core::slots::Slots;
 use kindred_core::state::{Key, Record, Timer, View as _};
-use kindred_core::transfer::{Parcel, Stage, TransferStep};
+use kindred_core::transfer::{SlotBatch, Stage, SlotMigrationStep};
 
-use crate::support::{HOUR_MS, REGION, Shard, ended, envelope, open, proven, request, ticket_id};
+use crate::support::{HOUR_MS, REGION, Shard, ended, envelope, open, session_principal, request, ticket_id};
 
-const GIVER: ShardId = ShardId(100);
-const TAKER: ShardId = ShardId(10_000);
+const SOURCE: ShardId = ShardId(100);
+const DESTINATION: ShardId = ShardId(10_000);
 const DONE: Reply = Ok(Outcome::Done);
-const WRONG: Reply = Err(Rejection::WrongShard);
+const WRONG_SHARD: Reply = Err(Rejection::WrongShard);
 
-fn first() -> ShardMap {
-    ShardMap::fixed(&["north".to_owned(), "east".to_owned()], 1)
+fn initial_map() -> ShardMap {
+    ShardMap::initial(&["north".to_owned(), "east".to_owned()], 1)
 }
 
-fn all() -> Slots {
+fn all_slots() -> Slots {
     Slots::range(0..Slot::COUNT)
 }
 
-fn does(shard: &mut Shard, step: TransferStep) -> Reply {
+fn run_step(shard: &mut Shard, step: SlotMigrationStep) -> Reply {
     shard.by_cluster(Command::Transfer(step))
 }
 
 /// A migration of all slots to a new shard, from an hour-old shard that has ann, her primary and her laptop.
 struct World {
-    giver: Shard,
-    taker: Shard,
+    source: Shard,
+    destination: Shard,
     epoch: u64,
     ann: AccountId,
-    phone: Session,
+    primary: Session,
     laptop: Session,
 }
 
 impl World {
     fn new() -> Self {
-        let (mut giver, mut taker) = (Shard::default(), Shard::default());
-        let (ann, phone) = giver.registered(1);
-        let laptop = giver.linked(&ann, &phone, 2);
-        giver.sleep(HOUR_MS);
-        let map = Box::new(first().wanting(GIVER, all()).at(Stage::Moving));
-        for (shard, id) in [(&mut giver, GIVER), (&mut taker, TAKER)] {
+        let (mut source, mut destination) = (Shard::default(), Shard::default());
+        let (ann, primary) = source.registered(1);
+        let laptop = source.linked(&ann, &primary, 2);
+        source.sleep(HOUR_MS);
+        let map = Box::new(initial_map().with_new_shard(SOURCE, all_slots()).with_stage(Stage::Moving));
+        for (shard, id) in [(&mut source, SOURCE), (&mut destination, DESTINATION)] {
             // The invariant checker assumes that accounts never leave a shard.
-            shard.unwatched();
-            assert_eq!(does(shard, TransferStep::Learn { shard: id, map: map.clone() }), DONE);
+            shard.skip_checks();
+            assert_eq!(run_step(shard, SlotMigrationStep::Learn { shard: id, map: map.clone() }), DONE);
         }
-        Self { giver, taker, epoch: map.epoch, ann, phone, laptop }
+        Self { source, destination, epoch: map.epoch, ann, primary, laptop }
     }
 
     /// Freezes and copies all slots. Returns the Stage step.
-    fn copy(&mut self) -> TransferStep {
-        assert_eq!(does(&mut self.giver, TransferStep::Freeze { epoch: self.epoch, slots: all() }), DONE);
-        let records = self.giver.memory.records.clone().into_iter().filter(|(key, _)| key.slot().is_some()).collect();
-        let (time_ms, idle_ms) = (self.giver.now(), self.giver.clock().idle_ms);
-        let bring = TransferStep::Bring(Box::new(Parcel { epoch: self.epoch, time_ms, idle_ms, records }));
-        assert_eq!(does(&mut self.taker, bring.clone()), DONE);
-        bring
+    fn copy(&mut self) -> SlotMigrationStep {
+        assert_eq!(run_step(&mut self.source, SlotMigrationStep::Freeze { epoch: self.epoch, slots: all_slots() }), DONE);
+        let records = self.source.memory.records.clone().into_iter().filter(|(key, _)| key.slot().is_some()).collect();
+        let (time_ms, idle_ms) = (self.source.now(), self.source.clock().idle_ms);
+        let stage_step = SlotMigrationStep::Stage(Box::new(SlotBatch { epoch: self.epoch, time_ms, idle_ms, records }));
+        assert_eq!(run_step(&mut self.destination, stage_step.clone()), DONE);
+        stage_step
     }
 
     fn fence(&mut self) {
-        assert_eq!(does(&mut self.giver, TransferStep::Fence { epoch: self.epoch }), DONE);
+        assert_eq!(run_step(&mut self.source, SlotMigrationStep::Fence { epoch: self.epoch }), DONE);
     }
 
-    fn tell(&mut self) {
-        let map = Box::new(ShardMap::of(&self.giver.memory).unwrap().unwrap());
-        assert_eq!(does(&mut self.taker, TransferStep::Learn { shard: TAKER, map }), DONE);
+    fn send_map(&mut self) {
+        let map = Box::new(ShardMap::of(&self.source.memory).unwrap().unwrap());
+        assert_eq!(run_step(&mut self.destination, SlotMigrationStep::Learn { shard: DESTINATION, map }), DONE);
     }
 
-    fn moves(&mut self) -> TransferStep {
-        let bring = self.copy();
+    fn migrate(&mut self) -> SlotMigrationStep {
+        let stage_step = self.copy();
         self.fence();
-        self.tell();
-        bring
+        self.send_map();
+        stage_step
     }
 
     /// Always uses the same request id.
     fn unlink(&mut self, at: ShardId) -> Reply {
-        let by = proven(&self.giver.account(&self.ann), &self.phone);
+        let by = session_principal(&self.source.account(&self.ann), &self.primary);
         let command = Command::Unlink { account: self.ann.clone(), session: self.laptop.id };
-        if at == GIVER { &mut self.giver } else { &mut self.taker }.run(envelope(request(7), by, command))
+        if at == SOURCE { &mut self.source } else { &mut self.destination }.run(envelope(request(7), by, command))
     }
 
     /// Whether the source and the destination serve ann. A shard that does not must answer WrongShard.
-    fn answer_for_ann(&self) -> [bool; 2] {
-        [&self.giver, &self.taker].map(|shard| {
-            let many = shard.says(&Query::Sessions(vec![(self.ann.clone(), self.phone.id)]));
-            let is_unknown = many == Answer::Sessions(vec![(Brief::Unknown, None)]);
-            match shard.says(&Query::Account(self.ann.clone())) {
+    fn serves_ann(&self) -> [bool; 2] {
+        [&self.source, &self.destination].map(|shard| {
+            let many = shard.query(&Query::Sessions(vec![(self.ann.clone(), self.primary.id)]));
+            let is_unknown = many == Answer::Sessions(vec![(SessionStatusSummary::Unknown, None)]);
+            match shard.query(&Query::Account(self.ann.clone())) {
                 Answer::Account(Some(_)) if !is_unknown => true,
                 Answer::WrongShard if is_unknown => false,
                 other => panic!("{other:?}, {many:?}"),
@@ -99,140 +99,140 @@ impl World {
         })
     }
 
-    fn effects_of_taker(&self) -> Vec<Effect> {
-        self.taker.memory.outbox(0, 10).unwrap().into_iter().map(|item| item.effect).collect()
+    fn destination_effects(&self) -> Vec<Effect> {
+        self.destination.memory.outbox(0, 10).unwrap().into_iter().map(|item| item.effect).collect()
     }
 }
 
 #[test]
-fn reads_go_on_until_the_fence_and_changes_wait_for_the_taker() {
+fn source_reads_until_fence_and_writes_wait() {
     let mut world = World::new();
     world.copy();
-    assert_eq!(world.answer_for_ann(), [true, false]);
-    assert_eq!([world.unlink(GIVER), world.unlink(TAKER)], [WRONG, WRONG]);
+    assert_eq!(world.serves_ann(), [true, false]);
+    assert_eq!([world.unlink(SOURCE), world.unlink(DESTINATION)], [WRONG_SHARD, WRONG_SHARD]);
     world.fence();
-    assert_eq!(world.answer_for_ann(), [false, false]);
-    world.tell();
-    assert_eq!(world.answer_for_ann(), [false, true]);
-    assert_eq!(world.unlink(GIVER), WRONG);
-    assert_eq!(ended(&world.unlink(TAKER)).session.id, world.laptop.id, "WrongShard replies must not be stored");
+    assert_eq!(world.serves_ann(), [false, false]);
+    world.send_map();
+    assert_eq!(world.serves_ann(), [false, true]);
+    assert_eq!(world.unlink(SOURCE), WRONG_SHARD);
+    assert_eq!(ended(&world.unlink(DESTINATION)).session.id, world.laptop.id, "WrongShard replies must not be stored");
 }
 
 #[test]
-fn tombstones_and_answers_come_along_as_old_as_they_were() {
+fn tombstones_and_replies_migrate_with_their_age() {
     let mut world = World::new();
-    let told = world.unlink(GIVER);
-    world.giver.sleep(HOUR_MS);
-    world.moves();
-    assert_eq!(world.unlink(TAKER), told);
-    let kept = world.taker.memory.get(&Key::AccountReply(world.ann.clone(), request(7))).unwrap();
-    assert!(matches!(kept, Some(Record::Reply(kept)) if kept.shard == Some(GIVER)), "the log index refers to the source shard");
-    assert_eq!(world.taker.tombstone(&world.ann, &world.laptop.id).unwrap().at_ms + HOUR_MS, world.taker.now());
+    let reply = world.unlink(SOURCE);
+    world.source.sleep(HOUR_MS);
+    world.migrate();
+    assert_eq!(world.unlink(DESTINATION), reply);
+    let stored = world.destination.memory.get(&Key::AccountReply(world.ann.clone(), request(7))).unwrap();
+    assert!(matches!(stored, Some(Record::Reply(stored)) if stored.shard == Some(SOURCE)), "the log index refers to the source shard");
+    assert_eq!(world.destination.tombstone(&world.ann, &world.laptop.id).unwrap().at_ms + HOUR_MS, world.destination.now());
 }
 
 #[test]
-fn steps_that_come_late_change_nothing() {
+fn late_steps_change_nothing() {
     let mut world = World::new();
-    let (bring, epoch) = (world.moves(), world.epoch);
-    world.unlink(TAKER).unwrap();
+    let (stage_step, epoch) = (world.migrate(), world.epoch);
+    world.unlink(DESTINATION).unwrap();
     let keys = vec![Key::Account(world.ann.clone())];
     let late = [
-        bring,
-        TransferStep::Freeze { epoch, slots: all() },
-        TransferStep::Fence { epoch },
-        TransferStep::Finish { epoch },
+        stage_step,
+        SlotMigrationStep::Freeze { epoch, slots: all_slots() },
+        SlotMigrationStep::Fence { epoch },
+        SlotMigrationStep::Finish { epoch },
     ];
-    for shard in [&mut world.giver, &mut world.taker] {
+    for shard in [&mut world.source, &mut world.destination] {
         let before = shard.memory.records.clone();
-        late.iter().for_each(|step| assert_eq!(does(shard, step.clone()), WRONG));
-        assert_eq!(does(shard, TransferStep::Clear { epoch, keys: keys.clone() }), WRONG);
-        assert_eq!(does(shard, TransferStep::Learn { shard: GIVER, map: Box::new(first()) }), DONE);
+        late.iter().for_each(|step| assert_eq!(run_step(shard, step.clone()), WRONG_SHARD));
+        assert_eq!(run_step(shard, SlotMigrationStep::Clear { epoch, keys: keys.clone() }), WRONG_SHARD);
+        assert_eq!(run_step(shard, SlotMigrationStep::Learn { shard: SOURCE, map: Box::new(initial_map()) }), DONE);
         assert_eq!(shard.memory.records, before);
     }
-    does(&mut world.taker, TransferStep::Clear { epoch: epoch + 1, keys }).unwrap();
-    assert_eq!(world.answer_for_ann(), [false, true], "Clear must not delete owned records");
+    run_step(&mut world.destination, SlotMigrationStep::Clear { epoch: epoch + 1, keys }).unwrap();
+    assert_eq!(world.serves_ann(), [false, true], "Clear must not delete owned records");
 }
 
 #[test]
-fn a_ticket_has_one_deadline_however_often_it_is_brought_and_ends_at_its_owner() {
+fn migrated_ticket_has_one_deadline_and_expires_at_its_owner() {
     let mut world = World::new();
-    world.giver.run(open(3, 9)).unwrap();
-    let (id, bring) = (ticket_id(3, 9), world.copy());
-    world.taker.sleep(1_000);
-    does(&mut world.taker, bring).unwrap();
+    world.source.run(open(3, 9)).unwrap();
+    let (id, stage_step) = (ticket_id(3, 9), world.copy());
+    world.destination.sleep(1_000);
+    run_step(&mut world.destination, stage_step).unwrap();
     world.fence();
-    world.tell();
+    world.send_map();
     let deadlines = |shard: &Shard| shard.count(|key| matches!(key, Key::Timer(_, Timer::TicketDeadline(_))));
-    for (shard, state) in [(&mut world.giver, TicketState::Open), (&mut world.taker, TicketState::Expired)] {
+    for (shard, state) in [(&mut world.source, TicketState::Open), (&mut world.destination, TicketState::Expired)] {
         assert_eq!(deadlines(shard), 1);
         shard.sleep(QR_TICKET_TTL_MS);
         shard.by_cluster(Command::Expire { tickets: vec![id] }).unwrap();
         assert_eq!(shard.ticket(&id).state, state);
     }
-    let (epoch, keys) = (world.epoch + 1, world.giver.memory.records.keys().cloned().collect());
-    does(&mut world.giver, TransferStep::Clear { epoch, keys }).unwrap();
-    assert_eq!((deadlines(&world.giver), world.giver.count(|key| key.slot().is_some())), (0, 0));
-    assert_eq!(does(&mut world.giver, TransferStep::Finish { epoch }), DONE);
+    let (epoch, keys) = (world.epoch + 1, world.source.memory.records.keys().cloned().collect());
+    run_step(&mut world.source, SlotMigrationStep::Clear { epoch, keys }).unwrap();
+    assert_eq!((deadlines(&world.source), world.source.count(|key| key.slot().is_some())), (0, 0));
+    assert_eq!(run_step(&mut world.source, SlotMigrationStep::Finish { epoch }), DONE);
 }
 
 #[test]
-fn the_status_list_that_older_tokens_name_hears_of_an_end_at_the_taker() {
+fn source_status_list_is_updated() {
     let mut world = World::new();
-    world.moves();
-    world.unlink(TAKER).unwrap();
-    let (account, places) = (world.ann.clone(), vec![world.laptop.status_index]);
-    assert_eq!(world.effects_of_taker(), [Effect::EndPlaces { account, home: REGION, shard: Some(GIVER), places }]);
+    world.migrate();
+    world.unlink(DESTINATION).unwrap();
+    let (account, indexes) = (world.ann.clone(), vec![world.laptop.status_index]);
+    assert_eq!(world.destination_effects(), [Effect::RevokeStatusIndexes { account, home: REGION, shard: Some(SOURCE), status_indexes: indexes }]);
 }
 
 #[test]
-fn an_account_that_was_leaving_for_another_home_is_seen_off_by_the_taker() {
+fn destination_resumes_account_migration() {
     let mut world = World::new();
     let account = world.ann.clone();
     world
-        .giver
-        .ask(Proven::Operator("ops".into()), Command::MoveHome { account: account.clone(), to: RegionIndex(1) })
+        .source
+        .submit(Principal::Operator("ops".into()), Command::MoveHome { account: account.clone(), to: RegionIndex(1) })
         .unwrap();
-    world.moves();
-    let home_epoch = world.taker.account(&account).moves.leaving.unwrap().home_epoch;
-    assert_eq!(world.effects_of_taker(), [Effect::MoveHome { account, home_epoch }]);
+    world.migrate();
+    let home_epoch = world.destination.account(&account).migration.outbound.unwrap().home_epoch;
+    assert_eq!(world.destination_effects(), [Effect::MoveHome { account, home_epoch }]);
 }
 
 #[test]
-fn the_directory_decides_one_map_for_each_epoch_and_none_while_slots_move() {
+fn directory_commits_one_map_per_epoch() {
     let mut directory = Shard::default();
-    let mut decides = |map: &ShardMap| does(&mut directory, TransferStep::Decide(Box::new(map.clone())));
-    let (split, rival) = (first().split(GIVER).unwrap(), first().split(ShardId(200)).unwrap());
-    let moving = split.at(Stage::Moving);
-    assert_eq!([&moving, &split, &split, &rival, &moving].map(&mut decides), [WRONG, DONE, DONE, WRONG, DONE]);
-    assert_eq!(decides(&moving.wanting(GIVER, all())), WRONG);
+    let mut decide = |map: &ShardMap| run_step(&mut directory, SlotMigrationStep::Decide(Box::new(map.clone())));
+    let (split, rival) = (initial_map().split(SOURCE).unwrap(), initial_map().split(ShardId(200)).unwrap());
+    let moving = split.with_stage(Stage::Moving);
+    assert_eq!([&moving, &split, &split, &rival, &moving].map(&mut decide), [WRONG_SHARD, DONE, DONE, WRONG_SHARD, DONE]);
+    assert_eq!(decide(&moving.with_new_shard(SOURCE, all_slots())), WRONG_SHARD);
 }
 
 #[test]
-fn a_new_shard_serves_once_it_is_founded_and_no_id_is_used_twice() {
-    let split = first().split(GIVER).unwrap();
-    assert_eq!(split.to_go(), Slots::range(512..1_024));
-    assert_eq!((split.shards().len(), split.hosted().last()), (3, Some(&(TAKER, Some(REGION)))));
-    assert_eq!(split.at(Stage::Moving).shards(), split.hosted());
-    assert_eq!([GIVER, ShardId(200), TAKER].map(|shard| split.is_first(shard)), [true, true, false]);
-    let again = split.merge(TAKER, GIVER).unwrap().split(GIVER).unwrap();
+fn new_shard_serves_after_bootstrap_with_a_fresh_id() {
+    let split = initial_map().split(SOURCE).unwrap();
+    assert_eq!(split.remaining_slots(), Slots::range(512..1_024));
+    assert_eq!((split.shards().len(), split.hosted().last()), (3, Some(&(DESTINATION, Some(REGION)))));
+    assert_eq!(split.with_stage(Stage::Moving).shards(), split.hosted());
+    assert_eq!([SOURCE, ShardId(200), DESTINATION].map(|shard| split.is_initial(shard)), [true, true, false]);
+    let again = split.merge(DESTINATION, SOURCE).unwrap().split(SOURCE).unwrap();
     assert_eq!(again.transfer.unwrap().to, ShardId(10_001));
 }
 
 #[test]
-fn what_cannot_be_split_merged_or_removed_is_told_why() {
-    let mut map = ShardMap::fixed(&["north".to_owned(), "east".to_owned()], SHARDS_PER_REGION_MAX);
+fn invalid_reshard_reports_its_reason() {
+    let mut map = ShardMap::initial(&["north".to_owned(), "east".to_owned()], SHARDS_PER_REGION_MAX);
     let (second, third) = (ShardId(101), ShardId(102));
-    assert_eq!(map.split(GIVER), Err(Unchanged::TooMany));
-    assert_eq!(map.split(ShardId(1)), Err(Unchanged::Empty(ShardId(1))));
-    assert_eq!(map.merge(GIVER, second), Err(Unchanged::First));
+    assert_eq!(map.split(SOURCE), Err(ReshardError::TooMany));
+    assert_eq!(map.split(ShardId(1)), Err(ReshardError::Empty(ShardId(1))));
+    assert_eq!(map.merge(SOURCE, second), Err(ReshardError::FirstShard));
     assert_eq!(
         [map.merge(second, second), map.merge(second, ShardId(200))],
-        [Err(Unchanged::Apart), Err(Unchanged::Apart)]
+        [Err(ReshardError::InvalidTarget), Err(ReshardError::InvalidTarget)]
     );
-    assert_eq!(map.merge(second, GIVER).unwrap().merge(third, GIVER), Err(Unchanged::Busy(second, GIVER)));
+    assert_eq!(map.merge(second, SOURCE).unwrap().merge(third, SOURCE), Err(ReshardError::Busy(second, SOURCE)));
     assert_eq!(map.without(second), None);
     (map.regions[0].shards[1].1, map.regions[0].shards[2].1) = (Slots::default(), Slots::range(21..22));
-    assert_eq!(map.split(third), Err(Unchanged::OneSlot));
+    assert_eq!(map.split(third), Err(ReshardError::OneSlot));
     assert_eq!(map.without(second).unwrap().home(second), None);
-    assert_eq!(map.merge(third, GIVER).unwrap().without(second), None);
+    assert_eq!(map.merge(third, SOURCE).unwrap().without(second), None);
 }

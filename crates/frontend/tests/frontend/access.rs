@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::support::{Cluster, Groups, MemoryShards, Seen};
+use crate::support::{Cluster, Groups, MemoryShards, FailpointLog};
 use kindred_core::id::RegionIndex;
-use kindred_frontend::access::{METHODS, guarded, row};
+use kindred_frontend::access::{METHODS, with_authz, rule_for};
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::metadata;
@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 /// Third-party services that a node also serves.
-const FOREIGN: [&str; 2] = ["grpc.health.v1.", "grpc.reflection.v1."];
+const THIRD_PARTY: [&str; 2] = ["grpc.health.v1.", "grpc.reflection.v1."];
 
 /// Every method that is declared in proto/, as `package.Service/Method`.
 fn declared() -> BTreeSet<String> {
@@ -45,8 +45,8 @@ fn declared() -> BTreeSet<String> {
 }
 
 #[test]
-fn the_table_names_every_method_there_is_and_no_other() {
-    let ours = METHODS.iter().map(|row| row.0).filter(|name| !FOREIGN.iter().any(|prefix| name.starts_with(prefix)));
+fn table_matches_declared_methods() {
+    let ours = METHODS.iter().map(|row| row.0).filter(|name| !THIRD_PARTY.iter().any(|prefix| name.starts_with(prefix)));
     let listed: BTreeSet<_> = ours.map(str::to_owned).collect();
     let declared = declared();
     let (missing, unknown): (Vec<_>, Vec<_>) =
@@ -55,13 +55,13 @@ fn the_table_names_every_method_there_is_and_no_other() {
 }
 
 #[test]
-fn the_table_is_in_order_so_that_every_row_is_found() {
+fn table_is_sorted() {
     assert!(METHODS.windows(2).all(|two| two[0].0 < two[1].0));
-    assert!(METHODS.iter().all(|listed| row(listed.0).is_some() && !listed.1.is_empty()));
+    assert!(METHODS.iter().all(|listed| rule_for(listed.0).is_some() && !listed.1.is_empty()));
 }
 
 #[test]
-fn what_goes_on_between_nodes_is_for_nodes_alone() {
+fn internal_methods_are_for_nodes_only() {
     for listed in METHODS {
         let is_internal = ["kindred.raft.", "kindred.shard."].iter().any(|prefix| listed.0.starts_with(prefix));
         if is_internal {
@@ -76,8 +76,8 @@ fn what_goes_on_between_nodes_is_for_nodes_alone() {
 async fn status(path: &str, caller: Option<Caller>) -> Status {
     let cluster = Cluster::start().await;
     let shards = Arc::new(MemoryShards::at(Groups::new(), RegionIndex(0)));
-    let routes = kindred_frontend::services(shards, Arc::new(Seen::default()), cluster.env.clone());
-    let routes = guarded(routes, cluster.env.clone());
+    let routes = kindred_frontend::services(shards, Arc::new(FailpointLog::default()), cluster.env.clone());
+    let routes = with_authz(routes, cluster.env.clone());
     let mut request =
         http::Request::post(path).header("content-type", "application/grpc").body("\0\0\0\0\0".to_owned()).unwrap();
     if let Some(caller) = caller {
@@ -88,10 +88,10 @@ async fn status(path: &str, caller: Option<Caller>) -> Status {
 }
 
 #[tokio::test]
-async fn every_method_times_every_role_is_as_the_table_says() {
+async fn table_is_enforced_for_every_method_and_role() {
     for listed in METHODS {
         for role in Role::ALL {
-            let status = status(&format!("/{}", listed.0), Some(Caller::unproven(role))).await;
+            let status = status(&format!("/{}", listed.0), Some(Caller::anonymous(role))).await;
             // A service also returns CALLER_NOT_ALLOWED for a missing proof. Only the table's refusal includes the
             // role.
             let is_forbidden =
@@ -106,7 +106,7 @@ async fn every_method_times_every_role_is_as_the_table_says() {
 }
 
 #[tokio::test]
-async fn nobody_in_particular_may_call_nothing() {
+async fn request_without_caller_is_denied() {
     for path in ["/grpc.health.v1.Health/Check", "/kindred.session.v1.Session/Validate", "/no.such.Service/Method"] {
         let status = status(path, None).await;
         assert_eq!((status.code(), Reason::of(&status)), (Code::PermissionDenied, Some(Reason::CallerNotAllowed)));
@@ -114,11 +114,11 @@ async fn nobody_in_particular_may_call_nothing() {
 }
 
 #[tokio::test]
-async fn a_method_that_is_not_in_the_table_does_not_exist() {
+async fn unlisted_method_is_unimplemented() {
     for path in
         ["/kindred.session.v1.Session/Steal", "/no.such.Service/Method", "/", "//", "/kindred.session.v1.Session/"]
     {
-        let status = status(path, Some(Caller::unproven(Role::Operator))).await;
+        let status = status(path, Some(Caller::anonymous(Role::Operator))).await;
         assert_eq!((status.code(), Reason::of(&status)), (Code::Unimplemented, Some(Reason::InvalidRequest)), "{path}");
     }
 }

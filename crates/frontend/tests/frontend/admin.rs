@@ -1,8 +1,8 @@
 //! Export from one cluster and import into another.
 
-use crate::support::{Cluster, Strike};
+use crate::support::{Cluster, FailAt};
 use kindred_client::{Client, View};
-use kindred_wire::bundle::import_request;
+use kindred_wire::bundle::import_request_id;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::import_result::Result as Told;
@@ -11,7 +11,7 @@ use kindred_wire::pb::session::v1::{Level, ValidateRequest};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 
-async fn exported(client: &Client, after: Option<pb::Cursor>) -> Vec<pb::ExportAccountsReply> {
+async fn export_pages(client: &Client, after: Option<pb::Cursor>) -> Vec<pb::ExportAccountsReply> {
     let mut export = client.export_accounts(after);
     let mut pages = Vec::new();
     while let Some(page) = export.next().await.unwrap() {
@@ -25,7 +25,7 @@ fn accounts(pages: Vec<pb::ExportAccountsReply>) -> Vec<pb::AccountBundle> {
 }
 
 fn item(account: &pb::AccountBundle) -> pb::ImportItem {
-    let request_id = raw(import_request(b"export", &account.account).as_bytes());
+    let request_id = raw(import_request_id(b"export", &account.account).as_bytes());
     pb::ImportItem { request_id, account: Some(account.clone()), home_region: String::new() }
 }
 
@@ -34,8 +34,8 @@ async fn import(client: &Client, accounts: &[pb::AccountBundle]) -> Vec<Told> {
     reply.results.into_iter().map(|result| result.result.unwrap()).collect()
 }
 
-fn refused(told: &Told) -> String {
-    match told {
+fn describe(got: &Told) -> String {
+    match got {
         Told::Refused(refusal) => {
             let field = refusal.metadata.get("field").cloned().unwrap_or_default();
             format!("{} {field}", refusal.reason().as_str_name()).trim().to_owned()
@@ -45,36 +45,36 @@ fn refused(told: &Told) -> String {
 }
 
 #[tokio::test]
-async fn accounts_move_between_clusters_with_everything_that_was_promised() {
+async fn import_preserves_sessions_tombstones_and_digest() {
     let (from, to) = (Cluster::start().await, Cluster::start().await);
     // Both clusters have the same entropy. Skip ahead, so that their device keys differ.
     (0..100).for_each(|_| _ = to.device());
     let mut members = Vec::new();
     for (n, home) in ["north", "east", "west", "east"].into_iter().enumerate() {
         let mut phone = from.register(&format!("account-{n}"), home).await;
-        let (gone, _) = from.linked("north", &mut phone).await;
-        let (companion, _) = from.linked("west", &mut phone).await;
-        from.client(&["north"]).unlink(&phone, &gone.session, from.request()).await.unwrap();
-        members.push((phone, companion, gone));
+        let (unlinked, _) = from.link("north", &mut phone).await;
+        let (companion, _) = from.link("west", &mut phone).await;
+        from.client(&["north"]).unlink(&phone, &unlinked.session, from.request()).await.unwrap();
+        members.push((phone, companion, unlinked));
     }
-    let moved = accounts(exported(&from.client(&["north"]), None).await);
+    let moved = accounts(export_pages(&from.client(&["north"]), None).await);
     assert_eq!(moved.len(), 4);
-    let told = import(&to.client(&["west"]), &moved).await;
-    for (told, account) in told.iter().zip(&moved) {
-        let Told::Installed(installed) = told else { panic!("{told:?}") };
+    let got = import(&to.client(&["west"]), &moved).await;
+    for (got, account) in got.iter().zip(&moved) {
+        let Told::Installed(installed) = got else { panic!("{got:?}") };
         assert_eq!((installed.set_version, installed.again), (account.set_version, false));
         assert_eq!(installed.auth_epoch, account.auth_epoch + 1);
     }
     let client = to.client(&["north"]);
-    for (phone, companion, gone) in &mut members {
-        for (member, is_live) in [(&*phone, true), (&*companion, true), (&*gone, false)] {
-            let ask = ValidateRequest {
+    for (phone, companion, unlinked) in &mut members {
+        for (member, is_live) in [(&*phone, true), (&*companion, true), (&*unlinked, false)] {
+            let request = ValidateRequest {
                 account: raw(member.account.as_bytes()),
                 session: raw(member.session.as_bytes()),
                 level: Level::Linearizable.into(),
                 ..ValidateRequest::default()
             };
-            match client.validate(ask).await.unwrap().verdict.unwrap() {
+            match client.validate(request).await.unwrap().verdict.unwrap() {
                 Verdict::Valid(_) => assert!(is_live),
                 Verdict::SignedOut(out) => {
                     assert!(!is_live && out.tombstone.unwrap().session.unwrap().session == member.session.as_bytes());
@@ -84,60 +84,60 @@ async fn accounts_move_between_clusters_with_everything_that_was_promised() {
         }
         // A view built on the source cluster continues on the destination, with the same digest chain.
         let mut view = View::empty(&phone.account);
-        let held = from.client(&["east"]).reconcile(&phone.account, &view.by_digest(), "").await.unwrap();
-        view.reconciled(&held).unwrap();
+        let existing = from.client(&["east"]).reconcile(&phone.account, &view.by_digest(), "").await.unwrap();
+        view.apply_reconcile(&existing).unwrap();
         let now = client.account(&phone.account, "").await.unwrap();
         assert_eq!((now.set_version, &now.set_digest[..]), (view.version(), view.digest().as_bytes()));
         phone.auth_epoch = now.auth_epoch;
-        let (_, receipt) = to.linked("west", phone).await;
+        let (_, receipt) = to.link("west", phone).await;
         assert_eq!((receipt.version_before, receipt.seq), (view.version(), 4));
         let change = client.reconcile(&phone.account, &view.by_digest(), "").await.unwrap();
-        view.reconciled(&change).unwrap();
+        view.apply_reconcile(&change).unwrap();
         assert_eq!(view.version(), receipt.version_after);
     }
 }
 
 #[tokio::test]
-async fn an_account_that_is_there_is_left_alone_and_the_others_come() {
+async fn import_skips_existing_account() {
     let (from, to) = (Cluster::start().await, Cluster::start().await);
     from.register("ann", "east").await;
     from.register("bob", "east").await;
-    let held = to.register("ann", "north").await;
-    let moved = accounts(exported(&from.client(&["north"]), None).await);
-    let before = to.client(&["north"]).account(&held.account, "").await.unwrap();
-    let mut told: Vec<_> = import(&to.client(&["north"]), &moved).await.iter().map(refused).collect();
-    told.sort();
-    assert_eq!(told, ["ACCOUNT_EXISTS", "installed"]);
-    let after = to.client(&["north"]).account(&held.account, "").await.unwrap();
+    let existing = to.register("ann", "north").await;
+    let moved = accounts(export_pages(&from.client(&["north"]), None).await);
+    let before = to.client(&["north"]).account(&existing.account, "").await.unwrap();
+    let mut got: Vec<_> = import(&to.client(&["north"]), &moved).await.iter().map(describe).collect();
+    got.sort();
+    assert_eq!(got, ["ACCOUNT_EXISTS", "installed"]);
+    let after = to.client(&["north"]).account(&existing.account, "").await.unwrap();
     assert_eq!((after.set_digest, after.home_region, after.auth_epoch), (before.set_digest, before.home_region, 1));
 }
 
 #[tokio::test]
-async fn an_import_that_lost_its_answers_is_sent_again_and_nothing_comes_twice() {
+async fn import_retry_is_idempotent() {
     let (from, to) = (Cluster::start().await, Cluster::start().await);
     let ann = from.register("ann", "east").await;
-    let moved = accounts(exported(&from.client(&["north"]), None).await);
+    let moved = accounts(export_pages(&from.client(&["north"]), None).await);
     let shard = to.groups.account_shard("east", &ann.account);
     let errors =
-        [(Strike::Before, ShardError::Unavailable { retry_after_ms: 1 }), (Strike::After, ShardError::OutcomeUnknown)];
+        [(FailAt::Before, ShardError::Unavailable { retry_after_ms: 1 }), (FailAt::After, ShardError::OutcomeUnknown)];
     to.groups.fail_submits(shard, &errors);
     let client = to.client(&["north"]);
-    let told = [import(&client, &moved).await, import(&client, &moved).await, import(&client, &moved).await];
-    let told: Vec<_> = told.iter().map(|told| refused(&told[0])).collect();
+    let got = [import(&client, &moved).await, import(&client, &moved).await, import(&client, &moved).await];
+    let got: Vec<_> = got.iter().map(|got| describe(&got[0])).collect();
     // The first attempt commits the claim, so even its outcome is unknown.
-    assert_eq!(told, ["OUTCOME_UNKNOWN", "OUTCOME_UNKNOWN", "installed"]);
+    assert_eq!(got, ["OUTCOME_UNKNOWN", "OUTCOME_UNKNOWN", "installed"]);
     let Told::Installed(installed) = import(&client, &moved).await.remove(0) else { panic!() };
     assert!(installed.again);
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_an_account_is_named_and_claims_nothing() {
+async fn invalid_import_names_field_and_claims_nothing() {
     let (from, to) = (Cluster::start().await, Cluster::start().await);
     from.register("ann", "east").await;
-    let good = accounts(exported(&from.client(&["north"]), None).await).remove(0);
-    let state = to.groups.picture();
-    type Spoil = fn(&mut pb::ImportItem);
-    let spoils: [(&str, Spoil); 7] = [
+    let good = accounts(export_pages(&from.client(&["north"]), None).await).remove(0);
+    let state = to.groups.snapshot();
+    type Corruption = fn(&mut pb::ImportItem);
+    let corruptions: [(&str, Corruption); 7] = [
         ("request_id", |i| i.request_id = raw(b"short")),
         ("account", |i| i.account = None),
         ("account", |i| i.account.as_mut().unwrap().account = raw(b"")),
@@ -147,34 +147,34 @@ async fn what_is_wrong_with_an_account_is_named_and_claims_nothing() {
         ("session.device_key", |i| i.account.as_mut().unwrap().sessions[0].device_key = raw(&[1; 31])),
     ];
     let client = to.client(&["north"]);
-    for (field, spoil) in spoils {
+    for (field, corrupt) in corruptions {
         let mut bad = item(&good);
-        spoil(&mut bad);
+        corrupt(&mut bad);
         let reply = client.import_accounts(vec![bad]).await.unwrap();
-        assert_eq!(refused(reply.results[0].result.as_ref().unwrap()), format!("INVALID_REQUEST {field}"));
+        assert_eq!(describe(reply.results[0].result.as_ref().unwrap()), format!("INVALID_REQUEST {field}"));
     }
     let many = vec![item(&good); 257];
     assert_eq!(client.import_accounts(many).await.unwrap_err().reason(), Some(Reason::InvalidRequest));
-    assert_eq!(to.groups.picture(), state);
-    assert_eq!(import(&client, &[good]).await.iter().map(refused).collect::<Vec<_>>(), ["installed"]);
+    assert_eq!(to.groups.snapshot(), state);
+    assert_eq!(import(&client, &[good]).await.iter().map(describe).collect::<Vec<_>>(), ["installed"]);
 }
 
 #[tokio::test]
-async fn an_export_goes_on_from_any_of_its_cursors_and_misses_nothing() {
+async fn export_resumes_from_any_cursor() {
     let cluster = Cluster::start().await;
     // More than one page per shard.
     for n in 0..200 {
         cluster.register(&format!("account-{n:03}"), "north").await;
     }
     let client = cluster.client(&["north"]);
-    let pages = exported(&client, None).await;
-    let whole: Vec<_> = accounts(pages.clone()).into_iter().map(|a| a.account).collect();
-    assert!(whole.len() == 200 && pages.len() >= 4, "{} in {}", whole.len(), pages.len());
-    let mut told = 0;
+    let pages = export_pages(&client, None).await;
+    let all: Vec<_> = accounts(pages.clone()).into_iter().map(|a| a.account).collect();
+    assert!(all.len() == 200 && pages.len() >= 4, "{} in {}", all.len(), pages.len());
+    let mut got = 0;
     for page in &pages {
-        told += page.accounts.len();
-        let rest = accounts(exported(&client, page.cursor.clone()).await);
-        assert_eq!(rest.iter().map(|a| a.account.clone()).collect::<Vec<_>>(), whole[told..]);
+        got += page.accounts.len();
+        let rest = accounts(export_pages(&client, page.cursor.clone()).await);
+        assert_eq!(rest.iter().map(|a| a.account.clone()).collect::<Vec<_>>(), all[got..]);
     }
     // If a node dies mid-export, the stream resumes on another.
     let two = cluster.client(&["east", "west"]);
@@ -184,11 +184,11 @@ async fn an_export_goes_on_from_any_of_its_cursors_and_misses_nothing() {
     while let Some(page) = export.next().await.unwrap() {
         seen.extend(page.accounts);
     }
-    assert_eq!(seen.into_iter().map(|a| a.account).collect::<Vec<_>>(), whole);
+    assert_eq!(seen.into_iter().map(|a| a.account).collect::<Vec<_>>(), all);
 }
 
 #[tokio::test]
-async fn a_cursor_of_a_shard_that_holds_no_accounts_hides_none() {
+async fn cursor_in_shard_without_accounts_skips_none() {
     let cluster = Cluster::start().await;
     for n in 0..8 {
         cluster.register(&format!("account-{n}"), "north").await;
@@ -197,10 +197,10 @@ async fn a_cursor_of_a_shard_that_holds_no_accounts_hides_none() {
     // For a cursor in a shard without accounts, or a nonexistent one, the next shard is read from its start.
     for shard in [0, 1, 99] {
         let cursor = pb::Cursor { map_epoch: 0, shard, account: raw(b"zzz") };
-        assert_eq!(accounts(exported(&client, Some(cursor)).await).len(), 8, "{shard}");
+        assert_eq!(accounts(export_pages(&client, Some(cursor)).await).len(), 8, "{shard}");
     }
-    let behind = pb::Cursor { map_epoch: 0, shard: u32::MAX, account: raw(b"") };
-    assert!(exported(&client, Some(behind)).await.is_empty());
+    let past_end = pb::Cursor { map_epoch: 0, shard: u32::MAX, account: raw(b"") };
+    assert!(export_pages(&client, Some(past_end)).await.is_empty());
     let malformed = pb::Cursor { map_epoch: 0, shard: 100, account: raw(&[1; 65]) };
     let refused = client.export_accounts(Some(malformed)).next().await.unwrap_err();
     assert_eq!(refused.reason(), Some(Reason::InvalidRequest));

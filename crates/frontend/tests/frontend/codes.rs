@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::support::{Cluster, Strike};
-use kindred_client::{Approve, Client, Device, Error, Member, Patience};
+use crate::support::{Cluster, FailAt};
+use kindred_client::{Approve, Client, Device, Error, LinkedDevice, RetryPolicy};
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::id::{AccountId, DeviceKey, ShardId, TicketId};
 use kindred_core::model::{Device as About, Requester};
@@ -16,7 +16,7 @@ use kindred_wire::pb::session::v1::watch_account_reply::Event as AccountEvent;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 
-fn refused<T: std::fmt::Debug>(answer: Result<T, Error>) -> (Reason, Option<u64>) {
+fn reason_and_tries<T: std::fmt::Debug>(answer: Result<T, Error>) -> (Reason, Option<u64>) {
     let error = answer.unwrap_err();
     (error.reason().unwrap(), error.number("left"))
 }
@@ -66,12 +66,12 @@ async fn open(cluster: &Cluster, region: &str, account: &AccountId) -> Companion
     Companion { device, opened, ticket }
 }
 
-async fn tries(cluster: &Cluster, phone: &mut Member, code: &Code) -> Result<pb::ScanTicketReply, Error> {
+async fn try_code(cluster: &Cluster, phone: &mut LinkedDevice, code: &Code) -> Result<pb::ScanTicketReply, Error> {
     cluster.client(&["west"]).scan_code(phone, code, cluster.request()).await
 }
 
 #[tokio::test]
-async fn a_code_links_a_companion_in_every_region_and_only_with_its_number() {
+async fn code_links_in_every_region_with_match_number() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "east").await;
     for region in crate::support::REGIONS {
@@ -84,17 +84,17 @@ async fn a_code_links_a_companion_in_every_region_and_only_with_its_number() {
         let first = watch.next().await.unwrap().unwrap().event;
         assert!(matches!(first, Some(Event::Offered(offered)) if offered.code == companion.opened.code));
 
-        let scanned = tries(&cluster, &mut phone, &companion.code()).await.unwrap();
+        let scanned = try_code(&cluster, &mut phone, &companion.code()).await.unwrap();
         assert_eq!(DeviceKey::from_slice(&scanned.device_key), Some(companion.device.key()));
         assert_eq!((scanned.number_match, scanned.requester.unwrap().location.as_str()), (true, "Lyon"));
         assert!(matches!(watch.next().await.unwrap().unwrap().event, Some(Event::Scanned(_))));
 
-        let what = companion.approve();
-        assert_eq!(refused(client.approve(&phone, &what, cluster.request()).await).0, Reason::StepUpRequired);
+        let approval = companion.approve();
+        assert_eq!(reason_and_tries(client.approve(&phone, &approval, cluster.request()).await).0, Reason::StepUpRequired);
         let other = MatchNumber::new((companion.number().number() + 1) % 10_000).unwrap();
-        let wrong = client.approve_with_number(&phone, &what, other, cluster.request()).await;
-        assert_eq!(refused(wrong).0, Reason::StepUpRequired);
-        let receipt = client.approve_with_number(&phone, &what, companion.number(), cluster.request()).await.unwrap();
+        let wrong = client.approve_with_number(&phone, &approval, other, cluster.request()).await;
+        assert_eq!(reason_and_tries(wrong).0, Reason::StepUpRequired);
+        let receipt = client.approve_with_number(&phone, &approval, companion.number(), cluster.request()).await.unwrap();
         let linked = loop {
             if let Some(Event::Linked(linked)) = watch.next().await.unwrap().unwrap().event {
                 break linked;
@@ -106,21 +106,21 @@ async fn a_code_links_a_companion_in_every_region_and_only_with_its_number() {
 }
 
 #[tokio::test]
-async fn a_number_that_the_proof_does_not_cover_is_refused() {
+async fn unsigned_match_number_is_refused() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "east").await;
     let companion = open(&cluster, "north", &phone.account).await;
-    tries(&cluster, &mut phone, &companion.code()).await.unwrap();
+    try_code(&cluster, &mut phone, &companion.code()).await.unwrap();
     let client = cluster.client(&["north"]);
-    let slipped_in = pb::ApproveTicketRequest {
+    let tampered = pb::ApproveTicketRequest {
         number: companion.number().to_string(),
         ..client.approval(&phone, &companion.approve(), cluster.request())
     };
-    assert_eq!(refused(client.send_approval(slipped_in).await).0, Reason::ProofInvalid);
+    assert_eq!(reason_and_tries(client.send_approval(tampered).await).0, Reason::ProofInvalid);
 }
 
 #[tokio::test]
-async fn five_wrong_codes_lock_the_ticket_and_both_sides_are_told() {
+async fn five_wrong_codes_lock_ticket() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "east").await;
     let companion = open(&cluster, "north", &phone.account).await;
@@ -128,73 +128,73 @@ async fn five_wrong_codes_lock_the_ticket_and_both_sides_are_told() {
     let mut watch = client.watch_ticket(&companion.ticket, Access::WatchSecret(companion.opened.watch_secret.clone()));
     watch.next().await.unwrap();
     // Retries of one attempt through other nodes count as one attempt.
-    let (lost, wrong) = (cluster.request(), companion.wrong(0));
+    let (request, wrong) = (cluster.request(), companion.wrong(0));
     for region in crate::support::REGIONS {
-        let again = cluster.client(&[region]).scan_code(&mut phone, &wrong, lost).await;
-        assert_eq!(refused(again), mismatch(4));
+        let again = cluster.client(&[region]).scan_code(&mut phone, &wrong, request).await;
+        assert_eq!(reason_and_tries(again), mismatch(4));
     }
     assert_eq!(
-        refused(cluster.client(&["east"]).scan_code(&mut phone, &companion.code(), lost).await).0,
+        reason_and_tries(cluster.client(&["east"]).scan_code(&mut phone, &companion.code(), request).await).0,
         Reason::RequestIdReused
     );
     for left in [3, 2, 1, 0] {
-        assert_eq!(refused(tries(&cluster, &mut phone, &companion.wrong(1)).await), mismatch(left));
+        assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &companion.wrong(1)).await), mismatch(left));
     }
     // Even the right code is now refused.
-    assert_eq!(refused(tries(&cluster, &mut phone, &companion.code()).await).0, Reason::TicketLocked);
+    assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &companion.code()).await).0, Reason::TicketLocked);
     let Some(Event::Refused(refusal)) = watch.next().await.unwrap().unwrap().event else { panic!("the companion was not notified") };
     assert_eq!(refusal.reason().as_str_name(), "TICKET_LOCKED");
     let cancelled = client.cancel(&companion.device, &companion.ticket, cluster.request()).await.unwrap();
     assert!(matches!(cancelled.outcome, Some(Cancelled::Refused(r)) if r.reason().as_str_name() == "TICKET_LOCKED"));
 
     let next = open(&cluster, "north", &phone.account).await;
-    tries(&cluster, &mut phone, &next.code()).await.unwrap();
+    try_code(&cluster, &mut phone, &next.code()).await.unwrap();
 }
 
 #[tokio::test]
-async fn whoever_types_a_code_late_is_told_why_it_is_refused() {
+async fn late_code_reports_ticket_state() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "east").await;
-    let gone = open(&cluster, "north", &phone.account).await;
-    cluster.client(&["west"]).cancel(&gone.device, &gone.ticket, cluster.request()).await.unwrap();
-    assert_eq!(refused(tries(&cluster, &mut phone, &gone.code()).await).0, Reason::TicketCancelled);
+    let cancelled = open(&cluster, "north", &phone.account).await;
+    cluster.client(&["west"]).cancel(&cancelled.device, &cancelled.ticket, cluster.request()).await.unwrap();
+    assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &cancelled.code()).await).0, Reason::TicketCancelled);
     let slow = open(&cluster, "north", &phone.account).await;
     cluster.advance(180_000);
-    assert_eq!(refused(tries(&cluster, &mut phone, &slow.code()).await).0, Reason::TicketExpired);
+    assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &slow.code()).await).0, Reason::TicketExpired);
 }
 
 #[tokio::test]
-async fn a_code_is_typed_only_by_a_live_session_of_its_account_and_nobody_else_learns_of_it() {
+async fn code_is_usable_only_by_its_account() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "east").await;
     let mut bob = cluster.register("bob", "east").await;
     let companion = open(&cluster, "north", &phone.account).await;
     // Bob learns only that his account has no pending code.
-    assert_eq!(refused(tries(&cluster, &mut bob, &companion.code()).await).0, Reason::TicketNotFound);
+    assert_eq!(reason_and_tries(try_code(&cluster, &mut bob, &companion.code()).await).0, Reason::TicketNotFound);
     // A caller without a session gets the same answer whether the account has a code, has none or does not exist.
     let mut answers = Vec::new();
     for (account, session) in
         [(&phone.account, phone.session), (&bob.account, bob.session), (&AccountId::new(b"x").unwrap(), bob.session)]
     {
-        let mut stranger = Member { device: cluster.device(), account: account.clone(), session, ..phone.clone() };
+        let mut stranger = LinkedDevice { device: cluster.device(), account: account.clone(), session, ..phone.clone() };
         for code in [companion.code(), companion.wrong(0)] {
-            answers.push(refused(tries(&cluster, &mut stranger, &code).await));
+            answers.push(reason_and_tries(try_code(&cluster, &mut stranger, &code).await));
         }
         let by_ref = cluster.client(&["west"]).scan(&mut stranger, &[0; 34], cluster.request()).await;
-        assert!([Reason::ProofInvalid, Reason::TicketNotFound].contains(&refused(by_ref).0));
+        assert!([Reason::ProofInvalid, Reason::TicketNotFound].contains(&reason_and_tries(by_ref).0));
     }
     assert!(answers.iter().all(|answer| *answer == (Reason::ProofInvalid, None)), "{answers:?}");
-    assert_eq!(refused(tries(&cluster, &mut phone, &companion.wrong(0)).await), mismatch(4), "unauthenticated attempts are not counted");
+    assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &companion.wrong(0)).await), mismatch(4), "unauthenticated attempts are not counted");
 }
 
 #[tokio::test]
-async fn an_account_that_nobody_has_gets_the_same_answer_and_a_code() {
+async fn open_does_not_reveal_whether_account_exists() {
     let cluster = Cluster::start().await;
     let phone = cluster.register("ann", "east").await;
     let known = open(&cluster, "north", &phone.account).await;
     let unknown = open(&cluster, "north", &AccountId::new(b"nobody").unwrap()).await;
     let shape = |opened: &pb::OpenTicketReply| {
-        let code = Code::parse(&opened.code).map(|code| code.shown() == opened.code);
+        let code = Code::parse(&opened.code).map(|code| code.formatted() == opened.code);
         let sizes = (opened.ticket.len(), opened.watch_secret.len(), opened.reference.len());
         (code, sizes, opened.qr_payload.clone(), opened.reference_ttl_ms / 1_000, opened.ticket_ttl_ms / 1_000)
     };
@@ -212,25 +212,25 @@ async fn an_account_that_nobody_has_gets_the_same_answer_and_a_code() {
 }
 
 #[tokio::test]
-async fn opening_asks_neither_the_directory_nor_any_home_so_its_time_tells_nothing() {
+async fn open_queries_no_account_or_directory_shard() {
     let cluster = Cluster::start().await;
     let phone = cluster.register("ann", "east").await;
-    cluster.groups.set_settles(false);
-    let silent = ShardError::Unavailable { retry_after_ms: 10 };
+    cluster.groups.set_auto_deliver(false);
+    let unavailable = ShardError::Unavailable { retry_after_ms: 10 };
     let here = |shard: &ShardId| (100..200).contains(&shard.0);
     for shard in cluster.groups.all().into_iter().filter(|shard| !here(shard)) {
-        cluster.groups.fail_queries(shard, Some(silent));
-        cluster.groups.fail_submits(shard, &[(Strike::Before, silent); 3]);
+        cluster.groups.fail_queries(shard, Some(unavailable));
+        cluster.groups.fail_submits(shard, &[(FailAt::Before, unavailable); 3]);
     }
-    let patience = Patience { attempts: 1, ..Patience::default() };
-    let client = cluster.client(&["north"]).with_patience(patience);
+    let policy = RetryPolicy { attempts: 1, ..RetryPolicy::default() };
+    let client = cluster.client(&["north"]).with_retry_policy(policy);
     for account in [phone.account, AccountId::new(b"nobody").unwrap()] {
         client.open_code(&cluster.device(), &requester(), &account, cluster.request()).await.unwrap();
     }
 }
 
 #[tokio::test]
-async fn a_lost_answer_to_an_open_is_asked_for_again_and_shows_the_same_code() {
+async fn open_retry_returns_same_code() {
     let cluster = Cluster::start().await;
     let phone = cluster.register("ann", "east").await;
     let (device, request) = (cluster.device(), cluster.request());
@@ -239,7 +239,7 @@ async fn a_lost_answer_to_an_open_is_asked_for_again_and_shows_the_same_code() {
     let again = client.open_code(&device, &requester(), &phone.account, request).await.unwrap();
     assert_eq!((&first.code, &first.ticket), (&again.code, &again.ticket));
     let other = client.open_code(&device, &requester(), &AccountId::new(b"bob").unwrap(), request).await;
-    assert_eq!(refused(other).0, Reason::RequestIdReused);
+    assert_eq!(reason_and_tries(other).0, Reason::RequestIdReused);
 }
 
 async fn next(watch: &mut kindred_client::watch::AccountWatch) -> AccountEvent {
@@ -252,20 +252,20 @@ async fn next(watch: &mut kindred_client::watch::AccountWatch) -> AccountEvent {
 }
 
 #[tokio::test]
-async fn the_accounts_watch_announces_a_request_and_tells_when_it_is_over() {
+async fn account_watch_reports_link_request_and_its_end() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "east").await;
     let client = cluster.client(&["west"]);
     let mut watch = client.watch_account(&phone.account, 1, "");
     let first = open(&cluster, "north", &phone.account).await;
-    let AccountEvent::LinkRequested(asked) = next(&mut watch).await else { panic!("not announced") };
-    let device = asked.device.unwrap();
-    assert_eq!((asked.ticket.as_ref(), asked.location.as_str()), (first.ticket.as_bytes(), "Lyon"));
+    let AccountEvent::LinkRequested(request) = next(&mut watch).await else { panic!("not announced") };
+    let device = request.device.unwrap();
+    assert_eq!((request.ticket.as_ref(), request.location.as_str()), (first.ticket.as_bytes(), "Lyon"));
     assert_eq!(
         (device.platform.as_str(), device.app_version.as_str(), device.display_name.as_ref()),
         ("web", "1.2", &b"desk"[..])
     );
-    assert!(asked.age_ms < 1_000 && (179_000..=180_000).contains(&asked.ttl_ms), "{} {}", asked.age_ms, asked.ttl_ms);
+    assert!(request.age_ms < 1_000 && (179_000..=180_000).contains(&request.ttl_ms), "{} {}", request.age_ms, request.ttl_ms);
 
     // A newer request replaces it.
     let second = open(&cluster, "north", &phone.account).await;
@@ -280,18 +280,18 @@ async fn the_accounts_watch_announces_a_request_and_tells_when_it_is_over() {
         matches!(next(&mut late).await, AccountEvent::LinkRequested(r) if r.ticket == raw(second.ticket.as_bytes()))
     );
 
-    assert_eq!(refused(tries(&cluster, &mut phone, &first.code()).await), mismatch(4), "the older code no longer matches");
-    tries(&cluster, &mut phone, &second.code()).await.unwrap();
+    assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &first.code()).await), mismatch(4), "the older code no longer matches");
+    try_code(&cluster, &mut phone, &second.code()).await.unwrap();
     let number = second.number();
     client.approve_with_number(&phone, &second.approve(), number, cluster.request()).await.unwrap();
-    let mut told = [next(&mut watch).await, next(&mut watch).await];
-    told.sort_by_key(|event| matches!(event, AccountEvent::LinkRequestOver(_)));
-    assert!(matches!(&told[0], AccountEvent::Change(change) if change.version == 2), "{told:?}");
-    assert!(matches!(&told[1], AccountEvent::LinkRequestOver(over) if over.ticket == raw(second.ticket.as_bytes())));
+    let mut events = [next(&mut watch).await, next(&mut watch).await];
+    events.sort_by_key(|event| matches!(event, AccountEvent::LinkRequestOver(_)));
+    assert!(matches!(&events[0], AccountEvent::Change(change) if change.version == 2), "{events:?}");
+    assert!(matches!(&events[1], AccountEvent::LinkRequestOver(over) if over.ticket == raw(second.ticket.as_bytes())));
 }
 
 #[tokio::test]
-async fn a_qr_code_scanned_by_a_second_account_stays_with_the_first_and_the_companion_is_told() {
+async fn second_scan_is_refused_and_marks_ticket_contested() {
     let cluster = Cluster::start().await;
     let (mut ann, mut bob) = (cluster.register("ann", "east").await, cluster.register("bob", "west").await);
     let (client, device) = (cluster.client(&["north"]), cluster.device());
@@ -302,14 +302,14 @@ async fn a_qr_code_scanned_by_a_second_account_stays_with_the_first_and_the_comp
     client.scan(&mut ann, &opened.reference, cluster.request()).await.unwrap();
     assert!(matches!(watch.next().await.unwrap().unwrap().event, Some(Event::Scanned(_))));
     let second = client.scan(&mut bob, &opened.reference, cluster.request()).await;
-    assert_eq!(refused(second).0, Reason::TicketAlreadyUsed);
+    assert_eq!(reason_and_tries(second).0, Reason::TicketAlreadyUsed);
     assert!(matches!(watch.next().await.unwrap().unwrap().event, Some(Event::Contested(_))));
-    let what = Approve { ticket, device_key: device.key(), replaces: None, envelope: Vec::new() };
-    client.approve(&ann, &what, cluster.request()).await.unwrap();
+    let approval = Approve { ticket, device_key: device.key(), replaces: None, envelope: Vec::new() };
+    client.approve(&ann, &approval, cluster.request()).await.unwrap();
 }
 
 #[tokio::test]
-async fn what_cannot_be_a_scan_or_an_open_is_named() {
+async fn invalid_scan_or_open_names_field() {
     let cluster = Cluster::start().await;
     let phone = cluster.register("ann", "east").await;
     let mut pairing = pairing(&cluster).await;
@@ -360,7 +360,7 @@ async fn pairing(cluster: &Cluster) -> pb::pairing_client::PairingClient<tonic::
 }
 
 #[tokio::test]
-async fn every_new_call_of_the_client_can_be_spawned() {
+async fn code_pairing_futures_are_send() {
     fn spawnable<T: Send>(value: T) -> T {
         value
     }
@@ -369,6 +369,6 @@ async fn every_new_call_of_the_client_can_be_spawned() {
     let companion = open(&cluster, "north", &phone.account.clone()).await;
     let client: Client = cluster.client(&["north"]);
     spawnable(client.scan_code(&mut phone, &companion.code(), cluster.request())).await.unwrap();
-    let (what, number) = (companion.approve(), companion.number());
-    spawnable(client.approve_with_number(&phone, &what, number, cluster.request())).await.unwrap();
+    let (approval, number) = (companion.approve(), companion.number());
+    spawnable(client.approve_with_number(&phone, &approval, number, cluster.request())).await.unwrap();
 }

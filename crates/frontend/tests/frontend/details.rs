@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::support::{Cluster, Groups, MemoryShards, Seen};
+use crate::support::{Cluster, Groups, MemoryShards, FailpointLog};
 use kindred_core::id::RegionIndex;
 use kindred_wire::reason::Reason;
 use tonic::{Code, Status};
@@ -11,14 +11,14 @@ use tower::ServiceExt as _;
 async fn status_of(path: &str, body: &str) -> Status {
     let cluster = Cluster::start().await;
     let shards = Arc::new(MemoryShards::at(Groups::new(), RegionIndex(0)));
-    let routes = kindred_frontend::services(shards, Arc::new(Seen::default()), cluster.env.clone());
+    let routes = kindred_frontend::services(shards, Arc::new(FailpointLog::default()), cluster.env.clone());
     let request = http::Request::post(path).header("content-type", "application/grpc").body(body.to_owned()).unwrap();
     let response = routes.oneshot(request).await.unwrap();
     Status::from_header_map(response.headers()).expect("trailers-only")
 }
 
 #[tokio::test]
-async fn what_tonic_answers_has_details_too() {
+async fn tonic_errors_have_details() {
     let validate = "/kindred.session.v1.Session/Validate";
     for (path, body, code) in [
         ("/kindred.session.v1.Session/NoSuchMethod", "", Code::Unimplemented),

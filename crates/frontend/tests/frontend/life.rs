@@ -1,7 +1,7 @@
 //! Account management and server nonces, through the real client.
 
 use crate::support::{Cluster, OPS};
-use kindred_client::{Client, Error, Member, Operator};
+use kindred_client::{Client, Error, LinkedDevice, Operator};
 use kindred_core::arguments;
 use kindred_core::id::{RequestId, SessionId};
 use kindred_core::limits::{NONCE_TTL_MS, RESULT_TTL_MS};
@@ -23,15 +23,15 @@ use kindred_wire::status::{metadata, tombstone};
 use kindred_wire::token::Audience;
 use tonic::Status;
 
-fn refused<T: std::fmt::Debug>(answer: Result<T, Error>) -> Reason {
+fn refusal_reason<T: std::fmt::Debug>(answer: Result<T, Error>) -> Reason {
     answer.unwrap_err().reason().unwrap()
 }
 
-fn reason(answer: Result<impl std::fmt::Debug, Status>) -> Reason {
+fn status_reason(answer: Result<impl std::fmt::Debug, Status>) -> Reason {
     Reason::of(&answer.unwrap_err()).unwrap()
 }
 
-async fn verdict(client: &Client, member: &Member) -> Verdict {
+async fn verdict(client: &Client, member: &LinkedDevice) -> Verdict {
     let request = ValidateRequest {
         account: raw(member.account.as_bytes()),
         session: raw(member.session.as_bytes()),
@@ -41,20 +41,20 @@ async fn verdict(client: &Client, member: &Member) -> Verdict {
     client.validate(request).await.unwrap().verdict.unwrap()
 }
 
-fn limit(member: &Member, limit: u32, request: RequestId) -> SetLimitRequest {
+fn set_limit_request(member: &LinkedDevice, limit: u32, request: RequestId) -> SetLimitRequest {
     let hash = arguments::set_limit(&member.account, limit);
     let proof = Some(member.sign(arguments::METHOD_SET_LIMIT, request, &hash));
     SetLimitRequest { proof, limit, ..SetLimitRequest::default() }
 }
 
 /// The same device without a cached nonce.
-fn forgetful(member: &Member, seed: [u8; 32]) -> Member {
+fn without_nonce(member: &LinkedDevice, seed: [u8; 32]) -> LinkedDevice {
     let device = kindred_client::Device::new(&seed, crate::support::CLUSTER);
     assert_eq!(device.key(), member.device.key());
-    Member { device, ..member.clone() }
+    LinkedDevice { device, ..member.clone() }
 }
 
-async fn registered(cluster: &Cluster, name: &str, seed: [u8; 32]) -> Member {
+async fn register(cluster: &Cluster, name: &str, seed: [u8; 32]) -> LinkedDevice {
     let account = kindred_core::id::AccountId::new(name.as_bytes()).unwrap();
     let device = kindred_client::Device::new(&seed, crate::support::CLUSTER);
     let client = cluster.client(&["north"]);
@@ -62,86 +62,86 @@ async fn registered(cluster: &Cluster, name: &str, seed: [u8; 32]) -> Member {
 }
 
 #[tokio::test]
-async fn a_proof_without_a_nonce_is_answered_with_one_and_sent_again_under_the_same_request_id() {
+async fn missing_nonce_is_returned_and_request_retried() {
     let cluster = Cluster::start().await;
-    let phone = registered(&cluster, "ann", [7; 32]).await;
-    let bare = forgetful(&phone, [7; 32]);
+    let phone = register(&cluster, "ann", [7; 32]).await;
+    let bare = without_nonce(&phone, [7; 32]);
     let mut raw_client = AccountClient::new(cluster.channel("east"));
     let request = cluster.request();
-    let status = raw_client.set_limit(limit(&bare, 7, request)).await.unwrap_err();
+    let status = raw_client.set_limit(set_limit_request(&bare, 7, request)).await.unwrap_err();
     assert_eq!((Reason::of(&status), status.code()), (Some(Reason::NonceStale), tonic::Code::FailedPrecondition));
-    let fresh = nonce::of_status(&status).unwrap();
+    let fresh = nonce::from_status(&status).unwrap();
     assert_eq!(fresh.len(), 24);
 
     // The client signs again with the nonce, under the same request id.
     let client = cluster.client(&["east"]);
     client.set_limit(&bare, 7, request).await.unwrap();
     // The client has cached the next nonce, so this call needs no extra round trip.
-    let reply = raw_client.set_limit(limit(&bare, 8, cluster.request())).await.unwrap();
-    let next = nonce::of_reply(reply.metadata()).unwrap();
+    let reply = raw_client.set_limit(set_limit_request(&bare, 8, cluster.request())).await.unwrap();
+    let next = nonce::from_reply(reply.metadata()).unwrap();
     assert_eq!(next.len(), 24);
     assert_eq!(client.account(&phone.account, "").await.unwrap().companion_limit, 8);
 }
 
 #[tokio::test]
-async fn a_recorded_request_repeats_its_answer_and_then_is_refused_for_good() {
+async fn replay_gets_stored_reply_then_nonce_stale() {
     let cluster = Cluster::start().await;
-    let phone = registered(&cluster, "ann", [7; 32]).await;
+    let phone = register(&cluster, "ann", [7; 32]).await;
     let client = cluster.client(&["east"]);
     let mut raw_client = AccountClient::new(cluster.channel("east"));
-    let recorded = limit(&phone, 7, cluster.request());
+    let recorded = set_limit_request(&phone, 7, cluster.request());
     let first = raw_client.set_limit(recorded.clone()).await.unwrap().into_inner();
     client.set_limit(&phone, 3, cluster.request()).await.unwrap();
     cluster.advance(NONCE_TTL_MS + 1);
     assert_eq!(raw_client.set_limit(recorded.clone()).await.unwrap().into_inner(), first, "a replay gets the stored reply");
     cluster.advance(RESULT_TTL_MS);
-    assert_eq!(reason(raw_client.set_limit(recorded).await), Reason::NonceStale);
+    assert_eq!(status_reason(raw_client.set_limit(recorded).await), Reason::NonceStale);
     assert_eq!(client.account(&phone.account, "").await.unwrap().companion_limit, 3, "the replay had no effect");
 }
 
 #[tokio::test]
-async fn a_recorded_watch_does_not_open_the_envelope_and_a_live_one_resumes_by_signing_anew() {
+async fn replayed_watch_proof_is_refused() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "west").await;
-    let (device, what) = cluster.scanned("north", &mut phone).await;
+    let (device, approval) = cluster.open_and_scan("north", &mut phone).await;
     let client = cluster.client(&["north"]);
-    client.approve(&phone, &what, cluster.request()).await.unwrap();
+    client.approve(&phone, &approval, cluster.request()).await.unwrap();
     let request = cluster.request();
     let access =
-        kindred_wire::pb::pairing::v1::watch_ticket_request::Access::Proof(device.sign_watch(request, &what.ticket));
-    let linked = client.watch_ticket(&what.ticket, access.clone()).next().await.unwrap().unwrap();
+        kindred_wire::pb::pairing::v1::watch_ticket_request::Access::Proof(device.sign_watch(request, &approval.ticket));
+    let linked = client.watch_ticket(&approval.ticket, access.clone()).next().await.unwrap().unwrap();
     assert!(matches!(linked.event, Some(TicketEvent::Linked(linked)) if !linked.envelope.is_empty()));
     cluster.advance(NONCE_TTL_MS + 60_000);
-    assert_eq!(refused(client.watch_ticket(&what.ticket, access).next().await), Reason::NonceStale);
-    let again = client.watch_ticket_as(&device, &what.ticket, request).next().await.unwrap().unwrap();
+    assert_eq!(refusal_reason(client.watch_ticket(&approval.ticket, access).next().await), Reason::NonceStale);
+    let again = client.watch_ticket_as(&device, &approval.ticket, request).next().await.unwrap().unwrap();
     assert!(matches!(again.event, Some(TicketEvent::Linked(linked)) if !linked.envelope.is_empty()));
 }
 
 #[tokio::test]
-async fn a_recorded_registration_claims_nothing() {
+async fn registration_without_nonce_check_claims_nothing() {
     let cluster = Cluster::start().await;
     let (device, request) = (cluster.device(), cluster.request());
     let account = kindred_core::id::AccountId::new(b"ann").unwrap();
     let shard = cluster.groups.account_shard("north", &account);
     let unavailable = kindred_wire::shards::ShardError::Unavailable { retry_after_ms: 1 };
     cluster.groups.fail_queries(shard, Some(unavailable));
-    let once = kindred_client::Patience { attempts: 1, ..Default::default() };
-    let client = cluster.client(&["north"]).with_patience(once);
-    let about = About::default();
-    let failed = client.register(&device, &account, &about, "", request).await.map(|r| r.1);
-    assert_eq!(refused(failed), Reason::ShardUnavailable, "the id is still unclaimed");
+    let no_retry = kindred_client::RetryPolicy { attempts: 1, ..Default::default() };
+    let client = cluster.client(&["north"]).with_retry_policy(no_retry);
+    let info = About::default();
+    let failed = client.register(&device, &account, &info, "", request).await.map(|r| r.1);
+    assert_eq!(refusal_reason(failed), Reason::ShardUnavailable, "the id is still unclaimed");
     cluster.groups.fail_queries(shard, None);
-    let other = client.register(&cluster.device(), &account, &about, "", cluster.request()).await;
+    let other = client.register(&cluster.device(), &account, &info, "", cluster.request()).await;
     assert!(other.is_ok());
 }
 
 #[tokio::test]
-async fn a_wrong_idea_of_the_home_costs_only_another_nonce() {
+async fn wrong_home_hint_is_harmless() {
     let cluster = Cluster::start().await;
-    let phone = registered(&cluster, "ann", [7; 32]).await;
+    let phone = register(&cluster, "ann", [7; 32]).await;
     for home in ["north", "east", "nowhere", ""] {
-        let lost = Member { home_region: home.into(), ..forgetful(&phone, [7; 32]) };
-        cluster.client(&["east"]).set_limit(&lost, 6, cluster.request()).await.unwrap();
+        let misrouted = LinkedDevice { home_region: home.into(), ..without_nonce(&phone, [7; 32]) };
+        cluster.client(&["east"]).set_limit(&misrouted, 6, cluster.request()).await.unwrap();
     }
 }
 
@@ -150,21 +150,21 @@ struct Ops {
 }
 
 impl Ops {
-    fn on<'a>(&'a self, cluster: &Cluster, member: &'a Member) -> Operator<'a> {
+    fn on<'a>(&'a self, cluster: &Cluster, member: &'a LinkedDevice) -> Operator<'a> {
         Operator { client: &self.client, account: &member.account, request: cluster.request() }
     }
 }
 
 #[tokio::test]
-async fn a_locked_account_is_suspended_and_everybody_is_told_and_nobody_is_signed_out() {
+async fn lock_suspends_sessions_without_sign_out() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "west").await;
-    let (laptop, _) = cluster.linked("north", &mut phone).await;
-    let (tablet, _) = cluster.linked("east", &mut phone).await;
+    let (laptop, _) = cluster.link("north", &mut phone).await;
+    let (tablet, _) = cluster.link("east", &mut phone).await;
     let (client, ops) = (cluster.client(&["north"]), Ops { client: cluster.client(&[OPS]) });
     let before = client.sessions(&phone.account, "").await.unwrap();
     let mut watch = client.watch_account(&phone.account, before.set_version, "");
-    assert_eq!(refused(Ops { client: client.clone() }.on(&cluster, &phone).lock().await), Reason::CallerNotAllowed);
+    assert_eq!(refusal_reason(Ops { client: client.clone() }.on(&cluster, &phone).lock().await), Reason::CallerNotAllowed);
 
     let locked = ops.on(&cluster, &phone).lock().await.unwrap();
     cluster.advance(9_000);
@@ -186,10 +186,10 @@ async fn a_locked_account_is_suspended_and_everybody_is_told_and_nobody_is_signe
     }
     let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
     let scan = client.scan(&mut phone, &opened.reference, cluster.request()).await;
-    assert_eq!(refused(scan), Reason::AccountLocked);
-    assert_eq!(refused(client.unlink(&phone, &laptop.session, cluster.request()).await), Reason::AccountLocked);
-    assert_eq!(refused(client.set_limit(&phone, 9, cluster.request()).await), Reason::AccountLocked);
-    let itself = Member { auth_epoch: locked.auth_epoch, ..laptop.clone() };
+    assert_eq!(refusal_reason(scan), Reason::AccountLocked);
+    assert_eq!(refusal_reason(client.unlink(&phone, &laptop.session, cluster.request()).await), Reason::AccountLocked);
+    assert_eq!(refusal_reason(client.set_limit(&phone, 9, cluster.request()).await), Reason::AccountLocked);
+    let itself = LinkedDevice { auth_epoch: locked.auth_epoch, ..laptop.clone() };
     let ended = client.unlink(&itself, &laptop.session, cluster.request()).await.unwrap();
     assert_eq!(ended.tombstone.unwrap().reason(), EndReason::SelfLogout);
     let revoked = ops.on(&cluster, &phone).unlink(&tablet.session, true).await.unwrap().tombstone.unwrap();
@@ -199,30 +199,30 @@ async fn a_locked_account_is_suspended_and_everybody_is_told_and_nobody_is_signe
     let unlocked = ops.on(&cluster, &phone).unlock().await.unwrap();
     assert_eq!(unlocked.auth_epoch, locked.auth_epoch + 1);
     assert!(matches!(verdict(&client, &phone).await, Verdict::Valid(_)));
-    cluster.linked("north", &mut phone).await;
+    cluster.link("north", &mut phone).await;
 }
 
 #[tokio::test]
-async fn an_operators_word_is_asked_for_where_no_device_gives_its_own() {
+async fn request_without_proof_needs_operator() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "west").await;
-    let (laptop, _) = cluster.linked("north", &mut phone).await;
+    let (laptop, _) = cluster.link("north", &mut phone).await;
     let ops = Ops { client: cluster.client(&[OPS]) };
-    let unproved = UnlinkRequest {
+    let unproven = UnlinkRequest {
         account: raw(phone.account.as_bytes()),
         request_id: raw(cluster.request().as_bytes()),
         session: raw(laptop.session.as_bytes()),
         ..UnlinkRequest::default()
     };
     let mut gateway = SessionClient::new(cluster.channel("north"));
-    assert_eq!(reason(gateway.unlink(unproved.clone()).await), Reason::CallerNotAllowed);
+    assert_eq!(status_reason(gateway.unlink(unproven.clone()).await), Reason::CallerNotAllowed);
     let mut operator = SessionClient::new(cluster.channel(OPS));
-    for (spoil, field) in [
-        (UnlinkRequest { account: raw(b""), ..unproved.clone() }, "account"),
-        (UnlinkRequest { request_id: raw(b"short"), ..unproved.clone() }, "request_id"),
-        (UnlinkRequest { session: raw(b""), ..unproved.clone() }, "session"),
+    for (invalid, field) in [
+        (UnlinkRequest { account: raw(b""), ..unproven.clone() }, "account"),
+        (UnlinkRequest { request_id: raw(b"short"), ..unproven.clone() }, "request_id"),
+        (UnlinkRequest { session: raw(b""), ..unproven.clone() }, "session"),
     ] {
-        let status = operator.unlink(spoil).await.unwrap_err();
+        let status = operator.unlink(invalid).await.unwrap_err();
         assert_eq!((Reason::of(&status), metadata(&status)["field"].as_str()), (Some(Reason::InvalidRequest), field));
     }
     // A request with a proof is the device's action, even if an operator sends it.
@@ -230,15 +230,15 @@ async fn an_operators_word_is_asked_for_where_no_device_gives_its_own() {
     let carried = UnlinkRequest {
         proof: Some(phone.sign(arguments::METHOD_UNLINK, cluster.request(), &hash)),
         compromised: true,
-        ..unproved.clone()
+        ..unproven.clone()
     };
-    assert_eq!(reason(operator.unlink(carried.clone()).await), Reason::InvalidRequest);
+    assert_eq!(status_reason(operator.unlink(carried.clone()).await), Reason::InvalidRequest);
     let carried = UnlinkRequest { compromised: false, account: raw(b"somebody else"), ..carried };
     let ended = operator.unlink(carried).await.unwrap().into_inner().tombstone.unwrap();
     assert_eq!(ended.reason(), EndReason::UserUnlinkedFromPrimary);
 
     // A retry gets the same reply. A new request finds the session already ended.
-    let (tablet, _) = cluster.linked("east", &mut phone).await;
+    let (tablet, _) = cluster.link("east", &mut phone).await;
     let act = Operator { client: &ops.client, account: &phone.account, request: cluster.request() };
     let first = act.unlink(&tablet.session, false).await.unwrap();
     assert_eq!(first.tombstone.as_ref().unwrap().reason(), EndReason::AdminRevoked);
@@ -250,19 +250,19 @@ async fn an_operators_word_is_asked_for_where_no_device_gives_its_own() {
 }
 
 #[tokio::test]
-async fn a_new_phone_takes_over_and_the_companions_stay_or_go_as_the_owner_said() {
+async fn replace_primary_keeps_or_ends_companions() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "west").await;
-    let (laptop, _) = cluster.linked("north", &mut phone).await;
+    let (laptop, _) = cluster.link("north", &mut phone).await;
     let client = cluster.client(&["north", "east"]);
-    let (new, about, request) = (cluster.device(), About::default(), cluster.request());
-    let (successor, reply) = client.replace_primary(&phone, &new, &about, true, request).await.unwrap();
+    let (new, info, request) = (cluster.device(), About::default(), cluster.request());
+    let (successor, reply) = client.replace_primary(&phone, &new, &info, true, request).await.unwrap();
     assert_eq!(reply.tombstones.len(), 1);
     assert_eq!(reply.tombstones[0].reason(), EndReason::PrimaryReplaced);
     assert!(matches!(verdict(&client, &laptop).await, Verdict::Valid(_)));
     assert!(matches!(verdict(&client, &successor).await, Verdict::Valid(_)));
     // A retry gets the stored reply.
-    let again = client.replace_primary(&phone, &new, &about, true, request).await.unwrap().1;
+    let again = client.replace_primary(&phone, &new, &info, true, request).await.unwrap().1;
     assert_eq!(again, reply);
     // The old primary finds out on its next call.
     let error = client.unlink(&phone, &laptop.session, cluster.request()).await.unwrap_err();
@@ -271,7 +271,7 @@ async fn a_new_phone_takes_over_and_the_companions_stay_or_go_as_the_owner_said(
     // The phone was lost: an operator replaces it and keeps no companions.
     let ops = Ops { client: cluster.client(&[OPS]) };
     let act = ops.on(&cluster, &phone);
-    let (third, reply) = act.replace_primary(&cluster.device(), &about, false).await.unwrap();
+    let (third, reply) = act.replace_primary(&cluster.device(), &info, false).await.unwrap();
     let reasons: Vec<_> = reply.tombstones.iter().map(|t| t.reason()).collect();
     assert_eq!(reasons, [EndReason::PrimaryReplaced; 2]);
     assert!(reply.tombstones.iter().all(|t| t.actor == Some(Actor::ActorOperator("root".into()))));
@@ -281,12 +281,12 @@ async fn a_new_phone_takes_over_and_the_companions_stay_or_go_as_the_owner_said(
 }
 
 #[tokio::test]
-async fn whether_companions_stay_must_be_said_and_the_new_key_must_prove_itself() {
+async fn replace_primary_needs_keep_flag_and_possession_proof() {
     let cluster = Cluster::start().await;
-    let phone = registered(&cluster, "ann", [7; 32]).await;
-    let (new, about, request) = (cluster.device(), About::default(), cluster.request());
+    let phone = register(&cluster, "ann", [7; 32]).await;
+    let (new, info, request) = (cluster.device(), About::default(), cluster.request());
     let method = arguments::METHOD_REPLACE_PRIMARY;
-    let hash = arguments::replace_primary(&phone.account, &new.key(), &about, true);
+    let hash = arguments::replace_primary(&phone.account, &new.key(), &info, true);
     let good = ReplacePrimaryRequest {
         proof: Some(phone.sign(method, request, &hash)),
         possession: Some(new.sign_possession(method, request, &phone.account, &hash)),
@@ -300,10 +300,10 @@ async fn whether_companions_stay_must_be_said_and_the_new_key_must_prove_itself(
         let status = raw_client.replace_primary(request).await.unwrap_err();
         (Reason::of(&status).unwrap(), metadata(&status).get("field").cloned().unwrap_or_default())
     };
-    let unsaid = ReplacePrimaryRequest { keep_companions: None, ..good.clone() };
-    assert_eq!(refusal(unsaid).await, (Reason::InvalidRequest, "keep_companions".into()));
-    let unproved = ReplacePrimaryRequest { possession: None, ..good.clone() };
-    assert_eq!(refusal(unproved).await, (Reason::InvalidRequest, "possession".into()));
+    let no_flag = ReplacePrimaryRequest { keep_companions: None, ..good.clone() };
+    assert_eq!(refusal(no_flag).await, (Reason::InvalidRequest, "keep_companions".into()));
+    let unproven = ReplacePrimaryRequest { possession: None, ..good.clone() };
+    assert_eq!(refusal(unproven).await, (Reason::InvalidRequest, "possession".into()));
     let stranger = cluster.device();
     let forged = stranger.sign_possession(method, request, &phone.account, &hash);
     let forged = ReplacePrimaryRequest { possession: Some(forged), ..good.clone() };
@@ -312,18 +312,18 @@ async fn whether_companions_stay_must_be_said_and_the_new_key_must_prove_itself(
     let other = ReplacePrimaryRequest { possession: Some(other), ..good.clone() };
     assert_eq!(refusal(other).await.0, Reason::ProofInvalid);
     // The signature covers `keep_companions`.
-    let turned = ReplacePrimaryRequest { keep_companions: Some(false), ..good.clone() };
-    assert_eq!(refusal(turned).await.0, Reason::ProofInvalid);
+    let tampered = ReplacePrimaryRequest { keep_companions: Some(false), ..good.clone() };
+    assert_eq!(refusal(tampered).await.0, Reason::ProofInvalid);
     // The request is valid, except that the new device has no nonce yet.
     assert_eq!(refusal(good).await.0, Reason::NonceStale);
     assert_eq!(cluster.client(&["north"]).sessions(&phone.account, "").await.unwrap().sessions.len(), 1);
 }
 
 #[tokio::test]
-async fn pins_and_new_keys_show_on_every_siblings_watch() {
+async fn pin_and_key_rotation_appear_in_watch() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "west").await;
-    let (laptop, _) = cluster.linked("north", &mut phone).await;
+    let (laptop, _) = cluster.link("north", &mut phone).await;
     let client = cluster.client(&["north", "east"]);
     let version = client.sessions(&phone.account, "").await.unwrap().set_version;
     let mut watch = client.watch_account(&phone.account, version, "");
@@ -339,18 +339,18 @@ async fn pins_and_new_keys_show_on_every_siblings_watch() {
 
     let (new, request) = (cluster.device(), cluster.request());
     let (rotated, reply) = client.rotate_key(&laptop, &new, request).await.unwrap();
-    let told = records(&mut watch).await;
-    assert_eq!(told.sessions[1], reply.session.clone().unwrap());
-    assert_eq!((told.sessions[1].key_generation, told.set_version, reply.set_version), (2, version, version));
+    let reported = records(&mut watch).await;
+    assert_eq!(reported.sessions[1], reply.session.clone().unwrap());
+    assert_eq!((reported.sessions[1].key_generation, reported.set_version, reply.set_version), (2, version, version));
     assert_eq!(client.rotate_key(&laptop, &new, request).await.unwrap().1, reply, "a retry gets the stored reply");
     // A watcher that connects later gets the current records.
     let mut late = client.watch_account(&phone.account, version, "");
-    assert_eq!(records(&mut late).await.record_version, told.record_version);
+    assert_eq!(records(&mut late).await.record_version, reported.record_version);
 
     assert!(matches!(verdict(&client, &rotated).await, Verdict::Valid(_)));
-    assert_eq!(refused(client.unlink(&laptop, &laptop.session, cluster.request()).await), Reason::ProofInvalid);
+    assert_eq!(refusal_reason(client.unlink(&laptop, &laptop.session, cluster.request()).await), Reason::ProofInvalid);
     assert_eq!(
-        refused(client.pin(&rotated, &laptop.session, false, cluster.request()).await),
+        refusal_reason(client.pin(&rotated, &laptop.session, false, cluster.request()).await),
         Reason::CallerNotAllowed
     );
     let ended = client.unlink(&rotated, &laptop.session, cluster.request()).await.unwrap();
@@ -358,16 +358,16 @@ async fn pins_and_new_keys_show_on_every_siblings_watch() {
 }
 
 #[tokio::test]
-async fn a_deleted_account_is_signed_out_for_ever_and_its_id_is_not_free() {
+async fn deletion_is_permanent_and_keeps_id_reserved() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "west").await;
-    let (laptop, _) = cluster.linked("north", &mut phone).await;
-    let (gone, _) = cluster.linked("east", &mut phone).await;
+    let (laptop, _) = cluster.link("north", &mut phone).await;
+    let (unlinked, _) = cluster.link("east", &mut phone).await;
     let client = cluster.client(&["north", "east"]);
-    client.unlink(&phone, &gone.session, cluster.request()).await.unwrap();
+    client.unlink(&phone, &unlinked.session, cluster.request()).await.unwrap();
     let version = client.sessions(&phone.account, "").await.unwrap().set_version;
     let mut watch = client.watch_account(&phone.account, version, "");
-    assert_eq!(refused(client.delete_account(&laptop, cluster.request()).await), Reason::CallerNotAllowed);
+    assert_eq!(refusal_reason(client.delete_account(&laptop, cluster.request()).await), Reason::CallerNotAllowed);
 
     let request = cluster.request();
     let deleted = client.delete_account(&phone, request).await.unwrap();
@@ -382,7 +382,7 @@ async fn a_deleted_account_is_signed_out_for_ever_and_its_id_is_not_free() {
     for (member, expected) in [
         (&phone, EndReason::AccountDeleted),
         (&laptop, EndReason::AccountDeleted),
-        (&gone, EndReason::UserUnlinkedFromPrimary),
+        (&unlinked, EndReason::UserUnlinkedFromPrimary),
     ] {
         let Verdict::SignedOut(out) = verdict(&client, member).await else { panic!("not signed out") };
         let stub = out.tombstone.unwrap();
@@ -396,38 +396,38 @@ async fn a_deleted_account_is_signed_out_for_ever_and_its_id_is_not_free() {
             assert_eq!(client.why(&phone.account, which, hint).await.unwrap().answer, Some(Why::Ended(stub.clone())));
         }
     }
-    let never = Member { session: SessionId([9; 16]), ..phone.clone() };
-    assert!(matches!(verdict(&client, &never).await, Verdict::Undetermined(_)), "an unknown session is never SIGNED_OUT");
-    assert_eq!(refused(client.account(&phone.account, "").await), Reason::AccountNotFound);
-    let about = About::default();
+    let unknown = LinkedDevice { session: SessionId([9; 16]), ..phone.clone() };
+    assert!(matches!(verdict(&client, &unknown).await, Verdict::Undetermined(_)), "an unknown session is never SIGNED_OUT");
+    assert_eq!(refusal_reason(client.account(&phone.account, "").await), Reason::AccountNotFound);
+    let info = About::default();
     for home in ["west", "north"] {
         let device = cluster.device();
-        let again = client.register(&device, &phone.account, &about, home, cluster.request()).await;
-        assert_eq!(refused(again.map(|r| r.1)), Reason::AccountExists);
+        let again = client.register(&device, &phone.account, &info, home, cluster.request()).await;
+        assert_eq!(refusal_reason(again.map(|r| r.1)), Reason::AccountExists);
     }
 }
 
 /// Asserts that `answer` is SIGNED_OUT with the stub of `session`.
-fn is_out<T: std::fmt::Debug>(asked: &str, answer: Result<T, Error>, session: &SessionId, why: EndReason) {
+fn assert_signed_out<T: std::fmt::Debug>(method: &str, answer: Result<T, Error>, session: &SessionId, reason: EndReason) {
     let error = answer.unwrap_err();
-    assert_eq!(error.reason(), Some(Reason::SignedOut), "{asked}");
+    assert_eq!(error.reason(), Some(Reason::SignedOut), "{method}");
     let stub = tombstone(error.status().unwrap()).unwrap();
-    assert!(stub.stub && stub.reason() == why, "{asked}: {stub:?}");
-    assert_eq!(stub.session.unwrap().session, raw(session.as_bytes()), "{asked}");
+    assert!(stub.stub && stub.reason() == reason, "{method}: {stub:?}");
+    assert_eq!(stub.session.unwrap().session, raw(session.as_bytes()), "{method}");
 }
 
 #[tokio::test]
-async fn whatever_a_device_of_a_deleted_account_asks_for_it_learns_that_it_is_signed_out() {
+async fn every_call_after_deletion_is_signed_out() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "west").await;
-    let (mut laptop, _) = cluster.linked("north", &mut phone).await;
+    let (mut laptop, _) = cluster.link("north", &mut phone).await;
     let (client, session) = (cluster.client(&["north", "east"]), laptop.session);
     let token = client.renew_token(&laptop, Audience::Edge, || 0, cluster.request()).await.unwrap().token.unwrap().jwt;
     let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
-    let (_, scanned) = cluster.scanned("east", &mut phone).await;
+    let (_, scanned) = cluster.open_and_scan("east", &mut phone).await;
     client.delete_account(&phone, cluster.request()).await.unwrap();
 
-    let (new, about, request) = (cluster.device(), About::default(), || cluster.request());
+    let (new, info, request) = (cluster.device(), About::default(), || cluster.request());
     let answers = [
         ("RenewToken", client.renew_token(&laptop, Audience::Edge, || 0, request()).await.map(drop)),
         ("Unlink", client.unlink(&laptop, &session, request()).await.map(drop)),
@@ -436,48 +436,48 @@ async fn whatever_a_device_of_a_deleted_account_asks_for_it_learns_that_it_is_si
         ("SetLimit", client.set_limit(&laptop, 9, request()).await.map(drop)),
         ("Pin", client.pin(&laptop, &session, true, request()).await.map(drop)),
         ("RotateDeviceKey", client.rotate_key(&laptop, &new, request()).await.map(drop)),
-        ("ReplacePrimary", client.replace_primary(&laptop, &new, &about, true, request()).await.map(drop)),
+        ("ReplacePrimary", client.replace_primary(&laptop, &new, &info, true, request()).await.map(drop)),
         ("Delete", client.delete_account(&laptop, request()).await.map(drop)),
         ("ScanTicket", client.scan(&mut laptop, &opened.reference, request()).await.map(drop)),
     ];
-    for (asked, answer) in answers {
-        is_out(asked, answer, &session, EndReason::AccountDeleted);
+    for (method, answer) in answers {
+        assert_signed_out(method, answer, &session, EndReason::AccountDeleted);
     }
     let approved = client.approve(&phone, &scanned, cluster.request()).await;
-    is_out("ApproveTicket", approved, &phone.session, EndReason::AccountDeleted);
+    assert_signed_out("ApproveTicket", approved, &phone.session, EndReason::AccountDeleted);
 
     // Lookup by key matches lookup by id. A session that never existed is not reported as signed out.
     for member in [&phone, &laptop] {
         let [by_id, by_key] =
             [Which::Session(raw(member.session.as_bytes())), Which::DeviceKey(raw(member.device.key().as_bytes()))];
-        let told = client.why(&phone.account, by_key, "").await.unwrap();
-        assert!(matches!(&told.answer, Some(Why::Ended(stub)) if stub.reason() == EndReason::AccountDeleted));
-        assert_eq!(told, client.why(&phone.account, by_id, "").await.unwrap());
+        let reported = client.why(&phone.account, by_key, "").await.unwrap();
+        assert!(matches!(&reported.answer, Some(Why::Ended(stub)) if stub.reason() == EndReason::AccountDeleted));
+        assert_eq!(reported, client.why(&phone.account, by_id, "").await.unwrap());
     }
-    let never = Member { session: SessionId([9; 16]), ..laptop };
-    let answer = client.renew_token(&never, Audience::Edge, || 0, cluster.request()).await;
-    assert_eq!(refused(answer), Reason::AccountNotFound);
+    let unknown = LinkedDevice { session: SessionId([9; 16]), ..laptop };
+    let answer = client.renew_token(&unknown, Audience::Edge, || 0, cluster.request()).await;
+    assert_eq!(refusal_reason(answer), Reason::AccountNotFound);
     let stranger = Which::DeviceKey(raw(new.key().as_bytes()));
-    assert_eq!(refused(client.why(&phone.account, stranger, "").await), Reason::SessionUnknown);
+    assert_eq!(refusal_reason(client.why(&phone.account, stranger, "").await), Reason::SessionUnknown);
 }
 
 #[tokio::test]
-async fn a_session_that_ended_long_ago_is_still_told_so() {
+async fn stub_still_signs_out() {
     let cluster = Cluster::start().await;
     let mut phone = cluster.register("ann", "west").await;
-    let (laptop, _) = cluster.linked("north", &mut phone).await;
+    let (laptop, _) = cluster.link("north", &mut phone).await;
     let (client, session) = (cluster.client(&["north", "east"]), laptop.session);
     client.unlink(&phone, &session, cluster.request()).await.unwrap();
     // While the tombstone exists, only the holder of the device key gets it.
-    let thief = Member { device: cluster.device(), ..laptop.clone() };
-    let unproved = client.renew_token(&thief, Audience::Edge, || 0, cluster.request()).await;
-    assert_eq!(refused(unproved), Reason::ProofInvalid);
-    assert_eq!(refused(client.unlink(&thief, &session, cluster.request()).await), Reason::ProofInvalid);
+    let thief = LinkedDevice { device: cluster.device(), ..laptop.clone() };
+    let unproven = client.renew_token(&thief, Audience::Edge, || 0, cluster.request()).await;
+    assert_eq!(refusal_reason(unproven), Reason::ProofInvalid);
+    assert_eq!(refusal_reason(client.unlink(&thief, &session, cluster.request()).await), Reason::ProofInvalid);
 
-    cluster.groups.age(&phone.account, &session);
+    cluster.groups.reduce_to_stub(&phone.account, &session);
     let renewed = client.renew_token(&laptop, Audience::Edge, || 0, cluster.request()).await;
-    is_out("RenewToken", renewed, &session, EndReason::UserUnlinkedFromPrimary);
+    assert_signed_out("RenewToken", renewed, &session, EndReason::UserUnlinkedFromPrimary);
     let acted = client.unlink(&laptop, &session, cluster.request()).await;
-    is_out("Unlink", acted, &session, EndReason::UserUnlinkedFromPrimary);
+    assert_signed_out("Unlink", acted, &session, EndReason::UserUnlinkedFromPrimary);
     assert!(matches!(verdict(&client, &phone).await, Verdict::Valid(_)));
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kindred_client::Member;
+use kindred_client::LinkedDevice;
 use kindred_core::limits::{COMPANION_IDLE_MS, IDLE_WARNINGS_MS};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1::NamedSession;
@@ -12,19 +12,19 @@ use kindred_wire::token::Audience;
 use crate::support::{Cluster, OPS};
 
 #[tokio::test(start_paused = true)]
-async fn of_three_that_were_warned_only_the_one_that_stays_silent_ends() {
+async fn only_session_idle_after_warning_expires() {
     let cluster = Cluster::start().await;
     let (client, operator) = (cluster.client(&["east"]), cluster.client(&[OPS]));
     let mut phone = cluster.register("ann", "west").await;
     let mut companions = Vec::new();
     for _ in 0..3 {
-        companions.push(cluster.linked("west", &mut phone).await.0);
+        companions.push(cluster.link("west", &mut phone).await.0);
     }
-    let named = |of: &Member| NamedSession { account: raw(of.account.as_bytes()), session: raw(of.session.as_bytes()) };
+    let named = |of: &LinkedDevice| NamedSession { account: raw(of.account.as_bytes()), session: raw(of.session.as_bytes()) };
     let warnings_after = async |idle_ms| {
         // With time paused, this returns once all other tasks are idle.
         tokio::time::sleep(Duration::from_secs(60)).await;
-        cluster.groups.idle_for(cluster.groups.account_shard("west", &phone.account), idle_ms);
+        cluster.groups.advance_idle_clock(cluster.groups.account_shard("west", &phone.account), idle_ms);
         operator.sweep_sessions(companions.iter().map(named).collect()).await.unwrap();
         let listed = client.sessions(&phone.account, "").await.unwrap().sessions;
         listed.iter().skip(1).map(|session| session.idle_warnings).collect::<Vec<_>>()

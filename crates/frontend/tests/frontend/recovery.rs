@@ -5,23 +5,23 @@ use std::time::Duration;
 
 use crate::support::Cluster;
 use kindred_client::gateway::Options;
-use kindred_client::revocations::{Feed, News};
-use kindred_client::{Client, Gateway, Member, Verdict as Judged};
+use kindred_client::revocations::{Feed, FeedEvent};
+use kindred_client::{Client, Gateway, LinkedDevice, Verdict as Judged};
 use kindred_core::incarnation::of;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1::tombstone::Actor;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::{EndReason, RenewTokenReply, Tombstone, ValidateRequest};
 use kindred_wire::reason::Reason;
-use kindred_wire::token::{Audience, Problem};
+use kindred_wire::token::{Audience, TokenError};
 
-struct Story {
+struct Fixture {
     cluster: Cluster,
     client: Client,
-    phone: Member,
+    phone: LinkedDevice,
 }
 
-impl Story {
+impl Fixture {
     async fn new() -> Self {
         let cluster = Cluster::start().await;
         let phone = cluster.register("ann", "west").await;
@@ -29,12 +29,12 @@ impl Story {
         Self { cluster, client, phone }
     }
 
-    async fn links(&mut self) -> Member {
-        self.cluster.linked("west", &mut self.phone).await.0
+    async fn link(&mut self) -> LinkedDevice {
+        self.cluster.link("west", &mut self.phone).await.0
     }
 
     /// Unlinks `companion`. After a recovery, retries with the new `auth_epoch`.
-    async fn unlinks(&mut self, companion: &Member) {
+    async fn unlink(&mut self, companion: &LinkedDevice) {
         let unlink = self.client.unlink(&self.phone, &companion.session, self.cluster.request()).await;
         if let Err(error) = unlink {
             assert_eq!(error.reason(), Some(Reason::EpochChanged));
@@ -44,104 +44,104 @@ impl Story {
     }
 
     /// Renews with the device key and, unless it is empty, the `last` token.
-    async fn renewed(&self, by: &Member, last: &str) -> Result<RenewTokenReply, Reason> {
-        let renewed = self.client.renew_token_by(by, Audience::Edge, last, || 0, self.cluster.request()).await;
+    async fn renew(&self, device: &LinkedDevice, last: &str) -> Result<RenewTokenReply, Reason> {
+        let renewed = self.client.renew_token_with_previous(device, Audience::Edge, last, || 0, self.cluster.request()).await;
         renewed.map_err(|error| error.reason().unwrap())
     }
 
-    async fn token(&self, by: &Member) -> String {
-        self.renewed(by, "").await.unwrap().token.unwrap().jwt
+    async fn token(&self, device: &LinkedDevice) -> String {
+        self.renew(device, "").await.unwrap().token.unwrap().jwt
     }
 
-    async fn verdict(&self, of: &Member) -> Verdict {
-        let (account, session) = (raw(of.account.as_bytes()), raw(of.session.as_bytes()));
+    async fn verdict(&self, device: &LinkedDevice) -> Verdict {
+        let (account, session) = (raw(device.account.as_bytes()), raw(device.session.as_bytes()));
         let request = ValidateRequest { account, session, ..ValidateRequest::default() };
         self.client.validate(request).await.unwrap().verdict.unwrap()
     }
 
     /// Waits for the session's tombstone.
-    async fn ended(&self, of: &Member) -> Tombstone {
+    async fn await_tombstone(&self, device: &LinkedDevice) -> Tombstone {
         for _ in 0..10_000 {
-            if let Verdict::SignedOut(out) = self.verdict(of).await {
+            if let Verdict::SignedOut(out) = self.verdict(device).await {
                 return out.tombstone.unwrap();
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        panic!("{} is still live", of.session);
+        panic!("{} is still live", device.session);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_that_was_forgotten_is_back_for_its_token_and_its_key() {
-    let mut story = Story::new().await;
-    let tablet = story.links().await;
-    let then = story.cluster.groups.picture();
-    let laptop = story.links().await;
-    let token = story.token(&laptop).await;
-    story.cluster.groups.recover(then);
+async fn lost_session_is_readmitted_with_token_and_key() {
+    let mut fixture = Fixture::new().await;
+    let tablet = fixture.link().await;
+    let snapshot = fixture.cluster.groups.snapshot();
+    let laptop = fixture.link().await;
+    let token = fixture.token(&laptop).await;
+    fixture.cluster.groups.recover(snapshot);
 
-    assert_eq!(story.renewed(&laptop, "").await.unwrap_err(), Reason::ProofInvalid, "the session is unknown");
-    let thief = Member { device: story.cluster.device(), ..laptop.clone() };
-    assert_eq!(story.renewed(&thief, &token).await.unwrap_err(), Reason::ProofInvalid, "the token alone is not enough");
-    let other = story.token(&tablet).await;
-    assert_eq!(story.renewed(&laptop, &other).await.unwrap_err(), Reason::ProofInvalid, "another session's token is not enough");
+    assert_eq!(fixture.renew(&laptop, "").await.unwrap_err(), Reason::ProofInvalid, "the session is unknown");
+    let thief = LinkedDevice { device: fixture.cluster.device(), ..laptop.clone() };
+    assert_eq!(fixture.renew(&thief, &token).await.unwrap_err(), Reason::ProofInvalid, "the token alone is not enough");
+    let other = fixture.token(&tablet).await;
+    assert_eq!(fixture.renew(&laptop, &other).await.unwrap_err(), Reason::ProofInvalid, "another session's token is not enough");
 
-    let back = story.renewed(&laptop, &token).await.unwrap().session.unwrap();
+    let readmitted = fixture.renew(&laptop, &token).await.unwrap().session.unwrap();
     assert_eq!(
-        (back.session, of(back.seq)),
+        (readmitted.session, of(readmitted.seq)),
         (raw(laptop.session.as_bytes()), 1),
         "same session id, new sequence number"
     );
-    for member in [&story.phone, &tablet, &laptop] {
-        assert!(matches!(story.verdict(member).await, Verdict::Valid(_)));
+    for member in [&fixture.phone, &tablet, &laptop] {
+        assert!(matches!(fixture.verdict(member).await, Verdict::Valid(_)));
     }
-    let again = story.renewed(&laptop, &token).await.unwrap().session.unwrap();
-    assert_eq!(again.seq, back.seq);
-    story.unlinks(&laptop).await;
-    assert_eq!(story.renewed(&laptop, &token).await.unwrap_err(), Reason::SignedOut, "an ended session is not readmitted");
+    let again = fixture.renew(&laptop, &token).await.unwrap().session.unwrap();
+    assert_eq!(again.seq, readmitted.seq);
+    fixture.unlink(&laptop).await;
+    assert_eq!(fixture.renew(&laptop, &token).await.unwrap_err(), Reason::SignedOut, "an ended session is not readmitted");
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_nothing_was_lost_an_old_token_changes_nothing() {
-    let mut story = Story::new().await;
-    let tablet = story.links().await;
-    let token = story.token(&tablet).await;
-    story.unlinks(&tablet).await;
-    let before = story.cluster.groups.picture();
-    assert_eq!(story.renewed(&tablet, &token).await.unwrap_err(), Reason::SignedOut);
-    assert!(story.cluster.groups.picture() == before, "the renewal wrote a log entry");
+async fn old_token_writes_nothing_without_recovery() {
+    let mut fixture = Fixture::new().await;
+    let tablet = fixture.link().await;
+    let token = fixture.token(&tablet).await;
+    fixture.unlink(&tablet).await;
+    let before = fixture.cluster.groups.snapshot();
+    assert_eq!(fixture.renew(&tablet, &token).await.unwrap_err(), Reason::SignedOut);
+    assert!(fixture.cluster.groups.snapshot() == before, "the renewal wrote a log entry");
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_had_ended_as_a_gateway_knows_ends_again_by_name_and_is_not_let_in() {
-    let mut story = Story::new().await;
-    let (tablet, watch) = (story.links().await, story.links().await);
-    let then = story.cluster.groups.picture();
-    let laptop = story.links().await;
-    let tokens = [story.token(&laptop).await, story.token(&watch).await];
-    story.unlinks(&tablet).await;
-    story.unlinks(&laptop).await;
-    let gateway = Gateway::start(&story.client, &story.cluster.env, Options::default()).unwrap();
+async fn gateway_replays_lost_revocations() {
+    let mut fixture = Fixture::new().await;
+    let (tablet, watch) = (fixture.link().await, fixture.link().await);
+    let snapshot = fixture.cluster.groups.snapshot();
+    let laptop = fixture.link().await;
+    let tokens = [fixture.token(&laptop).await, fixture.token(&watch).await];
+    fixture.unlink(&tablet).await;
+    fixture.unlink(&laptop).await;
+    let gateway = Gateway::start(&fixture.client, &fixture.cluster.env, Options::default()).unwrap();
     gateway.ready().await;
     assert_eq!(gateway.status().revoked, 2);
-    story.cluster.groups.recover(then);
+    fixture.cluster.groups.recover(snapshot);
 
-    let tombstone = story.ended(&tablet).await;
+    let tombstone = fixture.await_tombstone(&tablet).await;
     assert_eq!(tombstone.reason(), EndReason::UserUnlinkedFromPrimary, "the original reason is kept");
     assert_eq!(tombstone.actor, Some(Actor::ActorOperator("recovery".into())));
-    assert_eq!(story.renewed(&laptop, &tokens[0]).await.unwrap_err(), Reason::SignedOut);
-    assert!(matches!(story.verdict(&watch).await, Verdict::Valid(_)), "an unreported session stays live");
+    assert_eq!(fixture.renew(&laptop, &tokens[0]).await.unwrap_err(), Reason::SignedOut);
+    assert!(matches!(fixture.verdict(&watch).await, Verdict::Valid(_)), "an unreported session stays live");
     // Hyper sends the real date here, by which the token has expired.
-    let judged = gateway.check(&tokens[1]);
-    assert!(matches!(judged, Judged::Valid(_) | Judged::Stale(Problem::Expired)), "{judged:?}");
+    let verdict = gateway.check(&tokens[1]);
+    assert!(matches!(verdict, Judged::Valid(_) | Judged::Stale(TokenError::Expired)), "{verdict:?}");
 
     // A new gateway receives both revocations.
-    let mut feed = Feed::follow(&story.client, BTreeMap::new());
-    let mut named = Vec::new();
-    while !(named.contains(&tablet.session) && named.contains(&laptop.session)) {
-        if let News::Snapshot { sessions, .. } | News::Ended { sessions, .. } = feed.next().await {
-            named.extend(sessions.iter().map(|ended| ended.session));
+    let mut feed = Feed::follow(&fixture.client, BTreeMap::new());
+    let mut revoked = Vec::new();
+    while !(revoked.contains(&tablet.session) && revoked.contains(&laptop.session)) {
+        if let FeedEvent::Snapshot { sessions, .. } | FeedEvent::Ended { sessions, .. } = feed.next().await {
+            revoked.extend(sessions.iter().map(|ended| ended.session));
         }
     }
-    assert!(!named.contains(&watch.session));
+    assert!(!revoked.contains(&watch.session));
 }

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::support::Cluster;
-use kindred_client::revocations::{EndReason, Ended, Feed, News, Position};
-use kindred_client::{Client, Member};
+use kindred_client::revocations::{EndReason, EndedSession, Feed, FeedEvent, Position};
+use kindred_client::{Client, LinkedDevice};
 use kindred_core::id::{SessionId, ShardId};
 use kindred_core::limits::REVOCATION_TTL_MS;
 use kindred_wire::shards::ShardError;
 
 /// Reads `shard`'s events up to a heartbeat after at least `count` sessions. Returns those from snapshots and the rest.
-async fn told(feed: &mut Feed, shard: u32, count: usize) -> (Vec<Ended>, Vec<Ended>) {
+async fn read_feed(feed: &mut Feed, shard: u32, count: usize) -> (Vec<EndedSession>, Vec<EndedSession>) {
     let (mut snapshots, mut ended) = (Vec::new(), Vec::new());
     loop {
         match feed.next().await {
-            News::Snapshot { shard: of, sessions, .. } if of == shard => snapshots.extend(sessions),
-            News::Ended { shard: of, sessions, .. } if of == shard => ended.extend(sessions),
-            News::Alive { shard: of, .. } if of == shard && snapshots.len() + ended.len() >= count => {
+            FeedEvent::Snapshot { shard: of, sessions, .. } if of == shard => snapshots.extend(sessions),
+            FeedEvent::Ended { shard: of, sessions, .. } if of == shard => ended.extend(sessions),
+            FeedEvent::Alive { shard: of, .. } if of == shard && snapshots.len() + ended.len() >= count => {
                 return (snapshots, ended);
             }
             _ => {}
@@ -25,18 +25,18 @@ async fn told(feed: &mut Feed, shard: u32, count: usize) -> (Vec<Ended>, Vec<End
     }
 }
 
-fn ids(ended: &[Ended]) -> Vec<SessionId> {
+fn ids(ended: &[EndedSession]) -> Vec<SessionId> {
     ended.iter().map(|ended| ended.session).collect()
 }
 
-struct Story {
+struct Fixture {
     cluster: Cluster,
     client: Client,
-    phone: Member,
+    phone: LinkedDevice,
     shard: u32,
 }
 
-impl Story {
+impl Fixture {
     async fn new() -> Self {
         let cluster = Cluster::start().await;
         let phone = cluster.register("ann", "west").await;
@@ -47,8 +47,8 @@ impl Story {
     }
 
     /// Links a companion and unlinks it.
-    async fn ends(&mut self) -> SessionId {
-        let (companion, _) = self.cluster.linked("west", &mut self.phone).await;
+    async fn link_and_unlink(&mut self) -> SessionId {
+        let (companion, _) = self.cluster.link("west", &mut self.phone).await;
         self.client.unlink(&self.phone, &companion.session, self.cluster.request()).await.unwrap();
         companion.session
     }
@@ -59,11 +59,11 @@ impl Story {
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_resumes_hears_what_was_missed_once_and_in_order() {
-    let mut story = Story::new().await;
-    let before = story.ends().await;
-    let mut feed = story.follow(BTreeMap::new());
-    let (snapshot, ended) = told(&mut feed, story.shard, 1).await;
+async fn resume_delivers_missed_revocations_once_in_order() {
+    let mut fixture = Fixture::new().await;
+    let before = fixture.link_and_unlink().await;
+    let mut feed = fixture.follow(BTreeMap::new());
+    let (snapshot, ended) = read_feed(&mut feed, fixture.shard, 1).await;
     assert_eq!(
         (ids(&snapshot), ended),
         (vec![before], vec![]),
@@ -72,55 +72,55 @@ async fn whoever_resumes_hears_what_was_missed_once_and_in_order() {
     assert_eq!(snapshot[0].reason, EndReason::UserUnlinkedFromPrimary);
     assert!(snapshot[0].keep_ms <= REVOCATION_TTL_MS && snapshot[0].keep_ms > REVOCATION_TTL_MS - 60_000);
 
-    let first = story.ends().await;
-    assert_eq!(ids(&told(&mut feed, story.shard, 1).await.1), [first]);
+    let first = fixture.link_and_unlink().await;
+    assert_eq!(ids(&read_feed(&mut feed, fixture.shard, 1).await.1), [first]);
     let after = feed.positions().clone();
     drop(feed);
-    let missed = [story.ends().await, story.ends().await, story.ends().await];
-    let mut feed = story.follow(after);
-    let (snapshot, ended) = told(&mut feed, story.shard, 3).await;
+    let missed = [fixture.link_and_unlink().await, fixture.link_and_unlink().await, fixture.link_and_unlink().await];
+    let mut feed = fixture.follow(after);
+    let (snapshot, ended) = read_feed(&mut feed, fixture.shard, 3).await;
     assert_eq!((snapshot, ids(&ended)), (vec![], missed.to_vec()));
     assert!(ended.is_sorted_by_key(|ended| ended.log_index));
-    assert_eq!(told(&mut feed, story.shard, 0).await, (vec![], vec![]));
+    assert_eq!(read_feed(&mut feed, fixture.shard, 0).await, (vec![], vec![]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_was_away_for_longer_than_ends_are_kept_begins_with_a_snapshot() {
-    let mut story = Story::new().await;
-    let mut feed = story.follow(BTreeMap::new());
-    story.ends().await;
-    told(&mut feed, story.shard, 1).await;
+async fn resume_past_retention_starts_with_snapshot() {
+    let mut fixture = Fixture::new().await;
+    let mut feed = fixture.follow(BTreeMap::new());
+    fixture.link_and_unlink().await;
+    read_feed(&mut feed, fixture.shard, 1).await;
     let after = feed.positions().clone();
     drop(feed);
-    story.ends().await;
-    story.cluster.advance(REVOCATION_TTL_MS - 3_600_000);
-    let kept = story.ends().await;
-    story.cluster.advance(7_200_000);
-    let (snapshot, ended) = told(&mut story.follow(after), story.shard, 1).await;
+    fixture.link_and_unlink().await;
+    fixture.cluster.advance(REVOCATION_TTL_MS - 3_600_000);
+    let kept = fixture.link_and_unlink().await;
+    fixture.cluster.advance(7_200_000);
+    let (snapshot, ended) = read_feed(&mut fixture.follow(after), fixture.shard, 1).await;
     assert_eq!((ids(&snapshot), ended), (vec![kept], vec![]));
 
     // A subscriber that is up to date needs no snapshot, even after older revocations expire.
-    let mut feed = story.follow(BTreeMap::new());
-    told(&mut feed, story.shard, 1).await;
-    story.cluster.advance(REVOCATION_TTL_MS);
-    let next = story.ends().await;
-    let (snapshot, ended) = told(&mut story.follow(feed.positions().clone()), story.shard, 1).await;
+    let mut feed = fixture.follow(BTreeMap::new());
+    read_feed(&mut feed, fixture.shard, 1).await;
+    fixture.cluster.advance(REVOCATION_TTL_MS);
+    let next = fixture.link_and_unlink().await;
+    let (snapshot, ended) = read_feed(&mut fixture.follow(feed.positions().clone()), fixture.shard, 1).await;
     assert_eq!((snapshot, ids(&ended)), (vec![], vec![next]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_position_that_the_log_never_had_begins_with_a_snapshot() {
-    let mut story = Story::new().await;
-    let ended = story.ends().await;
+async fn unknown_position_starts_with_snapshot() {
+    let mut fixture = Fixture::new().await;
+    let ended = fixture.link_and_unlink().await;
     let beyond = Position { log_index: 1 << 30, ..Position::default() };
     let other = Position { incarnation: 1, log_index: 1, ..Position::default() };
     for position in [beyond, other] {
-        let mut feed = story.follow(BTreeMap::from([(story.shard, position)]));
+        let mut feed = fixture.follow(BTreeMap::from([(fixture.shard, position)]));
         let snapshot = loop {
             match feed.next().await {
-                News::Snapshot { shard, sessions, .. } if shard == story.shard => break sessions,
+                FeedEvent::Snapshot { shard, sessions, .. } if shard == fixture.shard => break sessions,
                 // The position could be from a replica that is ahead, so let time pass until this node checks it.
-                _ => story.cluster.advance(3_000),
+                _ => fixture.cluster.advance(3_000),
             }
         };
         assert_eq!(ids(&snapshot), [ended]);
@@ -128,45 +128,45 @@ async fn a_position_that_the_log_never_had_begins_with_a_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn of_a_shard_that_falls_silent_the_age_of_what_is_known_grows() {
-    let story = Story::new().await;
-    let mut feed = story.follow(BTreeMap::new());
-    told(&mut feed, story.shard, 0).await;
-    let silent = Some(ShardError::Unavailable { retry_after_ms: 1 });
-    story.cluster.groups.fail_queries(ShardId(story.shard), silent);
-    story.cluster.advance(3_000);
+async fn heartbeat_age_grows_while_shard_is_down() {
+    let fixture = Fixture::new().await;
+    let mut feed = fixture.follow(BTreeMap::new());
+    read_feed(&mut feed, fixture.shard, 0).await;
+    let unavailable = Some(ShardError::Unavailable { retry_after_ms: 1 });
+    fixture.cluster.groups.fail_queries(ShardId(fixture.shard), unavailable);
+    fixture.cluster.advance(3_000);
     let aged = async {
-        while !matches!(feed.next().await, News::Alive { shard, age_ms: 3_000.., .. } if shard == story.shard) {}
+        while !matches!(feed.next().await, FeedEvent::Alive { shard, age_ms: 3_000.., .. } if shard == fixture.shard) {}
     };
     tokio::time::timeout(Duration::from_secs(30), aged).await.expect("no heartbeat reported the growing age");
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_gateway_has_applied_is_counted_and_nothing_else() {
-    let mut story = Story::new().await;
+async fn await_counts_only_acknowledged_positions() {
+    let mut fixture = Fixture::new().await;
     // Wait out the startup grace period, during which a node reports no subscribers.
     tokio::time::sleep(Duration::from_secs(6)).await;
-    let mut feed = story.follow(BTreeMap::new());
-    let (companion, _) = story.cluster.linked("west", &mut story.phone).await;
-    let reply = story.client.unlink(&story.phone, &companion.session, story.cluster.request()).await.unwrap();
+    let mut feed = fixture.follow(BTreeMap::new());
+    let (companion, _) = fixture.cluster.link("west", &mut fixture.phone).await;
+    let reply = fixture.client.unlink(&fixture.phone, &companion.session, fixture.cluster.request()).await.unwrap();
     let position = reply.position.unwrap();
-    told(&mut feed, story.shard, 1).await;
-    let ask = |gateways, wait_ms| {
+    read_feed(&mut feed, fixture.shard, 1).await;
+    let await_acks = |gateways, wait_ms| {
         // Ask the node that the feed is connected to, since the test nodes have no peers.
-        let client = story.cluster.client(&["north"]);
+        let client = fixture.cluster.client(&["north"]);
         async move { client.await_applied(position, gateways, wait_ms).await.unwrap() }
     };
-    let heard = ask(1, 0).await;
-    assert_eq!((heard.applied, heard.watching, heard.reached), (0, 1, false), "delivered, but not acknowledged");
-    let waits = tokio::spawn(ask(1, 10_000));
+    let acks = await_acks(1, 0).await;
+    assert_eq!((acks.applied, acks.watching, acks.reached), (0, 1, false), "delivered, but not acknowledged");
+    let waiter = tokio::spawn(await_acks(1, 10_000));
     feed.applied();
-    let more = tokio::spawn(async move {
+    let reader = tokio::spawn(async move {
         loop {
             feed.next().await;
         }
     });
-    let heard = waits.await.unwrap();
-    assert_eq!((heard.applied, heard.watching, heard.reached), (1, 1, true));
-    assert!(!ask(2, 100).await.reached);
-    more.abort();
+    let acks = waiter.await.unwrap();
+    assert_eq!((acks.applied, acks.watching, acks.reached), (1, 1, true));
+    assert!(!await_acks(2, 100).await.reached);
+    reader.abort();
 }

@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_letter_of_a_code_and_every_digit_can_be_drawn_and_told_apart() {
+    fn code_letters_and_digits_have_distinct_glyphs() {
         let letters = kindred_core::code::ALPHABET.iter().map(|letter| char::from(*letter)).chain('0'..='9');
         let drawn: std::collections::BTreeSet<_> = letters.map(|letter| draw(&letter.to_string())).collect();
         assert_eq!(drawn.len(), 30);

@@ -8,12 +8,12 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kindred_cli::connect::{self, Nodes, failed, refused};
+use kindred_cli::connect::{self, ClusterArgs, rpc_error, refusal_error};
 use kindred_cli::keys::{KeyFile, account_id};
 use kindred_cli::output::{self, Exit, Output, exit, fields};
-use kindred_cli::records::{describe, session_json, why};
+use kindred_cli::records::{describe_device, session_json, describe_tombstone};
 use kindred_client::watch::TicketWatch;
-use kindred_client::{Client, Device, Patience, request_id};
+use kindred_client::{Client, Device, RetryPolicy, request_id};
 use kindred_core::code::MatchNumber;
 use kindred_core::id::{AccountId, SessionId, TicketId, hex};
 use kindred_core::model::Requester;
@@ -30,7 +30,7 @@ use self::screen::Screen;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: ClusterArgs,
     /// Key file of this device; created if missing.
     #[arg(long, value_name = "FILE", default_value = "companion.json")]
     keys: PathBuf,
@@ -54,24 +54,24 @@ pub struct Args {
 /// Links this device, or prints its session if it is already linked.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     // Waiting for the owner takes long enough that the client must outlast an election or a restart.
-    let patience = Patience { attempts: 60, ..Patience::default() };
-    let wrong_account = |error: anyhow::Error| Exit::error(exit::USAGE, format!("--account: {error:#}"));
-    let account = args.account.as_deref().map(account_id).transpose().map_err(wrong_account)?;
+    let retry_policy = RetryPolicy { attempts: 60, ..RetryPolicy::default() };
+    let invalid_account = |error: anyhow::Error| Exit::error(exit::USAGE, format!("--account: {error:#}"));
+    let account = args.account.as_deref().map(account_id).transpose().map_err(invalid_account)?;
     let client = args.nodes.client()?;
     let mut file = KeyFile::open_or_create(&args.keys)?;
     let device = connect::device(&client, &mut file).await?;
-    let mut companion = Companion { client: client.with_patience(patience), file, device, output: args.output };
+    let mut companion = Companion { client: client.with_retry_policy(retry_policy), file, device, output: args.output };
     if companion.is_linked().await? {
         return Ok(());
     }
-    let about = connect::about("cli", args.name.as_deref(), &args.keys);
-    companion.link(Requester { device: about, location: args.location }, account).await
+    let info = connect::device_info("cli", args.name.as_deref(), &args.keys);
+    companion.link(Requester { device: info, location: args.location }, account).await
 }
 
 /// Returns the account and session if an earlier ticket linked this key but the device missed the result.
-fn linked_before(refusal: &kindred_wire::pb::error::v1::Refusal) -> Option<(Vec<u8>, Vec<u8>)> {
-    let told = |key: &str| kindred_core::id::unhex(refusal.metadata.get(key)?);
-    told("account").zip(told("session"))
+fn previous_link(refusal: &kindred_wire::pb::error::v1::Refusal) -> Option<(Vec<u8>, Vec<u8>)> {
+    let field = |key: &str| kindred_core::id::unhex(refusal.metadata.get(key)?);
+    field("account").zip(field("session"))
 }
 
 struct Companion {
@@ -93,7 +93,7 @@ impl Companion {
             session: kindred_wire::convert::raw(session.as_bytes()),
             ..ValidateRequest::default()
         };
-        let reply = self.client.validate(request).await.map_err(|error| failed("validate", &error))?;
+        let reply = self.client.validate(request).await.map_err(|error| rpc_error("validate", &error))?;
         match reply.verdict {
             Some(Verdict::Valid(valid)) => {
                 self.show(&valid.session.unwrap_or_default(), None)?;
@@ -101,13 +101,13 @@ impl Companion {
             }
             Some(Verdict::SignedOut(out)) => {
                 let tombstone = out.tombstone.unwrap_or_default();
-                eprintln!("signed out: {}; starting a new pairing", why(&tombstone));
+                eprintln!("signed out: {}; starting a new pairing", describe_tombstone(&tombstone));
                 (self.file.account, self.file.session) = (None, None);
                 self.file.save()?;
                 Ok(false)
             }
             Some(Verdict::Suspended(suspended)) => {
-                let why = match suspended.unlinked {
+                let cause = match suspended.unlinked {
                     true => {
                         "the owner unlinked this device while the home region was unreachable, and the decision is \
                          still pending"
@@ -116,7 +116,7 @@ impl Companion {
                 };
                 Err(Exit::error(
                     exit::REFUSED,
-                    format!("account {account}: {why}; session {session} has not ended, so its credentials are kept"),
+                    format!("account {account}: {cause}; session {session} has not ended, so its credentials are kept"),
                 ))
             }
             _ => Err(Exit::error(
@@ -135,25 +135,25 @@ impl Companion {
             Some(account) => self.client.open_code(&self.device, &requester, account, request_id(&env)).await,
             None => self.client.open(&self.device, &requester, request_id(&env)).await,
         };
-        let opened = opened.map_err(|error| failed("open a ticket", &error))?;
+        let opened = opened.map_err(|error| rpc_error("open a ticket", &error))?;
         let ticket = TicketId::from_slice(&opened.ticket)
             .ok_or_else(|| Exit::error(exit::FAILED, "open a ticket: the reply has no ticket id"))?;
         let mut watch = self.client.watch_ticket_as(&self.device, &ticket, request_id(&env));
         let number = account.map(|_| MatchNumber::of(&self.device.key(), &ticket));
-        let mut offer = Offer::new(self.output, number);
+        let mut display = PairingDisplay::new(self.output, number);
         let ended = tokio::select! {
             biased;
             _ = tokio::signal::ctrl_c() => None,
-            ended = follow(&mut watch, &mut offer) => Some(ended?),
+            ended = follow(&mut watch, &mut display) => Some(ended?),
         };
-        offer.clear();
+        display.clear();
         match ended {
-            Some(Event::Linked(linked)) => self.linked(&linked).await,
+            Some(Event::Linked(linked)) => self.finish_link(&linked).await,
             Some(Event::Refused(refusal)) => {
-                let Some((account, session)) = linked_before(&refusal) else {
-                    return Err(refused("not linked", &refusal));
+                let Some((account, session)) = previous_link(&refusal) else {
+                    return Err(refusal_error("not linked", &refusal));
                 };
-                self.linked(&pb::Linked { account: account.into(), session: session.into(), ..Default::default() })
+                self.finish_link(&pb::Linked { account: account.into(), session: session.into(), ..Default::default() })
                     .await
             }
             Some(_) => Err(Exit::error(
@@ -168,22 +168,22 @@ impl Companion {
     async fn cancel(&mut self, ticket: &TicketId) -> anyhow::Result<()> {
         let request = request_id(&kindred_client::env::real());
         let reply = self.client.cancel(&self.device, ticket, request).await;
-        match reply.map_err(|error| failed("cancel", &error))?.outcome {
-            Some(Cancelled::Linked(linked)) => self.linked(&linked).await,
-            Some(Cancelled::Refused(refusal)) => Err(refused("not linked", &refusal)),
+        match reply.map_err(|error| rpc_error("cancel", &error))?.outcome {
+            Some(Cancelled::Linked(linked)) => self.finish_link(&linked).await,
+            Some(Cancelled::Refused(refusal)) => Err(refusal_error("not linked", &refusal)),
             Some(Cancelled::Cancelled(_)) | None => Err(Exit::error(exit::FAILED, "cancelled; nothing was linked")),
         }
     }
 
-    async fn linked(&mut self, linked: &pb::Linked) -> anyhow::Result<()> {
+    async fn finish_link(&mut self, linked: &pb::Linked) -> anyhow::Result<()> {
         let account = kindred_wire::convert::account_id(&linked.account, "account")?;
         let session = kindred_wire::convert::session_id(&linked.session, "session")?;
         (self.file.account, self.file.session) = (Some(account.to_string()), Some(session.to_string()));
         self.file.save()?;
-        let reply = self.client.sessions(&account, "").await.map_err(|error| failed("list", &error))?;
-        let own =
+        let reply = self.client.sessions(&account, "").await.map_err(|error| rpc_error("list", &error))?;
+        let is_own =
             |s: &&kindred_wire::pb::session::v1::SessionRecord| SessionId::from_slice(&s.session) == Some(session);
-        match reply.sessions.iter().find(own) {
+        match reply.sessions.iter().find(is_own) {
             Some(record) => self.show(record, linked.receipt.as_ref()),
             None => Err(Exit::error(
                 exit::FAILED,
@@ -205,8 +205,8 @@ impl Companion {
             ("linked to", account),
             ("session", hex(&session.session)),
             ("seq", session.seq.to_string()),
-            ("device", describe(&session.device.clone().unwrap_or_default())),
-            ("since", output::wall(session.linked_wall_ms)),
+            ("device", describe_device(&session.device.clone().unwrap_or_default())),
+            ("since", output::timestamp(session.linked_wall_ms)),
             ("keys", self.file.path().display().to_string()),
         ];
         if let Some(receipt) = receipt {
@@ -221,7 +221,7 @@ impl Companion {
 }
 
 /// Follows the ticket to its terminal event.
-async fn follow(watch: &mut TicketWatch, offer: &mut Offer) -> anyhow::Result<Event> {
+async fn follow(watch: &mut TicketWatch, display: &mut PairingDisplay) -> anyhow::Result<Event> {
     loop {
         let next = watch.next();
         tokio::pin!(next);
@@ -229,28 +229,28 @@ async fn follow(watch: &mut TicketWatch, offer: &mut Offer) -> anyhow::Result<Ev
             tokio::select! {
                 biased;
                 reply = &mut next => break reply,
-                () = tokio::time::sleep(Duration::from_secs(1)), if offer.screen.is_some() => offer.tick(),
+                () = tokio::time::sleep(Duration::from_secs(1)), if display.screen.is_some() => display.tick(),
             }
         };
-        let reply = reply.map_err(|error| failed("watch the ticket", &error))?;
+        let reply = reply.map_err(|error| rpc_error("watch the ticket", &error))?;
         let Some(reply) = reply else {
             return Err(Exit::error(exit::UNAVAILABLE, "the ticket watch ended early; run the command again"));
         };
         let Some(event) = reply.event else { continue };
         match &event {
-            Event::Offered(offered) => offer.show(offered, reply.ticket_ttl_ms)?,
-            Event::Scanned(_) => offer.scanned()?,
-            Event::Contested(_) => offer.tell("contested", CONTESTED)?,
-            Event::Approved(_) => offer.tell("approved", "approved; linking")?,
+            Event::Offered(offered) => display.show(offered, reply.ticket_ttl_ms)?,
+            Event::Scanned(_) => display.show_scanned()?,
+            Event::Contested(_) => display.set_status("contested", CONTESTED_STATUS)?,
+            Event::Approved(_) => display.set_status("approved", "approved; linking")?,
             Event::Linked(_) | Event::Refused(_) => return Ok(event),
         }
     }
 }
 
-const CONTESTED: &str = "two accounts scanned this code; if the first was not yours, press Ctrl-C and start again";
+const CONTESTED_STATUS: &str = "two accounts scanned this code; if the first was not yours, press Ctrl-C and start again";
 
 /// The display while the companion waits for approval.
-struct Offer {
+struct PairingDisplay {
     output: Output,
     // Typed-code pairing only: the match number that the phone must also show.
     number: Option<MatchNumber>,
@@ -258,18 +258,18 @@ struct Offer {
     // The QR payload and its rendering.
     qr: Option<(String, String)>,
     // The QR code did not fit in the terminal.
-    is_cramped: bool,
+    is_qr_hidden: bool,
     status: String,
-    ends: Instant,
-    rotates: Option<Instant>,
+    expires_at: Instant,
+    rotates_at: Option<Instant>,
 }
 
-impl Offer {
+impl PairingDisplay {
     fn new(output: Output, number: Option<MatchNumber>) -> Self {
         let is_drawn = output == Output::Table && std::io::stdout().is_terminal();
         let screen = is_drawn.then(Screen::new);
-        let (status, ends) = ("waiting for a scan".into(), Instant::now());
-        Self { output, number, screen, qr: None, is_cramped: false, status, ends, rotates: None }
+        let (status, expires_at) = ("waiting for a scan".into(), Instant::now());
+        Self { output, number, screen, qr: None, is_qr_hidden: false, status, expires_at, rotates_at: None }
     }
 
     fn show_code(&mut self, code: &str, ticket_ttl_ms: u64) -> anyhow::Result<()> {
@@ -278,7 +278,7 @@ impl Offer {
             Output::Json => output::json(&json!({ "event": "offered", "code": code, "ticket_ttl_ms": ticket_ttl_ms })),
             Output::Table if self.screen.is_some() => {
                 let hint = format!("Type this on the phone: kindred phone pair --code {code}");
-                let block = format!("{hint}\n\n{}\n{}\n", big::draw(code), self.line());
+                let block = format!("{hint}\n\n{}\n{}\n", big::draw(code), self.status_line());
                 if let Some(screen) = &mut self.screen {
                     screen.draw(&block);
                 }
@@ -292,15 +292,15 @@ impl Offer {
     }
 
     /// Reports a scan. With a typed code, both devices now show the match number.
-    fn scanned(&mut self) -> anyhow::Result<()> {
+    fn show_scanned(&mut self) -> anyhow::Result<()> {
         let Some(number) = self.number else {
-            return self.tell("scanned", "scanned; waiting for the owner to approve");
+            return self.set_status("scanned", "scanned; waiting for the owner to approve");
         };
         if self.output == Output::Json {
             return output::json(&json!({ "event": "scanned", "number": number.to_string() }));
         }
-        self.tell("scanned", &format!("check that the phone also shows {number}; waiting for the owner to approve"))?;
-        let line = self.line();
+        self.set_status("scanned", &format!("check that the phone also shows {number}; waiting for the owner to approve"))?;
+        let line = self.status_line();
         if let Some(screen) = &mut self.screen {
             screen.draw(&format!(
                 "Check that the phone shows the same number:\n\n{}\n{line}\n",
@@ -311,11 +311,11 @@ impl Offer {
     }
 
     fn show(&mut self, offered: &pb::Offered, ticket_ttl_ms: u64) -> anyhow::Result<()> {
-        self.ends = Instant::now() + Duration::from_millis(ticket_ttl_ms);
+        self.expires_at = Instant::now() + Duration::from_millis(ticket_ttl_ms);
         if !offered.code.is_empty() {
             return self.show_code(&offered.code, ticket_ttl_ms);
         }
-        self.rotates = Some(Instant::now() + Duration::from_millis(offered.reference_ttl_ms));
+        self.rotates_at = Some(Instant::now() + Duration::from_millis(offered.reference_ttl_ms));
         let text = &offered.qr_payload;
         match (&mut self.screen, self.output) {
             (_, Output::Json) => output::json(&json!({
@@ -338,28 +338,28 @@ impl Offer {
 
     /// A partial QR code cannot be scanned, so only the payload is shown while the terminal is too short.
     fn draw_qr(&mut self) {
-        let line = self.line();
+        let line = self.status_line();
         let (Some(screen), Some((text, code))) = (&mut self.screen, &self.qr) else { return };
-        let whole = format!("Scan this code, or run: kindred phone pair '{text}'\n{code}{line}\n");
-        let lacking = screen.lacks(&whole);
-        self.is_cramped = lacking.is_some();
-        match lacking {
-            None => screen.draw(&whole),
+        let full = format!("Scan this code, or run: kindred phone pair '{text}'\n{code}{line}\n");
+        let missing_rows = screen.missing_rows(&full);
+        self.is_qr_hidden = missing_rows.is_some();
+        match missing_rows {
+            None => screen.draw(&full),
             Some(rows) => screen.draw(&format!(
                 "Run: kindred phone pair '{text}'\nTo see the QR code, make this window {rows} rows taller.\n{line}\n"
             )),
         }
     }
 
-    fn tell(&mut self, event: &str, status: &str) -> anyhow::Result<()> {
+    fn set_status(&mut self, event: &str, status: &str) -> anyhow::Result<()> {
         status.clone_into(&mut self.status);
-        self.rotates = None;
+        self.rotates_at = None;
         self.qr = None;
         match self.output {
             Output::Json => output::json(&json!({ "event": event }))?,
             Output::Table if self.screen.is_some() => {
                 // A scanned code cannot be used again, so remove it from the screen.
-                let line = self.line();
+                let line = self.status_line();
                 if let Some(screen) = &mut self.screen {
                     screen.draw(&format!("{line}\n"));
                 }
@@ -370,10 +370,10 @@ impl Offer {
     }
 
     fn tick(&mut self) {
-        if self.is_cramped && self.qr.is_some() {
+        if self.is_qr_hidden && self.qr.is_some() {
             return self.draw_qr();
         }
-        let line = self.line();
+        let line = self.status_line();
         if let Some(screen) = &mut self.screen {
             screen.replace_last(&line);
         }
@@ -385,9 +385,9 @@ impl Offer {
         }
     }
 
-    fn line(&self) -> String {
-        let left = |until: Instant| until.saturating_duration_since(Instant::now()).as_secs();
-        let code = self.rotates.map_or_else(String::new, |at| format!(" · new code in {} s", left(at)));
-        format!("{} · {} s left{code} · Ctrl-C cancels", self.status, left(self.ends))
+    fn status_line(&self) -> String {
+        let seconds_left = |until: Instant| until.saturating_duration_since(Instant::now()).as_secs();
+        let code = self.rotates_at.map_or_else(String::new, |at| format!(" · new code in {} s", seconds_left(at)));
+        format!("{} · {} s left{code} · Ctrl-C cancels", self.status, seconds_left(self.expires_at))
     }
 }

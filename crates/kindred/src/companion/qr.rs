@@ -18,7 +18,7 @@ pub fn draw_in_colour(payload: &str) -> anyhow::Result<String> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn a_payload_is_drawn_as_a_square() {
+    fn rendering_is_square() {
         let drawn = super::draw("kindred://link/1?r=abc&k=def&g=eu").unwrap();
         let lines: Vec<_> = drawn.lines().collect();
         let width = lines[0].chars().count();

@@ -8,27 +8,27 @@ use console::{Term, measure_text_width};
 pub struct Screen {
     term: Term,
     /// Height of the previous block, in rows.
-    drawn: usize,
+    drawn_rows: usize,
 }
 
 impl Screen {
     pub fn new() -> Self {
-        Self { term: Term::buffered_stdout(), drawn: 0 }
+        Self { term: Term::buffered_stdout(), drawn_rows: 0 }
     }
 
     /// Returns how many more rows the terminal needs to show `text`, or `None` if it fits.
-    pub fn lacks(&self, text: &str) -> Option<usize> {
+    pub fn missing_rows(&self, text: &str) -> Option<usize> {
         // The cursor takes one row below the block.
         (self.height(text) + 1).checked_sub(self.rows()).filter(|rows| *rows > 0)
     }
 
     /// Draws `text` in place of the previous block.
     pub fn draw(&mut self, text: &str) {
-        if (1..self.rows()).contains(&self.drawn) {
-            let _ = self.term.move_cursor_up(self.drawn).and_then(|()| self.term.clear_to_end_of_screen());
+        if (1..self.rows()).contains(&self.drawn_rows) {
+            let _ = self.term.move_cursor_up(self.drawn_rows).and_then(|()| self.term.clear_to_end_of_screen());
         }
         let _ = self.term.write_str(text).and_then(|()| self.term.flush());
-        self.drawn = self.height(text);
+        self.drawn_rows = self.height(text);
     }
 
     /// Replaces the last line of the block.

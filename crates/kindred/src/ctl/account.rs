@@ -2,19 +2,19 @@
 
 use std::path::{Path, PathBuf};
 
-use kindred_cli::connect::{self, failed, is_final};
+use kindred_cli::connect::{self, rpc_error, is_final};
 use kindred_cli::keys::{account_id, session_id};
 use kindred_cli::output::{self, Exit, Output, exit, fields};
-use kindred_cli::records::{print_tombstone, session_json, suspended, suspension_json, tombstone_json};
+use kindred_cli::records::{print_tombstone, session_json, describe_suspension, suspension_json, tombstone_json};
 use kindred_client::{Client, Error, Operator};
 use kindred_core::id::{AccountId, RequestId, unhex};
 use kindred_wire::pb::account::v1::GetAccountReply;
 use serde_json::json;
 
 use super::{moving, timeline};
-use crate::phone::life::{Companions, deleted, newcomer, replaced};
+use crate::phone::life::{Companions, print_deletion, open_new_primary, print_replacement};
 use crate::session::wait::Wait;
-use crate::session::why::{self, Named};
+use crate::session::why::{self, SessionSelector};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -24,11 +24,11 @@ pub(super) struct Args {
     #[arg(long, value_name = "ID", global = true)]
     request: Option<String>,
     #[command(subcommand)]
-    act: Act,
+    command: Command,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Act {
+enum Command {
     /// Show the account's current state.
     Show,
     /// Show the account's history and verify its digest chain.
@@ -37,7 +37,7 @@ enum Act {
     /// idle warnings and imports), each with its cause.
     Timeline,
     /// Explain why a session ended: who ended it, when, with which command, and what the user can do.
-    Why(Named),
+    Why(SessionSelector),
     /// Lock the account: refuse links and other changes, without ending any session.
     Lock,
     /// Unlock the account.
@@ -84,7 +84,7 @@ enum Act {
         companions: Companions,
     },
     /// Move the account to another home region, without ending any session.
-    Move(moving::Where),
+    Move(moving::MoveArgs),
     /// Delete the account permanently. Its id can never be reused.
     Delete {
         /// Confirm the deletion (required).
@@ -99,78 +99,78 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
         Some(text) => usage(request_id(text))?,
         None => kindred_client::request_id(&kindred_client::env::real()),
     };
-    let ops = Ops { operator: Operator { client, account: &account, request }, output };
-    match args.act {
-        Act::Show => {
-            let found = client.account(&account, "").await.map_err(|error| failed("show", &error))?;
+    let commands = AccountCommands { operator: Operator { client, account: &account, request }, output };
+    match args.command {
+        Command::Show => {
+            let found = client.account(&account, "").await.map_err(|error| rpc_error("show", &error))?;
             show(&account, &found, output)
         }
-        Act::Timeline => timeline::run(client, &account, output).await,
-        Act::Why(named) => {
-            let nobody =
+        Command::Timeline => timeline::run(client, &account, output).await,
+        Command::Why(selector) => {
+            let no_session =
                 || Exit::error(exit::USAGE, "no session specified; pass a session id, --token or --device-key");
-            why::ask(client, &account, "", named.which()?.ok_or_else(nobody)?, output).await
+            why::explain(client, &account, "", selector.to_proto()?.ok_or_else(no_session)?, output).await
         }
-        Act::Lock => {
-            let epoch = ops.answered("lock", ops.operator.lock().await)?.auth_epoch;
-            ops.done("locked; no session was ended", &json!({ "locked": true, "auth_epoch": epoch }))
+        Command::Lock => {
+            let epoch = commands.check_reply("lock", commands.operator.lock().await)?.auth_epoch;
+            commands.print_result("locked; no session was ended", &json!({ "locked": true, "auth_epoch": epoch }))
         }
-        Act::Unlock => {
-            let epoch = ops.answered("unlock", ops.operator.unlock().await)?.auth_epoch;
-            ops.done("unlocked", &json!({ "locked": false, "auth_epoch": epoch }))
+        Command::Unlock => {
+            let epoch = commands.check_reply("unlock", commands.operator.unlock().await)?.auth_epoch;
+            commands.print_result("unlocked", &json!({ "locked": false, "auth_epoch": epoch }))
         }
-        Act::Limit { limit } => {
-            ops.answered("limit", ops.operator.set_limit(limit).await)?;
-            ops.done(&format!("companion limit set to {limit}"), &json!({ "companion_limit": limit }))
+        Command::Limit { limit } => {
+            commands.check_reply("limit", commands.operator.set_limit(limit).await)?;
+            commands.print_result(&format!("companion limit set to {limit}"), &json!({ "companion_limit": limit }))
         }
-        Act::Pin { session } => ops.pin(&session, true).await,
-        Act::Unpin { session } => ops.pin(&session, false).await,
-        Act::Unlink { session, compromised, wait } => {
+        Command::Pin { session } => commands.pin(&session, true).await,
+        Command::Unpin { session } => commands.pin(&session, false).await,
+        Command::Unlink { session, compromised, wait } => {
             let session = usage(session_id(&session))?;
-            let reply = ops.answered("unlink", ops.operator.unlink(&session, compromised).await)?;
-            ops.ended(&reply.tombstone.into_iter().collect::<Vec<_>>())?;
+            let reply = commands.check_reply("unlink", commands.operator.unlink(&session, compromised).await)?;
+            commands.print_ended(&reply.tombstone.into_iter().collect::<Vec<_>>())?;
             match wait {
-                Some(wait) => wait.until_refused(client, reply.position, output).await,
+                Some(wait) => wait.until_rejected(client, reply.position, output).await,
                 None => Ok(()),
             }
         }
-        Act::UnlinkOthers { keep } => {
+        Command::UnlinkOthers { keep } => {
             let keep = usage(session_id(&keep))?;
-            let reply = ops.answered("unlink-others", ops.operator.unlink_others(&keep).await)?;
-            ops.ended(&reply.tombstones)
+            let reply = commands.check_reply("unlink-others", commands.operator.unlink_others(&keep).await)?;
+            commands.print_ended(&reply.tombstones)
         }
-        Act::ReplacePrimary { new_keys, companions } => ops.replace(&new_keys, companions).await,
-        Act::Move(wanted) => {
-            ops.answered("move", ops.operator.move_to(&wanted.to).await)?;
-            moving::run(&ops.operator, &wanted, output).await
+        Command::ReplacePrimary { new_keys, companions } => commands.replace(&new_keys, companions).await,
+        Command::Move(move_args) => {
+            commands.check_reply("move", commands.operator.move_to(&move_args.to).await)?;
+            moving::run(&commands.operator, &move_args, output).await
         }
-        Act::Delete { yes: false } => Err(Exit::error(exit::USAGE, "account not deleted; add --yes to confirm")),
-        Act::Delete { yes: true } => {
-            let reply = ops.answered("delete", ops.operator.delete_account().await)?;
-            deleted(&account.to_string(), &reply, output)
+        Command::Delete { yes: false } => Err(Exit::error(exit::USAGE, "account not deleted; add --yes to confirm")),
+        Command::Delete { yes: true } => {
+            let reply = commands.check_reply("delete", commands.operator.delete_account().await)?;
+            print_deletion(&account.to_string(), &reply, output)
         }
     }
 }
 
-struct Ops<'a> {
+struct AccountCommands<'a> {
     operator: Operator<'a>,
     output: Output,
 }
 
-impl Ops<'_> {
+impl AccountCommands<'_> {
     /// Maps a call's error. If the outcome is unknown, adds how to retry with the same request id.
-    fn answered<T>(&self, doing: &str, result: Result<T, Error>) -> anyhow::Result<T> {
+    fn check_reply<T>(&self, operation: &str, result: Result<T, Error>) -> anyhow::Result<T> {
         result.map_err(|error| match is_final(&error) {
-            true => failed(doing, &error),
-            false => failed(doing, &error).context(format!("retry with --request {}", self.operator.request)),
+            true => rpc_error(operation, &error),
+            false => rpc_error(operation, &error).context(format!("retry with --request {}", self.operator.request)),
         })
     }
 
-    fn done(&self, said: &str, value: &serde_json::Value) -> anyhow::Result<()> {
+    fn print_result(&self, message: &str, value: &serde_json::Value) -> anyhow::Result<()> {
         match self.output {
             Output::Json => output::json(value),
             Output::Table => {
-                println!("{}: {said}", self.operator.account);
+                println!("{}: {message}", self.operator.account);
                 Ok(())
             }
         }
@@ -178,13 +178,13 @@ impl Ops<'_> {
 
     async fn pin(&self, session: &str, pinned: bool) -> anyhow::Result<()> {
         let session = usage(session_id(session))?;
-        let reply = self.answered("pin", self.operator.pin(&session, pinned).await)?;
+        let reply = self.check_reply("pin", self.operator.pin(&session, pinned).await)?;
         let record = reply.session.unwrap_or_default();
-        let said = format!("{session} {}", if record.pinned { "is pinned" } else { "is not pinned" });
-        self.done(&said, &session_json(&record))
+        let message = format!("{session} {}", if record.pinned { "is pinned" } else { "is not pinned" });
+        self.print_result(&message, &session_json(&record))
     }
 
-    fn ended(&self, tombstones: &[kindred_wire::pb::session::v1::Tombstone]) -> anyhow::Result<()> {
+    fn print_ended(&self, tombstones: &[kindred_wire::pb::session::v1::Tombstone]) -> anyhow::Result<()> {
         if self.output == Output::Json {
             let tombstones: Vec<_> = tombstones.iter().map(tombstone_json).collect();
             return output::json(&json!({ "tombstones": tombstones }));
@@ -195,50 +195,50 @@ impl Ops<'_> {
     }
 
     async fn replace(&self, new_keys: &Path, companions: Companions) -> anyhow::Result<()> {
-        let (mut file, device) = newcomer(self.operator.client, new_keys).await?;
-        let (about, keep) = (connect::about("phone", None, new_keys), companions == Companions::Keep);
-        let result = self.operator.replace_primary(&device, &about, keep).await;
-        let (member, reply) = self.answered("replace-primary", result)?;
+        let (mut file, device) = open_new_primary(self.operator.client, new_keys).await?;
+        let (info, keep) = (connect::device_info("phone", None, new_keys), companions == Companions::Keep);
+        let result = self.operator.replace_primary(&device, &info, keep).await;
+        let (member, reply) = self.check_reply("replace-primary", result)?;
         (file.account, file.session) = (Some(member.account.to_string()), Some(member.session.to_string()));
         file.save()?;
-        replaced(&member, &reply, new_keys, self.output)
+        print_replacement(&member, &reply, new_keys, self.output)
     }
 }
 
-fn show(account: &AccountId, found: &GetAccountReply, output: Output) -> anyhow::Result<()> {
+fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
         return output::json(&json!({
             "account": account.to_string(),
-            "home_region": found.home_region,
-            "home_epoch": found.home_epoch,
-            "moves": moving::moves_json(found),
-            "auth_epoch": found.auth_epoch,
-            "set_version": found.set_version,
-            "record_version": found.record_version,
-            "sessions": found.sessions,
-            "companions": found.companions,
-            "companion_limit": found.companion_limit,
-            "locked": found.locked,
-            "locked_for_ms": found.locked_for_ms,
-            "suspended": found.suspensions.iter().map(suspension_json).collect::<Vec<_>>(),
+            "home_region": reply.home_region,
+            "home_epoch": reply.home_epoch,
+            "moves": moving::moves_json(reply),
+            "auth_epoch": reply.auth_epoch,
+            "set_version": reply.set_version,
+            "record_version": reply.record_version,
+            "sessions": reply.sessions,
+            "companions": reply.companions,
+            "companion_limit": reply.companion_limit,
+            "locked": reply.locked,
+            "locked_for_ms": reply.locked_for_ms,
+            "suspended": reply.suspensions.iter().map(suspension_json).collect::<Vec<_>>(),
         }));
     }
-    let locked = if found.locked { format!("for {} s", found.locked_for_ms / 1000) } else { "no".to_owned() };
+    let locked = if reply.locked { format!("for {} s", reply.locked_for_ms / 1000) } else { "no".to_owned() };
     print!(
         "{}",
         fields(&[
             ("account", account.to_string()),
-            ("home region", format!("{}, epoch {}", found.home_region, found.home_epoch)),
-            ("moves", moving::described(found)),
-            ("sessions", found.sessions.to_string()),
-            ("companions", format!("{} of {}", found.companions, found.companion_limit)),
-            ("set version", found.set_version.to_string()),
-            ("auth epoch", found.auth_epoch.to_string()),
+            ("home region", format!("{}, epoch {}", reply.home_region, reply.home_epoch)),
+            ("moves", moving::describe_moves(reply)),
+            ("sessions", reply.sessions.to_string()),
+            ("companions", format!("{} of {}", reply.companions, reply.companion_limit)),
+            ("set version", reply.set_version.to_string()),
+            ("auth epoch", reply.auth_epoch.to_string()),
             ("locked", locked),
         ])
     );
-    for held in &found.suspensions {
-        println!("{}: it was unlinked while the home region was unreachable; a decision is pending", suspended(held));
+    for suspension in &reply.suspensions {
+        println!("{}: it was unlinked while the home region was unreachable; a decision is pending", describe_suspension(suspension));
     }
     Ok(())
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kindred_cli::connect::failed;
+use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Exit, Output, exit, fields};
 use kindred_client::Client;
 use kindred_core::id::hex;
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::file::{Error, Extent, FORMAT, Reader, Writer};
 
 /// Interval between progress lines when no progress bar is shown.
-pub(super) const TOLD_EVERY: Duration = Duration::from_secs(5);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -28,52 +28,52 @@ pub struct Args {
 
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
     let started = Instant::now();
-    let (cluster, known) = client.cluster().await.map_err(|error| failed("get cluster info", &error))?;
-    let is_begun = args.out.exists();
-    if is_begun && !args.resume {
+    let (cluster, info) = client.cluster().await.map_err(|error| rpc_error("get cluster info", &error))?;
+    let exists = args.out.exists();
+    if exists && !args.resume {
         let message = format!(
             "{} already exists; add --resume to continue that export, or choose another file",
             args.out.display()
         );
         return Err(Exit::error(exit::USAGE, message));
     }
-    let mut writer = if is_begun {
-        let reader = Reader::open(&args.out).map_err(unusable)?;
+    let mut writer = if exists {
+        let reader = Reader::open(&args.out).map_err(file_error)?;
         if reader.header.cluster != cluster.as_bytes() {
             let message =
                 format!("cannot resume {}: it was not exported from this cluster ({cluster})", args.out.display());
             return Err(Exit::error(exit::USAGE, message));
         }
-        Writer::resume(&args.out).map_err(unusable)?
+        Writer::resume(&args.out).map_err(file_error)?
     } else {
         let export_id: [u8; 16] = kindred_client::env::real().random();
         let header = pb::ExportHeader {
             format: FORMAT,
             export_id: export_id.to_vec().into(),
             cluster: cluster.as_bytes().to_vec().into(),
-            regions: known.regions,
+            regions: info.regions,
         };
-        Writer::create(&args.out, header).map_err(unusable)?
+        Writer::create(&args.out, header).map_err(file_error)?
     };
     let before = writer.extent.accounts;
     if !writer.extent.is_complete {
         write(client, &mut writer).await?;
     }
-    told(args, &writer.extent, before, started.elapsed(), output)
+    print_summary(args, &writer.extent, before, started.elapsed(), output)
 }
 
 async fn write(client: &Client, writer: &mut Writer) -> anyhow::Result<()> {
     let bar = super::spinner("accounts");
-    let mut told = Instant::now();
+    let mut last_report = Instant::now();
     let mut export = client.export_accounts(writer.extent.cursor.clone());
-    while let Some(reply) = export.next().await.map_err(|error| failed("export", &error))? {
+    while let Some(reply) = export.next().await.map_err(|error| rpc_error("export", &error))? {
         for account in &reply.too_large {
-            bar.suspend(|| eprintln!("skipped account {}: too many ended sessions", shown(account)));
+            bar.suspend(|| eprintln!("skipped account {}: too many ended sessions", format_account(account)));
         }
         writer.add(reply)?;
         bar.set_position(writer.extent.accounts);
-        if bar.is_hidden() && told.elapsed() >= TOLD_EVERY {
-            told = Instant::now();
+        if bar.is_hidden() && last_report.elapsed() >= PROGRESS_INTERVAL {
+            last_report = Instant::now();
             eprintln!("{} accounts exported", writer.extent.accounts);
         }
         // Reported progress must be in the file even if this process is killed.
@@ -83,8 +83,8 @@ async fn write(client: &Client, writer: &mut Writer) -> anyhow::Result<()> {
     Ok(writer.finish()?)
 }
 
-fn told(args: &Args, extent: &Extent, before: u64, took: Duration, output: Output) -> anyhow::Result<()> {
-    let per_s = (extent.accounts - before) as f64 / took.as_secs_f64().max(0.001);
+fn print_summary(args: &Args, extent: &Extent, before: u64, elapsed: Duration, output: Output) -> anyhow::Result<()> {
+    let per_s = (extent.accounts - before) as f64 / elapsed.as_secs_f64().max(0.001);
     match output {
         Output::Json => output::json(&json!({
             "file": args.out.display().to_string(),
@@ -92,7 +92,7 @@ fn told(args: &Args, extent: &Extent, before: u64, took: Duration, output: Outpu
             "too_large": extent.too_large,
             "bytes": extent.offset,
             "resumed_at": before,
-            "seconds": took.as_secs_f64(),
+            "seconds": elapsed.as_secs_f64(),
             "accounts_per_s": per_s,
         }))?,
         Output::Table => print!(
@@ -116,10 +116,10 @@ fn told(args: &Args, extent: &Extent, before: u64, took: Duration, output: Outpu
     Ok(())
 }
 
-pub(super) fn shown(account: &[u8]) -> String {
+pub(super) fn format_account(account: &[u8]) -> String {
     kindred_core::id::AccountId::new(account).map_or_else(|| format!("0x{}", hex(account)), |id| id.to_string())
 }
 
-pub(super) fn unusable(error: Error) -> anyhow::Error {
+pub(super) fn file_error(error: Error) -> anyhow::Error {
     Exit::error(exit::USAGE, error.to_string())
 }

@@ -26,10 +26,10 @@ pub enum Error {
         #[source]
         error: std::io::Error,
     },
-    #[error("{path}: corrupt or not an export file: {what} at byte {offset}")]
-    Damaged {
+    #[error("{path}: corrupt or not an export file: {problem} at byte {offset}")]
+    Corrupt {
         path: PathBuf,
-        what: &'static str,
+        problem: &'static str,
         /// Start of the frame.
         offset: u64,
     },
@@ -74,7 +74,7 @@ pub enum Next {
     /// The end of a complete file.
     End,
     /// The file ends before its trailer.
-    CutOff,
+    Truncated,
 }
 
 impl Reader {
@@ -86,12 +86,12 @@ impl Reader {
         let mut reader = Self { path: path.to_owned(), input, hash: Context::new(&SHA256), extent, header };
         match reader.frame()? {
             Some((Frame::Header(header), bytes)) if header.format == FORMAT => {
-                reader.take(&bytes);
+                reader.consume(&bytes);
                 reader.header = header;
                 Ok(reader)
             }
-            Some((Frame::Header(_), _)) => Err(reader.damaged("unsupported format version")),
-            _ => Err(reader.damaged("missing header")),
+            Some((Frame::Header(_), _)) => Err(reader.corrupt("unsupported format version")),
+            _ => Err(reader.corrupt("missing header")),
         }
     }
 
@@ -101,26 +101,26 @@ impl Reader {
             return Ok(Next::End);
         }
         match self.frame()? {
-            None => Ok(Next::CutOff),
+            None => Ok(Next::Truncated),
             Some((Frame::Accounts(reply), bytes)) => {
-                self.take(&bytes);
+                self.consume(&bytes);
                 self.extent.add(&reply);
                 Ok(Next::Accounts(reply))
             }
             Some((Frame::Trailer(trailer), bytes)) => {
                 let sha256 = self.hash.clone().finish();
-                let told = (trailer.accounts, trailer.too_large, &trailer.sha256[..]);
-                if told != (self.extent.accounts, self.extent.too_large, sha256.as_ref()) {
-                    return Err(self.damaged("checksum or count mismatch in the trailer"));
+                let expected = (trailer.accounts, trailer.too_large, &trailer.sha256[..]);
+                if expected != (self.extent.accounts, self.extent.too_large, sha256.as_ref()) {
+                    return Err(self.corrupt("checksum or count mismatch in the trailer"));
                 }
                 self.extent.offset += bytes.len() as u64;
                 self.extent.is_complete = true;
                 match self.frame()? {
                     None if self.extent.offset == self.len()? => Ok(Next::End),
-                    _ => Err(self.damaged("data after the trailer")),
+                    _ => Err(self.corrupt("data after the trailer")),
                 }
             }
-            Some((Frame::Header(_), _)) => Err(self.damaged("duplicate header")),
+            Some((Frame::Header(_), _)) => Err(self.corrupt("duplicate header")),
         }
     }
 
@@ -135,13 +135,13 @@ impl Reader {
         metadata.map(|m| m.len()).map_err(|error| Error::Io { path: self.path.clone(), error })
     }
 
-    fn take(&mut self, bytes: &[u8]) {
+    fn consume(&mut self, bytes: &[u8]) {
         self.hash.update(bytes);
         self.extent.offset += bytes.len() as u64;
     }
 
-    fn damaged(&self, what: &'static str) -> Error {
-        Error::Damaged { path: self.path.clone(), what, offset: self.extent.offset }
+    fn corrupt(&self, problem: &'static str) -> Error {
+        Error::Corrupt { path: self.path.clone(), problem, offset: self.extent.offset }
     }
 
     /// Returns the next frame and its raw bytes including the length prefix, or `None` if the file ends first.
@@ -149,7 +149,7 @@ impl Reader {
         let mut bytes = Vec::new();
         while bytes.last().is_none_or(|last| last & 0x80 != 0) {
             if bytes.len() == LENGTH_BYTES_MAX {
-                return Err(self.damaged("invalid frame length"));
+                return Err(self.corrupt("invalid frame length"));
             }
             let mut byte = [0];
             if !self.fill(&mut byte)? {
@@ -158,9 +158,9 @@ impl Reader {
             bytes.push(byte[0]);
         }
         let head = bytes.len();
-        let length = prost::decode_length_delimiter(&bytes[..]).map_err(|_| self.damaged("invalid frame length"))?;
+        let length = prost::decode_length_delimiter(&bytes[..]).map_err(|_| self.corrupt("invalid frame length"))?;
         if length > FRAME_BYTES_MAX {
-            return Err(self.damaged("invalid frame length"));
+            return Err(self.corrupt("invalid frame length"));
         }
         bytes.resize(head + length, 0);
         let (_, body) = bytes.split_at_mut(head);
@@ -168,7 +168,7 @@ impl Reader {
             return Ok(None);
         }
         let frame = pb::ExportFrame::decode(&bytes[head..]).ok().and_then(|frame| frame.frame);
-        frame.map(|frame| Some((frame, bytes))).ok_or_else(|| self.damaged("invalid frame"))
+        frame.map(|frame| Some((frame, bytes))).ok_or_else(|| self.corrupt("invalid frame"))
     }
 
     /// Returns false if the file ends before `buffer` is full.

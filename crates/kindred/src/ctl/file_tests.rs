@@ -13,7 +13,7 @@ fn page(n: u8) -> pb::ExportAccountsReply {
 }
 
 /// Writes a complete file of three pages.
-fn whole(dir: &Path) -> PathBuf {
+fn complete_file(dir: &Path) -> PathBuf {
     let path = dir.join("accounts.kindred");
     let mut writer = Writer::create(&path, header()).unwrap();
     (1..=3).for_each(|n| writer.add(page(n)).unwrap());
@@ -27,23 +27,23 @@ fn pages(path: &Path) -> Result<(Vec<pb::ExportAccountsReply>, bool), Error> {
         match reader.next()? {
             Next::Accounts(page) => pages.push(page),
             Next::End => return Ok((pages, true)),
-            Next::CutOff => return Ok((pages, false)),
+            Next::Truncated => return Ok((pages, false)),
         }
     }
 }
 
 #[test]
-fn a_file_reads_back_as_it_was_written_and_is_never_overwritten() {
+fn file_round_trips_and_is_never_overwritten() {
     let dir = tempfile::tempdir().unwrap();
-    let path = whole(dir.path());
+    let path = complete_file(dir.path());
     assert_eq!(pages(&path).unwrap(), ((1..=3).map(page).collect(), true));
     assert!(matches!(Writer::create(&path, header()), Err(Error::Io { .. })));
 }
 
 #[test]
-fn an_export_that_was_cut_off_anywhere_goes_on_and_becomes_the_same_file() {
+fn resume_after_any_truncation_yields_same_file() {
     let dir = tempfile::tempdir().unwrap();
-    let path = whole(dir.path());
+    let path = complete_file(dir.path());
     let bytes = std::fs::read(&path).unwrap();
     let mut cuts = 0;
     for cut in 1..bytes.len() {
@@ -62,14 +62,14 @@ fn an_export_that_was_cut_off_anywhere_goes_on_and_becomes_the_same_file() {
 }
 
 #[test]
-fn a_byte_that_was_changed_is_noticed_wherever_it_is() {
+fn any_changed_byte_is_detected() {
     let dir = tempfile::tempdir().unwrap();
-    let path = whole(dir.path());
+    let path = complete_file(dir.path());
     let bytes = std::fs::read(&path).unwrap();
     for at in 0..bytes.len() {
-        let mut spoiled = bytes.clone();
-        spoiled[at] ^= 0x11;
-        std::fs::write(&path, &spoiled).unwrap();
+        let mut corrupted = bytes.clone();
+        corrupted[at] ^= 0x11;
+        std::fs::write(&path, &corrupted).unwrap();
         // The file reads as corrupt, or as truncated if a length grew, but never as complete.
         assert!(!matches!(pages(&path), Ok((_, true))), "byte {at}");
     }
@@ -78,11 +78,11 @@ fn a_byte_that_was_changed_is_noticed_wherever_it_is() {
 }
 
 #[test]
-fn a_length_beyond_all_bounds_takes_no_memory() {
+fn oversized_length_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("hostile");
     for hostile in [&[0xFF, 0xFF, 0xFF, 0x7F][..], &[0xFF; 16], &[0x80, 0x80, 0x80, 0x80, 0x01]] {
         std::fs::write(&path, hostile).unwrap();
-        assert!(matches!(Reader::open(&path), Err(Error::Damaged { .. })), "{hostile:?}");
+        assert!(matches!(Reader::open(&path), Err(Error::Corrupt { .. })), "{hostile:?}");
     }
 }

@@ -1,20 +1,20 @@
 //! `kindred ctl idle`: scans all accounts for idle sessions. It changes nothing without `--apply`.
 
-use kindred_cli::connect::failed;
-use kindred_cli::output::{self, Exit, Output, exit, table, wall};
-use kindred_cli::records::{describe, session_json};
+use kindred_cli::connect::rpc_error;
+use kindred_cli::output::{self, Exit, Output, exit, table, timestamp};
+use kindred_cli::records::{describe_device, session_json};
 use kindred_client::Client;
 use kindred_core::id::{RegionIndex, hex};
 use kindred_core::limits::SWEEP_MAX;
-use kindred_core::presence::{Due, due};
-use kindred_wire::bundle::bundle_in;
+use kindred_core::presence::{IdleAction, due_action};
+use kindred_wire::bundle::decode_bundle;
 use kindred_wire::convert;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::swept_session::What;
 use kindred_wire::pb::session::v1::{Role, SessionRecord};
 use serde_json::{Value, json};
 
-use super::export::shown;
+use super::export::format_account;
 
 /// The scan stops after finding this many sessions; later runs handle the rest.
 const FOUND_MAX: usize = 100_000;
@@ -32,31 +32,31 @@ pub struct Args {
     max: usize,
 }
 
-struct Idle {
+struct IdleSession {
     account: bytes::Bytes,
     record: SessionRecord,
-    due: Due,
+    due: IdleAction,
 }
 
-impl Idle {
+impl IdleSession {
     fn ends(&self) -> bool {
-        self.due == Due::End
+        self.due == IdleAction::End
     }
 
-    fn step(&self) -> String {
+    fn action(&self) -> String {
         match self.due {
             // A primary's session never expires.
-            Due::Warning { .. } if self.record.role() == Role::Primary => "warn: primary is idle".to_owned(),
-            Due::Warning { ends_in_ms } => format!("warn: ends in {} days", ends_in_ms / DAY_MS),
-            Due::End => "end".to_owned(),
-            Due::Nothing => String::new(),
+            IdleAction::Warning { .. } if self.record.role() == Role::Primary => "warn: primary is idle".to_owned(),
+            IdleAction::Warning { ends_in_ms } => format!("warn: ends in {} days", ends_in_ms / DAY_MS),
+            IdleAction::End => "end".to_owned(),
+            IdleAction::Nothing => String::new(),
         }
     }
 }
 
 /// Outcome counts of a sweep.
 #[derive(Debug, Default, serde::Serialize)]
-struct Done {
+struct SweepCounts {
     warned: usize,
     ended: usize,
     /// Active since the scan, or already ended.
@@ -65,25 +65,25 @@ struct Done {
 }
 
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
-    let (accounts, found) = look(client).await?;
+    let (accounts, found) = scan(client).await?;
     let ending = found.iter().filter(|idle| idle.ends()).count();
     let is_too_many = args.apply && ending > args.max;
-    let done = if args.apply && !is_too_many { Some(sweep(client, &found).await?) } else { None };
+    let counts = if args.apply && !is_too_many { Some(sweep(client, &found).await?) } else { None };
     match output {
         Output::Json => output::json(&json!({
             "accounts": accounts,
-            "idle": found.iter().map(told).collect::<Vec<_>>(),
+            "idle": found.iter().map(idle_json).collect::<Vec<_>>(),
             "ending": ending,
-            "done": done,
+            "done": counts,
         }))?,
-        Output::Table => print(accounts, &found, done.as_ref()),
+        Output::Table => print(accounts, &found, counts.as_ref()),
     }
     if is_too_many {
         let message = format!("{ending} sessions would end, which exceeds --max {}; nothing was changed", args.max);
         return Err(Exit::error(exit::FAILED, message));
     }
-    match done {
-        Some(Done { refused, .. }) if refused > 0 => Err(Exit::error(
+    match counts {
+        Some(SweepCounts { refused, .. }) if refused > 0 => Err(Exit::error(
             exit::UNAVAILABLE,
             format!("{refused} sessions could not be processed; run the command again"),
         )),
@@ -92,19 +92,19 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
 }
 
 /// Returns the number of accounts scanned and the sessions that are due for a warning or expiry.
-async fn look(client: &Client) -> anyhow::Result<(u64, Vec<Idle>)> {
+async fn scan(client: &Client) -> anyhow::Result<(u64, Vec<IdleSession>)> {
     let (bar, mut accounts, mut found) = (super::spinner("accounts"), 0, Vec::new());
     let mut export = client.export_accounts(None);
-    while let Some(page) = export.next().await.map_err(|error| failed("scan accounts", &error))? {
-        for told in page.accounts {
+    while let Some(page) = export.next().await.map_err(|error| rpc_error("scan accounts", &error))? {
+        for exported in page.accounts {
             accounts += 1;
-            let account = told.account.clone();
+            let account = exported.account.clone();
             // The home region is irrelevant here.
-            let Ok(bundle) = bundle_in(told, RegionIndex(0)) else { continue };
+            let Ok(bundle) = decode_bundle(exported, RegionIndex(0)) else { continue };
             for session in &bundle.account.sessions {
-                let due = due(session, bundle.idle_ms);
-                if due != Due::Nothing && bundle.account.locked_at_ms.is_none() {
-                    found.push(Idle { account: account.clone(), record: convert::session(session), due });
+                let due = due_action(session, bundle.idle_ms);
+                if due != IdleAction::Nothing && bundle.account.locked_at_ms.is_none() {
+                    found.push(IdleSession { account: account.clone(), record: convert::session(session), due });
                 }
             }
         }
@@ -117,44 +117,44 @@ async fn look(client: &Client) -> anyhow::Result<(u64, Vec<Idle>)> {
     Ok((accounts, found))
 }
 
-async fn sweep(client: &Client, found: &[Idle]) -> anyhow::Result<Done> {
-    let (bar, mut done) = (super::bar(found.len() as u64, "sessions"), Done::default());
-    for some in found.chunks(SWEEP_MAX) {
-        let named =
-            |idle: &Idle| pb::NamedSession { account: idle.account.clone(), session: idle.record.session.clone() };
-        let reply = client.sweep_sessions(some.iter().map(named).collect()).await;
-        for swept in reply.map_err(|error| failed("sweep", &error))?.sessions {
+async fn sweep(client: &Client, found: &[IdleSession]) -> anyhow::Result<SweepCounts> {
+    let (bar, mut counts) = (super::bar(found.len() as u64, "sessions"), SweepCounts::default());
+    for batch in found.chunks(SWEEP_MAX) {
+        let to_proto =
+            |idle: &IdleSession| pb::NamedSession { account: idle.account.clone(), session: idle.record.session.clone() };
+        let reply = client.sweep_sessions(batch.iter().map(to_proto).collect()).await;
+        for swept in reply.map_err(|error| rpc_error("sweep", &error))?.sessions {
             match swept.what {
-                Some(What::WarnedEndsInMs(_)) => done.warned += 1,
-                Some(What::Ended(_)) => done.ended += 1,
-                Some(What::Nothing(_)) => done.spared += 1,
-                Some(What::Refused(_)) | None => done.refused += 1,
+                Some(What::WarnedEndsInMs(_)) => counts.warned += 1,
+                Some(What::Ended(_)) => counts.ended += 1,
+                Some(What::Nothing(_)) => counts.spared += 1,
+                Some(What::Refused(_)) | None => counts.refused += 1,
             }
         }
-        bar.inc(some.len() as u64);
+        bar.inc(batch.len() as u64);
     }
     bar.finish_and_clear();
-    Ok(done)
+    Ok(counts)
 }
 
-fn told(idle: &Idle) -> Value {
+fn idle_json(idle: &IdleSession) -> Value {
     json!({
-        "account": shown(&idle.account),
+        "account": format_account(&idle.account),
         "session": session_json(&idle.record),
         "due": if idle.ends() { "end" } else { "warning" },
     })
 }
 
-fn print(accounts: u64, found: &[Idle], done: Option<&Done>) {
+fn print(accounts: u64, found: &[IdleSession], counts: Option<&SweepCounts>) {
     if !found.is_empty() {
         let mut rows = table(&["account", "session", "device", "last seen", "action"]);
         for idle in found.iter().take(ROWS_MAX) {
             rows.add_row([
-                shown(&idle.account),
+                format_account(&idle.account),
                 hex(&idle.record.session),
-                describe(&idle.record.device.clone().unwrap_or_default()),
-                wall(idle.record.seen_wall_ms),
-                idle.step(),
+                describe_device(&idle.record.device.clone().unwrap_or_default()),
+                timestamp(idle.record.seen_wall_ms),
+                idle.action(),
             ]);
         }
         println!("{rows}");
@@ -164,8 +164,8 @@ fn print(accounts: u64, found: &[Idle], done: Option<&Done>) {
     }
     let ending = found.iter().filter(|idle| idle.ends()).count();
     println!("accounts scanned: {accounts}, idle sessions due for action: {}, due to end: {ending}", found.len());
-    match done {
-        Some(Done { warned, ended, spared, refused }) => {
+    match counts {
+        Some(SweepCounts { warned, ended, spared, refused }) => {
             println!("warned: {warned}, ended: {ended}, no longer due: {spared}, failed: {refused}");
         }
         None if found.is_empty() => {}

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::StreamExt as _;
 use indicatif::ProgressBar;
-use kindred_cli::connect::failed;
+use kindred_cli::connect::rpc_error;
 use kindred_cli::import::install;
 use kindred_cli::output::{self, Exit, Output, exit, fields};
 use kindred_client::Client;
@@ -19,11 +19,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::export::{TOLD_EVERY, shown, unusable};
+use super::export::{PROGRESS_INTERVAL, format_account, file_error};
 use super::file::{Error, Next, Reader};
 
 /// Maximum number of refusals printed individually in table output.
-const TOLD_MAX: u64 = 20;
+const PRINTED_REFUSALS_MAX: u64 = 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -57,12 +57,12 @@ pub(crate) struct Progress {
 }
 
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
-    let (cluster, _) = client.cluster().await.map_err(|error| failed("get cluster info", &error))?;
-    let checked = Reader::open(&args.file).and_then(Reader::read_all).map_err(unusable)?;
+    let (cluster, _) = client.cluster().await.map_err(|error| rpc_error("get cluster info", &error))?;
+    let checked = Reader::open(&args.file).and_then(Reader::read_all).map_err(file_error)?;
     if !checked.is_complete {
-        return Err(unusable(Error::Incomplete { path: args.file.clone() }));
+        return Err(file_error(Error::Incomplete { path: args.file.clone() }));
     }
-    let reader = Reader::open(&args.file).map_err(unusable)?;
+    let reader = Reader::open(&args.file).map_err(file_error)?;
     let mut progress = Progress::open(args, hex(&reader.header.export_id), cluster.to_string())?;
     let started = Instant::now();
     let before = progress.total();
@@ -70,7 +70,7 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     bar.set_position(before);
     let result = send(client, args, reader, &mut progress, (&bar, output)).await;
     bar.finish_and_clear();
-    told(&progress, before, checked.accounts, started.elapsed(), output)?;
+    print_summary(&progress, before, checked.accounts, started.elapsed(), output)?;
     result?;
     match progress.refused.values().sum::<u64>() {
         0 => Ok(()),
@@ -91,22 +91,22 @@ async fn send(
     let pages = std::iter::from_fn(move || match reader.next() {
         Ok(Next::Accounts(page)) => Some(Ok(page.accounts)),
         Ok(Next::End) => None,
-        Ok(Next::CutOff) => Some(Err(anyhow::anyhow!("the export file was truncated during the import"))),
+        Ok(Next::Truncated) => Some(Err(anyhow::anyhow!("the export file was truncated during the import"))),
         Err(error) => Some(Err(error.into())),
     });
     let pages = pages.zip(0u64..).filter(|(_, number)| *number >= done).map(|(page, _)| page);
     let work = pages.map(|page| install(client, &args.home, &export_id, page));
     let mut work = futures::stream::iter(work).buffered(args.jobs.into());
-    let mut lines = Instant::now();
+    let mut last_report = Instant::now();
     while let Some(page) = work.next().await {
-        for (account, told) in page? {
-            progress.count(&account, &told, (bar, output))?;
+        for (account, outcome) in page? {
+            progress.count(&account, &outcome, (bar, output))?;
         }
         progress.pages += 1;
         progress.save()?;
         bar.set_position(progress.total());
-        if bar.is_hidden() && lines.elapsed() >= TOLD_EVERY {
-            lines = Instant::now();
+        if bar.is_hidden() && last_report.elapsed() >= PROGRESS_INTERVAL {
+            last_report = Instant::now();
             let refused: u64 = progress.refused.values().sum();
             eprintln!("{} accounts processed, {refused} refused", progress.total());
         }
@@ -121,24 +121,24 @@ impl Progress {
         let path = PathBuf::from(name);
         let fresh = Self { export_id, cluster, home: args.home.clone(), path, ..Self::default() };
         let Ok(text) = std::fs::read_to_string(&fresh.path) else { return Ok(fresh) };
-        let kept = Self::read(&text).map_err(|error| {
+        let saved = Self::read(&text).map_err(|error| {
             Exit::error(
                 exit::USAGE,
                 format!("{}: {error:#}; delete this file to restart the import", fresh.path.display()),
             )
         })?;
         // Ignore a checkpoint of another export, cluster or home region.
-        let same = (&kept.export_id, &kept.cluster, &kept.home) == (&fresh.export_id, &fresh.cluster, &fresh.home);
-        Ok(if same { Self { path: fresh.path, ..kept } } else { fresh })
+        let same = (&saved.export_id, &saved.cluster, &saved.home) == (&fresh.export_id, &fresh.cluster, &fresh.home);
+        Ok(if same { Self { path: fresh.path, ..saved } } else { fresh })
     }
 
     /// Parses a checkpoint, rejecting counts that could overflow.
     pub(crate) fn read(text: &str) -> anyhow::Result<Self> {
-        let kept: Self = serde_json::from_str(text)?;
-        let counts = [kept.pages, kept.installed, kept.again].into_iter().chain(kept.refused.values().copied());
+        let saved: Self = serde_json::from_str(text)?;
+        let counts = [saved.pages, saved.installed, saved.again].into_iter().chain(saved.refused.values().copied());
         let sum = counts.fold(0, u64::saturating_add);
         anyhow::ensure!(sum < u64::MAX / 2, "account counts are implausibly large");
-        Ok(kept)
+        Ok(saved)
     }
 
     fn save(&self) -> anyhow::Result<()> {
@@ -152,8 +152,8 @@ impl Progress {
         self.installed + self.again + self.refused.values().sum::<u64>()
     }
 
-    fn count(&mut self, account: &[u8], told: &Told, (bar, output): (&ProgressBar, Output)) -> anyhow::Result<()> {
-        let refusal = match told {
+    fn count(&mut self, account: &[u8], outcome: &Told, (bar, output): (&ProgressBar, Output)) -> anyhow::Result<()> {
+        let refusal = match outcome {
             Told::Installed(pb::Installed { again: false, .. }) => {
                 self.installed += 1;
                 return Ok(());
@@ -173,8 +173,8 @@ impl Progress {
         };
         let number = self.refused.values().sum::<u64>();
         match output {
-            Output::Json => output::json(&json!({ "account": shown(account), "refused": reason }))?,
-            Output::Table if number < TOLD_MAX => bar.suspend(|| eprintln!("{}: {reason}", shown(account))),
+            Output::Json => output::json(&json!({ "account": format_account(account), "refused": reason }))?,
+            Output::Table if number < PRINTED_REFUSALS_MAX => bar.suspend(|| eprintln!("{}: {reason}", format_account(account))),
             Output::Table => {}
         }
         *self.refused.entry(reason).or_default() += 1;
@@ -182,8 +182,8 @@ impl Progress {
     }
 }
 
-fn told(progress: &Progress, before: u64, all: u64, took: Duration, output: Output) -> anyhow::Result<()> {
-    let per_s = (progress.total() - before) as f64 / took.as_secs_f64().max(0.001);
+fn print_summary(progress: &Progress, before: u64, all: u64, elapsed: Duration, output: Output) -> anyhow::Result<()> {
+    let per_s = (progress.total() - before) as f64 / elapsed.as_secs_f64().max(0.001);
     if output == Output::Json {
         return output::json(&json!({
             "accounts": all,
@@ -192,7 +192,7 @@ fn told(progress: &Progress, before: u64, all: u64, took: Duration, output: Outp
             "again": progress.again,
             "refused": progress.refused,
             "resumed_at": before,
-            "seconds": took.as_secs_f64(),
+            "seconds": elapsed.as_secs_f64(),
             "accounts_per_s": per_s,
         }));
     }

@@ -1,6 +1,6 @@
 //! `kindred ctl keys`: lists, rotates and retires the regions' token and ticket keys.
 
-use kindred_cli::connect::failed;
+use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Exit, Output, exit, table};
 use kindred_client::{Client, Error};
 use kindred_wire::pb::admin::v1::{KeyPurpose, RegionKey};
@@ -8,7 +8,7 @@ use kindred_wire::pb::edge::v1::KeyState;
 use serde_json::json;
 
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum Act {
+pub(super) enum Command {
     /// List all keys with their state and next transition.
     List,
     /// Rotate keys ahead of schedule, without disrupting clients.
@@ -43,7 +43,7 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    fn proto(self) -> KeyPurpose {
+    fn to_proto(self) -> KeyPurpose {
         match self {
             Self::Tokens => KeyPurpose::Tokens,
             Self::Tickets => KeyPurpose::Tickets,
@@ -51,31 +51,31 @@ impl Purpose {
     }
 }
 
-pub(super) async fn run(client: &Client, act: Act, output: Output) -> anyhow::Result<()> {
-    let told = |doing: &'static str| move |error: Error| failed(doing, &error);
-    let mut keys = client.region_keys().await.map_err(told("list"))?;
-    match act {
-        Act::List => {}
-        Act::Rotate { region, purpose, now } => {
-            let is_meant = |key: &&RegionKey| {
-                let is_of_purpose = purpose.is_none_or(|purpose| purpose.proto() == key.purpose());
-                is_of_purpose && region.as_ref().is_none_or(|region| *region == key.region)
+pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
+    let to_error = |operation: &'static str| move |error: Error| rpc_error(operation, &error);
+    let mut keys = client.region_keys().await.map_err(to_error("list"))?;
+    match command {
+        Command::List => {}
+        Command::Rotate { region, purpose, now } => {
+            let is_selected = |key: &&RegionKey| {
+                let has_purpose = purpose.is_none_or(|purpose| purpose.to_proto() == key.purpose());
+                has_purpose && region.as_ref().is_none_or(|region| *region == key.region)
             };
-            let signing = keys.iter().filter(|key| key.state() == KeyState::Active).filter(is_meant);
+            let signing = keys.iter().filter(|key| key.state() == KeyState::Active).filter(is_selected);
             let signing: Vec<_> = signing.map(|key| key.name.clone()).collect();
             if signing.is_empty() {
-                let of = region.map_or_else(String::new, |region| format!(" in region `{region}`"));
-                return Err(Exit::error(exit::FAILED, format!("no active key{of}; see `kindred ctl keys list`")));
+                let in_region = region.map_or_else(String::new, |region| format!(" in region `{region}`"));
+                return Err(Exit::error(exit::FAILED, format!("no active key{in_region}; see `kindred ctl keys list`")));
             }
             for name in signing {
-                keys = client.rotate_region_key(&name, now).await.map_err(told("rotate"))?;
+                keys = client.rotate_region_key(&name, now).await.map_err(to_error("rotate"))?;
             }
         }
-        Act::Retire { key } => {
+        Command::Retire { key } => {
             if !keys.iter().any(|known| known.name == key) {
                 return Err(Exit::error(exit::USAGE, format!("unknown key `{key}`; see `kindred ctl keys list`")));
             }
-            keys = client.retire_region_key(&key).await.map_err(told("retire"))?;
+            keys = client.retire_region_key(&key).await.map_err(to_error("retire"))?;
         }
     }
     show(&keys, output)
@@ -91,7 +91,7 @@ fn show(keys: &[RegionKey], output: Output) -> anyhow::Result<()> {
         });
         return output::json(&json!({ "keys": keys.collect::<Vec<_>>() }));
     }
-    let mut shown = table(&["key", "region", "purpose", "state", "next"]);
+    let mut rows = table(&["key", "region", "purpose", "state", "next"]);
     for key in keys {
         let minutes = key.changes_after_ms.div_ceil(60_000);
         let after = format!("in {} h {} min", minutes / 60, minutes % 60);
@@ -100,9 +100,9 @@ fn show(keys: &[RegionKey], output: Output) -> anyhow::Result<()> {
             KeyState::Passive => format!("removed {after}"),
             KeyState::Active | KeyState::Unspecified => "active until the next rotation".to_owned(),
         };
-        shown.add_row([&key.name, &key.region, &purpose(key).to_owned(), &state(key).to_owned(), &next]);
+        rows.add_row([&key.name, &key.region, &purpose(key).to_owned(), &state(key).to_owned(), &next]);
     }
-    println!("{shown}");
+    println!("{rows}");
     Ok(())
 }
 

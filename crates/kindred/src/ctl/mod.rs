@@ -12,23 +12,23 @@ mod shards;
 mod timeline;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use kindred_cli::connect::Nodes;
+use kindred_cli::connect::ClusterArgs;
 use kindred_cli::output::Output;
 use kindred_wire::caller::Role;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: ClusterArgs,
     /// Output format.
     #[arg(long, value_enum, default_value_t, global = true)]
     output: Output,
     #[command(subcommand)]
-    subject: Subject,
+    command: Command,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Subject {
+enum Command {
     /// Inspect or manage an account.
     Account(account::Args),
     /// Export all accounts to a file.
@@ -41,51 +41,51 @@ enum Subject {
     Idle(idle::Args),
     /// List, rotate or retire the regions' token and ticket keys.
     #[command(subcommand)]
-    Keys(keys::Act),
+    Keys(keys::Command),
     /// List, drain or decommission nodes.
     #[command(subcommand)]
-    Node(nodes::Act),
+    Node(nodes::Command),
     /// List, move, split or merge shards, or transfer their leadership.
     #[command(subcommand)]
-    Shard(shards::Act),
+    Shard(shards::Command),
     /// Show or set each region's replica placement policy.
     #[command(subcommand)]
-    Region(shards::RegionAct),
+    Region(shards::RegionCommand),
     /// Same as `kindred recover`: works offline on the data directory of a stopped node.
-    Recover(crate::recover::What),
+    Recover(crate::recover::RecoveryArgs),
 }
 
 pub async fn run(args: Args) -> anyhow::Result<()> {
-    if let Subject::Recover(what) = &args.subject {
-        return crate::recover::recover(what, args.output);
+    if let Command::Recover(unit) = &args.command {
+        return crate::recover::recover(unit, args.output);
     }
     let client = args.nodes.client_as(Role::Operator)?;
-    match args.subject {
-        Subject::Account(account) => account::run(&client, account, args.output).await,
-        Subject::Export(export) => export::run(&client, &export, args.output).await,
-        Subject::Import(import) => import::run(&client, &import, args.output).await,
-        Subject::Idle(idle) => idle::run(&client, &idle, args.output).await,
-        Subject::Keys(act) => keys::run(&client, act, args.output).await,
-        Subject::Node(act) => nodes::run(&client, act, args.output).await,
-        Subject::Shard(act) => shards::run(&client, act, args.output).await,
-        Subject::Region(act) => shards::run_region(&client, act, args.output).await,
+    match args.command {
+        Command::Account(account) => account::run(&client, account, args.output).await,
+        Command::Export(export) => export::run(&client, &export, args.output).await,
+        Command::Import(import) => import::run(&client, &import, args.output).await,
+        Command::Idle(idle) => idle::run(&client, &idle, args.output).await,
+        Command::Keys(command) => keys::run(&client, command, args.output).await,
+        Command::Node(command) => nodes::run(&client, command, args.output).await,
+        Command::Shard(command) => shards::run(&client, command, args.output).await,
+        Command::Region(command) => shards::run_region(&client, command, args.output).await,
         // Handled above, before connecting.
-        Subject::Recover(_) => Ok(()),
+        Command::Recover(_) => Ok(()),
     }
 }
 
 /// Returns a progress bar on standard error.
-fn bar(length: u64, what: &'static str) -> ProgressBar {
+fn bar(length: u64, unit: &'static str) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr());
     let style = ProgressStyle::with_template("{bar:40} {human_pos} of {human_len} {msg}, {per_sec}, {eta} left");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    bar.with_message(what)
+    bar.with_message(unit)
 }
 
 /// Returns a progress counter on standard error, for work of unknown size.
-pub(crate) fn spinner(what: &'static str) -> ProgressBar {
+pub(crate) fn spinner(unit: &'static str) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
     let style = ProgressStyle::with_template("{spinner} {human_pos} {msg}, {per_sec}");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
-    bar.with_message(what)
+    bar.with_message(unit)
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kindred_cli::connect::failed;
-use kindred_cli::output::{self, Exit, Output, exit, wall};
+use kindred_cli::connect::rpc_error;
+use kindred_cli::output::{self, Exit, Output, exit, timestamp};
 use kindred_cli::records::printable;
 use kindred_client::{Client, Operator};
 use kindred_core::id::AccountId;
@@ -12,10 +12,10 @@ use kindred_wire::reason::Reason;
 use serde_json::{Value, json};
 
 /// Most moves finish within one interval.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Where {
+pub(super) struct MoveArgs {
     /// Destination region. Naming the current home region cancels a move that has just started.
     #[arg(long, value_name = "REGION")]
     pub(super) to: String,
@@ -25,93 +25,93 @@ pub(super) struct Where {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Standing {
-    There,
-    OnItsWay,
+enum MoveStatus {
+    Complete,
+    InProgress,
     /// The account is in another region and no move is in progress.
-    Stayed,
+    Aborted,
 }
 
-impl Standing {
-    fn of(found: &GetAccountReply, to: &str) -> Self {
-        match under_way(found) {
-            Some(_) => Self::OnItsWay,
-            None if found.home_region == to => Self::There,
-            None => Self::Stayed,
+impl MoveStatus {
+    fn of(reply: &GetAccountReply, to: &str) -> Self {
+        match in_progress(reply) {
+            Some(_) => Self::InProgress,
+            None if reply.home_region == to => Self::Complete,
+            None => Self::Aborted,
         }
     }
 }
 
 /// Waits for the move that `operator` has just requested.
-pub(super) async fn run(operator: &Operator<'_>, wanted: &Where, output: Output) -> anyhow::Result<()> {
-    let (client, account, to) = (operator.client, operator.account, wanted.to.as_str());
-    let mut is_told = false;
+pub(super) async fn run(operator: &Operator<'_>, args: &MoveArgs, output: Output) -> anyhow::Result<()> {
+    let (client, account, to) = (operator.client, operator.account, args.to.as_str());
+    let mut is_announced = false;
     loop {
-        let found = look(client, account).await?;
-        match found.as_ref().map_or(Standing::OnItsWay, |found| Standing::of(found, to)) {
-            Standing::OnItsWay if wanted.no_wait => return told(account, found.as_ref(), to, output),
-            Standing::There => return told(account, found.as_ref(), to, output),
-            Standing::Stayed => {
-                let home = found.map(|found| found.home_region).unwrap_or_default();
+        let reply = fetch_account(client, account).await?;
+        match reply.as_ref().map_or(MoveStatus::InProgress, |reply| MoveStatus::of(reply, to)) {
+            MoveStatus::InProgress if args.no_wait => return print_result(account, reply.as_ref(), to, output),
+            MoveStatus::Complete => return print_result(account, reply.as_ref(), to, output),
+            MoveStatus::Aborted => {
+                let home = reply.map(|reply| reply.home_region).unwrap_or_default();
                 let message = format!(
                     "move: {account} remains in {home}: {to} did not respond, or the move was cancelled; no session \
                      ended, and you can retry the move"
                 );
                 return Err(Exit::error(exit::REFUSED, message));
             }
-            Standing::OnItsWay => {}
+            MoveStatus::InProgress => {}
         }
-        if !is_told {
+        if !is_announced {
             eprintln!("moving {account} to {to}; until then its requests are delayed or must be retried");
-            is_told = true;
+            is_announced = true;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the account, or `None` while it is between home regions.
-async fn look(client: &Client, account: &AccountId) -> anyhow::Result<Option<GetAccountReply>> {
+async fn fetch_account(client: &Client, account: &AccountId) -> anyhow::Result<Option<GetAccountReply>> {
     match client.account(account, "").await {
-        Ok(found) => Ok(Some(found)),
+        Ok(reply) => Ok(Some(reply)),
         Err(error) if error.reason() == Some(Reason::AccountMoving) => Ok(None),
         Err(error) => {
-            let doubt = "the move was accepted and continues; check its progress with `kindred ctl account ID show`";
-            Err(failed("move", &error).context(doubt))
+            let hint = "the move was accepted and continues; check its progress with `kindred ctl account ID show`";
+            Err(rpc_error("move", &error).context(hint))
         }
     }
 }
 
-fn told(account: &AccountId, found: Option<&GetAccountReply>, to: &str, output: Output) -> anyhow::Result<()> {
+fn print_result(account: &AccountId, reply: Option<&GetAccountReply>, to: &str, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
         return output::json(&json!({
             "account": account.to_string(),
-            "home_region": found.map(|found| &found.home_region),
-            "home_epoch": found.map(|found| found.home_epoch),
-            "moves": found.map(moves_json),
+            "home_region": reply.map(|reply| &reply.home_region),
+            "home_epoch": reply.map(|reply| reply.home_epoch),
+            "moves": reply.map(moves_json),
         }));
     }
-    match found.filter(|found| under_way(found).is_none()) {
-        Some(found) => println!("{account}: home region is {}; no session was ended", found.home_region),
+    match reply.filter(|reply| in_progress(reply).is_none()) {
+        Some(reply) => println!("{account}: home region is {}; no session was ended", reply.home_region),
         None => println!("{account}: moving to {to}"),
     }
     Ok(())
 }
 
-fn under_way(found: &GetAccountReply) -> Option<&MoveUnderWay> {
-    found.moves.as_ref()?.under_way.as_ref()
+fn in_progress(reply: &GetAccountReply) -> Option<&MoveUnderWay> {
+    reply.moves.as_ref()?.under_way.as_ref()
 }
 
 /// Returns the last completed move, if any.
-pub(super) fn latest(found: &GetAccountReply) -> Option<&MoveDone> {
-    found.moves.as_ref()?.latest.as_ref()
+pub(super) fn latest(reply: &GetAccountReply) -> Option<&MoveDone> {
+    reply.moves.as_ref()?.latest.as_ref()
 }
 
-pub(super) fn moves_json(found: &GetAccountReply) -> Value {
+pub(super) fn moves_json(reply: &GetAccountReply) -> Value {
     json!({
-        "under_way": under_way(found).map(|now| {
-            json!({ "to_region": now.to_region, "for_ms": now.for_ms, "operator": now.operator })
+        "under_way": in_progress(reply).map(|current| {
+            json!({ "to_region": current.to_region, "for_ms": current.for_ms, "operator": current.operator })
         }),
-        "latest": latest(found).map(latest_json),
+        "latest": latest(reply).map(latest_json),
     })
 }
 
@@ -125,19 +125,19 @@ pub(super) fn latest_json(latest: &MoveDone) -> Value {
 }
 
 /// Describes the move in progress, or else the last completed one.
-pub(super) fn described(found: &GetAccountReply) -> String {
-    if let Some(now) = under_way(found) {
+pub(super) fn describe_moves(reply: &GetAccountReply) -> String {
+    if let Some(current) = in_progress(reply) {
         return format!(
             "moving to {} for {} s, requested by operator {}",
-            now.to_region,
-            now.for_ms / 1000,
-            printable(&now.operator)
+            current.to_region,
+            current.for_ms / 1000,
+            printable(&current.operator)
         );
     }
-    match latest(found) {
-        Some(came) => {
-            let (when, by) = (wall(came.wall_ms), printable(&came.operator));
-            format!("moved from {} at {when} by operator {by}", came.from_region)
+    match latest(reply) {
+        Some(completed) => {
+            let (when, by) = (timestamp(completed.wall_ms), printable(&completed.operator));
+            format!("moved from {} at {when} by operator {by}", completed.from_region)
         }
         None => "none".to_owned(),
     }
@@ -150,15 +150,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_move_is_over_when_the_account_lives_there_or_is_no_longer_on_its_way() {
-        let mut found = GetAccountReply { home_region: "eu".into(), ..Default::default() };
-        assert_eq!(Standing::of(&found, "eu"), Standing::There);
-        assert_eq!(Standing::of(&found, "us"), Standing::Stayed);
+    fn move_status_follows_account_state() {
+        let mut reply = GetAccountReply { home_region: "eu".into(), ..Default::default() };
+        assert_eq!(MoveStatus::of(&reply, "eu"), MoveStatus::Complete);
+        assert_eq!(MoveStatus::of(&reply, "us"), MoveStatus::Aborted);
         let under_way = Some(MoveUnderWay { to_region: "us".into(), for_ms: 2_000, operator: "ops".into() });
-        found.moves = Some(Moves { under_way, latest: None });
-        assert_eq!(Standing::of(&found, "us"), Standing::OnItsWay);
+        reply.moves = Some(Moves { under_way, latest: None });
+        assert_eq!(MoveStatus::of(&reply, "us"), MoveStatus::InProgress);
         // A cancellation may arrive too late, so the move still counts as in progress.
-        assert_eq!(Standing::of(&found, "eu"), Standing::OnItsWay);
-        assert_eq!(described(&found), "moving to us for 2 s, requested by operator ops");
+        assert_eq!(MoveStatus::of(&reply, "eu"), MoveStatus::InProgress);
+        assert_eq!(describe_moves(&reply), "moving to us for 2 s, requested by operator ops");
     }
 }

@@ -2,88 +2,88 @@
 
 use std::time::Duration;
 
-use kindred_cli::connect::failed;
+use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Exit, Output, exit, table};
 use kindred_client::Client;
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeStanding, NodeState, ShardStanding};
 use serde_json::{Value, json};
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum Act {
+pub(super) enum Command {
     /// List all nodes with their location, state and shard counts.
     List,
     /// Move leadership and votes off a node, so that stopping it affects no shard.
     ///
     /// The node keeps its replicas as learners.
-    Drain(Named),
+    Drain(NodeArgs),
     /// Return a drained or leaving node to service, or free the name of a decommissioned node.
-    Undrain(Named),
+    Undrain(NodeArgs),
     /// Remove a node permanently: first its votes, then its replicas.
-    Decommission(Named),
+    Decommission(NodeArgs),
 }
 
 #[derive(Debug, clap::Args)]
-pub(super) struct Named {
+pub(super) struct NodeArgs {
     /// Node name.
     node: String,
     #[command(flatten)]
-    patience: Patience,
+    patience: WaitArgs,
 }
 
 /// Flags of commands that start a background change.
 #[derive(Debug, Clone, Copy, clap::Args)]
-pub(super) struct Patience {
+pub(super) struct WaitArgs {
     /// Return immediately; the change continues in the background.
     #[arg(long)]
     no_wait: bool,
 }
 
-impl Patience {
+impl WaitArgs {
     /// Polls the topology until the callback returns `None`, printing the remaining work whenever it changes.
     pub(super) async fn wait(
         self,
         client: &Client,
-        left: impl Fn(&GetTopologyReply) -> Option<String>,
+        remaining: impl Fn(&GetTopologyReply) -> Option<String>,
     ) -> anyhow::Result<GetTopologyReply> {
-        let mut told = String::new();
+        let mut message = String::new();
         loop {
             let topology = topology(client).await?;
-            let Some(left) = left(&topology).filter(|_| !self.no_wait) else { return Ok(topology) };
-            if left != told {
-                eprintln!("{left}");
-                told = left;
+            let Some(remaining) = remaining(&topology).filter(|_| !self.no_wait) else { return Ok(topology) };
+            if remaining != message {
+                eprintln!("{remaining}");
+                message = remaining;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-pub(super) async fn run(client: &Client, act: Act, output: Output) -> anyhow::Result<()> {
-    let (named, state, doing) = match act {
-        Act::List => return list(&topology(client).await?, output),
-        Act::Drain(named) => (named, NodeState::Draining, "drain"),
-        Act::Undrain(named) => (named, NodeState::Active, "undrain"),
-        Act::Decommission(named) => (named, NodeState::Leaving, "decommission"),
+pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
+    let (args, state, operation) = match command {
+        Command::List => return list(&topology(client).await?, output),
+        Command::Drain(args) => (args, NodeState::Draining, "drain"),
+        Command::Undrain(args) => (args, NodeState::Active, "undrain"),
+        Command::Decommission(args) => (args, NodeState::Leaving, "decommission"),
     };
-    let Named { node, patience } = named;
+    let NodeArgs { node, patience: wait_args } = args;
     if find(&topology(client).await?, &node).is_none() {
         return Err(Exit::error(exit::USAGE, format!("unknown node `{node}`; see `kindred ctl node list`")));
     }
-    client.set_node_state(&node, state).await.map_err(|error| failed(doing, &error))?;
-    let topology = patience.wait(client, |topology| left(topology, &node, state)).await?;
-    let now = find(&topology, &node).cloned();
-    let now = now.unwrap_or_else(|| NodeStanding { name: node.clone(), ..NodeStanding::default() });
+    client.set_node_state(&node, state).await.map_err(|error| rpc_error(operation, &error))?;
+    let topology = wait_args.wait(client, |topology| remaining_work(topology, &node, state)).await?;
+    let current = find(&topology, &node).cloned();
+    let current = current.unwrap_or_else(|| NodeStanding { name: node.clone(), ..NodeStanding::default() });
     if output == Output::Json {
-        return output::json(&node_json(&now));
+        return output::json(&node_json(&current));
     }
-    println!("{node}: {}", said(&now));
+    println!("{node}: {}", describe_state(&current));
     Ok(())
 }
 
 pub(super) async fn topology(client: &Client) -> anyhow::Result<GetTopologyReply> {
-    client.topology().await.map_err(|error| failed("get cluster topology", &error))
+    client.topology().await.map_err(|error| rpc_error("get cluster topology", &error))
 }
 
 fn find<'a>(topology: &'a GetTopologyReply, node: &str) -> Option<&'a NodeStanding> {
@@ -91,30 +91,30 @@ fn find<'a>(topology: &'a GetTopologyReply, node: &str) -> Option<&'a NodeStandi
 }
 
 /// Describes what remains until the node reaches the requested state; `None` when done.
-fn left(topology: &GetTopologyReply, node: &str, asked: NodeState) -> Option<String> {
-    let now = find(topology, node)?;
+fn remaining_work(topology: &GetTopologyReply, node: &str, desired: NodeState) -> Option<String> {
+    let current = find(topology, node)?;
     // Stop waiting if another operator has requested a different state.
-    let is_over = match asked {
-        NodeState::Draining => now.state() != asked || (now.votes == 0 && topology.shards.iter().all(is_told)),
-        NodeState::Leaving => now.state() != asked,
+    let is_done = match desired {
+        NodeState::Draining => current.state() != desired || (current.votes == 0 && topology.shards.iter().all(has_leader)),
+        NodeState::Leaving => current.state() != desired,
         _ => true,
     };
-    if is_over {
+    if is_done {
         return None;
     }
-    let silent = topology.shards.iter().find(|shard| !is_told(shard)).map(|shard| (shard, "no known leader"));
-    let has_part = |shard: &&ShardStanding| shard.members.iter().any(|member| member.node == node);
-    let waiting = topology.shards.iter().filter(has_part).find(|shard| !shard.waits.is_empty());
-    let why = silent.or(waiting.map(|shard| (shard, shard.waits.as_str())));
-    let why = why.map(|(shard, why)| format!("; shard {}: {why}", shard.shard)).unwrap_or_default();
-    Some(format!("{node}: {} replicas, {} voting, {} leading{why}", now.replicas, now.votes, now.leads))
+    let leaderless = topology.shards.iter().find(|shard| !has_leader(shard)).map(|shard| (shard, "no known leader"));
+    let has_replica = |shard: &&ShardStanding| shard.members.iter().any(|member| member.node == node);
+    let waiting = topology.shards.iter().filter(has_replica).find(|shard| !shard.waits.is_empty());
+    let blocker = leaderless.or(waiting.map(|shard| (shard, shard.waits.as_str())));
+    let blocker = blocker.map(|(shard, blocker)| format!("; shard {}: {blocker}", shard.shard)).unwrap_or_default();
+    Some(format!("{node}: {} replicas, {} voting, {} leading{blocker}", current.replicas, current.votes, current.leads))
 }
 
-pub(super) fn is_told(shard: &ShardStanding) -> bool {
+pub(super) fn has_leader(shard: &ShardStanding) -> bool {
     !shard.leader.is_empty()
 }
 
-fn said(node: &NodeStanding) -> String {
+fn describe_state(node: &NodeStanding) -> String {
     match node.state() {
         NodeState::Draining if node.votes == 0 => "drained; it neither leads nor votes".to_owned(),
         NodeState::Gone => {
@@ -154,11 +154,11 @@ fn list(topology: &GetTopologyReply, output: Output) -> anyhow::Result<()> {
         let nodes: Vec<_> = topology.nodes.iter().map(node_json).collect();
         return output::json(&json!({ "nodes": nodes }));
     }
-    let mut shown =
+    let mut rows =
         table(&["node", "region", "zone", "address", "state", "replicas", "voting", "leading", "reachable"]);
     for node in &topology.nodes {
         let zone = if node.zone.is_empty() { "-" } else { &node.zone };
-        shown.add_row([
+        rows.add_row([
             node.name.clone(),
             node.region.clone(),
             zone.to_owned(),
@@ -170,7 +170,7 @@ fn list(topology: &GetTopologyReply, output: Output) -> anyhow::Result<()> {
             if node.is_heard { "yes" } else { "no" }.to_owned(),
         ]);
     }
-    println!("{shown}");
+    println!("{rows}");
     Ok(())
 }
 
@@ -190,20 +190,20 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_drained_once_every_leader_says_that_it_votes_no_more() {
-        let told = left(&topology(NodeState::Draining, true), "a", NodeState::Draining).unwrap();
-        assert!(told.contains("shard 100: d is unreachable"), "{told}");
+    fn drain_completes_when_all_leaders_report_no_vote() {
+        let message = remaining_work(&topology(NodeState::Draining, true), "a", NodeState::Draining).unwrap();
+        assert!(message.contains("shard 100: d is unreachable"), "{message}");
         let mut done = topology(NodeState::Draining, false);
-        assert_eq!(left(&done, "a", NodeState::Draining), None);
+        assert_eq!(remaining_work(&done, "a", NodeState::Draining), None);
         done.shards[0].leader.clear();
-        assert!(left(&done, "a", NodeState::Draining).unwrap().contains("no known leader"));
+        assert!(remaining_work(&done, "a", NodeState::Draining).unwrap().contains("no known leader"));
     }
 
     #[test]
-    fn nobody_waits_for_what_another_operator_took_back() {
-        assert!(left(&topology(NodeState::Leaving, false), "a", NodeState::Leaving).is_some());
+    fn wait_ends_when_desired_state_changes() {
+        assert!(remaining_work(&topology(NodeState::Leaving, false), "a", NodeState::Leaving).is_some());
         for state in [NodeState::Gone, NodeState::Active] {
-            assert_eq!(left(&topology(state, false), "a", NodeState::Leaving), None);
+            assert_eq!(remaining_work(&topology(state, false), "a", NodeState::Leaving), None);
         }
     }
 }

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use kindred_cli::connect::failed;
+use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Exit, Output, exit, table};
 use kindred_client::Client;
 use kindred_wire::pb::admin::v1::{GetTopologyReply, RegionStanding, ShardStanding, SlotTransfer, Survival};
 use serde_json::{Value, json};
 
-use super::nodes::{Patience, is_told, topology};
+use super::nodes::{WaitArgs, has_leader, topology};
 
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum Act {
+pub(super) enum Command {
     /// List all shards with their leader, voters, learners and pending changes.
     List,
     /// Choose a shard's voters manually, overriding the region's policy.
@@ -25,14 +25,14 @@ pub(super) enum Act {
         #[arg(long, conflicts_with = "to")]
         auto: bool,
         #[command(flatten)]
-        patience: Patience,
+        patience: WaitArgs,
     },
     /// Move half of a shard's slots to a new shard, online.
     Split {
         /// Shard id.
         shard: u32,
         #[command(flatten)]
-        patience: Patience,
+        patience: WaitArgs,
     },
     /// Move all of a shard's slots to another shard of the same region, online.
     ///
@@ -44,7 +44,7 @@ pub(super) enum Act {
         #[arg(long, value_name = "SHARD", value_parser = clap::value_parser!(u32).range(1..))]
         into: u32,
         #[command(flatten)]
-        patience: Patience,
+        patience: WaitArgs,
     },
     /// Transfer a shard's leadership to another voter.
     TransferLeader {
@@ -57,7 +57,7 @@ pub(super) enum Act {
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub(super) enum RegionAct {
+pub(super) enum RegionCommand {
     /// List all regions with their placement policy.
     List,
     /// Change a region's placement policy.
@@ -66,34 +66,34 @@ pub(super) enum RegionAct {
         region: String,
         /// Failure domain whose loss the shards must survive. Unchanged if omitted.
         #[arg(long, value_enum)]
-        survives: Option<Loss>,
+        survives: Option<FailureDomain>,
         /// Voters per shard, 3 or 5. Unchanged if omitted.
         #[arg(long)]
         voters: Option<u32>,
         #[command(flatten)]
-        patience: Patience,
+        patience: WaitArgs,
     },
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-pub(super) enum Loss {
+pub(super) enum FailureDomain {
     /// Spread voters over as many regions as possible.
     Region,
     /// Keep voters in the home region, spread over its zones.
     Zone,
 }
 
-pub(super) async fn run(client: &Client, act: Act, output: Output) -> anyhow::Result<()> {
-    let (shard, topology) = match act {
-        Act::List => return list(&topology(client).await?, |_| true, output),
-        Act::Split { shard, patience } => return move_slots(client, (shard, None), patience, output).await,
-        Act::Merge { shard, into, patience } => return move_slots(client, (shard, Some(into)), patience, output).await,
-        Act::Move { shard, to, patience, .. } => {
-            client.move_shard(shard, &to).await.map_err(|error| failed("move", &error))?;
-            (shard, patience.wait(client, |topology| left(topology, |known| known.shard == shard)).await?)
+pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
+    let (shard, topology) = match command {
+        Command::List => return list(&topology(client).await?, |_| true, output),
+        Command::Split { shard, patience: wait_args } => return move_slots(client, (shard, None), wait_args, output).await,
+        Command::Merge { shard, into, patience: wait_args } => return move_slots(client, (shard, Some(into)), wait_args, output).await,
+        Command::Move { shard, to, patience: wait_args, .. } => {
+            client.move_shard(shard, &to).await.map_err(|error| rpc_error("move", &error))?;
+            (shard, wait_args.wait(client, |topology| remaining_work(topology, |known| known.shard == shard)).await?)
         }
-        Act::TransferLeader { shard, to } => {
-            client.transfer_leader(shard, &to).await.map_err(|error| failed("transfer-leader", &error))?;
+        Command::TransferLeader { shard, to } => {
+            client.transfer_leader(shard, &to).await.map_err(|error| rpc_error("transfer-leader", &error))?;
             (shard, topology(client).await?)
         }
     };
@@ -103,14 +103,14 @@ pub(super) async fn run(client: &Client, act: Act, output: Output) -> anyhow::Re
 async fn move_slots(
     client: &Client,
     (shard, into): (u32, Option<u32>),
-    patience: Patience,
+    wait_args: WaitArgs,
     output: Output,
 ) -> anyhow::Result<()> {
     let before = topology(client).await?;
-    let begun = client.move_slots(shard, into, before.map_epoch).await;
-    begun.map_err(|error| failed(if into.is_some() { "merge" } else { "split" }, &error))?;
+    let started = client.move_slots(shard, into, before.map_epoch).await;
+    started.map_err(|error| rpc_error(if into.is_some() { "merge" } else { "split" }, &error))?;
     let after =
-        patience.wait(client, |now| now.transfer.filter(|transfer| transfer.from == shard).map(progress)).await?;
+        wait_args.wait(client, |now| now.transfer.filter(|transfer| transfer.from == shard).map(progress)).await?;
     let region = before.shards.iter().find(|known| known.shard == shard).map(|known| &known.region);
     list(&after, |known| Some(&known.region) == region, output)
 }
@@ -125,9 +125,9 @@ fn progress(SlotTransfer { from, to, slots, moved, is_founding }: SlotTransfer) 
     }
 }
 
-pub(super) async fn run_region(client: &Client, act: RegionAct, output: Output) -> anyhow::Result<()> {
+pub(super) async fn run_region(client: &Client, command: RegionCommand, output: Output) -> anyhow::Result<()> {
     let before = topology(client).await?;
-    let RegionAct::Set { region, survives, voters, patience } = act else {
+    let RegionCommand::Set { region, survives, voters, patience: wait_args } = command else {
         return list_regions(&before.regions, output);
     };
     let Some(known) = before.regions.iter().find(|known| known.region == region) else {
@@ -135,29 +135,29 @@ pub(super) async fn run_region(client: &Client, act: RegionAct, output: Output) 
         return Err(Exit::error(exit::USAGE, message));
     };
     let survives = match survives {
-        Some(Loss::Region) => Survival::Region,
-        Some(Loss::Zone) => Survival::Zone,
+        Some(FailureDomain::Region) => Survival::Region,
+        Some(FailureDomain::Zone) => Survival::Zone,
         None => known.survives(),
     };
     let set = client.set_region_policy(&region, survives, voters.unwrap_or(known.voters)).await;
-    set.map_err(|error| failed("set", &error))?;
+    set.map_err(|error| rpc_error("set", &error))?;
     // Also wait for the directory shard, which has as many voters as the largest shard.
-    let is_meant = |shard: &ShardStanding| shard.region == region || shard.region.is_empty();
-    let after = patience.wait(client, |topology| left(topology, is_meant)).await?;
+    let is_selected = |shard: &ShardStanding| shard.region == region || shard.region.is_empty();
+    let after = wait_args.wait(client, |topology| remaining_work(topology, is_selected)).await?;
     let now: Vec<_> = after.regions.into_iter().filter(|known| known.region == region).collect();
     list_regions(&now, output)
 }
 
 /// Describes what remains until the selected shards match their placement; `None` when done.
-fn left(topology: &GetTopologyReply, is_meant: impl Fn(&ShardStanding) -> bool) -> Option<String> {
-    let meant = topology.shards.iter().filter(|shard| is_meant(shard));
-    let moving = |shard: &&ShardStanding| shard.version < topology.version || what_moves(shard).is_some();
-    let mut moving = meant.filter(moving);
+fn remaining_work(topology: &GetTopologyReply, is_selected: impl Fn(&ShardStanding) -> bool) -> Option<String> {
+    let selected = topology.shards.iter().filter(|shard| is_selected(shard));
+    let moving = |shard: &&ShardStanding| shard.version < topology.version || pending_change(shard).is_some();
+    let mut moving = selected.filter(moving);
     let first = moving.next()?;
-    let what = what_moves(first).unwrap_or_else(|| "its leader has not seen the change yet".to_owned());
+    let change = pending_change(first).unwrap_or_else(|| "its leader has not seen the change yet".to_owned());
     let others = moving.count();
     let more = if others > 0 { format!("; {others} more shards pending") } else { String::new() };
-    Some(format!("shard {}: {what}{more}", first.shard))
+    Some(format!("shard {}: {change}{more}", first.shard))
 }
 
 /// Returns the voters if `votes` is true, otherwise the learners.
@@ -166,31 +166,31 @@ fn members(shard: &ShardStanding, votes: bool) -> BTreeSet<&str> {
 }
 
 /// Describes why the shard does not match its placement, if it does not.
-fn what_moves(shard: &ShardStanding) -> Option<String> {
+fn pending_change(shard: &ShardStanding) -> Option<String> {
     let wanted: BTreeSet<_> = shard.wanted.iter().map(String::as_str).collect();
-    if !is_told(shard) {
+    if !has_leader(shard) {
         Some("no known leader".to_owned())
     } else if !shard.waits.is_empty() {
         Some(shard.waits.clone())
     } else if members(shard, true) != wanted {
-        Some(format!("changing voters to {}", joined(&wanted)))
+        Some(format!("changing voters to {}", join_names(&wanted)))
     } else {
         None
     }
 }
 
-fn joined(names: &BTreeSet<&str>) -> String {
+fn join_names(names: &BTreeSet<&str>) -> String {
     if names.is_empty() { "-".to_owned() } else { names.iter().copied().collect::<Vec<_>>().join(", ") }
 }
 
 /// Lists the voters, marking those that cannot lead because they lack the region's keys.
 fn voters(shard: &ShardStanding) -> String {
-    let told = shard.members.iter().filter(|member| member.votes).map(|member| match member.lacks_keys {
+    let formatted = shard.members.iter().filter(|member| member.votes).map(|member| match member.lacks_keys {
         true => format!("{} (no keys)", member.node),
         false => member.node.clone(),
     });
-    let told: BTreeSet<_> = told.collect();
-    joined(&told.iter().map(String::as_str).collect())
+    let formatted: BTreeSet<_> = formatted.collect();
+    join_names(&formatted.iter().map(String::as_str).collect())
 }
 
 fn shard_json(shard: &ShardStanding) -> Value {
@@ -198,17 +198,17 @@ fn shard_json(shard: &ShardStanding) -> Value {
     json!({
         "shard": shard.shard,
         "region": if shard.region.is_empty() { Value::Null } else { json!(shard.region) },
-        "leader": if is_told(shard) { json!(shard.leader) } else { Value::Null },
+        "leader": if has_leader(shard) { json!(shard.leader) } else { Value::Null },
         "members": shard.members.iter().map(member).collect::<Vec<_>>(),
         "wanted": shard.wanted,
         "slots": shard.slots,
         "placed": shard.placed,
-        "moves": what_moves(shard),
+        "moves": pending_change(shard),
     })
 }
 
-fn list(topology: &GetTopologyReply, is_meant: impl Fn(&ShardStanding) -> bool, output: Output) -> anyhow::Result<()> {
-    let shards = topology.shards.iter().filter(|shard| is_meant(shard));
+fn list(topology: &GetTopologyReply, is_selected: impl Fn(&ShardStanding) -> bool, output: Output) -> anyhow::Result<()> {
+    let shards = topology.shards.iter().filter(|shard| is_selected(shard));
     if output == Output::Json {
         let transfer = topology.transfer.map(|SlotTransfer { from, to, slots, moved, is_founding }| {
             json!({ "from": from, "to": to, "slots": slots, "moved": moved, "founding": is_founding })
@@ -216,20 +216,20 @@ fn list(topology: &GetTopologyReply, is_meant: impl Fn(&ShardStanding) -> bool, 
         let shards: Vec<_> = shards.map(shard_json).collect();
         return output::json(&json!({ "shards": shards, "map_epoch": topology.map_epoch, "transfer": transfer }));
     }
-    let mut shown = table(&["shard", "region", "slots", "leader", "voters", "learners", "placement", "pending"]);
+    let mut rows = table(&["shard", "region", "slots", "leader", "voters", "learners", "placement", "pending"]);
     for shard in shards {
-        shown.add_row([
+        rows.add_row([
             shard.shard.to_string(),
             if shard.region.is_empty() { "directory".to_owned() } else { shard.region.clone() },
             if shard.region.is_empty() { "-".to_owned() } else { shard.slots.to_string() },
-            if is_told(shard) { shard.leader.clone() } else { "-".to_owned() },
+            if has_leader(shard) { shard.leader.clone() } else { "-".to_owned() },
             voters(shard),
-            joined(&members(shard, false)),
+            join_names(&members(shard, false)),
             if shard.placed.is_empty() { "policy" } else { "manual" }.to_owned(),
-            what_moves(shard).unwrap_or_else(|| "-".to_owned()),
+            pending_change(shard).unwrap_or_else(|| "-".to_owned()),
         ]);
     }
-    println!("{shown}");
+    println!("{rows}");
     if let Some(transfer) = topology.transfer {
         println!("{}", progress(transfer));
     }
@@ -239,14 +239,14 @@ fn list(topology: &GetTopologyReply, is_meant: impl Fn(&ShardStanding) -> bool, 
 fn list_regions(regions: &[RegionStanding], output: Output) -> anyhow::Result<()> {
     let survives = |region: &RegionStanding| if region.survives() == Survival::Zone { "zone" } else { "region" };
     if output == Output::Json {
-        let told = |region: &RegionStanding| json!({ "region": region.region, "survives": survives(region), "voters": region.voters });
-        return output::json(&json!({ "regions": regions.iter().map(told).collect::<Vec<_>>() }));
+        let formatted = |region: &RegionStanding| json!({ "region": region.region, "survives": survives(region), "voters": region.voters });
+        return output::json(&json!({ "regions": regions.iter().map(formatted).collect::<Vec<_>>() }));
     }
-    let mut shown = table(&["region", "survives loss of", "voters per shard"]);
+    let mut rows = table(&["region", "survives loss of", "voters per shard"]);
     for region in regions {
-        shown.add_row([region.region.clone(), survives(region).to_owned(), region.voters.to_string()]);
+        rows.add_row([region.region.clone(), survives(region).to_owned(), region.voters.to_string()]);
     }
-    println!("{shown}");
+    println!("{rows}");
     Ok(())
 }
 
@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shard_is_done_once_its_leader_knows_and_those_vote_who_should() {
+    fn placement_completes_when_version_and_voters_match() {
         let member = |node: &str| MemberStanding { node: node.into(), votes: true, ..Default::default() };
         let shard = ShardStanding {
             shard: 100,
@@ -268,12 +268,12 @@ mod tests {
             ..Default::default()
         };
         let mut topology = GetTopologyReply { shards: vec![shard], version: 4, ..Default::default() };
-        assert!(left(&topology, |_| true).unwrap().contains("has not seen the change"));
+        assert!(remaining_work(&topology, |_| true).unwrap().contains("has not seen the change"));
         topology.version = 3;
-        assert_eq!(left(&topology, |_| true), None);
+        assert_eq!(remaining_work(&topology, |_| true), None);
         topology.shards[0].wanted[0] = "c".into();
-        assert_eq!(left(&topology, |_| true).unwrap(), "shard 100: changing voters to a, c");
-        assert_eq!(left(&topology, |shard| shard.shard == 1), None);
+        assert_eq!(remaining_work(&topology, |_| true).unwrap(), "shard 100: changing voters to a, c");
+        assert_eq!(remaining_work(&topology, |shard| shard.shard == 1), None);
         topology.shards[0].members[0].lacks_keys = true;
         assert_eq!(voters(&topology.shards[0]), "a (no keys), b");
     }

@@ -1,9 +1,9 @@
 //! `kindred ctl account ID timeline`: prints an account's retained changes and verifies their digest chain.
 
-use kindred_cli::connect::failed;
-use kindred_cli::output::{self, Exit, Output, exit, table, wall};
-use kindred_cli::records::{actor, describe, printable, session_json, tombstone_json};
-use kindred_client::{Broken, Client, chain};
+use kindred_cli::connect::rpc_error;
+use kindred_cli::output::{self, Exit, Output, exit, table, timestamp};
+use kindred_cli::records::{actor, describe_device, printable, session_json, tombstone_json};
+use kindred_client::{ChainError, Client, chain};
 use kindred_core::digest;
 use kindred_core::id::{AccountId, Digest, hex};
 use kindred_core::limits::{CHANGES_KEPT, RECORD_CHANGES_KEPT};
@@ -21,33 +21,33 @@ struct Timeline {
     /// Version and digest after the last change.
     end: (u64, Digest),
     /// Whether the chain was verified from the account's creation, rather than from the oldest retained change.
-    is_whole: bool,
+    is_complete: bool,
     changes: Vec<pb::SetChange>,
     /// Audit events other than links and sign-outs.
-    others: Vec<pb::RecordChange>,
+    audit_events: Vec<pb::RecordChange>,
     /// The last completed move, if any.
     moved: Option<MoveDone>,
 }
 
 pub(super) async fn run(client: &Client, account: &AccountId, output: Output) -> anyhow::Result<()> {
-    let now = client.sessions(account, "").await.map_err(|error| failed("timeline", &error))?;
-    let found = client.account(account, &now.home_region).await.map_err(|error| failed("timeline", &error))?;
-    let moved = moving::latest(&found).cloned();
-    let timeline = Timeline { others: found.past, moved, ..read(client, account, &now).await? };
-    let told = convert::digest(&now.set_digest, "set_digest").map_err(|error| broken(&error.into()))?;
-    if timeline.end.0 == now.set_version && timeline.end.1 != told {
+    let listed = client.sessions(account, "").await.map_err(|error| rpc_error("timeline", &error))?;
+    let account_reply = client.account(account, &listed.home_region).await.map_err(|error| rpc_error("timeline", &error))?;
+    let moved = moving::latest(&account_reply).cloned();
+    let timeline = Timeline { audit_events: account_reply.past, moved, ..read(client, account, &listed).await? };
+    let told = convert::digest(&listed.set_digest, "set_digest").map_err(|error| chain_error(&error.into()))?;
+    if timeline.end.0 == listed.set_version && timeline.end.1 != told {
         let (version, expected) = timeline.end;
-        return Err(broken(&Broken::OtherDigest { version, expected, told }));
+        return Err(chain_error(&ChainError::OtherDigest { version, expected, told }));
     }
     match output {
         Output::Json => output::json(&json!({
             "account": account.to_string(),
             "set_version": timeline.end.0,
             "set_digest": timeline.end.1.to_string(),
-            "verified_from": if timeline.is_whole { "BEGINNING" } else { "FIRST_KEPT" },
+            "verified_from": if timeline.is_complete { "BEGINNING" } else { "FIRST_KEPT" },
             "changes": timeline.changes.iter().map(change_json).collect::<Vec<_>>(),
             "moved": timeline.moved.as_ref().map(moving::latest_json),
-            "record_changes": timeline.others.iter().map(other_json).collect::<Vec<_>>(),
+            "record_changes": timeline.audit_events.iter().map(audit_json).collect::<Vec<_>>(),
         })),
         Output::Table => {
             print(&timeline);
@@ -57,26 +57,26 @@ pub(super) async fn run(client: &Client, account: &AccountId, output: Output) ->
 }
 
 /// Reads and verifies the changes from the oldest retained one up to the listed version.
-async fn read(client: &Client, account: &AccountId, now: &pb::ListSessionsReply) -> anyhow::Result<Timeline> {
-    let from = now.set_version.saturating_sub(CHANGES_KEPT);
+async fn read(client: &Client, account: &AccountId, listed: &pb::ListSessionsReply) -> anyhow::Result<Timeline> {
+    let from = listed.set_version.saturating_sub(CHANGES_KEPT);
     let mut at = (from == 0).then(|| (0, digest::empty(account)));
-    let (mut is_whole, mut changes) = (from == 0, Vec::new());
-    let mut watch = client.watch_account(account, from, &now.home_region);
-    while at.is_none_or(|(version, _)| version < now.set_version) {
-        match watch.next().await.map_err(|error| failed("timeline", &error))? {
+    let (mut is_complete, mut changes) = (from == 0, Vec::new());
+    let mut watch = client.watch_account(account, from, &listed.home_region);
+    while at.is_none_or(|(version, _)| version < listed.set_version) {
+        match watch.next().await.map_err(|error| rpc_error("timeline", &error))? {
             Event::Change(change) => {
                 at = Some(match &at {
                     Some((version, digest)) => chain::verify(*version, digest, std::slice::from_ref(&change)),
                     None => digest_of(&change.digest).map(|digest| (change.version, digest)),
                 })
                 .transpose()
-                .map_err(|error| broken(&error))?;
+                .map_err(|error| chain_error(&error))?;
                 changes.push(change);
             }
             // Earlier changes are gone: the account was imported, or it changes faster than this loop reads.
             Event::Snapshot(all) => {
-                (is_whole, changes) = (false, Vec::new());
-                at = Some((all.set_version, digest_of(&all.set_digest).map_err(|error| broken(&error))?));
+                (is_complete, changes) = (false, Vec::new());
+                at = Some((all.set_version, digest_of(&all.set_digest).map_err(|error| chain_error(&error))?));
             }
             Event::Deleted(_) => {
                 return Err(Exit::error(exit::REFUSED, "timeline: the account was deleted while it was being read"));
@@ -85,15 +85,15 @@ async fn read(client: &Client, account: &AccountId, now: &pb::ListSessionsReply)
         }
     }
     let end = at.unwrap_or_else(|| (0, digest::empty(account)));
-    Ok(Timeline { end, is_whole, changes, others: Vec::new(), moved: None })
+    Ok(Timeline { end, is_complete, changes, audit_events: Vec::new(), moved: None })
 }
 
-fn digest_of(bytes: &[u8]) -> Result<Digest, Broken> {
+fn digest_of(bytes: &[u8]) -> Result<Digest, ChainError> {
     Ok(convert::digest(bytes, "digest")?)
 }
 
-fn broken(broken: &Broken) -> anyhow::Error {
-    let message = format!("timeline: {broken}; query another node with --address and keep both outputs for comparison");
+fn chain_error(error: &ChainError) -> anyhow::Error {
+    let message = format!("timeline: {error}; query another node with --address and keep both outputs for comparison");
     Exit::error(exit::FAILED, message)
 }
 
@@ -109,7 +109,7 @@ fn change_json(change: &pb::SetChange) -> Value {
     })
 }
 
-fn other_json(change: &pb::RecordChange) -> Value {
+fn audit_json(change: &pb::RecordChange) -> Value {
     let actor = match &change.actor {
         Some(Actor::ActorSession(id)) => json!({ "session": hex(id) }),
         Some(Actor::ActorOperator(name)) => json!({ "operator": name }),
@@ -133,45 +133,45 @@ type Row = [String; 9];
 /// Merges both kinds of change in chronological order, keeping the order within each kind. They are compared by log
 /// index, or by wall clock if the account has moved, because each home region has its own log.
 fn rows(timeline: &Timeline) -> Vec<Row> {
-    let moment = |log_index: u64, wall_ms: u64| (timeline.moved.as_ref().map(|_| wall_ms), log_index);
-    let changes = timeline.changes.iter().map(|change| (moment(change.log_index, change.wall_ms), memberships(change)));
+    let sort_key = |log_index: u64, wall_ms: u64| (timeline.moved.as_ref().map(|_| wall_ms), log_index);
+    let changes = timeline.changes.iter().map(|change| (sort_key(change.log_index, change.wall_ms), membership_rows(change)));
     let mut steps: Vec<_> = changes.collect();
     if let Some(moved) = &timeline.moved {
         let at = timeline.changes.partition_point(|change| change.version <= moved.set_version);
-        steps.insert(at, (moment(0, moved.wall_ms), vec![came(moved)]));
+        steps.insert(at, (sort_key(0, moved.wall_ms), vec![move_row(moved)]));
     }
-    let (mut rows, mut others) = (Vec::new(), timeline.others.iter().peekable());
+    let (mut rows, mut audit_events) = (Vec::new(), timeline.audit_events.iter().peekable());
     for (at, step) in steps {
-        while let Some(earlier) = others.next_if(|change| moment(change.log_index, change.wall_ms) < at) {
-            rows.push(other(earlier));
+        while let Some(earlier) = audit_events.next_if(|change| sort_key(change.log_index, change.wall_ms) < at) {
+            rows.push(audit_row(earlier));
         }
         rows.extend(step);
     }
-    rows.extend(others.map(other));
+    rows.extend(audit_events.map(audit_row));
     rows
 }
 
 fn print(timeline: &Timeline) {
-    let mut shown = table(&["version", "time", "event", "session", "device", "by", "policy", "command", "log index"]);
-    shown.add_rows(rows(timeline));
-    println!("{shown}");
+    let mut output_table = table(&["version", "time", "event", "session", "device", "by", "policy", "command", "log index"]);
+    output_table.add_rows(rows(timeline));
+    println!("{output_table}");
     let (version, digest) = &timeline.end;
-    let since = if timeline.is_whole { "from the account's creation" } else { "from the oldest retained change" };
+    let since = if timeline.is_complete { "from the account's creation" } else { "from the oldest retained change" };
     println!("digest chain verified {since} to set version {version}: {digest}");
-    if timeline.others.len() >= RECORD_CHANGES_KEPT {
+    if timeline.audit_events.len() >= RECORD_CHANGES_KEPT {
         println!("only the latest {RECORD_CHANGES_KEPT} changes without a set version are retained");
     }
 }
 
 /// Returns a row for each ended or added session.
-fn memberships(change: &pb::SetChange) -> Vec<Row> {
+fn membership_rows(change: &pb::SetChange) -> Vec<Row> {
     let row = |what: &str, session: &pb::SessionRecord, by: String, policy: u64| {
         [
             change.version.to_string(),
-            wall(change.wall_ms),
+            timestamp(change.wall_ms),
             what.to_owned(),
             hex(&session.session),
-            describe(&session.device.clone().unwrap_or_default()),
+            describe_device(&session.device.clone().unwrap_or_default()),
             by,
             policy.to_string(),
             hex(&change.command),
@@ -193,7 +193,7 @@ fn memberships(change: &pb::SetChange) -> Vec<Row> {
 }
 
 /// Formats an audit event. It has no set version because it does not change the session set.
-fn other(change: &pb::RecordChange) -> Row {
+fn audit_row(change: &pb::RecordChange) -> Row {
     let value = change.value;
     let what = match change.what() {
         pb::Changed::Locked => "locked".to_owned(),
@@ -213,7 +213,7 @@ fn other(change: &pb::RecordChange) -> Row {
     };
     [
         String::new(),
-        wall(change.wall_ms),
+        timestamp(change.wall_ms),
         what,
         hex(&change.session),
         String::new(),
@@ -225,10 +225,10 @@ fn other(change: &pb::RecordChange) -> Row {
 }
 
 /// Formats a move. It has no log index because it spans two logs.
-fn came(moved: &MoveDone) -> Row {
+fn move_row(moved: &MoveDone) -> Row {
     let [what, by] = [format!("moved from {}", moved.from_region), format!("operator {}", printable(&moved.operator))];
     let none = String::new;
-    [moved.set_version.to_string(), wall(moved.wall_ms), what, none(), none(), by, none(), none(), none()]
+    [moved.set_version.to_string(), timestamp(moved.wall_ms), what, none(), none(), by, none(), none(), none()]
 }
 
 #[cfg(test)]
@@ -236,7 +236,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_happened_is_told_in_its_order_also_when_another_log_goes_on_behind_a_move() {
+    fn rows_stay_chronological_across_move() {
         let change = |version, log_index, wall_ms| {
             let added = vec![pb::SessionRecord::default()];
             pb::SetChange { version, log_index, wall_ms, added, ..Default::default() }
@@ -250,9 +250,9 @@ mod tests {
         };
         let mut timeline = Timeline {
             end: (3, Digest([0; 32])),
-            is_whole: true,
+            is_complete: true,
             changes: vec![change(1, 500, 1_000), change(2, 700, 3_000)],
-            others: vec![lock(1, 600, 2_000), lock(2, 700, 3_000)],
+            audit_events: vec![lock(1, 600, 2_000), lock(2, 700, 3_000)],
             moved: None,
         };
         let told = |timeline: &Timeline| -> Vec<_> {
@@ -270,8 +270,8 @@ mod tests {
         timeline.moved =
             Some(MoveDone { from_region: "eu".into(), set_version: 2, wall_ms: 4_000, operator: "ops".into() });
         timeline.changes.push(change(3, 20, 6_000));
-        timeline.others.push(lock(3, 10, 5_000));
-        let behind = [row("2", "moved from eu", ""), row("", "locked", "10"), row("3", "registered", "20")];
-        assert_eq!(told(&timeline), [&before[..], &behind[..]].concat());
+        timeline.audit_events.push(lock(3, 10, 5_000));
+        let after = [row("2", "moved from eu", ""), row("", "locked", "10"), row("3", "registered", "20")];
+        assert_eq!(told(&timeline), [&before[..], &after[..]].concat());
     }
 }

@@ -8,7 +8,7 @@ use kindred_wire::token::TOKEN_BYTES_MAX;
 use tonic::{Request, Response, Status};
 
 use self::pb::checks_server::{Checks, ChecksServer};
-use super::answer::Words;
+use super::answer::VerdictText;
 use super::metrics;
 
 #[allow(missing_docs, clippy::all)]
@@ -19,32 +19,32 @@ mod pb {
 /// Room for a token, a device key and future fields. Larger requests are rejected before decoding.
 const REQUEST_BYTES_MAX: usize = 2 * TOKEN_BYTES_MAX;
 
-pub(super) struct Plain(Gateway);
+pub(super) struct ChecksService(Gateway);
 
-pub(super) fn service(gateway: Gateway) -> ChecksServer<Plain> {
-    ChecksServer::new(Plain(gateway)).max_decoding_message_size(REQUEST_BYTES_MAX)
+pub(super) fn service(gateway: Gateway) -> ChecksServer<ChecksService> {
+    ChecksServer::new(ChecksService(gateway)).max_decoding_message_size(REQUEST_BYTES_MAX)
 }
 
 #[tonic::async_trait]
-impl Checks for Plain {
+impl Checks for ChecksService {
     async fn check(&self, request: Request<pb::CheckRequest>) -> Result<Response<pb::CheckReply>, Status> {
         let pb::CheckRequest { token, holder } = request.into_inner();
         let verdict = if holder.is_empty() {
             self.0.check(&token)
         } else {
             let holder = DeviceKey::from_slice(&holder);
-            self.0.check_held(
+            self.0.check_with_key(
                 &token,
                 &holder.ok_or_else(|| Status::invalid_argument("holder must be 32 bytes or empty"))?,
             )
         };
-        Ok(Response::new(told(&verdict)))
+        Ok(Response::new(to_reply(&verdict)))
     }
 }
 
-fn told(verdict: &Verdict) -> pb::CheckReply {
-    let Words { verdict: name, reason, advice } = Words::of(verdict);
-    metrics::checked(name);
+fn to_reply(verdict: &Verdict) -> pb::CheckReply {
+    let VerdictText { verdict: name, reason, advice } = VerdictText::from_verdict(verdict);
+    metrics::record_check(name);
     let reply = pb::CheckReply {
         verdict: pb::Verdict::from_str_name(name).unwrap_or_default().into(),
         reason: reason.to_owned(),
@@ -64,18 +64,18 @@ fn told(verdict: &Verdict) -> pb::CheckReply {
 
 #[cfg(test)]
 mod tests {
-    use kindred_wire::token::Problem;
+    use kindred_wire::token::TokenError;
 
     use super::*;
 
     #[test]
-    fn every_verdict_has_its_number_and_a_doubt_says_when_to_ask_again() {
-        let doubt = Verdict::Undetermined { retry_after_ms: 7 };
+    fn verdicts_map_to_proto_with_retry_delay() {
+        let undetermined = Verdict::Undetermined { retry_after_ms: 7 };
         let verdicts =
-            [Verdict::Stale(Problem::Key), Verdict::Malformed(Problem::Holder), Verdict::Suspended { since_ms: 1 }];
-        let numbers = verdicts.iter().chain([&doubt]).map(|verdict| told(verdict).verdict());
+            [Verdict::Stale(TokenError::Key), Verdict::Malformed(TokenError::Holder), Verdict::Suspended { since_ms: 1 }];
+        let numbers = verdicts.iter().chain([&undetermined]).map(|verdict| to_reply(verdict).verdict());
         let expected = [pb::Verdict::Stale, pb::Verdict::Malformed, pb::Verdict::Suspended, pb::Verdict::Undetermined];
         assert!(numbers.eq(expected));
-        assert_eq!((told(&doubt).retry_after_ms, told(&verdicts[0]).reason.as_str()), (7, "TOKEN_KEY"));
+        assert_eq!((to_reply(&undetermined).retry_after_ms, to_reply(&verdicts[0]).reason.as_str()), (7, "TOKEN_KEY"));
     }
 }

@@ -7,7 +7,7 @@ use tonic::{Code, Request, Response, Status};
 
 use self::pb::authorization_server::{Authorization, AuthorizationServer};
 use self::pb::check_response::HttpResponse;
-use super::answer::{Answer, answer};
+use super::answer::{AuthResponse, authorize};
 
 #[allow(missing_docs, clippy::all)]
 mod pb {
@@ -17,17 +17,17 @@ mod pb {
 /// Room for the client's headers, which Envoy limits to 60 KiB by default, and Envoy's own attributes.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;
 
-pub(super) struct Filter(Gateway);
+pub(super) struct AuthorizationService(Gateway);
 
-pub(super) fn service(gateway: Gateway) -> AuthorizationServer<Filter> {
-    AuthorizationServer::new(Filter(gateway)).max_decoding_message_size(REQUEST_BYTES_MAX)
+pub(super) fn service(gateway: Gateway) -> AuthorizationServer<AuthorizationService> {
+    AuthorizationServer::new(AuthorizationService(gateway)).max_decoding_message_size(REQUEST_BYTES_MAX)
 }
 
 #[tonic::async_trait]
-impl Authorization for Filter {
+impl Authorization for AuthorizationService {
     async fn check(&self, request: Request<pb::CheckRequest>) -> Result<Response<pb::CheckResponse>, Status> {
         let authorization = authorization(request.into_inner());
-        Ok(Response::new(told(answer(&self.0, authorization.as_deref()))))
+        Ok(Response::new(to_check_response(authorize(&self.0, authorization.as_deref()))))
     }
 }
 
@@ -38,26 +38,26 @@ fn authorization(request: pb::CheckRequest) -> Option<String> {
         return Some(only);
     }
     let headers = http.header_map?.headers.into_iter();
-    let mut shown = headers.filter(|header| header.key.eq_ignore_ascii_case(AUTHORIZATION.as_str()));
+    let mut found = headers.filter(|header| header.key.eq_ignore_ascii_case(AUTHORIZATION.as_str()));
     // Reject duplicates: upstream services might use a different one.
-    let only = shown.next().filter(|_| shown.next().is_none())?;
+    let only = found.next().filter(|_| found.next().is_none())?;
     String::from_utf8(only.raw_value.into()).ok()
 }
 
-fn told(answer: Answer) -> pb::CheckResponse {
-    let headers = answer.headers.into_iter().map(|(key, value)| pb::HeaderValueOption {
+fn to_check_response(auth: AuthResponse) -> pb::CheckResponse {
+    let headers = auth.headers.into_iter().map(|(key, value)| pb::HeaderValueOption {
         header: Some(pb::HeaderValue { key: key.to_owned(), value, ..Default::default() }),
         // Overwrite any header of this name that the client sent.
         append: Some(false),
     });
     let headers = headers.collect();
-    let (code, response) = match answer.code {
+    let (code, response) = match auth.code {
         StatusCode::OK => (Code::Ok, HttpResponse::OkResponse(pb::OkHttpResponse { headers })),
-        refused => {
+        http_status => {
             let code =
-                if refused == StatusCode::SERVICE_UNAVAILABLE { Code::Unavailable } else { Code::Unauthenticated };
-            let status = Some(pb::HttpStatus { code: refused.as_u16().into() });
-            let denied = pb::DeniedHttpResponse { status, headers, body: answer.body };
+                if http_status == StatusCode::SERVICE_UNAVAILABLE { Code::Unavailable } else { Code::Unauthenticated };
+            let status = Some(pb::HttpStatus { code: http_status.as_u16().into() });
+            let denied = pb::DeniedHttpResponse { status, headers, body: auth.body };
             (code, HttpResponse::DeniedResponse(denied))
         }
     };
@@ -86,21 +86,21 @@ mod tests {
     }
 
     #[test]
-    fn a_request_shows_one_token_or_none() {
-        let shown = |headers: &[_], raw: &[_]| authorization(request(headers, raw));
-        assert_eq!(shown(&[("authorization", "Bearer a")], &[]).as_deref(), Some("Bearer a"));
-        assert_eq!(shown(&[], &[("x", "y"), ("Authorization", "Bearer b")]).as_deref(), Some("Bearer b"));
-        assert_eq!(shown(&[], &[("authorization", "Bearer a"), ("authorization", "Bearer b")]), None);
-        assert_eq!(shown(&[("x", "y")], &[]), None);
+    fn only_single_authorization_header_is_accepted() {
+        let found = |headers: &[_], raw: &[_]| authorization(request(headers, raw));
+        assert_eq!(found(&[("authorization", "Bearer a")], &[]).as_deref(), Some("Bearer a"));
+        assert_eq!(found(&[], &[("x", "y"), ("Authorization", "Bearer b")]).as_deref(), Some("Bearer b"));
+        assert_eq!(found(&[], &[("authorization", "Bearer a"), ("authorization", "Bearer b")]), None);
+        assert_eq!(found(&[("x", "y")], &[]), None);
     }
 
     #[test]
-    fn mangled_requests_are_none_or_show_what_they_hold() {
+    fn fuzzed_request_yields_only_contained_header() {
         let samples = [request(&[("authorization", "Bearer a")], &[]), request(&[], &[("authorization", "Bearer b")])];
         let samples = samples.iter().map(pb::CheckRequest::encode_to_vec).collect();
         fuzz::run(8, samples, 3_000, |bytes| {
-            let Some(shown) = pb::CheckRequest::decode(bytes).ok().and_then(authorization) else { return };
-            assert!(bytes.windows(shown.len().max(1)).any(|part| part.starts_with(shown.as_bytes())));
+            let Some(found) = pb::CheckRequest::decode(bytes).ok().and_then(authorization) else { return };
+            assert!(bytes.windows(found.len().max(1)).any(|part| part.starts_with(found.as_bytes())));
         });
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn describe() {
     }
 }
 
-pub(super) fn checked(verdict: &'static str) {
+pub(super) fn record_check(verdict: &'static str) {
     counter!(CHECKS, "verdict" => verdict).increment(1);
 }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kindred_cli::connect::Nodes;
+use kindred_cli::connect::ClusterArgs;
 use kindred_cli::output::{Exit, exit};
 use kindred_cli::process;
 use kindred_client::gateway::{Gateway, Options};
@@ -33,12 +33,12 @@ use crate::telemetry;
 /// Each connection multiplexes many checks.
 const GRPC_CONNECTIONS_MAX: usize = 1_024;
 /// Descriptors for gRPC reflection.
-const SERVED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/served_descriptor.bin"));
+const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/served_descriptor.bin"));
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: ClusterArgs,
     /// Address for HTTP token checks.
     ///
     /// Every request is answered according to its Authorization header. Callers are not authenticated, so keep this
@@ -86,34 +86,34 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     };
     let (nodes, env) = (args.nodes.client()?, kindred_client::env::real());
     let gateway = Gateway::start(&nodes, &env, options).context("--file")?;
-    let mut serving = JoinSet::new();
-    let checks = listen_nearby(&args.listen).await?;
+    let mut tasks = JoinSet::new();
+    let checks = listen_unauthenticated(&args.listen).await?;
     tracing::info!(listen = %checks.local_addr()?, "serving token checks");
-    serving.spawn(http::checks(checks, gateway.clone(), env.clone()));
+    tasks.spawn(http::serve_checks(checks, gateway.clone(), env.clone()));
     if let Some(address) = &args.listen_grpc {
-        serving.spawn(grpc(listen_nearby(address).await?, gateway.clone(), env.clone()));
+        tasks.spawn(serve_grpc(listen_unauthenticated(address).await?, gateway.clone(), env.clone()));
     }
     if let Some(address) = &args.listen_oauth {
-        serving.spawn(oauth::serve(listen_nearby(address).await?, gateway.clone(), nodes, env.clone()));
+        tasks.spawn(oauth::serve(listen_unauthenticated(address).await?, gateway.clone(), nodes, env.clone()));
     }
     if let Some(address) = &args.listen_operations {
         let render = telemetry::render(telemetry::metrics()?);
         metrics::describe();
-        serving.spawn(http::operations(listen(address).await?, (gateway.clone(), render), env));
+        tasks.spawn(http::serve_operations(listen(address).await?, (gateway.clone(), render), env));
     }
-    let known = gateway.clone();
-    serving.spawn(async move {
-        known.ready().await;
-        tracing::info!(status = ?known.status(), "ready");
+    let watched = gateway.clone();
+    tasks.spawn(async move {
+        watched.ready().await;
+        tracing::info!(status = ?watched.status(), "ready");
         std::future::pending().await
     });
     process::stop_signal().await?;
     gateway.save().await.context("--file")
 }
 
-async fn grpc(listener: Box<dyn Listener>, gateway: Gateway, env: Env) {
+async fn serve_grpc(listener: Box<dyn Listener>, gateway: Gateway, env: Env) {
     let routes = Routes::new(envoy::service(gateway.clone())).add_service(check::service(gateway));
-    let reflection = tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(SERVED);
+    let reflection = tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
     let routes = match reflection.build_v1() {
         Ok(reflection) => routes.add_service(reflection),
         Err(error) => {
@@ -125,7 +125,7 @@ async fn grpc(listener: Box<dyn Listener>, gateway: Gateway, env: Env) {
 }
 
 /// Binds a listener that does not authenticate callers, and warns unless it is on loopback.
-async fn listen_nearby(address: &str) -> anyhow::Result<Box<dyn Listener>> {
+async fn listen_unauthenticated(address: &str) -> anyhow::Result<Box<dyn Listener>> {
     let listener = listen(address).await?;
     if !listener.local_addr()?.parse::<std::net::SocketAddr>()?.ip().is_loopback() {
         tracing::warn!(

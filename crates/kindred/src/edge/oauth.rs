@@ -25,20 +25,20 @@ const CONNECTIONS_MAX: usize = 256;
 const BODY_BYTES_MAX: usize = 4 * TOKEN_BYTES_MAX;
 
 /// Reasons that mean the token has no session to revoke. The last two occur when the account is gone.
-const NOT_GOOD: [Reason; 4] =
+const INVALID_TOKEN_REASONS: [Reason; 4] =
     [Reason::ProofInvalid, Reason::InvalidRequest, Reason::AccountNotFound, Reason::SignedOut];
 
 const JSON: [(HeaderName, &str); 2] = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
 
 #[derive(Clone)]
-struct Asked {
+struct OauthState {
     gateway: Gateway,
     nodes: Client,
 }
 
 pub(super) async fn serve(listener: Box<dyn Listener>, gateway: Gateway, nodes: Client, env: Env) {
     let router = Router::new().route("/introspect", post(introspect)).route("/revoke", post(revoke));
-    let router = router.with_state(Asked { gateway, nodes });
+    let router = router.with_state(OauthState { gateway, nodes });
     plain::serve(listener, router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)), CONNECTIONS_MAX, &env).await;
 }
 
@@ -50,46 +50,46 @@ fn token(form: &[u8]) -> Option<Cow<'_, str>> {
 }
 
 /// Builds an OAuth error response with status 400.
-fn refused(error: &str, description: &str) -> Response {
-    let told = json!({ "error": error, "error_description": description });
-    (StatusCode::BAD_REQUEST, JSON, told.to_string()).into_response()
+fn bad_request(error: &str, description: &str) -> Response {
+    let body = json!({ "error": error, "error_description": description });
+    (StatusCode::BAD_REQUEST, JSON, body.to_string()).into_response()
 }
 
 fn no_token() -> Response {
-    refused("invalid_request", "exactly one `token` parameter is required")
+    bad_request("invalid_request", "exactly one `token` parameter is required")
 }
 
-fn later() -> Response {
+fn unavailable() -> Response {
     (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")]).into_response()
 }
 
-async fn introspect(State(asked): State<Asked>, form: Bytes) -> Response {
-    match token(&form).map(|token| told(&asked.gateway.check(&token))) {
-        Some(Some(told)) => (JSON, told.to_string()).into_response(),
-        Some(None) => later(),
+async fn introspect(State(state): State<OauthState>, form: Bytes) -> Response {
+    match token(&form).map(|token| introspection(&state.gateway.check(&token))) {
+        Some(Some(body)) => (JSON, body.to_string()).into_response(),
+        Some(None) => unavailable(),
         None => no_token(),
     }
 }
 
 /// An invalid token revokes nothing and is not an error (RFC 7009 §2.2).
-async fn revoke(State(asked): State<Asked>, form: Bytes) -> Response {
+async fn revoke(State(state): State<OauthState>, form: Bytes) -> Response {
     let Some(token) = token(&form) else { return no_token() };
-    match asked.nodes.unlink_by_token(&token).await {
+    match state.nodes.unlink_by_token(&token).await {
         Ok(_) => StatusCode::OK.into_response(),
-        Err(error) if error.reason().is_some_and(|reason| NOT_GOOD.contains(&reason)) => StatusCode::OK.into_response(),
+        Err(error) if error.reason().is_some_and(|reason| INVALID_TOKEN_REASONS.contains(&reason)) => StatusCode::OK.into_response(),
         // A primary cannot unlink itself: the account would have no owner.
         Err(error) if error.reason() == Some(Reason::CallerNotAllowed) => {
-            refused("unsupported_token_type", "the token of a primary device cannot be revoked")
+            bad_request("unsupported_token_type", "the token of a primary device cannot be revoked")
         }
         Err(error) => {
             tracing::info!(%error, "token revocation failed");
-            later()
+            unavailable()
         }
     }
 }
 
 /// Returns the introspection response, or `None` if the verdict is undetermined.
-fn told(verdict: &Verdict) -> Option<Value> {
+fn introspection(verdict: &Verdict) -> Option<Value> {
     match verdict {
         Verdict::Valid(session) => Some(json!({
             "active": true,
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_form_has_one_token_or_none() {
+    fn only_single_token_parameter_is_accepted() {
         let read = |form: &str| token(form.as_bytes()).map(Cow::into_owned);
         assert_eq!(read("token=a.b.c&token_type_hint=access_token").as_deref(), Some("a.b.c"));
         assert_eq!(read("client_id=x&token=a%2Eb").as_deref(), Some("a.b"));
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn mangled_forms_have_no_token_or_one_that_is_no_longer_than_they_are() {
+    fn fuzzed_form_yields_bounded_token() {
         fuzz::run(9, vec![b"client_id=x&token=a%2Eb.c&token_type_hint=y".to_vec()], 3_000, |form| {
             // Each invalid UTF-8 byte becomes a three-byte replacement character.
             assert!(token(form).is_none_or(|token| token.len() <= 3 * form.len()));

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::ValueEnum;
-use kindred_cli::connect::{self, failed};
+use kindred_cli::connect::{self, rpc_error};
 use kindred_cli::keys::KeyFile;
 use kindred_cli::output::{self, Exit, Output, exit};
 use kindred_cli::records::{self, print_tombstone, session_json, tombstone_json};
@@ -11,7 +11,7 @@ use kindred_client::Device;
 use kindred_core::id::{DeviceKey, SessionId};
 use serde_json::json;
 
-use super::{Phone, ask, settle, usage};
+use super::{Phone, confirm, finish_request, usage};
 
 /// What happens to the companions when the primary is replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -26,7 +26,7 @@ impl Phone {
     pub(super) async fn limit(&mut self, limit: u32) -> anyhow::Result<()> {
         let request = self.file.begin(&format!("limit {limit}"))?;
         let result = self.client.set_limit(&self.member, limit, request).await;
-        let reply = settle(&mut self.file, "limit", result)?;
+        let reply = finish_request(&mut self.file, "limit", result)?;
         match self.output {
             Output::Json => output::json(&json!({ "companion_limit": limit, "log_index": reply.log_index })),
             Output::Table => {
@@ -37,10 +37,10 @@ impl Phone {
     }
 
     pub(super) async fn pin(&mut self, target: &SessionId, pinned: bool) -> anyhow::Result<()> {
-        let doing = if pinned { "pin" } else { "unpin" };
-        let request = self.file.begin(&format!("{doing} {target}"))?;
+        let operation = if pinned { "pin" } else { "unpin" };
+        let request = self.file.begin(&format!("{operation} {target}"))?;
         let result = self.client.pin(&self.member, target, pinned, request).await;
-        let reply = settle(&mut self.file, doing, result)?;
+        let reply = finish_request(&mut self.file, operation, result)?;
         let session = reply.session.unwrap_or_default();
         match self.output {
             Output::Json => output::json(&session_json(&session)),
@@ -58,16 +58,16 @@ impl Phone {
     pub(super) async fn rotate(&mut self) -> anyhow::Result<()> {
         let device = Device::new(&self.file.next_secret()?, self.member.device.cluster());
         let listed = self.client.sessions(&self.member.account, &self.member.home_region).await;
-        let listed = listed.map_err(|error| failed("rotate-key", &error))?;
+        let listed = listed.map_err(|error| rpc_error("rotate-key", &error))?;
         let own = listed.sessions.iter().find(|s| s.session == self.member.session.as_bytes());
         // An earlier attempt may have succeeded even though its reply was lost.
         let is_done = own.and_then(|s| DeviceKey::from_slice(&s.device_key)) == Some(device.key());
         if !is_done {
             let request = self.file.begin(&format!("rotate-key {}", device.key()))?;
             let result = self.client.rotate_key(&self.member, &device, request).await;
-            settle(&mut self.file, "rotate-key", result)?;
+            finish_request(&mut self.file, "rotate-key", result)?;
         }
-        self.file.take_next_secret()?;
+        self.file.promote_next_secret()?;
         match self.output {
             Output::Json => output::json(&json!({ "device_key": device.key().to_string() })),
             Output::Table => {
@@ -83,21 +83,21 @@ impl Phone {
         companions: Companions,
         name: Option<&str>,
     ) -> anyhow::Result<()> {
-        let (mut file, device) = newcomer(&self.client, new_keys).await?;
-        let about = connect::about("phone", name, new_keys);
+        let (mut file, device) = open_new_primary(&self.client, new_keys).await?;
+        let info = connect::device_info("phone", name, new_keys);
         let request = self.file.begin(&format!("replace {} {companions:?}", device.key()))?;
         let keep = companions == Companions::Keep;
-        let result = self.client.replace_primary(&self.member, &device, &about, keep, request).await;
-        let (member, reply) = settle(&mut self.file, "replace", result)?;
+        let result = self.client.replace_primary(&self.member, &device, &info, keep, request).await;
+        let (member, reply) = finish_request(&mut self.file, "replace", result)?;
         (file.account, file.session) = (Some(member.account.to_string()), Some(member.session.to_string()));
         file.save()?;
-        replaced(&member, &reply, new_keys, self.output)
+        print_replacement(&member, &reply, new_keys, self.output)
     }
 
     pub(super) async fn delete(&mut self, yes: bool) -> anyhow::Result<()> {
         let account = &self.member.account;
         if !yes
-            && !ask(&format!(
+            && !confirm(&format!(
                 "Permanently delete {account}? All its sessions will end, and its id can never be reused."
             ))?
         {
@@ -105,13 +105,13 @@ impl Phone {
         }
         let request = self.file.begin("delete")?;
         let result = self.client.delete_account(&self.member, request).await;
-        let reply = settle(&mut self.file, "delete", result)?;
-        deleted(&self.member.account.to_string(), &reply, self.output)
+        let reply = finish_request(&mut self.file, "delete", result)?;
+        print_deletion(&self.member.account.to_string(), &reply, self.output)
     }
 }
 
 /// Opens or creates the key file of a new primary. Fails if the file already has a session.
-pub async fn newcomer(client: &kindred_client::Client, keys: &Path) -> anyhow::Result<(KeyFile, Device)> {
+pub async fn open_new_primary(client: &kindred_client::Client, keys: &Path) -> anyhow::Result<(KeyFile, Device)> {
     let mut file = usage(KeyFile::open_or_create(keys))?;
     if let (Some(account), Some(session)) = (&file.account, &file.session) {
         let message =
@@ -122,8 +122,8 @@ pub async fn newcomer(client: &kindred_client::Client, keys: &Path) -> anyhow::R
     Ok((file, device))
 }
 
-pub fn replaced(
-    member: &kindred_client::Member,
+pub fn print_replacement(
+    member: &kindred_client::LinkedDevice,
     reply: &kindred_wire::pb::account::v1::ReplacePrimaryReply,
     keys: &Path,
     output: Output,
@@ -145,7 +145,7 @@ pub fn replaced(
     Ok(())
 }
 
-pub fn deleted(
+pub fn print_deletion(
     account: &str,
     reply: &kindred_wire::pb::account::v1::DeleteReply,
     output: Output,
@@ -161,7 +161,7 @@ pub fn deleted(
     println!("deleted account {account}; sessions ended: {}", reply.stubs.len());
     for stub in &reply.stubs {
         let session = stub.session.clone().unwrap_or_default();
-        println!("  {}  {}", kindred_core::id::hex(&session.session), records::why(stub));
+        println!("  {}  {}", kindred_core::id::hex(&session.session), records::describe_tombstone(stub));
     }
     Ok(())
 }

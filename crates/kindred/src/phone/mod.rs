@@ -10,10 +10,10 @@ mod watch;
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
-use kindred_cli::connect::{self, Nodes, failed, is_final};
+use kindred_cli::connect::{self, ClusterArgs, rpc_error, is_final};
 use kindred_cli::keys::{KeyFile, account_id, session_id};
 use kindred_cli::output::{Exit, Output, exit};
-use kindred_client::{Approve, Client, Member, Qr};
+use kindred_client::{Approve, Client, LinkedDevice, Qr};
 use kindred_core::id::{DeviceKey, SessionId, TicketId, unhex};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::pairing::v1::ScanTicketReply;
@@ -21,14 +21,14 @@ use kindred_wire::pb::session::v1::UnlinkReply;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::Reason;
 
-use self::code::Typed;
+use self::code::TypedCode;
 use crate::session::wait::Wait;
-use crate::session::why::{self, Named};
+use crate::session::why::{self, SessionSelector};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    nodes: Nodes,
+    nodes: ClusterArgs,
     /// Key file of this phone; created by `register`.
     #[arg(long, value_name = "FILE", default_value = "phone.json", global = true)]
     keys: PathBuf,
@@ -41,11 +41,11 @@ pub struct Args {
     #[arg(long, value_enum, default_value_t, global = true)]
     output: Output,
     #[command(subcommand)]
-    act: Act,
+    command: Command,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Act {
+enum Command {
     /// Create an account with this phone as its primary device.
     Register {
         /// Account id: text, or hex with a 0x prefix.
@@ -167,26 +167,26 @@ enum Act {
         yes: bool,
     },
     /// Explain why a session ended and what to do next. Defaults to this device's session.
-    Why(Named),
+    Why(SessionSelector),
 }
 
 pub async fn run(args: Args) -> anyhow::Result<()> {
     let client = args.nodes.client()?;
     let output = args.output;
-    if let Act::Register { account, home, name } = &args.act {
+    if let Command::Register { account, home, name } = &args.command {
         return register(&client, &args, account, home, name.as_deref()).await;
     }
     let mut phone = Phone::open(client, &args).await?;
-    match args.act {
-        Act::Register { .. } => Ok(()),
-        Act::Pair { code: Some(code), number, yes, replacing, .. } => {
-            phone.pair_code(&Typed::parse(&code, number.as_deref())?, yes, victim(replacing)?).await
+    match args.command {
+        Command::Register { .. } => Ok(()),
+        Command::Pair { code: Some(code), number, yes, replacing, .. } => {
+            phone.pair_code(&TypedCode::parse(&code, number.as_deref())?, yes, parse_replaced_session(replacing)?).await
         }
-        Act::Pair { qr, yes, replacing, .. } => {
-            phone.pair(&parse_qr(&qr.unwrap_or_default())?, yes, victim(replacing)?).await
+        Command::Pair { qr, yes, replacing, .. } => {
+            phone.pair(&parse_qr(&qr.unwrap_or_default())?, yes, parse_replaced_session(replacing)?).await
         }
-        Act::Scan { code: Some(code), .. } => phone.scan_code(&Typed::parse(&code, None)?).await,
-        Act::Scan { qr, .. } => {
+        Command::Scan { code: Some(code), .. } => phone.scan_code(&TypedCode::parse(&code, None)?).await,
+        Command::Scan { qr, .. } => {
             let qr = qr.unwrap_or_default();
             let reply = phone.scan(&parse_qr(&qr)?).await?;
             show::scanned(&phone.member, &reply, output)?;
@@ -195,28 +195,28 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             }
             Ok(())
         }
-        Act::Approve { code: Some(code), number, replacing, .. } => {
-            phone.approve_code(&Typed::parse(&code, number.as_deref())?, victim(replacing)?).await
+        Command::Approve { code: Some(code), number, replacing, .. } => {
+            phone.approve_code(&TypedCode::parse(&code, number.as_deref())?, parse_replaced_session(replacing)?).await
         }
-        Act::Approve { qr, replacing, .. } => {
-            phone.approve(&parse_qr(&qr.unwrap_or_default())?, victim(replacing)?).await
+        Command::Approve { qr, replacing, .. } => {
+            phone.approve(&parse_qr(&qr.unwrap_or_default())?, parse_replaced_session(replacing)?).await
         }
-        Act::Watch => phone.watch().await,
-        Act::Deny { ticket } => phone.deny(&ticket_of(&ticket)?).await,
-        Act::List => phone.list().await,
-        Act::Reconcile { list, adopt } => phone.reconcile(list, adopt).await,
-        Act::Unlink { session, wait } => phone.unlink(&usage(session_id(&session))?, wait).await,
-        Act::UnlinkOthers => phone.unlink_others().await,
-        Act::Limit { limit } => phone.limit(limit).await,
-        Act::Pin { session } => phone.pin(&usage(session_id(&session))?, true).await,
-        Act::Unpin { session } => phone.pin(&usage(session_id(&session))?, false).await,
-        Act::RotateKey => phone.rotate().await,
-        Act::Replace { new_keys, companions, name } => phone.replace(&new_keys, companions, name.as_deref()).await,
-        Act::Delete { yes } => phone.delete(yes).await,
-        Act::Why(named) => {
+        Command::Watch => phone.watch().await,
+        Command::Deny { ticket } => phone.deny(&parse_ticket(&ticket)?).await,
+        Command::List => phone.list().await,
+        Command::Reconcile { list, adopt } => phone.reconcile(list, adopt).await,
+        Command::Unlink { session, wait } => phone.unlink(&usage(session_id(&session))?, wait).await,
+        Command::UnlinkOthers => phone.unlink_others().await,
+        Command::Limit { limit } => phone.limit(limit).await,
+        Command::Pin { session } => phone.pin(&usage(session_id(&session))?, true).await,
+        Command::Unpin { session } => phone.pin(&usage(session_id(&session))?, false).await,
+        Command::RotateKey => phone.rotate().await,
+        Command::Replace { new_keys, companions, name } => phone.replace(&new_keys, companions, name.as_deref()).await,
+        Command::Delete { yes } => phone.delete(yes).await,
+        Command::Why(selector) => {
             let own = || Which::Session(raw(phone.member.session.as_bytes()));
-            let (which, Member { account, home_region, .. }) = (named.which()?.unwrap_or_else(own), &phone.member);
-            why::ask(&phone.client, account, home_region, which, output).await
+            let (which, LinkedDevice { account, home_region, .. }) = (selector.to_proto()?.unwrap_or_else(own), &phone.member);
+            why::explain(&phone.client, account, home_region, which, output).await
         }
     }
 }
@@ -235,12 +235,12 @@ async fn register(client: &Client, args: &Args, account: &str, home: &str, name:
         ));
     }
     let device = connect::device(client, &mut file).await?;
-    let about = connect::about("phone", name, &args.keys);
-    let doing = format!("register {account}");
-    let act = format!("{doing} as {}", String::from_utf8_lossy(&about.display_name));
-    let request = file.begin(&act)?;
-    let result = client.register(&device, &id, &about, home, request).await;
-    let (member, reply) = settle(&mut file, &doing, result)?;
+    let info = connect::device_info("phone", name, &args.keys);
+    let operation = format!("register {account}");
+    let pending_key = format!("{operation} as {}", String::from_utf8_lossy(&info.display_name));
+    let request = file.begin(&pending_key)?;
+    let result = client.register(&device, &id, &info, home, request).await;
+    let (member, reply) = finish_request(&mut file, &operation, result)?;
     (file.account, file.session) = (Some(id.to_string()), Some(member.session.to_string()));
     file.save()?;
     show::registered(&member, &reply, &args.keys, args.output)
@@ -249,7 +249,7 @@ async fn register(client: &Client, args: &Args, account: &str, home: &str, name:
 struct Phone {
     client: Client,
     file: KeyFile,
-    member: Member,
+    member: LinkedDevice,
     output: Output,
     view: PathBuf,
 }
@@ -264,9 +264,9 @@ impl Phone {
             Ok(found) => (found.auth_epoch, found.home_region),
             // The account may be deleted. Its sessions and the deletion's outcome can still be queried.
             Err(error) if error.reason() == Some(Reason::AccountNotFound) => (0, String::new()),
-            Err(error) => return Err(failed("get account", &error)),
+            Err(error) => return Err(rpc_error("get account", &error)),
         };
-        let member = Member { device, account, session, auth_epoch, home_region };
+        let member = LinkedDevice { device, account, session, auth_epoch, home_region };
         let view = args.view.clone().unwrap_or_else(|| args.keys.with_extension("view.json"));
         Ok(Self { client, file, member, output: args.output, view })
     }
@@ -274,13 +274,13 @@ impl Phone {
     async fn pair(&mut self, qr: &Qr, yes: bool, replacing: Option<SessionId>) -> anyhow::Result<()> {
         let reply = self.scan(qr).await?;
         match self.output {
-            Output::Table => print!("{}", show::question(&self.member, &reply)),
+            Output::Table => print!("{}", show::describe_request(&self.member, &reply)),
             // The prompt goes to standard error, so that standard output holds only JSON.
-            Output::Json if !yes => eprint!("{}", show::question(&self.member, &reply)),
+            Output::Json if !yes => eprint!("{}", show::describe_request(&self.member, &reply)),
             Output::Json => {}
         }
-        if !yes && !ask("Link this device?")? {
-            let ticket = ticket_in(&reply)?;
+        if !yes && !confirm("Link this device?")? {
+            let ticket = ticket_from_reply(&reply)?;
             return self.deny(&ticket).await;
         }
         self.approve(qr, replacing).await
@@ -289,7 +289,7 @@ impl Phone {
     async fn scan(&mut self, qr: &Qr) -> anyhow::Result<ScanTicketReply> {
         let request = self.file.begin(&format!("scan {}", kindred_core::id::hex(&qr.reference)))?;
         let result = self.client.scan(&mut self.member, &qr.reference, request).await;
-        let reply = settle(&mut self.file, "scan", result)?;
+        let reply = finish_request(&mut self.file, "scan", result)?;
         if DeviceKey::from_slice(&reply.device_key) != Some(qr.device_key) {
             return Err(Exit::error(
                 exit::REFUSED,
@@ -301,37 +301,37 @@ impl Phone {
 
     async fn approve(&mut self, qr: &Qr, replaces: Option<SessionId>) -> anyhow::Result<()> {
         let ticket = usage(qr.ticket().ok_or_else(|| anyhow::anyhow!("the QR code has no ticket id")))?;
-        let what = Approve { ticket, device_key: qr.device_key, replaces, envelope: Vec::new() };
-        let victim = replaces.map_or_else(String::new, |session| format!(" replacing {session}"));
-        let request = self.file.begin(&format!("approve {ticket}{victim}"))?;
-        let result = self.client.approve(&self.member, &what, request).await;
-        let receipt = settle(&mut self.file, "approve", result)?;
+        let approval = Approve { ticket, device_key: qr.device_key, replaces, envelope: Vec::new() };
+        let suffix = replaces.map_or_else(String::new, |session| format!(" replacing {session}"));
+        let request = self.file.begin(&format!("approve {ticket}{suffix}"))?;
+        let result = self.client.approve(&self.member, &approval, request).await;
+        let receipt = finish_request(&mut self.file, "approve", result)?;
         show::linked(&self.member, &receipt, replaces, self.output)
     }
 
     async fn deny(&mut self, ticket: &TicketId) -> anyhow::Result<()> {
         let request = self.file.begin(&format!("deny {ticket}"))?;
         let result = self.client.deny(&self.member, ticket, request).await;
-        settle(&mut self.file, "deny", result)?;
+        finish_request(&mut self.file, "deny", result)?;
         show::denied(ticket, self.output)
     }
 
     async fn list(&self) -> anyhow::Result<()> {
-        let (_, reply) = self.checked_list().await?;
+        let (_, reply) = self.verified_list().await?;
         show::sessions(&self.member, &reply, self.output)
     }
 
     async fn unlink(&mut self, target: &SessionId, wait: Option<Wait>) -> anyhow::Result<()> {
         let request = self.file.begin(&format!("unlink {target}"))?;
         let result = self.client.unlink(&self.member, target, request).await;
-        if let Ok(UnlinkReply { suspension: Some(held), retry_after_ms, .. }) = &result {
+        if let Ok(UnlinkReply { suspension: Some(suspension), retry_after_ms, .. }) = &result {
             // Keep the request id pending: a retry with it returns the home region's decision.
-            return show::suspended(held, *retry_after_ms, self.output);
+            return show::suspended(suspension, *retry_after_ms, self.output);
         }
-        let reply = settle(&mut self.file, "unlink", result)?;
+        let reply = finish_request(&mut self.file, "unlink", result)?;
         show::ended(reply.tombstone.as_ref(), reply.already_ended, self.output)?;
         match wait {
-            Some(wait) => wait.until_refused(&self.client, reply.position, self.output).await,
+            Some(wait) => wait.until_rejected(&self.client, reply.position, self.output).await,
             None => Ok(()),
         }
     }
@@ -339,17 +339,17 @@ impl Phone {
     async fn unlink_others(&mut self) -> anyhow::Result<()> {
         let request = self.file.begin("unlink-others")?;
         let result = self.client.unlink_others(&mut self.member, request).await;
-        let reply = settle(&mut self.file, "unlink-others", result)?;
+        let reply = finish_request(&mut self.file, "unlink-others", result)?;
         show::ended_others(&reply, self.output)
     }
 }
 
 /// Clears the pending request id once the outcome is definite. Until then, repeating the command reuses it.
-fn settle<T>(file: &mut KeyFile, doing: &str, result: Result<T, kindred_client::Error>) -> anyhow::Result<T> {
+fn finish_request<T>(file: &mut KeyFile, operation: &str, result: Result<T, kindred_client::Error>) -> anyhow::Result<T> {
     if result.as_ref().err().is_none_or(is_final) {
-        file.answered()?;
+        file.complete()?;
     }
-    result.map_err(|error| failed(doing, &error))
+    result.map_err(|error| rpc_error(operation, &error))
 }
 
 fn parse_qr(text: &str) -> anyhow::Result<Qr> {
@@ -358,7 +358,7 @@ fn parse_qr(text: &str) -> anyhow::Result<Qr> {
     }))
 }
 
-fn ticket_of(text: &str) -> anyhow::Result<TicketId> {
+fn parse_ticket(text: &str) -> anyhow::Result<TicketId> {
     let ticket = match unhex(text).and_then(|bytes| TicketId::from_slice(&bytes)) {
         Some(ticket) => Some(ticket),
         None => parse_qr(text)?.ticket(),
@@ -366,11 +366,11 @@ fn ticket_of(text: &str) -> anyhow::Result<TicketId> {
     usage(ticket.ok_or_else(|| anyhow::anyhow!("a ticket id must be 32 hex digits")))
 }
 
-fn ticket_in(reply: &ScanTicketReply) -> anyhow::Result<TicketId> {
+fn ticket_from_reply(reply: &ScanTicketReply) -> anyhow::Result<TicketId> {
     TicketId::from_slice(&reply.ticket).ok_or_else(|| Exit::error(exit::FAILED, "scan: the reply has no ticket id"))
 }
 
-fn victim(replacing: Option<String>) -> anyhow::Result<Option<SessionId>> {
+fn parse_replaced_session(replacing: Option<String>) -> anyhow::Result<Option<SessionId>> {
     replacing.map(|text| usage(session_id(&text))).transpose()
 }
 
@@ -379,7 +379,7 @@ fn usage<T>(result: anyhow::Result<T>) -> anyhow::Result<T> {
 }
 
 /// Prompts for confirmation. Fails if standard input is not a terminal.
-fn ask(question: &str) -> anyhow::Result<bool> {
+fn confirm(question: &str) -> anyhow::Result<bool> {
     if !std::io::stdin().is_terminal() {
         return Err(Exit::error(
             exit::USAGE,
@@ -398,10 +398,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_is_named_by_its_id_or_by_the_text_of_its_code() {
+    fn ticket_argument_is_id_or_usage_error() {
         let id = "07".repeat(16);
-        assert_eq!(ticket_of(&id).unwrap(), TicketId([7; 16]));
-        let error = ticket_of("nonsense").unwrap_err();
+        assert_eq!(parse_ticket(&id).unwrap(), TicketId([7; 16]));
+        let error = parse_ticket("nonsense").unwrap_err();
         assert_eq!(error.downcast_ref::<Exit>().unwrap().code, exit::USAGE);
     }
 }

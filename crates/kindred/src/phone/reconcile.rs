@@ -1,8 +1,8 @@
 //! `kindred phone reconcile`: compares the local view with the cluster.
 
-use kindred_cli::connect::failed;
+use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Exit, Output, exit, table};
-use kindred_cli::records::{describe, session_json, tombstone_json, why};
+use kindred_cli::records::{describe_device, session_json, tombstone_json, describe_tombstone};
 use kindred_client::{View, request_id};
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
@@ -14,24 +14,24 @@ use super::Phone;
 
 impl Phone {
     pub(super) async fn reconcile(&self, list: bool, adopt: bool) -> anyhow::Result<()> {
-        let mut view = self.held_view()?;
+        let mut view = self.load_view()?;
         let from = view.version();
         let reply = if list {
             // The call changes nothing, so its request id need not be persisted.
             let request = request_id(&kindred_client::env::real());
             let reply = self.client.reconcile_signed(&self.member, &view.by_list(), request).await;
-            reply.map_err(|error| failed("reconcile", &error))?
+            reply.map_err(|error| rpc_error("reconcile", &error))?
         } else {
             let reply = self.client.reconcile(&self.member.account, &view.by_digest(), &self.member.home_region).await;
-            reply.map_err(|error| failed("reconcile", &error))?
+            reply.map_err(|error| rpc_error("reconcile", &error))?
         };
-        view.reconciled(&reply).map_err(|broken| self.broken("reconcile", &broken))?;
+        view.apply_reconcile(&reply).map_err(|broken| self.chain_error("reconcile", &broken))?;
         let diverged = match &reply.result {
             Some(Reconciled::Diverged(diverged)) => Some(diverged),
             _ => None,
         };
         if let Some(snapshot) = diverged.filter(|_| adopt).and_then(|diverged| diverged.snapshot.as_ref()) {
-            view.adopt(snapshot).map_err(|error| self.broken("reconcile", &error.into()))?;
+            view.adopt(snapshot).map_err(|error| self.chain_error("reconcile", &error.into()))?;
         }
         match self.output {
             Output::Json => output::json(&as_json(from, &view, &reply))?,
@@ -47,7 +47,7 @@ impl Phone {
 }
 
 fn as_json(from: u64, view: &View, reply: &pb::ReconcileReply) -> Value {
-    let mut told = json!({
+    let mut value = json!({
         "from": from,
         "set_version": reply.set_version,
         "set_digest": hex(&reply.set_digest),
@@ -71,10 +71,10 @@ fn as_json(from: u64, view: &View, reply: &pb::ReconcileReply) -> Value {
         }),
         None => json!({ "result": Value::Null }),
     };
-    if let (Value::Object(told), Value::Object(rest)) = (&mut told, rest) {
-        told.extend(rest);
+    if let (Value::Object(value), Value::Object(rest)) = (&mut value, rest) {
+        value.extend(rest);
     }
-    told
+    value
 }
 
 fn change_json(change: &pb::SetChange) -> Value {
@@ -86,12 +86,12 @@ fn change_json(change: &pb::SetChange) -> Value {
 }
 
 fn unexpected_json(unexpected: &pb::UnexpectedSession) -> Value {
-    let standing = match &unexpected.standing {
+    let status = match &unexpected.standing {
         Some(Standing::Ended(tombstone)) => json!({ "ended": tombstone_json(tombstone) }),
         Some(Standing::OtherSeq(seq)) => json!({ "other_seq": seq }),
         Some(Standing::Unknown(_)) | None => json!({ "unknown": {} }),
     };
-    json!({ "session": hex(&unexpected.session), "seq": unexpected.seq, "standing": standing })
+    json!({ "session": hex(&unexpected.session), "seq": unexpected.seq, "standing": status })
 }
 
 fn lines(from: u64, view: &View, reply: &pb::ReconcileReply) -> Vec<String> {
@@ -127,31 +127,31 @@ fn lines(from: u64, view: &View, reply: &pb::ReconcileReply) -> Vec<String> {
 }
 
 fn change_lines(change: &pb::SetChange) -> Vec<String> {
-    let device = |session: &pb::SessionRecord| describe(&session.device.clone().unwrap_or_default());
+    let device = |session: &pb::SessionRecord| describe_device(&session.device.clone().unwrap_or_default());
     let linked = change.added.iter().map(|s| format!("  {} linked: {} {}", change.version, hex(&s.session), device(s)));
     let ended = change.ended.iter().map(|t| {
         let session = t.session.clone().unwrap_or_default();
-        format!("  {} ended: {} {}: {}", change.version, hex(&session.session), device(&session), why(t))
+        format!("  {} ended: {} {}: {}", change.version, hex(&session.session), device(&session), describe_tombstone(t))
     });
     linked.chain(ended).collect()
 }
 
 fn difference_table(diverged: &pb::Diverged) -> String {
-    let mut shown = table(&["session", "seq", "difference"]);
+    let mut rows = table(&["session", "seq", "difference"]);
     for unexpected in &diverged.unexpected {
-        let standing = match &unexpected.standing {
-            Some(Standing::Ended(tombstone)) => format!("has ended: {}", why(tombstone)),
+        let status = match &unexpected.standing {
+            Some(Standing::Ended(tombstone)) => format!("has ended: {}", describe_tombstone(tombstone)),
             Some(Standing::OtherSeq(seq)) => format!("is live with seq {seq}"),
             Some(Standing::Unknown(_)) | None => "was never a session of the account".to_owned(),
         };
-        shown.add_row([hex(&unexpected.session), unexpected.seq.to_string(), standing]);
+        rows.add_row([hex(&unexpected.session), unexpected.seq.to_string(), status]);
     }
     for session in &diverged.missing {
-        shown.add_row([
+        rows.add_row([
             hex(&session.session),
             session.seq.to_string(),
             "is live but missing from the local view".to_owned(),
         ]);
     }
-    shown.to_string()
+    rows.to_string()
 }

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use kindred_cli::output::{self, Exit, Output, exit, fields, table, wall};
+use kindred_cli::output::{self, Exit, Output, exit, fields, table, timestamp};
 use kindred_cli::records::{
-    self, describe, device_json, print_tombstone, printable, role, session_json, suspension_json, tombstone_json,
+    self, describe_device, device_json, print_tombstone, printable, role, session_json, suspension_json, tombstone_json,
 };
-use kindred_client::Member;
+use kindred_client::LinkedDevice;
 use kindred_core::code::MatchNumber;
 use kindred_core::id::{DeviceKey, SessionId, TicketId, hex};
 use kindred_core::model::Receipt;
@@ -15,7 +15,7 @@ use kindred_wire::pb::pairing::v1::ScanTicketReply;
 use kindred_wire::pb::session::v1 as pb;
 use serde_json::json;
 
-pub(super) fn registered(member: &Member, reply: &RegisterReply, keys: &Path, output: Output) -> anyhow::Result<()> {
+pub(super) fn registered(member: &LinkedDevice, reply: &RegisterReply, keys: &Path, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
         return output::json(&json!({
             "account": member.account.to_string(),
@@ -38,9 +38,9 @@ pub(super) fn registered(member: &Member, reply: &RegisterReply, keys: &Path, ou
     Ok(())
 }
 
-pub(super) fn scanned(member: &Member, reply: &ScanTicketReply, output: Output) -> anyhow::Result<()> {
+pub(super) fn scanned(member: &LinkedDevice, reply: &ScanTicketReply, output: Output) -> anyhow::Result<()> {
     if output == Output::Table {
-        print!("{}", question(member, reply));
+        print!("{}", describe_request(member, reply));
         return Ok(());
     }
     let requester = reply.requester.clone().unwrap_or_default();
@@ -54,37 +54,37 @@ pub(super) fn scanned(member: &Member, reply: &ScanTicketReply, output: Output) 
         "ticket_ttl_ms": reply.ticket_ttl_ms,
         "companions": reply.companions,
         "companion_limit": reply.companion_limit,
-        "number": number(reply).map(|number| number.to_string()),
+        "number": match_number(reply).map(|number| number.to_string()),
     }))
 }
 
 /// Returns the match number, if the approval requires one.
-fn number(reply: &ScanTicketReply) -> Option<MatchNumber> {
+fn match_number(reply: &ScanTicketReply) -> Option<MatchNumber> {
     let (key, ticket) = (DeviceKey::from_slice(&reply.device_key)?, TicketId::from_slice(&reply.ticket)?);
     reply.number_match.then(|| MatchNumber::of(&key, &ticket))
 }
 
 /// Describes a link request to the owner who decides on it.
-pub(super) fn question(member: &Member, reply: &ScanTicketReply) -> String {
+pub(super) fn describe_request(member: &LinkedDevice, reply: &ScanTicketReply) -> String {
     let requester = reply.requester.clone().unwrap_or_default();
     let location =
         if requester.location.is_empty() { "not provided".to_owned() } else { printable(&requester.location) };
     let mut rows = vec![
-        ("  device", describe(&requester.device.unwrap_or_default())),
+        ("  device", describe_device(&requester.device.unwrap_or_default())),
         ("  location", location),
         ("  device key", hex(&reply.device_key)),
         ("  ticket", hex(&reply.ticket)),
         ("  opened", format!("{} s ago, {} s left", reply.ticket_age_ms / 1000, reply.ticket_ttl_ms / 1000)),
         ("  companions", format!("{} of {} linked now", reply.companions, reply.companion_limit)),
     ];
-    if let Some(number) = number(reply) {
+    if let Some(number) = match_number(reply) {
         rows.push(("  number", format!("{number} (must match the other device)")));
     }
     format!("A device is requesting to link to {}:\n{}", member.account, fields(&rows))
 }
 
 pub(super) fn linked(
-    member: &Member,
+    member: &LinkedDevice,
     receipt: &Receipt,
     replaced: Option<SessionId>,
     output: Output,
@@ -127,7 +127,7 @@ pub(super) fn denied(ticket: &TicketId, output: Output) -> anyhow::Result<()> {
     }
 }
 
-pub(super) fn sessions(member: &Member, reply: &pb::ListSessionsReply, output: Output) -> anyhow::Result<()> {
+pub(super) fn sessions(member: &LinkedDevice, reply: &pb::ListSessionsReply, output: Output) -> anyhow::Result<()> {
     if output == Output::Json {
         return output::json(&json!({
             "account": member.account.to_string(),
@@ -138,25 +138,25 @@ pub(super) fn sessions(member: &Member, reply: &pb::ListSessionsReply, output: O
             "sessions": reply.sessions.iter().map(session_json).collect::<Vec<_>>(),
         }));
     }
-    let mut shown = table(&["session", "seq", "role", "device", "linked", "last seen", ""]);
+    let mut rows = table(&["session", "seq", "role", "device", "linked", "last seen", ""]);
     for session in &reply.sessions {
-        let own = match session.pinned {
+        let note = match session.pinned {
             _ if session.session == member.session.as_bytes() => "this phone",
             _ if session.idle_warnings > 0 => "idle: will be signed out",
             true => "pinned",
             false => "",
         };
-        shown.add_row([
+        rows.add_row([
             hex(&session.session),
             session.seq.to_string(),
             role(session).to_owned(),
-            describe(&session.device.clone().unwrap_or_default()),
-            wall(session.linked_wall_ms),
+            describe_device(&session.device.clone().unwrap_or_default()),
+            timestamp(session.linked_wall_ms),
             day(session.seen_wall_ms),
-            own.to_owned(),
+            note.to_owned(),
         ]);
     }
-    println!("{shown}");
+    println!("{rows}");
     println!(
         "account {}, home region {}, set version {}, companion limit {}{}",
         member.account,
@@ -170,7 +170,7 @@ pub(super) fn sessions(member: &Member, reply: &pb::ListSessionsReply, output: O
 
 /// Returns only the date, because last-seen times are not tracked more precisely.
 fn day(wall_ms: u64) -> String {
-    wall(wall_ms).split(' ').next().unwrap_or_default().to_owned()
+    timestamp(wall_ms).split(' ').next().unwrap_or_default().to_owned()
 }
 
 pub(super) fn ended(tombstone: Option<&pb::Tombstone>, already: bool, output: Output) -> anyhow::Result<()> {
@@ -192,7 +192,7 @@ pub(super) fn suspended(suspension: &pb::Suspension, retry_after_ms: u64, output
     let text = format!(
         "{}: the account's home region is unreachable. The session stays denied in that region until the home region \
          is back and decides; run the same command in {} s or later to get the result",
-        records::suspended(suspension),
+        records::describe_suspension(suspension),
         retry_after_ms.div_ceil(1000)
     );
     Err(Exit::error(exit::UNAVAILABLE, text))
@@ -209,7 +209,7 @@ pub(super) fn ended_others(reply: &pb::UnlinkOthersReply, output: Output) -> any
     println!("sessions ended: {}; this phone's session is unaffected", reply.tombstones.len());
     for tombstone in &reply.tombstones {
         let session = tombstone.session.clone().unwrap_or_default();
-        println!("  {}  {}", hex(&session.session), describe(&session.device.unwrap_or_default()));
+        println!("  {}  {}", hex(&session.session), describe_device(&session.device.unwrap_or_default()));
     }
     Ok(())
 }

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
-use kindred_cli::connect::failed;
+use kindred_cli::connect::rpc_error;
 use kindred_cli::keys::session_id;
 use kindred_cli::output::{Exit, exit};
-use kindred_client::{Broken, View};
+use kindred_client::{ChainError, View};
 use kindred_core::id::{Digest, unhex};
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::reconcile_reply::Result as Reconciled;
@@ -16,11 +16,11 @@ use serde::{Deserialize, Serialize};
 use super::Phone;
 
 /// Attempts to get a reconcile reply and a session list for the same set version.
-const LOOKS_MAX: u32 = 5;
+const ATTEMPTS_MAX: u32 = 5;
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Saved {
+struct ViewFile {
     account: String,
     set_version: u64,
     set_digest: String,
@@ -30,7 +30,7 @@ struct Saved {
 
 impl Phone {
     /// Loads the view. Without a file, returns the empty view at version 0, from which the whole chain can be verified.
-    pub(super) fn held_view(&self) -> anyhow::Result<View> {
+    pub(super) fn load_view(&self) -> anyhow::Result<View> {
         let text = match std::fs::read_to_string(&self.view) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(View::empty(&self.member.account)),
@@ -38,7 +38,7 @@ impl Phone {
         };
         let parsed = parse(&text).and_then(|(account, view)| {
             anyhow::ensure!(account == self.member.account.to_string(), "it belongs to account {account}");
-            Ok(View::held(&self.member.account, view.0, view.1, view.2))
+            Ok(View::from_parts(&self.member.account, view.0, view.1, view.2))
         });
         parsed.map_err(|error| {
             Exit::error(
@@ -50,7 +50,7 @@ impl Phone {
 
     /// Saves the view atomically.
     pub(super) fn save_view(&self, view: &View) -> anyhow::Result<()> {
-        let saved = Saved {
+        let saved = ViewFile {
             account: self.member.account.to_string(),
             set_version: view.version(),
             set_digest: view.digest().to_string(),
@@ -63,19 +63,19 @@ impl Phone {
     }
 
     /// Lists the sessions, verifies every change since the stored view, and saves the new view if all are consistent.
-    pub(super) async fn checked_list(&self) -> anyhow::Result<(View, pb::ListSessionsReply)> {
-        let mut view = self.held_view()?;
-        for _ in 0..LOOKS_MAX {
+    pub(super) async fn verified_list(&self) -> anyhow::Result<(View, pb::ListSessionsReply)> {
+        let mut view = self.load_view()?;
+        for _ in 0..ATTEMPTS_MAX {
             let reply = self.client.reconcile(&self.member.account, &view.by_digest(), &self.member.home_region).await;
-            let reply = reply.map_err(|error| failed("reconcile", &error))?;
+            let reply = reply.map_err(|error| rpc_error("reconcile", &error))?;
             if let Some(Reconciled::Diverged(_)) = reply.result {
-                return Err(self.other_history());
+                return Err(self.diverged_error());
             }
-            view.reconciled(&reply).map_err(|broken| self.broken("reconcile", &broken))?;
+            view.apply_reconcile(&reply).map_err(|broken| self.chain_error("reconcile", &broken))?;
             let list = self.client.sessions(&self.member.account, &self.member.home_region).await;
-            let list = list.map_err(|error| failed("list", &error))?;
+            let list = list.map_err(|error| rpc_error("list", &error))?;
             if list.set_version <= view.version() {
-                view.list(&list).map_err(|broken| self.broken("list", &broken))?;
+                view.list(&list).map_err(|broken| self.chain_error("list", &broken))?;
                 self.save_view(&view)?;
                 return Ok((view, list));
             }
@@ -87,17 +87,17 @@ impl Phone {
     }
 
     /// Builds the error for a reply that is inconsistent with the local view.
-    pub(super) fn broken(&self, doing: &str, broken: &Broken) -> anyhow::Error {
+    pub(super) fn chain_error(&self, operation: &str, error: &ChainError) -> anyhow::Error {
         Exit::error(
             exit::FAILED,
             format!(
-                "{doing}: {broken}; {} was not changed; run `kindred phone reconcile` to see the differences",
+                "{operation}: {error}; {} was not changed; run `kindred phone reconcile` to see the differences",
                 self.view.display()
             ),
         )
     }
 
-    fn other_history(&self) -> anyhow::Error {
+    fn diverged_error(&self) -> anyhow::Error {
         Exit::error(
             exit::FAILED,
             format!(
@@ -113,7 +113,7 @@ pub(crate) type Parts = (u64, Digest, BTreeMap<kindred_core::id::SessionId, u64>
 
 /// Parses a view file into its account id and contents.
 pub(crate) fn parse(text: &str) -> anyhow::Result<(String, Parts)> {
-    let saved: Saved = serde_json::from_str(text)?;
+    let saved: ViewFile = serde_json::from_str(text)?;
     let digest = unhex(&saved.set_digest).and_then(|bytes| Digest::from_slice(&bytes)).context("set_digest")?;
     let sessions = saved.sessions.iter().map(|(id, seq)| Ok((session_id(id)?, *seq)));
     Ok((saved.account, (saved.set_version, digest, sessions.collect::<anyhow::Result<_>>()?)))

@@ -1,8 +1,8 @@
 //! `kindred phone watch`: streams account events.
 
-use kindred_cli::connect::failed;
+use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Output};
-use kindred_cli::records::{describe, device_json, printable, session_json, tombstone_json, why};
+use kindred_cli::records::{describe_device, device_json, printable, session_json, tombstone_json, describe_tombstone};
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
@@ -14,23 +14,23 @@ impl Phone {
     /// Prints changes and link requests until Ctrl-C or account deletion. Fails on an event that is inconsistent with
     /// the local view.
     pub(super) async fn watch(&self) -> anyhow::Result<()> {
-        let (mut view, _) = self.checked_list().await?;
+        let (mut view, _) = self.verified_list().await?;
         let from = view.version();
         if self.output == Output::Table {
             eprintln!("watching {} from set version {from}; press Ctrl-C to stop", self.member.account);
         }
-        let found = self.client.account(&self.member.account, &self.member.home_region).await;
-        let found = found.map_err(|error| failed("get account", &error))?;
+        let account = self.client.account(&self.member.account, &self.member.home_region).await;
+        let account = account.map_err(|error| rpc_error("get account", &error))?;
         let watch = self.client.watch_account(&self.member.account, from, &self.member.home_region);
-        let mut watch = watch.after_records(found.record_version);
+        let mut watch = watch.after_records(account.record_version);
         loop {
             let next = tokio::select! {
                 biased;
                 _ = tokio::signal::ctrl_c() => return Ok(()),
                 next = watch.next() => next,
             };
-            let event = next.map_err(|error| failed("watch the account", &error))?;
-            view.event(&event).map_err(|broken| self.broken("watch the account", &broken))?;
+            let event = next.map_err(|error| rpc_error("watch the account", &error))?;
+            view.event(&event).map_err(|broken| self.chain_error("watch the account", &broken))?;
             if matches!(event, Event::Change(_) | Event::Snapshot(_)) {
                 self.save_view(&view)?;
             }
@@ -47,11 +47,11 @@ impl Phone {
 
 fn as_json(event: &Event) -> Value {
     match event {
-        Event::Snapshot(all) => json!({
+        Event::Snapshot(snapshot) => json!({
             "event": "snapshot",
-            "set_version": all.set_version,
-            "set_digest": hex(&all.set_digest),
-            "sessions": all.sessions.iter().map(session_json).collect::<Vec<_>>(),
+            "set_version": snapshot.set_version,
+            "set_digest": hex(&snapshot.set_digest),
+            "sessions": snapshot.sessions.iter().map(session_json).collect::<Vec<_>>(),
         }),
         Event::Change(change) => json!({
             "event": "change",
@@ -70,14 +70,14 @@ fn as_json(event: &Event) -> Value {
             "age_ms": request.age_ms,
             "ttl_ms": request.ttl_ms,
         }),
-        Event::Records(now) => json!({
+        Event::Records(records) => json!({
             "event": "records",
-            "record_version": now.record_version,
-            "set_version": now.set_version,
-            "auth_epoch": now.auth_epoch,
-            "locked": now.locked,
-            "companion_limit": now.companion_limit,
-            "sessions": now.sessions.iter().map(session_json).collect::<Vec<_>>(),
+            "record_version": records.record_version,
+            "set_version": records.set_version,
+            "auth_epoch": records.auth_epoch,
+            "locked": records.locked,
+            "companion_limit": records.companion_limit,
+            "sessions": records.sessions.iter().map(session_json).collect::<Vec<_>>(),
         }),
         Event::Deleted(end) => {
             json!({ "event": "deleted", "set_version": end.set_version, "log_index": end.log_index })
@@ -88,18 +88,18 @@ fn as_json(event: &Event) -> Value {
 
 fn lines(event: &Event) -> Vec<String> {
     match event {
-        Event::Snapshot(all) => vec![format!("set version {}: {} sessions", all.set_version, all.sessions.len())],
+        Event::Snapshot(snapshot) => vec![format!("set version {}: {} sessions", snapshot.set_version, snapshot.sessions.len())],
         Event::Change(change) => {
-            let device = |session: &pb::SessionRecord| describe(&session.device.clone().unwrap_or_default());
+            let device = |session: &pb::SessionRecord| describe_device(&session.device.clone().unwrap_or_default());
             let linked = change.added.iter().map(|s| format!("linked: {} {}", hex(&s.session), device(s)));
             let ended = change.ended.iter().map(|t| {
                 let session = t.session.clone().unwrap_or_default();
-                format!("ended: {} {}: {}", hex(&session.session), device(&session), why(t))
+                format!("ended: {} {}: {}", hex(&session.session), device(&session), describe_tombstone(t))
             });
             linked.chain(ended).collect()
         }
         Event::Heartbeat(_) => Vec::new(),
-        Event::Records(now) => vec![records(now)],
+        Event::Records(records) => vec![describe_records(records)],
         Event::Deleted(_) => vec!["the account was deleted".into()],
         Event::LinkRequested(request) => {
             let from =
@@ -107,7 +107,7 @@ fn lines(event: &Event) -> Vec<String> {
             vec![
                 format!(
                     "link request: {} from {from}, {} s ago; its code is valid for another {} s",
-                    describe(&request.device.clone().unwrap_or_default()),
+                    describe_device(&request.device.clone().unwrap_or_default()),
                     request.age_ms / 1000,
                     request.ttl_ms / 1000
                 ),
@@ -120,13 +120,13 @@ fn lines(event: &Event) -> Vec<String> {
     }
 }
 
-fn records(now: &pb::Records) -> String {
-    let pinned = now.sessions.iter().filter(|s| s.pinned).count();
+fn describe_records(records: &pb::Records) -> String {
+    let pinned = records.sessions.iter().filter(|s| s.pinned).count();
     format!(
         "record version {}: {}, companion limit {}, {pinned} pinned, auth epoch {}",
-        now.record_version,
-        if now.locked { "locked" } else { "not locked" },
-        now.companion_limit,
-        now.auth_epoch
+        records.record_version,
+        if records.locked { "locked" } else { "not locked" },
+        records.companion_limit,
+        records.auth_epoch
     )
 }

@@ -4,9 +4,9 @@ use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::time::Duration;
 
-use kindred_cli::connect::failed;
+use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Exit, Output, exit};
-use kindred_client::{Client, Patience};
+use kindred_client::{Client, RetryPolicy};
 use kindred_wire::pb::edge::v1::AwaitReply;
 use kindred_wire::pb::session::v1::ShardPosition;
 use serde_json::json;
@@ -14,7 +14,7 @@ use serde_json::json;
 /// The longest wait that a node allows.
 const WAIT_MS: u64 = 10_000;
 /// The per-attempt timeout must exceed `WAIT_MS`.
-const PATIENCE: Patience = Patience {
+const RETRY_POLICY: RetryPolicy = RetryPolicy {
     attempts: 3,
     attempt: Duration::from_secs(15),
     pause: Duration::from_millis(100),
@@ -26,7 +26,7 @@ const PATIENCE: Patience = Patience {
 pub enum Wait {
     /// All gateways that subscribe to revocations.
     All,
-    For(NonZeroU32),
+    Count(NonZeroU32),
 }
 
 impl FromStr for Wait {
@@ -35,14 +35,14 @@ impl FromStr for Wait {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text {
             "all" => Ok(Self::All),
-            count => count.parse().map(Self::For).map_err(|_| "expected a positive number or `all`"),
+            count => count.parse().map(Self::Count).map_err(|_| "expected a positive number or `all`"),
         }
     }
 }
 
 impl Wait {
     /// Waits up to ten seconds and reports the result. `position` comes from the unlink reply.
-    pub async fn until_refused(
+    pub async fn until_rejected(
         self,
         client: &Client,
         position: Option<ShardPosition>,
@@ -50,10 +50,10 @@ impl Wait {
     ) -> anyhow::Result<()> {
         let position =
             position.ok_or_else(|| anyhow::anyhow!("--wait: the node returned no log position to wait for"))?;
-        let gateways = if let Self::For(count) = self { count.get() } else { 0 };
-        let reply = client.clone().with_patience(PATIENCE).await_applied(position, gateways, WAIT_MS).await;
-        let reply = reply.map_err(|error| failed("the session has ended, but waiting for gateways failed", &error))?;
-        let told = self.told(&reply);
+        let gateways = if let Self::Count(count) = self { count.get() } else { 0 };
+        let reply = client.clone().with_retry_policy(RETRY_POLICY).await_applied(position, gateways, WAIT_MS).await;
+        let reply = reply.map_err(|error| rpc_error("the session has ended, but waiting for gateways failed", &error))?;
+        let message = self.describe(&reply);
         match output {
             Output::Json => output::json(&json!({
                 "refused_at": reply.applied,
@@ -61,13 +61,13 @@ impl Wait {
                 "silent_nodes": reply.silent_nodes,
                 "reached": reply.reached,
             }))?,
-            Output::Table if reply.reached => println!("{told}"),
+            Output::Table if reply.reached => println!("{message}"),
             Output::Table => {}
         }
-        if reply.reached { Ok(()) } else { Err(Exit::error(exit::UNAVAILABLE, told)) }
+        if reply.reached { Ok(()) } else { Err(Exit::error(exit::UNAVAILABLE, message)) }
     }
 
-    fn told(self, reply: &AwaitReply) -> String {
+    fn describe(self, reply: &AwaitReply) -> String {
         let AwaitReply { applied, watching, reached, silent_nodes } = reply;
         if *reached {
             return match self {
@@ -75,16 +75,16 @@ impl Wait {
                     "no gateway is subscribed to revocations; nothing to wait for".to_owned()
                 }
                 Self::All => format!("rejected by all subscribed gateways: {applied}"),
-                Self::For(_) => format!("rejected by {applied} of {watching} gateways"),
+                Self::Count(_) => format!("rejected by {applied} of {watching} gateways"),
             };
         }
-        let silent = match silent_nodes {
+        let unreachable = match silent_nodes {
             0 => String::new(),
             nodes => format!("; unreachable nodes: {nodes} (their gateways are not counted)"),
         };
-        let wanted = if let Self::For(count) = self { format!(" (waiting for {count})") } else { String::new() };
+        let wanted = if let Self::Count(count) = self { format!(" (waiting for {count})") } else { String::new() };
         format!(
-            "the session has ended, but so far is rejected by only {applied} of {watching} gateways{wanted}{silent}; \
+            "the session has ended, but so far is rejected by only {applied} of {watching} gateways{wanted}{unreachable}; \
              run the same command to keep waiting"
         )
     }
@@ -95,20 +95,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_or_all() {
+    fn parses_count_or_all() {
         assert_eq!("all".parse(), Ok(Wait::All));
-        assert!(matches!("3".parse(), Ok(Wait::For(count)) if count.get() == 3));
+        assert!(matches!("3".parse(), Ok(Wait::Count(count)) if count.get() == 3));
         assert!(["0", "", "-1", "every"].iter().all(|text| text.parse::<Wait>().is_err()));
     }
 
     #[test]
-    fn what_was_reached_is_told_and_what_was_not_as_well() {
+    fn message_describes_complete_and_partial_waits() {
         let reply = |applied, watching, reached, silent_nodes| AwaitReply { applied, watching, reached, silent_nodes };
-        let three = Wait::For(NonZeroU32::MIN.saturating_add(2));
-        assert!(Wait::All.told(&reply(2, 2, true, 0)).ends_with("gateways: 2"));
-        assert!(Wait::All.told(&reply(0, 0, true, 0)).contains("nothing to wait for"));
-        assert_eq!(three.told(&reply(3, 5, true, 1)), "rejected by 3 of 5 gateways");
-        let short = three.told(&reply(1, 2, false, 1));
+        let three = Wait::Count(NonZeroU32::MIN.saturating_add(2));
+        assert!(Wait::All.describe(&reply(2, 2, true, 0)).ends_with("gateways: 2"));
+        assert!(Wait::All.describe(&reply(0, 0, true, 0)).contains("nothing to wait for"));
+        assert_eq!(three.describe(&reply(3, 5, true, 1)), "rejected by 3 of 5 gateways");
+        let short = three.describe(&reply(1, 2, false, 1));
         assert!(short.contains("1 of 2 gateways (waiting for 3); unreachable nodes: 1"), "{short}");
     }
 }

@@ -1,9 +1,9 @@
 //! The `why` command, which explains a sign-out to a device or an operator.
 
-use kindred_cli::connect::failed;
+use kindred_cli::connect::rpc_error;
 use kindred_cli::keys::session_id;
-use kindred_cli::output::{self, Exit, Output, exit, wall};
-use kindred_cli::records::{print_tombstone, printable, session_json, suspended, suspension_json, tombstone_json};
+use kindred_cli::output::{self, Exit, Output, exit, timestamp};
+use kindred_cli::records::{print_tombstone, printable, session_json, describe_suspension, suspension_json, tombstone_json};
 use kindred_client::Client;
 use kindred_core::id::{AccountId, DeviceKey, hex, unhex};
 use kindred_wire::convert::raw;
@@ -14,7 +14,7 @@ use serde_json::json;
 
 /// Flags that identify a session.
 #[derive(Debug, clap::Args)]
-pub struct Named {
+pub struct SessionSelector {
     /// Session id, as printed by `list` or `timeline`.
     #[arg(conflicts_with_all = ["token", "device_key"])]
     session: Option<String>,
@@ -26,9 +26,9 @@ pub struct Named {
     device_key: Option<String>,
 }
 
-impl Named {
+impl SessionSelector {
     /// Returns `None` if no session was specified.
-    pub fn which(&self) -> anyhow::Result<Option<Which>> {
+    pub fn to_proto(&self) -> anyhow::Result<Option<Which>> {
         let usage = |error: anyhow::Error| Exit::error(exit::USAGE, format!("{error:#}"));
         Ok(Some(match self {
             Self { token: Some(token), .. } => Which::Token(token.clone()),
@@ -44,7 +44,7 @@ impl Named {
 }
 
 /// Queries the session's status and prints it.
-pub async fn ask(
+pub async fn explain(
     client: &Client,
     account: &AccountId,
     home_region: &str,
@@ -53,25 +53,25 @@ pub async fn ask(
 ) -> anyhow::Result<()> {
     // The token may belong to an account with a different home region.
     let home_region = if matches!(which, Which::Token(_)) { "" } else { home_region };
-    let reply = client.why(account, which, home_region).await.map_err(|error| failed("why", &error))?;
+    let reply = client.why(account, which, home_region).await.map_err(|error| rpc_error("why", &error))?;
     let answer = reply.answer.as_ref();
     let answer = answer.ok_or_else(|| anyhow::anyhow!("why: empty reply; the node may run a different version"))?;
     if output == Output::Json {
         return output::json(&match answer {
             Answer::Ended(tombstone) => json!({ "ended": tombstone_json(tombstone), "advice": reply.advice }),
             Answer::Active(session) => json!({ "active": session_json(session), "advice": reply.advice }),
-            Answer::Suspended(held) => json!({ "suspended": suspension_json(held), "advice": reply.advice }),
+            Answer::Suspended(suspension) => json!({ "suspended": suspension_json(suspension), "advice": reply.advice }),
         });
     }
     match answer {
         Answer::Ended(tombstone) => print_tombstone(tombstone),
-        Answer::Active(session) => live(session),
-        Answer::Suspended(held) => println!("{}", suspended(held)),
+        Answer::Active(session) => print_live(session),
+        Answer::Suspended(suspension) => println!("{}", describe_suspension(suspension)),
     }
     println!("{}", printable(&reply.advice));
     Ok(())
 }
 
-fn live(session: &pb::SessionRecord) {
-    println!("session {} has not ended; it was linked at {}", hex(&session.session), wall(session.linked_wall_ms));
+fn print_live(session: &pb::SessionRecord) {
+    println!("session {} has not ended; it was linked at {}", hex(&session.session), timestamp(session.linked_wall_ms));
 }

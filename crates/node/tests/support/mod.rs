@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::map::ShardMap;
-use kindred_node::{Limits, Node, Options, Plaintext, Raft};
+use kindred_node::{Limits, Node, Options, Plaintext, RaftOptions};
 use kindred_store::log_writer::LogWriter;
 use kindred_store::simulated::SimEngine;
 use kindred_wire::caller::{Caller, Role};
@@ -20,11 +20,11 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 /// Timeout for anything that a test waits for.
-pub const SOON: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-struct Time(Instant);
+struct TestClock(Instant);
 
-impl Clock for Time {
+impl Clock for TestClock {
     fn monotonic_ms(&self) -> u64 {
         u64::try_from(self.0.elapsed().as_millis()).unwrap()
     }
@@ -33,12 +33,12 @@ impl Clock for Time {
     }
 }
 
-struct Chance(AtomicU64);
+struct TestEntropy(AtomicU64);
 
-impl Entropy for Chance {
+impl Entropy for TestEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        let drawn = kindred_core::canonical::sha256(&[&self.0.fetch_add(1, Ordering::Relaxed).to_be_bytes()]);
-        bytes.iter_mut().enumerate().for_each(|(at, byte)| *byte = drawn.0[at % 32]);
+        let random = kindred_core::canonical::sha256(&[&self.0.fetch_add(1, Ordering::Relaxed).to_be_bytes()]);
+        bytes.iter_mut().enumerate().for_each(|(at, byte)| *byte = random.0[at % 32]);
     }
 }
 
@@ -48,7 +48,7 @@ pub enum Handshake {
     /// Plaintext.
     None,
     /// Authenticates as this caller.
-    Proves(Caller),
+    Authenticates(Caller),
     /// Never completes.
     Stalls,
 }
@@ -91,14 +91,14 @@ impl Listener for TestListener {
         Box::pin(async move {
             match handshake {
                 Handshake::None => Ok(stream),
-                Handshake::Proves(caller) => Ok(stream.with_caller(caller)),
+                Handshake::Authenticates(caller) => Ok(stream.with_caller(caller)),
                 Handshake::Stalls => std::future::pending().await,
             }
         })
     }
 }
 
-pub struct Alone {
+pub struct TestNode {
     pub node: Node,
     pub gateway: String,
     pub peer: String,
@@ -106,7 +106,7 @@ pub struct Alone {
     pub accepted: Arc<AtomicU64>,
 }
 
-impl Alone {
+impl TestNode {
     /// Starts in plaintext mode.
     pub async fn start(limits: Limits) -> Self {
         Self::start_with(limits, Handshake::None, Some(Plaintext { gateway: Role::Gateway })).await
@@ -114,10 +114,10 @@ impl Alone {
 
     pub async fn start_with(limits: Limits, handshake: Handshake, plaintext: Option<Plaintext>) -> Self {
         // Nothing listens at b's address, so the cluster never forms.
-        Self::start_beside(&[("b", "127.0.0.1:1")], limits, handshake, plaintext).await
+        Self::start_with_peers(&[("b", "127.0.0.1:1")], limits, handshake, plaintext).await
     }
 
-    pub async fn start_beside(
+    pub async fn start_with_peers(
         others: &[(&str, &str)],
         limits: Limits,
         handshake: Handshake,
@@ -131,7 +131,7 @@ impl Alone {
         let options = Options {
             engine: engine.clone(),
             log_writer: LogWriter::run_task(engine),
-            env: Env { clock: Arc::new(Time(Instant::now())), entropy: Arc::new(Chance(AtomicU64::new(0))) },
+            env: Env { clock: Arc::new(TestClock(Instant::now())), entropy: Arc::new(TestEntropy(AtomicU64::new(0))) },
             net: Arc::new(TestNet { handshake, accepted: accepted.clone() }),
             name: "a".into(),
             address: peer.clone(),
@@ -139,17 +139,17 @@ impl Alone {
             zone: String::new(),
             replace_after: Duration::from_secs(600),
             peers,
-            founds_for: Duration::from_secs(600),
-            map: ShardMap::fixed(&["eu".to_owned()], 1),
+            bootstrap_window: Duration::from_secs(600),
+            map: ShardMap::initial(&["eu".to_owned()], 1),
             keks: kindred_node::vault::Keks::new([("eu", &[9; 32])]),
             listen_gateway: "127.0.0.1:0".into(),
             listen_node: peer.clone(),
-            raft: Raft { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500, snapshot_every_entries: 1_000 },
-            points: kindred_node::NamedPoints::Off,
+            raft: RaftOptions { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500, snapshot_every_entries: 1_000 },
+            failpoints: kindred_node::FailpointMode::Off,
             limits,
             plaintext,
             operations: None,
-            tokens: kindred_node::Tokens::default(),
+            tokens: kindred_node::TokenOptions::default(),
         };
         let node = Node::start(options).await.unwrap();
         let gateway = node.gateway_address().to_owned();
@@ -167,15 +167,15 @@ fn free_port() -> u16 {
 }
 
 /// Checks that the node responds on this connection. NOT_SERVING counts as a response.
-pub async fn answers(channel: &Channel) -> Result<(), tonic::Status> {
+pub async fn check_responds(channel: &Channel) -> Result<(), tonic::Status> {
     let check = async { HealthClient::new(channel.clone()).check(HealthCheckRequest::default()).await };
-    tokio::time::timeout(SOON, check).await.expect("the health check timed out").map(drop)
+    tokio::time::timeout(TIMEOUT, check).await.expect("the health check timed out").map(drop)
 }
 
 /// Polls until the condition holds.
-pub async fn eventually(what: &str, mut look: impl AsyncFnMut() -> bool) {
-    let deadline = Instant::now() + SOON;
-    while !look().await {
+pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition().await {
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

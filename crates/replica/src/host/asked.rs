@@ -4,87 +4,87 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kindred_core::command::{Aggregate, Answer, Committed, Query, Submission};
+use kindred_core::command::{Aggregate, Answer, CommitResult, Query, Submission};
 use kindred_core::id::{ClusterId, RegionIndex, ShardId, Slot};
 use kindred_core::map::ShardMap;
-use kindred_core::membership::Standing;
+use kindred_core::membership::ShardStatus;
 use kindred_core::model::Rejection;
 use kindred_store::codec::{
-    self, decode_committed, decode_observed, decode_query, decode_submission, encode_committed, encode_observed,
+    self, decode_committed, decode_query_result, decode_query, decode_submission, encode_committed, encode_query_result,
     encode_query, encode_submission,
 };
-use kindred_wire::gateways::{Asked, Gateways, Heard};
-use kindred_wire::shards::{BoxFuture, Consistency, Observed, ShardError, Shards};
+use kindred_wire::gateways::{AckQuery, Subscribers, AckReport};
+use kindred_wire::shards::{BoxFuture, Consistency, ReadResult, ShardError, Shards};
 use tokio::time::{Instant, sleep};
 
-use crate::codec::{Compact as _, put_all, take_all};
-use crate::frames::{Failed, Failure, Frame, Kind};
+use crate::codec::{Compact as _, write_list, read_list};
+use crate::frames::{PeerError, Failure, Frame, Kind};
 use crate::host::Replicas;
 use crate::link::CallError;
-use crate::replica::{NO_LEADER_RETRY_MS, Refusal};
+use crate::replica::{NO_LEADER_RETRY_MS, RequestError};
 
 /// Includes queueing and commit at the leader.
-const FORWARD_SUBMIT_WITHIN: Duration = Duration::from_secs(12);
-const FORWARD_QUERY_WITHIN: Duration = Duration::from_secs(3);
+const FORWARD_SUBMIT_TIMEOUT: Duration = Duration::from_secs(12);
+const FORWARD_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a request waits for a slot that is migrating.
-const MOVES_WITHIN: Duration = Duration::from_secs(2);
-const MOVING_PAUSE: Duration = Duration::from_millis(20);
+const SLOT_MIGRATION_TIMEOUT: Duration = Duration::from_secs(2);
+const SLOT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long an acknowledgement query may wait at a peer. The caller retries after that.
-const HEARD_WITHIN_MS: u64 = 2_000;
+const ACK_WAIT_MAX_MS: u64 = 2_000;
 /// Allowance for the network round trip.
-const HEARD_WAY: Duration = Duration::from_millis(500);
+const ACK_ROUND_TRIP: Duration = Duration::from_millis(500);
 
 impl Replicas {
-    pub(crate) async fn serve_submit(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, Failed> {
-        let submission = decode_submission(&payload).map_err(|_| Failed::from(Failure::Refused))?;
-        let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;
+    pub(crate) async fn serve_submit(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
+        let submission = decode_submission(&payload).map_err(|_| PeerError::from(Failure::Refused))?;
+        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
         Ok(encode_committed(&replica.submit(&submission).await?))
     }
 
-    pub(crate) async fn serve_query(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, Failed> {
-        let query = decode_query(&payload).map_err(|_| Failed::from(Failure::Refused))?;
-        let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;
-        let Observed { answer, age_ms, shard_time_ms, applied_index, .. } = replica.query_linearizable(&query).await?;
-        Ok(encode_observed(&codec::Observed { answer, age_ms, shard_time_ms, applied_index }))
+    pub(crate) async fn serve_query(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
+        let query = decode_query(&payload).map_err(|_| PeerError::from(Failure::Refused))?;
+        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        let ReadResult { answer, age_ms, shard_time_ms, applied_index, .. } = replica.query_linearizable(&query).await?;
+        Ok(encode_query_result(&codec::QueryResult { answer, age_ms, shard_time_ms, applied_index }))
     }
 
     /// Handles MAY_LEAVE on the leader: succeeds if the shard has a quorum without that replica.
-    pub(crate) async fn serve_may_leave(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, Failed> {
+    pub(crate) async fn serve_may_leave(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
         let id = u64::decode(payload)?;
-        let replica = self.replica(shard).ok_or_else(|| Failed::from(Failure::NoReplica))?;
-        replica.confirm().await?;
-        if replica.is_well_without(id) { Ok(Bytes::new()) } else { Err(Failure::Unavailable.into()) }
+        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        replica.read_index().await?;
+        if replica.has_quorum_without(id) { Ok(Bytes::new()) } else { Err(Failure::Unavailable.into()) }
     }
 
-    pub(crate) async fn serve_heard(&self, payload: Bytes) -> Result<Bytes, Failed> {
-        let asked = Asked::decode(payload)?;
-        if self.gateways.is_new() {
+    pub(crate) async fn serve_ack_query(&self, payload: Bytes) -> Result<Bytes, PeerError> {
+        let query = AckQuery::decode(payload)?;
+        if self.gateways.is_starting() {
             return Err(Failure::Unavailable.into());
         }
-        let heard = self.gateways.heard(Asked { within_ms: asked.within_ms.min(HEARD_WITHIN_MS), ..asked }).await;
+        let acks = self.gateways.acks(AckQuery { timeout_ms: query.timeout_ms.min(ACK_WAIT_MAX_MS), ..query }).await;
         let mut out = BytesMut::new();
-        put_all(heard.into_iter(), &mut out);
+        write_list(acks.into_iter(), &mut out);
         Ok(out.freeze())
     }
 
-    async fn ask_heard(&self, peer: &str, asked: Asked) -> Option<Heard> {
-        let within_ms = asked.within_ms.min(HEARD_WITHIN_MS);
-        let frame = Frame::to_node(Kind::Heard, Asked { within_ms, ..asked }.encode());
-        let mut answer = self.links.get(peer)?.call(frame, Duration::from_millis(within_ms) + HEARD_WAY).await.ok()?;
-        take_all(&mut answer).ok()
+    async fn query_peer_acks(&self, peer: &str, query: AckQuery) -> Option<AckReport> {
+        let timeout_ms = query.timeout_ms.min(ACK_WAIT_MAX_MS);
+        let frame = Frame::to_node(Kind::Heard, AckQuery { timeout_ms, ..query }.encode());
+        let mut answer = self.peer_pool.get(peer)?.call(frame, Duration::from_millis(timeout_ms) + ACK_ROUND_TRIP).await.ok()?;
+        read_list(&mut answer).ok()
     }
 
-    async fn submit_at_owner(&self, mut shard: ShardId, submission: Submission) -> Result<Committed, ShardError> {
-        let mut until = None;
+    async fn submit_at_owner(&self, mut shard: ShardId, submission: Submission) -> Result<CommitResult, ShardError> {
+        let mut deadline = None;
         loop {
-            let committed = self.submit_here_or_there(shard, &submission).await?;
+            let committed = self.submit_to_leader(shard, &submission).await?;
             let is_wrong = matches!(committed.reply, Err(Rejection::WrongShard));
             let Some(slot) = is_wrong.then(|| submission.envelope.command.slot()).flatten() else {
-                return Ok(Committed { shard: committed.shard.or(Some(shard)), ..committed });
+                return Ok(CommitResult { shard: committed.shard.or(Some(shard)), ..committed });
             };
-            shard = Box::pin(self.owner_instead(shard, slot, &mut until)).await?;
+            shard = Box::pin(self.resolve_owner(shard, slot, &mut deadline)).await?;
         }
     }
 
@@ -93,85 +93,85 @@ impl Replicas {
         mut shard: ShardId,
         query: Query,
         level: Consistency,
-    ) -> Result<Observed, ShardError> {
-        let mut until = None;
+    ) -> Result<ReadResult, ShardError> {
+        let mut deadline = None;
         loop {
-            let near = (level == Consistency::Local).then(|| self.replica(shard)?.query_local(&query).ok()).flatten();
+            let local = (level == Consistency::Local).then(|| self.replica(shard)?.query_local(&query).ok()).flatten();
             // A local replica that does not know its new slots yet is lagging, so ask the leader.
-            let is_late = |seen: &Observed| matches!(seen.answer, Answer::WrongShard) && until.is_some();
-            let observed = match near.filter(|seen| !is_late(seen)) {
+            let is_lagging = |seen: &ReadResult| matches!(seen.answer, Answer::WrongShard) && deadline.is_some();
+            let observed = match local.filter(|seen| !is_lagging(seen)) {
                 Some(observed) => observed,
                 None => {
-                    let observed = self.query_here_or_there(shard, &query).await?;
+                    let observed = self.query_leader(shard, &query).await?;
                     // A reader of the revocation feed must also learn which shards took slots from this one.
                     if matches!(query, Query::Revoked(_)) {
-                        Box::pin(self.hear_map_of(shard)).await?;
+                        Box::pin(self.refresh_map_from(shard)).await?;
                     }
                     observed
                 }
             };
             let is_wrong = matches!(observed.answer, Answer::WrongShard);
             let Some(slot) = is_wrong.then(|| query.slot()).flatten() else { return Ok(observed) };
-            shard = Box::pin(self.owner_instead(shard, slot, &mut until)).await?;
+            shard = Box::pin(self.resolve_owner(shard, slot, &mut deadline)).await?;
         }
     }
 
     /// Finds the shard to try after `WrongShard`. Either this node's map is stale or the slot is migrating.
-    async fn owner_instead(
+    async fn resolve_owner(
         &self,
         wrong: ShardId,
         slot: Slot,
-        until: &mut Option<Instant>,
+        deadline: &mut Option<Instant>,
     ) -> Result<ShardId, ShardError> {
         let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
-        if Instant::now() >= *until.get_or_insert_with(|| Instant::now() + MOVES_WITHIN) {
+        if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + SLOT_MIGRATION_TIMEOUT) {
             return Err(unavailable);
         }
         let owner = || {
-            let map = self.maps.latest();
+            let map = self.shard_map.latest();
             map.slot(map.home(wrong)?, slot)
         };
         if owner() == Some(wrong) {
-            sleep(MOVING_PAUSE).await;
+            sleep(SLOT_POLL_INTERVAL).await;
         }
         if owner() == Some(wrong) {
-            self.hear_map_of(wrong).await?;
+            self.refresh_map_from(wrong).await?;
         }
         owner().ok_or(unavailable)
     }
 
-    async fn hear_map_of(&self, shard: ShardId) -> Result<(), ShardError> {
-        if let Answer::Map(Some(map)) = self.query_here_or_there(shard, &Query::Map).await?.answer {
-            self.maps.hear(&map);
+    async fn refresh_map_from(&self, shard: ShardId) -> Result<(), ShardError> {
+        if let Answer::Map(Some(map)) = self.query_leader(shard, &Query::Map).await?.answer {
+            self.shard_map.observe(&map);
         }
         Ok(())
     }
 
-    async fn submit_here_or_there(&self, shard: ShardId, submission: &Submission) -> Result<Committed, ShardError> {
-        let here = match self.replica(shard) {
-            Some(replica) if replica.leads() => replica.submit(submission).await,
-            Some(replica) => Err(Refusal::NotLeader(replica.leader())),
-            None => Err(Refusal::NotLeader(None)),
+    async fn submit_to_leader(&self, shard: ShardId, submission: &Submission) -> Result<CommitResult, ShardError> {
+        let local = match self.replica(shard) {
+            Some(replica) if replica.is_leader() => replica.submit(submission).await,
+            Some(replica) => Err(RequestError::NotLeader(replica.leader())),
+            None => Err(RequestError::NotLeader(None)),
         };
-        let leader = match here {
+        let leader = match local {
             Ok(committed) => return Ok(committed),
-            Err(Refusal::Shard(error)) => return Err(error),
-            Err(Refusal::NotLeader(leader)) => leader,
+            Err(RequestError::Shard(error)) => return Err(error),
+            Err(RequestError::NotLeader(leader)) => leader,
         };
         let payload = self.forward(shard, leader, Kind::Submit, encode_submission(submission)).await?;
         // The command was committed. If the response is malformed, the client retries with the same request id.
         decode_committed(&payload).map_err(|_| ShardError::OutcomeUnknown)
     }
 
-    async fn query_here_or_there(&self, shard: ShardId, query: &Query) -> Result<Observed, ShardError> {
-        let here = match self.replica(shard) {
+    async fn query_leader(&self, shard: ShardId, query: &Query) -> Result<ReadResult, ShardError> {
+        let local = match self.replica(shard) {
             Some(replica) => replica.query_linearizable(query).await,
-            None => Err(Refusal::NotLeader(None)),
+            None => Err(RequestError::NotLeader(None)),
         };
-        let leader = match here {
+        let leader = match local {
             Ok(observed) => return Ok(observed),
-            Err(Refusal::Shard(error)) => return Err(error),
-            Err(Refusal::NotLeader(leader)) => leader,
+            Err(RequestError::Shard(error)) => return Err(error),
+            Err(RequestError::NotLeader(leader)) => leader,
         };
         let forwarded = self.forward(shard, leader, Kind::Query, encode_query(query)).await;
         #[cfg(kindred_mutants)]
@@ -187,13 +187,13 @@ impl Replicas {
             ShardError::OutcomeUnknown => unavailable,
             error => error,
         })?;
-        let codec::Observed { answer, age_ms, shard_time_ms, applied_index } =
-            decode_observed(&payload).map_err(|_| unavailable)?;
+        let codec::QueryResult { answer, age_ms, shard_time_ms, applied_index } =
+            decode_query_result(&payload).map_err(|_| unavailable)?;
         #[cfg(kindred_mutants)]
         if let Some(replica) = self.replica(shard) {
-            replica.state.remember_by_mistake(&answer);
+            replica.state.mutant_cache_answer(&answer);
         }
-        Ok(Observed { shard, answer, age_ms, shard_time_ms, applied_index })
+        Ok(ReadResult { shard, answer, age_ms, shard_time_ms, applied_index })
     }
 
     /// Forwards to the known leader once, without following redirects.
@@ -205,13 +205,13 @@ impl Replicas {
         payload: Bytes,
     ) -> Result<Bytes, ShardError> {
         let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
-        let link = leader.and_then(|name| self.links.get(&name)).ok_or(unavailable)?;
-        let within = if kind == Kind::Submit { FORWARD_SUBMIT_WITHIN } else { FORWARD_QUERY_WITHIN };
-        let answered = link.call(Frame::request(shard.0, 0, kind, payload), within).await;
-        answered.map_err(|error| match error {
+        let peer_link = leader.and_then(|name| self.peer_pool.get(&name)).ok_or(unavailable)?;
+        let timeout = if kind == Kind::Submit { FORWARD_SUBMIT_TIMEOUT } else { FORWARD_QUERY_TIMEOUT };
+        let response = peer_link.call(Frame::request(shard.0, 0, kind, payload), timeout).await;
+        response.map_err(|error| match error {
             CallError::NotSent => unavailable,
-            CallError::Lost | CallError::Timeout => ShardError::OutcomeUnknown,
-            CallError::Failed(failed) => match failed.failure {
+            CallError::ConnectionLost | CallError::Timeout => ShardError::OutcomeUnknown,
+            CallError::Peer(failed) => match failed.failure {
                 Failure::Unknown => ShardError::OutcomeUnknown,
                 Failure::Overloaded => ShardError::Overloaded { retry_after_ms: 100 },
                 Failure::DiskFull => ShardError::DiskFull,
@@ -220,17 +220,17 @@ impl Replicas {
         })
     }
 }
-impl From<Refusal> for Failed {
-    fn from(refusal: Refusal) -> Self {
+impl From<RequestError> for PeerError {
+    fn from(refusal: RequestError) -> Self {
         match refusal {
-            Refusal::NotLeader(leader) => {
+            RequestError::NotLeader(leader) => {
                 let detail = leader.map(|name| name.encode()).unwrap_or_default();
                 Self { failure: Failure::NotLeader, detail }
             }
-            Refusal::Shard(ShardError::Unavailable { .. }) => Failure::Unavailable.into(),
-            Refusal::Shard(ShardError::Overloaded { .. }) => Failure::Overloaded.into(),
-            Refusal::Shard(ShardError::OutcomeUnknown) => Failure::Unknown.into(),
-            Refusal::Shard(ShardError::DiskFull) => Failure::DiskFull.into(),
+            RequestError::Shard(ShardError::Unavailable { .. }) => Failure::Unavailable.into(),
+            RequestError::Shard(ShardError::Overloaded { .. }) => Failure::Overloaded.into(),
+            RequestError::Shard(ShardError::OutcomeUnknown) => Failure::Unknown.into(),
+            RequestError::Shard(ShardError::DiskFull) => Failure::DiskFull.into(),
         }
     }
 }
@@ -241,14 +241,14 @@ impl Shards for Replicas {
     }
 
     fn map(&self) -> Arc<ShardMap> {
-        self.maps.latest()
+        self.shard_map.latest()
     }
 
     fn region(&self) -> RegionIndex {
         self.region
     }
 
-    fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<Committed, ShardError>> {
+    fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
         Box::pin(self.submit_at_owner(shard, submission))
     }
 
@@ -257,16 +257,16 @@ impl Shards for Replicas {
         shard: ShardId,
         query: Query,
         consistency: Consistency,
-    ) -> BoxFuture<'_, Result<Observed, ShardError>> {
+    ) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
         Box::pin(self.query_at_owner(shard, query, consistency))
     }
 
     fn changed(&self, shard: ShardId, aggregate: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()> {
-        let watching = self.replica(shard).map(|replica| replica.state.watch(aggregate));
+        let watcher = self.replica(shard).map(|replica| replica.state.watch(aggregate));
         Box::pin(async move {
             let changed = async {
-                match watching {
-                    Some(mut watching) => watching.changed().await,
+                match watcher {
+                    Some(mut watcher) => watcher.changed().await,
                     None => std::future::pending().await,
                 }
             };
@@ -274,27 +274,27 @@ impl Shards for Replicas {
         })
     }
 
-    fn gateways(&self) -> &Arc<Gateways> {
+    fn subscribers(&self) -> &Arc<Subscribers> {
         &self.gateways
     }
 
     fn peers(&self) -> Vec<String> {
-        self.links.all().iter().map(|link| link.name().to_owned()).collect()
+        self.peer_pool.all().iter().map(|peer_link| peer_link.name().to_owned()).collect()
     }
 
-    fn heard_at(&self, peer: String, asked: Asked) -> BoxFuture<'_, Option<Heard>> {
-        Box::pin(async move { self.ask_heard(&peer, asked).await })
+    fn peer_acks(&self, peer: String, query: AckQuery) -> BoxFuture<'_, Option<AckReport>> {
+        Box::pin(async move { self.query_peer_acks(&peer, query).await })
     }
 
-    fn suspending(&self) -> Vec<ShardId> {
+    fn shards_with_suspensions(&self) -> Vec<ShardId> {
         self.suspending_shards()
     }
 
-    fn standing(&self, shard: ShardId) -> BoxFuture<'_, Option<Standing>> {
-        Box::pin(self.ask_standing(shard))
+    fn shard_status(&self, shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
+        Box::pin(self.fetch_shard_status(shard))
     }
 
     fn transfer_leader(&self, shard: ShardId, to: String) -> BoxFuture<'_, bool> {
-        Box::pin(async move { self.ask_hand_over(shard, &to).await })
+        Box::pin(async move { self.request_leadership_transfer(shard, &to).await })
     }
 }

@@ -14,33 +14,33 @@ use tokio::task::JoinSet;
 use super::{Replicas, SUPERVISE_INTERVAL};
 use crate::error::Error;
 use crate::log_store::{put_meta, read_meta};
-use crate::state::{Applied, FIRST_GENERATION};
+use crate::state::{AppliedMeta, FIRST_GENERATION};
 use crate::types::{LogId, Member, Membership, StoredMembership, Vote, log_id};
 
 impl Replicas {
     /// Runs until aborted.
-    pub(crate) async fn follow_map(self: &Arc<Self>) {
-        let (mut maps, mut joins) = (self.maps.watch(), JoinSet::new());
+    pub(crate) async fn sync_shards(self: &Arc<Self>) {
+        let (mut maps, mut joins) = (self.shard_map.watch(), JoinSet::new());
         let mut joining = BTreeSet::new();
         loop {
             let map = maps.borrow_and_update().clone();
             let wanted: BTreeSet<_> = map.hosted().into_iter().map(|(shard, _)| shard).collect();
             for shard in wanted.difference(&joining) {
-                joins.spawn(crate::forming::join(self.clone(), *shard));
+                joins.spawn(crate::forming::maintain_membership(self.clone(), *shard));
             }
             while joins.try_join_next().is_some() {}
-            let followed = async {
+            let synced = async {
                 // Never delete based on the initial map, which may be misconfigured, or on a map older than the shard.
-                let is_gone = |shard: &&ShardId| map.epoch > FIRST_EPOCH && **shard < map.next_shard;
-                for shard in self.stored().await?.difference(&wanted).filter(is_gone) {
+                let is_removed = |shard: &&ShardId| map.epoch > FIRST_EPOCH && **shard < map.next_shard;
+                for shard in self.stored_shards().await?.difference(&wanted).filter(is_removed) {
                     self.remove(*shard).await?;
                 }
-                match map.founding().map(|split| (split.to, split.stage)) {
-                    Some((shard, Stage::Founding(founder))) => self.found(shard, founder).await,
+                match map.bootstrapping().map(|split| (split.to, split.stage)) {
+                    Some((shard, Stage::Bootstrapping(bootstrap_replica))) => self.bootstrap_shard(shard, bootstrap_replica).await,
                     _ => Ok(()),
                 }
             };
-            match followed.await {
+            match synced.await {
                 Ok(()) => _ = maps.changed().await,
                 Err(error) => {
                     tracing::error!(%error, "cannot sync local replicas with the shard map");
@@ -52,34 +52,34 @@ impl Replicas {
     }
 
     /// The shards that have data on this node.
-    async fn stored(&self) -> Result<BTreeSet<ShardId>, Error> {
-        let _opening = self.opening.lock().await;
+    async fn stored_shards(&self) -> Result<BTreeSet<ShardId>, Error> {
+        let _guard = self.open_lock.lock().await;
         let pairs = self.engine.scan(Column::Meta, &[], &keys::meta_range(keys::NODE).0, usize::MAX)?;
         Ok(pairs.iter().filter_map(|(key, _)| key.first_chunk()).map(|id| ShardId(u32::from_be_bytes(*id))).collect())
     }
 
     async fn remove(&self, shard: ShardId) -> Result<(), Error> {
-        let _opening = self.opening.lock().await;
+        let _guard = self.open_lock.lock().await;
         self.discard(shard).await?;
-        self.broken.lock().remove(&shard);
+        self.failed_shards.lock().remove(&shard);
         tracing::info!(shard = shard.0, "deleted the replica of a removed shard");
         Ok(())
     }
 
     /// If the local replica was chosen to bootstrap the shard and has not done so, makes it the only voter. Its log
     /// starts in the cluster's current incarnation, like those of the other shards.
-    async fn found(self: &Arc<Self>, shard: ShardId, founder: u64) -> Result<(), Error> {
+    async fn bootstrap_shard(self: &Arc<Self>, shard: ShardId, bootstrap_replica: u64) -> Result<(), Error> {
         {
-            let _opening = self.opening.lock().await;
-            if self.stored_id(shard)? != Some(founder)
-                || read_meta::<Applied>(self.engine.as_ref(), shard, MetaKey::Applied)?.is_some()
+            let _guard = self.open_lock.lock().await;
+            if self.stored_id(shard)? != Some(bootstrap_replica)
+                || read_meta::<AppliedMeta>(self.engine.as_ref(), shard, MetaKey::Applied)?.is_some()
             {
                 return Ok(());
             }
             self.close(shard).await;
-            let first = incarnation::place(1, self.identity.lineage().own.number);
+            let first = incarnation::with_incarnation(1, self.identity.incarnations().own.number);
             self.log_writer
-                .write(alone(shard, (founder, self.member()), log_id(first, first), FIRST_GENERATION)?)
+                .write(single_voter_batch(shard, (bootstrap_replica, self.member()), log_id(first, first), FIRST_GENERATION)?)
                 .await?;
         }
         self.open(shard).await.map(drop)
@@ -88,20 +88,20 @@ impl Replicas {
 
 /// Writes that make a replica the only voter of a shard, with the given state generation and a log starting after
 /// `last`.
-pub(crate) fn alone(
+pub(crate) fn single_voter_batch(
     shard: ShardId,
     (replica, member): (u64, Member),
     last: LogId,
     generation: u32,
 ) -> Result<Batch, Error> {
-    let alone = Membership::new(vec![BTreeSet::from([replica])], BTreeMap::from([(replica, member)]));
-    let membership = StoredMembership::new(Some(last), alone.map_err(|error| Error::Raft(error.to_string()))?);
+    let single_voter = Membership::new(vec![BTreeSet::from([replica])], BTreeMap::from([(replica, member)]));
+    let membership = StoredMembership::new(Some(last), single_voter.map_err(|error| Error::Raft(error.to_string()))?);
     Ok(vec![
         Write::DeleteRange(Column::Log, keys::log(shard, 0), keys::log_end(shard)),
         put_meta(shard, MetaKey::Replica, &replica),
         put_meta(shard, MetaKey::Vote, &Vote::new(last.leader_id.term, replica)),
         put_meta(shard, MetaKey::Purged, &last),
         put_meta(shard, MetaKey::Committed, &last),
-        put_meta(shard, MetaKey::Applied, &Applied { generation, applied: Some(last), membership }),
+        put_meta(shard, MetaKey::Applied, &AppliedMeta { generation, applied: Some(last), membership }),
     ])
 }

@@ -10,53 +10,53 @@
 //! Migrating accounts are resolved first (docs/design/sharding.md). The region with the highest `home_epoch`, staged or
 //! live, has the newest copy and becomes the home region. The others keep a forwarding record.
 
-use kindred_core::command::{Command, Entry, Envelope, Proven};
+use kindred_core::command::{Command, Entry, Envelope, Principal};
 use kindred_core::id::{AccountId, ClaimId, RegionIndex, RequestId, ShardId};
 use kindred_core::map::ShardMap;
 use kindred_core::model::{Account, DirectoryEntry, DirectoryState};
-use kindred_core::moving::{Luggage, MoveStep, Moved};
+use kindred_core::moving::{AccountPayload, MoveStep, ForwardingRecord};
 use kindred_core::state::{Change, Key, Record, View as _};
 use kindred_store::keys;
 
-use super::NAMED_MAX;
-use super::rebuild::{ACCOUNTS_AT_ONCE, Rebuild};
+use super::MISSING_SAMPLE_MAX;
+use super::rebuild::{PAGE_ACCOUNTS, Rebuild};
 use crate::error::Error;
 
 /// The actor recorded for repeated deletions.
 const OPERATOR: &str = "kindred recover";
 
 impl Rebuild<'_> {
-    pub(super) fn compare(&mut self, map: &ShardMap) -> Result<(), Error> {
+    pub(super) fn reconcile_homes(&mut self, map: &ShardMap) -> Result<(), Error> {
         let homes: Vec<_> = map.shards().into_iter().filter_map(|(shard, home)| Some((shard, home?))).collect();
         for (shard, _) in &homes {
-            self.each(*shard, keys::luggage_range, |rebuild, _, record| match record {
-                Record::Luggage(luggage) => rebuild.arrive(map, *shard, &luggage),
+            self.for_each_record(*shard, keys::staged_accounts_range, |rebuild, _, record| match record {
+                Record::Luggage(payload) => rebuild.resolve_staged(map, *shard, &payload),
                 _ => Ok(()),
             })?;
         }
         for (shard, home) in &homes {
-            self.accounts(map, (*shard, *home))?;
-            self.each(*shard, keys::deletions_range, |rebuild, key, _| match key {
-                Key::Deleted(account) => rebuild.was_deleted(map, account, *home),
+            self.reconcile_accounts(map, (*shard, *home))?;
+            self.for_each_record(*shard, keys::deletions_range, |rebuild, key, _| match key {
+                Key::Deleted(account) => rebuild.mark_deleted(map, account, *home),
                 _ => Ok(()),
             })?;
         }
         for (shard, home) in &homes {
-            self.each(*shard, keys::moved_range, |rebuild, key, _| match key {
-                Key::Moved(account) => rebuild.lead(map, (*shard, *home), account),
+            self.for_each_record(*shard, keys::forwarding_range, |rebuild, key, _| match key {
+                Key::Moved(account) => rebuild.repair_forwarding(map, (*shard, *home), account),
                 _ => Ok(()),
             })?;
         }
         for shard in &map.directory {
-            self.each(*shard, keys::directory_range, |rebuild, _, record| match record {
-                Record::Directory(entry) => rebuild.is_missing(map, entry),
+            self.for_each_record(*shard, keys::directory_range, |rebuild, _, record| match record {
+                Record::Directory(entry) => rebuild.check_missing(map, entry),
                 _ => Ok(()),
             })?;
         }
         Ok(())
     }
 
-    fn entry(&self, map: &ShardMap, account: &AccountId) -> Result<Option<(ShardId, Option<DirectoryEntry>)>, Error> {
+    fn directory_entry(&self, map: &ShardMap, account: &AccountId) -> Result<Option<(ShardId, Option<DirectoryEntry>)>, Error> {
         let Some(shard) = map.directory(account) else { return Ok(None) };
         let found = self.view(shard)?.get(&Key::Directory(account.clone()))?;
         let entry = match found {
@@ -67,12 +67,12 @@ impl Rebuild<'_> {
     }
 
     /// The winning copy of the account, as (is deleted, home epoch, region). A deletion beats any epoch.
-    fn latest(&self, map: &ShardMap, account: &AccountId) -> Result<Option<(bool, u64, RegionIndex)>, Error> {
+    fn newest_copy(&self, map: &ShardMap, account: &AccountId) -> Result<Option<(bool, u64, RegionIndex)>, Error> {
         let mut latest = None;
         for home in (0..).map(RegionIndex).take(map.regions.len()) {
             let Some(shard) = map.account(home, account) else { continue };
             let (view, mut home_epoch) = (self.view(shard)?, None);
-            view.look_at_account(account, &mut |account| home_epoch = Some(account.home_epoch))?;
+            view.with_account(account, &mut |account| home_epoch = Some(account.home_epoch))?;
             let is_deleted = view.get(&Key::Deleted(account.clone()))?.is_some();
             let found =
                 (is_deleted || home_epoch.is_some()).then(|| (is_deleted, home_epoch.unwrap_or_default(), home));
@@ -83,59 +83,59 @@ impl Rebuild<'_> {
 
     /// Activates a staged account, unless it is deleted or exists at the same or a later home epoch. In those cases the
     /// migration was aborted or has finished.
-    fn arrive(&mut self, map: &ShardMap, shard: ShardId, luggage: &Luggage) -> Result<(), Error> {
-        let (account, home_epoch) = (luggage.account.clone(), luggage.home_epoch);
-        let latest = self.latest(map, &account)?;
+    fn resolve_staged(&mut self, map: &ShardMap, shard: ShardId, payload: &AccountPayload) -> Result<(), Error> {
+        let (account, home_epoch) = (payload.account.clone(), payload.home_epoch);
+        let latest = self.newest_copy(map, &account)?;
         let step = if latest.is_none_or(|(is_deleted, at, _)| !is_deleted && at < home_epoch) {
-            self.done.accounts += 1;
-            MoveStep::Enter { account, home_epoch }
+            self.report.accounts += 1;
+            MoveStep::Activate { account, home_epoch }
         } else {
-            MoveStep::Forget { account, home_epoch }
+            MoveStep::DiscardStaged { account, home_epoch }
         };
-        self.decide(shard, &Proven::Cluster, vec![Command::Move(step)])
+        self.apply_commands(shard, &Principal::Cluster, vec![Command::Move(step)])
     }
 
     /// Replaces a stale copy of a migrated account with a forwarding record.
-    fn leave(&mut self, shard: ShardId, account: &AccountId, to: Moved) -> Result<(), Error> {
-        let left = self.view(shard)?.belongings(account, usize::MAX)?;
-        let mut changes: Vec<Change> = left.into_iter().map(|(key, _)| (key, None)).collect();
+    fn replace_with_forwarding(&mut self, shard: ShardId, account: &AccountId, to: ForwardingRecord) -> Result<(), Error> {
+        let records = self.view(shard)?.account_records(account, usize::MAX)?;
+        let mut changes: Vec<Change> = records.into_iter().map(|(key, _)| (key, None)).collect();
         changes.push((Key::Moved(account.clone()), Some(Record::Moved(to))));
-        self.done.accounts = self.done.accounts.saturating_sub(1);
+        self.report.accounts = self.report.accounts.saturating_sub(1);
         self.change(shard, &changes)
     }
 
     /// Points a forwarding record at the current home region. Deletes it if the account is here or nowhere.
-    fn lead(
+    fn repair_forwarding(
         &mut self,
         map: &ShardMap,
         (shard, here): (ShardId, RegionIndex),
         account: &AccountId,
     ) -> Result<(), Error> {
-        let latest = self.latest(map, account)?.filter(|(_, _, home)| *home != here);
-        let note = latest.map(|(_, home_epoch, home)| Record::Moved(Moved { home, home_epoch }));
-        self.change(shard, &[(Key::Moved(account.clone()), note)])
+        let latest = self.newest_copy(map, account)?.filter(|(_, _, home)| *home != here);
+        let forwarding = latest.map(|(_, home_epoch, home)| Record::Moved(ForwardingRecord { home, home_epoch }));
+        self.change(shard, &[(Key::Moved(account.clone()), forwarding)])
     }
 
-    fn accounts(&mut self, map: &ShardMap, (shard, home): (ShardId, RegionIndex)) -> Result<(), Error> {
+    fn reconcile_accounts(&mut self, map: &ShardMap, (shard, home): (ShardId, RegionIndex)) -> Result<(), Error> {
         let mut after = None;
         loop {
-            let accounts = self.view(shard)?.accounts(after.as_ref(), ACCOUNTS_AT_ONCE)?;
+            let accounts = self.view(shard)?.accounts(after.as_ref(), PAGE_ACCOUNTS)?;
             let Some(last) = accounts.last() else { return Ok(()) };
             after = Some(last.id.clone());
             let mut deleted = Vec::new();
             for account in accounts {
-                if let Some((_, home_epoch, latest)) = self.latest(map, &account.id)?
+                if let Some((_, home_epoch, latest)) = self.newest_copy(map, &account.id)?
                     && latest != home
                 {
-                    self.leave(shard, &account.id, Moved { home: latest, home_epoch })?;
+                    self.replace_with_forwarding(shard, &account.id, ForwardingRecord { home: latest, home_epoch })?;
                     continue;
                 }
-                let Some((directory, entry)) = self.entry(map, &account.id)? else { continue };
+                let Some((directory, entry)) = self.directory_entry(map, &account.id)? else { continue };
                 let is_known = entry.as_ref().is_some_and(|entry| entry.home == home);
                 match entry {
                     None => {
-                        self.done.found_again += 1;
-                        self.change(directory, &[at_home(&account, home)])?;
+                        self.report.entries_restored += 1;
+                        self.change(directory, &[home_entry(&account, home)])?;
                     }
                     Some(entry) if entry.claim != account.claim => {}
                     Some(entry) if entry.state == DirectoryState::Deleted => {
@@ -144,7 +144,7 @@ impl Rebuild<'_> {
                         deleted.push(account);
                     }
                     Some(DirectoryEntry { state: DirectoryState::Home { .. }, .. }) if is_known => {}
-                    Some(_) => self.change(directory, &[at_home(&account, home)])?,
+                    Some(_) => self.change(directory, &[home_entry(&account, home)])?,
                 }
             }
             if !deleted.is_empty() {
@@ -154,25 +154,25 @@ impl Rebuild<'_> {
     }
 
     fn delete(&mut self, shard: ShardId, accounts: Vec<Account>) -> Result<(), Error> {
-        self.done.deleted_again += u64::try_from(accounts.len()).unwrap_or(u64::MAX);
+        self.report.deleted_again += u64::try_from(accounts.len()).unwrap_or(u64::MAX);
         let command = |account: Account| Command::Delete { account: account.id, set_version: account.set_version };
-        self.decide(shard, &Proven::Operator(OPERATOR.into()), accounts.into_iter().map(command).collect())
+        self.apply_commands(shard, &Principal::Operator(OPERATOR.into()), accounts.into_iter().map(command).collect())
     }
 
     /// Applies `commands` as one entry. They must fit in one.
-    pub(super) fn decide(&mut self, shard: ShardId, proven: &Proven, commands: Vec<Command>) -> Result<(), Error> {
+    pub(super) fn apply_commands(&mut self, shard: ShardId, principal: &Principal, commands: Vec<Command>) -> Result<(), Error> {
         let env = self.env;
         let envelope = |command| {
             let request = RequestId(env.random());
-            Envelope { request, policy_version: 0, proven: proven.clone(), command }
+            Envelope { request, policy_version: 0, principal: principal.clone(), command }
         };
         let commands = commands.into_iter().map(envelope).collect();
         let (wall_ms, entropy) = (env.clock.wall_ms(), env.random());
-        self.propose(shard, &Entry { elapsed_ms: 0, wall_ms, entropy, gives_places: true, commands })
+        self.propose(shard, &Entry { elapsed_ms: 0, wall_ms, entropy, assigns_status_indexes: true, commands })
     }
 
-    fn was_deleted(&mut self, map: &ShardMap, account: &AccountId, home: RegionIndex) -> Result<(), Error> {
-        let Some((directory, entry)) = self.entry(map, account)? else { return Ok(()) };
+    fn mark_deleted(&mut self, map: &ShardMap, account: &AccountId, home: RegionIndex) -> Result<(), Error> {
+        let Some((directory, entry)) = self.directory_entry(map, account)? else { return Ok(()) };
         if entry.as_ref().is_some_and(|entry| entry.state == DirectoryState::Deleted) {
             return Ok(());
         }
@@ -182,15 +182,15 @@ impl Rebuild<'_> {
         self.change(directory, &[(Key::Directory(account.clone()), Some(Record::Directory(entry)))])
     }
 
-    fn is_missing(&mut self, map: &ShardMap, entry: DirectoryEntry) -> Result<(), Error> {
+    fn check_missing(&mut self, map: &ShardMap, entry: DirectoryEntry) -> Result<(), Error> {
         let Some(shard) = map.account(entry.home, &entry.account) else { return Ok(()) };
         if entry.state == DirectoryState::Deleted {
             return Ok(());
         }
         if self.view(shard)?.get(&Key::Account(entry.account.clone()))?.is_none() {
-            self.done.missing += 1;
-            if self.done.missing_some.len() < NAMED_MAX {
-                self.done.missing_some.push(entry.account.clone());
+            self.report.missing += 1;
+            if self.report.missing_sample.len() < MISSING_SAMPLE_MAX {
+                self.report.missing_sample.push(entry.account.clone());
             }
             if let (DirectoryState::Home { .. }, Some(directory)) = (entry.state, map.directory(&entry.account)) {
                 // A new registration starts from the first home epoch.
@@ -202,7 +202,7 @@ impl Rebuild<'_> {
     }
 }
 
-fn at_home(account: &Account, home: RegionIndex) -> Change {
+fn home_entry(account: &Account, home: RegionIndex) -> Change {
     let (id, state) = (account.id.clone(), DirectoryState::Home { home_epoch: account.home_epoch });
     let entry = DirectoryEntry { account: id.clone(), claim: account.claim, home, state };
     (Key::Directory(id), Some(Record::Directory(entry)))

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use bytes::Bytes;
 use kindred_core::apply::apply;
-use kindred_core::command::{Command, Entry, Envelope, Proven};
+use kindred_core::command::{Command, Entry, Envelope, Principal};
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{AccountId, ClaimId, ClusterId, DeviceKey, RegionIndex, RequestId, ShardId};
 use kindred_core::incarnation;
@@ -15,7 +15,7 @@ use kindred_core::limits::INCARNATION_NUMBERS;
 use kindred_core::map::ShardMap;
 use kindred_core::memory::Memory;
 use kindred_core::model::{Account, Device, DirectoryState};
-use kindred_core::moving::{Luggage, MoveStep};
+use kindred_core::moving::{AccountPayload, MoveStep};
 use kindred_core::registry::{Node, NodeState, RegistryStep, Site};
 use kindred_core::state::{Key, Record, View as _};
 use kindred_store::codec::encode_entry as encode_data;
@@ -25,11 +25,11 @@ use kindred_store::simulated::SimEngine;
 use kindred_store::state::StateView;
 use openraft::EntryPayload;
 
-use super::{Found, Incarnation, Lineage, Recovered, look, plan, recover};
+use super::{DataDirInfo, Incarnation, Incarnations, RecoveryReport, inspect, plan, recover};
 use crate::error::Error;
-use crate::identity::{Belonging, Stored};
+use crate::identity::{ClusterIdentity, StoredIdentity};
 use crate::log_store::{encode_entry, put_meta, read_meta};
-use crate::state::Applied;
+use crate::state::AppliedMeta;
 use crate::types::{Data, LogEntry, Member, Membership, log_id};
 
 const DIRECTORY: ShardId = ShardId(1);
@@ -37,9 +37,9 @@ const HOME: ShardId = ShardId(100);
 const NODES: [&str; 3] = ["a", "b", "c"];
 
 /// A frozen clock and a counter for entropy.
-struct Still(AtomicU8);
+struct FixedEnv(AtomicU8);
 
-impl Clock for Still {
+impl Clock for FixedEnv {
     fn monotonic_ms(&self) -> u64 {
         1
     }
@@ -48,19 +48,19 @@ impl Clock for Still {
     }
 }
 
-impl Entropy for Still {
+impl Entropy for FixedEnv {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.fill(self.0.fetch_add(1, Ordering::Relaxed));
     }
 }
 
 fn env() -> Env {
-    let still = Arc::new(Still(1.into()));
-    Env { clock: still.clone(), entropy: still }
+    let fixed = Arc::new(FixedEnv(1.into()));
+    Env { clock: fixed.clone(), entropy: fixed }
 }
 
 fn map() -> ShardMap {
-    ShardMap::fixed(&["north".to_owned()], 1)
+    ShardMap::initial(&["north".to_owned()], 1)
 }
 
 fn id(name: &str) -> AccountId {
@@ -71,32 +71,32 @@ fn claim(name: &str) -> ClaimId {
     ClaimId([name.as_bytes()[0]; 16])
 }
 
-fn envelope(command: Command, proven: Proven) -> Envelope {
+fn envelope(command: Command, principal: Principal) -> Envelope {
     static NEXT: AtomicU8 = AtomicU8::new(0);
     let request = RequestId([NEXT.fetch_add(1, Ordering::Relaxed); RequestId::LEN]);
-    Envelope { request, policy_version: 0, proven, command }
+    Envelope { request, policy_version: 0, principal, command }
 }
 
-fn claims(name: &str) -> Envelope {
+fn claim_command(name: &str) -> Envelope {
     let command = Command::Claim { account: id(name), claim: claim(name), home: RegionIndex(0) };
-    envelope(command, Proven::Cluster)
+    envelope(command, Principal::Cluster)
 }
 
-fn registers(name: &str) -> Envelope {
+fn register_command(name: &str) -> Envelope {
     let (device_key, device) = (DeviceKey([name.as_bytes()[0]; 32]), Device::default());
     let command = Command::Register { account: id(name), claim: claim(name), home: RegionIndex(0), device_key, device };
-    envelope(command, Proven::Key(device_key))
+    envelope(command, Principal::Key(device_key))
 }
 
-fn announces(name: &str) -> Envelope {
+fn announce_command(name: &str) -> Envelope {
     let site = Site { region: RegionIndex(0), zone: String::new() };
     let node = Node { id: u64::from(name.as_bytes()[0]), address: format!("{name}:1"), site };
-    envelope(Command::Registry(RegistryStep::Announce { name: name.into(), node }), Proven::Cluster)
+    envelope(Command::Registry(RegistryStep::Announce { name: name.into(), node }), Principal::Cluster)
 }
 
 fn entry(index: u64, command: Envelope) -> Entry {
     let (elapsed_ms, entropy) = (10, [index as u8; 32]);
-    Entry { elapsed_ms, wall_ms: 1_000 * index, entropy, gives_places: true, commands: vec![command] }
+    Entry { elapsed_ms, wall_ms: 1_000 * index, entropy, assigns_status_indexes: true, commands: vec![command] }
 }
 
 /// The data directory of one of three nodes. Its replica ids are 10 × shard + node index.
@@ -105,15 +105,15 @@ struct Disk(Arc<SimEngine>, u64);
 impl Disk {
     fn new(at: usize) -> Self {
         let disk = Self(SimEngine::new(), at as u64);
-        let belonging = Belonging { cluster: Some(ClusterId([7; 16])), founding: false };
-        disk.is(belonging, Lineage::default());
+        let cluster_identity = ClusterIdentity { cluster: Some(ClusterId([7; 16])), bootstrapping: false };
+        disk.set_identity(cluster_identity, Incarnations::default());
         disk
     }
 
-    fn is(&self, belonging: Belonging, lineage: Lineage) {
+    fn set_identity(&self, cluster_identity: ClusterIdentity, incarnations: Incarnations) {
         let name = NODES[self.1 as usize];
-        let stored = Stored { node_id: u64::from(name.as_bytes()[0]), name: name.into(), belonging, lineage };
-        self.0.commit(vec![stored.write()], Durability::Synced).unwrap();
+        let stored = StoredIdentity { node_id: u64::from(name.as_bytes()[0]), name: name.into(), cluster_identity, incarnations };
+        self.0.commit(vec![stored.to_write()], Durability::Synced).unwrap();
     }
 
     /// Writes a shard's log: the membership, then one entry in `term` per command.
@@ -136,18 +136,18 @@ impl Disk {
         self
     }
 
-    fn found(&self) -> Found {
-        look(self.0.as_ref(), &map()).unwrap()
+    fn inspect(&self) -> DataDirInfo {
+        inspect(self.0.as_ref(), &map()).unwrap()
     }
 
-    fn recover(&self, also: &[&Self]) -> Result<Recovered, Error> {
+    fn recover(&self, also: &[&Self]) -> Result<RecoveryReport, Error> {
         let disks: Vec<&dyn Engine> =
             std::iter::once(self).chain(also.iter().copied()).map(|disk| disk.0.as_ref() as &dyn Engine).collect();
         recover(&disks, &map(), &env(), &mut |_| {})
     }
 
     fn get(&self, shard: ShardId, key: &Key) -> Option<Record> {
-        let applied: Applied = read_meta(self.0.as_ref(), shard, MetaKey::Applied).unwrap().unwrap();
+        let applied: AppliedMeta = read_meta(self.0.as_ref(), shard, MetaKey::Applied).unwrap().unwrap();
         StateView::new(self.0.as_ref(), shard, applied.generation).get(key).unwrap()
     }
 
@@ -166,7 +166,7 @@ impl Disk {
     }
 
     /// Every stored key and value.
-    fn all(&self) -> Vec<(Vec<u8>, Bytes)> {
+    fn dump(&self) -> Vec<(Vec<u8>, Bytes)> {
         let column = |column| self.0.scan(column, &[], &[0xFF; 64], usize::MAX).unwrap();
         Column::ALL.into_iter().flat_map(column).collect()
     }
@@ -174,32 +174,32 @@ impl Disk {
 
 /// A disk with the first `directory` and `home` entries of the two shards' logs.
 fn disk(at: usize, directory: usize, home: usize) -> Disk {
-    let nodes = NODES.iter().map(|name| announces(name));
-    let claims = nodes.chain(["ann", "bob", "cleo"].map(claims)).take(directory).collect();
-    let registers = ["ann", "bob", "cleo"].map(registers).into_iter().take(home).collect();
+    let nodes = NODES.iter().map(|name| announce_command(name));
+    let claims = nodes.chain(["ann", "bob", "cleo"].map(claim_command)).take(directory).collect();
+    let registers = ["ann", "bob", "cleo"].map(register_command).into_iter().take(home).collect();
     Disk::new(at).log(DIRECTORY, 1, claims).log(HOME, 1, registers)
 }
 
 #[test]
-fn the_survivor_is_alone_and_everything_comes_behind_what_was_lost() {
+fn survivor_becomes_sole_voter_and_counters_advance() {
     let survivor = disk(0, 6, 2);
-    let before = survivor.found();
+    let before = survivor.inspect();
     let planned = plan(std::slice::from_ref(&before), &map()).unwrap();
-    assert!(!planned.is_whole() && planned.incarnation == 1);
+    assert!(!planned.is_lossless() && planned.incarnation == 1);
     assert_eq!((before.shards[&HOME].last, before.shards[&HOME].wall_ms), (2, 2_000));
     assert_eq!(before.shards[&HOME].voters(), NODES);
 
-    let done = survivor.recover(&[]).unwrap();
-    assert_eq!((done.accounts, done.entries, done.missing, done.missing_some), (2, 8, 1, vec![id("cleo")]));
-    let after = survivor.found();
-    assert_eq!((after.lineage.own.number, after.lineage.is_over()), (1, false));
+    let report = survivor.recover(&[]).unwrap();
+    assert_eq!((report.accounts, report.entries, report.missing, report.missing_sample), (2, 8, 1, vec![id("cleo")]));
+    let after = survivor.inspect();
+    assert_eq!((after.incarnations.own.number, after.incarnations.is_fenced()), (1, false));
     for (shard, kept) in &after.shards {
         let old = &before.shards[shard];
         assert_eq!(kept.voters(), ["a"]);
         assert!(kept.replica != old.replica && kept.last == INCARNATION_NUMBERS + old.last);
         assert!(kept.term > INCARNATION_NUMBERS && kept.applied == kept.last);
     }
-    assert!(plan(&[after], &map()).unwrap().is_whole(), "the survivor is the only voter");
+    assert!(plan(&[after], &map()).unwrap().is_lossless(), "the survivor is the only voter");
 
     let ann = survivor.account("ann").unwrap();
     assert_eq!((ann.sessions.len(), ann.sessions[0].seq), (1, 1));
@@ -214,150 +214,150 @@ fn the_survivor_is_alone_and_everything_comes_behind_what_was_lost() {
 }
 
 #[test]
-fn each_shard_is_taken_from_whoever_has_most_of_it() {
+fn each_shard_uses_the_most_up_to_date_log() {
     let (survivor, other) = (disk(0, 6, 1), disk(2, 3, 3));
-    let planned = plan(&[survivor.found(), other.found()], &map()).unwrap();
-    let from: Vec<_> = planned.shards.iter().map(|source| (source.shard, source.from, source.is_whole)).collect();
+    let planned = plan(&[survivor.inspect(), other.inspect()], &map()).unwrap();
+    let from: Vec<_> = planned.shards.iter().map(|source| (source.shard, source.from, source.is_lossless)).collect();
     assert_eq!(from, [(DIRECTORY, 0, true), (HOME, 1, true)], "two of three are a majority");
-    let untouched = other.all();
-    let done = survivor.recover(&[&other]).unwrap();
-    assert_eq!((done.accounts, done.missing), (3, 0));
+    let untouched = other.dump();
+    let report = survivor.recover(&[&other]).unwrap();
+    assert_eq!((report.accounts, report.missing), (3, 0));
     assert!(survivor.account("cleo").is_some());
-    assert_eq!(other.all(), untouched);
+    assert_eq!(other.dump(), untouched);
 
     // A later term beats a longer log.
-    let longer = Disk::new(0).log(DIRECTORY, 1, vec![]).log(HOME, 1, vec![registers("ann"), registers("bob")]);
-    let later = Disk::new(1).log(DIRECTORY, 1, vec![]).log(HOME, 2, vec![registers("cleo")]);
-    assert_eq!(plan(&[longer.found(), later.found()], &map()).unwrap().shards[1].from, 1);
+    let longer = Disk::new(0).log(DIRECTORY, 1, vec![]).log(HOME, 1, vec![register_command("ann"), register_command("bob")]);
+    let later = Disk::new(1).log(DIRECTORY, 1, vec![]).log(HOME, 2, vec![register_command("cleo")]);
+    assert_eq!(plan(&[longer.inspect(), later.inspect()], &map()).unwrap().shards[1].from, 1);
 }
 
 #[test]
-fn what_the_directory_forgot_it_is_told_and_what_was_deleted_stays_deleted() {
+fn directory_entries_and_deletions_are_restored() {
     // The directory shard has the nodes and ann, but has lost bob's claim.
     let survivor = disk(0, 4, 2);
-    assert_eq!(survivor.recover(&[]).unwrap().found_again, 1);
+    assert_eq!(survivor.recover(&[]).unwrap().entries_restored, 1);
     let home = Some(DirectoryState::Home { home_epoch: INCARNATION_NUMBERS + 1 });
     assert_eq!([survivor.directory("ann"), survivor.directory("bob")], [home, home]);
 
     // Ann was deleted, but her home shard has lost the deletion.
-    let deleted = envelope(Command::MarkDeleted { account: id("ann"), claim: claim("ann") }, Proven::Cluster);
-    let survivor = Disk::new(0).log(DIRECTORY, 1, vec![claims("ann"), deleted]).log(HOME, 1, vec![registers("ann")]);
+    let deleted = envelope(Command::MarkDeleted { account: id("ann"), claim: claim("ann") }, Principal::Cluster);
+    let survivor = Disk::new(0).log(DIRECTORY, 1, vec![claim_command("ann"), deleted]).log(HOME, 1, vec![register_command("ann")]);
     assert_eq!(survivor.recover(&[]).unwrap().deleted_again, 1);
     assert_eq!((survivor.account("ann"), survivor.directory("ann")), (None, Some(DirectoryState::Deleted)));
     assert!(survivor.get(HOME, &Key::Deleted(id("ann"))).is_some());
 
     // The directory shard has lost the deletion.
     let delete = Command::Delete { account: id("ann"), set_version: 1 };
-    let entries = vec![registers("ann"), envelope(delete, Proven::Operator("ops".into()))];
-    let survivor = Disk::new(0).log(DIRECTORY, 1, vec![claims("ann")]).log(HOME, 1, entries);
+    let entries = vec![register_command("ann"), envelope(delete, Principal::Operator("ops".into()))];
+    let survivor = Disk::new(0).log(DIRECTORY, 1, vec![claim_command("ann")]).log(HOME, 1, entries);
     survivor.recover(&[]).unwrap();
     assert_eq!(survivor.directory("ann"), Some(DirectoryState::Deleted));
 }
 
 #[test]
-fn an_account_that_was_moving_lives_in_one_region_wherever_the_move_had_come_to() {
+fn migrating_account_ends_up_in_one_region() {
     const AWAY: ShardId = ShardId(200);
-    let map = ShardMap::fixed(&["north".to_owned(), "east".to_owned()], 1);
+    let map = ShardMap::initial(&["north".to_owned(), "east".to_owned()], 1);
     let moves = || {
         let command = Command::MoveHome { account: id("ann"), to: RegionIndex(1) };
-        vec![registers("ann"), envelope(command, Proven::Operator("ops".into()))]
+        vec![register_command("ann"), envelope(command, Principal::Operator("ops".into()))]
     };
     let mut north = Memory::default();
     for (index, command) in (1..).zip(moves()) {
         let applied = apply(&north, &entry(index, command), index, RegionIndex(0)).unwrap();
-        north.absorb(&applied.changes);
+        north.write(&applied.changes);
     }
-    let luggage = Luggage::pack(&north, &id("ann")).unwrap().unwrap();
-    let bring = envelope(Command::Move(MoveStep::Bring(Box::new(luggage))), Proven::Cluster);
-    let lives = |disk: &Disk| {
+    let payload = AccountPayload::collect(&north, &id("ann")).unwrap().unwrap();
+    let stage = envelope(Command::Move(MoveStep::Stage(Box::new(payload))), Principal::Cluster);
+    let recovered_home = |disk: &Disk| {
         recover(&[&*disk.0], &map, &env(), &mut |_| {}).unwrap();
         let Some(Record::Directory(entry)) = disk.get(DIRECTORY, &Key::Directory(id("ann"))) else { panic!("unknown") };
         let there = if entry.home == RegionIndex(0) { HOME } else { AWAY };
         let Some(Record::Account(ann)) = disk.get(there, &Key::Account(id("ann"))) else { panic!("the account is not in its home region") };
-        assert_eq!((ann.home, ann.sessions.len(), ann.moves.leaving), (entry.home, 1, None));
+        assert_eq!((ann.home, ann.sessions.len(), ann.migration.outbound), (entry.home, 1, None));
         assert!(ann.home_epoch > INCARNATION_NUMBERS && ann.set_version == INCARNATION_NUMBERS + 1);
         entry.home
     };
 
     // The destination has staged her, whether or not the source remembers starting the migration.
     for kept in 1..=2 {
-        let left = moves().into_iter().take(kept).collect();
-        let disk = Disk::new(0).log(DIRECTORY, 1, vec![claims("ann")]).log(HOME, 1, left);
-        let disk = disk.log(AWAY, 1, vec![bring.clone()]);
-        assert_eq!(lives(&disk), RegionIndex(1));
+        let remaining = moves().into_iter().take(kept).collect();
+        let disk = Disk::new(0).log(DIRECTORY, 1, vec![claim_command("ann")]).log(HOME, 1, remaining);
+        let disk = disk.log(AWAY, 1, vec![stage.clone()]);
+        assert_eq!(recovered_home(&disk), RegionIndex(1));
         assert_eq!(disk.get(HOME, &Key::Account(id("ann"))), None);
-        let note = disk.get(HOME, &Key::Moved(id("ann")));
-        assert!(matches!(note, Some(Record::Moved(moved)) if moved.home == RegionIndex(1)), "{note:?}");
+        let forwarding = disk.get(HOME, &Key::Moved(id("ann")));
+        assert!(matches!(forwarding, Some(Record::Moved(moved)) if moved.home == RegionIndex(1)), "{forwarding:?}");
         assert_eq!(disk.get(AWAY, &Key::Luggage(id("ann"))), None);
     }
 
     // The directory shard committed the migration, but the destination has lost the staged copy.
     let commit = MoveStep::Commit { account: id("ann"), from: RegionIndex(0), to: RegionIndex(1), home_epoch: 2 };
-    let commit = envelope(Command::Move(commit), Proven::Cluster);
-    let disk = Disk::new(0).log(DIRECTORY, 1, vec![claims("ann"), commit]).log(HOME, 1, moves()).log(AWAY, 1, vec![]);
-    assert_eq!(lives(&disk), RegionIndex(0));
+    let commit = envelope(Command::Move(commit), Principal::Cluster);
+    let disk = Disk::new(0).log(DIRECTORY, 1, vec![claim_command("ann"), commit]).log(HOME, 1, moves()).log(AWAY, 1, vec![]);
+    assert_eq!(recovered_home(&disk), RegionIndex(0));
 }
 
 #[test]
-fn a_recovery_that_is_broken_off_has_changed_nothing_and_is_done_again() {
+fn interrupted_recovery_can_be_repeated() {
     let survivor = disk(0, 6, 3);
-    let (before, untouched) = (survivor.found(), survivor.all());
+    let (before, untouched) = (survivor.inspect(), survivor.dump());
     survivor.0.fail_next_sync();
     assert!(matches!(survivor.recover(&[]), Err(Error::Engine(_))));
     survivor.0.crash(usize::MAX);
-    assert_eq!(survivor.all(), untouched);
+    assert_eq!(survivor.dump(), untouched);
     // This time the staged data survives the crash.
     survivor.0.fail_next_sync();
     survivor.recover(&[]).unwrap_err();
     survivor.0.crash(1);
-    assert_eq!(survivor.found().shards[&HOME].replica, before.shards[&HOME].replica);
+    assert_eq!(survivor.inspect().shards[&HOME].replica, before.shards[&HOME].replica);
     assert_eq!(survivor.recover(&[]).unwrap().accounts, 3);
     assert_eq!(survivor.account("cleo").unwrap().set_version, INCARNATION_NUMBERS + 1);
 }
 
 #[test]
-fn what_does_not_belong_together_is_not_put_together() {
-    let refused = |found: &[Found]| match plan(found, &map()) {
-        Err(Error::Unrecoverable(why)) => why,
+fn incompatible_directories_are_refused() {
+    let refused = |found: &[DataDirInfo]| match plan(found, &map()) {
+        Err(Error::Unrecoverable(reason)) => reason,
         other => panic!("{other:?}"),
     };
     let (survivor, other) = (disk(0, 6, 3), disk(1, 6, 3));
-    assert!(refused(&[survivor.found(), disk(0, 1, 1).found()]).contains("two of the data directories belong to a"));
-    other.is(Belonging { cluster: Some(ClusterId([8; 16])), founding: false }, Lineage::default());
-    assert!(refused(&[survivor.found(), other.found()]).contains("different clusters"));
+    assert!(refused(&[survivor.inspect(), disk(0, 1, 1).inspect()]).contains("two of the data directories belong to a"));
+    other.set_identity(ClusterIdentity { cluster: Some(ClusterId([8; 16])), bootstrapping: false }, Incarnations::default());
+    assert!(refused(&[survivor.inspect(), other.inspect()]).contains("different clusters"));
     let lacking = Disk::new(0).log(DIRECTORY, 1, vec![]);
-    assert!(refused(&[lacking.found()]).contains("has shard 100"));
+    assert!(refused(&[lacking.inspect()]).contains("has shard 100"));
 
     // After recovery, the survivor's incarnation differs from the others'.
-    let left = disk(1, 6, 3);
+    let remaining = disk(1, 6, 3);
     survivor.recover(&[]).unwrap();
-    assert!(refused(&[survivor.found(), left.found()]).contains("recovered without the directory of b"));
+    assert!(refused(&[survivor.inspect(), remaining.inspect()]).contains("recovered without the directory of b"));
     let later = Incarnation { number: 1, tag: 3 };
-    let belonging = Belonging { cluster: Some(ClusterId([7; 16])), founding: false };
-    left.is(belonging, Lineage { latest: later, ..Lineage::default() });
-    assert!(refused(&[left.found()]).contains("recovered without the directory of b"));
-    for founding in [Belonging { cluster: None, founding: false }, Belonging { founding: true, ..belonging }] {
-        left.is(founding, Lineage::default());
-        assert!(matches!(look(left.0.as_ref(), &map()), Err(Error::Unrecoverable(_))));
+    let cluster_identity = ClusterIdentity { cluster: Some(ClusterId([7; 16])), bootstrapping: false };
+    remaining.set_identity(cluster_identity, Incarnations { latest: later, ..Incarnations::default() });
+    assert!(refused(&[remaining.inspect()]).contains("recovered without the directory of b"));
+    for founding in [ClusterIdentity { cluster: None, bootstrapping: false }, ClusterIdentity { bootstrapping: true, ..cluster_identity }] {
+        remaining.set_identity(founding, Incarnations::default());
+        assert!(matches!(inspect(remaining.0.as_ref(), &map()), Err(Error::Unrecoverable(_))));
     }
 }
 
 #[test]
-fn a_recovery_that_was_a_mistake_is_taken_back_by_a_majority_of_those_it_was_made_without() {
+fn fenced_majority_can_undo_a_recovery() {
     let (mistaken, one, other) = (disk(0, 6, 1), disk(1, 6, 3), disk(2, 6, 2));
     mistaken.recover(&[]).unwrap();
     // The other two were healthy and are now fenced.
-    let belonging = Belonging { cluster: Some(ClusterId([7; 16])), founding: false };
-    let latest = mistaken.found().lineage.own;
-    for left in [&one, &other] {
-        left.is(belonging, Lineage { latest, ..Lineage::default() });
-        assert!(plan(&[left.found()], &map()).is_err(), "one fenced node is not a quorum");
+    let cluster_identity = ClusterIdentity { cluster: Some(ClusterId([7; 16])), bootstrapping: false };
+    let latest = mistaken.inspect().incarnations.own;
+    for remaining in [&one, &other] {
+        remaining.set_identity(cluster_identity, Incarnations { latest, ..Incarnations::default() });
+        assert!(plan(&[remaining.inspect()], &map()).is_err(), "one fenced node is not a quorum");
     }
-    let planned = plan(&[one.found(), other.found()], &map()).unwrap();
-    assert_eq!((planned.incarnation, planned.instead_of), (2, Some(1)));
+    let planned = plan(&[one.inspect(), other.inspect()], &map()).unwrap();
+    assert_eq!((planned.incarnation, planned.supersedes), (2, Some(1)));
     assert_eq!(one.recover(&[&other]).unwrap().accounts, 3);
-    let (before, after) = (mistaken.found(), one.found());
-    assert_eq!((after.lineage.own.number, after.lineage.is_over()), (2, false));
+    let (before, after) = (mistaken.inspect(), one.inspect());
+    assert_eq!((after.incarnations.own.number, after.incarnations.is_fenced()), (2, false));
     assert!(after.shards[&HOME].last > before.shards[&HOME].last + INCARNATION_NUMBERS);
     let ann = one.account("ann").unwrap();
     let numbers = [ann.set_version, ann.next_session_seq, ann.auth_epoch, ann.record_version];
@@ -369,8 +369,8 @@ fn a_recovery_that_was_a_mistake_is_taken_back_by_a_majority_of_those_it_was_mad
 }
 
 #[test]
-fn an_account_that_was_forgotten_begins_behind_its_former_self() {
-    let log_index = incarnation::place(40, 2);
-    let [version, seq] = [0, 1].map(|number| incarnation::begun(number, log_index));
+fn reregistered_account_starts_past_its_lost_counters() {
+    let log_index = incarnation::with_incarnation(40, 2);
+    let [version, seq] = [0, 1].map(|number| incarnation::initial(number, log_index));
     assert_eq!((version, seq), (2 * INCARNATION_NUMBERS, 2 * INCARNATION_NUMBERS + 1));
 }

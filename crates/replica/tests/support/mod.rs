@@ -6,15 +6,15 @@ use std::sync::Arc;
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_replica::log_store::LogStore;
-use kindred_replica::machine::Machine;
-use kindred_replica::state::{Opening, State};
+use kindred_replica::machine::StateMachine;
+use kindred_replica::state::{StorageContext, State};
 use kindred_store::engine::Engine;
 use kindred_store::log_writer::LogWriter;
 
 /// A constant clock and constant entropy.
-pub struct Still;
+pub struct FixedEnv;
 
-impl Clock for Still {
+impl Clock for FixedEnv {
     fn monotonic_ms(&self) -> u64 {
         1
     }
@@ -23,7 +23,7 @@ impl Clock for Still {
     }
 }
 
-impl Entropy for Still {
+impl Entropy for FixedEnv {
     fn fill(&self, bytes: &mut [u8]) {
         bytes.fill(7);
     }
@@ -32,22 +32,22 @@ impl Entropy for Still {
 pub const SHARD: ShardId = ShardId(100);
 
 pub fn env() -> Env {
-    Env { clock: Arc::new(Still), entropy: Arc::new(Still) }
+    Env { clock: Arc::new(FixedEnv), entropy: Arc::new(FixedEnv) }
 }
 
 /// Must be called inside a tokio runtime.
-pub fn store(engine: Arc<dyn Engine>) -> (LogStore, Machine) {
+pub fn store(engine: Arc<dyn Engine>) -> (LogStore, StateMachine) {
     let writer = LogWriter::run_task(engine.clone());
-    let opening = || Opening {
-        maps: kindred_replica::maps::Maps::new(kindred_core::map::ShardMap::fixed(&[], 1)),
+    let context = || StorageContext {
+        shard_map: kindred_replica::maps::SharedShardMap::new(kindred_core::map::ShardMap::initial(&[], 1)),
         engine: engine.clone(),
         log_writer: writer.clone(),
         env: env(),
         health: Arc::default(),
         records: Arc::default(),
-        points: Default::default(),
+        failpoints: Default::default(),
     };
-    let log = LogStore::open(opening(), SHARD).unwrap();
-    let state = Arc::new(State::open(opening(), SHARD, RegionIndex(0)).unwrap());
-    (log, Machine::new(state))
+    let log = LogStore::open(context(), SHARD).unwrap();
+    let state = Arc::new(State::open(context(), SHARD, RegionIndex(0)).unwrap());
+    (log, StateMachine::new(state))
 }

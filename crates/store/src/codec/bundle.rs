@@ -1,10 +1,10 @@
 //! Account bundles for export and import.
 
-use kindred_core::bundle::{Bundle, Page};
+use kindred_core::bundle::{Bundle, ExportPage};
 use kindred_core::command::Command;
 
 use super::Malformed;
-use super::convert::{account, each, id, part, parts, raw, raw_account, region};
+use super::convert::{account, encode_all, id, decode_required, decode_all, raw, raw_account, region};
 use crate::proto::shard::v1 as shard_pb;
 use crate::proto::storage::v1 as pb;
 
@@ -15,11 +15,11 @@ impl From<&Bundle> for pb::Bundle {
             .iter()
             .map(|(ticket, receipt)| pb::LinkedTicket { ticket: raw(ticket), receipt: Some(receipt.into()) });
         let key_marks =
-            bundle.key_marks.iter().map(|(mark, session)| pb::KeyMark { mark: raw(mark), session: raw(session) });
+            bundle.key_hashes.iter().map(|(mark, session)| pb::KeyMark { mark: raw(mark), session: raw(session) });
         Self {
             account: Some((&bundle.account).into()),
-            tombstones: each(&bundle.tombstones),
-            stubs: each(&bundle.stubs),
+            tombstones: encode_all(&bundle.tombstones),
+            stubs: encode_all(&bundle.stubs),
             key_marks: key_marks.collect(),
             linked: linked.collect(),
             time_ms: bundle.time_ms,
@@ -34,13 +34,13 @@ impl TryFrom<pb::Bundle> for Bundle {
         let linked = bundle
             .linked
             .into_iter()
-            .map(|linked| Ok((id(&linked.ticket)?, part(linked.receipt, "receipt of a linked ticket")?)));
+            .map(|linked| Ok((id(&linked.ticket)?, decode_required(linked.receipt, "receipt of a linked ticket")?)));
         let key_marks = bundle.key_marks.iter().map(|key| Ok((id(&key.mark)?, id(&key.session)?)));
         Ok(Self {
-            account: part(bundle.account, "account of a bundle")?,
-            tombstones: parts(bundle.tombstones)?,
-            stubs: parts(bundle.stubs)?,
-            key_marks: key_marks.collect::<Result<_, Malformed>>()?,
+            account: decode_required(bundle.account, "account of a bundle")?,
+            tombstones: decode_all(bundle.tombstones)?,
+            stubs: decode_all(bundle.stubs)?,
+            key_hashes: key_marks.collect::<Result<_, Malformed>>()?,
             linked: linked.collect::<Result<_, Malformed>>()?,
             time_ms: bundle.time_ms,
             idle_ms: bundle.idle_ms,
@@ -49,47 +49,47 @@ impl TryFrom<pb::Bundle> for Bundle {
 }
 
 /// `None` for any command but Install.
-pub(super) fn install_arm(command: &Command) -> Option<pb::command::Command> {
+pub(super) fn install_to_proto(command: &Command) -> Option<pb::command::Command> {
     let Command::Install { bundle, claim, home } = command else { return None };
     let install = pb::Install { bundle: Some(bundle.as_ref().into()), claim: raw(claim), home: home.0.into() };
     Some(pb::command::Command::Install(install))
 }
 
-pub(super) fn install_from(install: pb::Install) -> Result<Command, Malformed> {
-    let bundle: Bundle = part(install.bundle, "bundle of an Install")?;
+pub(super) fn install_from_proto(install: pb::Install) -> Result<Command, Malformed> {
+    let bundle: Bundle = decode_required(install.bundle, "bundle of an Install")?;
     Ok(Command::Install { bundle: Box::new(bundle), claim: id(&install.claim)?, home: region(install.home)? })
 }
 
-impl From<&Page> for shard_pb::ExportAnswer {
-    fn from(page: &Page) -> Self {
+impl From<&ExportPage> for shard_pb::ExportAnswer {
+    fn from(page: &ExportPage) -> Self {
         Self {
-            bundles: each(&page.bundles),
+            bundles: encode_all(&page.bundles),
             too_large: page.too_large.iter().map(raw_account).collect(),
             last: page.last.as_ref().map(raw_account),
         }
     }
 }
 
-impl TryFrom<shard_pb::ExportAnswer> for Page {
+impl TryFrom<shard_pb::ExportAnswer> for ExportPage {
     type Error = Malformed;
     fn try_from(page: shard_pb::ExportAnswer) -> Result<Self, Malformed> {
         Ok(Self {
-            bundles: parts(page.bundles)?,
+            bundles: decode_all(page.bundles)?,
             too_large: page.too_large.iter().map(account).collect::<Result<_, _>>()?,
             last: page.last.as_ref().map(account).transpose()?,
         })
     }
 }
 
-pub(super) fn export_to(after: Option<&kindred_core::id::AccountId>) -> shard_pb::ExportQuery {
+pub(super) fn export_to_proto(after: Option<&kindred_core::id::AccountId>) -> shard_pb::ExportQuery {
     shard_pb::ExportQuery { after: after.map(raw_account) }
 }
 
-pub(super) fn export_from(query: &shard_pb::ExportQuery) -> Result<Option<kindred_core::id::AccountId>, Malformed> {
+pub(super) fn export_from_proto(query: &shard_pb::ExportQuery) -> Result<Option<kindred_core::id::AccountId>, Malformed> {
     query.after.as_ref().map(account).transpose()
 }
 
-pub(super) fn installed_from(installed: pb::Installed) -> kindred_core::command::Outcome {
+pub(super) fn installed_from_proto(installed: pb::Installed) -> kindred_core::command::Outcome {
     let pb::Installed { set_version, auth_epoch, again } = installed;
     kindred_core::command::Outcome::Installed { set_version, auth_epoch, again }
 }
@@ -99,9 +99,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_install_without_its_bundle_is_malformed() {
+    fn install_without_bundle_is_malformed() {
         let install = pb::Install { bundle: None, claim: vec![1; 16].into(), home: 0 };
-        assert!(install_from(install).is_err());
+        assert!(install_from_proto(install).is_err());
         assert!(Bundle::try_from(pb::Bundle::default()).is_err());
     }
 }

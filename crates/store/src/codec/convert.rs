@@ -46,7 +46,7 @@ pub(super) fn id<T: FixedId>(bytes: &Bytes) -> Result<T, Malformed> {
     T::read(bytes).ok_or(Malformed(T::NAME))
 }
 
-pub(super) fn maybe_id<T: FixedId>(bytes: Option<&Bytes>) -> Result<Option<T>, Malformed> {
+pub(super) fn optional_id<T: FixedId>(bytes: Option<&Bytes>) -> Result<Option<T>, Malformed> {
     bytes.map(id).transpose()
 }
 
@@ -74,20 +74,20 @@ pub(super) fn region(index: u32) -> Result<RegionIndex, Malformed> {
     u16::try_from(index).map(RegionIndex).map_err(|_| Malformed("region index"))
 }
 
-pub(super) fn need<T>(part: Option<T>, what: &'static str) -> Result<T, Malformed> {
+pub(super) fn required<T>(part: Option<T>, what: &'static str) -> Result<T, Malformed> {
     part.ok_or(Malformed(what))
 }
 
 /// Converts a required message.
-pub(super) fn part<M, T: TryFrom<M, Error = Malformed>>(part: Option<M>, what: &'static str) -> Result<T, Malformed> {
-    need(part, what)?.try_into()
+pub(super) fn decode_required<M, T: TryFrom<M, Error = Malformed>>(part: Option<M>, what: &'static str) -> Result<T, Malformed> {
+    required(part, what)?.try_into()
 }
 
-pub(super) fn parts<M, T: TryFrom<M, Error = Malformed>>(all: Vec<M>) -> Result<Vec<T>, Malformed> {
+pub(super) fn decode_all<M, T: TryFrom<M, Error = Malformed>>(all: Vec<M>) -> Result<Vec<T>, Malformed> {
     all.into_iter().map(T::try_from).collect()
 }
 
-pub(super) fn each<'a, T, M: From<&'a T>>(all: &'a [T]) -> Vec<M> {
+pub(super) fn encode_all<'a, T, M: From<&'a T>>(all: &'a [T]) -> Vec<M> {
     all.iter().map(M::from).collect()
 }
 

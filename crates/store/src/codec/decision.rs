@@ -6,10 +6,10 @@ use kindred_core::model::{
 };
 
 use super::Malformed;
-use super::convert::{UNIT, account, id, ids, maybe_id, need, part, raw, raw_account, raws, region};
+use super::convert::{UNIT, account, id, ids, optional_id, required, decode_required, raw, raw_account, raws, region};
 use crate::proto::storage::v1 as pb;
 
-pub(super) fn method_to(method: &Method) -> (pb::Method, Option<pb::CodeTicket>) {
+pub(super) fn method_to_proto(method: &Method) -> (pb::Method, Option<pb::CodeTicket>) {
     match method {
         Method::Qr => (pb::Method::Qr, None),
         Method::Code { account, wrong_tries } => {
@@ -19,7 +19,7 @@ pub(super) fn method_to(method: &Method) -> (pb::Method, Option<pb::CodeTicket>)
     }
 }
 
-pub(super) fn method_from(method: i32, code: Option<pb::CodeTicket>) -> Result<Method, Malformed> {
+pub(super) fn method_from_proto(method: i32, code: Option<pb::CodeTicket>) -> Result<Method, Malformed> {
     match (pb::Method::try_from(method), code) {
         (Ok(pb::Method::Qr), None) => Ok(Method::Qr),
         (Ok(pb::Method::Code), Some(code)) => Ok(Method::Code {
@@ -39,7 +39,7 @@ impl From<&Requester> for pb::Requester {
 impl TryFrom<pb::Requester> for Requester {
     type Error = Malformed;
     fn try_from(requester: pb::Requester) -> Result<Self, Malformed> {
-        Ok(Self { device: part(requester.device, "device of a requester")?, location: requester.location })
+        Ok(Self { device: decode_required(requester.device, "device of a requester")?, location: requester.location })
     }
 }
 
@@ -95,7 +95,7 @@ impl TryFrom<pb::Approval> for Approval {
     fn try_from(approval: pb::Approval) -> Result<Self, Malformed> {
         use pb::approval::Kind;
         Ok(Self {
-            kind: match need(approval.kind, "kind of an approval")? {
+            kind: match required(approval.kind, "kind of an approval")? {
                 Kind::Link(_) => ApprovalKind::Link,
                 Kind::LinkReplacing(session) => ApprovalKind::LinkReplacing(id(&session)?),
             },
@@ -159,7 +159,7 @@ impl TryFrom<pb::TicketOutcome> for TicketOutcome {
     type Error = Malformed;
     fn try_from(outcome: pb::TicketOutcome) -> Result<Self, Malformed> {
         use pb::ticket_outcome::Outcome;
-        Ok(match need(outcome.outcome, "outcome of a ticket")? {
+        Ok(match required(outcome.outcome, "outcome of a ticket")? {
             Outcome::Linked(receipt) => Self::Linked(receipt.try_into()?),
             Outcome::Refused(reason) => Self::Refused(reason.try_into()?),
             Outcome::Cancelled(_) => Self::Cancelled,
@@ -170,7 +170,7 @@ impl TryFrom<pb::TicketOutcome> for TicketOutcome {
 
 impl From<&Ticket> for pb::Ticket {
     fn from(ticket: &Ticket) -> Self {
-        let (method, code) = method_to(&ticket.method);
+        let (method, code) = method_to_proto(&ticket.method);
         Self {
             id: raw(&ticket.id),
             device_key: raw(&ticket.device_key),
@@ -194,15 +194,15 @@ impl TryFrom<pb::Ticket> for Ticket {
         Ok(Self {
             id: id(&ticket.id)?,
             device_key: id(&ticket.device_key)?,
-            method: method_from(ticket.method, ticket.code)?,
+            method: method_from_proto(ticket.method, ticket.code)?,
             contested: ticket.contested,
             opened_by: id(&ticket.opened_by)?,
-            requester: part(ticket.requester, "requester of a ticket")?,
-            key: maybe_id(ticket.key.as_ref())?,
+            requester: decode_required(ticket.requester, "requester of a ticket")?,
+            key: optional_id(ticket.key.as_ref())?,
             opened_at_ms: ticket.opened_at_ms,
             deadline_ms: ticket.deadline_ms,
             version: ticket.version,
-            state: part(ticket.state, "state of a ticket")?,
+            state: decode_required(ticket.state, "state of a ticket")?,
         })
     }
 }
@@ -245,20 +245,20 @@ impl TryFrom<pb::ticket::State> for TicketState {
             State::Open(_) => Self::Open,
             State::Scanned(scan) => Self::Scanned(scan.try_into()?),
             State::Approved(approved) => Self::Approved {
-                scan: part(approved.scan, "scan of an approved ticket")?,
-                approval: part(approved.approval, "approval of an approved ticket")?,
+                scan: decode_required(approved.scan, "scan of an approved ticket")?,
+                approval: decode_required(approved.approval, "approval of an approved ticket")?,
                 envelope: approved.envelope.into(),
                 approved_at_ms: approved.approved_at_ms,
                 approved_by: id(&approved.approved_by)?,
             },
             State::Linked(linked) => Self::Linked {
                 account: account(&linked.account)?,
-                receipt: part(linked.receipt, "receipt of a linked ticket")?,
+                receipt: decode_required(linked.receipt, "receipt of a linked ticket")?,
                 envelope: linked.envelope.into(),
             },
             State::Refused(refused) => Self::Refused {
                 account: account(&refused.account)?,
-                reason: part(refused.reason, "reason of a refused ticket")?,
+                reason: decode_required(refused.reason, "reason of a refused ticket")?,
             },
             State::Expired(_) => Self::Expired,
             State::Denied(_) => Self::Denied,
@@ -304,7 +304,7 @@ impl From<&Rejection> for pb::Rejection {
             Rejection::TooFewNodes { left, needed } => {
                 Reason::TooFewNodes(pb::TooFewNodes { left: *left, needed: *needed })
             }
-            Rejection::AccountElsewhere(whereabouts) => Reason::AccountElsewhere(whereabouts.into()),
+            Rejection::AccountElsewhere(redirect) => Reason::AccountElsewhere(redirect.into()),
             Rejection::WrongShard => Reason::WrongShard(UNIT),
         };
         Self { reason: Some(reason) }
@@ -315,7 +315,7 @@ impl TryFrom<pb::Rejection> for Rejection {
     type Error = Malformed;
     fn try_from(rejection: pb::Rejection) -> Result<Self, Malformed> {
         use pb::rejection::Reason;
-        Ok(match need(rejection.reason, "reason of a rejection")? {
+        Ok(match required(rejection.reason, "reason of a rejection")? {
             Reason::TicketNotFound(_) => Self::TicketNotFound,
             Reason::TicketExpired(_) => Self::TicketExpired,
             Reason::TicketCancelled(_) => Self::TicketCancelled,
@@ -348,7 +348,7 @@ impl TryFrom<pb::Rejection> for Rejection {
             Reason::StepUpRequired(_) => Self::StepUpRequired,
             Reason::ConnectionReplaced(by) => Self::ConnectionReplaced(Box::new(by.into())),
             Reason::TooFewNodes(pb::TooFewNodes { left, needed }) => Self::TooFewNodes { left, needed },
-            Reason::AccountElsewhere(whereabouts) => Self::AccountElsewhere(whereabouts.try_into()?),
+            Reason::AccountElsewhere(redirect) => Self::AccountElsewhere(redirect.try_into()?),
             Reason::WrongShard(_) => Self::WrongShard,
         })
     }

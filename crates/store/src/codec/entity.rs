@@ -5,11 +5,11 @@ use kindred_core::model::{
     Account, Actor, Deletion, Device, DirectoryEntry, DirectoryState, EndReason, Role, Session, SetChange, Stub,
     Tombstone,
 };
-use kindred_core::presence::Presence;
+use kindred_core::presence::Activity;
 use kindred_core::state::Shard;
 
 use super::Malformed;
-use super::convert::{UNIT, account, each, id, maybe_id, need, part, parts, raw, raw_account, region};
+use super::convert::{UNIT, account, encode_all, id, optional_id, required, decode_required, decode_all, raw, raw_account, region};
 use crate::proto::storage::v1 as pb;
 
 impl From<&Shard> for pb::Shard {
@@ -19,23 +19,23 @@ impl From<&Shard> for pb::Shard {
             next_effect,
             last_revoked,
             idle_ms,
-            heard_ms,
+            last_activity_ms,
             last_status_index,
             recovered_ms,
-            suspending,
-            holding,
+            suspended_accounts,
+            ownership,
         } = *shard;
-        let holding = holding.as_ref().map(Into::into);
+        let ownership = ownership.as_ref().map(Into::into);
         Self {
             time_ms,
             next_effect,
             last_revoked,
             idle_ms,
-            heard_ms,
+            heard_ms: last_activity_ms,
             last_status_index,
             recovered_ms,
-            suspending,
-            holding,
+            suspending: suspended_accounts,
+            holding: ownership,
         }
     }
 }
@@ -48,23 +48,23 @@ impl TryFrom<pb::Shard> for Shard {
             next_effect,
             last_revoked,
             idle_ms,
-            heard_ms,
+            heard_ms: last_activity_ms,
             last_status_index,
             recovered_ms,
-            suspending,
-            holding,
+            suspending: suspended_accounts,
+            holding: ownership,
         } = shard;
-        let holding = holding.map(TryInto::try_into).transpose()?;
+        let ownership = ownership.map(TryInto::try_into).transpose()?;
         Ok(Self {
             time_ms,
             next_effect,
             last_revoked,
             idle_ms,
-            heard_ms,
+            last_activity_ms,
             last_status_index,
             recovered_ms,
-            suspending,
-            holding,
+            suspended_accounts,
+            ownership,
         })
     }
 }
@@ -93,7 +93,7 @@ impl TryFrom<pb::DirectoryEntry> for DirectoryEntry {
             account: account(&entry.account)?,
             claim: id(&entry.claim)?,
             home: region(entry.home)?,
-            state: match need(entry.state, "state of a directory entry")? {
+            state: match required(entry.state, "state of a directory entry")? {
                 State::Claimed(_) => DirectoryState::Claimed,
                 State::HomeEpoch(home_epoch) => DirectoryState::Home { home_epoch },
                 State::Deleted(_) => DirectoryState::Deleted,
@@ -144,10 +144,10 @@ impl From<&Session> for pb::Session {
             record_version: session.record_version,
             quarantine_until_ms: session.quarantine_until_ms,
             pinned: session.pinned,
-            seen_ms: session.presence.seen_ms,
-            seen_wall_ms: session.presence.seen_wall_ms,
-            warnings: session.presence.warnings.into(),
-            warned_ms: session.presence.warned_ms,
+            seen_ms: session.activity.seen_ms,
+            seen_wall_ms: session.activity.seen_wall_ms,
+            warnings: session.activity.warnings.into(),
+            warned_ms: session.activity.warned_ms,
             status_index: session.status_index,
             connection: session.connection.as_ref().map(Into::into),
         }
@@ -166,17 +166,17 @@ impl TryFrom<pb::Session> for Session {
                 Ok(pb::Role::Companion) => Role::Companion,
                 Ok(pb::Role::Unspecified) | Err(_) => return Err(Malformed("role of a session")),
             },
-            device: part(session.device, "device of a session")?,
+            device: decode_required(session.device, "device of a session")?,
             linked_at_ms: session.linked_at_ms,
             linked_wall_ms: session.linked_wall_ms,
-            linked_by: maybe_id(session.linked_by.as_ref())?,
-            ticket: maybe_id(session.ticket.as_ref())?,
+            linked_by: optional_id(session.linked_by.as_ref())?,
+            ticket: optional_id(session.ticket.as_ref())?,
             policy_version: session.policy_version,
             key_generation: session.key_generation,
             record_version: session.record_version,
             quarantine_until_ms: session.quarantine_until_ms,
             pinned: session.pinned,
-            presence: Presence {
+            activity: Activity {
                 seen_ms: session.seen_ms,
                 seen_wall_ms: session.seen_wall_ms,
                 warnings: u8::try_from(session.warnings).map_err(|_| Malformed("warnings of a session"))?,
@@ -201,13 +201,13 @@ impl From<&Account> for pb::Account {
             companion_limit: account.companion_limit,
             claim: raw(&account.claim),
             registered_at_ms: account.registered_at_ms,
-            sessions: each(&account.sessions),
+            sessions: encode_all(&account.sessions),
             locked_at_ms: account.locked_at_ms,
             record_version: account.record_version,
-            past: each(&account.past),
-            leaving: account.moves.leaving.as_ref().map(Into::into),
-            came: account.moves.came.as_ref().map(Into::into),
-            listed: each(&account.moves.listed),
+            past: encode_all(&account.audit_trail),
+            leaving: account.migration.outbound.as_ref().map(Into::into),
+            came: account.migration.last_move.as_ref().map(Into::into),
+            listed: encode_all(&account.migration.former_indexes),
         }
     }
 }
@@ -226,16 +226,16 @@ impl TryFrom<pb::Account> for Account {
             companion_limit: message.companion_limit,
             claim: id(&message.claim)?,
             registered_at_ms: message.registered_at_ms,
-            sessions: parts(message.sessions)?,
+            sessions: decode_all(message.sessions)?,
             locked_at_ms: message.locked_at_ms,
             record_version: message.record_version,
-            past: parts(message.past)?,
-            moves: super::moving::moves_from((message.leaving, message.came), message.listed)?,
+            audit_trail: decode_all(message.past)?,
+            migration: super::moving::moves_from_proto((message.leaving, message.came), message.listed)?,
         })
     }
 }
 
-fn reason_to(reason: EndReason) -> pb::EndReason {
+fn reason_to_proto(reason: EndReason) -> pb::EndReason {
     match reason {
         EndReason::UserUnlinkedFromPrimary => pb::EndReason::UserUnlinkedFromPrimary,
         EndReason::UserUnlinkedFromSibling => pb::EndReason::UserUnlinkedFromSibling,
@@ -250,7 +250,7 @@ fn reason_to(reason: EndReason) -> pb::EndReason {
     }
 }
 
-fn reason_from(reason: i32) -> Result<EndReason, Malformed> {
+fn reason_from_proto(reason: i32) -> Result<EndReason, Malformed> {
     Ok(match pb::EndReason::try_from(reason) {
         Ok(pb::EndReason::UserUnlinkedFromPrimary) => EndReason::UserUnlinkedFromPrimary,
         Ok(pb::EndReason::UserUnlinkedFromSibling) => EndReason::UserUnlinkedFromSibling,
@@ -266,7 +266,7 @@ fn reason_from(reason: i32) -> Result<EndReason, Malformed> {
     })
 }
 
-pub(super) fn actor_to(actor: &Actor) -> pb::Actor {
+pub(super) fn actor_to_proto(actor: &Actor) -> pb::Actor {
     let actor = match actor {
         Actor::Session(session) => pb::actor::Actor::Session(raw(session)),
         Actor::Operator(name) => pb::actor::Actor::Operator(name.clone()),
@@ -274,8 +274,8 @@ pub(super) fn actor_to(actor: &Actor) -> pb::Actor {
     pb::Actor { actor: Some(actor) }
 }
 
-pub(super) fn actor_from(actor: Option<pb::Actor>, what: &'static str) -> Result<Actor, Malformed> {
-    Ok(match need(actor.and_then(|actor| actor.actor), what)? {
+pub(super) fn actor_from_proto(actor: Option<pb::Actor>, what: &'static str) -> Result<Actor, Malformed> {
+    Ok(match required(actor.and_then(|actor| actor.actor), what)? {
         pb::actor::Actor::Session(session) => Actor::Session(id(&session)?),
         pb::actor::Actor::Operator(name) => Actor::Operator(name),
     })
@@ -285,8 +285,8 @@ impl From<&Tombstone> for pb::Tombstone {
     fn from(tombstone: &Tombstone) -> Self {
         Self {
             session: Some((&tombstone.session).into()),
-            reason: reason_to(tombstone.reason).into(),
-            actor: Some(actor_to(&tombstone.actor)),
+            reason: reason_to_proto(tombstone.reason).into(),
+            actor: Some(actor_to_proto(&tombstone.actor)),
             command: raw(&tombstone.command),
             log_index: tombstone.log_index,
             set_version: tombstone.set_version,
@@ -302,9 +302,9 @@ impl TryFrom<pb::Tombstone> for Tombstone {
     type Error = Malformed;
     fn try_from(tombstone: pb::Tombstone) -> Result<Self, Malformed> {
         Ok(Self {
-            session: part(tombstone.session, "session of a tombstone")?,
-            reason: reason_from(tombstone.reason)?,
-            actor: actor_from(tombstone.actor, "actor of a tombstone")?,
+            session: decode_required(tombstone.session, "session of a tombstone")?,
+            reason: reason_from_proto(tombstone.reason)?,
+            actor: actor_from_proto(tombstone.actor, "actor of a tombstone")?,
             command: id(&tombstone.command)?,
             log_index: tombstone.log_index,
             set_version: tombstone.set_version,
@@ -321,7 +321,7 @@ impl From<&Stub> for pb::Stub {
         Self {
             session: raw(&stub.session),
             seq: stub.seq,
-            reason: reason_to(stub.reason).into(),
+            reason: reason_to_proto(stub.reason).into(),
             log_index: stub.log_index,
             status_index: stub.status_index,
         }
@@ -334,7 +334,7 @@ impl TryFrom<pb::Stub> for Stub {
         Ok(Self {
             session: id(&stub.session)?,
             seq: stub.seq,
-            reason: reason_from(stub.reason)?,
+            reason: reason_from_proto(stub.reason)?,
             log_index: stub.log_index,
             status_index: stub.status_index,
         })
@@ -358,8 +358,8 @@ impl From<&SetChange> for pb::SetChange {
         Self {
             version: change.version,
             digest: raw(&change.digest),
-            added: each(&change.added),
-            ended: each(&change.ended),
+            added: encode_all(&change.added),
+            ended: encode_all(&change.ended),
             command: raw(&change.command),
             log_index: change.log_index,
             wall_ms: change.wall_ms,
@@ -373,8 +373,8 @@ impl TryFrom<pb::SetChange> for SetChange {
         Ok(Self {
             version: change.version,
             digest: id(&change.digest)?,
-            added: parts(change.added)?,
-            ended: parts(change.ended)?,
+            added: decode_all(change.added)?,
+            ended: decode_all(change.ended)?,
             command: id(&change.command)?,
             log_index: change.log_index,
             wall_ms: change.wall_ms,

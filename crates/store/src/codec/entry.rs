@@ -2,16 +2,16 @@
 
 use bytes::Bytes;
 use kindred_core::code::MatchNumber;
-use kindred_core::command::{Command, Decision, Entry, Envelope, Proven};
+use kindred_core::command::{Command, Decision, Entry, Envelope, Principal};
 
 use super::Malformed;
-use super::bundle::{install_arm, install_from};
-use super::code::{number_from, of_account};
-use super::convert::{UNIT, account, each, id, ids, maybe_id, need, part, parts, raw, raw_account, raws, region};
-use super::decision::{method_from, method_to};
-use super::life::{life_arm, life_from};
-use super::presence::{connect_from, named_from, presence_arm};
-use super::suspension::{lift_from, suspend_from, suspension_arm};
+use super::bundle::{install_to_proto, install_from_proto};
+use super::code::{match_number_from_proto, code_ref_to_proto};
+use super::convert::{UNIT, account, encode_all, id, ids, optional_id, required, decode_required, decode_all, raw, raw_account, raws, region};
+use super::decision::{method_from_proto, method_to_proto};
+use super::life::{manage_to_proto, manage_from_proto};
+use super::presence::{connect_from_proto, sessions_from_proto, activity_to_proto};
+use super::suspension::{lift_from_proto, suspend_from_proto, suspension_to_proto};
 use crate::proto::storage::v1 as pb;
 use crate::proto::storage::v1::command::Command as Arm;
 
@@ -21,8 +21,8 @@ impl From<&Entry> for pb::Entry {
             elapsed_ms: entry.elapsed_ms,
             wall_ms: entry.wall_ms,
             entropy: Bytes::copy_from_slice(&entry.entropy),
-            commands: each(&entry.commands),
-            gives_places: entry.gives_places,
+            commands: encode_all(&entry.commands),
+            gives_places: entry.assigns_status_indexes,
         }
     }
 }
@@ -34,8 +34,8 @@ impl TryFrom<pb::Entry> for Entry {
             elapsed_ms: entry.elapsed_ms,
             wall_ms: entry.wall_ms,
             entropy: entry.entropy.as_ref().try_into().map_err(|_| Malformed("width of an entry's entropy"))?,
-            commands: parts(entry.commands)?,
-            gives_places: entry.gives_places,
+            commands: decode_all(entry.commands)?,
+            assigns_status_indexes: entry.gives_places,
         })
     }
 }
@@ -45,7 +45,7 @@ impl From<&Envelope> for pb::Envelope {
         Self {
             request: raw(&envelope.request),
             policy_version: envelope.policy_version,
-            proven: Some((&envelope.proven).into()),
+            proven: Some((&envelope.principal).into()),
             command: Some((&envelope.command).into()),
         }
     }
@@ -57,33 +57,33 @@ impl TryFrom<pb::Envelope> for Envelope {
         Ok(Self {
             request: id(&envelope.request)?,
             policy_version: envelope.policy_version,
-            proven: part(envelope.proven, "principal of a command")?,
-            command: part(envelope.command, "command")?,
+            principal: decode_required(envelope.proven, "principal of a command")?,
+            command: decode_required(envelope.command, "command")?,
         })
     }
 }
 
-impl From<&Proven> for pb::Proven {
-    fn from(proven: &Proven) -> Self {
+impl From<&Principal> for pb::Proven {
+    fn from(principal: &Principal) -> Self {
         use pb::proven::Proven as By;
-        let proven = match proven {
-            Proven::Cluster => By::Cluster(UNIT),
-            Proven::Key(key) => By::Key(raw(key)),
-            Proven::Session { session, key, auth_epoch } => {
+        let principal = match principal {
+            Principal::Cluster => By::Cluster(UNIT),
+            Principal::Key(key) => By::Key(raw(key)),
+            Principal::Session { session, key, auth_epoch } => {
                 By::Session(pb::ProvenSession { session: raw(session), key: raw(key), auth_epoch: *auth_epoch })
             }
-            Proven::Operator(name) => By::Operator(name.clone()),
-            Proven::Token(session) => By::Token(raw(session)),
+            Principal::Operator(name) => By::Operator(name.clone()),
+            Principal::Token(session) => By::Token(raw(session)),
         };
-        Self { proven: Some(proven) }
+        Self { proven: Some(principal) }
     }
 }
 
-impl TryFrom<pb::Proven> for Proven {
+impl TryFrom<pb::Proven> for Principal {
     type Error = Malformed;
-    fn try_from(proven: pb::Proven) -> Result<Self, Malformed> {
+    fn try_from(principal: pb::Proven) -> Result<Self, Malformed> {
         use pb::proven::Proven as By;
-        Ok(match need(proven.proven, "variant of a principal")? {
+        Ok(match required(principal.proven, "variant of a principal")? {
             By::Cluster(_) => Self::Cluster,
             By::Key(key) => Self::Key(id(&key)?),
             By::Session(by) => {
@@ -97,18 +97,18 @@ impl TryFrom<pb::Proven> for Proven {
 
 impl From<&Command> for pb::Command {
     fn from(command: &Command) -> Self {
-        let special = ticket_arm(command).or_else(|| install_arm(command)).or_else(|| life_arm(command));
-        let special = special.or_else(|| presence_arm(command)).or_else(|| suspension_arm(command));
-        let arm = special.unwrap_or_else(|| account_arm(command));
+        let special = ticket_command_to_proto(command).or_else(|| install_to_proto(command)).or_else(|| manage_to_proto(command));
+        let special = special.or_else(|| activity_to_proto(command)).or_else(|| suspension_to_proto(command));
+        let arm = special.unwrap_or_else(|| account_command_to_proto(command));
         Self { command: Some(arm) }
     }
 }
 
 /// `None` for commands that do not address a ticket.
-fn ticket_arm(command: &Command) -> Option<Arm> {
+fn ticket_command_to_proto(command: &Command) -> Option<Arm> {
     Some(match command {
         Command::Open { ticket, device_key, method, requester, key } => {
-            let (method, code) = method_to(method);
+            let (method, code) = method_to_proto(method);
             Arm::Open(pb::Open {
                 ticket: raw(ticket),
                 device_key: raw(device_key),
@@ -119,11 +119,11 @@ fn ticket_arm(command: &Command) -> Option<Arm> {
             })
         }
         Command::Scan { ticket, scan } => Arm::Scan(pb::ScanTicket { ticket: raw(ticket), scan: Some(scan.into()) }),
-        Command::ScanCode { ticket, scan, tried, right } => Arm::ScanCode(pb::ScanCode {
+        Command::ScanCode { ticket, scan, attempt_digest, is_correct } => Arm::ScanCode(pb::ScanCode {
             ticket: raw(ticket),
             scan: Some(scan.into()),
-            tried: raw(tried),
-            right: *right,
+            tried: raw(attempt_digest),
+            right: *is_correct,
         }),
         Command::Approve { ticket, approval, envelope, number } => Arm::Approve(pb::Approve {
             ticket: raw(ticket),
@@ -143,7 +143,7 @@ fn ticket_arm(command: &Command) -> Option<Arm> {
 
 /// Account, directory and shard commands. The match is exhaustive, so that a new command fails to compile until it has
 /// an encoding.
-fn account_arm(command: &Command) -> Arm {
+fn account_command_to_proto(command: &Command) -> Arm {
     match command {
         Command::Claim { account, claim, home } => {
             Arm::Claim(pb::Claim { account: raw_account(account), claim: raw(claim), home: home.0.into() })
@@ -173,7 +173,7 @@ fn account_arm(command: &Command) -> Arm {
         Command::DecideTicket { account, ticket, decision } => Arm::DecideTicket(pb::DecideTicket {
             account: raw_account(account),
             ticket: raw(ticket),
-            decision: decision_to(*decision).into(),
+            decision: decision_to_proto(*decision).into(),
         }),
         Command::Unlink { account, session } => {
             Arm::Unlink(pb::Unlink { account: raw_account(account), session: raw(session) })
@@ -190,8 +190,8 @@ fn account_arm(command: &Command) -> Arm {
             ticket: raw(ticket),
             requester: Some(requester.into()),
         }),
-        Command::HoldCode { account, ticket } => Arm::HoldCode(of_account(account, ticket)),
-        Command::DetachCode { account, ticket } => Arm::DetachCode(of_account(account, ticket)),
+        Command::HoldCode { account, ticket } => Arm::HoldCode(code_ref_to_proto(account, ticket)),
+        Command::DetachCode { account, ticket } => Arm::DetachCode(code_ref_to_proto(account, ticket)),
         Command::Open { .. }
         | Command::Scan { .. }
         | Command::ScanCode { .. }
@@ -203,7 +203,7 @@ fn account_arm(command: &Command) -> Arm {
         Command::RegionKeys(step) => Arm::RegionKeys(step.into()),
         Command::Registry(step) => Arm::Registry(step.into()),
         Command::Transfer(step) => Arm::Transfer(step.into()),
-        Command::Recall(recall) => Arm::Recall(recall.into()),
+        Command::Recall(repair) => Arm::Recall(repair.into()),
         Command::MoveHome { account, to } => {
             Arm::MoveHome(pb::MoveHome { account: raw_account(account), to: to.0.into() })
         }
@@ -227,7 +227,7 @@ fn account_arm(command: &Command) -> Arm {
 impl TryFrom<pb::Command> for Command {
     type Error = Malformed;
     fn try_from(command: pb::Command) -> Result<Self, Malformed> {
-        Ok(match need(command.command, "variant of a command")? {
+        Ok(match required(command.command, "variant of a command")? {
             Arm::Claim(c) => Self::Claim { account: account(&c.account)?, claim: id(&c.claim)?, home: region(c.home)? },
             Arm::ConfirmClaim(c) => {
                 Self::ConfirmClaim { account: account(&c.account)?, claim: id(&c.claim)?, home_epoch: c.home_epoch }
@@ -237,47 +237,47 @@ impl TryFrom<pb::Command> for Command {
                 claim: id(&c.claim)?,
                 home: region(c.home)?,
                 device_key: id(&c.device_key)?,
-                device: part(c.device, "device of a Register")?,
+                device: decode_required(c.device, "device of a Register")?,
             },
             Arm::SetLimit(c) => Self::SetLimit { account: account(&c.account)?, limit: c.limit },
             Arm::Open(c) => Self::Open {
                 ticket: id(&c.ticket)?,
                 device_key: id(&c.device_key)?,
-                method: method_from(
+                method: method_from_proto(
                     c.method,
                     c.code_account.map(|account| pb::CodeTicket { account, wrong_tries: 0 }),
                 )?,
-                requester: part(c.requester, "requester of an Open")?,
-                key: maybe_id(c.key.as_ref())?,
+                requester: decode_required(c.requester, "requester of an Open")?,
+                key: optional_id(c.key.as_ref())?,
             },
-            Arm::Scan(c) => Self::Scan { ticket: id(&c.ticket)?, scan: part(c.scan, "scan of a Scan")? },
+            Arm::Scan(c) => Self::Scan { ticket: id(&c.ticket)?, scan: decode_required(c.scan, "scan of a Scan")? },
             Arm::Approve(c) => Self::Approve {
                 ticket: id(&c.ticket)?,
-                approval: part(c.approval, "approval of an Approve")?,
+                approval: decode_required(c.approval, "approval of an Approve")?,
                 envelope: c.envelope.into(),
-                number: number_from(c.number)?,
+                number: match_number_from_proto(c.number)?,
             },
             Arm::ScanCode(c) => Self::ScanCode {
                 ticket: id(&c.ticket)?,
-                scan: part(c.scan, "scan of a ScanCode")?,
-                tried: id(&c.tried)?,
-                right: c.right,
+                scan: decode_required(c.scan, "scan of a ScanCode")?,
+                attempt_digest: id(&c.tried)?,
+                is_correct: c.right,
             },
             Arm::Deny(ticket) => Self::Deny { ticket: id(&ticket)? },
             Arm::Cancel(ticket) => Self::Cancel { ticket: id(&ticket)? },
             Arm::Expire(c) => Self::Expire { tickets: ids(&c.tickets)? },
-            Arm::Settle(c) => Self::Settle { ticket: id(&c.ticket)?, outcome: part(c.outcome, "outcome of a Settle")? },
+            Arm::Settle(c) => Self::Settle { ticket: id(&c.ticket)?, outcome: decode_required(c.outcome, "outcome of a Settle")? },
             Arm::Link(c) => Self::Link {
                 ticket: id(&c.ticket)?,
                 device_key: id(&c.device_key)?,
-                device: part(c.device, "device of a Link")?,
-                approval: part(c.approval, "approval of a Link")?,
-                approver_key: maybe_id(c.approver_key.as_ref())?,
+                device: decode_required(c.device, "device of a Link")?,
+                approval: decode_required(c.approval, "approval of a Link")?,
+                approver_key: optional_id(c.approver_key.as_ref())?,
             },
             Arm::DecideTicket(c) => Self::DecideTicket {
                 account: account(&c.account)?,
                 ticket: id(&c.ticket)?,
-                decision: decision_from(c.decision)?,
+                decision: decision_from_proto(c.decision)?,
             },
             Arm::Unlink(c) => Self::Unlink { account: account(&c.account)?, session: id(&c.session)? },
             Arm::UnlinkOthers(c) => {
@@ -291,38 +291,38 @@ impl TryFrom<pb::Command> for Command {
             | Arm::RotateDeviceKey(_)
             | Arm::ReplacePrimary(_)
             | Arm::Delete(_)
-            | Arm::MarkDeleted(_)) => life_from(arm)?,
+            | Arm::MarkDeleted(_)) => manage_from_proto(arm)?,
             Arm::AttachCode(c) => Self::AttachCode {
                 account: account(&c.account)?,
                 ticket: id(&c.ticket)?,
-                requester: part(c.requester, "requester of an AttachCode")?,
+                requester: decode_required(c.requester, "requester of an AttachCode")?,
             },
-            Arm::Install(c) => install_from(c)?,
+            Arm::Install(c) => install_from_proto(c)?,
             Arm::RegionKeys(step) => Self::RegionKeys(step.try_into()?),
             Arm::Registry(step) => Self::Registry(step.try_into()?),
             Arm::Transfer(step) => Self::Transfer(step.try_into()?),
-            Arm::Recall(recall) => Self::Recall(recall.try_into()?),
+            Arm::Recall(repair) => Self::Recall(repair.try_into()?),
             Arm::MoveHome(c) => Self::MoveHome { account: account(&c.account)?, to: region(c.to)? },
             Arm::MoveStep(step) => Self::Move(step.try_into()?),
-            Arm::Touch(seen) => Self::Touch { seen: named_from(&seen)? },
-            Arm::Sweep(named) => Self::Sweep { sessions: named_from(&named)? },
-            Arm::Connect(c) => connect_from(c)?,
-            Arm::Suspend(c) => suspend_from(c)?,
-            Arm::Lift(c) => lift_from(&c)?,
+            Arm::Touch(seen) => Self::Touch { seen: sessions_from_proto(&seen)? },
+            Arm::Sweep(named) => Self::Sweep { sessions: sessions_from_proto(&named)? },
+            Arm::Connect(c) => connect_from_proto(c)?,
+            Arm::Suspend(c) => suspend_from_proto(c)?,
+            Arm::Lift(c) => lift_from_proto(&c)?,
             Arm::HoldCode(c) => Self::HoldCode { account: account(&c.account)?, ticket: id(&c.ticket)? },
             Arm::DetachCode(c) => Self::DetachCode { account: account(&c.account)?, ticket: id(&c.ticket)? },
         })
     }
 }
 
-fn decision_to(decision: Decision) -> pb::Decision {
+fn decision_to_proto(decision: Decision) -> pb::Decision {
     match decision {
         Decision::Cancelled => pb::Decision::Cancelled,
         Decision::Expired => pb::Decision::Expired,
     }
 }
 
-fn decision_from(decision: i32) -> Result<Decision, Malformed> {
+fn decision_from_proto(decision: i32) -> Result<Decision, Malformed> {
     match pb::Decision::try_from(decision) {
         Ok(pb::Decision::Cancelled) => Ok(Decision::Cancelled),
         Ok(pb::Decision::Expired) => Ok(Decision::Expired),

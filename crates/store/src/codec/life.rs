@@ -3,12 +3,12 @@
 use kindred_core::command::Command;
 
 use super::Malformed;
-use super::convert::{account, id, ids, part, raw, raw_account, raws};
+use super::convert::{account, id, ids, decode_required, raw, raw_account, raws};
 use crate::proto::storage::v1 as pb;
 use crate::proto::storage::v1::command::Command as Arm;
 
 /// `None` for all other commands.
-pub(super) fn life_arm(command: &Command) -> Option<Arm> {
+pub(super) fn manage_to_proto(command: &Command) -> Option<Arm> {
     Some(match command {
         Command::Revoke { account, session } => {
             Arm::Revoke(pb::Unlink { account: raw_account(account), session: raw(session) })
@@ -42,7 +42,7 @@ pub(super) fn life_arm(command: &Command) -> Option<Arm> {
 }
 
 /// Any other command variant is malformed.
-pub(super) fn life_from(arm: Arm) -> Result<Command, Malformed> {
+pub(super) fn manage_from_proto(arm: Arm) -> Result<Command, Malformed> {
     Ok(match arm {
         Arm::Revoke(c) => Command::Revoke { account: account(&c.account)?, session: id(&c.session)? },
         Arm::Lock(c) => Command::Lock { account: account(&c.account)?, locked: c.locked },
@@ -55,7 +55,7 @@ pub(super) fn life_from(arm: Arm) -> Result<Command, Malformed> {
         Arm::ReplacePrimary(c) => Command::ReplacePrimary {
             account: account(&c.account)?,
             device_key: id(&c.device_key)?,
-            device: part(c.device, "device of a ReplacePrimary")?,
+            device: decode_required(c.device, "device of a ReplacePrimary")?,
             keep_companions: c.keep_companions,
             ends: ids(&c.ends)?,
         },

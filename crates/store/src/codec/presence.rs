@@ -1,19 +1,19 @@
 //! Session activity: last-seen updates, connections and idle sweeps.
 
-use kindred_core::command::{Command, Outcome, Swept};
+use kindred_core::command::{Command, Outcome, SweepResult};
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::model::Connection;
 
 use super::Malformed;
-use super::convert::{UNIT, account, id, need, raw, raw_account};
+use super::convert::{UNIT, account, id, required, raw, raw_account};
 use crate::proto::storage::v1 as pb;
 use crate::proto::storage::v1::command::Command as Arm;
 
 /// `None` for all other commands.
-pub(super) fn presence_arm(command: &Command) -> Option<Arm> {
+pub(super) fn activity_to_proto(command: &Command) -> Option<Arm> {
     match command {
-        Command::Touch { seen } => Some(Arm::Touch(named(seen))),
-        Command::Sweep { sessions } => Some(Arm::Sweep(named(sessions))),
+        Command::Touch { seen } => Some(Arm::Touch(sessions_to_proto(seen))),
+        Command::Sweep { sessions } => Some(Arm::Sweep(sessions_to_proto(sessions))),
         Command::Connect { account, session, gateway, continues } => Some(Arm::Connect(pb::Connect {
             account: raw_account(account),
             session: raw(session),
@@ -24,12 +24,12 @@ pub(super) fn presence_arm(command: &Command) -> Option<Arm> {
     }
 }
 
-pub(super) fn connect_from(message: pb::Connect) -> Result<Command, Malformed> {
+pub(super) fn connect_from_proto(message: pb::Connect) -> Result<Command, Malformed> {
     let pb::Connect { account: of, session, gateway, continues } = message;
     Ok(Command::Connect { account: account(&of)?, session: id(&session)?, gateway, continues })
 }
 
-fn named(sessions: &[(AccountId, SessionId)]) -> pb::NamedSessions {
+fn sessions_to_proto(sessions: &[(AccountId, SessionId)]) -> pb::NamedSessions {
     let one = |(of, session): &(AccountId, SessionId)| pb::SessionOfAccount {
         account: raw_account(of),
         session: raw(session),
@@ -37,7 +37,7 @@ fn named(sessions: &[(AccountId, SessionId)]) -> pb::NamedSessions {
     pb::NamedSessions { sessions: sessions.iter().map(one).collect() }
 }
 
-pub(super) fn named_from(named: &pb::NamedSessions) -> Result<Vec<(AccountId, SessionId)>, Malformed> {
+pub(super) fn sessions_from_proto(named: &pb::NamedSessions) -> Result<Vec<(AccountId, SessionId)>, Malformed> {
     named.sessions.iter().map(|one| Ok((account(&one.account)?, id(&one.session)?))).collect()
 }
 
@@ -55,26 +55,26 @@ impl From<pb::Connection> for Connection {
     }
 }
 
-pub(super) fn swept_to(swept: &[Swept]) -> pb::Swept {
+pub(super) fn sweep_to_proto(swept: &[SweepResult]) -> pb::Swept {
     use pb::swept_session::What;
-    let one = |swept: &Swept| {
+    let one = |swept: &SweepResult| {
         let what = match swept {
-            Swept::Nothing => What::Nothing(UNIT),
-            Swept::Warned { ends_in_ms } => What::WarnedEndsInMs(*ends_in_ms),
-            Swept::Ended(tombstone) => What::Ended(tombstone.as_ref().into()),
+            SweepResult::Nothing => What::Nothing(UNIT),
+            SweepResult::Warned { ends_in_ms } => What::WarnedEndsInMs(*ends_in_ms),
+            SweepResult::Ended(tombstone) => What::Ended(tombstone.as_ref().into()),
         };
         pb::SweptSession { what: Some(what) }
     };
     pb::Swept { sessions: swept.iter().map(one).collect() }
 }
 
-pub(super) fn swept_from(swept: pb::Swept) -> Result<Outcome, Malformed> {
+pub(super) fn sweep_from_proto(swept: pb::Swept) -> Result<Outcome, Malformed> {
     use pb::swept_session::What;
     let one = |swept: pb::SweptSession| {
-        Ok(match need(swept.what, "variant of a swept session")? {
-            What::Nothing(_) => Swept::Nothing,
-            What::WarnedEndsInMs(ends_in_ms) => Swept::Warned { ends_in_ms },
-            What::Ended(tombstone) => Swept::Ended(Box::new(tombstone.try_into()?)),
+        Ok(match required(swept.what, "variant of a swept session")? {
+            What::Nothing(_) => SweepResult::Nothing,
+            What::WarnedEndsInMs(ends_in_ms) => SweepResult::Warned { ends_in_ms },
+            What::Ended(tombstone) => SweepResult::Ended(Box::new(tombstone.try_into()?)),
         })
     };
     Ok(Outcome::Swept(swept.sessions.into_iter().map(one).collect::<Result<_, _>>()?))

@@ -2,45 +2,45 @@
 
 use kindred_core::command::Answer;
 use kindred_core::id::{AccountId, SessionId};
-use kindred_core::limits::SESSIONS_ASKED_MAX;
-use kindred_core::recall::{Forgotten, Recall};
+use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
+use kindred_core::recall::{LostSession, Repair};
 
 use super::Malformed;
-use super::convert::{account, each, id, ids, need, parts, raw, raw_account, raws};
+use super::convert::{account, encode_all, id, ids, required, decode_all, raw, raw_account, raws};
 use crate::proto::shard::v1 as shard_pb;
 use crate::proto::storage::v1 as pb;
 
-impl From<&Recall> for pb::Recall {
-    fn from(recall: &Recall) -> Self {
+impl From<&Repair> for pb::Recall {
+    fn from(repair: &Repair) -> Self {
         use pb::recall::Recall as Arm;
-        let arm = match recall {
-            Recall::Note(ended) => Arm::Note(pb::EndedStubs { ended: each(ended) }),
-            Recall::End { gateway, sessions } => {
-                Arm::End(pb::EndAgain { gateway: gateway.clone(), sessions: sessions.iter().map(named).collect() })
+        let arm = match repair {
+            Repair::Record(ended) => Arm::Note(pb::EndedStubs { ended: encode_all(ended) }),
+            Repair::Revoke { gateway, sessions } => {
+                Arm::End(pb::EndAgain { gateway: gateway.clone(), sessions: sessions.iter().map(session_to_proto).collect() })
             }
-            Recall::Tell(sessions) => Arm::Tell(pb::Sessions { sessions: raws(sessions) }),
-            Recall::Readmit(forgotten) => Arm::Readmit(pb::Readmit {
-                account: raw_account(&forgotten.account),
-                session: raw(&forgotten.session),
-                device_key: raw(&forgotten.device_key),
-                key_generation: forgotten.key_generation,
-                platform: forgotten.platform.clone(),
-                set_version: forgotten.set_version,
+            Repair::Publish(sessions) => Arm::Tell(pb::Sessions { sessions: raws(sessions) }),
+            Repair::Readmit(lost) => Arm::Readmit(pb::Readmit {
+                account: raw_account(&lost.account),
+                session: raw(&lost.session),
+                device_key: raw(&lost.device_key),
+                key_generation: lost.key_generation,
+                platform: lost.platform.clone(),
+                set_version: lost.set_version,
             }),
         };
         Self { recall: Some(arm) }
     }
 }
 
-impl TryFrom<pb::Recall> for Recall {
+impl TryFrom<pb::Recall> for Repair {
     type Error = Malformed;
-    fn try_from(recall: pb::Recall) -> Result<Self, Malformed> {
+    fn try_from(repair: pb::Recall) -> Result<Self, Malformed> {
         use pb::recall::Recall as Arm;
-        Ok(match need(recall.recall, "variant of a repair step")? {
-            Arm::Note(c) => Self::Note(parts(c.ended)?),
-            Arm::End(c) => Self::End { gateway: c.gateway, sessions: named_from(&c.sessions)? },
-            Arm::Tell(c) => Self::Tell(ids(&c.sessions)?),
-            Arm::Readmit(c) => Self::Readmit(Box::new(Forgotten {
+        Ok(match required(repair.recall, "variant of a repair step")? {
+            Arm::Note(c) => Self::Record(decode_all(c.ended)?),
+            Arm::End(c) => Self::Revoke { gateway: c.gateway, sessions: sessions_from_proto(&c.sessions)? },
+            Arm::Tell(c) => Self::Publish(ids(&c.sessions)?),
+            Arm::Readmit(c) => Self::Readmit(Box::new(LostSession {
                 account: account(&c.account)?,
                 session: id(&c.session)?,
                 device_key: id(&c.device_key)?,
@@ -52,29 +52,29 @@ impl TryFrom<pb::Recall> for Recall {
     }
 }
 
-fn named((of, session): &(AccountId, SessionId)) -> pb::SessionOfAccount {
+fn session_to_proto((of, session): &(AccountId, SessionId)) -> pb::SessionOfAccount {
     pb::SessionOfAccount { account: raw_account(of), session: raw(session) }
 }
 
-fn named_from(all: &[pb::SessionOfAccount]) -> Result<Vec<(AccountId, SessionId)>, Malformed> {
+fn sessions_from_proto(all: &[pb::SessionOfAccount]) -> Result<Vec<(AccountId, SessionId)>, Malformed> {
     all.iter().map(|one| Ok((account(&one.account)?, id(&one.session)?))).collect()
 }
 
-pub(super) fn holders_to(after: Option<&AccountId>, sessions: &[SessionId]) -> shard_pb::HoldersQuery {
+pub(super) fn holders_query_to_proto(after: Option<&AccountId>, sessions: &[SessionId]) -> shard_pb::HoldersQuery {
     shard_pb::HoldersQuery { after: after.map(raw_account), sessions: raws(sessions) }
 }
 
-pub(super) fn holders_from(query: &shard_pb::HoldersQuery) -> Result<(Option<AccountId>, Vec<SessionId>), Malformed> {
-    if query.sessions.len() > SESSIONS_ASKED_MAX {
+pub(super) fn holders_query_from_proto(query: &shard_pb::HoldersQuery) -> Result<(Option<AccountId>, Vec<SessionId>), Malformed> {
+    if query.sessions.len() > SESSIONS_PER_QUERY_MAX {
         return Err(Malformed("number of sessions in a query"));
     }
     Ok((query.after.as_ref().map(account).transpose()?, ids(&query.sessions)?))
 }
 
-pub(super) fn held_to(held: &[(AccountId, SessionId)], last: Option<&AccountId>) -> shard_pb::HoldersAnswer {
-    shard_pb::HoldersAnswer { held: held.iter().map(named).collect(), last: last.map(raw_account) }
+pub(super) fn holders_answer_to_proto(held: &[(AccountId, SessionId)], last: Option<&AccountId>) -> shard_pb::HoldersAnswer {
+    shard_pb::HoldersAnswer { held: held.iter().map(session_to_proto).collect(), last: last.map(raw_account) }
 }
 
-pub(super) fn held_from(answer: &shard_pb::HoldersAnswer) -> Result<Answer, Malformed> {
-    Ok(Answer::Holders { held: named_from(&answer.held)?, last: answer.last.as_ref().map(account).transpose()? })
+pub(super) fn holders_answer_from_proto(answer: &shard_pb::HoldersAnswer) -> Result<Answer, Malformed> {
+    Ok(Answer::FindSessions { found: sessions_from_proto(&answer.held)?, last: answer.last.as_ref().map(account).transpose()? })
 }

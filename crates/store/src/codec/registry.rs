@@ -1,21 +1,21 @@
 //! The node registry and placement policies.
 
 use kindred_core::id::ShardId;
-use kindred_core::registry::{Node, NodeState, Policy, Registered, Registry, RegistryStep, Site, Survival, Wish};
+use kindred_core::registry::{Node, NodeState, Policy, NodeRecord, Registry, RegistryStep, Site, Survival, DesiredState};
 
 use super::Malformed;
-use super::convert::{need, region};
+use super::convert::{required, region};
 use crate::proto::storage::v1 as pb;
 
 impl From<&Registry> for pb::Registry {
     fn from(registry: &Registry) -> Self {
         let nodes = registry.nodes.iter().map(|(name, known)| pb::RegisteredNode {
-            node: Some(node_to(name, &known.node)),
-            state: state_to(known.state).into(),
+            node: Some(node_to_proto(name, &known.node)),
+            state: state_to_proto(known.state).into(),
             former: known.former.clone(),
         });
-        let policies = registry.policies.iter().map(|(region, policy)| policy_to(region.0, policy));
-        let placed = registry.placed.iter().map(|(shard, voters)| placed_to(*shard, voters));
+        let policies = registry.policies.iter().map(|(region, policy)| policy_to_proto(region.0, policy));
+        let placed = registry.placed.iter().map(|(shard, voters)| placement_to_proto(*shard, voters));
         Self {
             version: registry.version,
             nodes: nodes.collect(),
@@ -29,10 +29,10 @@ impl TryFrom<pb::Registry> for Registry {
     type Error = Malformed;
     fn try_from(registry: pb::Registry) -> Result<Self, Malformed> {
         let registered = |known: pb::RegisteredNode| {
-            let (name, node) = node_from(need(known.node, "node of the registry")?)?;
-            Ok((name, Registered { node, state: state_from(known.state)?, former: known.former }))
+            let (name, node) = node_from_proto(required(known.node, "node of the registry")?)?;
+            Ok((name, NodeRecord { node, state: state_from_proto(known.state)?, former: known.former }))
         };
-        let policy = |policy: pb::RegionPolicy| Ok((region(policy.region)?, policy_from(&policy)?));
+        let policy = |policy: pb::RegionPolicy| Ok((region(policy.region)?, policy_from_proto(&policy)?));
         Ok(Self {
             version: registry.version,
             nodes: registry.nodes.into_iter().map(registered).collect::<Result<_, Malformed>>()?,
@@ -46,13 +46,13 @@ impl From<&RegistryStep> for pb::RegistryStep {
     fn from(step: &RegistryStep) -> Self {
         use pb::registry_step::Step;
         let step = match step {
-            RegistryStep::Announce { name, node } => Step::Announce(node_to(name, node)),
-            RegistryStep::Wish { name, wish } => {
-                Step::Wish(pb::NodeWish { node: name.clone(), wish: wish_to(*wish).into() })
+            RegistryStep::Announce { name, node } => Step::Announce(node_to_proto(name, node)),
+            RegistryStep::SetState { name, desired } => {
+                Step::Wish(pb::NodeWish { node: name.clone(), wish: desired_state_to_proto(*desired).into() })
             }
-            RegistryStep::Close { name, id } => Step::Close(pb::ClosedNode { node: name.clone(), id: *id }),
-            RegistryStep::Policy { region, policy } => Step::Policy(policy_to(region.0, policy)),
-            RegistryStep::Place { shard, voters } => Step::Place(placed_to(*shard, voters)),
+            RegistryStep::FinishDecommission { name, id } => Step::Close(pb::ClosedNode { node: name.clone(), id: *id }),
+            RegistryStep::Policy { region, policy } => Step::Policy(policy_to_proto(region.0, policy)),
+            RegistryStep::Place { shard, voters } => Step::Place(placement_to_proto(*shard, voters)),
         };
         Self { step: Some(step) }
     }
@@ -62,20 +62,20 @@ impl TryFrom<pb::RegistryStep> for RegistryStep {
     type Error = Malformed;
     fn try_from(step: pb::RegistryStep) -> Result<Self, Malformed> {
         use pb::registry_step::Step;
-        Ok(match need(step.step, "variant of a registry step")? {
+        Ok(match required(step.step, "variant of a registry step")? {
             Step::Announce(node) => {
-                let (name, node) = node_from(node)?;
+                let (name, node) = node_from_proto(node)?;
                 Self::Announce { name, node }
             }
-            Step::Wish(w) => Self::Wish { name: w.node, wish: wish_from(w.wish)? },
-            Step::Close(closed) => Self::Close { name: closed.node, id: closed.id },
-            Step::Policy(policy) => Self::Policy { region: region(policy.region)?, policy: policy_from(&policy)? },
+            Step::Wish(w) => Self::SetState { name: w.node, desired: desired_state_from_proto(w.wish)? },
+            Step::Close(closed) => Self::FinishDecommission { name: closed.node, id: closed.id },
+            Step::Policy(policy) => Self::Policy { region: region(policy.region)?, policy: policy_from_proto(&policy)? },
             Step::Place(placed) => Self::Place { shard: ShardId(placed.shard), voters: placed.voters },
         })
     }
 }
 
-fn node_to(name: &str, node: &Node) -> pb::ClusterNode {
+fn node_to_proto(name: &str, node: &Node) -> pb::ClusterNode {
     pb::ClusterNode {
         name: name.to_owned(),
         id: node.id,
@@ -85,12 +85,12 @@ fn node_to(name: &str, node: &Node) -> pb::ClusterNode {
     }
 }
 
-fn node_from(node: pb::ClusterNode) -> Result<(String, Node), Malformed> {
+fn node_from_proto(node: pb::ClusterNode) -> Result<(String, Node), Malformed> {
     let site = Site { region: region(node.region)?, zone: node.zone };
     Ok((node.name, Node { id: node.id, address: node.address, site }))
 }
 
-fn policy_to(region: u16, policy: &Policy) -> pb::RegionPolicy {
+fn policy_to_proto(region: u16, policy: &Policy) -> pb::RegionPolicy {
     let survives = match policy.survives {
         Survival::Region => pb::Survival::Region,
         Survival::Zone => pb::Survival::Zone,
@@ -98,7 +98,7 @@ fn policy_to(region: u16, policy: &Policy) -> pb::RegionPolicy {
     pb::RegionPolicy { region: region.into(), survives: survives.into(), voters: policy.voters.into() }
 }
 
-fn policy_from(policy: &pb::RegionPolicy) -> Result<Policy, Malformed> {
+fn policy_from_proto(policy: &pb::RegionPolicy) -> Result<Policy, Malformed> {
     let survives = match pb::Survival::try_from(policy.survives) {
         Ok(pb::Survival::Region) => Survival::Region,
         Ok(pb::Survival::Zone) => Survival::Zone,
@@ -107,11 +107,11 @@ fn policy_from(policy: &pb::RegionPolicy) -> Result<Policy, Malformed> {
     Ok(Policy { survives, voters: u8::try_from(policy.voters).map_err(|_| Malformed("voter count of a region policy"))? })
 }
 
-fn placed_to(shard: ShardId, voters: &[String]) -> pb::PlacedShard {
+fn placement_to_proto(shard: ShardId, voters: &[String]) -> pb::PlacedShard {
     pb::PlacedShard { shard: shard.0, voters: voters.to_vec() }
 }
 
-fn state_to(state: NodeState) -> pb::NodeState {
+fn state_to_proto(state: NodeState) -> pb::NodeState {
     match state {
         NodeState::Active => pb::NodeState::Active,
         NodeState::Draining => pb::NodeState::Draining,
@@ -120,7 +120,7 @@ fn state_to(state: NodeState) -> pb::NodeState {
     }
 }
 
-fn state_from(state: i32) -> Result<NodeState, Malformed> {
+fn state_from_proto(state: i32) -> Result<NodeState, Malformed> {
     match pb::NodeState::try_from(state) {
         Ok(pb::NodeState::Active) => Ok(NodeState::Active),
         Ok(pb::NodeState::Draining) => Ok(NodeState::Draining),
@@ -130,19 +130,19 @@ fn state_from(state: i32) -> Result<NodeState, Malformed> {
     }
 }
 
-fn wish_to(wish: Wish) -> pb::Wish {
-    match wish {
-        Wish::Stay => pb::Wish::Stay,
-        Wish::Drain => pb::Wish::Drain,
-        Wish::Leave => pb::Wish::Leave,
+fn desired_state_to_proto(desired: DesiredState) -> pb::Wish {
+    match desired {
+        DesiredState::Active => pb::Wish::Stay,
+        DesiredState::Drain => pb::Wish::Drain,
+        DesiredState::Decommission => pb::Wish::Leave,
     }
 }
 
-fn wish_from(wish: i32) -> Result<Wish, Malformed> {
-    match pb::Wish::try_from(wish) {
-        Ok(pb::Wish::Stay) => Ok(Wish::Stay),
-        Ok(pb::Wish::Drain) => Ok(Wish::Drain),
-        Ok(pb::Wish::Leave) => Ok(Wish::Leave),
+fn desired_state_from_proto(desired: i32) -> Result<DesiredState, Malformed> {
+    match pb::Wish::try_from(desired) {
+        Ok(pb::Wish::Stay) => Ok(DesiredState::Active),
+        Ok(pb::Wish::Drain) => Ok(DesiredState::Drain),
+        Ok(pb::Wish::Leave) => Ok(DesiredState::Decommission),
         Ok(pb::Wish::Unspecified) | Err(_) => Err(Malformed("desired state of a node")),
     }
 }

@@ -1,23 +1,23 @@
 //! Command outcomes, idempotency records and outbox items.
 
-use kindred_core::command::{Effect, KeptReply, OutboxItem, Outcome, Reply};
+use kindred_core::command::{Effect, IdempotencyRecord, OutboxItem, Outcome, Reply};
 use kindred_core::id::ShardId;
 use kindred_core::state::Timer;
 
 use super::Malformed;
-use super::bundle::installed_from;
-use super::code::of_account;
-use super::convert::{UNIT, account, each, id, need, part, parts, raw, raw_account, region};
-use super::moving::{end_places, moving_to};
-use super::presence::{swept_from, swept_to};
+use super::bundle::installed_from_proto;
+use super::code::code_ref_to_proto;
+use super::convert::{UNIT, account, encode_all, id, required, decode_required, decode_all, raw, raw_account, region};
+use super::moving::{status_indexes_to_proto, migration_ref_to_proto};
+use super::presence::{sweep_from_proto, sweep_to_proto};
 use crate::keys;
 use crate::proto::storage::v1 as pb;
 
-pub(super) fn removals(timers: &[Timer]) -> pb::Removals {
+pub(super) fn removals_to_proto(timers: &[Timer]) -> pb::Removals {
     pb::Removals { timers: timers.iter().map(|timer| keys::timer(timer).into()).collect() }
 }
 
-pub(super) fn timers(message: pb::Removals) -> Result<Vec<Timer>, Malformed> {
+pub(super) fn removals_from_proto(message: pb::Removals) -> Result<Vec<Timer>, Malformed> {
     message.timers.iter().map(|timer| keys::parse_timer(timer)).collect()
 }
 
@@ -34,7 +34,7 @@ impl From<&Outcome> for pb::Outcome {
             Outcome::Decided(outcome) => Arm::Decided(outcome.into()),
             Outcome::Ended(tombstone) => Arm::Ended(tombstone.as_ref().into()),
             Outcome::EndedOthers { tombstones, set_version, auth_epoch } => Arm::EndedOthers(pb::EndedOthers {
-                tombstones: each(tombstones),
+                tombstones: encode_all(tombstones),
                 set_version: *set_version,
                 auth_epoch: *auth_epoch,
             }),
@@ -51,14 +51,14 @@ impl From<&Outcome> for pb::Outcome {
             }
             Outcome::Replaced { session, tombstones, set_version, auth_epoch } => Arm::Replaced(pb::Replaced {
                 session: raw(session),
-                tombstones: each(tombstones),
+                tombstones: encode_all(tombstones),
                 set_version: *set_version,
                 auth_epoch: *auth_epoch,
             }),
             Outcome::Deleted { stubs, set_version } => {
-                Arm::Deleted(pb::Deleted { stubs: each(stubs), set_version: *set_version })
+                Arm::Deleted(pb::Deleted { stubs: encode_all(stubs), set_version: *set_version })
             }
-            Outcome::Swept(swept) => Arm::Swept(swept_to(swept)),
+            Outcome::Swept(swept) => Arm::Swept(sweep_to_proto(swept)),
             Outcome::Suspended { since_ms } => Arm::SuspendedSinceMs(*since_ms),
         };
         Self { outcome: Some(outcome) }
@@ -69,7 +69,7 @@ impl TryFrom<pb::Outcome> for Outcome {
     type Error = Malformed;
     fn try_from(outcome: pb::Outcome) -> Result<Self, Malformed> {
         use pb::outcome::Outcome as Arm;
-        Ok(match need(outcome.outcome, "variant of an outcome")? {
+        Ok(match required(outcome.outcome, "variant of an outcome")? {
             Arm::Done(_) => Self::Done,
             Arm::Claimed(entry) => Self::Claimed(entry.try_into()?),
             Arm::Registered(registered) => {
@@ -78,9 +78,9 @@ impl TryFrom<pb::Outcome> for Outcome {
             Arm::Ticket(ticket) => Self::Ticket(Box::new(ticket.try_into()?)),
             Arm::Decided(outcome) => Self::Decided(outcome.try_into()?),
             Arm::Ended(tombstone) => Self::Ended(Box::new(tombstone.try_into()?)),
-            Arm::Installed(installed) => installed_from(installed),
+            Arm::Installed(installed) => installed_from_proto(installed),
             Arm::EndedOthers(ended) => Self::EndedOthers {
-                tombstones: parts(ended.tombstones)?,
+                tombstones: decode_all(ended.tombstones)?,
                 set_version: ended.set_version,
                 auth_epoch: ended.auth_epoch,
             },
@@ -90,22 +90,22 @@ impl TryFrom<pb::Outcome> for Outcome {
             }
             Arm::Session(session) => Self::Session(Box::new(session.try_into()?)),
             Arm::Changed(pb::ChangedSession { session, set_version }) => {
-                Self::Changed { session: Box::new(part(session, "session that was changed")?), set_version }
+                Self::Changed { session: Box::new(decode_required(session, "session that was changed")?), set_version }
             }
             Arm::Replaced(replaced) => Self::Replaced {
                 session: id(&replaced.session)?,
-                tombstones: parts(replaced.tombstones)?,
+                tombstones: decode_all(replaced.tombstones)?,
                 set_version: replaced.set_version,
                 auth_epoch: replaced.auth_epoch,
             },
-            Arm::Deleted(deleted) => Self::Deleted { stubs: parts(deleted.stubs)?, set_version: deleted.set_version },
-            Arm::Swept(swept) => swept_from(swept)?,
+            Arm::Deleted(deleted) => Self::Deleted { stubs: decode_all(deleted.stubs)?, set_version: deleted.set_version },
+            Arm::Swept(swept) => sweep_from_proto(swept)?,
             Arm::SuspendedSinceMs(since_ms) => Self::Suspended { since_ms },
         })
     }
 }
 
-pub(super) fn reply_to(reply: &Reply) -> pb::Reply {
+pub(super) fn reply_to_proto(reply: &Reply) -> pb::Reply {
     let reply = match reply {
         Ok(outcome) => pb::reply::Reply::Outcome(outcome.into()),
         Err(rejection) => pb::reply::Reply::Rejection(rejection.into()),
@@ -113,32 +113,32 @@ pub(super) fn reply_to(reply: &Reply) -> pb::Reply {
     pb::Reply { reply: Some(reply) }
 }
 
-pub(super) fn reply_from(reply: Option<pb::Reply>) -> Result<Reply, Malformed> {
-    Ok(match need(reply.and_then(|reply| reply.reply), "reply")? {
+pub(super) fn reply_from_proto(reply: Option<pb::Reply>) -> Result<Reply, Malformed> {
+    Ok(match required(reply.and_then(|reply| reply.reply), "reply")? {
         pb::reply::Reply::Outcome(outcome) => Ok(outcome.try_into()?),
         pb::reply::Reply::Rejection(rejection) => Err(rejection.try_into()?),
     })
 }
 
-impl From<&KeptReply> for pb::KeptReply {
-    fn from(kept: &KeptReply) -> Self {
+impl From<&IdempotencyRecord> for pb::KeptReply {
+    fn from(stored: &IdempotencyRecord) -> Self {
         Self {
-            shard: kept.shard.map(|shard| shard.0),
-            command_hash: raw(&kept.command_hash),
-            log_index: kept.log_index,
-            reply: Some(reply_to(&kept.reply)),
+            shard: stored.shard.map(|shard| shard.0),
+            command_hash: raw(&stored.command_hash),
+            log_index: stored.log_index,
+            reply: Some(reply_to_proto(&stored.reply)),
         }
     }
 }
 
-impl TryFrom<pb::KeptReply> for KeptReply {
+impl TryFrom<pb::KeptReply> for IdempotencyRecord {
     type Error = Malformed;
-    fn try_from(kept: pb::KeptReply) -> Result<Self, Malformed> {
+    fn try_from(stored: pb::KeptReply) -> Result<Self, Malformed> {
         Ok(Self {
-            shard: kept.shard.map(ShardId),
-            command_hash: id(&kept.command_hash)?,
-            log_index: kept.log_index,
-            reply: reply_from(kept.reply)?,
+            shard: stored.shard.map(ShardId),
+            command_hash: id(&stored.command_hash)?,
+            log_index: stored.log_index,
+            reply: reply_from_proto(stored.reply)?,
         })
     }
 }
@@ -163,11 +163,11 @@ impl From<&OutboxItem> for pb::OutboxItem {
                 ticket: raw(ticket),
                 requester: Some(requester.into()),
             }),
-            Effect::HoldCode { account, ticket } => Arm::HoldCode(of_account(account, ticket)),
-            Effect::DetachCode { account, ticket } => Arm::DetachCode(of_account(account, ticket)),
-            Effect::MoveHome { account, home_epoch } => Arm::MoveHome(moving_to(account, *home_epoch)),
-            Effect::EndPlaces { account, home, shard, places } => {
-                Arm::EndPlaces(end_places(account, *home, *shard, places))
+            Effect::HoldCode { account, ticket } => Arm::HoldCode(code_ref_to_proto(account, ticket)),
+            Effect::DetachCode { account, ticket } => Arm::DetachCode(code_ref_to_proto(account, ticket)),
+            Effect::MoveHome { account, home_epoch } => Arm::MoveHome(migration_ref_to_proto(account, *home_epoch)),
+            Effect::RevokeStatusIndexes { account, home, shard, status_indexes } => {
+                Arm::EndPlaces(status_indexes_to_proto(account, *home, *shard, status_indexes))
             }
         };
         Self { id: item.id, due_ms: item.due_ms, effect: Some(effect) }
@@ -178,9 +178,9 @@ impl TryFrom<pb::OutboxItem> for OutboxItem {
     type Error = Malformed;
     fn try_from(item: pb::OutboxItem) -> Result<Self, Malformed> {
         use pb::outbox_item::Effect as Arm;
-        let effect = match need(item.effect, "effect of an outbox item")? {
+        let effect = match required(item.effect, "effect of an outbox item")? {
             Arm::Settle(settle) => {
-                Effect::Settle { ticket: id(&settle.ticket)?, outcome: part(settle.outcome, "outcome of an effect")? }
+                Effect::Settle { ticket: id(&settle.ticket)?, outcome: decode_required(settle.outcome, "outcome of an effect")? }
             }
             Arm::ConfirmClaim(confirm) => Effect::ConfirmClaim {
                 account: account(&confirm.account)?,
@@ -191,14 +191,14 @@ impl TryFrom<pb::OutboxItem> for OutboxItem {
             Arm::AttachCode(attach) => Effect::AttachCode {
                 account: account(&attach.account)?,
                 ticket: id(&attach.ticket)?,
-                requester: part(attach.requester, "requester of an effect")?,
+                requester: decode_required(attach.requester, "requester of an effect")?,
             },
             Arm::HoldCode(of) => Effect::HoldCode { account: account(&of.account)?, ticket: id(&of.ticket)? },
             Arm::DetachCode(of) => Effect::DetachCode { account: account(&of.account)?, ticket: id(&of.ticket)? },
             Arm::MoveHome(of) => Effect::MoveHome { account: account(&of.account)?, home_epoch: of.home_epoch },
             Arm::EndPlaces(ended) => {
                 let (account, home) = (account(&ended.account)?, region(ended.home)?);
-                Effect::EndPlaces { account, home, shard: ended.shard.map(ShardId), places: ended.places }
+                Effect::RevokeStatusIndexes { account, home, shard: ended.shard.map(ShardId), status_indexes: ended.places }
             }
         };
         Ok(Self { id: item.id, due_ms: item.due_ms, effect })

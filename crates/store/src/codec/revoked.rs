@@ -1,41 +1,41 @@
 //! Entries of the revocation feed.
 
-use kindred_core::model::Revoked;
+use kindred_core::model::RevocationBatch;
 
 use super::Malformed;
-use super::convert::{each, part, parts};
+use super::convert::{encode_all, decode_required, decode_all};
 use crate::proto::shard::v1 as shard_pb;
 use crate::proto::storage::v1 as pb;
 
-impl From<&Revoked> for pb::Revoked {
-    fn from(revoked: &Revoked) -> Self {
-        let Revoked { previous, at_ms, sessions, places, notices } = revoked;
+impl From<&RevocationBatch> for pb::Revoked {
+    fn from(revoked: &RevocationBatch) -> Self {
+        let RevocationBatch { previous, at_ms, sessions, status_indexes, notices } = revoked;
         Self {
             previous: *previous,
             at_ms: *at_ms,
-            sessions: each(sessions),
-            places: places.clone(),
-            notices: each(notices),
+            sessions: encode_all(sessions),
+            places: status_indexes.clone(),
+            notices: encode_all(notices),
         }
     }
 }
 
-impl TryFrom<pb::Revoked> for Revoked {
+impl TryFrom<pb::Revoked> for RevocationBatch {
     type Error = Malformed;
     fn try_from(revoked: pb::Revoked) -> Result<Self, Malformed> {
-        let pb::Revoked { previous, at_ms, sessions, places, notices } = revoked;
-        Ok(Self { previous, at_ms, sessions: parts(sessions)?, places, notices: parts(notices)? })
+        let pb::Revoked { previous, at_ms, sessions, places: status_indexes, notices } = revoked;
+        Ok(Self { previous, at_ms, sessions: decode_all(sessions)?, status_indexes, notices: decode_all(notices)? })
     }
 }
 
-pub(super) fn answer_to((last, places): (u64, u64), entries: &[(u64, Revoked)]) -> shard_pb::RevokedAnswer {
-    let entry = |(log_index, revoked): &(u64, Revoked)| shard_pb::RevokedEntry {
+pub(super) fn answer_to_proto((last, places): (u64, u64), entries: &[(u64, RevocationBatch)]) -> shard_pb::RevokedAnswer {
+    let entry = |(log_index, revoked): &(u64, RevocationBatch)| shard_pb::RevokedEntry {
         log_index: *log_index,
         revoked: Some(revoked.into()),
     };
     shard_pb::RevokedAnswer { last, places, entries: entries.iter().map(entry).collect() }
 }
 
-pub(super) fn entries_from(entries: Vec<shard_pb::RevokedEntry>) -> Result<Vec<(u64, Revoked)>, Malformed> {
-    entries.into_iter().map(|entry| Ok((entry.log_index, part(entry.revoked, "revocations of an entry")?))).collect()
+pub(super) fn entries_from_proto(entries: Vec<shard_pb::RevokedEntry>) -> Result<Vec<(u64, RevocationBatch)>, Malformed> {
+    entries.into_iter().map(|entry| Ok((entry.log_index, decode_required(entry.revoked, "revocations of an entry")?))).collect()
 }

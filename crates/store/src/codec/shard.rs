@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use kindred_core::canonical::DeviceProof;
-use kindred_core::command::{Answer, Brief, Committed, Query, SessionStatus, Submission, TicketAnswer};
+use kindred_core::command::{Answer, SessionStatusSummary, CommitResult, Query, SessionStatus, Submission, TicketAnswer};
 use kindred_core::id::{AccountId, SessionId, ShardId};
-use kindred_core::limits::SESSIONS_ASKED_MAX;
+use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
 
-use super::convert::{UNIT, account, each, id, maybe_id, need, part, parts, raw, raw_account};
-use super::reply::{reply_from, reply_to};
-use super::{Malformed, Observed, bundle, recall, reconcile, revoked, suspension};
+use super::convert::{UNIT, account, encode_all, id, optional_id, required, decode_required, decode_all, raw, raw_account};
+use super::reply::{reply_from_proto, reply_to_proto};
+use super::{Malformed, QueryResult, bundle, recall, reconcile, revoked, suspension};
 use crate::proto::shard::v1 as pb;
 
 impl From<&DeviceProof> for pb::DeviceProof {
@@ -29,7 +29,7 @@ impl TryFrom<pb::DeviceProof> for DeviceProof {
     fn try_from(proof: pb::DeviceProof) -> Result<Self, Malformed> {
         Ok(Self {
             account: proof.account.as_ref().map(account).transpose()?,
-            session: maybe_id(proof.session.as_ref())?,
+            session: optional_id(proof.session.as_ref())?,
             request: id(&proof.request)?,
             auth_epoch: proof.auth_epoch,
             nonce: proof.nonce.into(),
@@ -54,7 +54,7 @@ impl TryFrom<pb::Submission> for Submission {
     type Error = Malformed;
     fn try_from(submission: pb::Submission) -> Result<Self, Malformed> {
         Ok(Self {
-            envelope: part(submission.envelope, "envelope of a submission")?,
+            envelope: decode_required(submission.envelope, "envelope of a submission")?,
             proof: submission.proof.map(TryInto::try_into).transpose()?,
             possession: submission.possession.map(TryInto::try_into).transpose()?,
             reference: submission.reference.map(Into::into),
@@ -63,11 +63,11 @@ impl TryFrom<pb::Submission> for Submission {
     }
 }
 
-impl From<&Committed> for pb::Committed {
-    fn from(committed: &Committed) -> Self {
+impl From<&CommitResult> for pb::Committed {
+    fn from(committed: &CommitResult) -> Self {
         Self {
             shard: committed.shard.map(|shard| shard.0),
-            reply: Some(reply_to(&committed.reply)),
+            reply: Some(reply_to_proto(&committed.reply)),
             log_index: committed.log_index,
             shard_time_ms: committed.shard_time_ms,
             nonce: Bytes::copy_from_slice(&committed.nonce),
@@ -75,12 +75,12 @@ impl From<&Committed> for pb::Committed {
     }
 }
 
-impl TryFrom<pb::Committed> for Committed {
+impl TryFrom<pb::Committed> for CommitResult {
     type Error = Malformed;
     fn try_from(committed: pb::Committed) -> Result<Self, Malformed> {
         Ok(Self {
             shard: committed.shard.map(ShardId),
-            reply: reply_from(committed.reply)?,
+            reply: reply_from_proto(committed.reply)?,
             log_index: committed.log_index,
             shard_time_ms: committed.shard_time_ms,
             nonce: committed.nonce.into(),
@@ -97,7 +97,7 @@ impl From<&Query> for pb::Query {
                 Arm::Session(pb::SessionQuery { account: raw_account(account), session: raw(session) })
             }
             Query::Sessions(asked) => {
-                Arm::Sessions(pb::SessionsQuery { sessions: asked.iter().map(asked_to).collect() })
+                Arm::Sessions(pb::SessionsQuery { sessions: asked.iter().map(session_query_to_proto).collect() })
             }
             Query::SessionByKey(account, key) => {
                 Arm::SessionByKey(pb::SessionByKeyQuery { account: raw_account(account), device_key: raw(key) })
@@ -114,17 +114,17 @@ impl From<&Query> for pb::Query {
                 Arm::Nonce(pb::NonceQuery { shard: shard.0, nonce: Bytes::copy_from_slice(nonce) })
             }
             Query::Code(account) => Arm::Code(raw_account(account)),
-            Query::Export(after) => Arm::Export(bundle::export_to(after.as_ref())),
-            Query::Reconcile(account, believed) => Arm::Reconcile(reconcile::query_to(account, believed)),
+            Query::Export(after) => Arm::Export(bundle::export_to_proto(after.as_ref())),
+            Query::Reconcile(account, view) => Arm::Reconcile(reconcile::query_to_proto(account, view)),
             Query::RegionKeys => Arm::RegionKeys(UNIT),
             Query::Revoked(after) => Arm::Revoked(*after),
             Query::Registry => Arm::Registry(UNIT),
             Query::Map => Arm::ShardMap(UNIT),
-            Query::Holders(after, sessions) => Arm::Holders(recall::holders_to(after.as_ref(), sessions)),
+            Query::FindSessions(after, sessions) => Arm::Holders(recall::holders_query_to_proto(after.as_ref(), sessions)),
             Query::Suspensions(account) => Arm::Suspensions(raw_account(account)),
-            Query::Sign { key, sealed, message } => Arm::Sign(pb::SignQuery {
+            Query::Sign { key, encrypted, message } => Arm::Sign(pb::SignQuery {
                 key: raw(key),
-                sealed: Bytes::copy_from_slice(sealed),
+                sealed: Bytes::copy_from_slice(encrypted),
                 message: Bytes::copy_from_slice(message),
             }),
         };
@@ -136,10 +136,10 @@ impl TryFrom<pb::Query> for Query {
     type Error = Malformed;
     fn try_from(query: pb::Query) -> Result<Self, Malformed> {
         use pb::query::Query as Arm;
-        Ok(match need(query.query, "variant of a query")? {
+        Ok(match required(query.query, "variant of a query")? {
             Arm::Account(bytes) => Self::Account(account(&bytes)?),
             Arm::Session(q) => Self::Session(account(&q.account)?, id(&q.session)?),
-            Arm::Sessions(q) => Self::Sessions(asked_from(&q.sessions)?),
+            Arm::Sessions(q) => Self::Sessions(session_queries_from_proto(&q.sessions)?),
             Arm::SessionByKey(q) => Self::SessionByKey(account(&q.account)?, id(&q.device_key)?),
             Arm::Changes(q) => Self::Changes(account(&q.account)?, q.from),
             Arm::Ticket(bytes) => Self::Ticket(id(&bytes)?),
@@ -147,20 +147,20 @@ impl TryFrom<pb::Query> for Query {
             Arm::Outcome(q) => Self::Outcome(account(&q.account)?, id(&q.ticket)?),
             Arm::Nonce(q) => Self::Nonce(ShardId(q.shard), q.nonce.into()),
             Arm::Code(bytes) => Self::Code(account(&bytes)?),
-            Arm::Export(query) => Self::Export(bundle::export_from(&query)?),
+            Arm::Export(query) => Self::Export(bundle::export_from_proto(&query)?),
             Arm::RegionKeys(_) => Self::RegionKeys,
             Arm::Revoked(after) => Self::Revoked(after),
             Arm::Registry(_) => Self::Registry,
             Arm::ShardMap(_) => Self::Map,
             Arm::Holders(query) => {
-                let (after, sessions) = recall::holders_from(&query)?;
-                Self::Holders(after, sessions)
+                let (after, sessions) = recall::holders_query_from_proto(&query)?;
+                Self::FindSessions(after, sessions)
             }
             Arm::Suspensions(bytes) => Self::Suspensions(account(&bytes)?),
-            Arm::Sign(q) => Self::Sign { key: id(&q.key)?, sealed: q.sealed.into(), message: q.message.into() },
+            Arm::Sign(q) => Self::Sign { key: id(&q.key)?, encrypted: q.sealed.into(), message: q.message.into() },
             Arm::Reconcile(query) => {
-                let (account, believed) = reconcile::query_from(query)?;
-                Self::Reconcile(account, believed)
+                let (account, view) = reconcile::query_from_proto(query)?;
+                Self::Reconcile(account, view)
             }
         })
     }
@@ -175,10 +175,10 @@ impl From<&Answer> for pb::Answer {
                 Arm::Session(pb::SessionAnswer { status: Some(status.into()), set_version: *set_version })
             }
             Answer::Sessions(answers) => {
-                Arm::Sessions(pb::SessionsAnswer { answers: answers.iter().map(brief_to).collect() })
+                Arm::Sessions(pb::SessionsAnswer { answers: answers.iter().map(summary_to_proto).collect() })
             }
             Answer::Changes { account, changes } => {
-                Arm::Changes(pb::ChangesAnswer { account: account.as_deref().map(Into::into), changes: each(changes) })
+                Arm::Changes(pb::ChangesAnswer { account: account.as_deref().map(Into::into), changes: encode_all(changes) })
             }
             Answer::Ticket(ticket) => Arm::Ticket(ticket.as_deref().map(Into::into).unwrap_or_default()),
             Answer::Directory(entry) => Arm::Directory(pb::DirectoryAnswer { entry: entry.as_ref().map(Into::into) }),
@@ -186,12 +186,12 @@ impl From<&Answer> for pb::Answer {
             Answer::Export(page) => Arm::Export(page.as_ref().into()),
             Answer::Reconcile(compared) => Arm::Reconcile(compared.as_deref().map(Into::into).unwrap_or_default()),
             Answer::RegionKeys(keys) => Arm::RegionKeys(keys.into()),
-            Answer::Revoked { last, places, entries } => Arm::Revoked(revoked::answer_to((*last, *places), entries)),
+            Answer::Revoked { last, last_status_index, entries } => Arm::Revoked(revoked::answer_to_proto((*last, *last_status_index), entries)),
             Answer::Registry(registry) => Arm::Registry(registry.into()),
-            Answer::Holders { held, last } => Arm::Holders(recall::held_to(held, last.as_ref())),
-            Answer::Suspensions(all) => Arm::Suspensions(suspension::all_to(all)),
+            Answer::FindSessions { found, last } => Arm::Holders(recall::holders_answer_to_proto(found, last.as_ref())),
+            Answer::Suspensions(all) => Arm::Suspensions(suspension::list_to_proto(all)),
             Answer::Deleted(deletion) => Arm::Deleted(deletion.into()),
-            Answer::Elsewhere(whereabouts) => Arm::Elsewhere(whereabouts.into()),
+            Answer::Redirect(redirect) => Arm::Elsewhere(redirect.into()),
             Answer::Map(Some(map)) => Arm::ShardMap(map.as_ref().into()),
             Answer::Map(None) => Arm::NoMap(UNIT),
             Answer::WrongShard => Arm::WrongShard(UNIT),
@@ -211,13 +211,13 @@ impl TryFrom<pb::Answer> for Answer {
     type Error = Malformed;
     fn try_from(answer: pb::Answer) -> Result<Self, Malformed> {
         use pb::answer::Answer as Arm;
-        Ok(match need(answer.answer, "variant of an answer")? {
+        Ok(match required(answer.answer, "variant of an answer")? {
             Arm::Account(a) => Self::Account(boxed(a.account)?),
             Arm::Session(a) => {
-                Self::Session { status: part(a.status, "status of a session")?, set_version: a.set_version }
+                Self::Session { status: decode_required(a.status, "status of a session")?, set_version: a.set_version }
             }
-            Arm::Sessions(a) => Self::Sessions(a.answers.into_iter().map(brief_from).collect::<Result<_, _>>()?),
-            Arm::Changes(a) => Self::Changes { account: boxed(a.account)?, changes: parts(a.changes)? },
+            Arm::Sessions(a) => Self::Sessions(a.answers.into_iter().map(summary_from_proto).collect::<Result<_, _>>()?),
+            Arm::Changes(a) => Self::Changes { account: boxed(a.account)?, changes: decode_all(a.changes)? },
             Arm::Ticket(pb::TicketAnswer { ticket: None, .. }) => Self::Ticket(None),
             Arm::Ticket(a) => Self::Ticket(Some(Box::new(a.try_into()?))),
             Arm::Directory(a) => Self::Directory(a.entry.map(TryInto::try_into).transpose()?),
@@ -227,13 +227,13 @@ impl TryFrom<pb::Answer> for Answer {
             Arm::Reconcile(compared) => Self::Reconcile(Some(Box::new(compared.try_into()?))),
             Arm::RegionKeys(keys) => Self::RegionKeys(keys.try_into()?),
             Arm::Revoked(a) => {
-                Self::Revoked { last: a.last, places: a.places, entries: revoked::entries_from(a.entries)? }
+                Self::Revoked { last: a.last, last_status_index: a.places, entries: revoked::entries_from_proto(a.entries)? }
             }
             Arm::Registry(registry) => Self::Registry(registry.try_into()?),
-            Arm::Holders(answer) => recall::held_from(&answer)?,
-            Arm::Suspensions(all) => Self::Suspensions(suspension::all_from(all)?),
+            Arm::Holders(answer) => recall::holders_answer_from_proto(&answer)?,
+            Arm::Suspensions(all) => Self::Suspensions(suspension::list_from_proto(all)?),
             Arm::Deleted(deletion) => Self::Deleted(deletion.into()),
-            Arm::Elsewhere(whereabouts) => Self::Elsewhere(whereabouts.try_into()?),
+            Arm::Elsewhere(redirect) => Self::Redirect(redirect.try_into()?),
             Arm::ShardMap(map) => Self::Map(Some(map.try_into()?)),
             Arm::NoMap(_) => Self::Map(None),
             Arm::WrongShard(_) => Self::WrongShard,
@@ -274,53 +274,53 @@ impl TryFrom<pb::session_answer::Status> for SessionStatus {
             Status::Unknown(_) => Self::Unknown,
             #[cfg(kindred_mutants)]
             Status::Suspended(s) if kindred_core::mutants::is("suspended-read-as-ended") => {
-                let session: kindred_core::model::Session = part(s.session, "session of a suspension")?;
+                let session: kindred_core::model::Session = decode_required(s.session, "session of a suspension")?;
                 let reason = kindred_core::model::EndReason::AdminRevoked;
                 let (seq, log_index, status_index) = (session.seq, 1, session.status_index);
                 Self::Stub(kindred_core::model::Stub { session: session.id, seq, reason, log_index, status_index })
             }
             Status::Suspended(s) => {
-                Self::Suspended { session: Box::new(part(s.session, "session of a suspension")?), since_ms: s.since_ms }
+                Self::Suspended { session: Box::new(decode_required(s.session, "session of a suspension")?), since_ms: s.since_ms }
             }
             Status::Stub(stub) => Self::Stub(stub.try_into()?),
         })
     }
 }
 
-fn asked_to((account, session): &(AccountId, SessionId)) -> pb::SessionQuery {
+fn session_query_to_proto((account, session): &(AccountId, SessionId)) -> pb::SessionQuery {
     pb::SessionQuery { account: raw_account(account), session: raw(session) }
 }
 
-fn asked_from(asked: &[pb::SessionQuery]) -> Result<Vec<(AccountId, SessionId)>, Malformed> {
-    if asked.len() > SESSIONS_ASKED_MAX {
+fn session_queries_from_proto(sessions: &[pb::SessionQuery]) -> Result<Vec<(AccountId, SessionId)>, Malformed> {
+    if sessions.len() > SESSIONS_PER_QUERY_MAX {
         return Err(Malformed("number of sessions in a query"));
     }
-    asked.iter().map(|one| Ok((account(&one.account)?, id(&one.session)?))).collect()
+    sessions.iter().map(|one| Ok((account(&one.account)?, id(&one.session)?))).collect()
 }
 
-fn brief_to((brief, set_version): &(Brief, Option<u64>)) -> pb::BriefAnswer {
+fn summary_to_proto((summary, set_version): &(SessionStatusSummary, Option<u64>)) -> pb::BriefAnswer {
     use pb::brief_answer::Status;
-    let status = match brief {
-        Brief::Active { .. } => Status::Active(UNIT),
-        Brief::Ended(tombstone) => Status::Ended(tombstone.as_ref().into()),
-        Brief::Unknown => Status::Unknown(UNIT),
-        Brief::Suspended { since_ms } => Status::SuspendedSinceMs(*since_ms),
-        Brief::Stub(stub) => Status::Stub(stub.into()),
+    let status = match summary {
+        SessionStatusSummary::Active { .. } => Status::Active(UNIT),
+        SessionStatusSummary::Ended(tombstone) => Status::Ended(tombstone.as_ref().into()),
+        SessionStatusSummary::Unknown => Status::Unknown(UNIT),
+        SessionStatusSummary::Suspended { since_ms } => Status::SuspendedSinceMs(*since_ms),
+        SessionStatusSummary::Stub(stub) => Status::Stub(stub.into()),
     };
-    let connection = if let Brief::Active { connection } = brief { *connection } else { 0 };
+    let connection = if let SessionStatusSummary::Active { connection } = summary { *connection } else { 0 };
     pb::BriefAnswer { status: Some(status), set_version: *set_version, connection }
 }
 
-fn brief_from(answer: pb::BriefAnswer) -> Result<(Brief, Option<u64>), Malformed> {
+fn summary_from_proto(answer: pb::BriefAnswer) -> Result<(SessionStatusSummary, Option<u64>), Malformed> {
     use pb::brief_answer::Status;
-    let brief = match need(answer.status, "status of a session")? {
-        Status::Active(_) => Brief::Active { connection: answer.connection },
-        Status::Ended(tombstone) => Brief::Ended(Box::new(tombstone.try_into()?)),
-        Status::Unknown(_) => Brief::Unknown,
-        Status::SuspendedSinceMs(since_ms) => Brief::Suspended { since_ms },
-        Status::Stub(stub) => Brief::Stub(stub.try_into()?),
+    let summary = match required(answer.status, "status of a session")? {
+        Status::Active(_) => SessionStatusSummary::Active { connection: answer.connection },
+        Status::Ended(tombstone) => SessionStatusSummary::Ended(Box::new(tombstone.try_into()?)),
+        Status::Unknown(_) => SessionStatusSummary::Unknown,
+        Status::SuspendedSinceMs(since_ms) => SessionStatusSummary::Suspended { since_ms },
+        Status::Stub(stub) => SessionStatusSummary::Stub(stub.try_into()?),
     };
-    Ok((brief, answer.set_version))
+    Ok((summary, answer.set_version))
 }
 
 impl From<&TicketAnswer> for pb::TicketAnswer {
@@ -340,7 +340,7 @@ impl TryFrom<pb::TicketAnswer> for TicketAnswer {
     type Error = Malformed;
     fn try_from(answer: pb::TicketAnswer) -> Result<Self, Malformed> {
         Ok(Self {
-            ticket: part(answer.ticket, "ticket of an answer")?,
+            ticket: decode_required(answer.ticket, "ticket of an answer")?,
             reference: answer.reference.into(),
             reference_ttl_ms: answer.reference_ttl_ms,
             ticket_ttl_ms: answer.ticket_ttl_ms,
@@ -350,8 +350,8 @@ impl TryFrom<pb::TicketAnswer> for TicketAnswer {
     }
 }
 
-impl From<&Observed> for pb::Observed {
-    fn from(observed: &Observed) -> Self {
+impl From<&QueryResult> for pb::Observed {
+    fn from(observed: &QueryResult) -> Self {
         Self {
             answer: Some((&observed.answer).into()),
             age_ms: observed.age_ms,
@@ -361,11 +361,11 @@ impl From<&Observed> for pb::Observed {
     }
 }
 
-impl TryFrom<pb::Observed> for Observed {
+impl TryFrom<pb::Observed> for QueryResult {
     type Error = Malformed;
     fn try_from(observed: pb::Observed) -> Result<Self, Malformed> {
         Ok(Self {
-            answer: part(observed.answer, "answer")?,
+            answer: decode_required(observed.answer, "answer")?,
             age_ms: observed.age_ms,
             shard_time_ms: observed.shard_time_ms,
             applied_index: observed.applied_index,

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use kindred_core::command::Command;
-use kindred_core::suspension::{Notice, SignedUnlink, Suspension};
+use kindred_core::suspension::{SuspensionNotice, SignedUnlink, Suspension};
 
 use super::Malformed;
-use super::convert::{account, each, id, part, parts, raw, raw_account};
+use super::convert::{account, encode_all, id, decode_required, decode_all, raw, raw_account};
 use crate::proto::storage::v1 as pb;
 use crate::proto::storage::v1::command::Command as Arm;
 
 /// `None` for all other commands.
-pub(super) fn suspension_arm(command: &Command) -> Option<Arm> {
+pub(super) fn suspension_to_proto(command: &Command) -> Option<Arm> {
     match command {
         Command::Suspend { account, session, key, unlink } => Some(Arm::Suspend(pb::Suspend {
             account: raw_account(account),
@@ -28,30 +28,30 @@ pub(super) fn suspension_arm(command: &Command) -> Option<Arm> {
     }
 }
 
-pub(super) fn suspend_from(message: pb::Suspend) -> Result<Command, Malformed> {
+pub(super) fn suspend_from_proto(message: pb::Suspend) -> Result<Command, Malformed> {
     let pb::Suspend { account: of, session, key, unlink } = message;
-    let unlink = part(unlink, "unlink of a Suspend")?;
+    let unlink = decode_required(unlink, "unlink of a Suspend")?;
     Ok(Command::Suspend { account: account(&of)?, session: id(&session)?, key: id(&key)?, unlink })
 }
 
-pub(super) fn lift_from(message: &pb::Lift) -> Result<Command, Malformed> {
+pub(super) fn lift_from_proto(message: &pb::Lift) -> Result<Command, Malformed> {
     let pb::Lift { account: of, session, request, has_ended } = message;
     Ok(Command::Lift { account: account(of)?, session: id(session)?, request: id(request)?, has_ended: *has_ended })
 }
 
-pub(super) fn all_to(all: &[Suspension]) -> pb::Suspensions {
-    pb::Suspensions { suspensions: each(all) }
+pub(super) fn list_to_proto(all: &[Suspension]) -> pb::Suspensions {
+    pb::Suspensions { suspensions: encode_all(all) }
 }
 
-pub(super) fn all_from(all: pb::Suspensions) -> Result<Vec<Suspension>, Malformed> {
-    parts(all.suspensions)
+pub(super) fn list_from_proto(all: pb::Suspensions) -> Result<Vec<Suspension>, Malformed> {
+    decode_all(all.suspensions)
 }
 
 impl From<&SignedUnlink> for pb::SignedUnlink {
     fn from(unlink: &SignedUnlink) -> Self {
-        let SignedUnlink { by, request, auth_epoch, nonce, signature } = unlink;
+        let SignedUnlink { signer, request, auth_epoch, nonce, signature } = unlink;
         Self {
-            by: raw(by),
+            by: raw(signer),
             request: raw(request),
             auth_epoch: *auth_epoch,
             nonce: Bytes::copy_from_slice(nonce),
@@ -64,7 +64,7 @@ impl TryFrom<pb::SignedUnlink> for SignedUnlink {
     type Error = Malformed;
     fn try_from(unlink: pb::SignedUnlink) -> Result<Self, Malformed> {
         let pb::SignedUnlink { by, request, auth_epoch, nonce, signature } = unlink;
-        Ok(Self { by: id(&by)?, request: id(&request)?, auth_epoch, nonce: nonce.into(), signature: id(&signature)? })
+        Ok(Self { signer: id(&by)?, request: id(&request)?, auth_epoch, nonce: nonce.into(), signature: id(&signature)? })
     }
 }
 
@@ -85,14 +85,14 @@ impl TryFrom<pb::Suspension> for Suspension {
     }
 }
 
-impl From<&Notice> for pb::SuspensionNotice {
-    fn from(notice: &Notice) -> Self {
-        let Notice { session, since_ms, until_ms } = *notice;
+impl From<&SuspensionNotice> for pb::SuspensionNotice {
+    fn from(notice: &SuspensionNotice) -> Self {
+        let SuspensionNotice { session, since_ms, until_ms } = *notice;
         Self { session: raw(&session), since_ms, until_ms }
     }
 }
 
-impl TryFrom<pb::SuspensionNotice> for Notice {
+impl TryFrom<pb::SuspensionNotice> for SuspensionNotice {
     type Error = Malformed;
     fn try_from(notice: pb::SuspensionNotice) -> Result<Self, Malformed> {
         let pb::SuspensionNotice { session, since_ms, until_ms } = notice;

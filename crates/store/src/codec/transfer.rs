@@ -3,11 +3,11 @@
 use kindred_core::id::{ShardId, Slot};
 use kindred_core::map::{RegionShards, ShardMap};
 use kindred_core::slots::Slots;
-use kindred_core::transfer::{Holding, Parcel, Stage, Transfer, TransferStep};
+use kindred_core::transfer::{SlotOwnership, SlotBatch, Stage, SlotMigration, SlotMigrationStep};
 
 use super::Malformed;
-use super::convert::{UNIT, each, need, part, parts};
-use super::moving::{belongings_from, belongings_to};
+use super::convert::{UNIT, encode_all, required, decode_required, decode_all};
+use super::moving::{records_from_proto, records_to_proto};
 use crate::keys;
 use crate::proto::storage::v1 as pb;
 
@@ -28,16 +28,16 @@ impl TryFrom<pb::Slots> for Slots {
     }
 }
 
-impl From<&Holding> for pb::Holding {
-    fn from(Holding { shard, owned, frozen, since_ms }: &Holding) -> Self {
+impl From<&SlotOwnership> for pb::Holding {
+    fn from(SlotOwnership { shard, owned, frozen, since_ms }: &SlotOwnership) -> Self {
         Self { shard: shard.0, owned: Some(owned.into()), frozen: Some(frozen.into()), since_ms: *since_ms }
     }
 }
 
-impl TryFrom<pb::Holding> for Holding {
+impl TryFrom<pb::Holding> for SlotOwnership {
     type Error = Malformed;
     fn try_from(pb::Holding { shard, owned, frozen, since_ms }: pb::Holding) -> Result<Self, Malformed> {
-        Ok(Self { shard: ShardId(shard), owned: part(owned, "slots")?, frozen: part(frozen, "slots")?, since_ms })
+        Ok(Self { shard: ShardId(shard), owned: decode_required(owned, "slots")?, frozen: decode_required(frozen, "slots")?, since_ms })
     }
 }
 
@@ -46,8 +46,8 @@ impl From<&ShardMap> for pb::ShardMap {
         Self {
             epoch: map.epoch,
             directory: map.directory.iter().map(|shard| shard.0).collect(),
-            regions: each(&map.regions),
-            first_per_region: map.first_per_region,
+            regions: encode_all(&map.regions),
+            first_per_region: map.initial_per_region,
             next_shard: map.next_shard.0,
             transfer: map.transfer.as_ref().map(Into::into),
         }
@@ -60,8 +60,8 @@ impl TryFrom<pb::ShardMap> for Box<ShardMap> {
         Ok(Self::new(ShardMap {
             epoch: map.epoch,
             directory: map.directory.into_iter().map(ShardId).collect(),
-            regions: parts(map.regions)?,
-            first_per_region: map.first_per_region,
+            regions: decode_all(map.regions)?,
+            initial_per_region: map.first_per_region,
             next_shard: ShardId(map.next_shard),
             transfer: map.transfer.map(TryInto::try_into).transpose()?,
         }))
@@ -78,73 +78,73 @@ impl From<&RegionShards> for pb::RegionShards {
 impl TryFrom<pb::RegionShards> for RegionShards {
     type Error = Malformed;
     fn try_from(region: pb::RegionShards) -> Result<Self, Malformed> {
-        let shards = region.shards.into_iter().map(|of| Ok((ShardId(of.shard), part(of.slots, "slots")?)));
+        let shards = region.shards.into_iter().map(|of| Ok((ShardId(of.shard), decode_required(of.slots, "slots")?)));
         Ok(Self { name: region.name, shards: shards.collect::<Result<_, Malformed>>()? })
     }
 }
 
-impl From<&Transfer> for pb::Transfer {
-    fn from(Transfer { from, to, slots, since, stage }: &Transfer) -> Self {
+impl From<&SlotMigration> for pb::Transfer {
+    fn from(SlotMigration { from, to, slots, start_epoch, stage }: &SlotMigration) -> Self {
         let stage = match stage {
-            Stage::Wanted => pb::transfer::Stage::Wanted(UNIT),
-            Stage::Founding(replica) => pb::transfer::Stage::Founding(*replica),
+            Stage::Requested => pb::transfer::Stage::Wanted(UNIT),
+            Stage::Bootstrapping(replica) => pb::transfer::Stage::Founding(*replica),
             Stage::Moving => pb::transfer::Stage::Moving(UNIT),
         };
-        Self { from: from.0, to: to.0, slots: Some(slots.into()), since: *since, stage: Some(stage) }
+        Self { from: from.0, to: to.0, slots: Some(slots.into()), since: *start_epoch, stage: Some(stage) }
     }
 }
 
-impl TryFrom<pb::Transfer> for Transfer {
+impl TryFrom<pb::Transfer> for SlotMigration {
     type Error = Malformed;
-    fn try_from(pb::Transfer { from, to, slots, since, stage }: pb::Transfer) -> Result<Self, Malformed> {
-        let stage = match need(stage, "stage of a slot migration")? {
-            pb::transfer::Stage::Wanted(_) => Stage::Wanted,
-            pb::transfer::Stage::Founding(replica) => Stage::Founding(replica),
+    fn try_from(pb::Transfer { from, to, slots, since: start_epoch, stage }: pb::Transfer) -> Result<Self, Malformed> {
+        let stage = match required(stage, "stage of a slot migration")? {
+            pb::transfer::Stage::Wanted(_) => Stage::Requested,
+            pb::transfer::Stage::Founding(replica) => Stage::Bootstrapping(replica),
             pb::transfer::Stage::Moving(_) => Stage::Moving,
         };
-        Ok(Self { from: ShardId(from), to: ShardId(to), slots: part(slots, "slots")?, since, stage })
+        Ok(Self { from: ShardId(from), to: ShardId(to), slots: decode_required(slots, "slots")?, start_epoch, stage })
     }
 }
 
-impl From<&TransferStep> for pb::TransferStep {
-    fn from(step: &TransferStep) -> Self {
+impl From<&SlotMigrationStep> for pb::TransferStep {
+    fn from(step: &SlotMigrationStep) -> Self {
         use pb::transfer_step::Step;
         let (epoch, step) = match step {
-            TransferStep::Decide(map) => (0, Step::Decide(map.as_ref().into())),
-            TransferStep::Learn { shard, map } => {
+            SlotMigrationStep::Decide(map) => (0, Step::Decide(map.as_ref().into())),
+            SlotMigrationStep::Learn { shard, map } => {
                 (0, Step::Learn(pb::LearnMap { shard: shard.0, map: Some(map.as_ref().into()) }))
             }
-            TransferStep::Freeze { epoch, slots } => (*epoch, Step::Freeze(slots.into())),
-            TransferStep::Bring(parcel) => {
-                let Parcel { epoch, time_ms, idle_ms, ref records } = **parcel;
-                (epoch, Step::Bring(pb::Parcel { time_ms, idle_ms, records: belongings_to(records) }))
+            SlotMigrationStep::Freeze { epoch, slots } => (*epoch, Step::Freeze(slots.into())),
+            SlotMigrationStep::Stage(batch) => {
+                let SlotBatch { epoch, time_ms, idle_ms, ref records } = **batch;
+                (epoch, Step::Bring(pb::Parcel { time_ms, idle_ms, records: records_to_proto(records) }))
             }
-            TransferStep::Fence { epoch } => (*epoch, Step::Fence(UNIT)),
-            TransferStep::Clear { epoch, keys } => {
+            SlotMigrationStep::Fence { epoch } => (*epoch, Step::Fence(UNIT)),
+            SlotMigrationStep::Clear { epoch, keys } => {
                 (*epoch, Step::Clear(pb::Strays { keys: keys.iter().map(|key| keys::record(key).into()).collect() }))
             }
-            TransferStep::Finish { epoch } => (*epoch, Step::Finish(UNIT)),
+            SlotMigrationStep::Finish { epoch } => (*epoch, Step::Finish(UNIT)),
         };
         Self { epoch, step: Some(step) }
     }
 }
 
-impl TryFrom<pb::TransferStep> for TransferStep {
+impl TryFrom<pb::TransferStep> for SlotMigrationStep {
     type Error = Malformed;
     fn try_from(pb::TransferStep { epoch, step }: pb::TransferStep) -> Result<Self, Malformed> {
         use pb::transfer_step::Step;
-        Ok(match need(step, "step of a slot migration")? {
+        Ok(match required(step, "step of a slot migration")? {
             Step::Decide(map) => Self::Decide(map.try_into()?),
-            Step::Learn(told) => Self::Learn { shard: ShardId(told.shard), map: part(told.map, "shard map")? },
+            Step::Learn(learn) => Self::Learn { shard: ShardId(learn.shard), map: decode_required(learn.map, "shard map")? },
             Step::Freeze(slots) => Self::Freeze { epoch, slots: slots.try_into()? },
             Step::Bring(pb::Parcel { time_ms, idle_ms, records }) => {
-                let records = belongings_from(&records, |key| key.slot().is_some())?;
-                Self::Bring(Box::new(Parcel { epoch, time_ms, idle_ms, records }))
+                let records = records_from_proto(&records, |key| key.slot().is_some())?;
+                Self::Stage(Box::new(SlotBatch { epoch, time_ms, idle_ms, records }))
             }
             Step::Fence(_) => Self::Fence { epoch },
-            Step::Clear(strays) => Self::Clear {
+            Step::Clear(clear) => Self::Clear {
                 epoch,
-                keys: strays.keys.iter().map(|key| keys::parse_record(key)).collect::<Result<_, _>>()?,
+                keys: clear.keys.iter().map(|key| keys::parse_record(key)).collect::<Result<_, _>>()?,
             },
             Step::Finish(_) => Self::Finish { epoch },
         })

@@ -4,7 +4,7 @@ use kindred_core::id::{AccountId, ShardId};
 use kindred_core::state::Key;
 
 use super::{
-    ACCOUNT, BELONGINGS, CHANGE, DELETED, DIRECTORY, KEY_INDEX, LUGGAGE, MOVED, OUTBOX, OUTCOME, REVOKED, STUB,
+    ACCOUNT, ACCOUNT_RECORD_TAGS, CHANGE, DELETED, DIRECTORY, KEY_INDEX, LUGGAGE, MOVED, OUTBOX, OUTCOME, REVOKED, STUB,
     SUSPENSIONS, TIMER, TOMBSTONE, prefix, push_account, state, successor,
 };
 
@@ -39,14 +39,14 @@ pub(crate) fn revoked_range(shard: ShardId, generation: u32, after: u64) -> (Vec
 }
 
 pub(crate) fn accounts_range(shard: ShardId, generation: u32, after: Option<&AccountId>) -> (Vec<u8>, Vec<u8>) {
-    behind(shard, generation, ACCOUNT, after)
+    range_after(shard, generation, ACCOUNT, after)
 }
 
 pub(crate) fn suspensions_range(shard: ShardId, generation: u32, after: Option<&AccountId>) -> (Vec<u8>, Vec<u8>) {
-    behind(shard, generation, SUSPENSIONS, after)
+    range_after(shard, generation, SUSPENSIONS, after)
 }
 
-fn behind(shard: ShardId, generation: u32, tag: u8, after: Option<&AccountId>) -> (Vec<u8>, Vec<u8>) {
+fn range_after(shard: ShardId, generation: u32, tag: u8, after: Option<&AccountId>) -> (Vec<u8>, Vec<u8>) {
     let mut all = prefix(shard, generation);
     all.push(tag);
     let to = successor(&all);
@@ -67,12 +67,12 @@ pub fn changes_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Staged incoming accounts.
-pub fn luggage_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
+pub fn staged_accounts_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
     kind_range(shard, generation, LUGGAGE)
 }
 
 /// Forwarding records.
-pub fn moved_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
+pub fn forwarding_range(shard: ShardId, generation: u32) -> (Vec<u8>, Vec<u8>) {
     kind_range(shard, generation, MOVED)
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn outcomes_range(shard: ShardId, generation: u32, account: &AccountI
 }
 
 /// The device key index of an account's ended sessions.
-pub(crate) fn key_marks_range(shard: ShardId, generation: u32, account: &AccountId) -> (Vec<u8>, Vec<u8>) {
+pub(crate) fn key_index_range(shard: ShardId, generation: u32, account: &AccountId) -> (Vec<u8>, Vec<u8>) {
     account_range(shard, generation, KEY_INDEX, account)
 }
 
@@ -114,10 +114,10 @@ fn account_range(shard: ShardId, generation: u32, tag: u8, account: &AccountId) 
 }
 
 /// All records that migrate with an account, in key order.
-pub(crate) fn belongings_ranges(
+pub(crate) fn account_record_ranges(
     shard: ShardId,
     generation: u32,
     account: &AccountId,
 ) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
-    BELONGINGS.into_iter().map(move |tag| account_range(shard, generation, tag, account))
+    ACCOUNT_RECORD_TAGS.into_iter().map(move |tag| account_range(shard, generation, tag, account))
 }

@@ -2,13 +2,13 @@
 
 use std::fmt::Write as _;
 
-use kindred_core::bundle::{Bundle, Page};
+use kindred_core::bundle::{Bundle, ExportPage};
 use kindred_core::command::{
-    Answer, Command, Committed, Compared, Entry, Envelope, Outcome, Proven, Query, Submission,
+    Answer, Command, CommitResult, Comparison, Entry, Envelope, Outcome, Principal, Query, Submission,
 };
 use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId, hex};
 use kindred_core::model::{EndReason, SetChange, Stub};
-use kindred_core::reconcile::{Believed, Differences, Set, Standing, Unexpected, Verdict};
+use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, UnexpectedSession, Verdict};
 use kindred_store::codec;
 
 use crate::samples;
@@ -20,7 +20,7 @@ fn bundle() -> Bundle {
         account: samples::account(),
         tombstones: vec![samples::tombstone(4), samples::tombstone(5)],
         stubs: vec![],
-        key_marks: vec![],
+        key_hashes: vec![],
         linked: vec![(TicketId([1; 16]), samples::receipt())],
         time_ms: 99,
         idle_ms: 0,
@@ -37,7 +37,7 @@ fn outcomes() -> [Outcome; 2] {
 
 fn queries() -> Vec<Query> {
     let ann = samples::account_id();
-    let view = |set| Query::Reconcile(ann.clone(), Believed { set_version: 6, set });
+    let view = |set| Query::Reconcile(ann.clone(), ClientView { set_version: 6, set });
     vec![
         Query::Export(None),
         Query::Export(Some(ann.clone())),
@@ -48,7 +48,7 @@ fn queries() -> Vec<Query> {
 }
 
 fn answers() -> Vec<Answer> {
-    let verdict = |verdict| Answer::Reconcile(Some(Box::new(Compared { account: samples::account(), verdict })));
+    let verdict = |verdict| Answer::Reconcile(Some(Box::new(Comparison { account: samples::account(), verdict })));
     let change = SetChange {
         version: 5,
         digest: Digest([1; 32]),
@@ -58,8 +58,8 @@ fn answers() -> Vec<Answer> {
         log_index: 6,
         wall_ms: 7,
     };
-    let standings = [Standing::Ended(Box::new(samples::tombstone(4))), Standing::OtherSeq(0), Standing::Unknown];
-    let unexpected = standings.into_iter().map(|standing| Unexpected { session: SessionId([2; 16]), seq: 3, standing });
+    let statuses = [StoredState::Ended(Box::new(samples::tombstone(4))), StoredState::OtherSeq(0), StoredState::Unknown];
+    let unexpected = statuses.into_iter().map(|status| UnexpectedSession { session: SessionId([2; 16]), seq: 3, state: status });
     let differences = Differences {
         unexpected: unexpected.collect(),
         missing: vec![SessionId([4; 16])],
@@ -68,7 +68,7 @@ fn answers() -> Vec<Answer> {
     let named = |id: &[u8]| AccountId::new(id).unwrap();
     vec![
         Answer::Export(Box::default()),
-        Answer::Export(Box::new(Page {
+        Answer::Export(Box::new(ExportPage {
             bundles: vec![bundle()],
             too_large: vec![named(b"bert")],
             last: Some(named(b"cleo")),
@@ -83,15 +83,15 @@ fn answers() -> Vec<Answer> {
 }
 
 #[test]
-fn installs_exports_and_views_come_back() {
-    let envelope = samples::envelope(Proven::Operator("ops".into()), install());
+fn round_trips() {
+    let envelope = samples::envelope(Principal::Operator("ops".into()), install());
     let entry = samples::entry(vec![envelope.clone()]);
     assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
     let submission = Submission { envelope, proof: None, reference: None, possession: None, propose_within_ms: 5 };
     assert_eq!(codec::decode_submission(&codec::encode_submission(&submission)), Ok(submission));
     for outcome in outcomes() {
         let committed =
-            Committed { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
+            CommitResult { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
         assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
     }
     for query in queries() {
@@ -103,7 +103,7 @@ fn installs_exports_and_views_come_back() {
 }
 
 #[test]
-fn no_part_of_an_answer_that_was_cut_short_is_taken_for_the_whole() {
+fn truncated_answer_never_equals_the_original() {
     for answer in answers() {
         let bytes = codec::encode_answer(&answer);
         for len in 0..bytes.len() {
@@ -114,43 +114,43 @@ fn no_part_of_an_answer_that_was_cut_short_is_taken_for_the_whole() {
 }
 
 #[test]
-fn bytes_of_installs_are_what_they_always_were() {
-    let mut now = String::new();
-    let entry = samples::entry(vec![samples::envelope(Proven::Operator("ops".into()), install())]);
-    writeln!(now, "entry.install {}", hex(&codec::encode_entry(&entry))).unwrap();
+fn matches_golden_file() {
+    let mut actual = String::new();
+    let entry = samples::entry(vec![samples::envelope(Principal::Operator("ops".into()), install())]);
+    writeln!(actual, "entry.install {}", hex(&codec::encode_entry(&entry))).unwrap();
     for (n, outcome) in outcomes().into_iter().enumerate() {
         let committed =
-            Committed { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
-        writeln!(now, "committed.{n} {}", hex(&codec::encode_committed(&committed))).unwrap();
+            CommitResult { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
+        writeln!(actual, "committed.{n} {}", hex(&codec::encode_committed(&committed))).unwrap();
     }
     for (n, query) in queries().into_iter().enumerate() {
-        writeln!(now, "query.{n} {}", hex(&codec::encode_query(&query))).unwrap();
+        writeln!(actual, "query.{n} {}", hex(&codec::encode_query(&query))).unwrap();
     }
     for (n, answer) in answers().into_iter().enumerate() {
-        writeln!(now, "answer.{n} {}", hex(&codec::encode_answer(&answer))).unwrap();
+        writeln!(actual, "answer.{n} {}", hex(&codec::encode_answer(&answer))).unwrap();
     }
-    assert_eq!(now, GOLDEN, "the format has changed:\n{now}");
+    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
 }
 
 #[test]
-fn sessions_that_ended_long_ago_come_along() {
+fn stubs_round_trip() {
     let stub =
         Stub { session: SessionId([6; 16]), seq: 7, reason: EndReason::SelfLogout, log_index: 8, status_index: 0 };
     let account = samples::account_id();
     let command = Command::Install {
-        bundle: Box::new(Bundle { stubs: vec![stub], key_marks: vec![(Digest([5; 32]), stub.session)], ..bundle() }),
+        bundle: Box::new(Bundle { stubs: vec![stub], key_hashes: vec![(Digest([5; 32]), stub.session)], ..bundle() }),
         claim: ClaimId([2; 16]),
         home: RegionIndex(3),
     };
-    let envelope = Envelope { request: RequestId([1; 16]), policy_version: 0, proven: Proven::Cluster, command };
-    let entry = Entry { elapsed_ms: 1, wall_ms: 2, entropy: [3; 32], gives_places: false, commands: vec![envelope] };
+    let envelope = Envelope { request: RequestId([1; 16]), policy_version: 0, principal: Principal::Cluster, command };
+    let entry = Entry { elapsed_ms: 1, wall_ms: 2, entropy: [3; 32], assigns_status_indexes: false, commands: vec![envelope] };
     assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
-    let before = Unexpected { session: stub.session, seq: stub.seq, standing: Standing::EndedBefore(stub) };
+    let before = UnexpectedSession { session: stub.session, seq: stub.seq, state: StoredState::EndedBefore(stub) };
     for verdict in [
         Verdict::Behind { changes: vec![], ended: vec![], stubs: vec![stub] },
         Verdict::Diverged(Differences { unexpected: vec![before], ..Differences::default() }),
     ] {
-        let answer = Answer::Reconcile(Some(Box::new(Compared { account: samples::account(), verdict })));
+        let answer = Answer::Reconcile(Some(Box::new(Comparison { account: samples::account(), verdict })));
         assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer), "{account}");
     }
 }

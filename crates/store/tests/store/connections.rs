@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use kindred_core::command::{Command, Committed, Entry, Proven};
+use kindred_core::command::{Command, CommitResult, Entry, Principal};
 use kindred_core::id::{SessionId, hex};
 use kindred_core::model::{Account, Connection, Rejection, Session, Stub};
 use kindred_core::state::{Key, Record, Shard};
@@ -29,26 +29,26 @@ fn records() -> [(Key, Record); 3] {
 fn entry() -> Entry {
     let (account, session) = (samples::account_id(), SessionId([1; 16]));
     let command = Command::Connect { account, session, gateway: "east".into(), continues: 2 };
-    Entry { gives_places: true, ..samples::entry(vec![samples::envelope(Proven::Token(session), command)]) }
+    Entry { assigns_status_indexes: true, ..samples::entry(vec![samples::envelope(Principal::Token(session), command)]) }
 }
 
 #[test]
-fn records_commands_and_refusals_come_back() {
+fn round_trips() {
     for (key, record) in records() {
         assert_eq!(codec::decode_record(&key, &codec::encode_record(&record)), Ok(record));
     }
     assert_eq!(codec::decode_entry(&codec::encode_entry(&entry())), Ok(entry()));
     let reply = Err(Rejection::ConnectionReplaced(Box::new(connection())));
-    let refused = Committed { reply, log_index: 8, shard_time_ms: 9, nonce: Vec::new(), shard: None };
+    let refused = CommitResult { reply, log_index: 8, shard_time_ms: 9, nonce: Vec::new(), shard: None };
     assert_eq!(codec::decode_committed(&codec::encode_committed(&refused)), Ok(refused));
 }
 
 #[test]
-fn bytes_of_connections_are_what_they_always_were() {
-    let mut now = String::new();
+fn matches_golden_file() {
+    let mut actual = String::new();
     for (n, (_, record)) in records().iter().enumerate() {
-        writeln!(now, "record.{n} {}", hex(&codec::encode_record(record))).unwrap();
+        writeln!(actual, "record.{n} {}", hex(&codec::encode_record(record))).unwrap();
     }
-    writeln!(now, "entry {}", hex(&codec::encode_entry(&entry()))).unwrap();
-    assert_eq!(now, GOLDEN, "the format has changed:\n{now}");
+    writeln!(actual, "entry {}", hex(&codec::encode_entry(&entry()))).unwrap();
+    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
 }

@@ -58,7 +58,7 @@ fn key(random: &mut Random) -> Key {
 }
 
 #[test]
-fn the_order_of_keys_on_disk_is_the_order_of_keys_in_core() {
+fn key_order_matches_core() {
     let mut random = Random(1);
     let mut keys: Vec<_> = (0..3_000).map(|_| key(&mut random)).collect();
     keys.sort();
@@ -69,7 +69,7 @@ fn the_order_of_keys_on_disk_is_the_order_of_keys_in_core() {
 }
 
 #[test]
-fn every_key_reads_back_as_itself() {
+fn keys_round_trip() {
     let mut random = Random(2);
     for _ in 0..3_000 {
         let key = key(&mut random);
@@ -79,7 +79,7 @@ fn every_key_reads_back_as_itself() {
 }
 
 #[test]
-fn a_key_that_is_cut_or_extended_is_malformed() {
+fn truncated_or_extended_key_is_malformed() {
     let mut random = Random(3);
     for _ in 0..300 {
         let mut bytes = keys::state(ShardId(7), 3, &key(&mut random));
@@ -92,7 +92,7 @@ fn a_key_that_is_cut_or_extended_is_malformed() {
 }
 
 #[test]
-fn a_mutated_key_never_panics_and_reads_only_as_what_it_spells() {
+fn mutated_keys_parse_canonically() {
     let mut random = Random(4);
     for _ in 0..20_000 {
         let mut bytes = keys::state(ShardId(7), 3, &key(&mut random));
@@ -105,7 +105,7 @@ fn a_mutated_key_never_panics_and_reads_only_as_what_it_spells() {
 }
 
 #[test]
-fn ranges_hold_exactly_their_shard_and_generation() {
+fn state_range_covers_one_shard_and_generation() {
     let mut random = Random(5);
     for (shard, generation) in [(1, 0), (1, u32::MAX), (0xFF, 3), (u32::MAX - 1, u32::MAX)] {
         let (from, to) = keys::state_range(ShardId(shard), generation);
@@ -123,7 +123,7 @@ fn ranges_hold_exactly_their_shard_and_generation() {
 }
 
 #[test]
-fn a_log_is_a_range_from_its_first_possible_index_to_its_end() {
+fn log_keys_are_ordered_and_bounded() {
     let shard = ShardId(5);
     assert_eq!(keys::log(shard, 258), [0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 1, 2]);
     assert!(keys::log(shard, 9) < keys::log(shard, 10));
@@ -134,7 +134,7 @@ fn a_log_is_a_range_from_its_first_possible_index_to_its_end() {
 }
 
 #[test]
-fn meta_keys_differ_and_lie_in_the_range_of_their_shard() {
+fn meta_keys_are_distinct_and_in_range() {
     let shard = ShardId(5);
     let (from, to) = keys::meta_range(shard);
     let mut all: Vec<_> = MetaKey::ALL.iter().map(|key| keys::meta(shard, *key)).collect();

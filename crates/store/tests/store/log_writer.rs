@@ -16,7 +16,7 @@ fn runtime() -> tokio::runtime::Runtime {
 }
 
 #[test]
-fn what_queues_while_nobody_looks_becomes_one_sync() {
+fn queued_batches_share_one_sync() {
     runtime().block_on(async {
         let engine = SimEngine::new();
         let writer = LogWriter::run_task(engine.clone());
@@ -34,7 +34,7 @@ fn what_queues_while_nobody_looks_becomes_one_sync() {
 }
 
 #[test]
-fn one_write_is_bounded_in_bytes_and_in_batches() {
+fn group_size_is_bounded() {
     runtime().block_on(async {
         let writer = LogWriter::run_task(SimEngine::new());
         for n in 0..20 {
@@ -51,7 +51,7 @@ fn one_write_is_bounded_in_bytes_and_in_batches() {
 }
 
 #[test]
-fn a_failed_sync_fails_everything_queued_and_everything_later() {
+fn failed_sync_fails_queued_and_later_batches() {
     runtime().block_on(async {
         let engine = SimEngine::new();
         let writer = LogWriter::run_task(engine.clone());
@@ -78,13 +78,13 @@ fn a_failed_sync_fails_everything_queued_and_everything_later() {
 }
 
 #[test]
-fn a_slow_sync_gathers_what_comes_meanwhile_and_a_failed_one_is_told_before_anybody_hears_of_it() {
+fn paced_writer_groups_batches_and_reports_failure_first() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
     runtime.block_on(async {
-        let (engine, told) = (SimEngine::new(), Arc::new(AtomicUsize::new(0)));
-        let heard = told.clone();
+        let (engine, reported) = (SimEngine::new(), Arc::new(AtomicUsize::new(0)));
+        let counter = reported.clone();
         let on_failure: kindred_store::log_writer::OnFailure =
-            Box::new(move |_| _ = heard.fetch_add(1, Ordering::Relaxed));
+            Box::new(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
         let pace = Arc::new(|| std::time::Duration::from_millis(100));
         let writer = LogWriter::run_paced_task(engine.clone(), Some(on_failure), pace);
         let began = tokio::time::Instant::now();
@@ -97,15 +97,15 @@ fn a_slow_sync_gathers_what_comes_meanwhile_and_a_failed_one_is_told_before_anyb
         assert_eq!(began.elapsed().as_millis(), 100);
         assert_eq!(writer.stats().syncs, 1);
         engine.fail_next_sync();
-        let seen = told.clone();
+        let seen = reported.clone();
         writer.submit(put(2, 1), Box::new(move |_| assert_eq!(seen.load(Ordering::Relaxed), 1)));
         assert!(writer.write(put(3, 1)).await.is_err());
-        assert_eq!(told.load(Ordering::Relaxed), 1);
+        assert_eq!(reported.load(Ordering::Relaxed), 1);
     });
 }
 
 #[test]
-fn a_full_disk_is_told_and_the_writer_goes_on() {
+fn full_disk_is_not_fatal() {
     runtime().block_on(async {
         let engine = SimEngine::new();
         let writer = LogWriter::run_task(engine.clone());
@@ -118,21 +118,21 @@ fn a_full_disk_is_told_and_the_writer_goes_on() {
 }
 
 #[test]
-fn behind_a_batch_that_found_no_room_nothing_of_its_log_is_written() {
+fn full_disk_fails_the_rest_of_the_chain() {
     runtime().block_on(async {
         let engine = SimEngine::new();
         let writer = LogWriter::run_task(engine.clone());
         let (log, another) = (writer.chained(), writer.chained());
         engine.set_free_bytes(Some(50));
         assert!(matches!(log.write(put(0, 100)).await, Err(Error::Full)));
-        let (later, beside) = tokio::join!(log.write(put(1, 1)), another.write(put(2, 1)));
-        assert!(matches!((later, beside), (Err(Error::Full), Ok(()))));
+        let (later, independent) = tokio::join!(log.write(put(1, 1)), another.write(put(2, 1)));
+        assert!(matches!((later, independent), (Err(Error::Full), Ok(()))));
         assert_eq!(engine.scan(Column::Log, &[0], &[1], 10).unwrap().len(), 1);
     });
 }
 
 #[test]
-fn the_thread_writes_and_ends_with_its_last_handle() {
+fn thread_drains_queue_after_last_handle_drops() {
     let engine = SimEngine::new();
     let writer = LogWriter::run_thread(engine.clone(), Box::new(|error| panic!("{error}"))).unwrap();
     let other = writer.clone();
@@ -145,9 +145,9 @@ fn the_thread_writes_and_ends_with_its_last_handle() {
 }
 
 /// An engine whose every commit fails.
-struct Broken;
+struct FailingEngine;
 
-impl Read for Broken {
+impl Read for FailingEngine {
     fn get(&self, _: Column, _: &[u8]) -> Result<Option<Bytes>, Error> {
         Ok(None)
     }
@@ -159,7 +159,7 @@ impl Read for Broken {
     }
 }
 
-impl Engine for Broken {
+impl Engine for FailingEngine {
     fn commit(&self, _: Batch, _: Durability) -> Result<(), Error> {
         Err(Error::Io("gone".into()))
     }
@@ -172,23 +172,23 @@ impl Engine for Broken {
 }
 
 #[test]
-fn the_failure_is_reported_once_and_before_any_callback() {
+fn failure_is_reported_once_before_callbacks() {
     let (sender, receiver) = mpsc::channel();
     let failures = sender.clone();
     let writer =
-        LogWriter::run_thread(Arc::new(Broken), Box::new(move |error| failures.send(error.to_string()).unwrap()))
+        LogWriter::run_thread(Arc::new(FailingEngine), Box::new(move |error| failures.send(error.to_string()).unwrap()))
             .unwrap();
     for n in 0..3 {
         let sender = sender.clone();
         writer.submit(put(n, 1), Box::new(move |result| sender.send(format!("{n} {}", result.is_err())).unwrap()));
     }
     drop((writer, sender));
-    let told: Vec<_> = receiver.iter().collect();
-    assert_eq!(told, ["storage: gone", "0 true", "1 true", "2 true"]);
+    let reported: Vec<_> = receiver.iter().collect();
+    assert_eq!(reported, ["storage: gone", "0 true", "1 true", "2 true"]);
 }
 
 #[test]
-fn a_writer_that_panics_does_not_vanish_in_silence() {
+fn panic_is_reported_as_failure() {
     let (sender, receiver) = mpsc::channel();
     let writer =
         LogWriter::run_thread(SimEngine::new(), Box::new(move |error| sender.send(error.to_string()).unwrap()))

@@ -2,7 +2,7 @@
 
 use kindred_core::id::{RequestId, SessionId, hex};
 use kindred_core::model::{Account, Actor};
-use kindred_core::past::{Changed, RecordChange};
+use kindred_core::past::{AuditKind, AuditEvent};
 use kindred_core::state::{Key, Record};
 use kindred_store::codec;
 
@@ -12,18 +12,18 @@ const GOLDEN: &str = include_str!("golden_past.txt");
 
 fn record() -> Record {
     let all = [
-        Changed::Locked,
-        Changed::Unlocked,
-        Changed::Limit,
-        Changed::Pinned,
-        Changed::Unpinned,
-        Changed::KeyRotated,
-        Changed::IdleWarned,
-        Changed::Imported,
+        AuditKind::Locked,
+        AuditKind::Unlocked,
+        AuditKind::Limit,
+        AuditKind::Pinned,
+        AuditKind::Unpinned,
+        AuditKind::KeyRotated,
+        AuditKind::IdleWarned,
+        AuditKind::Imported,
     ];
-    let past = all.into_iter().zip(1..).map(|(what, n)| RecordChange {
+    let events = all.into_iter().zip(1..).map(|(kind, n)| AuditEvent {
         version: n,
-        what,
+        kind,
         session: (n > 3).then_some(SessionId([2; 16])),
         value: n - 1,
         actor: if n < 4 { Actor::Operator("ops".into()) } else { Actor::Session(SessionId([3; 16])) },
@@ -32,11 +32,11 @@ fn record() -> Record {
         wall_ms: 6,
         policy_version: 7,
     });
-    Record::Account(Account { past: past.collect(), ..samples::account() })
+    Record::Account(Account { audit_trail: events.collect(), ..samples::account() })
 }
 
 #[test]
-fn what_happened_to_an_account_comes_back_in_the_bytes_of_always() {
+fn round_trips_and_matches_golden_file() {
     let (key, record) = (Key::Account(samples::account_id()), record());
     let bytes = codec::encode_record(&record);
     assert_eq!(codec::decode_record(&key, &bytes), Ok(record));

@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use kindred_core::command::{Command, Committed, Outcome, Proven, Swept};
+use kindred_core::command::{Command, CommitResult, Outcome, Principal, SweepResult};
 use kindred_core::id::{SessionId, hex};
 use kindred_core::model::{Account, EndReason, Session, Tombstone};
-use kindred_core::presence::Presence;
+use kindred_core::presence::Activity;
 use kindred_core::state::{Key, Record, Shard};
 use kindred_store::codec;
 
@@ -15,11 +15,11 @@ const GOLDEN: &str = include_str!("golden_presence.txt");
 
 fn records() -> [(Key, Record); 3] {
     let account = samples::account();
-    let presence = Presence { seen_ms: 1, seen_wall_ms: 2, warnings: 3, warned_ms: 4 };
-    let idle = Session { presence, ..samples::session(2) };
+    let activity = Activity { seen_ms: 1, seen_wall_ms: 2, warnings: 3, warned_ms: 4 };
+    let idle = Session { activity, ..samples::session(2) };
     let ended = Tombstone { session: idle.clone(), reason: EndReason::CompanionIdle, ..samples::tombstone(2) };
     [
-        (Key::Shard, Record::Shard(Shard { idle_ms: 5, heard_ms: 6, ..Shard::default() })),
+        (Key::Shard, Record::Shard(Shard { idle_ms: 5, last_activity_ms: 6, ..Shard::default() })),
         (Key::Account(account.id.clone()), Record::Account(Account { sessions: vec![idle], ..account.clone() })),
         (Key::Tombstone(account.id, ended.session.id), Record::Tombstone(ended)),
     ]
@@ -31,32 +31,32 @@ fn commands() -> [Command; 2] {
 }
 
 fn swept() -> Outcome {
-    let ended = Swept::Ended(Box::new(samples::tombstone(2)));
-    Outcome::Swept(vec![Swept::Nothing, Swept::Warned { ends_in_ms: 7 }, ended])
+    let ended = SweepResult::Ended(Box::new(samples::tombstone(2)));
+    Outcome::Swept(vec![SweepResult::Nothing, SweepResult::Warned { ends_in_ms: 7 }, ended])
 }
 
 #[test]
-fn records_commands_and_answers_come_back() {
+fn round_trips() {
     for (key, record) in records() {
         assert_eq!(codec::decode_record(&key, &codec::encode_record(&record)), Ok(record));
     }
     for command in commands() {
-        let entry = samples::entry(vec![samples::envelope(Proven::Cluster, command)]);
+        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, command)]);
         assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
     }
-    let committed = Committed { reply: Ok(swept()), log_index: 8, shard_time_ms: 9, nonce: Vec::new(), shard: None };
+    let committed = CommitResult { reply: Ok(swept()), log_index: 8, shard_time_ms: 9, nonce: Vec::new(), shard: None };
     assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
 }
 
 #[test]
-fn bytes_of_presence_are_what_they_always_were() {
-    let mut now = String::new();
+fn matches_golden_file() {
+    let mut actual = String::new();
     for (n, (_, record)) in records().iter().enumerate() {
-        writeln!(now, "record.{n} {}", hex(&codec::encode_record(record))).unwrap();
+        writeln!(actual, "record.{n} {}", hex(&codec::encode_record(record))).unwrap();
     }
     for (n, command) in commands().into_iter().enumerate() {
-        let entry = samples::entry(vec![samples::envelope(Proven::Cluster, command)]);
-        writeln!(now, "entry.{n} {}", hex(&codec::encode_entry(&entry))).unwrap();
+        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, command)]);
+        writeln!(actual, "entry.{n} {}", hex(&codec::encode_entry(&entry))).unwrap();
     }
-    assert_eq!(now, GOLDEN, "the format has changed:\n{now}");
+    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
 }

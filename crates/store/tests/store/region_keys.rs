@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use kindred_core::command::{Answer, Command, Committed, Outcome, Proven, Query};
+use kindred_core::command::{Answer, Command, CommitResult, Outcome, Principal, Query};
 use kindred_core::id::{RegionIndex, RegionKeyId, ShardId, hex};
 use kindred_core::model::{Method, Ticket, TicketState};
 use kindred_core::region_keys::{KeyStage, KeyStep, Purpose, RegionKey, RegionKeys};
@@ -24,7 +24,7 @@ fn region_keys(purpose: Purpose) -> RegionKeys {
         id: RegionKeyId([number; 32]),
         purpose,
         region: RegionIndex(u16::from(number)),
-        sealed: vec![number; 60],
+        encrypted: vec![number; 60],
         stage,
     };
     RegionKeys { version: 9, keys: (0..).zip(stages).map(key).collect() }
@@ -32,10 +32,10 @@ fn region_keys(purpose: Purpose) -> RegionKeys {
 
 fn steps() -> [KeyStep; 6] {
     let id = RegionKeyId([1; 32]);
-    let publish = |purpose| KeyStep::Publish { purpose, region: RegionIndex(2), id, sealed: vec![3; 60] };
+    let publish = |purpose| KeyStep::Publish { purpose, region: RegionIndex(2), id, encrypted: vec![3; 60] };
     [
         publish(Purpose::Token),
-        KeyStep::Turn,
+        KeyStep::Advance,
         KeyStep::Rotate { from: id, at_once: false },
         KeyStep::Rotate { from: id, at_once: true },
         KeyStep::Retire(id),
@@ -54,7 +54,7 @@ fn commands() -> Vec<Command> {
 }
 
 #[test]
-fn keys_steps_and_messages_come_back() {
+fn round_trips() {
     for keys in Purpose::ALL.map(region_keys).into_iter().chain([RegionKeys::default()]) {
         let record = Record::RegionKeys(keys.clone());
         assert_eq!(codec::decode_record(&Key::RegionKeys, &codec::encode_record(&record)), Ok(record));
@@ -64,7 +64,7 @@ fn keys_steps_and_messages_come_back() {
     let record = Record::Ticket(ticket());
     assert_eq!(codec::decode_record(&Key::Ticket(ticket().id), &codec::encode_record(&record)), Ok(record));
     for command in commands() {
-        let entry = samples::entry(vec![samples::envelope(Proven::Cluster, command)]);
+        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, command)]);
         assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
     }
     assert_eq!(codec::decode_query(&codec::encode_query(&Query::RegionKeys)), Ok(Query::RegionKeys));
@@ -74,31 +74,31 @@ fn keys_steps_and_messages_come_back() {
 }
 
 #[test]
-fn answers_that_tell_a_set_version_come_back() {
+fn outcomes_with_set_version_round_trip() {
     let session = Box::new(samples::session(1));
-    let told = [
+    let outcomes = [
         Outcome::Locked { locked: true, auth_epoch: 1, set_version: 2 },
         Outcome::Changed { session: session.clone(), set_version: 3 },
         Outcome::Changed { session, set_version: 0 },
     ];
-    for outcome in told {
+    for outcome in outcomes {
         let committed =
-            Committed { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
+            CommitResult { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
         assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
     }
 }
 
 #[test]
-fn bytes_of_region_keys_are_what_they_always_were() {
-    let mut now = String::new();
-    writeln!(now, "key {}", hex(&keys::state(ShardId(1), 1, &Key::RegionKeys))).unwrap();
+fn matches_golden_file() {
+    let mut actual = String::new();
+    writeln!(actual, "key {}", hex(&keys::state(ShardId(1), 1, &Key::RegionKeys))).unwrap();
     let record = |purpose| hex(&codec::encode_record(&Record::RegionKeys(region_keys(purpose))));
-    writeln!(now, "record {}", record(Purpose::Token)).unwrap();
+    writeln!(actual, "record {}", record(Purpose::Token)).unwrap();
     for (n, command) in commands().into_iter().enumerate() {
-        let entry = samples::entry(vec![samples::envelope(Proven::Cluster, command)]);
-        writeln!(now, "entry.{n} {}", hex(&codec::encode_entry(&entry))).unwrap();
+        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, command)]);
+        writeln!(actual, "entry.{n} {}", hex(&codec::encode_entry(&entry))).unwrap();
     }
-    writeln!(now, "record.ticket {}", record(Purpose::Ticket)).unwrap();
-    writeln!(now, "ticket {}", hex(&codec::encode_record(&Record::Ticket(ticket())))).unwrap();
-    assert_eq!(now, GOLDEN, "the format has changed:\n{now}");
+    writeln!(actual, "record.ticket {}", record(Purpose::Ticket)).unwrap();
+    writeln!(actual, "ticket {}", hex(&codec::encode_record(&Record::Ticket(ticket())))).unwrap();
+    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
 }

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use kindred_core::command::{Answer, Command, Proven, Query};
+use kindred_core::command::{Answer, Command, Principal, Query};
 use kindred_core::id::{RegionIndex, ShardId, hex};
 use kindred_core::model::Rejection;
-use kindred_core::registry::{Node, NodeState, Policy, Registered, Registry, RegistryStep, Site, Survival, Wish};
+use kindred_core::registry::{Node, NodeState, Policy, NodeRecord, Registry, RegistryStep, Site, Survival, DesiredState};
 use kindred_core::state::{Key, Record};
 use kindred_store::{codec, keys};
 
@@ -22,7 +22,7 @@ fn node(id: u64) -> Node {
 pub fn registry() -> Registry {
     let states = [NodeState::Active, NodeState::Draining, NodeState::Leaving, NodeState::Gone];
     let nodes = (1..).zip(states);
-    let nodes = nodes.map(|(id, state)| (format!("eu-{id}"), Registered { node: node(id), state, former: Vec::new() }));
+    let nodes = nodes.map(|(id, state)| (format!("eu-{id}"), NodeRecord { node: node(id), state, former: Vec::new() }));
     let policies = [(1, Survival::Region, 5), (2, Survival::Zone, 3)];
     let policies = policies.map(|(region, survives, voters)| (RegionIndex(region), Policy { survives, voters }));
     Registry {
@@ -37,17 +37,17 @@ pub fn steps() -> Vec<RegistryStep> {
     let policy = Policy { survives: Survival::Zone, voters: 5 };
     let mut steps = vec![
         RegistryStep::Announce { name: "eu-2".into(), node: node(2) },
-        RegistryStep::Close { name: "eu-2".into(), id: 2 },
+        RegistryStep::FinishDecommission { name: "eu-2".into(), id: 2 },
         RegistryStep::Policy { region: RegionIndex(1), policy },
         RegistryStep::Place { shard: ShardId(100), voters: vec!["eu-1".into()] },
         RegistryStep::Place { shard: ShardId(100), voters: vec![] },
     ];
-    steps.extend([Wish::Stay, Wish::Drain, Wish::Leave].map(|wish| RegistryStep::Wish { name: "eu-1".into(), wish }));
+    steps.extend([DesiredState::Active, DesiredState::Drain, DesiredState::Decommission].map(|desired| RegistryStep::SetState { name: "eu-1".into(), desired }));
     steps
 }
 
 #[test]
-fn nodes_steps_and_messages_come_back() {
+fn round_trips() {
     let mut replaced = registry();
     replaced.nodes.values_mut().for_each(|known| known.former = vec![7, u64::MAX]);
     for registry in [registry(), replaced, Registry::default()] {
@@ -57,11 +57,11 @@ fn nodes_steps_and_messages_come_back() {
         assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer));
     }
     for step in steps() {
-        let entry = samples::entry(vec![samples::envelope(Proven::Cluster, Command::Registry(step))]);
+        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, Command::Registry(step))]);
         assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
     }
     assert_eq!(codec::decode_query(&codec::encode_query(&Query::Registry)), Ok(Query::Registry));
-    let refused = kindred_core::command::Committed {
+    let refused = kindred_core::command::CommitResult {
         reply: Err(Rejection::TooFewNodes { left: 2, needed: 3 }),
         log_index: 1,
         shard_time_ms: 2,
@@ -75,13 +75,13 @@ fn nodes_steps_and_messages_come_back() {
 }
 
 #[test]
-fn bytes_of_nodes_are_what_they_always_were() {
-    let mut now = String::new();
-    writeln!(now, "key {}", hex(&keys::state(ShardId(1), 1, &Key::Registry))).unwrap();
-    writeln!(now, "record {}", hex(&codec::encode_record(&Record::Registry(registry())))).unwrap();
+fn matches_golden_file() {
+    let mut actual = String::new();
+    writeln!(actual, "key {}", hex(&keys::state(ShardId(1), 1, &Key::Registry))).unwrap();
+    writeln!(actual, "record {}", hex(&codec::encode_record(&Record::Registry(registry())))).unwrap();
     for (n, step) in steps().into_iter().enumerate() {
-        let entry = samples::entry(vec![samples::envelope(Proven::Cluster, Command::Registry(step))]);
-        writeln!(now, "entry.{n} {}", hex(&codec::encode_entry(&entry))).unwrap();
+        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, Command::Registry(step))]);
+        writeln!(actual, "entry.{n} {}", hex(&codec::encode_entry(&entry))).unwrap();
     }
-    assert_eq!(now, GOLDEN, "the format has changed:\n{now}");
+    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
 }

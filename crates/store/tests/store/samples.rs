@@ -43,7 +43,7 @@ pub fn session(n: u8) -> Session {
         record_version: 5,
         quarantine_until_ms: 86_400_000,
         pinned: false,
-        presence: Default::default(),
+        activity: Default::default(),
         status_index: 0,
         connection: None,
     }
@@ -68,8 +68,8 @@ pub fn account() -> Account {
         sessions: vec![primary(), session(2)],
         locked_at_ms: None,
         record_version: 0,
-        moves: Default::default(),
-        past: Vec::new(),
+        migration: Default::default(),
+        audit_trail: Vec::new(),
     }
 }
 
@@ -146,7 +146,7 @@ pub fn directory_entry(state: DirectoryState) -> DirectoryEntry {
     DirectoryEntry { account: account_id(), claim: ClaimId([1; 16]), home: RegionIndex(2), state }
 }
 
-pub fn outcomes_of_tickets() -> Vec<TicketOutcome> {
+pub fn ticket_outcomes() -> Vec<TicketOutcome> {
     vec![
         TicketOutcome::Linked(receipt()),
         TicketOutcome::Refused(Rejection::TicketDenied),
@@ -256,8 +256,8 @@ pub fn later_replies() -> Vec<Reply> {
     later_outcomes().into_iter().map(Ok).chain(later_rejections().into_iter().map(Err)).collect()
 }
 
-fn kept(reply: Reply) -> Record {
-    Record::Reply(KeptReply { command_hash: Digest([1; 32]), log_index: 2, reply, shard: None })
+fn reply_record(reply: Reply) -> Record {
+    Record::Reply(IdempotencyRecord { command_hash: Digest([1; 32]), log_index: 2, reply, shard: None })
 }
 
 pub fn timers() -> Vec<Timer> {
@@ -323,17 +323,17 @@ pub fn records() -> Vec<(Key, Record)> {
     }
     let ticket_id = TicketId([1; 16]);
     all.extend(
-        outcomes_of_tickets()
+        ticket_outcomes()
             .into_iter()
             .map(|outcome| (Key::Outcome(account.clone(), ticket_id), Record::Outcome(outcome))),
     );
     all.extend(ticket_states().into_iter().map(|state| (Key::Ticket(ticket_id), Record::Ticket(ticket(state)))));
     all.extend(
-        replies().into_iter().map(|reply| (Key::AccountReply(account.clone(), RequestId([1; 16])), kept(reply))),
+        replies().into_iter().map(|reply| (Key::AccountReply(account.clone(), RequestId([1; 16])), reply_record(reply))),
     );
-    all.push((Key::TicketReply(ticket_id, RequestId([1; 16])), kept(Ok(Outcome::Done))));
+    all.push((Key::TicketReply(ticket_id, RequestId([1; 16])), reply_record(Ok(Outcome::Done))));
     all.extend(timers().into_iter().map(|timer| (Key::Timer(77, timer), Record::Timer)));
-    let removals = timers().into_iter().filter(|timer| timer.may_share()).collect();
+    let removals = timers().into_iter().filter(|timer| timer.is_batchable()).collect();
     all.push((Key::Timer(77, Timer::Removals(7)), Record::Removals(removals)));
     all.extend(later_records());
     all
@@ -366,7 +366,7 @@ fn later_records() -> Vec<(Key, Record)> {
         all.push((Key::Tombstone(account.clone(), ended.session.id), Record::Tombstone(ended)));
     }
     let request = RequestId([3; 16]);
-    all.extend(later_replies().into_iter().map(|reply| (Key::AccountReply(account.clone(), request), kept(reply))));
+    all.extend(later_replies().into_iter().map(|reply| (Key::AccountReply(account.clone(), request), reply_record(reply))));
     all
 }
 
@@ -432,24 +432,24 @@ fn later_commands() -> Vec<Command> {
     ]
 }
 
-pub fn envelope(proven: Proven, command: Command) -> Envelope {
-    Envelope { request: RequestId([5; 16]), policy_version: 6, proven, command }
+pub fn envelope(principal: Principal, command: Command) -> Envelope {
+    Envelope { request: RequestId([5; 16]), policy_version: 6, principal, command }
 }
 
 pub fn entry(commands: Vec<Envelope>) -> Entry {
-    Entry { elapsed_ms: 1, wall_ms: 1_700_000_000_000, entropy: [2; 32], gives_places: false, commands }
+    Entry { elapsed_ms: 1, wall_ms: 1_700_000_000_000, entropy: [2; 32], assigns_status_indexes: false, commands }
 }
 
 /// One entry per command, cycling through the principals; then one with all commands; then an empty one.
 pub fn entries() -> Vec<Entry> {
-    let authors = [
-        Proven::Cluster,
-        Proven::Key(DeviceKey([1; 32])),
-        Proven::Session { session: SessionId([2; 16]), key: DeviceKey([3; 32]), auth_epoch: 4 },
-        Proven::Operator("root".into()),
+    let principals = [
+        Principal::Cluster,
+        Principal::Key(DeviceKey([1; 32])),
+        Principal::Session { session: SessionId([2; 16]), key: DeviceKey([3; 32]), auth_epoch: 4 },
+        Principal::Operator("root".into()),
     ];
     let envelopes: Vec<_> =
-        commands().into_iter().zip(authors.iter().cycle()).map(|(c, by)| envelope(by.clone(), c)).collect();
+        commands().into_iter().zip(principals.iter().cycle()).map(|(c, by)| envelope(by.clone(), c)).collect();
     let mut all: Vec<_> = envelopes.iter().map(|envelope| entry(vec![envelope.clone()])).collect();
     all.push(entry(envelopes));
     all.push(entry(vec![]));
@@ -467,7 +467,7 @@ pub fn submissions() -> Vec<Submission> {
     };
     let bare = DeviceProof { account: None, session: None, nonce: vec![], ..proof.clone() };
     let of = |command, proof, reference| Submission {
-        envelope: envelope(Proven::Cluster, command),
+        envelope: envelope(Principal::Cluster, command),
         proof,
         possession: None,
         reference,
@@ -480,12 +480,12 @@ pub fn submissions() -> Vec<Submission> {
     all
 }
 
-pub fn revoked() -> Revoked {
-    Revoked {
+pub fn revoked() -> RevocationBatch {
+    RevocationBatch {
         previous: 3,
         at_ms: 4,
         sessions: vec![stub(), Stub { session: SessionId([9; 16]), ..stub() }],
-        places: vec![],
+        status_indexes: vec![],
         notices: vec![],
     }
 }
@@ -506,7 +506,7 @@ pub fn queries() -> Vec<Query> {
         Query::Nonce(ShardId(0), vec![]),
         Query::Revoked(0),
         Query::Revoked(7),
-        Query::Sign { key: RegionKeyId([1; 32]), sealed: vec![2; 60], message: b"a.b".to_vec() },
+        Query::Sign { key: RegionKeyId([1; 32]), encrypted: vec![2; 60], message: b"a.b".to_vec() },
     ]
 }
 
@@ -521,20 +521,20 @@ pub fn answers() -> Vec<Answer> {
         wall_ms: 7,
     };
     vec![
-        Answer::Revoked { last: 0, places: 0, entries: vec![] },
-        Answer::Revoked { last: 9, places: 0, entries: vec![(7, revoked()), (8, revoked())] },
+        Answer::Revoked { last: 0, last_status_index: 0, entries: vec![] },
+        Answer::Revoked { last: 9, last_status_index: 0, entries: vec![(7, revoked()), (8, revoked())] },
         Answer::Account(None),
         Answer::Account(Some(Box::new(account()))),
         Answer::Session { status: SessionStatus::Active(Box::new(session(1))), set_version: Some(0) },
         Answer::Session { status: SessionStatus::Ended(Box::new(tombstone(1))), set_version: Some(7) },
         Answer::Session { status: SessionStatus::Unknown, set_version: None },
         Answer::Sessions(vec![
-            (Brief::Active { connection: 0 }, Some(4)),
-            (Brief::Active { connection: 5 }, Some(4)),
-            (Brief::Ended(Box::new(tombstone(1))), Some(7)),
-            (Brief::Unknown, None),
-            (Brief::Suspended { since_ms: 0 }, Some(2)),
-            (Brief::Stub(stub()), Some(2)),
+            (SessionStatusSummary::Active { connection: 0 }, Some(4)),
+            (SessionStatusSummary::Active { connection: 5 }, Some(4)),
+            (SessionStatusSummary::Ended(Box::new(tombstone(1))), Some(7)),
+            (SessionStatusSummary::Unknown, None),
+            (SessionStatusSummary::Suspended { since_ms: 0 }, Some(2)),
+            (SessionStatusSummary::Stub(stub()), Some(2)),
         ]),
         Answer::Changes { account: None, changes: vec![] },
         Answer::Changes { account: Some(Box::new(account())), changes: vec![change] },

@@ -12,7 +12,7 @@ fn keys(engine: &SimEngine) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn the_simulated_engine_keeps_the_contract_of_engines() {
+fn satisfies_engine_contract() {
     for lose in [0, 1, usize::MAX] {
         contract::check(SimEngine::new, |engine| {
             engine.crash(lose);
@@ -22,7 +22,7 @@ fn the_simulated_engine_keeps_the_contract_of_engines() {
 }
 
 #[test]
-fn a_power_loss_takes_unsynced_batches_from_the_end() {
+fn power_loss_drops_newest_unsynced_batches() {
     for (lose, left) in [(0, 4), (1, 3), (2, 2), (3, 1), (99, 1)] {
         let engine = SimEngine::new();
         engine.commit(put(b"1"), Durability::Synced).unwrap();
@@ -39,7 +39,7 @@ fn a_power_loss_takes_unsynced_batches_from_the_end() {
 }
 
 #[test]
-fn a_sync_that_is_tried_again_lies() {
+fn sync_after_failed_sync_persists_nothing() {
     let engine = SimEngine::new();
     engine.commit(put(b"1"), Durability::Synced).unwrap();
     engine.fail_next_sync();
@@ -53,7 +53,7 @@ fn a_sync_that_is_tried_again_lies() {
 }
 
 #[test]
-fn a_buffered_commit_does_not_meet_the_failing_sync() {
+fn buffered_commit_does_not_consume_sync_failure() {
     let engine = SimEngine::new();
     engine.fail_next_sync();
     engine.commit(put(b"1"), Durability::Buffered).unwrap();
@@ -61,7 +61,7 @@ fn a_buffered_commit_does_not_meet_the_failing_sync() {
 }
 
 #[test]
-fn a_full_disk_refuses_whole_batches_and_can_be_given_room() {
+fn full_disk_refuses_whole_batches() {
     let engine = SimEngine::new();
     engine.set_free_bytes(Some(5));
     engine.commit(put(b"a"), Durability::Buffered).unwrap();
@@ -76,18 +76,18 @@ fn a_full_disk_refuses_whole_batches_and_can_be_given_room() {
 }
 
 #[test]
-fn damage_stays_and_faults_are_counted() {
+fn corruption_persists_and_is_counted() {
     let engine = SimEngine::new();
     engine.commit(put(b"\x01"), Durability::Synced).unwrap();
-    assert!(!engine.damage(Column::Log, b"none", 0));
-    assert!(engine.damage(Column::Log, b"\x01", 9));
+    assert!(!engine.corrupt(Column::Log, b"none", 0));
+    assert!(engine.corrupt(Column::Log, b"\x01", 9));
     engine.crash(0);
     assert_eq!(engine.get(Column::Log, b"\x01").unwrap().unwrap(), &[3][..]);
     assert_eq!(engine.faults(), Faults { crashes: 1, values_damaged: 1, ..Faults::default() });
 }
 
 #[test]
-fn a_process_that_dies_leaves_to_the_machine_what_it_had_written() {
+fn process_restart_keeps_unsynced_writes() {
     let engine = SimEngine::new();
     engine.commit(put(b"1"), Durability::Buffered).unwrap();
     engine.reopen();
@@ -97,7 +97,7 @@ fn a_process_that_dies_leaves_to_the_machine_what_it_had_written() {
 }
 
 #[test]
-fn a_sync_that_is_torn_never_returns_and_takes_a_tail_of_whole_batches() {
+fn torn_sync_fails_and_loses_whole_batches() {
     let engine = SimEngine::new();
     engine.commit(put(b"1"), Durability::Buffered).unwrap();
     engine.tear_next_sync();
@@ -114,22 +114,22 @@ fn a_sync_that_is_torn_never_returns_and_takes_a_tail_of_whole_batches() {
 }
 
 #[test]
-fn an_observer_sees_every_commit_that_came_to_be_visible_and_no_other() {
-    struct Seen(parking_lot::Mutex<Vec<(usize, usize)>>);
-    impl kindred_store::simulated::Observer for Seen {
+fn observer_sees_only_visible_commits() {
+    struct Recorder(parking_lot::Mutex<Vec<(usize, usize)>>);
+    impl kindred_store::simulated::Observer for Recorder {
         fn committed(&self, batch: &[Write], visible: &dyn Read) {
-            let there = visible.scan(Column::Log, b"", b"\xFF", 100).unwrap().len();
-            self.0.lock().push((batch.len(), there));
+            let visible_count = visible.scan(Column::Log, b"", b"\xFF", 100).unwrap().len();
+            self.0.lock().push((batch.len(), visible_count));
         }
     }
-    let (engine, seen) = (SimEngine::new(), std::sync::Arc::new(Seen(parking_lot::Mutex::default())));
-    engine.observe(seen.clone());
+    let (engine, recorder) = (SimEngine::new(), std::sync::Arc::new(Recorder(parking_lot::Mutex::default())));
+    engine.observe(recorder.clone());
     engine.commit(put(b"1"), Durability::Buffered).unwrap();
     engine.commit([put(b"2"), put(b"3")].concat(), Durability::Synced).unwrap();
     engine.set_free_bytes(Some(0));
     assert!(engine.commit(put(b"4"), Durability::Synced).is_err());
     engine.set_free_bytes(None);
-    engine.cut();
+    engine.power_off();
     assert!(engine.commit(put(b"5"), Durability::Synced).is_err());
-    assert_eq!(*seen.0.lock(), [(1, 1), (2, 3)]);
+    assert_eq!(*recorder.0.lock(), [(1, 1), (2, 3)]);
 }

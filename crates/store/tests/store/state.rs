@@ -4,7 +4,7 @@ use kindred_core::command::{Effect, OutboxItem};
 use kindred_core::id::{AccountId, ClaimId, DeviceKey, SessionId, ShardId};
 use kindred_core::memory::Memory;
 use kindred_core::model::Tombstone;
-use kindred_core::state::{Change, Key, Record, Timer, View, key_mark};
+use kindred_core::state::{Change, Key, Record, Timer, View, key_hash};
 use kindred_store::engine::{Column, Durability, Engine};
 use kindred_store::keys;
 use kindred_store::simulated::SimEngine;
@@ -18,7 +18,7 @@ fn commit(engine: &SimEngine, generation: u32, changes: &[Change]) {
     engine.commit(writes(SHARD, generation, changes), Durability::Buffered).unwrap();
 }
 
-fn same(engine: &Arc<SimEngine>, memory: &Memory) {
+fn assert_views_agree(engine: &Arc<SimEngine>, memory: &Memory) {
     let view = StateView::new(&**engine, SHARD, 0);
     for key in memory.records.keys() {
         assert_eq!(view.get(key).unwrap(), memory.get(key).unwrap());
@@ -53,12 +53,12 @@ fn same(engine: &Arc<SimEngine>, memory: &Memory) {
 }
 
 #[test]
-fn the_view_over_an_engine_answers_like_the_one_in_memory() {
+fn engine_view_matches_memory_view() {
     let (engine, mut memory) = (SimEngine::new(), Memory::default());
     // Adjacent shards, which no range may reach into.
     for shard in [ShardId(299), ShardId(301)] {
-        let strangers: Vec<Change> = samples::records().into_iter().map(|(k, r)| (k, Some(r))).collect();
-        engine.commit(writes(shard, 0, &strangers), Durability::Buffered).unwrap();
+        let foreign: Vec<Change> = samples::records().into_iter().map(|(k, r)| (k, Some(r))).collect();
+        engine.commit(writes(shard, 0, &foreign), Durability::Buffered).unwrap();
     }
     let mut random = Random(1);
     for _ in 0..200 {
@@ -73,13 +73,13 @@ fn the_view_over_an_engine_answers_like_the_one_in_memory() {
             })
             .collect();
         commit(&engine, 0, &changes);
-        memory.absorb(&changes);
-        same(&engine, &memory);
+        memory.write(&changes);
+        assert_views_agree(&engine, &memory);
     }
 }
 
 #[test]
-fn timers_come_earliest_first() {
+fn timers_are_ordered_by_due_time() {
     let engine = SimEngine::new();
     let due = [300, 2, 255, 256, 1, u64::MAX];
     let changes: Vec<Change> = due
@@ -105,7 +105,7 @@ fn latest(engine: &Arc<SimEngine>, generation: u32) -> Option<SessionId> {
 }
 
 #[test]
-fn a_key_that_ended_twice_is_found_by_its_latest_end() {
+fn key_index_names_latest_ended_session() {
     let engine = SimEngine::new();
     commit(&engine, 0, &[ended(7, 10)]);
     commit(&engine, 0, &[ended(3, 12)]);
@@ -113,7 +113,7 @@ fn a_key_that_ended_twice_is_found_by_its_latest_end() {
 }
 
 #[test]
-fn of_two_ends_in_one_entry_the_later_counts_whatever_the_order_of_their_ids() {
+fn key_index_prefers_higher_version_within_an_entry() {
     for (first, second) in [((1, 10), (2, 11)), ((1, 11), (2, 10))] {
         let engine = SimEngine::new();
         commit(&engine, 0, &[ended(first.0, first.1), ended(second.0, second.1)]);
@@ -123,7 +123,7 @@ fn of_two_ends_in_one_entry_the_later_counts_whatever_the_order_of_their_ids() {
 }
 
 #[test]
-fn generations_are_apart_and_one_goes_as_a_range() {
+fn generations_are_independent() {
     let engine = SimEngine::new();
     commit(&engine, 0, &[ended(1, 10)]);
     commit(&engine, 1, &[ended(2, 11)]);
@@ -135,7 +135,7 @@ fn generations_are_apart_and_one_goes_as_a_range() {
 }
 
 #[test]
-fn a_damaged_record_is_an_error_and_not_an_absence() {
+fn corrupt_record_is_an_error() {
     let engine = SimEngine::new();
     let (key, account) = (Key::Account(samples::account_id()), Record::Account(samples::account()));
     let item = OutboxItem {
@@ -150,7 +150,7 @@ fn a_damaged_record_is_an_error_and_not_an_absence() {
     }];
     commit(&engine, 0, &changes);
     for (n, damaged) in [&key, &tombstone.0, &timer, &Key::Outbox(1)].into_iter().enumerate() {
-        assert!(engine.damage(Column::State, &keys::state(SHARD, 0, damaged), 77 * n));
+        assert!(engine.corrupt(Column::State, &keys::state(SHARD, 0, damaged), 77 * n));
     }
     let view = StateView::new(&*engine, SHARD, 0);
     assert!(view.get(&key).is_err());
@@ -161,7 +161,7 @@ fn a_damaged_record_is_an_error_and_not_an_absence() {
 }
 
 #[test]
-fn a_device_key_is_found_through_a_stub() {
+fn key_index_resolves_to_stub() {
     let engine = SimEngine::new();
     let (account, key) = (samples::account_id(), DeviceKey([50; 32]));
     commit(&engine, 0, &[ended(7, 10)]);
@@ -182,28 +182,28 @@ fn a_device_key_is_found_through_a_stub() {
 }
 
 #[test]
-fn a_session_that_left_no_tombstone_is_found_by_its_key_before_one_that_did() {
+fn explicit_key_index_change_overrides_tombstone() {
     let (engine, mut memory) = (SimEngine::new(), Memory::default());
     let (account, key, last) = (samples::account_id(), DeviceKey([50; 32]), SessionId([2; 16]));
     let stub = kindred_core::model::Stub { session: last, ..samples::stub() };
     let deleted = [
         ended(7, 10),
-        (Key::KeyIndex(account.clone(), key_mark(&account, &key)), Some(Record::KeyIndex(last))),
+        (Key::KeyIndex(account.clone(), key_hash(&account, &key)), Some(Record::KeyIndex(last))),
         (Key::Stub(account.clone(), last), Some(Record::Stub(stub))),
     ];
     commit(&engine, 0, &deleted);
-    memory.absorb(&deleted);
+    memory.write(&deleted);
     assert_eq!((latest(&engine, 0), memory.ended_by_key(&account, &key).unwrap()), (Some(last), Some(last)));
 }
 
 #[test]
-fn what_stands_for_a_device_key_on_disk_stays_what_it_is() {
+fn key_index_format_is_stable() {
     let (account, key) = (samples::account_id(), DeviceKey([50; 32]));
-    let mark = key_mark(&account, &key);
+    let mark = key_hash(&account, &key);
     assert_eq!(mark.to_string(), "6c896c1ba712662427023a5d2fd94626060cab888b3bbf242fd0d08588006b0a");
-    assert_ne!(key_mark(&AccountId::new(b"bert").unwrap(), &key), mark);
+    assert_ne!(key_hash(&AccountId::new(b"bert").unwrap(), &key), mark);
     let (index, record) = (Key::KeyIndex(account, mark), Record::KeyIndex(SessionId([7; 16])));
     let bytes = kindred_store::codec::encode_record(&record);
-    assert_eq!(bytes, kindred_store::codec::seal(kindred_store::codec::Kind::KeyIndex, &[7; 16]));
+    assert_eq!(bytes, kindred_store::codec::wrap_record(kindred_store::codec::Kind::KeyIndex, &[7; 16]));
     assert_eq!(kindred_store::codec::decode_record(&index, &bytes), Ok(record));
 }

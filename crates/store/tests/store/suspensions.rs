@@ -2,12 +2,12 @@
 
 use std::fmt::Write as _;
 
-use kindred_core::command::{Answer, Command, Committed, Outcome, Proven, Query};
+use kindred_core::command::{Answer, Command, CommitResult, Outcome, Principal, Query};
 use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, ShardId, Signature, hex};
 use kindred_core::memory::Memory;
-use kindred_core::model::Revoked;
+use kindred_core::model::RevocationBatch;
 use kindred_core::state::{Change, Key, Record, Shard, Timer, View as _};
-use kindred_core::suspension::{Notice, SignedUnlink, Suspension};
+use kindred_core::suspension::{SuspensionNotice, SignedUnlink, Suspension};
 use kindred_store::engine::{Durability, Engine as _};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};
@@ -22,8 +22,8 @@ fn account(name: &str) -> AccountId {
 }
 
 fn unlink() -> SignedUnlink {
-    let (by, request) = (SessionId([1; 16]), RequestId([2; 16]));
-    SignedUnlink { by, request, auth_epoch: 3, nonce: vec![4; 24], signature: Signature([5; 64]) }
+    let (signer, request) = (SessionId([1; 16]), RequestId([2; 16]));
+    SignedUnlink { signer, request, auth_epoch: 3, nonce: vec![4; 24], signature: Signature([5; 64]) }
 }
 
 fn suspensions() -> Vec<Suspension> {
@@ -39,18 +39,18 @@ fn commands() -> [Command; 2] {
     ]
 }
 
-fn revoked() -> Revoked {
-    let notice = |until_ms| Notice { session: SessionId([6; 16]), since_ms: 7, until_ms };
-    Revoked { sessions: vec![], notices: vec![notice(9), notice(0)], ..samples::revoked() }
+fn revoked() -> RevocationBatch {
+    let notice = |until_ms| SuspensionNotice { session: SessionId([6; 16]), since_ms: 7, until_ms };
+    RevocationBatch { sessions: vec![], notices: vec![notice(9), notice(0)], ..samples::revoked() }
 }
 
 #[test]
-fn suspensions_and_what_is_asked_and_told_of_them_come_back() {
+fn round_trips() {
     for command in commands() {
-        let entry = samples::entry(vec![samples::envelope(Proven::Cluster, command)]);
+        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, command)]);
         assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
     }
-    let committed = Committed {
+    let committed = CommitResult {
         reply: Ok(Outcome::Suspended { since_ms: 0 }),
         log_index: 1,
         shard_time_ms: 2,
@@ -67,21 +67,21 @@ fn suspensions_and_what_is_asked_and_told_of_them_come_back() {
     for (key, record) in [
         (Key::Suspensions(account("ann")), Record::Suspensions(suspensions())),
         (Key::Revoked(4), Record::Revoked(revoked())),
-        (Key::Shard, Record::Shard(Shard { suspending: 3, ..Shard::default() })),
+        (Key::Shard, Record::Shard(Shard { suspended_accounts: 3, ..Shard::default() })),
     ] {
         assert_eq!(codec::decode_record(&key, &codec::encode_record(&record)), Ok(record));
     }
 }
 
 #[test]
-fn they_are_read_in_the_order_of_accounts_from_one_on() {
+fn suspensions_are_paged_in_account_order() {
     let (engine, mut memory) = (SimEngine::new(), Memory::default());
     let record = |name| (Key::Suspensions(account(name)), Some(Record::Suspensions(suspensions())));
     let changes: Vec<Change> = ["a", "a\0", "ab", "b"].map(record).into();
     for (shard, generation) in [(6, 0), (7, 0), (7, 1), (8, 0)] {
         engine.commit(writes(ShardId(shard), generation, &changes), Durability::Buffered).unwrap();
     }
-    memory.absorb(&changes);
+    memory.write(&changes);
     let view = StateView::new(&*engine, ShardId(7), 0);
     for after in [None, Some("a"), Some("a\0"), Some("aa"), Some("b"), Some("c")].map(|name| name.map(account)) {
         for limit in [0, 1, 100] {
@@ -93,11 +93,11 @@ fn they_are_read_in_the_order_of_accounts_from_one_on() {
 }
 
 #[test]
-fn bytes_of_suspensions_are_what_they_always_were() {
+fn matches_golden_file() {
     let (key, session) = (Key::Suspensions(account("ann")), SessionId([6; 16]));
     let timer = Key::Timer(1, Timer::Suspension(account("ann"), session));
     let [suspend, lift] = commands().map(|command| {
-        codec::encode_entry(&samples::entry(vec![samples::envelope(Proven::Cluster, command)])).to_vec()
+        codec::encode_entry(&samples::entry(vec![samples::envelope(Principal::Cluster, command)])).to_vec()
     });
     let lines = [
         ("key", keys::state(ShardId(1), 1, &key)),
@@ -107,9 +107,9 @@ fn bytes_of_suspensions_are_what_they_always_were() {
         ("suspend", suspend),
         ("lift", lift),
     ];
-    let mut now = String::new();
+    let mut actual = String::new();
     for (name, bytes) in lines {
-        writeln!(now, "{name} {}", hex(&bytes)).unwrap();
+        writeln!(actual, "{name} {}", hex(&bytes)).unwrap();
     }
-    assert_eq!(now, GOLDEN, "the format has changed:\n{now}");
+    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
 }

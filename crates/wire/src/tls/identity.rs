@@ -40,11 +40,11 @@ impl Identity {
     /// Returns `None` if `trust_domain` or `name` is empty, is longer than [`PART_BYTES_MAX`], or has characters
     /// outside `A-Z a-z 0-9 . _ -`.
     pub fn new(trust_domain: &str, role: Role, name: &str) -> Option<Self> {
-        let is_good = |part: &str| {
+        let is_valid = |part: &str| {
             (1..=PART_BYTES_MAX).contains(&part.len())
                 && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-'))
         };
-        (is_good(trust_domain) && is_good(name)).then(|| Self {
+        (is_valid(trust_domain) && is_valid(name)).then(|| Self {
             trust_domain: trust_domain.into(),
             role,
             name: name.into(),
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_reads_as_it_was_written() {
+    fn identity_round_trips() {
         for role in Role::ALL {
             let identity = Identity::new("prod.example", role, "eu-0").unwrap();
             assert_eq!(Identity::parse(&identity.to_string()), Ok(identity));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_no_identity() {
+    fn malformed_uris_are_rejected() {
         let long = format!("spiffe://kindred/dev/node/{}", "a".repeat(PART_BYTES_MAX + 1));
         for uri in [
             "",

@@ -13,7 +13,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
 use super::identity::{Identity, NoIdentity};
-use super::verify::{Callers, Nodes};
+use super::verify::{ClientVerifier, NodeVerifier};
 use crate::caller::Role;
 
 /// Maximum size of each file.
@@ -83,7 +83,7 @@ pub enum Error {
 
 /// The raw file contents. Not `Debug`, because they include the private key.
 #[derive(PartialEq, Eq)]
-pub(super) struct Bytes {
+pub(super) struct FileContents {
     certificate: Vec<u8>,
     key: Vec<u8>,
     trust: Vec<u8>,
@@ -94,7 +94,7 @@ pub(super) struct Material {
     pub(super) identity: Identity,
     pub(super) server: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,
-    pub(super) bytes: Bytes,
+    pub(super) bytes: FileContents,
 }
 
 impl fmt::Debug for Material {
@@ -104,39 +104,39 @@ impl fmt::Debug for Material {
 }
 
 impl Files {
-    pub(super) fn read(&self) -> Result<Bytes, Error> {
+    pub(super) fn read(&self) -> Result<FileContents, Error> {
         let read = |path: &PathBuf| {
-            let length = std::fs::metadata(path).map_err(|error| file(path, error))?.len();
+            let length = std::fs::metadata(path).map_err(|error| file_error(path, error))?.len();
             if length > FILE_BYTES_MAX {
-                return Err(file(path, format!("file is {length} bytes; the limit is {FILE_BYTES_MAX}")));
+                return Err(file_error(path, format!("file is {length} bytes; the limit is {FILE_BYTES_MAX}")));
             }
-            std::fs::read(path).map_err(|error| file(path, error))
+            std::fs::read(path).map_err(|error| file_error(path, error))
         };
-        Ok(Bytes { certificate: read(&self.certificate)?, key: read(&self.key)?, trust: read(&self.trust)? })
+        Ok(FileContents { certificate: read(&self.certificate)?, key: read(&self.key)?, trust: read(&self.trust)? })
     }
 
     /// Checks that the files are consistent and builds the configurations.
-    pub(super) fn build(&self, bytes: Bytes) -> Result<Material, Error> {
+    pub(super) fn build(&self, bytes: FileContents) -> Result<Material, Error> {
         let chain = certificates(&bytes.certificate, &self.certificate)?;
-        let Some(leaf) = chain.first() else { return Err(file(&self.certificate, "contains no PEM certificate")) };
+        let Some(leaf) = chain.first() else { return Err(file_error(&self.certificate, "contains no PEM certificate")) };
         let identity = Identity::of(leaf).map_err(|why| Error::Identity { path: self.certificate.clone(), why })?;
         let mut roots = RootCertStore::empty();
         for certificate in certificates(&bytes.trust, &self.trust)? {
-            roots.add(certificate).map_err(|error| file(&self.trust, error))?;
+            roots.add(certificate).map_err(|error| file_error(&self.trust, error))?;
         }
         // Discard the parse error, which could quote the key.
         let key =
-            PrivateKeyDer::from_pem_slice(&bytes.key).map_err(|_| file(&self.key, "contains no PEM private key"))?;
+            PrivateKeyDer::from_pem_slice(&bytes.key).map_err(|_| file_error(&self.key, "contains no PEM private key"))?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let parts = Parts { chain, key, roots: Arc::new(roots), identity, provider };
-        let callers = self.callers(&parts)?;
+        let parts = ParsedFiles { chain, key, roots: Arc::new(roots), identity, provider };
+        let verifier = self.client_verifier(&parts)?;
         let pair = |why| Error::Pair { certificate: self.certificate.clone(), key: self.key.clone(), why };
-        let (server, client) = (parts.server(callers).map_err(pair)?, parts.client().map_err(pair)?);
+        let (server, client) = (parts.server(verifier).map_err(pair)?, parts.client().map_err(pair)?);
         Ok(Material { identity: parts.identity, server: Arc::new(server), client: Arc::new(client), bytes })
     }
 
     /// Builds the client certificate verifier. Fails if it would reject this process's own certificate.
-    fn callers(&self, parts: &Parts) -> Result<Arc<Callers>, Error> {
+    fn client_verifier(&self, parts: &ParsedFiles) -> Result<Arc<ClientVerifier>, Error> {
         let untrusted =
             |why| Error::Untrusted { certificate: self.certificate.clone(), trust: self.trust.clone(), why };
         let inner = WebPkiClientVerifier::builder_with_provider(parts.roots.clone(), parts.provider.clone()).build();
@@ -144,7 +144,7 @@ impl Files {
         if let Some((leaf, intermediates)) = parts.chain.split_first() {
             inner.verify_client_cert(leaf, intermediates, UnixTime::now()).map_err(untrusted)?;
         }
-        Ok(Arc::new(Callers { inner, trust_domain: parts.identity.trust_domain.clone() }))
+        Ok(Arc::new(ClientVerifier { inner, trust_domain: parts.identity.trust_domain.clone() }))
     }
 
     /// Fails unless `identity` is that of the node `name`.
@@ -152,22 +152,22 @@ impl Files {
         if identity.role == Role::Node && *identity.name == *name {
             return Ok(());
         }
-        Err(file(&self.certificate, format!("certificate is for {identity}; this node needs …/node/{name}")))
+        Err(file_error(&self.certificate, format!("certificate is for {identity}; this node needs …/node/{name}")))
     }
 }
 
-fn file(path: &Path, why: impl ToString) -> Error {
+fn file_error(path: &Path, why: impl ToString) -> Error {
     Error::File { path: path.to_owned(), why: why.to_string() }
 }
 
 fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let all = all.map_err(|error| file(path, format!("not PEM: {error}")))?;
-    if all.is_empty() { Err(file(path, "contains no PEM certificate")) } else { Ok(all) }
+    let all = all.map_err(|error| file_error(path, format!("not PEM: {error}")))?;
+    if all.is_empty() { Err(file_error(path, "contains no PEM certificate")) } else { Ok(all) }
 }
 
 /// The parsed file contents. Not `Debug`, because they include the private key.
-struct Parts {
+struct ParsedFiles {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     roots: Arc<RootCertStore>,
@@ -175,11 +175,11 @@ struct Parts {
     provider: Arc<CryptoProvider>,
 }
 
-impl Parts {
-    fn server(&self, callers: Arc<Callers>) -> Result<ServerConfig, rustls::Error> {
+impl ParsedFiles {
+    fn server(&self, verifier: Arc<ClientVerifier>) -> Result<ServerConfig, rustls::Error> {
         let mut server = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(callers)
+            .with_client_cert_verifier(verifier)
             .with_single_cert(self.chain.clone(), self.key.clone_key())?;
         server.alpn_protocols = vec![b"h2".to_vec()];
         // Disable resumption: a resumed session would skip verification against a newer trust bundle.
@@ -190,11 +190,11 @@ impl Parts {
 
     fn client(&self) -> Result<ClientConfig, rustls::Error> {
         let (roots, provider) = (self.roots.clone(), self.provider.clone());
-        let nodes = Nodes { roots, provider: provider.clone(), trust_domain: self.identity.trust_domain.clone() };
+        let verifier = NodeVerifier { roots, provider: provider.clone(), trust_domain: self.identity.trust_domain.clone() };
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(nodes))
+            .with_custom_certificate_verifier(Arc::new(verifier))
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())?;
         client.alpn_protocols = vec![b"h2".to_vec()];
         client.resumption = Resumption::disabled();

@@ -27,11 +27,11 @@ use crate::net::{Listener, Net, Stream};
 use crate::shards::BoxFuture;
 
 /// Handshake timeout for outgoing connections. The accept loop limits incoming handshakes.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of a successful reload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reloaded {
+pub enum ReloadOutcome {
     /// The files have not changed.
     Unchanged,
     /// New connections use the new files.
@@ -64,11 +64,11 @@ impl Tls {
     }
 
     /// Reads the files again. Existing connections are not affected.
-    pub fn reload(&self) -> Result<Reloaded, Error> {
+    pub fn reload(&self) -> Result<ReloadOutcome, Error> {
         let bytes = self.files.read()?;
         let before = self.material.load();
         if before.bytes == bytes {
-            return Ok(Reloaded::Unchanged);
+            return Ok(ReloadOutcome::Unchanged);
         }
         let next = self.files.build(bytes)?;
         if next.identity != before.identity {
@@ -76,33 +76,33 @@ impl Tls {
             return Err(Error::Renamed { certificate, before: before.identity.clone(), now: next.identity });
         }
         self.material.store(Arc::new(next));
-        Ok(Reloaded::Taken)
+        Ok(ReloadOutcome::Taken)
     }
 
     /// Reloads the files every `interval` and whenever `trigger` is notified. Never returns. A repeated error is logged
     /// once.
-    pub async fn follow(self: Arc<Self>, every: Duration, nudge: Arc<Notify>) {
-        let mut told = None;
+    pub async fn reload_loop(self: Arc<Self>, interval: Duration, trigger: Arc<Notify>) {
+        let mut last_logged = None;
         loop {
             tokio::select! {
                 biased;
-                () = nudge.notified() => told = None,
-                () = tokio::time::sleep(every) => {}
+                () = trigger.notified() => last_logged = None,
+                () = tokio::time::sleep(interval) => {}
             }
             match self.reload() {
-                Ok(Reloaded::Unchanged) => told = None,
-                Ok(Reloaded::Taken) => {
-                    told = None;
+                Ok(ReloadOutcome::Unchanged) => last_logged = None,
+                Ok(ReloadOutcome::Taken) => {
+                    last_logged = None;
                     metrics::counter!(crate::metrics::TLS_RELOADS, "outcome" => "taken").increment(1);
                     tracing::info!(identity = %self.identity(), "reloaded TLS certificate, key and trust bundle");
                 }
                 // The files may be in the middle of being replaced. The next reload then succeeds.
                 Err(error) => {
-                    let why = error.to_string();
-                    if told.as_ref() != Some(&why) {
+                    let message = error.to_string();
+                    if last_logged.as_ref() != Some(&message) {
                         metrics::counter!(crate::metrics::TLS_RELOADS, "outcome" => "refused").increment(1);
                         tracing::error!(%error, "rejected new TLS files; the previous ones stay in use");
-                        told = Some(why);
+                        last_logged = Some(message);
                     }
                 }
             }
@@ -115,10 +115,10 @@ impl Tls {
         Box::pin(async move {
             let stream = dialled.await?;
             let connector = TlsConnector::from(client);
-            let shaken = tokio::time::timeout(HANDSHAKE_WITHIN, connector.connect(server_name(&address), stream)).await;
-            let shaken = shaken.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
-            let stream = shaken.map_err(|error| told(&address, &error))?;
-            let identity = peer(stream.get_ref().1.peer_certificates())?;
+            let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, connector.connect(server_name(&address), stream)).await;
+            let handshake = handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+            let stream = handshake.map_err(|error| handshake_error(&address, &error))?;
+            let identity = peer_identity(stream.get_ref().1.peer_certificates())?;
             if name.is_some_and(|name| name != *identity.name) {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected node at {address}: its certificate is for {identity}")));
             }
@@ -157,17 +157,17 @@ impl Listener for TlsListener {
     }
 
     fn secure(&self, stream: Stream) -> BoxFuture<'static, io::Result<Stream>> {
-        let (below, server) = (self.inner.secure(stream), self.material.load().server.clone());
+        let (inner_stream, server) = (self.inner.secure(stream), self.material.load().server.clone());
         Box::pin(async move {
-            let stream = TlsAcceptor::from(server).accept(below.await?).await?;
-            let identity = peer(stream.get_ref().1.peer_certificates())?;
+            let stream = TlsAcceptor::from(server).accept(inner_stream.await?).await?;
+            let identity = peer_identity(stream.get_ref().1.peer_certificates())?;
             Ok(Stream::new(stream).with_caller(identity.caller()))
         })
     }
 }
 
 /// Reads the peer's identity from the chain that rustls verified during the handshake.
-fn peer(certificates: Option<&[rustls::pki_types::CertificateDer<'_>]>) -> io::Result<Identity> {
+fn peer_identity(certificates: Option<&[rustls::pki_types::CertificateDer<'_>]>) -> io::Result<Identity> {
     let none = || io::Error::new(io::ErrorKind::InvalidData, "the peer has no certificate");
     let leaf = certificates.and_then(<[_]>::first).ok_or_else(none)?;
     Identity::of(leaf).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
@@ -181,6 +181,6 @@ fn server_name(address: &str) -> ServerName<'static> {
         .unwrap_or_else(|_| ServerName::IpAddress(std::net::IpAddr::from([0, 0, 0, 0]).into()))
 }
 
-fn told(address: &str, error: &io::Error) -> io::Error {
+fn handshake_error(address: &str, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("TLS handshake with {address} failed: {error}"))
 }

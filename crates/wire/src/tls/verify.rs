@@ -19,25 +19,25 @@ use crate::caller::Role;
 
 /// Why an otherwise valid certificate was rejected.
 #[derive(Debug, thiserror::Error)]
-enum Stranger {
+enum IdentityError {
     #[error(transparent)]
     NoIdentity(#[from] NoIdentity),
     #[error("{0} is not in trust domain {1}")]
-    Domain(Identity, Arc<str>),
+    WrongTrustDomain(Identity, Arc<str>),
     #[error("{0} is not a node")]
-    NoNode(Identity),
+    NotANode(Identity),
 }
 
-impl From<Stranger> for Error {
-    fn from(stranger: Stranger) -> Self {
-        Self::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(stranger))))
+impl From<IdentityError> for Error {
+    fn from(error: IdentityError) -> Self {
+        Self::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
     }
 }
 
-fn identity(certificate: &CertificateDer<'_>, trust_domain: &Arc<str>) -> Result<Identity, Stranger> {
+fn identity(certificate: &CertificateDer<'_>, trust_domain: &Arc<str>) -> Result<Identity, IdentityError> {
     let identity = Identity::of(certificate)?;
     if identity.trust_domain != *trust_domain {
-        return Err(Stranger::Domain(identity, trust_domain.clone()));
+        return Err(IdentityError::WrongTrustDomain(identity, trust_domain.clone()));
     }
     Ok(identity)
 }
@@ -48,12 +48,12 @@ fn no_tls12() -> Error {
 
 /// Requires a client certificate from this trust domain. The frontend's authorization table checks the role.
 #[derive(Debug)]
-pub(super) struct Callers {
+pub(super) struct ClientVerifier {
     pub(super) inner: Arc<dyn ClientCertVerifier>,
     pub(super) trust_domain: Arc<str>,
 }
 
-impl ClientCertVerifier for Callers {
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.inner.root_hint_subjects()
     }
@@ -94,13 +94,13 @@ impl ClientCertVerifier for Callers {
 
 /// Requires the server to be a node of this trust domain. Host names are ignored: only the SPIFFE id identifies a node.
 #[derive(Debug)]
-pub(super) struct Nodes {
+pub(super) struct NodeVerifier {
     pub(super) roots: Arc<RootCertStore>,
     pub(super) provider: Arc<CryptoProvider>,
     pub(super) trust_domain: Arc<str>,
 }
 
-impl ServerCertVerifier for Nodes {
+impl ServerCertVerifier for NodeVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -114,7 +114,7 @@ impl ServerCertVerifier for Nodes {
         verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms)?;
         let identity = identity(end_entity, &self.trust_domain)?;
         if identity.role != Role::Node {
-            return Err(Stranger::NoNode(identity).into());
+            return Err(IdentityError::NotANode(identity).into());
         }
         Ok(ServerCertVerified::assertion())
     }

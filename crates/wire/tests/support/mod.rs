@@ -23,39 +23,39 @@ impl Authority {
     }
 
     /// Issues a certificate with these URI SANs.
-    pub fn certify(&self, uris: &[&str]) -> Certified {
-        self.certify_with(uris, |_| {})
+    pub fn issue(&self, uris: &[&str]) -> CertAndKey {
+        self.issue_with(uris, |_| {})
     }
 
-    pub fn certify_with(&self, uris: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Certified {
+    pub fn issue_with(&self, uris: &[&str], change: impl FnOnce(&mut CertificateParams)) -> CertAndKey {
         let mut params = CertificateParams::default();
         params.subject_alt_names = uris.iter().map(|uri| SanType::URI((*uri).try_into().unwrap())).collect();
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
         change(&mut params);
         let pair = KeyPair::generate().unwrap();
-        Certified { pem: params.signed_by(&pair, &self.issuer).unwrap().pem(), key: pair.serialize_pem() }
+        CertAndKey { pem: params.signed_by(&pair, &self.issuer).unwrap().pem(), key: pair.serialize_pem() }
     }
 }
 
 /// A certificate and its key.
 #[derive(Clone)]
-pub struct Certified {
+pub struct CertAndKey {
     pub pem: String,
     pub key: String,
 }
 
 /// A temporary directory with one peer's TLS files.
-pub struct Place(tempfile::TempDir);
+pub struct TlsDir(tempfile::TempDir);
 
-impl Place {
-    pub fn new(certified: &Certified, trust: &str) -> Self {
-        let place = Self(tempfile::tempdir().unwrap());
-        place.write(certified, trust);
-        place
+impl TlsDir {
+    pub fn new(cert: &CertAndKey, trust: &str) -> Self {
+        let dir = Self(tempfile::tempdir().unwrap());
+        dir.write(cert, trust);
+        dir
     }
 
-    pub fn write(&self, certified: &Certified, trust: &str) {
-        for (name, text) in [("cert", &certified.pem), ("key", &certified.key), ("trust", &trust.to_owned())] {
+    pub fn write(&self, cert: &CertAndKey, trust: &str) {
+        for (name, text) in [("cert", &cert.pem), ("key", &cert.key), ("trust", &trust.to_owned())] {
             std::fs::write(self.path().join(name), text).unwrap();
         }
     }

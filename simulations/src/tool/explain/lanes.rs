@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::story::{Kind, Row, Story};
+use super::story::{Kind, Row, RunRecord};
 
 /// A time span. It is open-ended if `to_us` is `None`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -42,25 +42,25 @@ pub struct Lanes {
 }
 
 impl Lanes {
-    pub fn new(story: &Story) -> Self {
+    pub fn new(run: &RunRecord) -> Self {
         let names: BTreeSet<&str> =
-            notes(story).flat_map(|row| [text(row, "node"), text(row, "peer")]).flatten().collect();
-        let mut building = Building {
+            notes(run).flat_map(|row| [text(row, "node"), text(row, "peer")]).flatten().collect();
+        let mut builder = LanesBuilder {
             nodes: names
                 .into_iter()
                 .map(|name| (name.to_owned(), Node { name: name.to_owned(), ..Node::default() }))
                 .collect(),
-            ..Building::default()
+            ..LanesBuilder::default()
         };
-        for row in notes(story) {
-            building.note(row);
+        for row in notes(run) {
+            builder.note(row);
         }
-        building.end()
+        builder.finish()
     }
 }
 
-fn notes(story: &Story) -> impl Iterator<Item = &Row> {
-    story.rows.iter().filter(|row| !matches!(row.kind, Kind::Operation | Kind::Step))
+fn notes(run: &RunRecord) -> impl Iterator<Item = &Row> {
+    run.rows.iter().filter(|row| !matches!(row.kind, Kind::Operation | Kind::Step))
 }
 
 fn text<'r>(row: &'r Row, field: &str) -> Option<&'r str> {
@@ -72,7 +72,7 @@ fn number(row: &Row, field: &str) -> Option<u64> {
 }
 
 #[derive(Default)]
-struct Building {
+struct LanesBuilder {
     nodes: BTreeMap<String, Node>,
     world: Vec<Span>,
     /// Each shard's current leader and the index of its span.
@@ -81,7 +81,7 @@ struct Building {
     open: BTreeMap<(String, String, String), usize>,
 }
 
-impl Building {
+impl LanesBuilder {
     fn note(&mut self, row: &Row) {
         let at = row.at_us;
         let node = text(row, "node").unwrap_or_default().to_owned();
@@ -104,17 +104,17 @@ impl Building {
     }
 
     /// Ends the node's current status span and starts a `down` or `paused` one. `None` means that the node is up.
-    fn status(&mut self, name: &str, at_us: u64, is: Option<&str>, row: &Row) {
+    fn status(&mut self, name: &str, at_us: u64, label: Option<&str>, row: &Row) {
         let Some(node) = self.nodes.get_mut(name) else { return };
         if let Some(last) = node.status.last_mut().filter(|span| span.to_us.is_none()) {
-            if Some(last.is.as_str()) == is {
+            if Some(last.is.as_str()) == label {
                 return;
             }
             last.to_us = Some(at_us);
         }
-        let Some(is) = is else { return };
-        node.status.push(span(row, is));
-        if is == "down" {
+        let Some(label) = label else { return };
+        node.status.push(span(row, label));
+        if label == "down" {
             for lead in node.leads.iter_mut().filter(|lead| lead.to_us.is_none()) {
                 lead.to_us = Some(at_us);
             }
@@ -165,17 +165,17 @@ impl Building {
     }
 
     /// Treats every fault that was never healed as instantaneous.
-    fn end(mut self) -> Lanes {
-        let blows = self.nodes.values_mut().flat_map(|node| &mut node.faults).chain(&mut self.world);
-        for span in blows.filter(|span| span.to_us.is_none()) {
+    fn finish(mut self) -> Lanes {
+        let faults = self.nodes.values_mut().flat_map(|node| &mut node.faults).chain(&mut self.world);
+        for span in faults.filter(|span| span.to_us.is_none()) {
             span.to_us = Some(span.from_us);
         }
         Lanes { nodes: self.nodes.into_values().collect(), world: self.world }
     }
 }
 
-fn span(row: &Row, is: &str) -> Span {
-    Span { from_us: row.at_us, to_us: None, is: is.to_owned(), detail: row.about.clone(), event: row.id }
+fn span(row: &Row, label: &str) -> Span {
+    Span { from_us: row.at_us, to_us: None, is: label.to_owned(), detail: row.about.clone(), event: row.id }
 }
 
 #[cfg(test)]
@@ -191,15 +191,15 @@ mod tests {
             serde_json::from_str::<Event>(&line).unwrap()
         };
         let events: Vec<_> = notes.iter().enumerate().map(event).collect();
-        Lanes::new(&Story::new(Default::default(), &events).unwrap())
+        Lanes::new(&RunRecord::new(Default::default(), &events).unwrap())
     }
 
-    fn told(spans: &[Span]) -> Vec<(&str, u64, Option<u64>)> {
+    fn as_tuples(spans: &[Span]) -> Vec<(&str, u64, Option<u64>)> {
         spans.iter().map(|span| (&*span.is, span.from_us, span.to_us)).collect()
     }
 
     #[test]
-    fn a_killed_node_is_down_until_its_restart_and_leads_no_longer() {
+    fn killed_node_is_down_until_restart_and_loses_leadership() {
         let lanes = lanes(&[
             r#""note":"leader","shard":1,"node":"a","term":1"#,
             r#""note":"kill","node":"a","point":"leader""#,
@@ -207,13 +207,13 @@ mod tests {
             r#""note":"restart","node":"a""#,
             r#""note":"leader","shard":1,"node":"a","term":3"#,
         ]);
-        assert_eq!(told(&lanes.nodes[0].status), [("down", 1, Some(3))]);
-        assert_eq!(told(&lanes.nodes[0].leads), [("1", 0, Some(1)), ("1", 4, None)]);
-        assert_eq!(told(&lanes.nodes[1].leads), [("1", 2, Some(4))]);
+        assert_eq!(as_tuples(&lanes.nodes[0].status), [("down", 1, Some(3))]);
+        assert_eq!(as_tuples(&lanes.nodes[0].leads), [("1", 0, Some(1)), ("1", 4, None)]);
+        assert_eq!(as_tuples(&lanes.nodes[1].leads), [("1", 2, Some(4))]);
     }
 
     #[test]
-    fn a_fault_lasts_until_it_is_healed_and_one_that_nobody_heals_is_a_blow() {
+    fn fault_lasts_until_healed_or_is_instantaneous() {
         let lanes = lanes(&[
             r#""note":"fault","fault":"partition","node":"a","peer":"b""#,
             r#""note":"fault","fault":"clock_jump","node":"b""#,
@@ -221,19 +221,19 @@ mod tests {
             r#""note":"healed","fault":"partition","node":"a","peer":"b""#,
             r#""note":"healed","fault":"message_loss""#,
         ]);
-        assert_eq!(told(&lanes.nodes[0].faults), [("partition", 0, Some(3))]);
-        assert_eq!(told(&lanes.nodes[1].faults), [("clock_jump", 1, Some(1))]);
-        assert_eq!(told(&lanes.world), [("message_loss", 2, Some(4))]);
+        assert_eq!(as_tuples(&lanes.nodes[0].faults), [("partition", 0, Some(3))]);
+        assert_eq!(as_tuples(&lanes.nodes[1].faults), [("clock_jump", 1, Some(1))]);
+        assert_eq!(as_tuples(&lanes.world), [("message_loss", 2, Some(4))]);
     }
 
     #[test]
-    fn a_frozen_node_is_paused_until_it_thaws_or_is_killed() {
+    fn frozen_node_is_paused_until_thawed_or_killed() {
         let lanes = lanes(&[
             r#""note":"freeze","node":"a""#,
             r#""note":"thaw","node":"a""#,
             r#""note":"freeze","node":"a""#,
             r#""note":"kill","node":"a","point":"power_loss""#,
         ]);
-        assert_eq!(told(&lanes.nodes[0].status), [("paused", 0, Some(1)), ("paused", 2, Some(3)), ("down", 3, None)]);
+        assert_eq!(as_tuples(&lanes.nodes[0].status), [("paused", 0, Some(1)), ("paused", 2, Some(3)), ("down", 3, None)]);
     }
 }

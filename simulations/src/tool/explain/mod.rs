@@ -22,11 +22,11 @@ use serde::Serialize;
 
 use crate::run::Network;
 
-use super::child::{self, Ended, Job};
+use super::child::{self, RunStatus, Job};
 use super::list;
 use super::output::{self, Exit, Output, exit, print};
-use super::run::Faults;
-use story::{Row, Story};
+use super::run::FaultArgs;
+use story::{Row, RunRecord};
 use table::Filter;
 
 /// Arguments of `sim explain`.
@@ -45,7 +45,7 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     #[command(flatten)]
-    faults: Faults,
+    faults: FaultArgs,
     /// Explain an earlier run: a directory written by `--out`, or a history file.
     #[arg(long, value_name = "PATH", conflicts_with_all = ["seed", "network", "mutant", "only_faults", "without_faults", "until_ms"])]
     dir: Option<PathBuf>,
@@ -79,66 +79,66 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         (Some(path), _) => (path.clone(), None),
         (None, out) => {
             let dir = out.clone().unwrap_or_else(|| scratch.path().to_owned());
-            (dir.clone(), play(&args, dir).await?)
+            (dir.clone(), run_seed(&args, dir).await?)
         }
     };
-    let mut story = Story::read(&from)?;
-    story.summary.broken = story.summary.broken.or(broken);
-    let page = write_page(&args, &story)?;
-    let (rows, left_out) = args.filter.choose(&story);
-    let mut summary = serde_json::to_value(&story.summary)?;
+    let mut record = RunRecord::read(&from)?;
+    record.summary.broken = record.summary.broken.or(broken);
+    let page = write_page(&args, &record)?;
+    let (rows, omitted) = args.filter.select(&record);
+    let mut summary = serde_json::to_value(&record.summary)?;
     summary.as_object_mut().into_iter().for_each(|fields| fields.retain(|_, value| !value.is_null()));
     match output {
         Output::Json => output::json(&Document {
             summary,
-            violations: &story.violations,
+            violations: &record.violations,
             events: rows,
-            events_left_out: left_out,
+            events_left_out: omitted,
             page: page.as_deref(),
         })?,
         Output::Table => {
-            print(table::text(&story, &rows, left_out));
+            print(table::text(&record, &rows, omitted));
             if let Some(page) = &page {
                 print(format_args!("\ntimeline: {} (open it in a browser)\n", page.display()));
             }
         }
     }
-    match &story.summary.broken {
-        _ if !story.violations.is_empty() => Ok(exit::VIOLATION),
-        Some(why) => Err(Exit::broken(format!("the run did not complete, so the events shown are partial: {why}"))),
+    match &record.summary.broken {
+        _ if !record.violations.is_empty() => Ok(exit::VIOLATION),
+        Some(reason) => Err(Exit::broken(format!("the run did not complete, so the events shown are partial: {reason}"))),
         None => Ok(exit::OK),
     }
 }
 
 /// Runs the seed. Returns the reason if the run did not complete.
-async fn play(args: &Args, dir: PathBuf) -> anyhow::Result<Option<String>> {
+async fn run_seed(args: &Args, dir: PathBuf) -> anyhow::Result<Option<String>> {
     let job = Job {
         scenario: args.scenario.clone(),
         seed: args.seed,
-        network: args.network.unwrap_or_else(|| list::network_of(&args.scenario)).word().to_owned(),
+        network: args.network.unwrap_or_else(|| list::default_network(&args.scenario)).as_str().to_owned(),
         mutant: args.mutant.clone(),
         only_faults: args.faults.only(),
         without_faults: args.faults.without_faults.clone(),
         until_ms: args.faults.until_ms,
         trace: None,
     };
-    let ran = child::run(&child::this_program()?, job, dir, Duration::from_secs(args.seed_limit)).await?;
-    match ran.ended {
-        Ended::Ok | Ended::Violated => Ok(None),
-        Ended::Refused => Err(Exit::usage(ran.trouble().trim_start_matches("sim: ").to_owned())),
+    let result = child::run(&child::current_exe()?, job, dir, Duration::from_secs(args.seed_limit)).await?;
+    match result.status {
+        RunStatus::Ok | RunStatus::Violated => Ok(None),
+        RunStatus::Refused => Err(Exit::usage(result.failure_message().trim_start_matches("sim: ").to_owned())),
         // The partial history is the best clue to the cause.
-        _ if ran.dir.join(super::summary::HISTORY).exists() => Ok(Some(ran.trouble())),
-        _ => Err(Exit::broken(format!("the run did not complete: {}\n  {}", ran.trouble(), ran.job.command()))),
+        _ if result.dir.join(super::summary::HISTORY).exists() => Ok(Some(result.failure_message())),
+        _ => Err(Exit::broken(format!("the run did not complete: {}\n  {}", result.failure_message(), result.job.command()))),
     }
 }
 
-fn write_page(args: &Args, story: &Story) -> anyhow::Result<Option<PathBuf>> {
+fn write_page(args: &Args, record: &RunRecord) -> anyhow::Result<Option<PathBuf>> {
     let path = match &args.html {
         Some(path) if path.as_os_str() == "none" => return Ok(None),
         Some(path) => path.clone(),
-        None => PathBuf::from(format!("explain-{}.html", story.name())),
+        None => PathBuf::from(format!("explain-{}.html", record.name())),
     };
-    std::fs::write(&path, page::html(story)?).map_err(|error| {
+    std::fs::write(&path, page::html(record)?).map_err(|error| {
         Exit::usage(format!("cannot write {}: {error}; pass --html FILE or --html none", path.display()))
     })?;
     Ok(Some(path))

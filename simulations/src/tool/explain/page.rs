@@ -2,9 +2,9 @@
 
 use serde::Serialize;
 
-use super::super::summary::{Planned, Violation};
+use super::super::summary::{PlannedFaultSummary, Violation};
 use super::lanes::Lanes;
-use super::story::{Row, Story};
+use super::story::{Row, RunRecord};
 
 const TEMPLATE: &str = include_str!("timeline/page.html");
 const STYLE: &str = include_str!("timeline/style.css");
@@ -25,12 +25,12 @@ struct Data<'a> {
     rows: &'a [Row],
     violations: &'a [Violation],
     broken: Option<&'a str>,
-    plan: &'a [Planned],
+    plan: &'a [PlannedFaultSummary],
     facts: Vec<(&'static str, String)>,
 }
 
-pub fn html(story: &Story) -> anyhow::Result<String> {
-    let summary = &story.summary;
+pub fn html(record: &RunRecord) -> anyhow::Result<String> {
+    let summary = &record.summary;
     let total = summary.operations_total();
     let title = match summary.scenario.as_str() {
         "" => "history".to_owned(),
@@ -44,10 +44,10 @@ pub fn html(story: &Story) -> anyhow::Result<String> {
     let data = Data {
         title: title.clone(),
         replay,
-        end_us: story.end_us.max(summary.simulated_ms * 1000),
-        lanes: Lanes::new(story),
-        rows: &story.rows,
-        violations: &story.violations,
+        end_us: record.end_us.max(summary.simulated_ms * 1000),
+        lanes: Lanes::new(record),
+        rows: &record.rows,
+        violations: &record.violations,
         broken: summary.broken.as_deref(),
         plan: &summary.plan,
         facts: vec![
@@ -62,7 +62,7 @@ pub fn html(story: &Story) -> anyhow::Result<String> {
     let json = serde_json::to_string(&data)?.replace('<', "\\u003c");
     let title = title.replace('&', "&amp;").replace('<', "&lt;");
     let parts = [("{{title}}", title.as_str()), ("{{style}}", STYLE), ("{{script}}", SCRIPT), ("{{data}}", &json)];
-    Ok(parts.iter().fold(TEMPLATE.to_owned(), |page, (place, text)| page.replacen(place, text, 1)))
+    Ok(parts.iter().fold(TEMPLATE.to_owned(), |page, (placeholder, text)| page.replacen(placeholder, text, 1)))
 }
 
 #[cfg(test)]
@@ -75,11 +75,11 @@ mod tests {
     fn page(client: &str) -> String {
         let line = format!(r#"{{"id":1,"client":"{client}","at_us":5,"kind":"call","op":"open","device_key":"k"}}"#);
         let events: Vec<Event> = vec![serde_json::from_str(&line).unwrap()];
-        html(&Story::new(Default::default(), &events).unwrap()).unwrap()
+        html(&RunRecord::new(Default::default(), &events).unwrap()).unwrap()
     }
 
     #[test]
-    fn the_page_loads_nothing_from_elsewhere() {
+    fn page_is_self_contained() {
         let page = page("phone");
         for word in ["http://", "https://", "src=", "@import", "url(", "{{"] {
             assert!(!page.contains(word), "{word}");
@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn data_cannot_end_the_script_that_holds_it() {
+    fn data_cannot_close_its_script_element() {
         let page = page("</script><script>alert(1)");
         assert!(!page.contains("alert(1)</script>") && !page.contains("<script>alert"));
     }

@@ -16,7 +16,7 @@ const VIOLATIONS_MAX: usize = 200;
 
 /// A recorded run, prepared for display.
 #[derive(Debug)]
-pub struct Story {
+pub struct RunRecord {
     /// The contents of summary.json, or the default for a bare history file.
     pub summary: Summary,
     pub rows: Vec<Row>,
@@ -78,7 +78,7 @@ pub struct Row {
     pub reply: Option<Map<String, Value>>,
 }
 
-impl Story {
+impl RunRecord {
     /// Reads a run directory or a history file.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let is_dir = path.is_dir();
@@ -107,12 +107,12 @@ impl Story {
                 Body::Note(_) => rows.push(note(event, json)),
                 Body::Return { .. } => {
                     if let Some(row) = by_id.get(&event.id).and_then(|index| rows.get_mut(*index)) {
-                        row.answered(event.at_us, json);
+                        row.set_reply(event.at_us, json);
                     }
                 }
             }
         }
-        accounts_of_tickets(&mut rows);
+        infer_accounts(&mut rows);
         for (index, violation) in violations.iter().enumerate() {
             for row in rows.iter_mut().filter(|row| violation.events.contains(&row.id)) {
                 row.proves.push(index);
@@ -133,7 +133,7 @@ impl Story {
 }
 
 impl Row {
-    fn answered(&mut self, at_us: u64, mut json: Map<String, Value>) {
+    fn set_reply(&mut self, at_us: u64, mut json: Map<String, Value>) {
         json.remove("op");
         self.done_us = Some(at_us);
         self.outcome = json.get("outcome").and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -210,7 +210,7 @@ fn note(event: &Event, json: Map<String, Value>) -> Row {
 
 /// Assigns an account to operations that name none: the account that scanned or approved the ticket, or else the one in
 /// the client's name (`a7/web 31`).
-fn accounts_of_tickets(rows: &mut [Row]) {
+fn infer_accounts(rows: &mut [Row]) {
     let ticket = |row: &Row| {
         let in_reply = row.reply.as_ref().and_then(|reply| reply.get("ticket"));
         row.call.get("ticket").or(in_reply).and_then(Value::as_str).map(str::to_owned)
@@ -220,21 +220,21 @@ fn accounts_of_tickets(rows: &mut [Row]) {
     let accounts: BTreeSet<String> = rows.iter().filter_map(|row| row.account.clone()).collect();
     for row in rows.iter_mut().filter(|row| row.account.is_none() && row.kind == Kind::Operation) {
         let scanned = ticket(row).and_then(|ticket| known.get(&ticket).cloned());
-        let called = row.who.split('/').next().filter(|name| accounts.contains(*name)).map(str::to_owned);
-        row.account = scanned.or(called);
+        let from_client_name = row.who.split('/').next().filter(|name| accounts.contains(*name)).map(str::to_owned);
+        row.account = scanned.or(from_client_name);
     }
 }
 
 /// Merges the summary's violations with those that the checkers find, which also supply the evidence.
 fn violations(summary: &Summary, events: &[Event]) -> Vec<Violation> {
     // Keep only the first occurrence of a repeated violation.
-    let (mut all, mut told) = (summary.violations.clone(), BTreeSet::new());
+    let (mut all, mut unique) = (summary.violations.clone(), BTreeSet::new());
     all.sort_by_key(|violation| violation.at_us.unwrap_or(u64::MAX));
-    all.retain(|one| told.insert((one.rule.clone(), one.detail.clone(), one.account.clone())));
+    all.retain(|one| unique.insert((one.rule.clone(), one.detail.clone(), one.account.clone())));
     let times: BTreeMap<u64, u64> = events.iter().map(|event| (event.id, event.at_us)).collect();
-    let mut judged = kindred_check::judge(events).violations;
-    judged.sort_by_key(|found| found.events.iter().max().and_then(|id| times.get(id)).copied());
-    for found in judged {
+    let mut checked = kindred_check::check_history(events).violations;
+    checked.sort_by_key(|found| found.events.iter().max().and_then(|id| times.get(id)).copied());
+    for found in checked {
         let same = all.iter_mut().find(|known| known.rule == found.checker && known.detail.contains(&found.text));
         match same {
             Some(known) if known.events.is_empty() => known.events = found.events,
@@ -261,11 +261,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_seen_again_and_again_is_told_once_at_its_first_time() {
+    fn repeated_violation_is_reported_once_at_first_occurrence() {
         let seen =
             |detail: &str, at_us| Violation { detail: detail.into(), at_us: Some(at_us), ..Violation::default() };
         let summary = Summary { violations: vec![seen("a", 9), seen("b", 5), seen("a", 2)], ..Summary::default() };
-        let told: Vec<_> = violations(&summary, &[]).into_iter().map(|one| (one.detail, one.at_us)).collect();
-        assert_eq!(told, [("a".into(), Some(2)), ("b".into(), Some(5))]);
+        let unique: Vec<_> = violations(&summary, &[]).into_iter().map(|one| (one.detail, one.at_us)).collect();
+        assert_eq!(unique, [("a".into(), Some(2)), ("b".into(), Some(5))]);
     }
 }

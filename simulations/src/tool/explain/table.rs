@@ -1,11 +1,11 @@
 //! Renders a run as a text table.
 
-use super::super::output::{lines, span, table};
-use super::story::{Kind, Row, Story};
+use super::super::output::{lines, duration, table};
+use super::story::{Kind, Row, RunRecord};
 use super::words::short;
 
 /// Maximum number of violations printed. One cause often produces many.
-const VIOLATIONS_TOLD_MAX: usize = 12;
+const VIOLATIONS_SHOWN_MAX: usize = 12;
 
 /// Which rows to show.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -32,22 +32,22 @@ pub struct Filter {
 
 impl Filter {
     /// Returns the rows to show and the number of matching rows that the limit omits.
-    pub fn choose<'s>(&self, story: &'s Story) -> (Vec<&'s Row>, usize) {
-        let rows: Vec<&Row> = story.rows.iter().filter(|row| self.passes(row)).collect();
+    pub fn select<'s>(&self, record: &'s RunRecord) -> (Vec<&'s Row>, usize) {
+        let rows: Vec<&Row> = record.rows.iter().filter(|row| self.matches(row)).collect();
         if self.limit == 0 || rows.len() <= self.limit {
             return (rows, 0);
         }
-        let left_out = rows.len() - self.limit;
+        let omitted = rows.len() - self.limit;
         // Place the first violation nine tenths of the way down the output.
-        let first = story.violations.iter().filter_map(|violation| violation.at_us).min();
+        let first = record.violations.iter().filter_map(|violation| violation.at_us).min();
         let shown_from = first.map_or(0, |at_us| {
             let proof = rows.partition_point(|row| row.at_us <= at_us);
-            proof.saturating_sub(self.limit * 9 / 10).min(left_out)
+            proof.saturating_sub(self.limit * 9 / 10).min(omitted)
         });
-        (rows[shown_from..shown_from + self.limit].to_vec(), left_out)
+        (rows[shown_from..shown_from + self.limit].to_vec(), omitted)
     }
 
-    fn passes(&self, row: &Row) -> bool {
+    fn matches(&self, row: &Row) -> bool {
         let seconds = row.at_us as f64 / 1e6;
         let in_time = self.from.is_none_or(|from| seconds >= from) && self.to.is_none_or(|to| seconds <= to);
         if row.kind != Kind::Operation {
@@ -61,29 +61,29 @@ impl Filter {
 }
 
 /// Lists the violations, then the rows. A row that is evidence for violation 2 starts with `!2`.
-pub fn text(story: &Story, rows: &[&Row], left_out: usize) -> String {
+pub fn text(record: &RunRecord, rows: &[&Row], omitted: usize) -> String {
     let mut text = String::new();
-    for (index, violation) in story.violations.iter().enumerate().take(VIOLATIONS_TOLD_MAX) {
+    for (index, violation) in record.violations.iter().enumerate().take(VIOLATIONS_SHOWN_MAX) {
         let at = violation.at_us.map(|us| format!(" at {:.6} s", us as f64 / 1e6)).unwrap_or_default();
         text.push_str(&format!("!{} {}{at}: {}\n", index + 1, violation.rule, violation.detail));
     }
-    let more = story.violations.len().saturating_sub(VIOLATIONS_TOLD_MAX);
+    let more = record.violations.len().saturating_sub(VIOLATIONS_SHOWN_MAX);
     if more > 0 {
         text.push_str(&format!("and {more} later violations (see --output json)\n"));
     }
-    if !story.violations.is_empty() {
+    if !record.violations.is_empty() {
         text.push('\n');
     }
     let mut table = table(&["", ">time s", "actor", "event", "account", "details", "outcome", ">took ms", "response"]);
     for row in rows {
         let marks: Vec<_> = row.proves.iter().map(|index| format!("!{}", index + 1)).collect();
         let took = row.done_us.map(|done| format!("{:.1}", done.saturating_sub(row.at_us) as f64 / 1e3));
-        let sign = if row.kind == Kind::Operation { row.what.clone() } else { format!("· {}", row.what) };
+        let label = if row.kind == Kind::Operation { row.what.clone() } else { format!("· {}", row.what) };
         table.add_row([
             marks.join(" "),
             format!("{:.6}", row.at_us as f64 / 1e6),
             row.who.clone(),
-            sign,
+            label,
             short(row.account.as_deref().unwrap_or_default()).to_owned(),
             row.about.clone(),
             if row.outcome == "ok" { String::new() } else { row.outcome.clone() },
@@ -92,17 +92,17 @@ pub fn text(story: &Story, rows: &[&Row], left_out: usize) -> String {
         ]);
     }
     text.push_str(&lines(&table));
-    if left_out > 0 {
+    if omitted > 0 {
         text.push_str(&format!(
-            "\n{left_out} rows omitted (use --limit 0, or filter with --account, --session, --from, --to)\n"
+            "\n{omitted} rows omitted (use --limit 0, or filter with --account, --session, --from, --to)\n"
         ));
     }
-    let verdict = match story.violations.len() {
-        0 if story.summary.broken.is_some() => "no verdict".to_owned(),
+    let verdict = match record.violations.len() {
+        0 if record.summary.broken.is_some() => "no verdict".to_owned(),
         0 => "no violations".to_owned(),
         1 => "1 violation".to_owned(),
         more => format!("{more} violations"),
     };
-    text.push_str(&format!("\n{} rows, {}, {verdict}\n", story.rows.len(), span(story.end_us / 1000)));
+    text.push_str(&format!("\n{} rows, {}, {verdict}\n", record.rows.len(), duration(record.end_us / 1000)));
     text
 }

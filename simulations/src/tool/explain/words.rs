@@ -9,7 +9,7 @@ const ID_CHARS: usize = 8;
 /// Maximum number of sessions listed per set.
 const MEMBERS_MAX: usize = 8;
 /// Fields that are printed first. The others follow in name order.
-const FIRST: [&str; 9] = ["what", "verdict", "reason", "session", "keep", "replaces", "ticket", "set_version", "seq"];
+const LEADING_FIELDS: [&str; 9] = ["what", "verdict", "reason", "session", "keep", "replaces", "ticket", "set_version", "seq"];
 /// Fields that hold a session id.
 const SESSION_FIELDS: [&str; 5] = ["session", "keep", "replaces", "victim", "id"];
 
@@ -20,10 +20,10 @@ pub fn short(id: &str) -> &str {
 }
 
 /// Formats an object as `field value` pairs, skipping the given fields.
-pub fn fields(object: &Map<String, Value>, but: &[&str]) -> String {
+pub fn fields(object: &Map<String, Value>, skip: &[&str]) -> String {
     let mut text = String::new();
-    let mut all: Vec<_> = object.iter().filter(|(field, _)| !but.contains(&field.as_str())).collect();
-    all.sort_by_key(|(field, _)| FIRST.iter().position(|first| first == field).unwrap_or(FIRST.len()));
+    let mut all: Vec<_> = object.iter().filter(|(field, _)| !skip.contains(&field.as_str())).collect();
+    all.sort_by_key(|(field, _)| LEADING_FIELDS.iter().position(|first| first == field).unwrap_or(LEADING_FIELDS.len()));
     for (field, value) in all {
         if !text.is_empty() {
             text.push(' ');
@@ -56,9 +56,9 @@ pub fn fields(object: &Map<String, Value>, but: &[&str]) -> String {
 }
 
 /// Formats a fault's parameters, skipping the given fields. Text that is not a JSON object is returned unchanged.
-pub fn detail(text: &str, but: &[&str]) -> String {
+pub fn detail(text: &str, skip: &[&str]) -> String {
     match serde_json::from_str(text) {
-        Ok(Value::Object(injection)) => fields(&injection, but),
+        Ok(Value::Object(injection)) => fields(&injection, skip),
         _ => text.to_owned(),
     }
 }
@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_told_in_one_line() {
+    fn reply_is_formatted_as_one_line() {
         let answer = serde_json::json!({
             "verdict": "SIGNED_OUT", "set_version": 5, "sessions": [{"id": "0123456789abcdef0123", "seq": 1}],
             "tombstones": [{"session": "aaaabbbbccccdddd11", "reason": "SELF_LOGOUT", "command": "ffff0000ffff0000"}],
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_watch_told_is_told_step_by_step() {
+    fn watch_events_are_formatted_in_order() {
         let answer = serde_json::json!({"told": [
             {"what": "snapshot", "set_version": 1, "sessions": [{"id": "0123456789abcdef0123", "seq": 0}]},
             {"what": "change", "set_version": 2, "added": [{"id": "aaaabbbbccccdddd11", "seq": 1}]},
@@ -126,13 +126,13 @@ mod tests {
     }
 
     #[test]
-    fn how_much_of_a_fault_there_is_reads_as_words() {
+    fn fault_parameters_are_formatted() {
         let note = serde_json::json!({"detail": r#"{"fault":"message_loss","per_mille":200,"for_ms":3000}"#});
         assert_eq!(fields(note.as_object().unwrap(), &[]), "for ms 3000 per mille 200");
     }
 
     #[test]
-    fn words_are_not_cut_like_ids() {
+    fn only_ids_are_abbreviated() {
         assert_eq!(short("COMPANION_LIMIT_REACHED"), "COMPANION_LIMIT_REACHED");
         assert_eq!(short("crashatpointisaword"), "crashatpointisaword");
         assert_eq!(short("5e5e5e5e5e5e5e5e"), "5e5e5e5e");

@@ -16,12 +16,12 @@ use crate::run::Network;
 
 use super::child;
 use super::output::{self, Exit, Output, exit, lines, print, table};
-use crate::mutants::{Mutant, Registry, Waiting};
+use crate::mutants::{Mutant, Registry, PendingMutant};
 
 use report::Report;
 
 /// Location of the registry, relative to the repository root.
-const LISTS: &str = "simulations/mutants";
+const REGISTRY_DIR: &str = "simulations/mutants";
 
 /// Arguments of `sim mutants`.
 #[derive(clap::Args)]
@@ -61,14 +61,14 @@ pub struct Args {
 #[derive(Serialize)]
 struct List<'a> {
     mutants: &'a [Mutant],
-    waiting: &'a [Waiting],
+    waiting: &'a [PendingMutant],
 }
 
 pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     let repository = repository(args.repository.as_deref())?;
-    let lists = repository.join(LISTS);
+    let registry_dir = repository.join(REGISTRY_DIR);
     let Registry { mut mutants, waiting } =
-        Registry::load(&lists).map_err(|error| Exit::usage(format!("{error:#}; see {}/README.md", lists.display())))?;
+        Registry::load(&registry_dir).map_err(|error| Exit::usage(format!("{error:#}; see {}/README.md", registry_dir.display())))?;
     if !args.only.is_empty() {
         if let Some(unknown) = args.only.iter().find(|name| mutants.iter().all(|mutant| mutant.name != **name)) {
             return Err(Exit::usage(format!("unknown mutant `{unknown}`; see `sim mutants --list`")));
@@ -89,7 +89,7 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     let scratch = tempfile::tempdir()?;
     let plan = hunt::Plan {
         mutated,
-        clean: child::this_program()?,
+        baseline: child::current_exe()?,
         network: args.network,
         seeds_max: args.seeds_max.max(1),
         starts: args.starts.max(1),
@@ -97,7 +97,7 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         limit: Duration::from_secs(args.seed_limit),
         scratch: scratch.path().to_owned(),
     };
-    let report = hunt::hunt(&plan, mutants).await?;
+    let report = hunt::search_all(&plan, mutants).await?;
     let file = match &args.report {
         Some(path) if path.as_os_str() == "none" => None,
         Some(path) => Some(path.clone()),
@@ -111,10 +111,10 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         Output::Json => output::json(&report)?,
         Output::Table => print(report.text()),
     }
-    Ok(code(&report))
+    Ok(exit_code(&report))
 }
 
-fn code(report: &Report) -> u8 {
+fn exit_code(report: &Report) -> u8 {
     if !report.survivors.is_empty() || !report.elusive.is_empty() || !report.false_alarms.is_empty() {
         exit::VIOLATION
     } else if report.clean_broken > 0 {
@@ -124,7 +124,7 @@ fn code(report: &Report) -> u8 {
     }
 }
 
-fn listing(mutants: &[Mutant], waiting: &[Waiting]) -> String {
+fn listing(mutants: &[Mutant], waiting: &[PendingMutant]) -> String {
     let mut all = table(&["mutant", "bug", "breaks", "scenario"]);
     for mutant in mutants {
         all.add_row([mutant.name.clone(), mutant.bug.clone(), mutant.breaks.join(", "), mutant.scenario.clone()]);
@@ -142,9 +142,9 @@ fn listing(mutants: &[Mutant], waiting: &[Waiting]) -> String {
 }
 
 /// Finds the repository root: the given path, or else an ancestor of the current directory or the build location.
-pub fn repository(asked: Option<&Path>) -> anyhow::Result<PathBuf> {
-    let is_it = |dir: &Path| dir.join("simulations/Cargo.toml").is_file();
-    let candidates: Vec<PathBuf> = match asked {
+pub fn repository(requested: Option<&Path>) -> anyhow::Result<PathBuf> {
+    let is_root = |dir: &Path| dir.join("simulations/Cargo.toml").is_file();
+    let candidates: Vec<PathBuf> = match requested {
         Some(dir) => vec![dir.to_owned()],
         None => {
             let here = std::env::current_dir().unwrap_or_default();
@@ -152,7 +152,7 @@ pub fn repository(asked: Option<&Path>) -> anyhow::Result<PathBuf> {
             here.ancestors().map(Path::to_owned).chain(built).collect()
         }
     };
-    candidates.into_iter().find(|dir| is_it(dir)).ok_or_else(|| {
+    candidates.into_iter().find(|dir| is_root(dir)).ok_or_else(|| {
         Exit::usage(
             "cannot find the Kindred sources: run this in a checkout of the repository, or pass --repository DIR",
         )

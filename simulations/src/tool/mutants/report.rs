@@ -47,7 +47,7 @@ impl Trial {
         Self { mutant, kills, survived: 0, seeds_median: None, seeds_max: None, rules, seeds_run: 0, broken: 0 }
     }
 
-    fn sum_up(&mut self) {
+    fn compute_stats(&mut self) {
         let mut seeds: Vec<Option<u64>> = self.kills.iter().map(|kill| Some(kill.seeds)).collect();
         seeds.sort_unstable();
         seeds.resize(seeds.len() + self.survived as usize, None);
@@ -90,9 +90,9 @@ impl Report {
         false_alarms: Vec<String>,
         clean_broken: u64,
     ) -> Self {
-        trials.iter_mut().for_each(Trial::sum_up);
-        let names = |is: &dyn Fn(&Trial) -> bool| -> Vec<String> {
-            trials.iter().filter(|trial| is(trial)).map(|trial| trial.mutant.name.clone()).collect()
+        trials.iter_mut().for_each(Trial::compute_stats);
+        let names = |predicate: &dyn Fn(&Trial) -> bool| -> Vec<String> {
+            trials.iter().filter(|trial| predicate(trial)).map(|trial| trial.mutant.name.clone()).collect()
         };
         let survivors = names(&|trial| trial.kills.is_empty());
         let elusive = names(&|trial| !trial.kills.is_empty() && trial.survived > 0);
@@ -101,7 +101,7 @@ impl Report {
         Self { seeds_max, starts, mutants, killed, survivors, elusive, clean_runs, false_alarms, clean_broken, trials }
     }
 
-    fn verdict(&self) -> String {
+    fn summary(&self) -> String {
         let mut text = format!(
             "{} mutants: {} killed in all {} searches, {} killed in some, {} survived {} seeds in every search.\n\
              {} seeds rerun without a mutant: {} reported a violation, {} did not complete.",
@@ -115,9 +115,9 @@ impl Report {
             self.false_alarms.len(),
             self.clean_broken
         );
-        for (what, names) in [("survived", &self.survivors), ("false alarms", &self.false_alarms)] {
+        for (label, names) in [("survived", &self.survivors), ("false alarms", &self.false_alarms)] {
             if !names.is_empty() {
-                text.push_str(&format!("\n{what}: {}", names.join(", ")));
+                text.push_str(&format!("\n{label}: {}", names.join(", ")));
             }
         }
         text
@@ -125,8 +125,8 @@ impl Report {
 
     fn cells(trial: &Trial) -> [String; 5] {
         let figure = |seeds: Option<u64>| seeds.map_or_else(|| "survived".to_owned(), |seeds| seeds.to_string());
-        let hunts = format!("{} of {}", trial.kills.len(), trial.kills.len() as u64 + trial.survived);
-        [trial.mutant.name.clone(), figure(trial.seeds_median), figure(trial.seeds_max), hunts, trial.rules.join(", ")]
+        let searches = format!("{} of {}", trial.kills.len(), trial.kills.len() as u64 + trial.survived);
+        [trial.mutant.name.clone(), figure(trial.seeds_median), figure(trial.seeds_max), searches, trial.rules.join(", ")]
     }
 
     pub fn text(&self) -> String {
@@ -134,7 +134,7 @@ impl Report {
         for trial in &self.trials {
             all.add_row(Self::cells(trial));
         }
-        format!("{}\n{}\n", lines(&all), self.verdict())
+        format!("{}\n{}\n", lines(&all), self.summary())
     }
 
     /// The contents of [`FILE`].
@@ -149,13 +149,13 @@ impl Report {
              |---|---|---|---|---|---|---|\n",
             self.starts,
             self.seeds_max,
-            self.verdict().replace('\n', "\n\n")
+            self.summary().replace('\n', "\n\n")
         );
         for trial in &self.trials {
-            let [name, median, maximum, hunts, rules] = Self::cells(trial);
+            let [name, median, maximum, searches, rules] = Self::cells(trial);
             let bug = trial.mutant.bug.replace('|', "\\|");
             text.push_str(&format!(
-                "| {name} | {bug} | {median} | {maximum} | {hunts} | {rules} | {} |\n",
+                "| {name} | {bug} | {median} | {maximum} | {searches} | {rules} | {} |\n",
                 trial.broken
             ));
         }
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hunt_without_a_kill_counts_as_longer_than_all_others() {
+    fn search_without_kill_counts_as_infinite() {
         let report = Report::new(
             100,
             3,
@@ -194,8 +194,8 @@ mod tests {
             vec![],
             0,
         );
-        let told: Vec<_> = report.trials.iter().map(|trial| (trial.seeds_median, trial.seeds_max)).collect();
-        assert_eq!(told, [(Some(4), Some(9)), (Some(7), None), (None, None)]);
+        let stats: Vec<_> = report.trials.iter().map(|trial| (trial.seeds_median, trial.seeds_max)).collect();
+        assert_eq!(stats, [(Some(4), Some(9)), (Some(7), None), (None, None)]);
         assert_eq!(
             (report.killed, &*report.elusive, &*report.survivors),
             (1, &["b".to_owned()][..], &["c".to_owned()][..])
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_for_the_repository_has_a_line_for_each() {
+    fn markdown_has_one_row_per_mutant() {
         let report = Report::new(100, 3, vec![trial("a", &[9, 1, 4], 0), trial("c", &[], 3)], 5, vec![], 0);
         let text = report.markdown();
         assert!(text.contains("| a | a \\| b | 4 | 9 | 3 of 3 | siblings_lost | 0 |"), "{text}");

@@ -35,23 +35,23 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::Answer;
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn an_approval_links_the_key_that_it_names_or_nobody() {
-        let mut story = Story::family();
+    fn approval_links_only_the_approved_key() {
+        let mut history = HistoryBuilder::base();
         let opened = Answer { ticket: Some("t4".into()), ..Answer::default() };
-        story.ok("web4", Operation::Open { device_key: "k4".into() }, opened);
-        story.ok("phone", Story::approve("t4", "k4"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        story.ok("phone", Story::approve("t4", "k9"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        assert_eq!(found(check, &story), ["wrong_key_linked s4"]);
+        history.ok("web4", Operation::Open { device_key: "k4".into() }, opened);
+        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.ok("phone", HistoryBuilder::approve("t4", "k9"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        assert_eq!(findings(check, &history), ["wrong_key_linked s4"]);
     }
 }

@@ -14,7 +14,7 @@ pub const NAME: &str = "expired_early";
 
 /// The shortest ticket lifetime is 160 s. The margin covers an Open that is answered late, after a lost reply, and the
 /// few seconds by which shard time can advance when a clock jumps.
-pub const TICKET_LIVES_US: u64 = 100_000_000;
+pub const TICKET_TTL_MIN_US: u64 = 100_000_000;
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut opened: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
@@ -33,12 +33,12 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
                 | Operation::WatchLinked { ticket, .. },
                 Outcome::Refused(refusal),
             ) if refusal.reason == "TICKET_EXPIRED" => {
-                let Some((told_by, at_us)) = opened.get(ticket.as_str()) else { continue };
+                let Some((reported_by, at_us)) = opened.get(ticket.as_str()) else { continue };
                 let after_us = op.done_us.saturating_sub(*at_us);
-                if after_us < TICKET_LIVES_US {
+                if after_us < TICKET_TTL_MIN_US {
                     let text =
                         format!("ticket {ticket} expired {} s after it was opened", after_us / 1_000_000);
-                    found.push(Violation::new(NAME, ticket, text, [*told_by, op.id]));
+                    found.push(Violation::new(NAME, ticket, text, [*reported_by, op.id]));
                 }
             }
             _ => {}
@@ -50,33 +50,33 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::{Answer, Refusal};
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     fn expires_after(after_us: u64) -> Vec<String> {
-        let mut story = Story::family();
+        let mut history = HistoryBuilder::base();
         let answer = Answer { ticket: Some("t4".into()), ..Answer::default() };
-        story.ok("web4", Operation::Open { device_key: "k4".into() }, answer);
-        let opened_us = story.events.last().map_or(0, |event| event.at_us);
+        history.ok("web4", Operation::Open { device_key: "k4".into() }, answer);
+        let opened_us = history.events.last().map_or(0, |event| event.at_us);
         let watch = Operation::WatchLinked { ticket: "t4".into(), device_key: "k4".into() };
-        let watch = story.call("web4", watch);
+        let watch = history.call("web4", watch);
         let expired = Refusal { reason: "TICKET_EXPIRED".into(), tombstone: None };
-        story.ret(watch, Outcome::Refused(expired));
-        if let Some(last) = story.events.last_mut() {
+        history.ret(watch, Outcome::Refused(expired));
+        if let Some(last) = history.events.last_mut() {
             last.at_us = opened_us + after_us;
         }
-        found(check, &story)
+        findings(check, &history)
     }
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn a_ticket_lives_for_its_time() {
-        assert_eq!(expires_after(TICKET_LIVES_US), Vec::<String>::new());
-        assert_eq!(expires_after(TICKET_LIVES_US - 1), ["expired_early t4"]);
+    fn early_expiry_is_detected() {
+        assert_eq!(expires_after(TICKET_TTL_MIN_US), Vec::<String>::new());
+        assert_eq!(expires_after(TICKET_TTL_MIN_US - 1), ["expired_early t4"]);
     }
 }

@@ -12,33 +12,33 @@ pub const NAME: &str = "durability_lost";
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
-    links_stay(timeline, &mut found);
-    unlinks_stay(timeline, &mut found);
-    accounts_stay(timeline, &mut found);
+    links_persist(timeline, &mut found);
+    unlinks_persist(timeline, &mut found);
+    accounts_persist(timeline, &mut found);
     found
 }
 
-fn links_stay(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
-    for (session, birth) in &timeline.births {
-        let named_from = timeline.named_from(birth.account, session);
-        let later = timeline.sets(birth.account).filter(|set| set.is_current && birth.acknowledged < set.op.call);
-        let later = later.filter(|set| !timeline.losses.excuse(session, set.version));
+fn links_persist(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
+    for (session, origin) in &timeline.origins {
+        let named_from = timeline.named_from(origin.account, session);
+        let later = timeline.sets(origin.account).filter(|set| set.is_current && origin.acknowledged < set.op.call);
+        let later = later.filter(|set| !timeline.losses.may_be_missing(session, set.version));
         for set in later.filter(|set| set.done < named_from && !ids(set.sessions).contains(session)) {
             let text = format!("session {session} is missing from a list read after its link was acknowledged");
-            found.push(Violation::new(NAME, session, text, [birth.told_by, set.op.id]));
+            found.push(Violation::new(NAME, session, text, [origin.reported_by, set.op.id]));
         }
     }
 }
 
-fn unlinks_stay(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
+fn unlinks_persist(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
     for unlink in &timeline.operations {
         for session in timeline.ended_by(unlink) {
-            unlink_stays(timeline, unlink, session, found);
+            unlink_persists(timeline, unlink, session, found);
         }
     }
 }
 
-fn unlink_stays(timeline: &Timeline<'_>, unlink: &Op<'_>, session: &str, found: &mut Vec<Violation>) {
+fn unlink_persists(timeline: &Timeline<'_>, unlink: &Op<'_>, session: &str, found: &mut Vec<Violation>) {
     let (Some(account), Some(done)) = (unlink.account, unlink.done) else { return };
     for op in timeline.of_account(account).filter(|op| done < op.call && op.op.is_linearizable_read()) {
         let Some(answer) = op.answer() else { continue };
@@ -53,7 +53,7 @@ fn unlink_stays(timeline: &Timeline<'_>, unlink: &Op<'_>, session: &str, found: 
     }
 }
 
-fn accounts_stay(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
+fn accounts_persist(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
     for register in &timeline.operations {
         let Operation::Register { account, .. } = register.op else { continue };
         let (Some(_), Some(done)) = (register.answer(), register.done) else { continue };
@@ -73,69 +73,69 @@ fn accounts_stay(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::{Level, Refusal};
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn an_acknowledged_link_is_not_forgotten() {
-        let mut story = Story::family();
-        story.list(2, &["s1", "s2"]);
-        assert_eq!(found(check, &story), ["durability_lost s3"]);
+    fn lost_link_is_detected() {
+        let mut history = HistoryBuilder::base();
+        history.list(2, &["s1", "s2"]);
+        assert_eq!(findings(check, &history), ["durability_lost s3"]);
     }
 
     #[test]
-    fn a_list_that_was_under_way_may_miss_it() {
-        let mut story = Story::family();
-        let list = story.call("reader", Operation::List { account: "a".into(), level: Level::Linearizable });
-        story.ok("phone", Story::approve("t4", "k4"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        story.ret(list, Outcome::Ok(Box::new(Story::linked("s3", 3, &["s1", "s2", "s3"]))));
-        assert_eq!(found(check, &story), Vec::<String>::new());
+    fn concurrent_list_may_miss_a_link() {
+        let mut history = HistoryBuilder::base();
+        let list = history.call("reader", Operation::List { account: "a".into(), level: Level::Linearizable });
+        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        history.ret(list, Outcome::Ok(Box::new(HistoryBuilder::linked("s3", 3, &["s1", "s2", "s3"]))));
+        assert_eq!(findings(check, &history), Vec::<String>::new());
     }
 
     #[test]
-    fn an_acknowledged_unlink_stays_done() {
-        let mut story = Story::family();
-        story.ok("phone", Story::unlink("s2", "r2"), Story::ended(&[("s2", "r2", 4)]));
-        story.list(3, &["s1", "s2", "s3"]);
-        assert_eq!(found(check, &story), ["durability_lost s2"]);
+    fn lost_unlink_is_detected() {
+        let mut history = HistoryBuilder::base();
+        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
+        history.list(3, &["s1", "s2", "s3"]);
+        assert_eq!(findings(check, &history), ["durability_lost s2"]);
     }
 
     #[test]
-    fn whom_an_acknowledged_link_replaced_stays_gone() {
-        let mut story = Story::family();
-        story.ok("phone", Story::replace("t4", "k4", "s2"), Story::linked("s4", 4, &["s1", "s3", "s4"]));
-        story.validate("s2", Verdict::Valid, 4, None);
-        assert_eq!(found(check, &story), ["durability_lost s2"]);
+    fn replaced_session_stays_ended() {
+        let mut history = HistoryBuilder::base();
+        history.ok("phone", HistoryBuilder::replace("t4", "k4", "s2"), HistoryBuilder::linked("s4", 4, &["s1", "s3", "s4"]));
+        history.validate("s2", Verdict::Valid, 4, None);
+        assert_eq!(findings(check, &history), ["durability_lost s2"]);
     }
 
     #[test]
-    fn whom_unlink_others_ended_stays_gone() {
-        let mut story = Story::family();
-        story.ok("phone", Story::unlink_others("s1", "r9", None), Story::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]));
-        story.list(4, &["s1", "s3"]);
-        assert_eq!(found(check, &story), ["durability_lost s3"]);
+    fn sessions_ended_by_unlink_others_stay_ended() {
+        let mut history = HistoryBuilder::base();
+        history.ok("phone", HistoryBuilder::unlink_others("s1", "r9", None), HistoryBuilder::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]));
+        history.list(4, &["s1", "s3"]);
+        assert_eq!(findings(check, &history), ["durability_lost s3"]);
     }
 
     #[test]
-    fn an_acknowledged_account_is_not_forgotten() {
-        let mut story = Story::family();
-        let list = story.call("reader", Operation::List { account: "a".into(), level: Level::Linearizable });
-        story.ret(list, Outcome::Refused(Refusal { reason: "ACCOUNT_NOT_FOUND".into(), tombstone: None }));
-        assert_eq!(found(check, &story), ["durability_lost a"]);
+    fn lost_account_is_detected() {
+        let mut history = HistoryBuilder::base();
+        let list = history.call("reader", Operation::List { account: "a".into(), level: Level::Linearizable });
+        history.ret(list, Outcome::Refused(Refusal { reason: "ACCOUNT_NOT_FOUND".into(), tombstone: None }));
+        assert_eq!(findings(check, &history), ["durability_lost a"]);
     }
 
     #[test]
-    fn a_deleted_account_may_be_forgotten() {
-        let mut story = Story::family();
-        story.call("operator", Operation::Delete { account: "a".into(), request: "r9".into() });
-        let list = story.call("reader", Operation::List { account: "a".into(), level: Level::Linearizable });
-        story.ret(list, Outcome::Refused(Refusal { reason: "ACCOUNT_NOT_FOUND".into(), tombstone: None }));
-        assert_eq!(found(check, &story), Vec::<String>::new());
+    fn deleted_account_may_be_missing() {
+        let mut history = HistoryBuilder::base();
+        history.call("operator", Operation::Delete { account: "a".into(), request: "r9".into() });
+        let list = history.call("reader", Operation::List { account: "a".into(), level: Level::Linearizable });
+        history.ret(list, Outcome::Refused(Refusal { reason: "ACCOUNT_NOT_FOUND".into(), tombstone: None }));
+        assert_eq!(findings(check, &history), Vec::<String>::new());
     }
 }

@@ -25,27 +25,27 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
-    use crate::story::Story;
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
+    use crate::story::HistoryBuilder;
 
-    fn leader(story: &mut Story, node: &str, shard: u32, term: u64) {
-        story.note(Note::Leader { shard, node: node.into(), term });
+    fn leader(history: &mut HistoryBuilder, node: &str, shard: u32, term: u64) {
+        history.note(Note::Leader { shard, node: node.into(), term });
     }
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn a_term_has_one_leader_per_shard() {
-        let mut story = Story::family();
-        leader(&mut story, "n1", 100, 1);
-        leader(&mut story, "n2", 200, 1);
-        leader(&mut story, "n2", 100, 2);
-        leader(&mut story, "n2", 100, 2);
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        leader(&mut story, "n3", 100, 2);
-        assert_eq!(found(check, &story), ["two_leaders shard 100"]);
+    fn term_has_one_leader_per_shard() {
+        let mut history = HistoryBuilder::base();
+        leader(&mut history, "n1", 100, 1);
+        leader(&mut history, "n2", 200, 1);
+        leader(&mut history, "n2", 100, 2);
+        leader(&mut history, "n2", 100, 2);
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        leader(&mut history, "n3", 100, 2);
+        assert_eq!(findings(check, &history), ["two_leaders shard 100"]);
     }
 }

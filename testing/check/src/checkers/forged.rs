@@ -10,15 +10,15 @@ pub const NAME: &str = "forged_token_taken";
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let renewals = timeline.operations.iter().filter(|op| matches!(op.op, Operation::Renew { .. }));
-    let given: BTreeSet<&str> = renewals.filter_map(|op| op.answer()?.token.as_deref()).collect();
+    let issued: BTreeSet<&str> = renewals.filter_map(|op| op.answer()?.token.as_deref()).collect();
     let mut found = Vec::new();
     for op in &timeline.operations {
         let (Operation::Validate { session, token: Some(token), .. } | Operation::Check { session, token, .. }) = op.op
         else {
             continue;
         };
-        let is_taken = op.answer().is_some_and(|answer| answer.verdict == Some(Verdict::Valid));
-        if is_taken && !given.contains(token.as_str()) {
+        let is_accepted = op.answer().is_some_and(|answer| answer.verdict == Some(Verdict::Valid));
+        if is_accepted && !issued.contains(token.as_str()) {
             let text = format!("{} accepted a token for session {session} that was never issued", op.client);
             found.push(Violation::new(NAME, session, text, [op.id]));
         }
@@ -29,22 +29,22 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
-    use crate::story::Story;
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
+    use crate::story::HistoryBuilder;
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn a_token_that_nobody_was_given_lets_nobody_in() {
-        let mut story = Story::family();
-        story.renewed("s2");
-        story.check("s2", Verdict::Valid, "");
-        story.check("s3", Verdict::Malformed, "TOKEN_SIGNATURE");
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        story.check("s3", Verdict::Valid, "");
-        assert_eq!(found(check, &story), ["forged_token_taken s3"]);
+    fn accepted_forgery_is_detected() {
+        let mut history = HistoryBuilder::base();
+        history.renew("s2");
+        history.check("s2", Verdict::Valid, "");
+        history.check("s3", Verdict::Malformed, "TOKEN_SIGNATURE");
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.check("s3", Verdict::Valid, "");
+        assert_eq!(findings(check, &history), ["forged_token_taken s3"]);
     }
 }

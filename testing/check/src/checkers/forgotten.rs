@@ -17,21 +17,21 @@ pub const NAME: &str = "ticket_forgotten";
 pub const FIRST_REF_US: u64 = 30_000_000;
 
 /// The part of a ticket key's name between its region and its thumbprint.
-const OF_TICKETS: &str = ".ticket.";
+const TICKET_KEY_INFIX: &str = ".ticket.";
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let is_retirement = |op: &&Op<'_>| {
-        let retires = matches!(op.op, Operation::TurnKey { key, retires: true } if key.contains(OF_TICKETS));
+        let retires = matches!(op.op, Operation::TurnKey { key, retires: true } if key.contains(TICKET_KEY_INFIX));
         retires && !op.is_refused()
     };
     let retired = timeline.operations.iter().filter(is_retirement).map(|op| op.call).min();
     // First Open call per device key: an unanswered attempt may have opened the ticket.
-    let mut asked: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut first_calls: BTreeMap<&str, u64> = BTreeMap::new();
     let mut opened: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     let mut found = Vec::new();
     for op in &timeline.operations {
         if let Operation::Open { device_key } = op.op {
-            let first_us = *asked.entry(device_key).or_insert(op.called_us);
+            let first_us = *first_calls.entry(device_key).or_insert(op.called_us);
             if let Some(ticket) = op.answer().and_then(|answer| answer.ticket.as_deref()) {
                 opened.entry(ticket).or_insert((op.id, first_us));
             }
@@ -42,15 +42,15 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         else {
             continue;
         };
-        let Some((told_by, first_us)) = opened.get(ticket.as_str()) else { continue };
-        let is_forgotten = match refusal.reason.as_str() {
+        let Some((reported_by, first_us)) = opened.get(ticket.as_str()) else { continue };
+        let is_unavailable = match refusal.reason.as_str() {
             "NEW_TICKET" => true,
             "TICKET_NOT_FOUND" => op.done_us < first_us + FIRST_REF_US,
             _ => false,
         };
-        if is_forgotten && retired.is_none_or(|retired| op.done.is_some_and(|done| done < retired)) {
+        if is_unavailable && retired.is_none_or(|retired| op.done.is_some_and(|done| done < retired)) {
             let text = format!("ticket {ticket} was opened and then refused with {}, although no key was retired", refusal.reason);
-            found.push(Violation::new(NAME, ticket, text, [*told_by, op.id]));
+            found.push(Violation::new(NAME, ticket, text, [*reported_by, op.id]));
         }
     }
     found
@@ -59,50 +59,50 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::{Answer, Refusal};
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
-    fn turned(story: &mut Story, key: &str, retires: bool) {
-        story.ok("operator", Operation::TurnKey { key: key.into(), retires }, Answer::default());
+    fn rotate_key(history: &mut HistoryBuilder, key: &str, retires: bool) {
+        history.ok("operator", Operation::TurnKey { key: key.into(), retires }, Answer::default());
     }
 
     /// Opens a ticket, runs `between`, and refuses a scan with `reason` `after_us` later.
-    fn told(reason: &str, after_us: u64, between: impl Fn(&mut Story)) -> Vec<String> {
-        let mut story = Story::family();
+    fn refuse_scan(reason: &str, after_us: u64, between: impl Fn(&mut HistoryBuilder)) -> Vec<String> {
+        let mut history = HistoryBuilder::base();
         let answer = Answer { ticket: Some("t4".into()), ..Answer::default() };
-        story.ok("web4", Operation::Open { device_key: "k4".into() }, answer);
-        let opened_us = story.events.last().map_or(0, |event| event.at_us);
-        between(&mut story);
-        let scan = story.call("phone", Operation::Scan { account: "a".into(), ticket: "t4".into() });
-        story.ret(scan, Outcome::Refused(Refusal { reason: reason.into(), tombstone: None }));
-        if let Some(last) = story.events.last_mut() {
+        history.ok("web4", Operation::Open { device_key: "k4".into() }, answer);
+        let opened_us = history.events.last().map_or(0, |event| event.at_us);
+        between(&mut history);
+        let scan = history.call("phone", Operation::Scan { account: "a".into(), ticket: "t4".into() });
+        history.ret(scan, Outcome::Refused(Refusal { reason: reason.into(), tombstone: None }));
+        if let Some(last) = history.events.last_mut() {
             last.at_us = opened_us + after_us;
         }
-        found(check, &story)
+        findings(check, &history)
     }
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn what_is_on_a_screen_is_found_though_keys_take_their_turns() {
-        let turns = |story: &mut Story| {
-            turned(story, "eu.ticket.x", false);
-            turned(story, "eu.x", true);
+    fn displayed_ticket_survives_key_rotation() {
+        let rotations = |history: &mut HistoryBuilder| {
+            rotate_key(history, "eu.ticket.x", false);
+            rotate_key(history, "eu.x", true);
         };
-        assert_eq!(told("TICKET_NOT_FOUND", 1_000_000, turns), ["ticket_forgotten t4"]);
-        assert_eq!(told("NEW_TICKET", 2 * FIRST_REF_US, turns), ["ticket_forgotten t4"]);
-        assert_eq!(told("TICKET_NOT_FOUND", 2 * FIRST_REF_US, turns), Vec::<String>::new(), "the ref may have expired");
-        assert_eq!(told("TICKET_ALREADY_USED", 1_000_000, turns), Vec::<String>::new());
+        assert_eq!(refuse_scan("TICKET_NOT_FOUND", 1_000_000, rotations), ["ticket_forgotten t4"]);
+        assert_eq!(refuse_scan("NEW_TICKET", 2 * FIRST_REF_US, rotations), ["ticket_forgotten t4"]);
+        assert_eq!(refuse_scan("TICKET_NOT_FOUND", 2 * FIRST_REF_US, rotations), Vec::<String>::new(), "the ref may have expired");
+        assert_eq!(refuse_scan("TICKET_ALREADY_USED", 1_000_000, rotations), Vec::<String>::new());
     }
 
     #[test]
-    fn a_retired_key_takes_open_tickets_along() {
-        let retires = |story: &mut Story| turned(story, "eu.ticket.x", true);
-        assert_eq!(told("TICKET_NOT_FOUND", 1_000_000, retires), Vec::<String>::new());
-        assert_eq!(told("NEW_TICKET", 1_000_000, retires), Vec::<String>::new());
+    fn key_retirement_may_drop_open_tickets() {
+        let retires = |history: &mut HistoryBuilder| rotate_key(history, "eu.ticket.x", true);
+        assert_eq!(refuse_scan("TICKET_NOT_FOUND", 1_000_000, retires), Vec::<String>::new());
+        assert_eq!(refuse_scan("NEW_TICKET", 1_000_000, retires), Vec::<String>::new());
     }
 }

@@ -4,7 +4,7 @@
 //! must also take effect: some time into a fault-free period the session is no longer valid, unless a command that
 //! invalidates earlier signatures may have made the home region refuse it.
 
-use crate::calm::{Calm, calm};
+use crate::calm::{HealthyPeriod, healthy_periods};
 use crate::history::{Operation, Verdict};
 use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline, ids};
@@ -30,7 +30,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             }
         }
     }
-    lost(timeline, &mut found);
+    held_unlinks_take_effect(timeline, &mut found);
     found
 }
 
@@ -39,13 +39,13 @@ fn is_unlinked(timeline: &Timeline<'_>, account: &str, session: &str, done: Posi
     timeline.of_account(account).any(|op| names(op) && !op.is_refused() && op.call < done)
 }
 
-fn lost(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
-    let calm = calm(timeline);
+fn held_unlinks_take_effect(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
+    let healthy = healthy_periods(timeline);
     for held in timeline.operations.iter().filter(|op| op.is_held) {
         let (Operation::Unlink { account, session, .. }, Some(done)) = (held.op, held.done) else { continue };
         let is_due = |op: &Op<'_>| {
-            let since_us = |calm: &Calm| calm.from_us.max(held.done_us) + DECIDED_WITHIN_US;
-            op.call > done && calm.iter().any(|calm| calm.has(op.call) && op.called_us >= since_us(calm))
+            let since_us = |healthy: &HealthyPeriod| healthy.from_us.max(held.done_us) + DECIDED_WITHIN_US;
+            op.call > done && healthy.iter().any(|healthy| healthy.contains(op.call) && op.called_us >= since_us(healthy))
         };
         for op in timeline.of_account(account).filter(|op| op.op.is_linearizable_read() && is_due(op)) {
             let Some(answer) = op.answer() else { continue };
@@ -63,8 +63,8 @@ fn lost(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
 
 /// Whether an earlier call may have raised `auth_epoch` or rotated a device key.
 fn may_be_refused(timeline: &Timeline<'_>, account: &str, seen: &Op<'_>) -> bool {
-    let voids = |op: &Op<'_>| {
-        let is_it = matches!(
+    let invalidates = |op: &Op<'_>| {
+        let is_match = matches!(
             op.op,
             Operation::Lock { .. }
                 | Operation::Unlock { .. }
@@ -73,17 +73,17 @@ fn may_be_refused(timeline: &Timeline<'_>, account: &str, seen: &Op<'_>) -> bool
                 | Operation::RotateKey { .. }
                 | Operation::Delete { .. }
         );
-        is_it && !op.is_refused()
+        is_match && !op.is_refused()
     };
-    timeline.of_account(account).any(|op| voids(op) && seen.done.is_some_and(|done| op.call < done))
+    timeline.of_account(account).any(|op| invalidates(op) && seen.done.is_some_and(|done| op.call < done))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::Answer;
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     fn held() -> Answer {
         Answer { verdict: Some(Verdict::Suspended), held: true, ..Answer::default() }
@@ -95,62 +95,62 @@ mod tests {
     }
 
     /// A history in which the unlink of s2 is held.
-    fn cut_off() -> Story {
-        let mut story = Story::family();
-        story.ok("phone", Story::unlink("s2", "r2"), held());
-        story
+    fn with_held_unlink() -> HistoryBuilder {
+        let mut history = HistoryBuilder::base();
+        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), held());
+        history
     }
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn only_whom_an_unlink_names_is_suspended() {
-        let mut story = cut_off();
-        story.ok("gateway", validate("s2"), held());
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        story.ok("gateway", validate("s3"), held());
-        assert_eq!(found(check, &story), ["suspended_without_unlink s3"]);
+    fn suspension_requires_an_unlink() {
+        let mut history = with_held_unlink();
+        history.ok("gateway", validate("s2"), held());
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.ok("gateway", validate("s3"), held());
+        assert_eq!(findings(check, &history), ["suspended_without_unlink s3"]);
         let check_token = Operation::Check { account: "a".into(), session: "s1".into(), token: "t".into() };
-        story.ok("edge", check_token, held());
-        assert_eq!(found(check, &story), ["suspended_without_unlink s1", "suspended_without_unlink s3"]);
+        history.ok("edge", check_token, held());
+        assert_eq!(findings(check, &history), ["suspended_without_unlink s1", "suspended_without_unlink s3"]);
     }
 
     #[test]
-    fn what_was_held_is_decided_once_everything_is_whole() {
-        let mut story = cut_off();
-        story.list(3, &["s1", "s2", "s3"]);
-        story.serve();
-        story.list(3, &["s1", "s2", "s3"]);
-        assert_eq!(found(check, &story), Vec::<String>::new(), "the home region still has time to decide");
-        story.pass(DECIDED_WITHIN_US);
-        let mut ended = Story { events: story.events.clone() };
+    fn held_unlink_takes_effect_after_healing() {
+        let mut history = with_held_unlink();
+        history.list(3, &["s1", "s2", "s3"]);
+        history.serve();
+        history.list(3, &["s1", "s2", "s3"]);
+        assert_eq!(findings(check, &history), Vec::<String>::new(), "the home region still has time to decide");
+        history.advance(DECIDED_WITHIN_US);
+        let mut ended = HistoryBuilder { events: history.events.clone() };
         ended.list(4, &["s1", "s3"]);
-        assert_eq!(found(check, &ended), Vec::<String>::new());
-        story.validate("s2", Verdict::Valid, 3, None);
-        assert_eq!(found(check, &story), ["suspension_lost s2"]);
+        assert_eq!(findings(check, &ended), Vec::<String>::new());
+        history.validate("s2", Verdict::Valid, 3, None);
+        assert_eq!(findings(check, &history), ["suspension_lost s2"]);
     }
 
     #[test]
-    fn home_may_refuse_what_was_signed_under_an_older_epoch() {
-        let mut story = cut_off();
-        story.ok("operator", Operation::Lock { account: "a".into(), request: "r8".into() }, Answer::default());
-        story.ok("operator", Operation::Unlock { account: "a".into(), request: "r9".into() }, Answer::default());
-        story.serve();
-        story.pass(DECIDED_WITHIN_US);
-        story.validate("s2", Verdict::Valid, 3, None);
-        assert_eq!(found(check, &story), Vec::<String>::new());
+    fn unlink_from_older_epoch_may_be_refused() {
+        let mut history = with_held_unlink();
+        history.ok("operator", Operation::Lock { account: "a".into(), request: "r8".into() }, Answer::default());
+        history.ok("operator", Operation::Unlock { account: "a".into(), request: "r9".into() }, Answer::default());
+        history.serve();
+        history.advance(DECIDED_WITHIN_US);
+        history.validate("s2", Verdict::Valid, 3, None);
+        assert_eq!(findings(check, &history), Vec::<String>::new());
     }
 
     #[test]
-    fn an_unlink_that_is_held_has_ended_nobody_yet() {
-        let mut story = cut_off();
-        story.validate("s2", Verdict::Valid, 3, None);
-        story.list(3, &["s1", "s2", "s3"]);
+    fn held_unlink_does_not_end_the_session() {
+        let mut history = with_held_unlink();
+        history.validate("s2", Verdict::Valid, 3, None);
+        history.list(3, &["s1", "s2", "s3"]);
         for other in crate::checkers::ALL {
-            assert_eq!(found(other, &story), Vec::<String>::new());
+            assert_eq!(findings(other, &history), Vec::<String>::new());
         }
     }
 }

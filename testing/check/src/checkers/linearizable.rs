@@ -22,7 +22,7 @@ struct Mutation {
     done: Option<Position>,
     version: Option<u64>,
     /// The operation that acknowledged it first.
-    told_by: u64,
+    reported_by: u64,
 }
 
 /// Identifies the attempts of one mutation.
@@ -42,11 +42,11 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         let mutations = mutations(timeline, account, &mut found);
         let mut ordered: Vec<(u64, &Mutation)> =
             mutations.values().filter_map(|mutation| Some((mutation.version?, mutation))).collect();
-        ordered.sort_by_key(|(version, mutation)| (*version, mutation.told_by));
+        ordered.sort_by_key(|(version, mutation)| (*version, mutation.reported_by));
         one_mutation_per_version(account, &ordered, &mut found);
         versions_follow_time(account, &ordered, &mut found);
         for op in timeline.of_account(account).filter(|op| op.op.is_linearizable_read()) {
-            read_fits(account, op, &ordered, &mut found);
+            read_follows_time(account, op, &ordered, &mut found);
             read_is_possible(timeline, account, op, &mutations, &mut found);
         }
     }
@@ -65,10 +65,10 @@ fn mutations<'t>(timeline: &'t Timeline<'_>, account: &str, found: &mut Vec<Viol
         if mutation.version.is_some_and(|known| known != version) {
             let text =
                 format!("{key:?} in account {account} created both version {:?} and version {version}", mutation.version);
-            found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [mutation.told_by, op.id]));
+            found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [mutation.reported_by, op.id]));
         }
         if mutation.done.is_none_or(|known| done < known) {
-            (mutation.done, mutation.told_by) = (Some(done), op.id);
+            (mutation.done, mutation.reported_by) = (Some(done), op.id);
         }
         mutation.version = mutation.version.or(Some(version));
     }
@@ -108,7 +108,7 @@ fn one_mutation_per_version(account: &str, ordered: &[(u64, &Mutation)], found: 
     for pair in ordered.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
         let version = pair[0].0;
         let text = format!("two mutations of account {account} created version {version}");
-        found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [pair[0].1.told_by, pair[1].1.told_by]));
+        found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [pair[0].1.reported_by, pair[1].1.reported_by]));
     }
 }
 
@@ -116,32 +116,32 @@ fn one_mutation_per_version(account: &str, ordered: &[(u64, &Mutation)], found: 
 fn versions_follow_time(account: &str, ordered: &[(u64, &Mutation)], found: &mut Vec<Violation>) {
     let mut earliest: Option<(Position, u64, u64)> = None;
     for (version, mutation) in ordered.iter().rev() {
-        if let (Some((done, higher, told_by)), Some(call)) = (earliest, mutation.call)
+        if let (Some((done, higher, reported_by)), Some(call)) = (earliest, mutation.call)
             && done < call
             && higher > *version
         {
             let text =
                 format!("account {account}: version {version} was requested after version {higher} was acknowledged");
-            found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [told_by, mutation.told_by]));
+            found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [reported_by, mutation.reported_by]));
         }
         if let Some(done) = mutation.done
             && earliest.is_none_or(|(known, ..)| done < known)
         {
-            earliest = Some((done, *version, mutation.told_by));
+            earliest = Some((done, *version, mutation.reported_by));
         }
     }
 }
 
-fn read_fits(account: &str, op: &Op<'_>, ordered: &[(u64, &Mutation)], found: &mut Vec<Violation>) {
+fn read_follows_time(account: &str, op: &Op<'_>, ordered: &[(u64, &Mutation)], found: &mut Vec<Violation>) {
     let (Some(version), Some(done)) = (op.answer().and_then(|answer| answer.set_version), op.done) else { return };
     let seen = ordered.partition_point(|(made, _)| *made <= version);
     if let Some((made, missed)) = ordered[seen..].iter().find(|(_, m)| m.done.is_some_and(|done| done < op.call)) {
         let text = format!("a read of account {account} saw version {version}, but version {made} was already acknowledged");
-        found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [missed.told_by, op.id]));
+        found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [missed.reported_by, op.id]));
     }
     if let Some((made, early)) = ordered[..seen].iter().find(|(_, m)| m.call.is_some_and(|call| call > done)) {
         let text = format!("a read of account {account} saw version {version}, but version {made} was not yet requested");
-        found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [op.id, early.told_by]));
+        found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [op.id, early.reported_by]));
     }
 }
 
@@ -158,10 +158,10 @@ fn read_is_possible(
     let (Some(version), Some(done)) = (op.answer().and_then(|answer| answer.set_version), op.done) else { return };
     let Some(registered) = mutations.get(&Key::Register).and_then(|register| register.version) else { return };
     let recovery = timeline.losses.before(account, version);
-    let (first, back) = recovery.map_or((registered, 0), |recovery| (recovery.set_version, recovery.lost));
+    let (first, readmitted) = recovery.map_or((registered, 0), |recovery| (recovery.set_version, recovery.lost));
     let is_since = |m: &Mutation| recovery.is_none_or(|recovery| m.done.is_none_or(|done| recovery.at < done));
     let changes = mutations.iter().filter(|(key, m)| **key != Key::Register && is_since(m));
-    let possible = back + changes.filter(|(_, m)| m.call.is_none_or(|call| call < done)).count() as u64;
+    let possible = readmitted + changes.filter(|(_, m)| m.call.is_none_or(|call| call < done)).count() as u64;
     if version > first.saturating_add(possible) {
         let text = format!(
             "a read of account {account} saw version {version}, but only {possible} mutations were requested after version {first}"
@@ -173,72 +173,72 @@ fn read_is_possible(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::{Answer, Outcome, Verdict};
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn a_read_sees_what_was_acknowledged_before_it() {
-        let mut story = Story::family();
-        story.validate("s2", Verdict::Valid, 2, None);
-        assert_eq!(found(check, &story), ["not_linearizable a@2"]);
+    fn read_sees_acknowledged_writes() {
+        let mut history = HistoryBuilder::base();
+        history.validate("s2", Verdict::Valid, 2, None);
+        assert_eq!(findings(check, &history), ["not_linearizable a@2"]);
     }
 
     #[test]
-    fn a_read_does_not_see_the_future() {
-        let mut story = Story::family();
-        story.list(4, &["s1", "s2", "s3"]);
-        story.ok("phone", Story::approve("t4", "k4"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        assert_eq!(found(check, &story), ["not_linearizable a@4"]);
+    fn read_does_not_see_later_writes() {
+        let mut history = HistoryBuilder::base();
+        history.list(4, &["s1", "s2", "s3"]);
+        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        assert_eq!(findings(check, &history), ["not_linearizable a@4"]);
     }
 
     #[test]
-    fn versions_are_made_in_the_order_of_time() {
-        let mut story = Story::family();
-        story.ok("phone", Story::approve("t5", "k5"), Story::linked("s5", 5, &["s1", "s2", "s3", "s5"]));
-        story.ok("phone", Story::approve("t4", "k4"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        assert_eq!(found(check, &story), ["not_linearizable a@4"]);
+    fn versions_follow_real_time() {
+        let mut history = HistoryBuilder::base();
+        history.ok("phone", HistoryBuilder::approve("t5", "k5"), HistoryBuilder::linked("s5", 5, &["s1", "s2", "s3", "s5"]));
+        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        assert_eq!(findings(check, &history), ["not_linearizable a@4"]);
     }
 
     #[test]
-    fn a_version_is_made_by_one_mutation() {
-        let mut story = Story::family();
-        let late = story.call("other", Story::unlink("s2", "r2"));
-        story.ok("phone", Story::unlink("s3", "r3"), Story::ended(&[("s3", "r3", 4)]));
-        story.ret(late, Outcome::Ok(Box::new(Story::ended(&[("s2", "r2", 4)]))));
-        assert_eq!(found(check, &story), ["not_linearizable a@4"]);
+    fn version_comes_from_one_mutation() {
+        let mut history = HistoryBuilder::base();
+        let late = history.call("other", HistoryBuilder::unlink("s2", "r2"));
+        history.ok("phone", HistoryBuilder::unlink("s3", "r3"), HistoryBuilder::ended(&[("s3", "r3", 4)]));
+        history.ret(late, Outcome::Ok(Box::new(HistoryBuilder::ended(&[("s2", "r2", 4)]))));
+        assert_eq!(findings(check, &history), ["not_linearizable a@4"]);
     }
 
     #[test]
-    fn a_retry_is_the_same_mutation() {
-        let mut story = Story::family();
-        story.ok("phone", Story::approve("t4", "k4"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        story.ok("phone", Story::approve("t3", "k3"), Story::linked("s3", 3, &["s1", "s2", "s3"]));
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        story.ok("phone", Story::approve("t3", "k3"), Story::linked("s3", 5, &["s1", "s2", "s3"]));
-        assert_eq!(found(check, &story), ["not_linearizable a@5"]);
+    fn retry_is_the_same_mutation() {
+        let mut history = HistoryBuilder::base();
+        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        history.ok("phone", HistoryBuilder::approve("t3", "k3"), HistoryBuilder::linked("s3", 3, &["s1", "s2", "s3"]));
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.ok("phone", HistoryBuilder::approve("t3", "k3"), HistoryBuilder::linked("s3", 5, &["s1", "s2", "s3"]));
+        assert_eq!(findings(check, &history), ["not_linearizable a@5"]);
     }
 
     #[test]
-    fn a_link_that_replaces_makes_one_version() {
-        let mut story = Story::family();
-        story.ok("phone", Story::replace("t4", "k4", "s2"), Story::linked("s4", 4, &["s1", "s3", "s4"]));
-        story.list(4, &["s1", "s3", "s4"]);
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        story.list(5, &["s1", "s3", "s4"]);
-        assert_eq!(found(check, &story), ["not_linearizable a@5"]);
+    fn replacing_link_creates_one_version() {
+        let mut history = HistoryBuilder::base();
+        history.ok("phone", HistoryBuilder::replace("t4", "k4", "s2"), HistoryBuilder::linked("s4", 4, &["s1", "s3", "s4"]));
+        history.list(4, &["s1", "s3", "s4"]);
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.list(5, &["s1", "s3", "s4"]);
+        assert_eq!(findings(check, &history), ["not_linearizable a@5"]);
     }
 
     #[test]
-    fn unlink_others_with_nobody_to_end_makes_no_version() {
-        let mut story = Story::family();
+    fn empty_unlink_others_creates_no_version() {
+        let mut history = HistoryBuilder::base();
         let answer = Answer { set_version: Some(3), ..Answer::default() };
-        story.ok("phone", Story::unlink_others("s1", "r1", Some(1)), answer);
-        assert_eq!(found(check, &story), Vec::<String>::new());
+        history.ok("phone", HistoryBuilder::unlink_others("s1", "r1", Some(1)), answer);
+        assert_eq!(findings(check, &history), Vec::<String>::new());
     }
 }

@@ -90,14 +90,14 @@ pub const ALL: [Check; 24] = [
 #[cfg(test)]
 pub(crate) mod testing {
     use super::Check;
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
     use crate::timeline::Timeline;
 
     /// The violations as `"checker subject"`, sorted and deduplicated.
     #[track_caller]
     #[allow(clippy::unwrap_used)]
-    pub(crate) fn found(check: Check, story: &Story) -> Vec<String> {
-        let violations = check(&Timeline::new(&story.events).unwrap());
+    pub(crate) fn findings(check: Check, history: &HistoryBuilder) -> Vec<String> {
+        let violations = check(&Timeline::new(&history.events).unwrap());
         let mut subjects: Vec<_> = violations.into_iter().map(|v| format!("{} {}", v.checker, v.subject)).collect();
         subjects.sort();
         subjects.dedup();
@@ -106,11 +106,11 @@ pub(crate) mod testing {
 
     /// Asserts that the valid history and all its prefixes pass.
     #[track_caller]
-    pub(crate) fn passes_good(check: Check) {
-        let mut story = Story::good();
-        while !story.events.is_empty() {
-            assert_eq!(found(check, &story), Vec::<String>::new(), "after {} events", story.events.len());
-            story.events.pop();
+    pub(crate) fn assert_valid_history_passes(check: Check) {
+        let mut history = HistoryBuilder::valid();
+        while !history.events.is_empty() {
+            assert_eq!(findings(check, &history), Vec::<String>::new(), "after {} events", history.events.len());
+            history.events.pop();
         }
     }
 }

@@ -13,14 +13,14 @@ pub const NAME: &str = "refused_with_effect";
 
 /// Reasons that report a ticket's terminal state rather than the failure of one call. TICKET_EXPIRED is terminal only
 /// from a watch, because it can also mean that one approval expired.
-const FINAL: [&str; 5] =
+const TERMINAL_REASONS: [&str; 5] =
     ["TICKET_CANCELLED", "TICKET_LOCKED", "TICKET_DENIED", "COMPANION_LIMIT_REACHED", "DEVICE_KEY_ALREADY_LINKED"];
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     refused_commands_are_not_cited(timeline, &mut found);
     refused_tickets_make_no_session(timeline, &mut found);
-    wrong_codes_open_nothing(timeline, &mut found);
+    wrong_codes_are_refused(timeline, &mut found);
     found
 }
 
@@ -46,7 +46,7 @@ fn refused_commands_are_not_cited(timeline: &Timeline<'_>, found: &mut Vec<Viola
 
 fn refused_tickets_make_no_session(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
     // Per ticket: a terminal refusal, a refused approval, and whether another attempt may have linked it.
-    let mut over: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut terminal: BTreeMap<&str, u64> = BTreeMap::new();
     let mut refused: BTreeMap<&str, u64> = BTreeMap::new();
     let mut may_link: BTreeSet<&str> = BTreeSet::new();
     for op in &timeline.operations {
@@ -55,8 +55,8 @@ fn refused_tickets_make_no_session(timeline: &Timeline<'_>, found: &mut Vec<Viol
         match op.outcome {
             Outcome::Refused(refusal) => {
                 let is_expired = !is_approval && refusal.reason == "TICKET_EXPIRED";
-                if is_expired || FINAL.contains(&refusal.reason.as_str()) {
-                    over.entry(ticket).or_insert(op.id);
+                if is_expired || TERMINAL_REASONS.contains(&refusal.reason.as_str()) {
+                    terminal.entry(ticket).or_insert(op.id);
                 }
                 if is_approval {
                     refused.entry(ticket).or_insert(op.id);
@@ -69,7 +69,7 @@ fn refused_tickets_make_no_session(timeline: &Timeline<'_>, found: &mut Vec<Viol
     for op in &timeline.operations {
         let (Operation::Approve { ticket, .. } | Operation::WatchLinked { ticket, .. }) = op.op else { continue };
         let Some(session) = op.answer().and_then(|answer| answer.session.as_deref()) else { continue };
-        let refusal = over.get(ticket.as_str());
+        let refusal = terminal.get(ticket.as_str());
         let refusal = refusal.or_else(|| refused.get(ticket.as_str()).filter(|_| !may_link.contains(ticket.as_str())));
         if let Some(refusal) = refusal {
             let text = format!("ticket {ticket} was refused, but created session {session}");
@@ -78,7 +78,7 @@ fn refused_tickets_make_no_session(timeline: &Timeline<'_>, found: &mut Vec<Viol
     }
 }
 
-fn wrong_codes_open_nothing(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
+fn wrong_codes_are_refused(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
     for op in &timeline.operations {
         if let Operation::ScanCode { account, wrong: true } = op.op
             && op.answer().is_some()
@@ -92,9 +92,9 @@ fn wrong_codes_open_nothing(timeline: &Timeline<'_>, found: &mut Vec<Violation>)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::{Answer, Refusal, Verdict};
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     fn refused(reason: &str) -> Outcome {
         Outcome::Refused(Refusal { reason: reason.into(), tombstone: None })
@@ -105,63 +105,63 @@ mod tests {
     }
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn a_refused_unlink_ends_nobody() {
-        let mut story = Story::family();
-        let unlink = story.call("web2", Story::unlink("s3", "r3"));
-        story.ret(unlink, refused("QUARANTINED_ACTOR"));
-        story.validate("s3", Verdict::SignedOut, 4, Some("r3"));
-        assert_eq!(found(check, &story), ["refused_with_effect s3"]);
+    fn refused_unlink_ends_no_session() {
+        let mut history = HistoryBuilder::base();
+        let unlink = history.call("web2", HistoryBuilder::unlink("s3", "r3"));
+        history.ret(unlink, refused("QUARANTINED_ACTOR"));
+        history.validate("s3", Verdict::SignedOut, 4, Some("r3"));
+        assert_eq!(findings(check, &history), ["refused_with_effect s3"]);
     }
 
     #[test]
-    fn a_refused_retry_of_a_command_that_was_answered_is_harmless() {
-        let mut story = Story::family();
-        story.ok("phone", Story::unlink("s3", "r3"), Story::ended(&[("s3", "r3", 4)]));
-        let again = story.call("phone", Story::unlink("s3", "r3"));
-        story.ret(again, refused("REQUEST_ID_REUSED"));
-        assert_eq!(found(check, &story), Vec::<String>::new());
+    fn refused_retry_of_answered_command_passes() {
+        let mut history = HistoryBuilder::base();
+        history.ok("phone", HistoryBuilder::unlink("s3", "r3"), HistoryBuilder::ended(&[("s3", "r3", 4)]));
+        let again = history.call("phone", HistoryBuilder::unlink("s3", "r3"));
+        history.ret(again, refused("REQUEST_ID_REUSED"));
+        assert_eq!(findings(check, &history), Vec::<String>::new());
     }
 
     #[test]
-    fn a_ticket_is_not_linked_after_it_was_refused() {
-        let mut story = Story::family();
-        let watch_it = story.call("web4", watch("t4", "k4"));
-        story.ret(watch_it, refused("TICKET_CANCELLED"));
-        story.ok("phone", Story::approve("t4", "k4"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        assert_eq!(found(check, &story), ["refused_with_effect s4"]);
+    fn failed_ticket_cannot_link() {
+        let mut history = HistoryBuilder::base();
+        let watch_it = history.call("web4", watch("t4", "k4"));
+        history.ret(watch_it, refused("TICKET_CANCELLED"));
+        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        assert_eq!(findings(check, &history), ["refused_with_effect s4"]);
     }
 
     #[test]
-    fn a_ticket_of_which_every_approval_was_refused_makes_no_session() {
-        let mut story = Story::family();
-        let approve = story.call("phone", Story::approve("t4", "k4"));
-        story.ret(approve, refused("APPROVAL_INVALID"));
-        story.ok("web4", watch("t4", "k4"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        assert_eq!(found(check, &story), ["refused_with_effect s4"]);
+    fn refused_approvals_create_no_session() {
+        let mut history = HistoryBuilder::base();
+        let approve = history.call("phone", HistoryBuilder::approve("t4", "k4"));
+        history.ret(approve, refused("APPROVAL_INVALID"));
+        history.ok("web4", watch("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        assert_eq!(findings(check, &history), ["refused_with_effect s4"]);
     }
 
     #[test]
-    fn an_approval_of_unknown_outcome_may_have_linked() {
-        let mut story = Story::family();
-        story.call("phone", Story::approve("t4", "k4"));
-        let again = story.call("phone", Story::approve("t4", "k4"));
-        story.ret(again, refused("NONCE_STALE"));
-        story.ok("web4", watch("t4", "k4"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        assert_eq!(found(check, &story), Vec::<String>::new());
+    fn unanswered_approval_may_have_linked() {
+        let mut history = HistoryBuilder::base();
+        history.call("phone", HistoryBuilder::approve("t4", "k4"));
+        let again = history.call("phone", HistoryBuilder::approve("t4", "k4"));
+        history.ret(again, refused("NONCE_STALE"));
+        history.ok("web4", watch("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        assert_eq!(findings(check, &history), Vec::<String>::new());
     }
 
     #[test]
-    fn a_wrong_code_opens_nothing() {
-        let mut story = Story::family();
-        let scan = story.call("phone", Operation::ScanCode { account: "a".into(), wrong: true });
-        story.ret(scan, refused("CODE_MISMATCH"));
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        story.ok("phone", Operation::ScanCode { account: "a".into(), wrong: true }, Answer::default());
-        assert_eq!(found(check, &story), ["refused_with_effect a"]);
+    fn accepted_wrong_code_is_detected() {
+        let mut history = HistoryBuilder::base();
+        let scan = history.call("phone", Operation::ScanCode { account: "a".into(), wrong: true });
+        history.ret(scan, refused("CODE_MISMATCH"));
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.ok("phone", Operation::ScanCode { account: "a".into(), wrong: true }, Answer::default());
+        assert_eq!(findings(check, &history), ["refused_with_effect a"]);
     }
 }

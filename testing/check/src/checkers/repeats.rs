@@ -13,7 +13,7 @@ use crate::timeline::Timeline;
 pub const NAME: &str = "answered_twice";
 
 /// Refusals that are stored as the reply to their request id.
-const KEPT: [&str; 9] = [
+const STORED_REFUSALS: [&str; 9] = [
     "EPOCH_CHANGED",
     "SET_VERSION_CONFLICT",
     "QUARANTINED_ACTOR",
@@ -29,7 +29,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut refused: BTreeMap<&str, (u64, &str)> = BTreeMap::new();
     for op in &timeline.operations {
         if let (Some(request), Outcome::Refused(refusal)) = (op.op.request(), op.outcome)
-            && KEPT.contains(&refusal.reason.as_str())
+            && STORED_REFUSALS.contains(&refusal.reason.as_str())
         {
             refused.entry(request).or_insert((op.id, &refusal.reason));
         }
@@ -56,47 +56,47 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::{Refusal, Verdict};
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     fn refused(reason: &str) -> Outcome {
         Outcome::Refused(Refusal { reason: reason.into(), tombstone: None })
     }
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn what_was_done_is_not_refused_to_whoever_asks_again() {
-        let mut story = Story::family();
-        story.ok("phone", Story::unlink_others("s1", "r9", None), Story::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]));
-        let again = story.call("phone", Story::unlink_others("s1", "r9", None));
-        story.ret(again, refused("NONCE_STALE"));
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        let again = story.call("phone", Story::unlink_others("s1", "r9", None));
-        story.ret(again, refused("EPOCH_CHANGED"));
-        assert_eq!(found(check, &story), ["answered_twice r9"]);
+    fn retry_of_successful_request_is_not_refused() {
+        let mut history = HistoryBuilder::base();
+        history.ok("phone", HistoryBuilder::unlink_others("s1", "r9", None), HistoryBuilder::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]));
+        let again = history.call("phone", HistoryBuilder::unlink_others("s1", "r9", None));
+        history.ret(again, refused("NONCE_STALE"));
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        let again = history.call("phone", HistoryBuilder::unlink_others("s1", "r9", None));
+        history.ret(again, refused("EPOCH_CHANGED"));
+        assert_eq!(findings(check, &history), ["answered_twice r9"]);
     }
 
     #[test]
-    fn a_refused_request_whose_first_answer_was_lost_is_cited_by_no_tombstone() {
-        let mut story = Story::family();
-        story.call("phone", Story::unlink_others("s1", "r9", None));
-        let again = story.call("phone", Story::unlink_others("s1", "r9", None));
-        story.ret(again, refused("EPOCH_CHANGED"));
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        story.validate("s2", Verdict::SignedOut, 4, Some("r9"));
-        assert_eq!(found(check, &story), ["answered_twice r9"]);
+    fn tombstone_cannot_cite_a_request_refused_on_retry() {
+        let mut history = HistoryBuilder::base();
+        history.call("phone", HistoryBuilder::unlink_others("s1", "r9", None));
+        let again = history.call("phone", HistoryBuilder::unlink_others("s1", "r9", None));
+        history.ret(again, refused("EPOCH_CHANGED"));
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.validate("s2", Verdict::SignedOut, 4, Some("r9"));
+        assert_eq!(findings(check, &history), ["answered_twice r9"]);
     }
 
     #[test]
-    fn a_link_that_was_told_is_not_refused_to_its_retry() {
-        let mut story = Story::family();
-        let again = story.call("phone", Story::approve("t3", "k3"));
-        story.ret(again, refused("DEVICE_KEY_ALREADY_LINKED"));
-        assert_eq!(found(check, &story), ["answered_twice approve-t3"]);
+    fn retry_of_successful_link_is_not_refused() {
+        let mut history = HistoryBuilder::base();
+        let again = history.call("phone", HistoryBuilder::approve("t3", "k3"));
+        history.ret(again, refused("DEVICE_KEY_ALREADY_LINKED"));
+        assert_eq!(findings(check, &history), ["answered_twice approve-t3"]);
     }
 }

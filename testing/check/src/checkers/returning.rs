@@ -15,11 +15,11 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         let (Operation::Check { session, .. }, Some(answer), Some(done)) = (op.op, op.answer(), op.done) else {
             continue;
         };
-        let place = (op.client, session.as_str());
+        let key = (op.client, session.as_str());
         match answer.verdict {
-            Some(Verdict::SignedOut) => _ = refused.entry(place).or_insert((op.id, done)),
+            Some(Verdict::SignedOut) => _ = refused.entry(key).or_insert((op.id, done)),
             Some(Verdict::Valid) => {
-                if let Some((before, _)) = refused.get(&place).filter(|(_, done)| *done < op.call) {
+                if let Some((before, _)) = refused.get(&key).filter(|(_, done)| *done < op.call) {
                     let text = format!("{} accepted session {session} after reporting it as signed out", op.client);
                     found.push(Violation::new(NAME, session, text, [*before, op.id]));
                 }
@@ -33,27 +33,27 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::Answer;
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn whoever_was_called_signed_out_is_never_let_in_again() {
-        let mut story = Story::family();
-        story.check("s2", Verdict::Valid, "");
-        story.check("s2", Verdict::SignedOut, "");
-        story.check("s2", Verdict::Undetermined, "");
-        story.check("s3", Verdict::Valid, "");
-        assert_eq!(found(check, &story), Vec::<String>::new());
+    fn signed_out_session_is_never_accepted_again() {
+        let mut history = HistoryBuilder::base();
+        history.check("s2", Verdict::Valid, "");
+        history.check("s2", Verdict::SignedOut, "");
+        history.check("s2", Verdict::Undetermined, "");
+        history.check("s3", Verdict::Valid, "");
+        assert_eq!(findings(check, &history), Vec::<String>::new());
         let another = Operation::Check { account: "a".into(), session: "s2".into(), token: "t".into() };
-        story.ok("edge~1", another, Answer { verdict: Some(Verdict::Valid), ..Answer::default() });
-        assert_eq!(found(check, &story), Vec::<String>::new(), "another gateway may not have the revocation yet");
-        story.check("s2", Verdict::Valid, "");
-        assert_eq!(found(check, &story), ["let_in_again s2"]);
+        history.ok("edge~1", another, Answer { verdict: Some(Verdict::Valid), ..Answer::default() });
+        assert_eq!(findings(check, &history), Vec::<String>::new(), "another gateway may not have the revocation yet");
+        history.check("s2", Verdict::Valid, "");
+        assert_eq!(findings(check, &history), ["let_in_again s2"]);
     }
 }

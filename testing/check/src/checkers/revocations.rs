@@ -5,20 +5,20 @@
 
 use std::collections::BTreeMap;
 
-use crate::calm::calm;
+use crate::calm::healthy_periods;
 use crate::history::Operation;
 use crate::report::Violation;
 use crate::timeline::{Op, Timeline};
 
 pub const NAME: &str = "revocations";
 
-const TOLD_WITHIN_US: u64 = 10_000_000;
+const DELIVERED_WITHIN_US: u64 = 10_000_000;
 
 /// A gateway that follows the feed.
 #[derive(Default)]
-struct Follower<'t> {
+struct Subscriber<'t> {
     /// When it received each session's revocation, in µs.
-    told: BTreeMap<&'t str, u64>,
+    received: BTreeMap<&'t str, u64>,
     /// Log index of the latest revocation, by shard.
     latest: BTreeMap<u32, u64>,
     /// The intervals in which it waited for events. A call without a reply never ends.
@@ -26,47 +26,47 @@ struct Follower<'t> {
 }
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
-    let mut followers: BTreeMap<&str, Follower<'_>> = BTreeMap::new();
+    let mut subscribers: BTreeMap<&str, Subscriber<'_>> = BTreeMap::new();
     let mut found = Vec::new();
     for op in timeline.operations.iter().filter(|op| matches!(op.op, Operation::Revocations)) {
-        followers.entry(op.client).or_default().hear(op, &mut found);
+        subscribers.entry(op.client).or_default().receive(op, &mut found);
     }
-    if !followers.is_empty() {
-        left_out(timeline, &followers, &mut found);
+    if !subscribers.is_empty() {
+        check_delivery(timeline, &subscribers, &mut found);
     }
     found
 }
 
-fn left_out(timeline: &Timeline<'_>, followers: &BTreeMap<&str, Follower<'_>>, found: &mut Vec<Violation>) {
-    let (calm, ends) = (calm(timeline), timeline.ends());
-    for (name, follower) in followers {
-        let began_us = follower.waits.first().map_or(0, |(from_us, _)| *from_us);
-        for (session, (told_by, at_us)) in &ends {
-            let told_us = follower.told.get(session).copied().unwrap_or(u64::MAX);
-            let is_missed = calm.iter().any(|calm| {
-                let due_us = calm.from_us.max(*at_us).max(began_us) + TOLD_WITHIN_US;
-                due_us < calm.until_us && due_us < told_us && follower.is_waiting(due_us)
+fn check_delivery(timeline: &Timeline<'_>, subscribers: &BTreeMap<&str, Subscriber<'_>>, found: &mut Vec<Violation>) {
+    let (healthy, ends) = (healthy_periods(timeline), timeline.ends());
+    for (name, subscriber) in subscribers {
+        let began_us = subscriber.waits.first().map_or(0, |(from_us, _)| *from_us);
+        for (session, (reported_by, at_us)) in &ends {
+            let received_us = subscriber.received.get(session).copied().unwrap_or(u64::MAX);
+            let is_missed = healthy.iter().any(|healthy| {
+                let due_us = healthy.from_us.max(*at_us).max(began_us) + DELIVERED_WITHIN_US;
+                due_us < healthy.until_us && due_us < received_us && subscriber.is_waiting(due_us)
             });
             if is_missed {
                 let text = format!("{name} did not receive the revocation of session {session} in time");
-                found.push(Violation::new(NAME, session, text, [*told_by]));
+                found.push(Violation::new(NAME, session, text, [*reported_by]));
             }
         }
     }
 }
 
-impl<'t> Follower<'t> {
-    fn hear(&mut self, op: &'t Op<'_>, found: &mut Vec<Violation>) {
+impl<'t> Subscriber<'t> {
+    fn receive(&mut self, op: &'t Op<'_>, found: &mut Vec<Violation>) {
         self.waits.push((op.called_us, op.done.map_or(u64::MAX, |_| op.done_us)));
         let Some(answer) = op.answer() else { return };
         for tombstone in &answer.tombstones {
-            let is_news = !self.told.contains_key(tombstone.session.as_str());
-            self.told.entry(&tombstone.session).or_insert(op.done_us);
+            let is_new = !self.received.contains_key(tombstone.session.as_str());
+            self.received.entry(&tombstone.session).or_insert(op.done_us);
             if answer.snapshot {
                 continue;
             }
             let latest = self.latest.entry(answer.shard.unwrap_or_default()).or_default();
-            let how = match is_news {
+            let how = match is_new {
                 true if tombstone.log_index >= *latest => None,
                 true => Some("out of order"),
                 false => Some("twice"),
@@ -88,64 +88,64 @@ impl<'t> Follower<'t> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::{Answer, Body, Outcome};
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     /// s2 and s3 have ended, at 104 and 105.
-    fn ended() -> Story {
-        let mut story = Story::family();
-        story.ok("phone", Story::unlink("s2", "r2"), Story::ended(&[("s2", "r2", 4)]));
-        story.ok("phone", Story::unlink("s3", "r3"), Story::ended(&[("s3", "r3", 5)]));
-        story
+    fn ended() -> HistoryBuilder {
+        let mut history = HistoryBuilder::base();
+        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
+        history.ok("phone", HistoryBuilder::unlink("s3", "r3"), HistoryBuilder::ended(&[("s3", "r3", 5)]));
+        history
     }
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn each_end_is_told_once_and_in_order() {
-        let mut story = ended();
-        story.revoked(&[("s2", 104), ("s3", 105)]);
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        story.revoked(&[("s3", 105)]);
-        assert_eq!(found(check, &story), ["revocations s3"]);
-        let mut story = ended();
-        story.revoked(&[("s3", 105), ("s2", 104)]);
-        assert_eq!(found(check, &story), ["revocations s2"]);
+    fn revocations_arrive_once_and_in_order() {
+        let mut history = ended();
+        history.revoke(&[("s2", 104), ("s3", 105)]);
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.revoke(&[("s3", 105)]);
+        assert_eq!(findings(check, &history), ["revocations s3"]);
+        let mut history = ended();
+        history.revoke(&[("s3", 105), ("s2", 104)]);
+        assert_eq!(findings(check, &history), ["revocations s2"]);
     }
 
     #[test]
-    fn a_snapshot_may_repeat_what_was_told() {
-        let mut story = ended();
-        story.revoked(&[("s2", 104)]);
-        story.revoked(&[("s2", 104), ("s3", 105)]);
-        let last = story.events.iter_mut().next_back().map(|event| &mut event.body);
+    fn snapshot_may_repeat_revocations() {
+        let mut history = ended();
+        history.revoke(&[("s2", 104)]);
+        history.revoke(&[("s2", 104), ("s3", 105)]);
+        let last = history.events.iter_mut().next_back().map(|event| &mut event.body);
         let Some(Body::Return { outcome: Outcome::Ok(answer), .. }) = last else { panic!("expected a reply") };
         **answer = Answer { snapshot: true, ..(**answer).clone() };
-        assert_eq!(found(check, &story), Vec::<String>::new());
+        assert_eq!(findings(check, &history), Vec::<String>::new());
     }
 
     #[test]
-    fn whoever_waits_is_told_within_its_time() {
-        let mut story = ended();
-        story.revoked(&[("s2", 104)]);
-        story.serve();
-        story.call("feed", Operation::Revocations);
-        story.pass(TOLD_WITHIN_US - 20);
-        assert_eq!(found(check, &story), Vec::<String>::new(), "the deadline has not passed");
-        story.list(5, &["s1"]);
-        assert_eq!(found(check, &story), ["revocations s3"]);
+    fn waiting_gateway_receives_in_time() {
+        let mut history = ended();
+        history.revoke(&[("s2", 104)]);
+        history.serve();
+        history.call("feed", Operation::Revocations);
+        history.advance(DELIVERED_WITHIN_US - 20);
+        assert_eq!(findings(check, &history), Vec::<String>::new(), "the deadline has not passed");
+        history.list(5, &["s1"]);
+        assert_eq!(findings(check, &history), ["revocations s3"]);
     }
 
     #[test]
-    fn whoever_does_not_wait_is_told_later() {
-        let mut story = ended();
-        story.revoked(&[("s2", 104)]);
-        story.serve();
-        story.pass(2 * TOLD_WITHIN_US);
-        assert_eq!(found(check, &story), Vec::<String>::new());
+    fn deadline_applies_only_while_waiting() {
+        let mut history = ended();
+        history.revoke(&[("s2", 104)]);
+        history.serve();
+        history.advance(2 * DELIVERED_WITHIN_US);
+        assert_eq!(findings(check, &history), Vec::<String>::new());
     }
 }

@@ -14,11 +14,11 @@ pub const NAME: &str = "suspended_without_lock";
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for account in timeline.accounts.keys() {
-        let asked = |is_it: fn(&Operation) -> bool| -> Vec<&Op<'_>> {
-            timeline.of_account(account).filter(|op| is_it(op.op) && !op.is_refused()).collect()
+        let calls = |is_match: fn(&Operation) -> bool| -> Vec<&Op<'_>> {
+            timeline.of_account(account).filter(|op| is_match(op.op) && !op.is_refused()).collect()
         };
-        let locks = asked(|op| matches!(op, Operation::Lock { .. }));
-        let unlocks = asked(|op| matches!(op, Operation::Unlock { .. }));
+        let locks = calls(|op| matches!(op, Operation::Lock { .. }));
+        let unlocks = calls(|op| matches!(op, Operation::Unlock { .. }));
         for op in timeline.of_account(account) {
             let (Operation::Validate { session, .. }, Some(done), Some(answer)) = (op.op, op.done, op.answer()) else {
                 continue;
@@ -73,12 +73,12 @@ fn locked_for_certain<'t, 'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::{Answer, Outcome};
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
-    fn lock(story: &mut Story) {
-        story.ok("operator", Operation::Lock { account: "a".into(), request: "r8".into() }, Answer::default());
+    fn lock(history: &mut HistoryBuilder) {
+        history.ok("operator", Operation::Lock { account: "a".into(), request: "r8".into() }, Answer::default());
     }
 
     fn unlock() -> Operation {
@@ -86,45 +86,45 @@ mod tests {
     }
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn nobody_is_suspended_without_a_lock() {
-        let mut story = Story::family();
-        story.validate("s2", Verdict::Suspended, 3, None);
-        assert_eq!(found(check, &story), ["suspended_without_lock s2"]);
+    fn suspension_requires_a_lock() {
+        let mut history = HistoryBuilder::base();
+        history.validate("s2", Verdict::Suspended, 3, None);
+        assert_eq!(findings(check, &history), ["suspended_without_lock s2"]);
     }
 
     #[test]
-    fn a_lock_suspends_until_it_is_lifted() {
-        let mut story = Story::family();
-        lock(&mut story);
-        story.validate("s2", Verdict::Suspended, 3, None);
-        story.ok("operator", unlock(), Answer::default());
-        story.validate("s2", Verdict::Valid, 3, None);
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        story.validate("s3", Verdict::Suspended, 3, None);
-        assert_eq!(found(check, &story), ["suspended_without_lock s3"]);
+    fn lock_suspends_until_unlock() {
+        let mut history = HistoryBuilder::base();
+        lock(&mut history);
+        history.validate("s2", Verdict::Suspended, 3, None);
+        history.ok("operator", unlock(), Answer::default());
+        history.validate("s2", Verdict::Valid, 3, None);
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.validate("s3", Verdict::Suspended, 3, None);
+        assert_eq!(findings(check, &history), ["suspended_without_lock s3"]);
     }
 
     #[test]
-    fn a_lock_that_holds_leaves_nobody_valid() {
-        let mut story = Story::family();
-        lock(&mut story);
-        story.validate("s2", Verdict::Valid, 3, None);
-        assert_eq!(found(check, &story), ["suspended_without_lock s2"]);
+    fn locked_account_has_no_valid_session() {
+        let mut history = HistoryBuilder::base();
+        lock(&mut history);
+        history.validate("s2", Verdict::Valid, 3, None);
+        assert_eq!(findings(check, &history), ["suspended_without_lock s2"]);
     }
 
     #[test]
-    fn an_unlock_of_unknown_outcome_excuses_both_answers() {
-        let mut story = Story::family();
-        lock(&mut story);
-        let id = story.call("operator", unlock());
-        story.ret(id, Outcome::Unknown);
-        story.validate("s2", Verdict::Valid, 3, None);
-        story.validate("s3", Verdict::Suspended, 3, None);
-        assert_eq!(found(check, &story), Vec::<String>::new());
+    fn unanswered_unlock_allows_both_verdicts() {
+        let mut history = HistoryBuilder::base();
+        lock(&mut history);
+        let id = history.call("operator", unlock());
+        history.ret(id, Outcome::Unknown);
+        history.validate("s2", Verdict::Valid, 3, None);
+        history.validate("s3", Verdict::Suspended, 3, None);
+        assert_eq!(findings(check, &history), Vec::<String>::new());
     }
 }

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::history::{Held, Note, Operation, TicketState};
+use crate::history::{StoredTicket, Note, Operation, TicketState};
 use crate::report::Violation;
 use crate::timeline::Timeline;
 
@@ -15,7 +15,7 @@ pub const NAME: &str = "tickets_lost";
 
 /// Finds nothing in a history without a `tickets` note.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
-    let Some(held) = listed(timeline) else { return Vec::new() };
+    let Some(stored) = stored_tickets(timeline) else { return Vec::new() };
     let mut found = Vec::new();
     let mut opened: BTreeMap<&str, u64> = BTreeMap::new();
     // Each unanswered Open may have created one ticket.
@@ -33,23 +33,23 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         }
     }
     let lost = lost(timeline);
-    let gone = opened.iter().filter(|(ticket, _)| !held.contains_key(*ticket) && !lost.contains(*ticket));
-    for (ticket, told_by) in gone {
+    let gone = opened.iter().filter(|(ticket, _)| !stored.contains_key(*ticket) && !lost.contains(*ticket));
+    for (ticket, reported_by) in gone {
         let text = format!("ticket {ticket} was opened, but no replica stores it at the end");
-        found.push(Violation::new(NAME, ticket, text, [*told_by]));
+        found.push(Violation::new(NAME, ticket, text, [*reported_by]));
     }
-    let unexplained: Vec<_> = held.keys().filter(|ticket| !opened.contains_key(*ticket)).collect();
+    let unexplained: Vec<_> = stored.keys().filter(|ticket| !opened.contains_key(*ticket)).collect();
     for ticket in unexplained.into_iter().skip(unanswered) {
         let text = format!("ticket {ticket} is stored, but no Open call explains it");
         found.push(Violation::new(NAME, ticket, text, []));
     }
-    states_fit(timeline, &held, &mut found);
+    states_match(timeline, &stored, &mut found);
     found
 }
 
 /// Each ticket's copies on all replicas, from the latest note per replica. `None` if there are no notes.
-fn listed<'t>(timeline: &'t Timeline<'_>) -> Option<BTreeMap<&'t str, Vec<&'t Held>>> {
-    let mut latest: BTreeMap<(u32, &str), &[Held]> = BTreeMap::new();
+fn stored_tickets<'t>(timeline: &'t Timeline<'_>) -> Option<BTreeMap<&'t str, Vec<&'t StoredTicket>>> {
+    let mut latest: BTreeMap<(u32, &str), &[StoredTicket]> = BTreeMap::new();
     for (_, _, note) in &timeline.notes {
         if let Note::Tickets { shard, node, tickets } = note {
             latest.insert((*shard, node.as_str()), tickets.as_slice());
@@ -58,11 +58,11 @@ fn listed<'t>(timeline: &'t Timeline<'_>) -> Option<BTreeMap<&'t str, Vec<&'t He
     if latest.is_empty() {
         return None;
     }
-    let mut held: BTreeMap<&str, Vec<&Held>> = BTreeMap::new();
+    let mut stored: BTreeMap<&str, Vec<&StoredTicket>> = BTreeMap::new();
     for ticket in latest.values().copied().flatten() {
-        held.entry(&ticket.ticket).or_default().push(ticket);
+        stored.entry(&ticket.ticket).or_default().push(ticket);
     }
-    Some(held)
+    Some(stored)
 }
 
 /// Tickets lost in a recovery.
@@ -74,12 +74,12 @@ fn lost<'t>(timeline: &'t Timeline<'_>) -> BTreeSet<&'t str> {
     lost.flatten().map(String::as_str).collect()
 }
 
-fn states_fit(timeline: &Timeline<'_>, held: &BTreeMap<&str, Vec<&Held>>, found: &mut Vec<Violation>) {
+fn states_match(timeline: &Timeline<'_>, stored: &BTreeMap<&str, Vec<&StoredTicket>>, found: &mut Vec<Violation>) {
     use TicketState::{Approved, Cancelled, Denied, Expired, Linked};
     for op in &timeline.operations {
         let Some(answer) = op.answer() else { continue };
         let session = answer.session.as_deref();
-        if session.is_some_and(|session| timeline.losses.has(session)) {
+        if session.is_some_and(|session| timeline.losses.is_lost(session)) {
             continue;
         }
         let (ticket, allowed): (&str, &[TicketState]) = match op.op {
@@ -95,14 +95,14 @@ fn states_fit(timeline: &Timeline<'_>, held: &BTreeMap<&str, Vec<&Held>>, found:
             }
             _ => continue,
         };
-        let Some(holders) = held.get(ticket) else { continue };
+        let Some(copies) = stored.get(ticket) else { continue };
         // A lagging replica has an earlier state, so one match is enough. The log check verifies that replicas agree.
-        let fits = |held: &&Held| {
-            let is_same = session.is_none() || held.session.is_none() || held.session.as_deref() == session;
-            allowed.contains(&held.state) && (held.state != Linked || is_same)
+        let fits = |stored: &&StoredTicket| {
+            let is_same = session.is_none() || stored.session.is_none() || stored.session.as_deref() == session;
+            allowed.contains(&stored.state) && (stored.state != Linked || is_same)
         };
-        if !holders.iter().any(fits) {
-            let states: Vec<_> = holders.iter().map(|held| (held.state, held.session.as_deref())).collect();
+        if !copies.iter().any(fits) {
+            let states: Vec<_> = copies.iter().map(|stored| (stored.state, stored.session.as_deref())).collect();
             let text = format!("{} of ticket {ticket} was acknowledged, but its stored states are {states:?}", op.op.name());
             found.push(Violation::new(NAME, ticket, text, [op.id]));
         }
@@ -112,67 +112,67 @@ fn states_fit(timeline: &Timeline<'_>, held: &BTreeMap<&str, Vec<&Held>>, found:
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::Answer;
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
-    fn held(ticket: &str, state: TicketState, session: Option<&str>) -> Held {
-        Held { ticket: ticket.into(), state, session: session.map(str::to_owned) }
+    fn stored(ticket: &str, state: TicketState, session: Option<&str>) -> StoredTicket {
+        StoredTicket { ticket: ticket.into(), state, session: session.map(str::to_owned) }
     }
 
-    fn opened(ticket: &str) -> Story {
-        let mut story = Story::family();
+    fn opened(ticket: &str) -> HistoryBuilder {
+        let mut history = HistoryBuilder::base();
         let answer = Answer { ticket: Some(ticket.into()), ..Answer::default() };
-        story.ok("web4", Operation::Open { device_key: "k4".into() }, answer);
-        story
+        history.ok("web4", Operation::Open { device_key: "k4".into() }, answer);
+        history
     }
 
-    fn listing(story: &mut Story, tickets: Vec<Held>) {
-        story.note(Note::Tickets { shard: 200, node: "n1".into(), tickets });
-    }
-
-    #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn listing(history: &mut HistoryBuilder, tickets: Vec<StoredTicket>) {
+        history.note(Note::Tickets { shard: 200, node: "n1".into(), tickets });
     }
 
     #[test]
-    fn a_ticket_that_was_opened_is_held_at_the_end() {
-        let mut story = opened("t4");
-        listing(&mut story, vec![held("t4", TicketState::Expired, None)]);
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        listing(&mut story, Vec::new());
-        assert_eq!(found(check, &story), ["tickets_lost t4"]);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn only_the_tickets_that_a_recovery_has_lost_may_be_gone() {
-        let mut story = opened("t4");
+    fn opened_ticket_must_be_stored() {
+        let mut history = opened("t4");
+        listing(&mut history, vec![stored("t4", TicketState::Expired, None)]);
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        listing(&mut history, Vec::new());
+        assert_eq!(findings(check, &history), ["tickets_lost t4"]);
+    }
+
+    #[test]
+    fn only_tickets_lost_in_recovery_may_be_missing() {
+        let mut history = opened("t4");
         let answer = Answer { ticket: Some("t5".into()), ..Answer::default() };
-        story.ok("web5", Operation::Open { device_key: "k5".into() }, answer);
+        history.ok("web5", Operation::Open { device_key: "k5".into() }, answer);
         let (node, tickets) = ("n1".to_owned(), vec!["t5".to_owned()]);
-        story.note(Note::Recovered { shard: 200, node, log_index: 12, accounts: Vec::new(), tickets });
-        listing(&mut story, Vec::new());
-        assert_eq!(found(check, &story), ["tickets_lost t4"]);
+        history.note(Note::Recovered { shard: 200, node, log_index: 12, accounts: Vec::new(), tickets });
+        listing(&mut history, Vec::new());
+        assert_eq!(findings(check, &history), ["tickets_lost t4"]);
     }
 
     #[test]
-    fn a_ticket_that_nobody_opened_is_not_held() {
-        let mut story = opened("t4");
-        let tickets = ["t4", "t5"].map(|ticket| held(ticket, TicketState::Open, None));
-        listing(&mut story, tickets.to_vec());
-        assert_eq!(found(check, &story), ["tickets_lost t5"]);
-        story.call("web5", Operation::Open { device_key: "k5".into() });
-        assert_eq!(found(check, &story), Vec::<String>::new(), "the Open reply may have been lost");
+    fn stored_ticket_must_have_been_opened() {
+        let mut history = opened("t4");
+        let tickets = ["t4", "t5"].map(|ticket| stored(ticket, TicketState::Open, None));
+        listing(&mut history, tickets.to_vec());
+        assert_eq!(findings(check, &history), ["tickets_lost t5"]);
+        history.call("web5", Operation::Open { device_key: "k5".into() });
+        assert_eq!(findings(check, &history), Vec::<String>::new(), "the Open reply may have been lost");
     }
 
     #[test]
-    fn a_linked_ticket_stays_linked_to_its_session() {
+    fn linked_ticket_keeps_its_session() {
         let linked = |state, session| {
-            let mut story = opened("t4");
-            story.ok("phone", Story::approve("t4", "k4"), Story::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-            listing(&mut story, vec![held("t4", state, session)]);
-            found(check, &story)
+            let mut history = opened("t4");
+            history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+            listing(&mut history, vec![stored("t4", state, session)]);
+            findings(check, &history)
         };
         assert_eq!(linked(TicketState::Linked, Some("s4")), Vec::<String>::new());
         assert_eq!(linked(TicketState::Approved, None), Vec::<String>::new());
@@ -181,12 +181,12 @@ mod tests {
     }
 
     #[test]
-    fn a_ticket_that_was_given_up_or_denied_does_not_live_on() {
+    fn cancelled_or_denied_ticket_stays_closed() {
         let cancelled = |op, state| {
-            let mut story = opened("t4");
-            story.ok("web4", op, Answer::default());
-            listing(&mut story, vec![held("t4", state, None)]);
-            found(check, &story)
+            let mut history = opened("t4");
+            history.ok("web4", op, Answer::default());
+            listing(&mut history, vec![stored("t4", state, None)]);
+            findings(check, &history)
         };
         let cancel = || Operation::Cancel { ticket: "t4".into() };
         let deny = || Operation::Deny { account: "a".into(), ticket: "t4".into() };

@@ -14,11 +14,11 @@ use crate::timeline::{Op, Timeline};
 pub const NAME: &str = "token_not_taken";
 
 /// The shortest token lifetime, five minutes, minus one minute for clock skew.
-const LIVES_US: u64 = 4 * 60_000_000;
+const TOKEN_TTL_MIN_US: u64 = 4 * 60_000_000;
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let renewals = timeline.operations.iter().filter(|op| matches!(op.op, Operation::Renew { .. }));
-    let given: BTreeMap<&str, &Op<'_>> = renewals.filter_map(|op| Some((op.answer()?.token.as_deref()?, op))).collect();
+    let issued: BTreeMap<&str, &Op<'_>> = renewals.filter_map(|op| Some((op.answer()?.token.as_deref()?, op))).collect();
     let mut found = Vec::new();
     for op in &timeline.operations {
         let (Operation::Validate { session, token: Some(token), .. } | Operation::Check { session, token, .. }) = op.op
@@ -26,7 +26,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             continue;
         };
         let Some(answer) = op.answer() else { continue };
-        let Some(renewal) = given.get(token.as_str()) else { continue };
+        let Some(renewal) = issued.get(token.as_str()) else { continue };
         let problem = answer.problem.as_deref().unwrap_or("no reason");
         let is_wrong = match answer.verdict {
             Some(Verdict::Malformed) => true,
@@ -42,20 +42,20 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 }
 
 /// Whether something that may have happened before the reply justifies `problem`.
-fn has_cause(timeline: &Timeline<'_>, problem: &str, (renewal, shown): (&Op<'_>, &Op<'_>), session: &str) -> bool {
-    if problem == "TOKEN_KEY" && matches!(shown.op, Operation::Check { .. }) {
+fn has_cause(timeline: &Timeline<'_>, problem: &str, (renewal, presented): (&Op<'_>, &Op<'_>), session: &str) -> bool {
+    if problem == "TOKEN_KEY" && matches!(presented.op, Operation::Check { .. }) {
         return true;
     }
     let key = renewal.answer().and_then(|answer| answer.key.as_deref());
     let is_cause = |op: &Operation| match op {
-        Operation::TurnKey { key: turned, retires: true } => problem == "TOKEN_KEY" && Some(turned.as_str()) == key,
+        Operation::TurnKey { key: retired, retires: true } => problem == "TOKEN_KEY" && Some(retired.as_str()) == key,
         Operation::RotateKey { session: rotated, .. } => problem == "TOKEN_ROTATED" && rotated == session,
         _ => false,
     };
-    let before = |op: &&Op<'_>| !op.is_refused() && shown.done.is_some_and(|done| op.call < done);
+    let before = |op: &&Op<'_>| !op.is_refused() && presented.done.is_some_and(|done| op.call < done);
     if problem == "TOKEN_EXPIRED" {
         let is_clock = |note: &Note| matches!(note, Note::Fault { fault, .. } if fault.starts_with("clock_"));
-        return shown.called_us >= renewal.done_us + LIVES_US || timeline.notes.iter().any(|(.., note)| is_clock(note));
+        return presented.called_us >= renewal.done_us + TOKEN_TTL_MIN_US || timeline.notes.iter().any(|(.., note)| is_clock(note));
     }
     timeline.operations.iter().filter(before).any(|op| is_cause(op.op))
 }
@@ -63,90 +63,90 @@ fn has_cause(timeline: &Timeline<'_>, problem: &str, (renewal, shown): (&Op<'_>,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::history::{Answer, Level};
-    use crate::story::Story;
+    use crate::story::HistoryBuilder;
 
     /// Issues `token` to s2, signed by key `k`.
-    fn renewed(story: &mut Story, token: &str) {
+    fn renew(history: &mut HistoryBuilder, token: &str) {
         let answer = Answer { token: Some(token.into()), key: Some("k".into()), ..Answer::default() };
-        story.ok("web2", Operation::Renew { account: "a".into(), session: "s2".into() }, answer);
+        history.ok("web2", Operation::Renew { account: "a".into(), session: "s2".into() }, answer);
     }
 
-    fn shown(story: &mut Story, token: &str, verdict: Verdict, problem: &str) {
+    fn present(history: &mut HistoryBuilder, token: &str, verdict: Verdict, problem: &str) {
         let (account, session, level) = ("a".into(), "s2".into(), Level::Linearizable);
         let op = Operation::Validate { account, session, level, token: Some(token.into()) };
         let problem = Some(problem.to_owned()).filter(|problem| !problem.is_empty());
-        story.ok("gateway", op, Answer { verdict: Some(verdict), problem, ..Answer::default() });
+        history.ok("gateway", op, Answer { verdict: Some(verdict), problem, ..Answer::default() });
     }
 
-    fn turned(story: &mut Story, key: &str, retires: bool) {
-        story.ok("operator", Operation::TurnKey { key: key.into(), retires }, Answer::default());
-    }
-
-    #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn rotate_key(history: &mut HistoryBuilder, key: &str, retires: bool) {
+        history.ok("operator", Operation::TurnKey { key: key.into(), retires }, Answer::default());
     }
 
     #[test]
-    fn neither_a_renewal_nor_a_key_that_takes_its_turn_voids_a_token() {
-        let mut story = Story::family();
-        renewed(&mut story, "t1");
-        renewed(&mut story, "t2");
-        turned(&mut story, "k", false);
-        turned(&mut story, "other", true);
-        shown(&mut story, "t1", Verdict::Valid, "");
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        shown(&mut story, "t1", Verdict::Stale, "TOKEN_KEY");
-        assert_eq!(found(check, &story), ["token_not_taken s2"]);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn a_retired_key_and_another_device_key_void_it() {
-        let mut story = Story::family();
-        renewed(&mut story, "t1");
-        turned(&mut story, "k", true);
-        shown(&mut story, "t1", Verdict::Stale, "TOKEN_KEY");
+    fn token_survives_renewal_and_key_rotation() {
+        let mut history = HistoryBuilder::base();
+        renew(&mut history, "t1");
+        renew(&mut history, "t2");
+        rotate_key(&mut history, "k", false);
+        rotate_key(&mut history, "other", true);
+        present(&mut history, "t1", Verdict::Valid, "");
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        present(&mut history, "t1", Verdict::Stale, "TOKEN_KEY");
+        assert_eq!(findings(check, &history), ["token_not_taken s2"]);
+    }
+
+    #[test]
+    fn key_retirement_and_new_device_key_invalidate_token() {
+        let mut history = HistoryBuilder::base();
+        renew(&mut history, "t1");
+        rotate_key(&mut history, "k", true);
+        present(&mut history, "t1", Verdict::Stale, "TOKEN_KEY");
         let (account, session, device_key) = ("a".into(), "s2".into(), "k9".into());
         let rotate = Operation::RotateKey { account, session, device_key, request: "r9".into() };
-        story.ok("web2", rotate, Answer::default());
-        shown(&mut story, "t1", Verdict::Stale, "TOKEN_ROTATED");
-        assert_eq!(found(check, &story), Vec::<String>::new());
+        history.ok("web2", rotate, Answer::default());
+        present(&mut history, "t1", Verdict::Stale, "TOKEN_ROTATED");
+        assert_eq!(findings(check, &history), Vec::<String>::new());
     }
 
     #[test]
-    fn it_is_not_out_of_time_when_it_is_given() {
-        let mut story = Story::family();
-        renewed(&mut story, "t1");
-        let before = story.events.len();
-        shown(&mut story, "t1", Verdict::Stale, "TOKEN_EXPIRED");
-        assert_eq!(found(check, &story), ["token_not_taken s2"]);
-        let mut later = Story { events: story.events.clone() };
-        later.events[before..].iter_mut().for_each(|event| event.at_us += LIVES_US);
-        assert_eq!(found(check, &later), Vec::<String>::new());
+    fn fresh_token_is_not_expired() {
+        let mut history = HistoryBuilder::base();
+        renew(&mut history, "t1");
+        let before = history.events.len();
+        present(&mut history, "t1", Verdict::Stale, "TOKEN_EXPIRED");
+        assert_eq!(findings(check, &history), ["token_not_taken s2"]);
+        let mut later = HistoryBuilder { events: history.events.clone() };
+        later.events[before..].iter_mut().for_each(|event| event.at_us += TOKEN_TTL_MIN_US);
+        assert_eq!(findings(check, &later), Vec::<String>::new());
         let fault = Note::Fault { fault: "clock_jump".into(), node: None, peer: None, detail: None };
-        story.note(fault);
-        assert_eq!(found(check, &story), Vec::<String>::new(), "a clock fault excuses any expiry");
+        history.note(fault);
+        assert_eq!(findings(check, &history), Vec::<String>::new(), "a clock fault excuses any expiry");
     }
 
     #[test]
-    fn a_gateway_may_not_know_a_new_key_yet_and_still_takes_what_was_given() {
-        let mut story = Story::family();
-        story.renewed("s2");
-        story.check("s2", Verdict::Stale, "TOKEN_KEY");
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        story.check("s2", Verdict::Malformed, "TOKEN_SIGNATURE");
-        assert_eq!(found(check, &story), ["token_not_taken s2"]);
+    fn gateway_may_lack_a_new_key() {
+        let mut history = HistoryBuilder::base();
+        history.renew("s2");
+        history.check("s2", Verdict::Stale, "TOKEN_KEY");
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.check("s2", Verdict::Malformed, "TOKEN_SIGNATURE");
+        assert_eq!(findings(check, &history), ["token_not_taken s2"]);
     }
 
     #[test]
-    fn what_was_given_is_never_malformed() {
-        let mut story = Story::family();
-        renewed(&mut story, "t1");
-        shown(&mut story, "never given", Verdict::Malformed, "TOKEN_SIGNATURE");
-        assert_eq!(found(check, &story), Vec::<String>::new());
-        shown(&mut story, "t1", Verdict::Malformed, "TOKEN_SIGNATURE");
-        assert_eq!(found(check, &story), ["token_not_taken s2"]);
+    fn issued_token_is_never_malformed() {
+        let mut history = HistoryBuilder::base();
+        renew(&mut history, "t1");
+        present(&mut history, "never given", Verdict::Malformed, "TOKEN_SIGNATURE");
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        present(&mut history, "t1", Verdict::Malformed, "TOKEN_SIGNATURE");
+        assert_eq!(findings(check, &history), ["token_not_taken s2"]);
     }
 }

@@ -22,74 +22,74 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{found, passes_good};
+    use crate::checkers::testing::{findings, assert_valid_history_passes};
     use crate::checkers::{siblings, unproven, versions};
-    use crate::history::{Answer, Member, Operation, Told};
-    use crate::story::Story;
+    use crate::history::{Answer, SetMember, Operation, WatchEvent};
+    use crate::story::HistoryBuilder;
 
-    fn member(id: &str) -> Member {
-        Member { id: id.into(), seq: id[1..].parse().ok() }
+    fn member(id: &str) -> SetMember {
+        SetMember { id: id.into(), seq: id[1..].parse().ok() }
     }
 
-    fn change(set_version: u64, added: &[&str], ended: &[(&str, &str)]) -> Told {
-        let ended = ended.iter().map(|(session, command)| Story::tombstone(session, command, set_version)).collect();
-        Told::Change { set_version, added: added.iter().map(|id| member(id)).collect(), ended }
+    fn change(set_version: u64, added: &[&str], ended: &[(&str, &str)]) -> WatchEvent {
+        let ended = ended.iter().map(|(session, command)| HistoryBuilder::tombstone(session, command, set_version)).collect();
+        WatchEvent::Change { set_version, added: added.iter().map(|id| member(id)).collect(), ended }
     }
 
-    fn snapshot(set_version: u64, sessions: &[&str]) -> Told {
-        Told::Snapshot { set_version, sessions: sessions.iter().map(|id| member(id)).collect() }
+    fn snapshot(set_version: u64, sessions: &[&str]) -> WatchEvent {
+        WatchEvent::Snapshot { set_version, sessions: sessions.iter().map(|id| member(id)).collect() }
     }
 
-    fn tell(story: &mut Story, from: u64, told: Vec<Told>) {
+    fn deliver(history: &mut HistoryBuilder, from: u64, told: Vec<WatchEvent>) {
         let op = Operation::Watch { account: "a".into(), from };
-        story.ok("web3", op, Answer { told, ..Answer::default() });
+        history.ok("web3", op, Answer { told, ..Answer::default() });
     }
 
     #[test]
-    fn a_good_history_passes() {
-        passes_good(check);
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
     }
 
     #[test]
-    fn a_watch_from_the_beginning_and_one_that_resumes_are_whole() {
-        let mut story = Story::family();
-        tell(&mut story, 0, vec![change(1, &["s1"], &[]), change(2, &["s2"], &[])]);
-        tell(&mut story, 2, vec![change(3, &["s3"], &[]), Told::Same { set_version: 3 }]);
-        story.ok("phone", Story::unlink("s2", "r2"), Story::ended(&[("s2", "r2", 4)]));
-        tell(&mut story, 3, vec![change(4, &[], &[("s2", "r2")])]);
-        tell(&mut story, 0, vec![snapshot(4, &["s1", "s3"])]);
+    fn fresh_and_resumed_watches_pass() {
+        let mut history = HistoryBuilder::base();
+        deliver(&mut history, 0, vec![change(1, &["s1"], &[]), change(2, &["s2"], &[])]);
+        deliver(&mut history, 2, vec![change(3, &["s3"], &[]), WatchEvent::Same { set_version: 3 }]);
+        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
+        deliver(&mut history, 3, vec![change(4, &[], &[("s2", "r2")])]);
+        deliver(&mut history, 0, vec![snapshot(4, &["s1", "s3"])]);
         for check in [check, siblings::check, unproven::check, versions::check] {
-            assert_eq!(found(check, &story), Vec::<String>::new());
+            assert_eq!(findings(check, &history), Vec::<String>::new());
         }
     }
 
     #[test]
-    fn a_change_left_out_a_change_twice_and_a_step_back_are_gaps() {
+    fn skipped_repeated_and_stale_events_are_gaps() {
         let cases = [
             (1, vec![change(3, &["s3"], &[])]),
             (3, vec![change(3, &["s3"], &[])]),
             (3, vec![snapshot(2, &["s1", "s2"])]),
-            (3, vec![Told::Same { set_version: 2 }]),
+            (3, vec![WatchEvent::Same { set_version: 2 }]),
             (3, vec![change(4, &[], &[])]),
             (0, vec![snapshot(3, &["s1", "s2", "s3"]), change(4, &["s3"], &[])]),
             (0, vec![snapshot(3, &["s1", "s2", "s3"]), change(4, &[], &[("s4", "r4")])]),
-            (3, vec![Told::Deleted { set_version: 4 }, change(5, &["s5"], &[])]),
+            (3, vec![WatchEvent::Deleted { set_version: 4 }, change(5, &["s5"], &[])]),
         ];
         for (number, (from, told)) in cases.into_iter().enumerate() {
-            let mut story = Story::family();
+            let mut history = HistoryBuilder::base();
             if from > 0 {
-                tell(&mut story, 0, vec![snapshot(3, &["s1", "s2", "s3"])]);
+                deliver(&mut history, 0, vec![snapshot(3, &["s1", "s2", "s3"])]);
             }
-            tell(&mut story, from, told);
+            deliver(&mut history, from, told);
             // Some cases depend on the set that the first watch delivered.
-            assert_eq!(found(check, &story), ["watch_gaps a"], "case {number}");
+            assert_eq!(findings(check, &history), ["watch_gaps a"], "case {number}");
         }
     }
 
     #[test]
-    fn what_a_watch_shows_is_compared_with_what_others_were_shown() {
-        let mut story = Story::family();
-        tell(&mut story, 0, vec![change(1, &["s1"], &[]), change(2, &["s2"], &[]), change(3, &["s4"], &[])]);
-        assert_eq!(found(versions::check, &story), ["version_conflicts a@3"]);
+    fn watched_sets_are_compared_with_other_sets() {
+        let mut history = HistoryBuilder::base();
+        deliver(&mut history, 0, vec![change(1, &["s1"], &[]), change(2, &["s2"], &[]), change(3, &["s4"], &[])]);
+        assert_eq!(findings(versions::check, &history), ["version_conflicts a@3"]);
     }
 }

@@ -2,19 +2,19 @@
 use super::*;
 
 /// Builds the successive states of one account.
-struct Tale {
-    state: Applied,
+struct LogBuilder {
+    state: AppliedState,
 }
 
-impl Tale {
+impl LogBuilder {
     fn registered() -> Self {
-        let mut state = Applied { node: "n1".into(), shard: 200, term: 1, account: "a".into(), ..Applied::default() };
+        let mut state = AppliedState { node: "n1".into(), shard: 200, term: 1, account: "a".into(), ..AppliedState::default() };
         (state.log_index, state.set_version) = (10, 1);
         state.sessions = vec![live("s1", 1)];
         state.linked = vec!["s1".into()];
-        let mut tale = Self { state };
-        tale.seal();
-        tale
+        let mut builder = Self { state };
+        builder.update_digest();
+        builder
     }
 
     /// Starts the next entry, with the sessions that it links and names.
@@ -29,7 +29,7 @@ impl Tale {
         self.state.set_version += 1;
         let seq = id[1..].parse().unwrap();
         self.state.sessions.push(live(id, seq));
-        self.seal();
+        self.update_digest();
         self
     }
 
@@ -43,40 +43,40 @@ impl Tale {
             log_index: self.state.log_index,
             set_version: self.state.set_version,
         });
-        self.seal();
+        self.update_digest();
         self
     }
 
-    fn seal(&mut self) {
+    fn update_digest(&mut self) {
         self.state.digest = format!("{:?}{:?}", self.state.sessions, self.state.tombstones);
     }
 }
 
-fn live(id: &str, seq: u64) -> Live {
-    Live { id: id.into(), seq, digest: format!("record of {id}") }
+fn live(id: &str, seq: u64) -> LiveSession {
+    LiveSession { id: id.into(), seq, digest: format!("record of {id}") }
 }
 
 /// Registration, two links, an unlink.
-fn good() -> Vec<Applied> {
-    let mut tale = Tale::registered();
-    let mut states = vec![tale.state.clone()];
-    states.push(tale.entry(&["s2"], &[]).link("s2").state.clone());
-    states.push(tale.entry(&["s3"], &[]).link("s3").state.clone());
-    states.push(tale.entry(&[], &["s2"]).end("s2").state.clone());
+fn valid_log() -> Vec<AppliedState> {
+    let mut builder = LogBuilder::registered();
+    let mut states = vec![builder.state.clone()];
+    states.push(builder.entry(&["s2"], &[]).link("s2").state.clone());
+    states.push(builder.entry(&["s3"], &[]).link("s3").state.clone());
+    states.push(builder.entry(&[], &["s2"]).end("s2").state.clone());
     states
 }
 
 /// The rules violated after applying `change` to the last state.
 #[track_caller]
-fn found(change: impl FnOnce(&mut Applied)) -> Vec<String> {
-    let mut states = good();
+fn findings(change: impl FnOnce(&mut AppliedState)) -> Vec<String> {
+    let mut states = valid_log();
     let last = states.last_mut().unwrap();
     change(last);
     last.digest = format!("{:?}{:?}", last.sessions, last.tombstones);
     run(&states)
 }
 
-fn run(states: &[Applied]) -> Vec<String> {
+fn run(states: &[AppliedState]) -> Vec<String> {
     let mut check = LogCheck::new();
     for state in states {
         let _ = check.applied(state);
@@ -86,13 +86,13 @@ fn run(states: &[Applied]) -> Vec<String> {
     rules
 }
 
-fn on(node: &str, states: &[Applied]) -> Vec<Applied> {
-    states.iter().map(|state| Applied { node: node.into(), replica: 7, ..state.clone() }).collect()
+fn on(node: &str, states: &[AppliedState]) -> Vec<AppliedState> {
+    states.iter().map(|state| AppliedState { node: node.into(), replica: 7, ..state.clone() }).collect()
 }
 
 #[test]
-fn a_good_log_passes_on_every_replica_and_again_after_a_crash() {
-    let states = good();
+fn valid_log_passes_on_all_replicas_and_on_replay() {
+    let states = valid_log();
     let mut all = states.clone();
     all.extend(on("n2", &states));
     all.extend(states[2..].iter().cloned());
@@ -102,46 +102,46 @@ fn a_good_log_passes_on_every_replica_and_again_after_a_crash() {
 }
 
 #[test]
-fn several_commands_in_one_entry_are_several_versions() {
-    let mut tale = Tale::registered();
-    let first = tale.state.clone();
-    let both = tale.entry(&["s2", "s3"], &["s2"]).link("s2").link("s3").end("s2").state.clone();
+fn entry_may_create_several_versions() {
+    let mut builder = LogBuilder::registered();
+    let first = builder.state.clone();
+    let both = builder.entry(&["s2", "s3"], &["s2"]).link("s2").link("s3").end("s2").state.clone();
     assert_eq!(run(&[first.clone(), both]), Vec::<String>::new());
     // A replacing link adds one session and ends another in a single version.
-    let mut tale = Tale::registered();
-    let two = tale.entry(&["s2"], &[]).link("s2").state.clone();
-    tale.entry(&["s3"], &["s2"]).end("s2");
-    tale.state.sessions.push(live("s3", 3));
-    tale.seal();
-    assert_eq!(run(&[first, two, tale.state]), Vec::<String>::new());
+    let mut builder = LogBuilder::registered();
+    let two = builder.entry(&["s2"], &[]).link("s2").state.clone();
+    builder.entry(&["s3"], &["s2"]).end("s2");
+    builder.state.sessions.push(live("s3", 3));
+    builder.update_digest();
+    assert_eq!(run(&[first, two, builder.state]), Vec::<String>::new());
 }
 
 #[test]
-fn a_sibling_that_leaves_unnamed_is_a_breach() {
-    assert_eq!(found(|last| last.named.clear()), [LAW]);
-    assert_eq!(found(|last| last.sessions.clear()), [LAW]);
+fn unnamed_removal_is_detected() {
+    assert_eq!(findings(|last| last.named.clear()), [INVARIANTS]);
+    assert_eq!(findings(|last| last.sessions.clear()), [INVARIANTS]);
 }
 
 #[test]
-fn a_session_that_comes_unannounced_is_a_breach() {
-    assert_eq!(found(|last| last.sessions.push(live("s9", 9))), [LAW]);
-    let mut tale = Tale::registered();
-    tale.state.linked.clear();
-    assert_eq!(run(&[tale.state]), [LAW]);
+fn session_added_without_link_is_detected() {
+    assert_eq!(findings(|last| last.sessions.push(live("s9", 9))), [INVARIANTS]);
+    let mut builder = LogBuilder::registered();
+    builder.state.linked.clear();
+    assert_eq!(run(&[builder.state]), [INVARIANTS]);
 }
 
 #[test]
-fn who_leaves_has_a_tombstone_of_this_entry() {
-    assert_eq!(found(|last| last.tombstones.clear()), [LAW]);
-    assert_eq!(found(|last| last.tombstones[0].log_index = 4), [LAW]);
-    assert_eq!(found(|last| last.tombstones[0].set_version = 9), [LAW]);
-    assert_eq!(found(|last| last.sessions.push(live("s2", 2))), [LAW]);
+fn removal_needs_a_tombstone_from_the_entry() {
+    assert_eq!(findings(|last| last.tombstones.clear()), [INVARIANTS]);
+    assert_eq!(findings(|last| last.tombstones[0].log_index = 4), [INVARIANTS]);
+    assert_eq!(findings(|last| last.tombstones[0].set_version = 9), [INVARIANTS]);
+    assert_eq!(findings(|last| last.sessions.push(live("s2", 2))), [INVARIANTS]);
 }
 
 #[test]
-fn tombstones_stay_as_they_are_or_become_stubs() {
+fn tombstones_only_change_into_stubs() {
     let next = |change: fn(&mut Tombstone)| {
-        let mut states = good();
+        let mut states = valid_log();
         let mut last = states.last().unwrap().clone();
         last.log_index += 1;
         last.named.clear();
@@ -152,45 +152,45 @@ fn tombstones_stay_as_they_are_or_become_stubs() {
     assert_eq!(next(|_| {}), Vec::<String>::new());
     let to_stub = |t: &mut Tombstone| (t.command, t.set_version) = (String::new(), 0);
     assert_eq!(next(to_stub), Vec::<String>::new());
-    assert_eq!(next(|t| t.reason = "LOGOUT_OTHERS".into()), [LAW]);
-    let mut states = good();
+    assert_eq!(next(|t| t.reason = "LOGOUT_OTHERS".into()), [INVARIANTS]);
+    let mut states = valid_log();
     let mut last = states.last().unwrap().clone();
     last.log_index += 1;
     last.tombstones.clear();
     states.push(last);
-    assert_eq!(run(&states), [LAW]);
+    assert_eq!(run(&states), [INVARIANTS]);
 }
 
 #[test]
-fn a_version_is_one_change() {
-    assert_eq!(found(|last| last.set_version = 3), [LAW, AGREEMENT]);
-    assert_eq!(found(|last| (last.set_version, last.tombstones[0].set_version) = (6, 6)), [LAW]);
+fn version_grows_by_one_per_change() {
+    assert_eq!(findings(|last| last.set_version = 3), [INVARIANTS, AGREEMENT]);
+    assert_eq!(findings(|last| (last.set_version, last.tombstones[0].set_version) = (6, 6)), [INVARIANTS]);
 }
 
 #[test]
-fn a_sibling_keeps_its_number_and_its_record() {
-    assert_eq!(found(|last| last.sessions[1].digest = "another".into()), [LAW]);
-    assert_eq!(found(|last| last.sessions[1].seq = 8), [LAW]);
-    let touched = |last: &mut Applied| {
+fn sibling_keeps_its_seq_and_record() {
+    assert_eq!(findings(|last| last.sessions[1].digest = "another".into()), [INVARIANTS]);
+    assert_eq!(findings(|last| last.sessions[1].seq = 8), [INVARIANTS]);
+    let touched = |last: &mut AppliedState| {
         last.sessions[1].digest = "another key".into();
         last.touched = vec!["s3".into()];
     };
-    assert_eq!(found(touched), Vec::<String>::new());
+    assert_eq!(findings(touched), Vec::<String>::new());
 }
 
 #[test]
-fn a_number_is_never_used_again() {
-    let mut states = good();
-    let mut tale = Tale { state: states.last().unwrap().clone() };
-    tale.entry(&["s4"], &[]).link("s4");
-    tale.state.sessions.last_mut().unwrap().seq = 2;
-    states.push(tale.state);
-    assert_eq!(run(&states), [LAW]);
+fn seq_is_never_reused() {
+    let mut states = valid_log();
+    let mut builder = LogBuilder { state: states.last().unwrap().clone() };
+    builder.entry(&["s4"], &[]).link("s4");
+    builder.state.sessions.last_mut().unwrap().seq = 2;
+    states.push(builder.state);
+    assert_eq!(run(&states), [INVARIANTS]);
 }
 
 #[test]
-fn a_replica_that_differs_is_found_at_the_index_and_at_the_end() {
-    let states = good();
+fn diverging_replica_is_detected() {
+    let states = valid_log();
     let mut other = on("n2", &states);
     other[3].tombstones[0].reason = "LOGOUT_OTHERS".into();
     other[3].digest.push('!');
@@ -202,12 +202,12 @@ fn a_replica_that_differs_is_found_at_the_index_and_at_the_end() {
     alone[0].log_index = 100;
     let mut late = states.clone();
     late.extend(alone);
-    assert_eq!(run(&late), [LAW], "an old state reappears");
+    assert_eq!(run(&late), [INVARIANTS], "an old state reappears");
 }
 
 #[test]
-fn an_entry_that_changes_an_account_on_one_replica_only_is_found() {
-    let states = good();
+fn change_on_one_replica_only_is_detected() {
+    let states = valid_log();
     let mut odd = on("n2", &states[1..2]);
     odd[0].log_index = 12;
     let gap: Vec<_> = states.iter().filter(|state| state.log_index != 12).cloned().collect();
@@ -219,8 +219,8 @@ fn an_entry_that_changes_an_account_on_one_replica_only_is_found() {
 }
 
 #[test]
-fn a_deleted_account_leaves_stubs_and_never_comes_back() {
-    let mut states = good();
+fn deletion_leaves_stubs_and_is_permanent() {
+    let mut states = valid_log();
     let mut gone = states.last().unwrap().clone();
     gone.log_index += 1;
     (gone.set_version, gone.named) = (0, vec!["s1".into(), "s3".into()]);
@@ -234,73 +234,73 @@ fn a_deleted_account_leaves_stubs_and_never_comes_back() {
     let mut back = gone;
     (back.log_index, back.set_version) = (back.log_index + 1, 5);
     states.push(back);
-    assert_eq!(run(&states), [LAW]);
+    assert_eq!(run(&states), [INVARIANTS]);
 }
 
 #[test]
-fn at_the_end_replicas_are_equal_and_near_each_other() {
+fn replicas_must_converge() {
     let at = |node: &str, log_index, digest: &str| {
-        let states = good();
+        let states = valid_log();
         let last = states.last().unwrap();
         let accounts = BTreeMap::from([("a".to_owned(), last.digest.clone())]);
         ReplicaState { node: node.into(), replica: 1, shard: 200, log_index, digest: digest.into(), accounts }
     };
     let end = |replicas: &[ReplicaState]| {
         let mut check = LogCheck::new();
-        for state in good() {
+        for state in valid_log() {
             check.applied(&state).unwrap();
         }
         check.finish(replicas).into_iter().map(|v| v.checker).collect::<Vec<_>>()
     };
     assert_eq!(end(&[at("n1", 20, "x"), at("n2", 20, "x"), at("n3", 19, "w")]), Vec::<String>::new());
-    assert_eq!(end(&[at("n1", 20, "x"), at("n2", 20, "y")]), [END]);
-    assert_eq!(end(&[at("n1", 200, "x"), at("n2", 20, "y")]), [END]);
+    assert_eq!(end(&[at("n1", 20, "x"), at("n2", 20, "y")]), [CONVERGENCE]);
+    assert_eq!(end(&[at("n1", 200, "x"), at("n2", 20, "y")]), [CONVERGENCE]);
     let mut stale = at("n2", 20, "");
     stale.accounts.insert("a".into(), "an older state".into());
-    assert_eq!(end(&[at("n1", 20, "x"), stale]), [END]);
+    assert_eq!(end(&[at("n1", 20, "x"), stale]), [CONVERGENCE]);
 }
 
 /// An account in shard 200, with one ended companion, migrates to shard 300.
-fn moved() -> Vec<Applied> {
-    let mut tale = Tale::registered();
-    tale.state.home_epoch = 1;
-    let mut states = vec![tale.state.clone()];
-    states.push(tale.entry(&["s2"], &[]).link("s2").state.clone());
-    states.push(tale.entry(&["s3"], &[]).link("s3").state.clone());
-    states.push(tale.entry(&[], &["s2"]).end("s2").state.clone());
-    let mut there = tale.state.clone();
-    (there.shard, there.log_index, there.home_epoch) = (300, 5, 2);
-    (there.linked, there.named) = (vec![], vec![]);
-    states.push(there.clone());
-    let away = Applied { log_index: 20, is_away: true, ..Applied::default() };
-    let Applied { node, shard, term, account, .. } = tale.state.clone();
-    states.push(Applied { node, shard, term, account, ..away });
-    tale.state = there;
-    states.push(tale.entry(&["s4"], &[]).link("s4").state.clone());
+fn migration() -> Vec<AppliedState> {
+    let mut builder = LogBuilder::registered();
+    builder.state.home_epoch = 1;
+    let mut states = vec![builder.state.clone()];
+    states.push(builder.entry(&["s2"], &[]).link("s2").state.clone());
+    states.push(builder.entry(&["s3"], &[]).link("s3").state.clone());
+    states.push(builder.entry(&[], &["s2"]).end("s2").state.clone());
+    let mut destination = builder.state.clone();
+    (destination.shard, destination.log_index, destination.home_epoch) = (300, 5, 2);
+    (destination.linked, destination.named) = (vec![], vec![]);
+    states.push(destination.clone());
+    let away = AppliedState { log_index: 20, is_moved_out: true, ..AppliedState::default() };
+    let AppliedState { node, shard, term, account, .. } = builder.state.clone();
+    states.push(AppliedState { node, shard, term, account, ..away });
+    builder.state = destination;
+    states.push(builder.entry(&["s4"], &[]).link("s4").state.clone());
     states
 }
 
 /// The rules violated after applying `change` to the migration's states.
-fn after_the_move(change: impl FnOnce(&mut Vec<Applied>)) -> Vec<String> {
-    let mut states = moved();
+fn migration_findings(change: impl FnOnce(&mut Vec<AppliedState>)) -> Vec<String> {
+    let mut states = migration();
     change(&mut states);
     run(&states)
 }
 
 #[test]
-fn an_account_moves_and_comes_back() {
-    let back = |states: &mut Vec<Applied>| {
+fn account_may_migrate_back() {
+    let back = |states: &mut Vec<AppliedState>| {
         let last = states.last().unwrap().clone();
-        states.push(Applied { shard: 200, log_index: 30, home_epoch: 3, linked: vec![], ..last });
+        states.push(AppliedState { shard: 200, log_index: 30, home_epoch: 3, linked: vec![], ..last });
     };
-    assert_eq!(after_the_move(back), Vec::<String>::new());
+    assert_eq!(migration_findings(back), Vec::<String>::new());
 }
 
 #[test]
-fn two_shards_do_not_have_one_account() {
+fn account_has_one_owner() {
     // The former owner applies another entry, at the new `home_epoch` or at its own.
     let stays = |home_epoch, version| {
-        after_the_move(|states| {
+        migration_findings(|states| {
             let mut old = states[3].clone();
             (old.log_index, old.home_epoch) = (14, home_epoch);
             old.set_version += version;
@@ -312,32 +312,32 @@ fn two_shards_do_not_have_one_account() {
     assert_eq!(stays(2, 0), [HOME]);
     assert!(stays(1, 1).contains(&HOME.to_owned()));
     // The account leaves before another shard has it.
-    assert_eq!(after_the_move(|states| drop(states.remove(4))), [HOME]);
+    assert_eq!(migration_findings(|states| drop(states.remove(4))), [HOME]);
 }
 
 #[test]
-fn an_account_comes_as_it_left() {
-    assert_eq!(after_the_move(|states| states.truncate(5)), Vec::<String>::new());
-    let came = |change: fn(&mut Applied)| {
-        after_the_move(|states| {
+fn account_arrives_unchanged() {
+    assert_eq!(migration_findings(|states| states.truncate(5)), Vec::<String>::new());
+    let arrival = |change: fn(&mut AppliedState)| {
+        migration_findings(|states| {
             states.truncate(5);
             change(&mut states[4]);
         })
     };
-    assert_eq!(came(|there| there.tombstones.clear()), [LAW]);
-    assert_eq!(came(|there| there.set_version -= 1), [HOME]);
-    assert_eq!(came(|there| drop(there.sessions.pop())), [HOME]);
+    assert_eq!(arrival(|destination| destination.tombstones.clear()), [INVARIANTS]);
+    assert_eq!(arrival(|destination| destination.set_version -= 1), [HOME]);
+    assert_eq!(arrival(|destination| drop(destination.sessions.pop())), [HOME]);
 }
 
 #[test]
-fn an_account_that_comes_with_its_slot_keeps_its_home_epoch_and_the_giver_changes_it_no_more() {
-    let brought = |change: fn(&mut Vec<Applied>)| {
-        after_the_move(|states| {
-            (states[4].home_epoch, states[4].is_brought, states[6].home_epoch) = (1, true, 1);
+fn slot_migration_keeps_home_epoch_and_freezes_source() {
+    let slot_import = |change: fn(&mut Vec<AppliedState>)| {
+        migration_findings(|states| {
+            (states[4].home_epoch, states[4].is_slot_import, states[6].home_epoch) = (1, true, 1);
             change(states);
         })
     };
-    assert_eq!(brought(|_| {}), Vec::<String>::new());
-    assert!(brought(|states| states[4].is_brought = false).contains(&HOME.to_owned()));
-    assert!(brought(|states| states.swap(3, 4)).contains(&HOME.to_owned()));
+    assert_eq!(slot_import(|_| {}), Vec::<String>::new());
+    assert!(slot_import(|states| states[4].is_slot_import = false).contains(&HOME.to_owned()));
+    assert!(slot_import(|states| states.swap(3, 4)).contains(&HOME.to_owned()));
 }

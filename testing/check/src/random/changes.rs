@@ -5,91 +5,91 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
 use crate::history::{
-    Answer, Body, Event, Held, Member, Note, Operation, Outcome, Refusal, TicketState, Told, Tombstone, Verdict,
+    Answer, Body, Event, StoredTicket, SetMember, Note, Operation, Outcome, Refusal, TicketState, WatchEvent, Tombstone, Verdict,
 };
 use crate::timeline::{Op, Timeline, ids};
 
 /// One kind of corruption: which operations it applies to, and how it changes their outcome.
-pub(super) struct Change {
+pub(super) struct Corruption {
     pub(super) name: &'static str,
     applies: fn(&Timeline<'_>, &Op<'_>) -> bool,
-    change: fn(&Timeline<'_>, &Op<'_>, &mut Outcome),
+    corrupt: fn(&Timeline<'_>, &Op<'_>, &mut Outcome),
 }
 
-impl Change {
+impl Corruption {
     /// Corrupts one randomly chosen operation. `None` if there is no suitable one.
-    pub(super) fn apply(&self, events: &[Event], chance: &mut StdRng) -> Option<Vec<Event>> {
+    pub(super) fn apply(&self, events: &[Event], rng: &mut StdRng) -> Option<Vec<Event>> {
         let timeline = Timeline::new(events).unwrap();
-        let places: Vec<_> = timeline.operations.iter().filter(|op| (self.applies)(&timeline, op)).collect();
-        let op = places.choose(chance)?;
+        let candidates: Vec<_> = timeline.operations.iter().filter(|op| (self.applies)(&timeline, op)).collect();
+        let op = candidates.choose(rng)?;
         let mut changed = events.to_vec();
         if let Body::Return { outcome, .. } = &mut changed[op.done?].body {
-            (self.change)(&timeline, op, outcome);
+            (self.corrupt)(&timeline, op, outcome);
         }
         Some(changed)
     }
 }
 
-pub(super) const ALL: &[Change] = &[
-    Change { name: "a list drops a sibling", applies: |t, op| sibling(t, op).is_some(), change: drop_sibling },
-    Change { name: "a receipt drops a sibling", applies: |t, op| in_receipt(t, op).is_some(), change: drop_in_receipt },
-    Change { name: "a list shows an unlinked session", applies: |t, op| gone(t, op).is_some(), change: resurrect },
-    Change { name: "a list shows a session that was never linked", applies: all_explained, change: add_ghost },
-    Change { name: "a list changes a session's seq", applies: numbered, change: renumber },
-    Change { name: "a read goes back by one version", applies: newest, change: |_, _, o| shift(o, -1) },
-    Change { name: "a read is far ahead", applies: newest, change: |_, _, o| shift(o, 50) },
-    Change { name: "VALID becomes SIGNED_OUT, forged", applies: valid, change: forge },
-    Change {
+pub(super) const ALL: &[Corruption] = &[
+    Corruption { name: "a list drops a sibling", applies: |t, op| sibling(t, op).is_some(), corrupt: drop_sibling },
+    Corruption { name: "a receipt drops a sibling", applies: |t, op| in_receipt(t, op).is_some(), corrupt: drop_in_receipt },
+    Corruption { name: "a list shows an unlinked session", applies: |t, op| ended_session(t, op).is_some(), corrupt: resurrect },
+    Corruption { name: "a list shows a session that was never linked", applies: all_explained, corrupt: add_unlinked_session },
+    Corruption { name: "a list changes a session's seq", applies: has_comparable_seq, corrupt: renumber },
+    Corruption { name: "a read goes back by one version", applies: reads_reported_version, corrupt: |_, _, o| shift(o, -1) },
+    Corruption { name: "a read is far ahead", applies: reads_reported_version, corrupt: |_, _, o| shift(o, 50) },
+    Corruption { name: "VALID becomes SIGNED_OUT, forged", applies: valid, corrupt: forge },
+    Corruption {
         name: "SIGNED_OUT without a tombstone",
         applies: signed_out,
-        change: |_, _, o| answer(o).tombstones.clear(),
+        corrupt: |_, _, o| answer(o).tombstones.clear(),
     },
-    Change { name: "a tombstone cites an unrelated command", applies: signed_out, change: cite_foreign },
-    Change { name: "a tombstone changes its reason", applies: shown_twice, change: other_reason },
-    Change { name: "SIGNED_OUT becomes VALID", applies: dead, change: revive },
-    Change { name: "VALID becomes SUSPENDED without a lock", applies: never_locked, change: suspend },
-    Change { name: "SUSPENDED becomes VALID under a lock", applies: locked, change: revive },
-    Change { name: "a ticket reports a second session", applies: told_twice, change: second_session },
-    Change { name: "two links swap their versions", applies: linked_late, change: |_, _, o| shift(o, -1) },
-    Change { name: "a refused unlink takes effect", applies: unlink_shown, change: refuse },
-    Change {
+    Corruption { name: "a tombstone cites an unrelated command", applies: signed_out, corrupt: cite_unrelated },
+    Corruption { name: "a tombstone changes its reason", applies: shown_twice, corrupt: other_reason },
+    Corruption { name: "SIGNED_OUT becomes VALID", applies: is_known_ended, corrupt: revive },
+    Corruption { name: "VALID becomes SUSPENDED without a lock", applies: never_locked, corrupt: suspend },
+    Corruption { name: "SUSPENDED becomes VALID under a lock", applies: locked, corrupt: revive },
+    Corruption { name: "a ticket reports a second session", applies: is_reported_twice, corrupt: second_session },
+    Corruption { name: "two links swap their versions", applies: linked_late, corrupt: |_, _, o| shift(o, -1) },
+    Corruption { name: "a refused unlink takes effect", applies: unlink_shown, corrupt: refuse },
+    Corruption {
         name: "a watch skips a change",
-        applies: told_many,
-        change: |_, _, o| drop(answer(o).told.remove(0)),
+        applies: has_several_events,
+        corrupt: |_, _, o| drop(answer(o).told.remove(0)),
     },
-    Change { name: "a watch repeats a change", applies: told_some, change: tell_twice },
-    Change { name: "a watch ends a sibling", applies: told_with_sibling, change: watch_ends },
-    Change {
+    Corruption { name: "a watch repeats a change", applies: starts_with_change, corrupt: repeat_event },
+    Corruption { name: "a watch ends a sibling", applies: has_watched_sibling, corrupt: end_watched_sibling },
+    Corruption {
         name: "a gateway rejects a token it accepted",
-        applies: |t, op| again(t, op, Verdict::Valid),
-        change: doubt,
+        applies: |t, op| repeats_verdict(t, op, Verdict::Valid),
+        corrupt: make_undetermined,
     },
-    Change {
+    Corruption {
         name: "a gateway accepts a signed-out session",
-        applies: |t, op| again(t, op, Verdict::SignedOut),
-        change: revive,
+        applies: |t, op| repeats_verdict(t, op, Verdict::SignedOut),
+        corrupt: revive,
     },
-    Change {
+    Corruption {
         name: "a gateway receives a revocation twice",
         applies: |_, op| matches!(op.op, Operation::Revocations) && op.answer().is_some(),
-        change: |_, _, o| answer(o).tombstones.extend_from_within(..1),
+        corrupt: |_, _, o| answer(o).tombstones.extend_from_within(..1),
     },
-    Change { name: "an account is lost", applies: registered, change: forget },
-    Change {
+    Corruption { name: "an account is lost", applies: registered, corrupt: lose_account },
+    Corruption {
         name: "a request is never answered after healing",
-        applies: in_calm,
-        change: |_, _, o| *o = Outcome::Unknown,
+        applies: is_final_list,
+        corrupt: |_, _, o| *o = Outcome::Unknown,
     },
 ];
 
 /// Corrupts a note: 0 drops a ticket, 1 adds tickets that were never opened, 2 adds a second leader.
-pub(super) fn of_notes(events: &[Event], which: usize) -> Option<Vec<Event>> {
+pub(super) fn corrupt_notes(events: &[Event], which: usize) -> Option<Vec<Event>> {
     let mut changed = events.to_vec();
     let notes = changed.iter_mut().filter_map(|event| match &mut event.body {
         Body::Note(note) => Some(note),
         _ => None,
     });
-    let opened = |ticket: &Held| {
+    let opened = |ticket: &StoredTicket| {
         events.iter().any(|event| {
             matches!(&event.body, Body::Return { outcome: Outcome::Ok(answer), .. } if answer.ticket.as_ref() == Some(&ticket.ticket))
         })
@@ -97,12 +97,12 @@ pub(super) fn of_notes(events: &[Event], which: usize) -> Option<Vec<Event>> {
     for note in notes {
         match note {
             Note::Tickets { tickets, .. } if which == 0 => {
-                let place = tickets.iter().position(opened)?;
-                tickets.remove(place);
+                let index = tickets.iter().position(opened)?;
+                tickets.remove(index);
                 return Some(changed);
             }
             Note::Tickets { tickets, .. } if which == 1 => {
-                tickets.extend((0..100).map(|n| Held {
+                tickets.extend((0..100).map(|n| StoredTicket {
                     ticket: format!("ghost {n}"),
                     state: TicketState::Open,
                     session: None,
@@ -142,12 +142,12 @@ fn sibling(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
     ids(op.answer()?.sessions.as_deref()?)
         .into_iter()
         .map(str::to_owned)
-        .find(|session| safe(timeline, session, op.call, done))
+        .find(|session| must_be_live(timeline, session, op.call, done))
 }
 
-fn safe(timeline: &Timeline<'_>, session: &str, call: usize, done: usize) -> bool {
-    let birth = timeline.births.get(session);
-    birth.is_some_and(|birth| birth.acknowledged < call && done < timeline.named_from(birth.account, session))
+fn must_be_live(timeline: &Timeline<'_>, session: &str, call: usize, done: usize) -> bool {
+    let origin = timeline.origins.get(session);
+    origin.is_some_and(|origin| origin.acknowledged < call && done < timeline.named_from(origin.account, session))
 }
 
 fn drop_sibling(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
@@ -157,13 +157,13 @@ fn drop_sibling(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
 
 fn in_receipt(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
     let Operation::Approve { .. } = op.op else { return None };
-    let (told, done) = (op.answer()?, op.done?);
+    let (reported, done) = (op.answer()?, op.done?);
     let is_safe = |session: &String| {
-        let birth = timeline.births.get(session.as_str());
-        Some(session) != told.session.as_ref()
-            && birth.is_some_and(|b| b.version < told.set_version && done < timeline.named_from(b.account, session))
+        let origin = timeline.origins.get(session.as_str());
+        Some(session) != reported.session.as_ref()
+            && origin.is_some_and(|b| b.version < reported.set_version && done < timeline.named_from(b.account, session))
     };
-    told.sessions.as_ref()?.iter().map(|member| member.id.clone()).find(is_safe)
+    reported.sessions.as_ref()?.iter().map(|member| member.id.clone()).find(is_safe)
 }
 
 fn drop_in_receipt(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
@@ -172,21 +172,21 @@ fn drop_in_receipt(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) 
 }
 
 /// A session whose end was acknowledged before the list was called.
-fn gone(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
+fn ended_session(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
     let account = op.account.filter(|_| is_list(op))?;
     let before = |other: &&Op<'_>| other.done.is_some_and(|done| done < op.call);
     timeline.of_account(account).filter(before).find_map(|other| Some((*timeline.ended_by(other).first()?).to_owned()))
 }
 
 fn resurrect(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
-    let id = gone(timeline, op).unwrap();
-    answer(outcome).sessions.as_mut().unwrap().push(Member { id, seq: None });
+    let id = ended_session(timeline, op).unwrap();
+    answer(outcome).sessions.as_mut().unwrap().push(SetMember { id, seq: None });
 }
 
 fn all_explained(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     let makes = |other: &&Op<'_>| matches!(other.op, Operation::Approve { .. } | Operation::ReplacePrimary { .. });
     let account = op.account.unwrap_or_default();
-    let told = |ticket: &str| {
+    let reported = |ticket: &str| {
         timeline.operations.iter().any(|other| {
             matches!(other.op, Operation::Approve { ticket: of, .. } | Operation::WatchLinked { ticket: of, .. } if of == ticket)
                 && other.answer().is_some()
@@ -194,24 +194,24 @@ fn all_explained(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     };
     is_list(op)
         && timeline.of_account(account).filter(makes).all(|other| match other.op {
-            Operation::Approve { ticket, .. } => other.is_refused() || told(ticket),
+            Operation::Approve { ticket, .. } => other.is_refused() || reported(ticket),
             _ => other.is_refused() || other.answer().is_some(),
         })
 }
 
-fn add_ghost(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
-    answer(outcome).sessions.as_mut().unwrap().push(Member { id: "ghost".into(), seq: None });
+fn add_unlinked_session(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+    answer(outcome).sessions.as_mut().unwrap().push(SetMember { id: "ghost".into(), seq: None });
 }
 
-fn numbered(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+fn has_comparable_seq(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     let first = op.answer().and_then(|answer| answer.sessions.as_deref()?.first());
-    let told = |id: &str| {
+    let reported = |id: &str| {
         let shows = |other: &&Op<'_>| {
             is_list(other) && other.answer().is_some_and(|a| a.sessions.iter().flatten().any(|m| m.id == id))
         };
         timeline.operations.iter().filter(shows).count() > 1
     };
-    is_list(op) && first.is_some_and(|member| member.seq.is_some() && told(&member.id))
+    is_list(op) && first.is_some_and(|member| member.seq.is_some() && reported(&member.id))
 }
 
 fn renumber(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
@@ -219,15 +219,15 @@ fn renumber(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
 }
 
 /// Whether `op` is a linearizable read of a version that was already reported before its call.
-fn newest(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+fn reads_reported_version(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     let Some(version) = op.answer().and_then(|answer| answer.set_version).filter(|_| op.op.is_linearizable_read())
     else {
         return false;
     };
-    let told = |other: &Op<'_>| {
+    let reported = |other: &Op<'_>| {
         other.done.is_some_and(|done| done < op.call) && other.answer().is_some_and(|a| a.set_version == Some(version))
     };
-    timeline.of_account(op.account.unwrap()).any(told)
+    timeline.of_account(op.account.unwrap()).any(reported)
 }
 
 fn verdict(op: &Op<'_>) -> Option<Verdict> {
@@ -251,12 +251,12 @@ fn signed_out(_: &Timeline<'_>, op: &Op<'_>) -> bool {
     verdict(op) == Some(Verdict::SignedOut) && op.answer().is_some_and(|a| !a.tombstones[0].is_stub())
 }
 
-fn cite_foreign(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
+fn cite_unrelated(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
     let tombstone = &mut answer(outcome).tombstones[0];
     let names = |other: &Op<'_>| timeline.names(other, &tombstone.session);
-    let foreign =
+    let unrelated =
         timeline.of_account(op.account.unwrap()).filter(|other| !names(other)).find_map(|other| other.op.request());
-    tombstone.command = foreign.unwrap_or("nobody's").to_owned();
+    tombstone.command = unrelated.unwrap_or("nobody's").to_owned();
     tombstone.reason = "SELF_LOGOUT".into();
 }
 
@@ -270,7 +270,7 @@ fn other_reason(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
 }
 
 /// Whether `op` returned SIGNED_OUT for a session whose end was acknowledged before the call.
-fn dead(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+fn is_known_ended(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     let Operation::Validate { session, account, .. } = op.op else { return false };
     let before = |other: &&Op<'_>| other.done.is_some_and(|done| done < op.call);
     verdict(op) == Some(Verdict::SignedOut)
@@ -284,13 +284,13 @@ fn revive(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
 }
 
 /// Whether `op` is a gateway check that repeats an earlier verdict on the same token.
-fn again(timeline: &Timeline<'_>, op: &Op<'_>, verdict: Verdict) -> bool {
-    let says = |op: &Op<'_>| op.answer().is_some_and(|answer| answer.verdict == Some(verdict));
-    let before = |other: &Op<'_>| other.op == op.op && other.done < Some(op.call) && says(other);
-    matches!(op.op, Operation::Check { .. }) && says(op) && timeline.operations.iter().any(before)
+fn repeats_verdict(timeline: &Timeline<'_>, op: &Op<'_>, verdict: Verdict) -> bool {
+    let has_verdict = |op: &Op<'_>| op.answer().is_some_and(|answer| answer.verdict == Some(verdict));
+    let before = |other: &Op<'_>| other.op == op.op && other.done < Some(op.call) && has_verdict(other);
+    matches!(op.op, Operation::Check { .. }) && has_verdict(op) && timeline.operations.iter().any(before)
 }
 
-fn doubt(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+fn make_undetermined(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
     answer(outcome).verdict = Some(Verdict::Undetermined);
 }
 
@@ -311,11 +311,11 @@ fn locked(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
         && !of_account().any(|other| matches!(other.op, Operation::Unlock { .. }))
 }
 
-fn told_twice(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+fn is_reported_twice(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     let (Operation::Approve { .. } | Operation::WatchLinked { .. }) = op.op else { return false };
     let session = op.answer().and_then(|answer| answer.session.clone());
-    let tells = |other: &&Op<'_>| other.answer().is_some_and(|answer| answer.session == session);
-    session.is_some() && timeline.operations.iter().filter(tells).count() > 1
+    let reports = |other: &&Op<'_>| other.answer().is_some_and(|answer| answer.session == session);
+    session.is_some() && timeline.operations.iter().filter(reports).count() > 1
 }
 
 fn second_session(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
@@ -346,32 +346,32 @@ fn refuse(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
     *outcome = Outcome::Refused(Refusal { reason: "QUARANTINED_ACTOR".into(), tombstone: None });
 }
 
-fn told_some(_: &Timeline<'_>, op: &Op<'_>) -> bool {
-    op.answer().is_some_and(|answer| matches!(answer.told.first(), Some(Told::Change { .. })))
+fn starts_with_change(_: &Timeline<'_>, op: &Op<'_>) -> bool {
+    op.answer().is_some_and(|answer| matches!(answer.told.first(), Some(WatchEvent::Change { .. })))
 }
 
-fn told_many(_: &Timeline<'_>, op: &Op<'_>) -> bool {
+fn has_several_events(_: &Timeline<'_>, op: &Op<'_>) -> bool {
     op.answer().is_some_and(|answer| answer.told.len() >= 2)
 }
 
-fn tell_twice(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
-    let told = &mut answer(outcome).told;
-    told.insert(0, told[0].clone());
+fn repeat_event(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+    let reported = &mut answer(outcome).told;
+    reported.insert(0, reported[0].clone());
 }
 
-fn told_with_sibling(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
-    told_some(timeline, op) && watched_sibling(timeline, op).is_some()
+fn has_watched_sibling(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    starts_with_change(timeline, op) && watched_sibling(timeline, op).is_some()
 }
 
 fn watched_sibling(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
     let (account, done) = (op.account?, op.done?);
-    let is_it = |session: &str| timeline.births[session].account == account && safe(timeline, session, op.call, done);
-    timeline.births.keys().find(|session| is_it(session)).map(|session| (*session).to_owned())
+    let is_match = |session: &str| timeline.origins[session].account == account && must_be_live(timeline, session, op.call, done);
+    timeline.origins.keys().find(|session| is_match(session)).map(|session| (*session).to_owned())
 }
 
-fn watch_ends(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
+fn end_watched_sibling(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
     let session = watched_sibling(timeline, op).unwrap();
-    let Some(Told::Change { set_version, ended, .. }) = answer(outcome).told.first_mut() else { panic!("expected a change event") };
+    let Some(WatchEvent::Change { set_version, ended, .. }) = answer(outcome).told.first_mut() else { panic!("expected a change event") };
     let (reason, command, log_index) = ("SELF_LOGOUT".into(), "forged".into(), 1);
     ended.push(Tombstone { session, reason, command, log_index, set_version: *set_version });
 }
@@ -383,10 +383,10 @@ fn registered(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     is_list(op) && timeline.of_account(op.account.unwrap()).any(before)
 }
 
-fn forget(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+fn lose_account(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
     *outcome = Outcome::Refused(Refusal { reason: "ACCOUNT_NOT_FOUND".into(), tombstone: None });
 }
 
-fn in_calm(_: &Timeline<'_>, op: &Op<'_>) -> bool {
+fn is_final_list(_: &Timeline<'_>, op: &Op<'_>) -> bool {
     op.client == "scan" && is_list(op)
 }

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Answer, Held, Level, Member, Operation, Outcome, Refusal, TicketState, Told, Tombstone, Verdict};
+use crate::history::{Answer, StoredTicket, Level, SetMember, Operation, Outcome, Refusal, TicketState, WatchEvent, Tombstone, Verdict};
 
 const COMPANIONS_MAX: usize = 5;
 
 #[derive(Clone)]
-struct Live {
+struct LiveSession {
     id: String,
     seq: u64,
     key: String,
@@ -16,25 +16,25 @@ struct Live {
 
 /// An earlier state of an account, as a lagging replica would have it.
 #[derive(Clone)]
-struct Past {
+struct PastState {
     version: u64,
-    live: Vec<Member>,
+    live: Vec<SetMember>,
     is_locked: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Account {
     pub(super) version: u64,
-    live: Vec<Live>,
+    live: Vec<LiveSession>,
     pub(super) ended: BTreeMap<String, Tombstone>,
-    changes: Vec<Told>,
-    past: Vec<Past>,
+    changes: Vec<WatchEvent>,
+    past: Vec<PastState>,
     is_locked: bool,
     is_deleted: bool,
     next_seq: u64,
     /// Raised by commands that invalidate earlier scans (I22).
     epoch: u64,
-    phone_key: Option<String>,
+    primary_key: Option<String>,
 }
 
 struct Ticket {
@@ -52,7 +52,7 @@ struct Ticket {
 pub(super) struct Model {
     pub(super) accounts: BTreeMap<String, Account>,
     tickets: BTreeMap<String, Ticket>,
-    kept: BTreeMap<String, Outcome>,
+    stored_replies: BTreeMap<String, Outcome>,
     log_index: u64,
 }
 
@@ -77,25 +77,25 @@ impl Account {
         self.live.iter().find(|live| live.is_primary).map(|live| live.id.clone())
     }
 
-    fn members(&self) -> Vec<Member> {
-        self.live.iter().map(|live| Member { id: live.id.clone(), seq: Some(live.seq) }).collect()
+    fn members(&self) -> Vec<SetMember> {
+        self.live.iter().map(|live| SetMember { id: live.id.clone(), seq: Some(live.seq) }).collect()
     }
 
-    fn remember(&mut self) {
-        self.past.push(Past { version: self.version, live: self.members(), is_locked: self.is_locked });
+    fn save_state(&mut self) {
+        self.past.push(PastState { version: self.version, live: self.members(), is_locked: self.is_locked });
     }
 
-    fn add(&mut self, name: &str, key: &str, is_primary: bool) -> Member {
+    fn add(&mut self, name: &str, key: &str, is_primary: bool) -> SetMember {
         self.next_seq += 1;
         let (id, seq) = (format!("{name}{}", self.next_seq), self.next_seq);
-        self.live.push(Live { id: id.clone(), seq, key: key.into(), is_primary });
-        Member { id, seq: Some(seq) }
+        self.live.push(LiveSession { id: id.clone(), seq, key: key.into(), is_primary });
+        SetMember { id, seq: Some(seq) }
     }
 
     /// Commits one change. The `added` sessions are already in `live`; those in `leave` are removed here.
     fn change(
         &mut self,
-        added: Vec<Member>,
+        added: Vec<SetMember>,
         leave: &[String],
         (reason, command, log_index): (&str, &str, u64),
     ) -> Vec<Tombstone> {
@@ -110,8 +110,8 @@ impl Account {
         };
         let ended: Vec<_> = leave.iter().map(tombstone).collect();
         self.ended.extend(ended.iter().map(|tombstone| (tombstone.session.clone(), tombstone.clone())));
-        self.changes.push(Told::Change { set_version: self.version, added, ended: ended.clone() });
-        self.remember();
+        self.changes.push(WatchEvent::Change { set_version: self.version, added, ended: ended.clone() });
+        self.save_state();
         ended
     }
 }
@@ -120,12 +120,12 @@ impl Model {
     /// Applies `op` and returns its outcome, or `None` if it must keep waiting. A local read lags by `age` states.
     pub(super) fn apply(&mut self, op: &Operation, age: usize) -> Option<Outcome> {
         self.log_index += 1;
-        if let Some(kept) = op.request().filter(|_| !matches!(op, Operation::Approve { .. })) {
-            if let Some(outcome) = self.kept.get(kept) {
+        if let Some(request_id) = op.request().filter(|_| !matches!(op, Operation::Approve { .. })) {
+            if let Some(outcome) = self.stored_replies.get(request_id) {
                 return Some(outcome.clone());
             }
             let outcome = self.command(op);
-            self.kept.insert(kept.to_owned(), outcome.clone());
+            self.stored_replies.insert(request_id.to_owned(), outcome.clone());
             return Some(outcome);
         }
         match op {
@@ -137,15 +137,15 @@ impl Model {
         }
     }
 
-    pub(super) fn held(&self) -> Vec<Held> {
-        let held = |(id, ticket): (&String, &Ticket)| {
+    pub(super) fn stored_tickets(&self) -> Vec<StoredTicket> {
+        let stored = |(id, ticket): (&String, &Ticket)| {
             let session = match &ticket.outcome {
                 Some(Outcome::Ok(answer)) => answer.session.clone(),
                 _ => None,
             };
-            Held { ticket: id.clone(), state: ticket.state, session }
+            StoredTicket { ticket: id.clone(), state: ticket.state, session }
         };
-        self.tickets.iter().map(held).collect()
+        self.tickets.iter().map(stored).collect()
     }
 
     /// The tickets in one of `states` that are not bound to another account.
@@ -158,7 +158,7 @@ impl Model {
 
     fn register(&mut self, id: &str, key: &str) -> Outcome {
         let account = self.accounts.entry(id.into()).or_default();
-        if account.phone_key.get_or_insert_with(|| key.into()) != key {
+        if account.primary_key.get_or_insert_with(|| key.into()) != key {
             return refused("ACCOUNT_EXISTS");
         }
         if account.version == 0 {
@@ -182,9 +182,9 @@ impl Model {
                 if !account.ids().contains(session) {
                     return refused("SESSION_UNKNOWN");
                 }
-                let why = ("USER_UNLINKED_FROM_PRIMARY", request, log_index);
-                let gone = account.change(Vec::new(), std::slice::from_ref(session), why);
-                ended(gone, account.version)
+                let cause = ("USER_UNLINKED_FROM_PRIMARY", request, log_index);
+                let removed = account.change(Vec::new(), std::slice::from_ref(session), cause);
+                ended(removed, account.version)
             }
             Operation::UnlinkOthers { keep, set_version, .. } => {
                 if set_version.is_some_and(|version| version != account.version) {
@@ -198,18 +198,18 @@ impl Model {
                 if leave.is_empty() {
                     return ended(Vec::new(), account.version);
                 }
-                let gone = account.change(Vec::new(), &leave, ("LOGOUT_OTHERS", request, log_index));
-                ended(gone, account.version)
+                let removed = account.change(Vec::new(), &leave, ("LOGOUT_OTHERS", request, log_index));
+                ended(removed, account.version)
             }
             Operation::ReplacePrimary { account: id, device_key, keep_companions, .. } => {
                 account.epoch += 1;
-                let stays = |live: &&Live| !live.is_primary && *keep_companions;
+                let stays = |live: &&LiveSession| !live.is_primary && *keep_companions;
                 let leave: Vec<_> = account.live.iter().filter(|l| !stays(l)).map(|l| l.id.clone()).collect();
                 let new = account.add(id, device_key, true);
                 let session = Some(new.id.clone());
-                let gone = account.change(vec![new], &leave, ("PRIMARY_REPLACED", request, log_index));
+                let removed = account.change(vec![new], &leave, ("PRIMARY_REPLACED", request, log_index));
                 let set_version = Some(account.version);
-                ok(Answer { session, set_version, tombstones: gone, ..Answer::default() })
+                ok(Answer { session, set_version, tombstones: removed, ..Answer::default() })
             }
             Operation::RotateKey { session, device_key, .. } => {
                 match account.live.iter_mut().find(|live| live.id == *session) {
@@ -221,7 +221,7 @@ impl Model {
             Operation::Lock { .. } | Operation::Unlock { .. } => {
                 account.epoch += 1;
                 account.is_locked = matches!(op, Operation::Lock { .. });
-                account.remember();
+                account.save_state();
                 ok(Answer::default())
             }
             Operation::Delete { .. } => {
@@ -247,11 +247,11 @@ impl Model {
                 _ => refused("ACCOUNT_NOT_FOUND"),
             };
         };
-        let behind = match op {
+        let lag = match op {
             Operation::List { level: Level::Local, .. } | Operation::Validate { level: Level::Local, .. } => age,
             _ => 0,
         };
-        let past = &account.past[account.past.len().saturating_sub(1 + behind)];
+        let past = &account.past[account.past.len().saturating_sub(1 + lag)];
         let set_version = Some(past.version);
         match op {
             Operation::List { .. } if account.is_deleted => refused("ACCOUNT_NOT_FOUND"),
@@ -274,7 +274,7 @@ impl Model {
                 ..Answer::default()
             }),
             Operation::Watch { from, .. } => {
-                let told = account.told(*from, age.is_multiple_of(2));
+                let told = account.watch_events(*from, age.is_multiple_of(2));
                 ok(Answer { told, ..Answer::default() })
             }
             other => panic!("{other:?} is not a read"),
@@ -299,7 +299,7 @@ impl Model {
             panic!("{op:?} is not a ticket operation")
         };
         let Some(ticket) = self.tickets.get_mut(id) else { return Some(refused("TICKET_NOT_FOUND")) };
-        let over = ticket.outcome.clone();
+        let decided = ticket.outcome.clone();
         if matches!(op, Operation::Deny { .. } | Operation::Approve { .. }) {
             if ticket.state == TicketState::Open {
                 return Some(refused("TICKET_NOT_READY"));
@@ -328,8 +328,8 @@ impl Model {
             Operation::Deny { .. } | Operation::Scan { .. } => Some(refused("TICKET_ALREADY_USED")),
             Operation::Cancel { .. } => Some(ok(Answer::default())),
             Operation::Approve { replaces, .. } if *replaces != ticket.replaced => Some(refused("TICKET_ALREADY_USED")),
-            Operation::Approve { .. } => over,
-            _ => over.map(|outcome| match outcome {
+            Operation::Approve { .. } => decided,
+            _ => decided.map(|outcome| match outcome {
                 Outcome::Ok(answer) => ok(Answer { account: ticket.account.clone(), ..*answer }),
                 other => other,
             }),
@@ -340,14 +340,14 @@ impl Model {
         let ticket = self.tickets.get_mut(id).unwrap();
         let name = ticket.account.clone().unwrap();
         let account = self.accounts.entry(name.clone()).or_default();
-        let stays = |live: &&Live| replaces != Some(&live.id);
+        let stays = |live: &&LiveSession| replaces != Some(&live.id);
         let reason = if account.is_deleted || account.version == 0 {
             "ACCOUNT_NOT_FOUND"
         } else if account.epoch != ticket.epoch {
             "EPOCH_CHANGED"
         } else if account.is_locked {
             "ACCOUNT_LOCKED"
-        } else if replaces.is_some_and(|victim| !account.companions().contains(victim)) {
+        } else if replaces.is_some_and(|target| !account.companions().contains(target)) {
             "SESSION_UNKNOWN"
         } else if account.live.iter().filter(stays).any(|live| live.key == ticket.key) {
             "DEVICE_KEY_ALREADY_LINKED"
@@ -365,7 +365,7 @@ impl Model {
         let leave: Vec<String> = replaces.into_iter().cloned().collect();
         let command = format!("link of {request}");
         account.change(vec![new.clone()], &leave, ("REPLACED_BY_LINK", &command, self.log_index));
-        let sessions = account.ids().into_iter().map(|id| Member { id, seq: None }).collect();
+        let sessions = account.ids().into_iter().map(|id| SetMember { id, seq: None }).collect();
         let (session, set_version) = (Some(new.id), Some(account.version));
         let answer = Answer { session, seq: new.seq, sessions: Some(sessions), set_version, ..Answer::default() };
         ticket.replaced = replaces.cloned();
@@ -376,16 +376,16 @@ impl Model {
 }
 
 impl Account {
-    fn told(&self, from: u64, whole: bool) -> Vec<Told> {
+    fn watch_events(&self, from: u64, as_snapshot: bool) -> Vec<WatchEvent> {
         let set_version = self.version;
         if self.is_deleted {
-            return vec![Told::Deleted { set_version }];
+            return vec![WatchEvent::Deleted { set_version }];
         }
-        if from == 0 && whole {
-            return vec![Told::Snapshot { set_version, sessions: self.members() }];
+        if from == 0 && as_snapshot {
+            return vec![WatchEvent::Snapshot { set_version, sessions: self.members() }];
         }
         let later: Vec<_> = self.changes.iter().filter(|change| change.set_version() > from).take(3).cloned().collect();
-        if later.is_empty() { vec![Told::Same { set_version }] } else { later }
+        if later.is_empty() { vec![WatchEvent::Same { set_version }] } else { later }
     }
 }
 

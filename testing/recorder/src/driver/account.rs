@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
-use kindred_client::{Error, Member, request_id};
+use kindred_client::{Error, LinkedDevice, request_id};
 use kindred_core::id::{AccountId, RequestId, SessionId, TicketId};
 use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::pb::session::v1::{Tombstone, UnlinkReply};
 use kindred_wire::reason::Reason;
 
 use super::{Actor, Driver, Reply, Route, WriteTarget};
-use crate::{Ask, Asked, Shown};
+use crate::{RecordingClient, PreparedApproval, DisplayedTicket};
 
 /// How many past requests of each kind are kept for replay.
 const REPLAY_ITEMS_MAX: usize = 16;
@@ -30,13 +30,13 @@ pub struct TestAccount {
 
 pub(super) struct State {
     /// Its `auth_epoch` is the highest seen for the account.
-    primary: Member,
-    companions: Vec<Member>,
+    primary: LinkedDevice,
+    companions: Vec<LinkedDevice>,
     companions_created: u64,
     ended: Vec<SessionId>,
-    unlinks: VecDeque<(Member, SessionId, RequestId)>,
-    pub(super) approvals: VecDeque<Asked>,
-    pub(super) tickets: VecDeque<Shown>,
+    unlinks: VecDeque<(LinkedDevice, SessionId, RequestId)>,
+    pub(super) approvals: VecDeque<PreparedApproval>,
+    pub(super) tickets: VecDeque<DisplayedTicket>,
 }
 
 impl TestAccount {
@@ -46,11 +46,11 @@ impl TestAccount {
         let account = AccountId::new(name.as_bytes())?;
         let region = driver.regions.get(home % driver.regions.len())?;
         let (request, info) = (request_id(&driver.env), device_info("phone", name));
-        let (who, mut reply) = (Actor::new(format!("{name}/phone")), Reply::Unknown);
+        let (actor, mut reply) = (Actor::new(format!("{name}/phone")), Reply::Unknown);
         for _ in 0..REGISTER_ROUNDS {
             let target = WriteTarget { account: account.clone(), home, ticket: None };
-            let register = async |ask: Ask<'_>| ask.register(&device, &account, (&info, region), request).await;
-            reply = driver.attempts(&who, Route::write(home), Some(target), register).await.0;
+            let register = async |client: RecordingClient<'_>| client.register(&device, &account, (&info, region), request).await;
+            reply = driver.attempts(&actor, Route::write(home), Some(target), register).await.0;
             if !matches!(reply, Reply::Unknown) {
                 break;
             }
@@ -68,20 +68,20 @@ impl TestAccount {
     }
 
     /// The primary, at the latest known `auth_epoch`.
-    pub fn primary(&self) -> Member {
+    pub fn primary(&self) -> LinkedDevice {
         self.state().primary.clone()
     }
 
     /// Replaces the primary, or its key.
-    pub fn set_primary(&self, primary: Member) {
+    pub fn set_primary(&self, primary: LinkedDevice) {
         self.driver.add_session(&self.account, primary.session);
         let mut state = self.state();
-        state.primary = Member { auth_epoch: state.primary.auth_epoch.max(primary.auth_epoch), ..primary };
+        state.primary = LinkedDevice { auth_epoch: state.primary.auth_epoch.max(primary.auth_epoch), ..primary };
     }
 
     /// A copy of `device` at the latest known `auth_epoch`.
-    pub fn with_epoch(&self, device: &Member) -> Member {
-        Member { auth_epoch: self.state().primary.auth_epoch, ..device.clone() }
+    pub fn with_epoch(&self, device: &LinkedDevice) -> LinkedDevice {
+        LinkedDevice { auth_epoch: self.state().primary.auth_epoch, ..device.clone() }
     }
 
     /// Raises the known `auth_epoch`.
@@ -100,7 +100,7 @@ impl TestAccount {
     }
 
     /// The companions believed to be linked, oldest first.
-    pub fn companions(&self) -> Vec<Member> {
+    pub fn companions(&self) -> Vec<LinkedDevice> {
         self.state().companions.clone()
     }
 
@@ -122,7 +122,7 @@ impl TestAccount {
     }
 
     /// Adds a linked companion, unless it is already known or has ended.
-    pub fn add(&self, companion: Member) {
+    pub fn add(&self, companion: LinkedDevice) {
         self.driver.add_session(&self.account, companion.session);
         let mut state = self.state();
         let is_known = state.companions.iter().any(|known| known.session == companion.session);
@@ -144,48 +144,48 @@ impl TestAccount {
     }
 
     /// Stores a companion's new key.
-    pub fn rekey(&self, companion: &Member) {
+    pub fn rekey(&self, companion: &LinkedDevice) {
         for known in self.state().companions.iter_mut().filter(|known| known.session == companion.session) {
             known.device = companion.device.clone();
         }
     }
 
     /// The most recent approvals, for replay.
-    pub fn past_approvals(&self) -> Vec<Asked> {
+    pub fn past_approvals(&self) -> Vec<PreparedApproval> {
         self.state().approvals.clone().into()
     }
 
     /// The most recent unlinks, for replay: signer, target and request id.
-    pub fn past_unlinks(&self) -> Vec<(Member, SessionId, RequestId)> {
+    pub fn past_unlinks(&self) -> Vec<(LinkedDevice, SessionId, RequestId)> {
         self.state().unlinks.clone().into()
     }
 
     /// The most recently opened tickets, for replay.
-    pub fn past_tickets(&self) -> Vec<Shown> {
+    pub fn past_tickets(&self) -> Vec<DisplayedTicket> {
         self.state().tickets.clone().into()
     }
 
     /// Unlinks `target`. Returns the reply if there was one; it may be a suspension.
-    pub async fn unlink(&self, who: &Actor, by: &Member, target: SessionId, route: Route) -> Option<UnlinkReply> {
-        let (by, request) = (self.with_epoch(by), request_id(&self.driver.env));
-        push_bounded(&mut self.state().unlinks, (by.clone(), target, request));
-        let reply = self.write(who, route, None, async |ask| ask.unlink(&by, &target, request).await).await;
+    pub async fn unlink(&self, actor: &Actor, signer: &LinkedDevice, target: SessionId, route: Route) -> Option<UnlinkReply> {
+        let (signer, request) = (self.with_epoch(signer), request_id(&self.driver.env));
+        push_bounded(&mut self.state().unlinks, (signer.clone(), target, request));
+        let reply = self.write(actor, route, None, async |client| client.unlink(&signer, &target, request).await).await;
         // After an unknown outcome the session may have ended too.
         if !matches!(reply, Reply::Refused(_)) {
             self.remove(&[target]);
         }
         let reply = reply.ok()?;
         if reply.suspension.is_some() {
-            who.rename();
+            actor.rename();
             self.driver.mark_suspended(target);
         }
         Some(reply)
     }
 
     /// Unlinks every companion.
-    pub async fn unlink_others(&self, who: &Actor, route: Route) {
+    pub async fn unlink_others(&self, actor: &Actor, route: Route) {
         let (primary, request) = (self.primary(), request_id(&self.driver.env));
-        let reply = self.write(who, route, None, async |ask| ask.unlink_others(&primary, request).await).await;
+        let reply = self.write(actor, route, None, async |client| client.unlink_others(&primary, request).await).await;
         if let Reply::Ok(reply) = reply {
             self.remove(&ended_sessions(&reply.tombstones));
             self.observe_epoch(reply.auth_epoch);
@@ -193,28 +193,28 @@ impl TestAccount {
     }
 
     /// Reads the session set linearizably. Returns false if no node answered.
-    pub async fn list(&self, who: &Actor, first: usize) -> bool {
-        let reply = self.driver.retry(who, Route::read(first), async |ask| ask.list(&self.account).await).await;
+    pub async fn list(&self, actor: &Actor, first: usize) -> bool {
+        let reply = self.driver.retry(actor, Route::read(first), async |client| client.list(&self.account).await).await;
         if let Reply::Ok(reply) = &reply {
             self.observe_epoch(reply.auth_epoch);
         }
         !matches!(reply, Reply::Unknown)
     }
 
-    pub async fn why(&self, who: &Actor, target: SessionId, first: usize) {
-        self.driver.retry(who, Route::read(first), async |ask| ask.why(&self.account, target).await).await;
+    pub async fn why_signed_out(&self, actor: &Actor, target: SessionId, first: usize) {
+        self.driver.retry(actor, Route::read(first), async |client| client.why_signed_out(&self.account, target).await).await;
     }
 
     /// Retries a write, lists its attempts as in flight, and takes the `auth_epoch` from a refusal.
     pub(super) async fn write<T>(
         &self,
-        who: &Actor,
+        actor: &Actor,
         route: Route,
         ticket: Option<TicketId>,
-        attempt: impl AsyncFnMut(Ask<'_>) -> Result<T, Error>,
+        attempt: impl AsyncFnMut(RecordingClient<'_>) -> Result<T, Error>,
     ) -> Reply<T> {
         let target = WriteTarget { account: self.account.clone(), home: self.home, ticket };
-        let (reply, _) = self.driver.attempts(who, route, Some(target), attempt).await;
+        let (reply, _) = self.driver.attempts(actor, route, Some(target), attempt).await;
         if let Reply::Refused(refusal) = &reply {
             self.observe_refusal(refusal);
         }

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use kindred_client::{Approve, Device, Member, Qr, request_id};
+use kindred_client::{Approve, Device, LinkedDevice, Qr, request_id};
 use kindred_core::id::{DeviceKey, SessionId, TicketId};
 use kindred_core::model::{Receipt, Requester};
 use tokio::sync::oneshot;
 
 use super::{Actor, Route, TestAccount, device_info, push_bounded};
-use crate::{Ask, Asked, Shown};
+use crate::{RecordingClient, PreparedApproval, DisplayedTicket};
 
 /// The timeout of one ticket watch. The companion then tries the next node.
-const WATCH: Duration = Duration::from_secs(5);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the companion keeps watching after the approval has failed.
 const GRACE: Duration = Duration::from_secs(1);
 
@@ -25,11 +25,11 @@ pub struct LinkOptions {
     /// The session that the link replaces.
     pub replaces: Option<SessionId>,
     /// The approving device, if it is not the primary.
-    pub by: Option<Member>,
+    pub approver: Option<LinkedDevice>,
     /// Drops the approval's first attempt after this time.
     pub abandon_after: Option<Duration>,
     /// Breaks the first ticket watch after this time.
-    pub watch_breaks: Option<Duration>,
+    pub watch_breaks_after: Option<Duration>,
     /// Adds the companion to the account as soon as one device has the receipt, without waiting for the other.
     pub adds_early: bool,
 }
@@ -43,67 +43,67 @@ impl LinkOptions {
 
 /// An approval that can be sent any number of times.
 pub struct SignedApproval {
-    pub shown: Shown,
-    pub asked: Asked,
+    pub displayed: DisplayedTicket,
+    pub approval: PreparedApproval,
     /// The approving device.
-    pub by: Member,
+    pub approver: LinkedDevice,
 }
 
 impl TestAccount {
     /// Links a new companion. Returns the receipt if either device received it.
-    pub async fn link(&self, who: &Actor, options: &LinkOptions) -> Option<Receipt> {
-        let shown = self.open(options.companion_at).await?;
-        let signed = self.sign(who, shown, options).await?;
-        self.finish(who, &signed, options).await
+    pub async fn link(&self, actor: &Actor, options: &LinkOptions) -> Option<Receipt> {
+        let displayed = self.open(options.companion_at).await?;
+        let signed = self.sign(actor, displayed, options).await?;
+        self.finish(actor, &signed, options).await
     }
 
     /// Opens a ticket for a new companion through this node.
-    pub async fn open(&self, at: usize) -> Option<Shown> {
-        self.open_as(self.driver.device(), "web", at).await
+    pub async fn open(&self, node: usize) -> Option<DisplayedTicket> {
+        self.open_as(self.driver.device(), "web", node).await
     }
 
     /// Opens a ticket for a companion with this key and platform.
-    pub async fn open_as(&self, device: Device, platform: &str, at: usize) -> Option<Shown> {
+    pub async fn open_as(&self, device: Device, platform: &str, node: usize) -> Option<DisplayedTicket> {
         let name = self.next_companion();
         let requester = Requester { device: device_info(platform, &name), location: "somewhere".into() };
-        let (request, who) = (request_id(&self.driver.env), Actor::new(&name));
-        let reply = self.driver.retry(&who, Route::write(at), async |ask| ask.open(&device, &requester, request).await);
+        let (request, actor) = (request_id(&self.driver.env), Actor::new(&name));
+        let reply = self.driver.retry(&actor, Route::write(node), async |client| client.open(&device, &requester, request).await);
         let reply = reply.await.ok()?;
         let (ticket, qr) = (TicketId::from_slice(&reply.ticket)?, Qr::parse(&reply.qr_payload)?);
-        let shown = Shown { name, device, ticket, qr };
-        push_bounded(&mut self.state().tickets, shown.clone());
-        Some(shown)
+        let displayed = DisplayedTicket { name, device, ticket, qr };
+        push_bounded(&mut self.state().tickets, displayed.clone());
+        Some(displayed)
     }
 
     /// Scans a ticket. Returns the scanning device at the `auth_epoch` of the reply.
-    pub async fn scan(&self, who: &Actor, shown: &Shown, (by, first): (&Member, usize)) -> Option<Member> {
+    pub async fn scan(&self, actor: &Actor, displayed: &DisplayedTicket, (approver, first): (&LinkedDevice, usize)) -> Option<LinkedDevice> {
         let request = request_id(&self.driver.env);
-        let scan = async |ask: Ask<'_>| ask.scan(by, (&shown.ticket, &shown.qr.reference), request).await;
-        let (by, _) = self.write(who, Route::write(first), Some(shown.ticket), scan).await.ok()?;
-        self.observe_epoch(by.auth_epoch);
-        Some(by)
+        let scan = async |client: RecordingClient<'_>| client.scan(approver, (&displayed.ticket, &displayed.qr.reference), request).await;
+        let (approver, _) = self.write(actor, Route::write(first), Some(displayed.ticket), scan).await.ok()?;
+        self.observe_epoch(approver.auth_epoch);
+        Some(approver)
     }
 
     /// Scans a ticket and signs its approval.
-    pub async fn sign(&self, who: &Actor, shown: Shown, options: &LinkOptions) -> Option<SignedApproval> {
-        let by = options.by.as_ref().map_or_else(|| self.primary(), |by| self.with_epoch(by));
-        let by = self.scan(who, &shown, (&by, options.primary_at)).await?;
-        let asked = self.driver.approval(&by, (shown.ticket, shown.qr.device_key), options);
-        Some(SignedApproval { shown, asked, by })
+    pub async fn sign(&self, actor: &Actor, displayed: DisplayedTicket, options: &LinkOptions) -> Option<SignedApproval> {
+        let approver = options.approver.as_ref().map_or_else(|| self.primary(), |approver| self.with_epoch(approver));
+        let approver = self.scan(actor, &displayed, (&approver, options.primary_at)).await?;
+        let approval = self.driver.approval(&approver, (displayed.ticket, displayed.qr.device_key), options);
+        Some(SignedApproval { displayed, approval, approver })
     }
 
     /// Sends the approval while the companion watches its ticket. Returns the receipt if either device received it.
-    pub async fn finish(&self, who: &Actor, signed: &SignedApproval, options: &LinkOptions) -> Option<Receipt> {
+    pub async fn finish(&self, actor: &Actor, signed: &SignedApproval, options: &LinkOptions) -> Option<Receipt> {
         let (report_failure, failed) = oneshot::channel();
         let add_early = |receipt: &Receipt| {
             if options.adds_early {
-                self.linked(signed, receipt);
+                self.add_linked(signed, receipt);
             }
         };
         let approving = async {
-            push_bounded(&mut self.state().approvals, signed.asked.clone());
+            push_bounded(&mut self.state().approvals, signed.approval.clone());
             let route = Route { abandon_after: options.abandon_after, ..Route::write(options.primary_at) };
-            let reply = self.write(who, route, Some(signed.asked.ticket), async |ask| ask.approve(&signed.asked).await);
+            let reply = self.write(actor, route, Some(signed.approval.ticket), async |client| client.approve(&signed.approval).await);
             let receipt = reply.await.ok().inspect(add_early);
             if receipt.is_none() {
                 let _ = report_failure.send(());
@@ -113,55 +113,55 @@ impl TestAccount {
         let watching = async {
             tokio::select! {
                 biased;
-                receipt = self.await_linked(&signed.shown, options) => receipt.inspect(add_early),
+                receipt = self.await_linked(&signed.displayed, options) => receipt.inspect(add_early),
                 () = grace_after(failed) => None,
             }
         };
         let (approved, watched) = tokio::join!(approving, watching);
         let receipt = approved.or(watched)?;
         if !options.adds_early {
-            self.linked(signed, &receipt);
+            self.add_linked(signed, &receipt);
         }
         Some(receipt)
     }
 
     /// Watches a ticket as its companion until the ticket ends.
-    pub async fn await_linked(&self, shown: &Shown, options: &LinkOptions) -> Option<Receipt> {
-        let (who, mut breaks) = (Actor::new(format!("{} waits", shown.name)), options.watch_breaks);
-        let reply = self.driver.retry(&who, Route::read(options.companion_at), async |ask| {
-            let within = breaks.take().unwrap_or(WATCH);
-            ask.watch_linked((&shown.device, &shown.ticket), request_id(&self.driver.env), within).await
+    pub async fn await_linked(&self, displayed: &DisplayedTicket, options: &LinkOptions) -> Option<Receipt> {
+        let (actor, mut breaks) = (Actor::new(format!("{} waits", displayed.name)), options.watch_breaks_after);
+        let reply = self.driver.retry(&actor, Route::read(options.companion_at), async |client| {
+            let timeout = breaks.take().unwrap_or(WATCH_TIMEOUT);
+            client.watch_linked((&displayed.device, &displayed.ticket), request_id(&self.driver.env), timeout).await
         });
         reply.await.ok().map(|(_, receipt)| receipt)
     }
 
     /// Adds the linked companion and removes the session that it replaced.
-    pub fn linked(&self, signed: &SignedApproval, receipt: &Receipt) {
-        self.remove(signed.asked.replaces.as_slice());
-        self.add(Member { device: signed.shown.device.clone(), session: receipt.session, ..signed.by.clone() });
+    pub fn add_linked(&self, signed: &SignedApproval, receipt: &Receipt) {
+        self.remove(signed.approval.replaces.as_slice());
+        self.add(LinkedDevice { device: signed.displayed.device.clone(), session: receipt.session, ..signed.approver.clone() });
     }
 
     /// Opens a ticket and ends it without a link: the primary denies it, or else the companion cancels it.
-    pub async fn drop_ticket(&self, who: &Actor, at: usize, is_denied: bool) {
-        let Some(shown) = self.open(at).await else { return };
-        let (route, request) = (Route::write(at), request_id(&self.driver.env));
+    pub async fn drop_ticket(&self, actor: &Actor, node: usize, is_denied: bool) {
+        let Some(displayed) = self.open(node).await else { return };
+        let (route, request) = (Route::write(node), request_id(&self.driver.env));
         if is_denied {
-            let Some(primary) = self.scan(who, &shown, (&self.primary(), at)).await else { return };
-            self.driver.retry(who, route, async |ask| ask.deny(&primary, &shown.ticket, request).await).await;
+            let Some(primary) = self.scan(actor, &displayed, (&self.primary(), node)).await else { return };
+            self.driver.retry(actor, route, async |client| client.deny(&primary, &displayed.ticket, request).await).await;
         } else {
-            let who = Actor::new(&shown.name);
-            self.driver.retry(&who, route, async |ask| ask.cancel(&shown.device, &shown.ticket, request).await).await;
+            let actor = Actor::new(&displayed.name);
+            self.driver.retry(&actor, route, async |client| client.cancel(&displayed.device, &displayed.ticket, request).await).await;
         }
     }
 }
 
 impl super::Driver {
     /// Signs an approval that links this device key.
-    pub fn approval(&self, by: &Member, (ticket, device_key): (TicketId, DeviceKey), options: &LinkOptions) -> Asked {
+    pub fn approval(&self, approver: &LinkedDevice, (ticket, device_key): (TicketId, DeviceKey), options: &LinkOptions) -> PreparedApproval {
         let (request, replaces) = (request_id(&self.env), options.replaces);
         let approve = Approve { ticket, device_key, replaces, envelope: b"opaque to the cluster".to_vec() };
-        let message = self.client(options.primary_at).approval(by, &approve, request);
-        Asked { account: by.account.clone(), ticket, device_key, request, replaces, message }
+        let message = self.client(options.primary_at).approval(approver, &approve, request);
+        PreparedApproval { account: approver.account.clone(), ticket, device_key, request, replaces, message }
     }
 }
 

@@ -16,14 +16,14 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use kindred_check::Recorder;
-use kindred_client::{Client, Device, Error, Patience};
+use kindred_client::{Client, Device, Error, RetryPolicy};
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ClusterId, SessionId, TicketId};
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::account::{TestAccount, device_info, ended_sessions, push_bounded};
 pub use self::linking::{LinkOptions, SignedApproval};
-use crate::{Ask, refusal};
+use crate::{RecordingClient, refusal};
 
 /// Chooses the nodes that the driver uses.
 pub trait NodeSelector: Send + Sync {
@@ -194,8 +194,8 @@ impl Driver {
         selector: Arc<dyn NodeSelector>,
         timing: Timing,
     ) -> Arc<Self> {
-        let once = Patience { attempts: 1, attempt: timing.attempt, ..Patience::default() };
-        let nodes = nodes.into_iter().map(|client| client.with_patience(once)).collect();
+        let once = RetryPolicy { attempts: 1, attempt: timing.attempt, ..RetryPolicy::default() };
+        let nodes = nodes.into_iter().map(|client| client.with_retry_policy(once)).collect();
         let (sessions, suspended, in_flight) = Default::default();
         Arc::new(Self {
             recorder,
@@ -227,29 +227,29 @@ impl Driver {
     }
 
     /// A recording client of this node.
-    pub fn ask<'a>(&'a self, node: usize, who: &'a str) -> Ask<'a> {
-        Ask { recorder: &self.recorder, client: self.client(node), who }
+    pub fn recording<'a>(&'a self, node: usize, actor: &'a str) -> RecordingClient<'a> {
+        RecordingClient { recorder: &self.recorder, client: self.client(node), actor }
     }
 
     /// Repeats `attempt` until it succeeds, is refused, or the deadline passes.
     pub async fn retry<T>(
         &self,
-        who: &Actor,
+        actor: &Actor,
         route: Route,
-        attempt: impl AsyncFnMut(Ask<'_>) -> Result<T, Error>,
+        attempt: impl AsyncFnMut(RecordingClient<'_>) -> Result<T, Error>,
     ) -> Reply<T> {
-        self.attempts(who, route, None, attempt).await.0
+        self.attempts(actor, route, None, attempt).await.0
     }
 
     /// Like [`Self::retry`], for a request that must succeed. The error message begins with `what`.
     pub async fn require<T>(
         &self,
         what: &str,
-        who: &str,
+        actor: &str,
         route: Route,
-        attempt: impl AsyncFnMut(Ask<'_>) -> Result<T, Error>,
+        attempt: impl AsyncFnMut(RecordingClient<'_>) -> Result<T, Error>,
     ) -> anyhow::Result<T> {
-        match self.attempts(&Actor::new(who), route, None, attempt).await {
+        match self.attempts(&Actor::new(actor), route, None, attempt).await {
             (Reply::Ok(value), _) => Ok(value),
             (_, last) => anyhow::bail!("{what} failed; {last}"),
         }
@@ -258,10 +258,10 @@ impl Driver {
     /// The retry loop. Also returns a description of the last failure.
     async fn attempts<T>(
         &self,
-        who: &Actor,
+        actor: &Actor,
         mut route: Route,
         target: Option<WriteTarget>,
-        mut attempt: impl AsyncFnMut(Ask<'_>) -> Result<T, Error>,
+        mut attempt: impl AsyncFnMut(RecordingClient<'_>) -> Result<T, Error>,
     ) -> (Reply<T>, String) {
         let deadline = Instant::now() + self.timing.deadline;
         let (mut node, mut last) = (route.first, "every node is down".to_owned());
@@ -272,8 +272,8 @@ impl Driver {
                 node += 1;
                 continue;
             }
-            let (name, in_flight) = (who.name(), target.clone().map(|target| self.track(index, target)));
-            let call = attempt(self.ask(node, &name));
+            let (name, in_flight) = (actor.name(), target.clone().map(|target| self.track(index, target)));
+            let call = attempt(self.recording(node, &name));
             let result = match route.abandon_after.take() {
                 // The history gets a call without a return, and the node may still carry the request out.
                 Some(after) => timeout(after, call).await.unwrap_or_else(|_| {
@@ -292,7 +292,7 @@ impl Driver {
                 return (Reply::Refused(error), last);
             }
             if route.is_write {
-                who.rename();
+                actor.rename();
             }
             sleep(self.timing.backoff).await;
             node += usize::from(!route.is_pinned);

@@ -5,32 +5,32 @@ use std::time::Duration;
 use serde_json::Value;
 
 /// Covers startup, three kills and a power failure on a busy machine.
-const TAKES_AT_MOST: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[tokio::test]
-async fn the_demo_holds_and_its_history_says_so() {
+async fn demo_passes_and_its_history_is_clean() {
     let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
     let history = dir.path().join("history.jsonl");
-    let (_, line) = super::run(&["demo", "--history", history.to_str().unwrap()], dir.path(), TAKES_AT_MOST).await;
-    for zero in ["siblings_lost", "duplicate_sessions", "signed_out_without_tombstone"] {
-        assert_eq!(line[zero], 0, "{zero} in {line}");
+    let (_, summary) = super::run(&["demo", "--history", history.to_str().unwrap()], dir.path(), TIMEOUT).await;
+    for counter in ["siblings_lost", "duplicate_sessions", "signed_out_without_tombstone"] {
+        assert_eq!(summary[counter], 0, "{counter} in {summary}");
     }
-    assert_eq!((&line["nodes"], &line["regions"]), (&Value::from(3), &Value::from(3)));
-    assert_eq!(line["durable_after_power_loss"], true, "{line}");
-    assert_eq!(line["links_completed"], line["links_attempted"], "{line}");
-    assert!(line["failover_ms"].as_u64().is_some_and(|ms| ms > 0), "{line}");
-    let kills = line["steps"].as_array().unwrap().iter().filter_map(|step| step["kills"].as_array()).flatten();
+    assert_eq!((&summary["nodes"], &summary["regions"]), (&Value::from(3), &Value::from(3)));
+    assert_eq!(summary["durable_after_power_loss"], true, "{summary}");
+    assert_eq!(summary["links_completed"], summary["links_attempted"], "{summary}");
+    assert!(summary["failover_ms"].as_u64().is_some_and(|ms| ms > 0), "{summary}");
+    let kills = summary["steps"].as_array().unwrap().iter().filter_map(|step| step["kills"].as_array()).flatten();
     let points: Vec<_> = kills.map(|kill| kill["point"].as_str().unwrap_or_default()).collect();
     for point in ["ticket.approved", "link.committed", "ticket.settled", "power_loss"] {
         assert!(points.contains(&point), "no node was killed at {point}: {points:?}");
     }
 
     // Checking the history file independently gives the same result.
-    let report = kindred_check::judge(&kindred_check::read_file(&history).unwrap());
+    let report = kindred_check::check_history(&kindred_check::read_file(&history).unwrap());
     assert!(report.is_clean(), "{:?}", report.violations);
     assert_eq!(report.durable_after_power_loss, Some(true));
-    assert_eq!(line["links_attempted"], report.links_attempted);
+    assert_eq!(summary["links_attempted"], report.links_attempted);
     assert!(report.links_attempted >= 6, "{report:?}");
-    assert_eq!(line["failover_ms"], report.failover_ms.unwrap());
-    assert_eq!(line["operations"], report.operations);
+    assert_eq!(summary["failover_ms"], report.failover_ms.unwrap());
+    assert_eq!(summary["operations"], report.operations);
 }

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use kindred_check::{Answer, Body, Event, Level, Operation, Outcome, Report, Verdict, judge};
+use kindred_check::{Answer, Body, Event, Level, Operation, Outcome, Report, Verdict, check_history};
 use serde_json::Value;
 
 /// Covers startup, about 30 s of faults and a final restart on a busy machine.
-const TAKES_AT_MOST: Duration = Duration::from_secs(400);
+const TIMEOUT: Duration = Duration::from_secs(400);
 
 const FAULTS: [&str; 13] = [
     "follower",
@@ -26,38 +26,38 @@ const FAULTS: [&str; 13] = [
 ];
 
 #[tokio::test]
-async fn thirty_kills_of_every_kind_lose_nothing_and_their_history_could_tell() {
+async fn kill_loop_loses_nothing_and_checkers_detect_tampering() {
     let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
     let history = dir.path().join("history.jsonl");
     let arguments = ["chaos", "--kills", "30", "--accounts", "4", "--history", history.to_str().unwrap()];
-    let (_, line) = super::run(&arguments, dir.path(), TAKES_AT_MOST).await;
-    assert_eq!((&line["ok"], &line["violations"]), (&Value::from(true), &Value::from(Vec::<Value>::new())), "{line}");
-    assert!(line["kills"].as_u64().unwrap() >= 30, "{line}");
-    let faults = line["faults"].as_array().unwrap();
-    let struck = |name: &str| faults.iter().find(|fault| fault["fault"] == name).unwrap()["strikes"].as_u64().unwrap();
+    let (_, summary) = super::run(&arguments, dir.path(), TIMEOUT).await;
+    assert_eq!((&summary["ok"], &summary["violations"]), (&Value::from(true), &Value::from(Vec::<Value>::new())), "{summary}");
+    assert!(summary["kills"].as_u64().unwrap() >= 30, "{summary}");
+    let faults = summary["faults"].as_array().unwrap();
+    let injection_count = |name: &str| faults.iter().find(|fault| fault["fault"] == name).unwrap()["strikes"].as_u64().unwrap();
     for name in FAULTS {
-        assert!(struck(name) > 0, "no {name} in {line}");
+        assert!(injection_count(name) > 0, "no {name} in {summary}");
     }
 
     // Checking the history file independently gives the same result, and the checkers detect altered replies.
     let events = kindred_check::read_file(&history).unwrap();
-    let report = judge(&events);
+    let report = check_history(&events);
     assert!(report.is_clean(), "{:?}", report.violations);
     assert_eq!(report.durable_after_power_loss, Some(true));
-    let told_otherwise = |change: fn(&Body, &mut Answer) -> bool| judge(&retold(&events, change));
-    let lost: Report = told_otherwise(without_the_latest_session);
+    let check_altered = |change: fn(&Body, &mut Answer) -> bool| check_history(&alter_history(&events, change));
+    let lost: Report = check_altered(drop_newest_session);
     assert!(lost.siblings_lost > 0 && lost.durability_lost > 0, "{lost:?}");
-    assert!(told_otherwise(signed_out).signed_out_without_tombstone > 0);
-    assert!(told_otherwise(another_session).duplicate_sessions > 0);
+    assert!(check_altered(fake_sign_out).signed_out_without_tombstone > 0);
+    assert!(check_altered(swap_session).duplicate_sessions > 0);
 }
 
 /// Returns a copy of the history with `change` applied to the last reply that it matches.
-fn retold(events: &[Event], change: fn(&Body, &mut Answer) -> bool) -> Vec<Event> {
+fn alter_history(events: &[Event], change: fn(&Body, &mut Answer) -> bool) -> Vec<Event> {
     let mut events = events.to_vec();
-    for at in (0..events.len()).rev() {
-        let Some(call) = events.iter().take(at).rev().find(|call| call.id == events[at].id).cloned() else { continue };
-        if let Body::Return { outcome: Outcome::Ok(answer), .. } = &mut events[at].body
-            && change(&call.body, answer)
+    for index in (0..events.len()).rev() {
+        let Some(call) = events.iter().take(index).rev().find(|call| call.id == events[index].id).cloned() else { continue };
+        if let Body::Return { outcome: Outcome::Ok(reply), .. } = &mut events[index].body
+            && change(&call.body, reply)
         {
             return events;
         }
@@ -66,11 +66,11 @@ fn retold(events: &[Event], change: fn(&Body, &mut Answer) -> bool) -> Vec<Event
 }
 
 /// Removes the newest session from a list of several.
-fn without_the_latest_session(call: &Body, answer: &mut Answer) -> bool {
-    match (call, &mut answer.sessions) {
+fn drop_newest_session(call: &Body, reply: &mut Answer) -> bool {
+    match (call, &mut reply.sessions) {
         (Body::Call(Operation::List { level: Level::Linearizable, .. }), Some(sessions)) if sessions.len() > 1 => {
-            let youngest = (0..sessions.len()).max_by_key(|at| sessions[*at].seq).unwrap();
-            sessions.remove(youngest);
+            let newest = (0..sessions.len()).max_by_key(|index| sessions[*index].seq).unwrap();
+            sessions.remove(newest);
             true
         }
         _ => false,
@@ -78,19 +78,19 @@ fn without_the_latest_session(call: &Body, answer: &mut Answer) -> bool {
 }
 
 /// Turns a VALID verdict into SIGNED_OUT.
-fn signed_out(_: &Body, answer: &mut Answer) -> bool {
-    let is_valid = answer.verdict == Some(Verdict::Valid);
+fn fake_sign_out(_: &Body, reply: &mut Answer) -> bool {
+    let is_valid = reply.verdict == Some(Verdict::Valid);
     if is_valid {
-        answer.verdict = Some(Verdict::SignedOut);
+        reply.verdict = Some(Verdict::SignedOut);
     }
     is_valid
 }
 
 /// Gives the companion a different session than the primary received.
-fn another_session(call: &Body, answer: &mut Answer) -> bool {
-    let is_link = matches!(call, Body::Call(Operation::WatchLinked { .. })) && answer.session.is_some();
+fn swap_session(call: &Body, reply: &mut Answer) -> bool {
+    let is_link = matches!(call, Body::Call(Operation::WatchLinked { .. })) && reply.session.is_some();
     if is_link {
-        answer.session = Some("another".into());
+        reply.session = Some("another".into());
     }
     is_link
 }

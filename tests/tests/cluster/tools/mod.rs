@@ -9,13 +9,13 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use kindred_tests::MACHINE;
+use kindred_tests::MACHINE_LOCK;
 use serde_json::Value;
 
 /// Runs a tool with `dir` for its temporary files and asserts that it succeeds in time. Returns its process id and the
 /// JSON report on its last line.
 async fn run(arguments: &[&str], dir: &Path, timeout: Duration) -> (u32, Value) {
-    let _exclusive = MACHINE.write().await;
+    let _exclusive = MACHINE_LOCK.write().await;
     let mut command = tokio::process::Command::from(kindred_tests::kindred().unwrap());
     command.args(arguments).args(["--output", "json"]).env("TMPDIR", dir);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use kindred_wire::net::{Net, Tcp};
 use tonic::transport::Channel;
 
-use super::super::lab::to;
-use super::super::raw::ANSWER_WITHIN;
-use super::process::{Server, until};
+use super::super::lab::open_channel;
+use super::super::raw::CALL_TIMEOUT;
+use super::process::{Server, poll_until};
 use super::store::{Store, key, record};
 
 /// Generated from `tools/bench/proto/etcd.proto`.
@@ -27,8 +27,8 @@ use proto::maintenance_client::MaintenanceClient;
 use proto::{compare, request_op};
 
 const MEMBERS: usize = 3;
-const READY_WITHIN: Duration = Duration::from_secs(30);
-const STOP_WITHIN: Duration = Duration::from_secs(10);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Backend quota. A long run would exceed the default of 2 GiB.
 const QUOTA_BYTES: u64 = 8 << 30;
 
@@ -77,14 +77,14 @@ impl Etcd {
         let addresses: Vec<_> = ports[..MEMBERS].iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let mut etcd = Self { servers, addresses, channels: Vec::new(), leader: 0, record: record().into() };
         etcd.connect(connections)?;
-        etcd.settle().await?;
+        etcd.wait_converged().await?;
         Ok(etcd)
     }
 
     fn connect(&mut self, connections: usize) -> anyhow::Result<()> {
         let net: Arc<dyn Net> = Arc::new(Tcp);
-        let to_all = || self.addresses.iter().map(|address| to(&net, address)).collect::<anyhow::Result<Vec<_>>>();
-        self.channels = (0..connections).map(|_| to_all()).collect::<anyhow::Result<_>>()?;
+        let connect_all = || self.addresses.iter().map(|address| open_channel(&net, address)).collect::<anyhow::Result<Vec<_>>>();
+        self.channels = (0..connections).map(|_| connect_all()).collect::<anyhow::Result<_>>()?;
         Ok(())
     }
 
@@ -92,30 +92,30 @@ impl Etcd {
     /// comparison should show etcd at its best.
     pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
         for server in &mut self.servers {
-            server.stop(STOP_WITHIN).await;
+            server.stop(STOP_TIMEOUT).await;
         }
         for server in &mut self.servers {
             server.spawn()?;
         }
-        self.settle().await
+        self.wait_converged().await
     }
 
     /// Waits until all members agree on the leader and the applied index, then directs calls to that leader.
-    pub(super) async fn settle(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn wait_converged(&mut self) -> anyhow::Result<()> {
         let (channels, servers) = (&self.channels[0], &mut self.servers);
-        self.leader = until("the etcd members to converge", READY_WITHIN, async || {
+        self.leader = poll_until("the etcd members to converge", READY_TIMEOUT, async || {
             servers.iter_mut().try_for_each(Server::check)?;
             let mut members = Vec::new();
             for channel in channels {
-                let asked = MaintenanceClient::new(channel.clone()).status(proto::StatusRequest {}).await;
-                members.push(asked.context("request etcd member status")?.into_inner());
+                let response = MaintenanceClient::new(channel.clone()).status(proto::StatusRequest {}).await;
+                members.push(response.context("request etcd member status")?.into_inner());
             }
             let first = &members[0];
             ensure!(first.leader != 0, "no leader");
             ensure!(members.iter().all(|member| member.leader == first.leader), "members disagree on the leader");
             let applied = |member: &proto::StatusResponse| member.raft_applied_index;
-            let reach: Vec<_> = members.iter().map(applied).collect();
-            ensure!(reach.iter().all(|index| *index == reach[0]), "applied indexes differ: {reach:?}");
+            let applied_indexes: Vec<_> = members.iter().map(applied).collect();
+            ensure!(applied_indexes.iter().all(|index| *index == applied_indexes[0]), "applied indexes differ: {applied_indexes:?}");
             let is_leader = |member: &proto::StatusResponse| {
                 member.header.as_ref().is_some_and(|header| header.member_id == member.leader)
             };
@@ -134,7 +134,7 @@ impl Etcd {
     }
 
     /// [`Store::link`] through the given member. Returns false on a version mismatch.
-    pub(super) async fn link_through(
+    pub(super) async fn link_via(
         &self,
         worker: usize,
         member: usize,
@@ -151,13 +151,13 @@ impl Etcd {
         let put = request_op::Request::RequestPut(proto::PutRequest { key, value: self.record.clone() });
         let request = proto::TxnRequest { compare: vec![compare], success: vec![put.into()] };
         let mut client = KvClient::new(self.channel(worker, member));
-        Ok(in_time(client.txn(request)).await?.succeeded)
+        Ok(with_timeout(client.txn(request)).await?.succeeded)
     }
 
     /// Reads the version of an account's record linearizably through the given member.
     pub(super) async fn version(&self, worker: usize, member: usize, account: usize) -> Result<u64, String> {
         let mut client = KvClient::new(self.channel(worker, member));
-        let reply = in_time(client.range(proto::RangeRequest { key: key(account).into() })).await?;
+        let reply = with_timeout(client.range(proto::RangeRequest { key: key(account).into() })).await?;
         let record = reply.kvs.first().ok_or("no such key")?;
         u64::try_from(record.version).map_err(|error| error.to_string())
     }
@@ -169,8 +169,8 @@ impl From<request_op::Request> for proto::RequestOp {
     }
 }
 
-async fn in_time<T>(call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>) -> Result<T, String> {
-    match tokio::time::timeout(ANSWER_WITHIN, call).await {
+async fn with_timeout<T>(call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>) -> Result<T, String> {
+    match tokio::time::timeout(CALL_TIMEOUT, call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
         Ok(Err(status)) => Err(format!("{:?}", status.code())),
         Err(_) => Err("timed out".to_owned()),
@@ -187,7 +187,7 @@ impl Store for Etcd {
     }
 
     async fn link(&self, worker: usize, account: usize, version: u64) -> Result<(), String> {
-        match self.link_through(worker, self.leader, account, version).await? {
+        match self.link_via(worker, self.leader, account, version).await? {
             true => Ok(()),
             false => Err("version mismatch".to_owned()),
         }
@@ -198,7 +198,7 @@ impl Store for Etcd {
     }
 
     async fn check(&mut self) -> anyhow::Result<()> {
-        self.settle().await
+        self.wait_converged().await
     }
 
     fn pids(&self) -> Vec<u32> {

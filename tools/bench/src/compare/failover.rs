@@ -5,35 +5,35 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kindred_client::{Client, Patience};
+use kindred_client::{Client, RetryPolicy};
 use kindred_core::id::{AccountId, RegionIndex};
 use tokio::time::Instant;
 
-use super::super::lab::{Lab, busy};
-use super::super::prepare::Opened;
+use super::super::lab::{Harness, spinner};
+use super::super::prepare::TicketOrigin;
 use super::etcd::Etcd;
 use super::figures::median;
-use super::store::{Peer, own_account};
+use super::store::{Peer, next_worker_account};
 use super::targets::ratio;
 
 /// Number of concurrent writers.
 const IN_FLIGHT: usize = 64;
 /// The leader is killed after 1/N of the writes.
-const KILL_AFTER_PART: usize = 4;
+const KILL_AFTER_DIVISOR: usize = 4;
 /// Deadline for one write, including retries.
-const DONE_WITHIN: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Attempt timeout of the first writer. Each further writer adds `ATTEMPT_STEP`, which staggers retries. A request lost
 /// with the leader gets no reply, so a longer timeout would dominate the measured gap.
 const ATTEMPT_MIN: Duration = Duration::from_millis(200);
 const ATTEMPT_STEP: Duration = Duration::from_millis(4);
-const PAUSE: Duration = Duration::from_millis(20);
-const LEADER_WITHIN: Duration = Duration::from_secs(20);
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The write gap of each kill, and the errors of rejected kills.
 #[derive(Default)]
 pub(super) struct Gaps {
-    pub(super) ours_ms: Vec<f64>,
+    pub(super) kindred_ms: Vec<f64>,
     pub(super) etcd_ms: Vec<f64>,
     pub(super) rejected: Vec<String>,
 }
@@ -41,16 +41,16 @@ pub(super) struct Gaps {
 impl Gaps {
     /// Kindred's median gap divided by etcd's.
     pub(super) fn ratio(&self) -> Result<f64, String> {
-        if let Some(why) = self.rejected.first() {
-            return Err(why.clone());
+        if let Some(reason) = self.rejected.first() {
+            return Err(reason.clone());
         }
-        let medians = median(self.ours_ms.clone()).zip(median(self.etcd_ms.clone()));
-        let (ours, theirs) = medians.ok_or("not measured")?;
-        ratio(ours, theirs).ok_or_else(|| "the baseline is zero".to_owned())
+        let medians = median(self.kindred_ms.clone()).zip(median(self.etcd_ms.clone()));
+        let (kindred_median, etcd_median) = medians.ok_or("not measured")?;
+        ratio(kindred_median, etcd_median).ok_or_else(|| "the baseline is zero".to_owned())
     }
 
     /// Records the gap of one kill, or the error that invalidated it.
-    pub(super) fn keep(gaps: &mut Vec<f64>, rejected: &mut Vec<String>, kill: anyhow::Result<f64>) {
+    pub(super) fn record(gaps: &mut Vec<f64>, rejected: &mut Vec<String>, kill: anyhow::Result<f64>) {
         match kill {
             Ok(gap_ms) => gaps.push(gap_ms),
             Err(error) => rejected.push(format!("{error:#}")),
@@ -59,7 +59,7 @@ impl Gaps {
 }
 
 /// How long a writer waits before it tries the next node.
-fn attempt(worker: usize) -> Duration {
+fn attempt_timeout(worker: usize) -> Duration {
     ATTEMPT_MIN + ATTEMPT_STEP * u32::try_from(worker).unwrap_or(u32::MAX)
 }
 
@@ -71,32 +71,32 @@ fn longest_gap(mut done: Vec<Instant>, killed: Instant) -> Option<Duration> {
 }
 
 /// Runs `writes` writes, calls `kill` partway through, and returns the longest gap in ms.
-async fn gap(
+async fn measure_gap(
     writes: usize,
     write: impl AsyncFn(usize, usize) -> Result<(), String>,
     kill: impl FnOnce(),
 ) -> anyhow::Result<f64> {
     let (next, failed) = (Cell::new(0), RefCell::new(None));
     let done = RefCell::new(Vec::with_capacity(writes));
-    let enough = tokio::sync::Notify::new();
+    let kill_due = tokio::sync::Notify::new();
     let writers = (0..IN_FLIGHT).map(async |worker| {
         loop {
             let number = next.replace(next.get() + 1);
             if number >= writes {
                 return;
             }
-            match tokio::time::timeout(DONE_WITHIN, write(worker, number)).await {
+            match tokio::time::timeout(WRITE_TIMEOUT, write(worker, number)).await {
                 Ok(Ok(())) => done.borrow_mut().push(Instant::now()),
                 Ok(Err(error)) => drop(failed.borrow_mut().replace(error)),
                 Err(_) => drop(failed.borrow_mut().replace("timed out".to_owned())),
             }
-            if done.borrow().len() >= writes / KILL_AFTER_PART {
-                enough.notify_one();
+            if done.borrow().len() >= writes / KILL_AFTER_DIVISOR {
+                kill_due.notify_one();
             }
         }
     });
     let killer = async {
-        enough.notified().await;
+        kill_due.notified().await;
         kill();
         Instant::now()
     };
@@ -109,78 +109,78 @@ async fn gap(
 }
 
 /// Kills the leader of the accounts' shard under link load, then restarts it and waits for it to catch up.
-pub(super) async fn kill_ours(lab: &mut Lab<'_>, writes: usize) -> anyhow::Result<f64> {
-    let ready = lab.prepared(Opened::AtHome, writes).await?;
+pub(super) async fn kill_kindred(lab: &mut Harness<'_>, writes: usize) -> anyhow::Result<f64> {
+    let ready = lab.prepare_approvals(TicketOrigin::HomeRegion, writes).await?;
     let any = AccountId::new(b"any").context("account id")?;
-    let shard = lab.map().account(RegionIndex(0), &any).context("find the accounts' shard")?;
-    let leader = lab.doors.leader(shard, LEADER_WITHIN).await?;
+    let shard = lab.shard_map().account(RegionIndex(0), &any).context("find the accounts' shard")?;
+    let leader = lab.failpoints.leader(shard, LEADER_TIMEOUT).await?;
     let mut gateways = lab.cluster.gateways();
     // As in the other workloads, clients try the node in the home region first.
     gateways.rotate_left(leader);
-    let attempts = u32::try_from(DONE_WITHIN.as_millis() / PAUSE.as_millis()).unwrap_or(u32::MAX);
+    let attempts = u32::try_from(WRITE_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis()).unwrap_or(u32::MAX);
     let connections = (0..lab.channels.len())
         .map(|_| Ok(Client::connect(lab.net.clone(), &gateways)?))
         .collect::<anyhow::Result<Vec<_>>>()?;
     let client = |worker: usize| {
-        let patience = Patience { attempts, attempt: attempt(worker), pause: PAUSE, pause_max: 5 * PAUSE };
-        connections[worker % connections.len()].clone().with_patience(patience)
+        let retry_policy = RetryPolicy { attempts, attempt: attempt_timeout(worker), pause: RETRY_INTERVAL, pause_max: 5 * RETRY_INTERVAL };
+        connections[worker % connections.len()].clone().with_retry_policy(retry_policy)
     };
     let clients: Vec<_> = (0..IN_FLIGHT).map(client).collect();
     let write = async |worker: usize, number: usize| {
         let message = ready[number].message.clone();
         let sent = clients[worker].send_approval(message).await;
-        sent.map(|_| ()).map_err(super::super::people::name)
+        sent.map(|_| ()).map_err(super::super::people::error_label)
     };
-    let bar = busy("links while the leader is killed");
+    let bar = spinner("links while the leader is killed");
     let nodes = &mut lab.cluster.nodes;
-    let gap_ms = gap(ready.len(), write, || nodes[leader].kill()).await;
+    let gap_ms = measure_gap(ready.len(), write, || nodes[leader].kill()).await;
     bar.finish_and_clear();
-    if !lab.cluster.nodes[leader].running() {
+    if !lab.cluster.nodes[leader].is_running() {
         lab.cluster.nodes[leader].spawn()?;
     }
-    lab.cluster.ready(READY_WITHIN).await?;
-    lab.level().await?;
-    lab.settle().await?;
+    lab.cluster.wait_ready(READY_TIMEOUT).await?;
+    lab.wait_caught_up().await?;
+    lab.wait_for_home_leaders().await?;
     gap_ms
 }
 
 /// Like `kill_ours`, for etcd. After a version mismatch, a writer reads the record to see whether an earlier attempt
 /// succeeded.
 pub(super) async fn kill_etcd(peer: &mut Peer<Etcd>, writes: usize) -> anyhow::Result<f64> {
-    peer.store.settle().await?;
+    peer.store.wait_converged().await?;
     let (leader, versions) = (peer.store.leader(), &peer.versions);
     let mut servers = std::mem::take(&mut peer.store.servers);
     let etcd = &peer.store;
     // Per worker: the member it currently calls, and its position in its own accounts.
     let at = RefCell::new(vec![leader; IN_FLIGHT]);
-    let turns = RefCell::new(vec![0_usize; IN_FLIGHT]);
+    let cursors = RefCell::new(vec![0_usize; IN_FLIGHT]);
     let write = async |worker: usize, _: usize| {
-        let account = own_account(worker, IN_FLIGHT, &mut turns.borrow_mut()[worker]);
+        let account = next_worker_account(worker, IN_FLIGHT, &mut cursors.borrow_mut()[worker]);
         let version = versions[account].get();
         loop {
             let member = at.borrow()[worker];
-            let tried = async {
-                if etcd.link_through(worker, member, account, version).await? {
+            let result = async {
+                if etcd.link_via(worker, member, account, version).await? {
                     return Ok(true);
                 }
                 Ok::<_, String>(etcd.version(worker, member, account).await? == version + 1)
             };
-            if let Ok(Ok(true)) = tokio::time::timeout(attempt(worker), tried).await {
+            if let Ok(Ok(true)) = tokio::time::timeout(attempt_timeout(worker), result).await {
                 versions[account].set(version + 1);
                 return Ok(());
             }
             at.borrow_mut()[worker] += 1;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     };
-    let bar = busy("etcd writes while the leader is killed");
-    let gap_ms = gap(writes, write, || servers[leader].kill()).await;
+    let bar = spinner("etcd writes while the leader is killed");
+    let gap_ms = measure_gap(writes, write, || servers[leader].kill()).await;
     bar.finish_and_clear();
     peer.store.servers = servers;
     if !peer.store.servers[leader].is_running() {
         peer.store.servers[leader].spawn()?;
     }
-    peer.store.settle().await?;
+    peer.store.wait_converged().await?;
     gap_ms
 }
 
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_gap_is_the_longest_silence_that_ends_after_the_kill() {
+    fn gap_is_longest_interval_ending_after_kill() {
         let start = Instant::now();
         let at = |ms: &[u64]| ms.iter().map(|ms| start + Duration::from_millis(*ms)).collect::<Vec<_>>();
         let killed = start + Duration::from_millis(1_000);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_kill_comes_in_the_middle_and_a_write_that_fails_makes_it_worthless() {
+    async fn kill_happens_mid_run_and_failed_write_rejects_it() {
         let killed_after = Cell::new(None);
         let done = Cell::new(0);
         let write = async |_: usize, _: usize| {
@@ -208,19 +208,19 @@ mod tests {
             done.set(done.get() + 1);
             Ok(())
         };
-        gap(1_000, write, || killed_after.set(Some(done.get()))).await.unwrap();
+        measure_gap(1_000, write, || killed_after.set(Some(done.get()))).await.unwrap();
         assert_eq!(done.get(), 1_000);
         assert!((250..900).contains(&killed_after.get().unwrap()), "{killed_after:?}");
         let broken = async |_: usize, number: usize| if number == 999 { Err("lost".to_owned()) } else { Ok(()) };
-        assert!(gap(1_000, broken, || {}).await.unwrap_err().to_string().contains("lost"));
+        assert!(measure_gap(1_000, broken, || {}).await.unwrap_err().to_string().contains("lost"));
     }
 
     #[test]
-    fn a_worthless_kill_leaves_no_ratio() {
-        let mut gaps = Gaps { ours_ms: vec![500.0, 700.0, 900.0], etcd_ms: vec![1_400.0], rejected: vec![] };
+    fn rejected_kill_gives_no_ratio() {
+        let mut gaps = Gaps { kindred_ms: vec![500.0, 700.0, 900.0], etcd_ms: vec![1_400.0], rejected: vec![] };
         assert_eq!(gaps.ratio(), Ok(0.5));
-        let Gaps { ours_ms, rejected, .. } = &mut gaps;
-        Gaps::keep(ours_ms, rejected, Err(anyhow::anyhow!("no write succeeded after the kill")));
+        let Gaps { kindred_ms, rejected, .. } = &mut gaps;
+        Gaps::record(kindred_ms, rejected, Err(anyhow::anyhow!("no write succeeded after the kill")));
         assert!(gaps.ratio().is_err());
         assert!(Gaps::default().ratio().is_err());
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::super::lab::Measured;
+use super::super::lab::Measurement;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum System {
@@ -24,7 +24,7 @@ impl System {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Work {
+pub(super) enum Workload {
     /// A link; for the other systems, a compare-and-set of one record.
     Link,
     /// Links batched by the Rust client.
@@ -49,7 +49,7 @@ pub(super) enum Work {
     LinkShardManyGroups,
 }
 
-impl Work {
+impl Workload {
     pub(super) fn name(self, system: System) -> &'static str {
         match (self, system) {
             (Self::Link, System::Kindred) => "link (public rpc, proofs verified, receipt)",
@@ -73,7 +73,7 @@ impl Work {
 /// One combination of workload, concurrency and system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Point {
-    pub(super) work: Work,
+    pub(super) workload: Workload,
     pub(super) in_flight: usize,
     pub(super) system: System,
 }
@@ -95,19 +95,19 @@ pub(super) struct Sample {
 impl Sample {
     /// `check` is the result of the system's health check after the run. A single failed call also rejects the sample,
     /// because a system that refuses requests looks fast.
-    pub(super) fn new(measured: &Measured, check: &anyhow::Result<()>) -> Self {
-        let Measured { load, cpu } = measured;
-        let errors: Vec<_> = load.errors.iter().map(|(name, count)| format!("{count} × {name}")).collect();
+    pub(super) fn new(measured: &Measurement, check: &anyhow::Result<()>) -> Self {
+        let Measurement { stats, cpu } = measured;
+        let errors: Vec<_> = stats.errors.iter().map(|(name, count)| format!("{count} × {name}")).collect();
         let rejected = match check {
             Err(error) => Some(format!("{error:#}")),
             Ok(()) if !errors.is_empty() => Some(errors.join(", ")),
-            Ok(()) if load.answered() == 0 => Some("no call succeeded".to_owned()),
+            Ok(()) if stats.succeeded() == 0 => Some("no call succeeded".to_owned()),
             Ok(()) => None,
         };
         Self {
-            per_second: load.per_second(),
-            p50_ms: load.quantile_ms(0.5),
-            p99_ms: load.quantile_ms(0.99),
+            per_second: stats.per_second(),
+            p50_ms: stats.quantile_ms(0.5),
+            p99_ms: stats.quantile_ms(0.99),
             server_cores: cpu.server_cores(),
             generator_cores: cpu.generator_cores(),
             rejected,
@@ -119,7 +119,7 @@ impl Sample {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Summary {
     pub(super) per_second: f64,
-    pub(super) spread: (f64, f64),
+    pub(super) per_second_range: (f64, f64),
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
     pub(super) server_cores: f64,
@@ -128,9 +128,9 @@ pub(super) struct Summary {
 
 /// All samples, by point.
 #[derive(Default)]
-pub(super) struct Figures(pub(super) BTreeMap<Point, Vec<Sample>>);
+pub(super) struct Results(pub(super) BTreeMap<Point, Vec<Sample>>);
 
-impl Figures {
+impl Results {
     pub(super) fn add(&mut self, point: Point, sample: Sample) {
         self.0.entry(point).or_default().push(sample);
     }
@@ -138,16 +138,16 @@ impl Figures {
     /// Summarizes a point. Fails if it has no samples or any of them was rejected.
     pub(super) fn summary(&self, point: Point) -> Result<Summary, String> {
         let samples = self.0.get(&point).ok_or("not measured")?;
-        if let Some(why) = samples.iter().find_map(|sample| sample.rejected.clone()) {
-            return Err(why);
+        if let Some(reason) = samples.iter().find_map(|sample| sample.rejected.clone()) {
+            return Err(reason);
         }
-        let all = |of: fn(&Sample) -> f64| samples.iter().map(of).collect::<Vec<_>>();
+        let all = |field: fn(&Sample) -> f64| samples.iter().map(field).collect::<Vec<_>>();
         let per_second = all(|sample| sample.per_second);
         let lowest = per_second.iter().copied().fold(f64::INFINITY, f64::min);
         let highest = per_second.iter().copied().fold(0.0, f64::max);
         Ok(Summary {
             per_second: median(per_second).ok_or("not measured")?,
-            spread: (lowest, highest),
+            per_second_range: (lowest, highest),
             p50_ms: median(all(|sample| sample.p50_ms)).unwrap_or_default(),
             p99_ms: median(all(|sample| sample.p99_ms)).unwrap_or_default(),
             server_cores: median(all(|sample| sample.server_cores)).unwrap_or_default(),
@@ -175,57 +175,57 @@ pub(super) fn median(mut values: Vec<f64>) -> Option<f64> {
 pub(super) mod tests {
     use std::time::Duration;
 
-    use super::super::super::load::Load;
+    use super::super::super::load::CallStats;
     use super::*;
 
     pub(in super::super) fn sample(per_second: f64, p99_ms: f64) -> Sample {
         Sample { per_second, p99_ms, ..Sample::default() }
     }
 
-    const POINT: Point = Point { work: Work::Link, in_flight: 64, system: System::Etcd };
+    const POINT: Point = Point { workload: Workload::Link, in_flight: 64, system: System::Etcd };
 
-    fn measured(answers: usize, errors: &[&str]) -> Measured {
-        let mut load = Load::new().unwrap();
-        load.elapsed = Duration::from_secs(1);
-        (0..answers).for_each(|_| load.record(Duration::from_millis(3), None));
-        errors.iter().for_each(|name| load.fail((*name).to_owned()));
-        Measured { load, cpu: Default::default() }
+    fn measurement(successes: usize, errors: &[&str]) -> Measurement {
+        let mut stats = CallStats::new().unwrap();
+        stats.elapsed = Duration::from_secs(1);
+        (0..successes).for_each(|_| stats.record(Duration::from_millis(3), None));
+        errors.iter().for_each(|name| stats.record_error((*name).to_owned()));
+        Measurement { stats, cpu: Default::default() }
     }
 
     #[test]
-    fn the_middle_of_an_even_number_lies_between() {
+    fn median_of_even_count_is_midpoint() {
         assert_eq!(median(vec![3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median(vec![4.0, 1.0, 2.0, 9.0]), Some(3.0));
         assert_eq!(median(vec![]), None);
     }
 
     #[test]
-    fn a_point_is_the_median_of_its_measurements_with_their_spread() {
-        let mut figures = Figures::default();
+    fn summary_has_median_and_range() {
+        let mut results = Results::default();
         for (per_second, p99_ms) in [(900.0, 30.0), (1_100.0, 20.0), (1_000.0, 90.0)] {
-            figures.add(POINT, sample(per_second, p99_ms));
+            results.add(POINT, sample(per_second, p99_ms));
         }
-        let summary = figures.summary(POINT).unwrap();
-        assert_eq!((summary.per_second, summary.spread, summary.p99_ms), (1_000.0, (900.0, 1_100.0), 30.0));
+        let summary = results.summary(POINT).unwrap();
+        assert_eq!((summary.per_second, summary.per_second_range, summary.p99_ms), (1_000.0, (900.0, 1_100.0), 30.0));
     }
 
     #[test]
-    fn one_error_a_dead_process_or_no_answer_rejects_the_point() {
-        let good = Sample::new(&measured(5, &[]), &Ok(()));
+    fn error_dead_process_or_no_reply_rejects_point() {
+        let good = Sample::new(&measurement(5, &[]), &Ok(()));
         assert_eq!((good.rejected.clone(), good.per_second), (None, 5.0));
         let dead = Err(anyhow::anyhow!("etcd e1 has exited"));
-        for (bad, why) in [
-            (Sample::new(&measured(5, &["BUSY", "BUSY"]), &Ok(())), "2 × BUSY"),
-            (Sample::new(&measured(5, &[]), &dead), "etcd e1 has exited"),
-            (Sample::new(&measured(0, &[]), &Ok(())), "no call succeeded"),
+        for (bad, reason) in [
+            (Sample::new(&measurement(5, &["BUSY", "BUSY"]), &Ok(())), "2 × BUSY"),
+            (Sample::new(&measurement(5, &[]), &dead), "etcd e1 has exited"),
+            (Sample::new(&measurement(0, &[]), &Ok(())), "no call succeeded"),
         ] {
-            let mut figures = Figures::default();
-            figures.add(POINT, good.clone());
-            figures.add(POINT, bad);
-            figures.add(POINT, good.clone());
-            assert_eq!(figures.summary(POINT), Err(why.to_owned()));
-            assert_eq!(figures.rejected(), [(POINT, why.to_owned())]);
+            let mut results = Results::default();
+            results.add(POINT, good.clone());
+            results.add(POINT, bad);
+            results.add(POINT, good.clone());
+            assert_eq!(results.summary(POINT), Err(reason.to_owned()));
+            assert_eq!(results.rejected(), [(POINT, reason.to_owned())]);
         }
-        assert_eq!(Figures::default().summary(POINT), Err("not measured".to_owned()));
+        assert_eq!(Results::default().summary(POINT), Err("not measured".to_owned()));
     }
 }

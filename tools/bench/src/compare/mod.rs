@@ -28,24 +28,24 @@ use tokio::time::Instant;
 
 use self::etcd::Etcd;
 use self::failover::Gaps;
-use self::figures::{Figures, Point, Sample, System, Work};
+use self::figures::{Results, Point, Sample, System, Workload};
 use self::postgres::Postgres;
 use self::redis::Redis;
-use self::report::{Report, is_ours_alone};
+use self::report::{Report, is_kindred_only};
 use self::store::{Peer, Store};
-use self::targets::{Calm, USUAL_IN_FLIGHT};
-use super::args::{Local, Mix};
+use self::targets::{LeaderStability, DEFAULT_IN_FLIGHT};
+use super::args::{ClusterArgs, Mix};
 use super::drive::Pace;
-use super::lab::{Lab, Measured, tell, terms_begun};
-use super::prepare::Opened;
+use super::lab::{Harness, Measurement, print_status, count_new_terms};
+use super::prepare::TicketOrigin;
 use super::schedule::{Arrivals, Schedule};
-use super::validate::Popularity;
+use super::validate::KeyDistribution;
 use super::watch::FanOut;
 
 /// Gives 16 Raft groups: five in each of three regions, plus the directory shard.
 const MANY_SHARDS_PER_REGION: u32 = 5;
 /// Batch size multiplier with 16 groups, where only one ticket in five is in its account's shard.
-const MANY_GROUPS_ROUND: u32 = 5;
+const MANY_GROUPS_BATCH_FACTOR: u32 = 5;
 
 /// The default mix of `kindred bench`.
 const MIX: Mix = Mix { validate: 90, link: 5, list: 5 };
@@ -57,8 +57,8 @@ const FAN_OUT: FanOut = FanOut { watchers: 100, accounts: 4, changes: 50 };
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// Systems to compare with, comma separated.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [Other::Etcd, Other::Postgres, Other::Redis])]
-    peers: Vec<Other>,
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [PeerSystem::Etcd, PeerSystem::Postgres, PeerSystem::Redis])]
+    peers: Vec<PeerSystem>,
     /// Number of concurrent calls. Give several values for a sweep.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256],
           value_parser = clap::value_parser!(u32).range(1..=1024))]
@@ -82,14 +82,14 @@ pub(super) struct Args {
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
     #[command(flatten)]
-    local: Local,
+    local: ClusterArgs,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum Other {
+enum PeerSystem {
     /// Three members.
     Etcd,
     /// A primary and two standbys, ANY 1 synchronous.
@@ -116,8 +116,8 @@ struct Peers {
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let programs = Programs::find(&args.peers)?;
     let env = kindred_client::env::real();
-    let (mut figures, mut gaps) = (Figures::default(), Gaps::default());
-    let calm = {
+    let (mut results, mut gaps) = (Results::default(), Gaps::default());
+    let stability = {
         // Declared before the servers so that it is dropped after them.
         let temporary = tempfile::Builder::new().prefix("kindred-peers-").tempdir()?;
         let dir = args.local.data.clone().map_or_else(|| temporary.path().to_owned(), |dir| dir.join("peers"));
@@ -128,32 +128,32 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
         std::fs::create_dir_all(&dir)?;
         // PostgreSQL may run as another user, which must be able to traverse this directory.
         std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
-        let mut lab = Lab::start(&env, &args.local, "one-group", 1, 1).await?;
+        let mut harness = Harness::start(&env, &args.local, "one-group", 1, 1).await?;
         let mut peers = Peers::start(&programs, &dir, args.local.connections as usize).await?;
-        lab.populate().await?;
-        let (terms, began) = (lab.terms().await, Instant::now());
+        harness.populate().await?;
+        let (terms, started) = (harness.terms().await, Instant::now());
         for round in 1..=args.rounds {
             for in_flight in &args.in_flight {
-                tell(&format!("round {round} of {}, {in_flight} in flight", args.rounds));
-                take_turns(args, &lab, &mut peers, &mut figures, *in_flight as usize).await?;
+                print_status(&format!("round {round} of {}, {in_flight} in flight", args.rounds));
+                measure_all(args, &harness, &mut peers, &mut results, *in_flight as usize).await?;
             }
-            tell(&format!("round {round} of {}, Kindred-only workloads", args.rounds));
-            ours_alone(args, &lab, &mut figures).await?;
+            print_status(&format!("round {round} of {}, Kindred-only workloads", args.rounds));
+            measure_kindred_only(args, &harness, &mut results).await?;
         }
         // The run so far had constant load and no faults, so no leader should have changed.
-        let calm = Calm { lasted: began.elapsed(), terms_begun: terms_begun(&terms, &lab.terms().await) };
-        kills(args, &mut lab, &mut peers, &mut gaps).await?;
-        lab.cluster.kill_all();
-        calm
+        let stability = LeaderStability { duration: started.elapsed(), new_terms: count_new_terms(&terms, &harness.terms().await) };
+        measure_failovers(args, &mut harness, &mut peers, &mut gaps).await?;
+        harness.cluster.kill_all();
+        stability
     };
     if !args.one_group {
-        many_groups(args, &env, &mut figures).await?;
+        measure_many_groups(args, &env, &mut results).await?;
     }
-    let report = Report::new(args, &programs, &env, (figures, gaps, calm));
+    let report = Report::new(args, &programs, &env, (results, gaps, stability));
     report.print(args.output)?;
     if let Some(file) = &args.report {
-        std::fs::write(file, markdown::text(&report))?;
-        tell(&format!("wrote {}", file.display()));
+        std::fs::write(file, markdown::render(&report))?;
+        print_status(&format!("wrote {}", file.display()));
     }
     match report.rejected() {
         0 => Ok(()),
@@ -162,135 +162,135 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Measures links and reads once on each system.
-async fn take_turns(
+async fn measure_all(
     args: &Args,
-    lab: &Lab<'_>,
+    harness: &Harness<'_>,
     peers: &mut Peers,
-    figures: &mut Figures,
+    results: &mut Results,
     in_flight: usize,
 ) -> anyhow::Result<()> {
-    let span = Duration::from_secs(u64::from(args.seconds));
+    let duration = Duration::from_secs(u64::from(args.seconds));
     let pace = Pace::Closed(in_flight);
-    let popularity = Popularity { zipf: 0.0, seed: u64::from(args.rounds) };
-    for work in [Work::Link, Work::LinkStream, Work::LinkShard, Work::Read, Work::ReadStream] {
-        let before = lab.level().await?;
-        let measured = match work {
-            Work::LinkStream => lab.links_together(lab.round, &pace).await?,
-            Work::LinkShard => lab.links_at_shard(lab.round, &pace).await?,
-            Work::Read => lab.validations(Level::Linearizable, span, &pace, popularity).await?,
-            Work::ReadStream => lab.streamed(span, &pace, popularity).await?,
-            _ => lab.links(Opened::AtHome, lab.round, &pace).await?,
+    let popularity = KeyDistribution { zipf: 0.0, seed: u64::from(args.rounds) };
+    for workload in [Workload::Link, Workload::LinkStream, Workload::LinkShard, Workload::Read, Workload::ReadStream] {
+        let before = harness.wait_caught_up().await?;
+        let measurement = match workload {
+            Workload::LinkStream => harness.batched_links(harness.batch_size, &pace).await?,
+            Workload::LinkShard => harness.shard_links(harness.batch_size, &pace).await?,
+            Workload::Read => harness.validations(Level::Linearizable, duration, &pace, popularity).await?,
+            Workload::ReadStream => harness.streamed_validations(duration, &pace, popularity).await?,
+            _ => harness.links(TicketOrigin::HomeRegion, harness.batch_size, &pace).await?,
         };
-        let check = lab.all_took_part(&before, work).await;
-        note(figures, Point { work, in_flight, system: System::Kindred }, &measured, &check);
-        if !is_ours_alone(work) {
-            peers.take_turns(figures, work, in_flight, span).await?;
+        let check = harness.check_replicas(&before, workload).await;
+        record_sample(results, Point { workload, in_flight, system: System::Kindred }, &measurement, &check);
+        if !is_kindred_only(workload) {
+            peers.measure_all(results, workload, in_flight, duration).await?;
         }
     }
     Ok(())
 }
 
 /// Measures the mixed workload, pairings, watch fan-out and open-loop links.
-async fn ours_alone(args: &Args, lab: &Lab<'_>, figures: &mut Figures) -> anyhow::Result<()> {
-    let (span, pace) = (Duration::from_secs(u64::from(args.seconds)), Pace::Closed(USUAL_IN_FLIGHT));
-    let at = |work| Point { work, in_flight: USUAL_IN_FLIGHT, system: System::Kindred };
-    let half = figures.summary(at(Work::Link)).map_or(1_000.0, |summary| summary.per_second / 2.0);
-    for work in [Work::Mixed, Work::Pairing, Work::Watch, Work::LinkOpen] {
-        let before = lab.level().await?;
-        let measured = match work {
-            Work::Mixed => lab.mixed(MIX, span, &pace, Popularity { zipf: ZIPF, seed: 1 }).await?,
-            Work::Pairing => lab.pairings(PAIRINGS, &pace).await?,
-            Work::Watch => lab.fan_out(FAN_OUT).await?,
+async fn measure_kindred_only(args: &Args, harness: &Harness<'_>, results: &mut Results) -> anyhow::Result<()> {
+    let (duration, pace) = (Duration::from_secs(u64::from(args.seconds)), Pace::Closed(DEFAULT_IN_FLIGHT));
+    let at = |workload| Point { workload, in_flight: DEFAULT_IN_FLIGHT, system: System::Kindred };
+    let half = results.summary(at(Workload::Link)).map_or(1_000.0, |summary| summary.per_second / 2.0);
+    for workload in [Workload::Mixed, Workload::Pairing, Workload::Watch, Workload::LinkOpen] {
+        let before = harness.wait_caught_up().await?;
+        let measurement = match workload {
+            Workload::Mixed => harness.mixed(MIX, duration, &pace, KeyDistribution { zipf: ZIPF, seed: 1 }).await?,
+            Workload::Pairing => harness.pairings(PAIRINGS, &pace).await?,
+            Workload::Watch => harness.fan_out(FAN_OUT).await?,
             _ => {
                 let pace = Pace::Open(Schedule::new(Arrivals::Poisson, half, 1));
-                lab.links(Opened::AtHome, lab.round, &pace).await?
+                harness.links(TicketOrigin::HomeRegion, harness.batch_size, &pace).await?
             }
         };
-        let check = lab.all_took_part(&before, work).await;
-        note(figures, at(work), &measured, &check);
+        let check = harness.check_replicas(&before, workload).await;
+        record_sample(results, at(workload), &measurement, &check);
     }
     Ok(())
 }
 
-fn note(figures: &mut Figures, point: Point, measured: &Measured, check: &anyhow::Result<()>) {
-    let sample = Sample::new(measured, check);
+fn record_sample(results: &mut Results, point: Point, measurement: &Measurement, check: &anyhow::Result<()>) {
+    let sample = Sample::new(measurement, check);
     let name = point.system.name();
-    let rejected = sample.rejected.as_ref().map_or_else(String::new, |why| format!(", REJECTED: {why}"));
-    tell(&format!(
+    let rejected = sample.rejected.as_ref().map_or_else(String::new, |reason| format!(", REJECTED: {reason}"));
+    print_status(&format!(
         "  {name:<10} {:<45} {:>7.0}/s, p99 {:>6.1} ms{rejected}",
-        point.work.name(point.system),
+        point.workload.name(point.system),
         sample.per_second,
         sample.p99_ms
     ));
-    figures.add(point, sample);
+    results.add(point, sample);
 }
 
 /// Kills Kindred's leader and etcd's leader alternately.
-async fn kills(args: &Args, lab: &mut Lab<'_>, peers: &mut Peers, gaps: &mut Gaps) -> anyhow::Result<()> {
+async fn measure_failovers(args: &Args, harness: &mut Harness<'_>, peers: &mut Peers, gaps: &mut Gaps) -> anyhow::Result<()> {
     let Some(etcd) = &mut peers.etcd else { return Ok(()) };
     let writes = args.kill_writes as usize;
-    let Gaps { ours_ms, etcd_ms, rejected } = gaps;
+    let Gaps { kindred_ms, etcd_ms, rejected } = gaps;
     for number in 1..=args.kills {
-        Gaps::keep(ours_ms, rejected, failover::kill_ours(lab, writes).await);
-        Gaps::keep(etcd_ms, rejected, failover::kill_etcd(etcd, writes).await);
+        Gaps::record(kindred_ms, rejected, failover::kill_kindred(harness, writes).await);
+        Gaps::record(etcd_ms, rejected, failover::kill_etcd(etcd, writes).await);
         let last = |gaps: &[f64]| gaps.last().copied().unwrap_or(f64::NAN);
-        let (ours, theirs) = (last(ours_ms), last(etcd_ms));
-        tell(&format!("kill {number} of {}: write gap {ours:.0} ms for Kindred, {theirs:.0} ms for etcd", args.kills));
+        let (kindred_gap, etcd_gap) = (last(kindred_ms), last(etcd_ms));
+        print_status(&format!("kill {number} of {}: write gap {kindred_gap:.0} ms for Kindred, {etcd_gap:.0} ms for etcd", args.kills));
     }
     Ok(())
 }
 
 /// Measures links on a cluster with 16 Raft groups. The other systems must be stopped.
-async fn many_groups(args: &Args, env: &Env, figures: &mut Figures) -> anyhow::Result<()> {
-    tell("16 Raft groups");
-    let mut lab = Lab::start(env, &args.local, "many-groups", 3, MANY_SHARDS_PER_REGION).await?;
-    let pace = Pace::Closed(USUAL_IN_FLIGHT);
+async fn measure_many_groups(args: &Args, env: &Env, results: &mut Results) -> anyhow::Result<()> {
+    print_status("16 Raft groups");
+    let mut harness = Harness::start(env, &args.local, "many-groups", 3, MANY_SHARDS_PER_REGION).await?;
+    let pace = Pace::Closed(DEFAULT_IN_FLIGHT);
     for _ in 0..args.rounds {
-        for work in [Work::LinkManyGroups, Work::LinkShardManyGroups] {
-            let before = lab.level().await?;
+        for workload in [Workload::LinkManyGroups, Workload::LinkShardManyGroups] {
+            let before = harness.wait_caught_up().await?;
             let round = args.local.round;
-            let measured = if work == Work::LinkManyGroups {
-                lab.links(Opened::AtHome, round as usize, &pace).await?
+            let measurement = if workload == Workload::LinkManyGroups {
+                harness.links(TicketOrigin::HomeRegion, round as usize, &pace).await?
             } else {
-                lab.round = (MANY_GROUPS_ROUND * round) as usize;
-                lab.links_at_shard(lab.round, &pace).await?
+                harness.batch_size = (MANY_GROUPS_BATCH_FACTOR * round) as usize;
+                harness.shard_links(harness.batch_size, &pace).await?
             };
-            let check = lab.all_took_part(&before, work).await;
-            note(figures, Point { work, in_flight: USUAL_IN_FLIGHT, system: System::Kindred }, &measured, &check);
+            let check = harness.check_replicas(&before, workload).await;
+            record_sample(results, Point { workload, in_flight: DEFAULT_IN_FLIGHT, system: System::Kindred }, &measurement, &check);
         }
     }
-    lab.cluster.kill_all();
+    harness.cluster.kill_all();
     Ok(())
 }
 
-impl Lab<'_> {
+impl Harness<'_> {
     /// Fails unless all nodes are running and all replicas applied the same entries. Read workloads write only ticks,
     /// so for them the replicas need only converge.
-    async fn all_took_part(&self, before: &kindred_cli::points::Replicas, work: Work) -> anyhow::Result<()> {
-        match work {
-            Work::Read | Work::ReadStream => self.level().await.map(drop),
-            _ => self.all_applied(before).await.map(drop),
+    async fn check_replicas(&self, before: &kindred_cli::points::Replicas, workload: Workload) -> anyhow::Result<()> {
+        match workload {
+            Workload::Read | Workload::ReadStream => self.wait_caught_up().await.map(drop),
+            _ => self.check_all_applied(before).await.map(drop),
         }
     }
 }
 
 impl Programs {
     /// Locates the selected systems. The error names the packages to install.
-    fn find(peers: &[Other]) -> anyhow::Result<Self> {
+    fn find(peers: &[PeerSystem]) -> anyhow::Result<Self> {
         let mut missing = Vec::new();
-        let mut wanted = |other: Other, name: &'static str, package: &'static str, more: &[PathBuf]| {
-            let found = peers.contains(&other).then(|| process::find(name, more));
+        let mut locate = |system: PeerSystem, name: &'static str, package: &'static str, extra_dirs: &[PathBuf]| {
+            let found = peers.contains(&system).then(|| process::find(name, extra_dirs));
             if found == Some(None) {
                 missing.push((name, package));
             }
             found.flatten()
         };
-        let etcd = wanted(Other::Etcd, "etcd", "etcd-server", &[]);
-        let postgres = wanted(Other::Postgres, "initdb", "postgresql", &postgres::directories());
-        let redis = wanted(Other::Redis, "redis-server", "redis-server", &[]);
+        let etcd = locate(PeerSystem::Etcd, "etcd", "etcd-server", &[]);
+        let postgres = locate(PeerSystem::Postgres, "initdb", "postgresql", &postgres::bin_directories());
+        let redis = locate(PeerSystem::Redis, "redis-server", "redis-server", &[]);
         // Resolve symlinks: the other PostgreSQL programs are beside the real `initdb`.
         let postgres = postgres.map(|program| std::fs::canonicalize(&program).unwrap_or(program));
-        if missing.is_empty() { Ok(Self { etcd, postgres, redis }) } else { Err(process::missing(&missing)) }
+        if missing.is_empty() { Ok(Self { etcd, postgres, redis }) } else { Err(process::missing_programs_error(&missing)) }
     }
 }
 
@@ -299,54 +299,54 @@ impl Peers {
     async fn start(programs: &Programs, dir: &Path, connections: usize) -> anyhow::Result<Self> {
         let mut peers = Self { etcd: None, postgres: None, redis: None };
         if let Some(program) = &programs.etcd {
-            tell("starting etcd");
+            print_status("starting etcd");
             let etcd = Etcd::start(program, &dir.join("etcd"), 3 * connections).await?;
             let mut peer = Peer::load(etcd).await?;
             peer.store.restart().await?;
             peers.etcd = Some(peer);
         }
         if let Some(bin) = programs.postgres.as_ref().and_then(|program| program.parent()) {
-            tell("starting PostgreSQL");
+            print_status("starting PostgreSQL");
             let postgres = Postgres::start(bin, &dir.join("postgres"), postgres::user()?).await?;
             peers.postgres = Some(Peer::load(postgres).await?);
         }
         if let Some(program) = &programs.redis {
-            tell("starting Redis");
+            print_status("starting Redis");
             peers.redis = Some(Peer::load(Redis::start(program, &dir.join("redis")).await?).await?);
         }
         Ok(peers)
     }
 
     /// Measures the workload once on each system.
-    async fn take_turns(
+    async fn measure_all(
         &mut self,
-        figures: &mut Figures,
-        work: Work,
+        results: &mut Results,
+        workload: Workload,
         in_flight: usize,
-        span: Duration,
+        duration: Duration,
     ) -> anyhow::Result<()> {
-        let at = |system| Point { work, in_flight, system };
-        turn(&mut self.etcd, figures, at(System::Etcd), span).await?;
-        turn(&mut self.postgres, figures, at(System::Postgres), span).await?;
-        turn(&mut self.redis, figures, at(System::Redis), span).await
+        let at = |system| Point { workload, in_flight, system };
+        measure_peer(&mut self.etcd, results, at(System::Etcd), duration).await?;
+        measure_peer(&mut self.postgres, results, at(System::Postgres), duration).await?;
+        measure_peer(&mut self.redis, results, at(System::Redis), duration).await
     }
 }
 
 /// Measures one system once. If its health check then fails, the point is rejected and the system is dropped from the
 /// rest of the run.
-async fn turn(
+async fn measure_peer(
     peer: &mut Option<Peer<impl Store>>,
-    figures: &mut Figures,
+    results: &mut Results,
     point: Point,
-    span: Duration,
+    duration: Duration,
 ) -> anyhow::Result<()> {
     let Some(running) = peer else { return Ok(()) };
-    let measured = match point.work {
-        Work::Read => running.reads(point.in_flight, span).await?,
-        _ => running.links(point.in_flight, span).await?,
+    let measurement = match point.workload {
+        Workload::Read => running.reads(point.in_flight, duration).await?,
+        _ => running.links(point.in_flight, duration).await?,
     };
     let check = running.store.check().await;
-    note(figures, point, &measured, &check);
+    record_sample(results, point, &measurement, &check);
     if check.is_err() {
         *peer = None;
     }

@@ -8,12 +8,12 @@ use anyhow::{Context as _, ensure};
 use kindred_cli::launcher::free_ports;
 use tokio_postgres::{Client, NoTls, Statement};
 
-use super::process::{self, Server, User, as_user, run, until};
+use super::process::{self, Server, User, as_user, run, poll_until};
 use super::store::{Store, key, record};
 
 const STANDBYS: i64 = 2;
 const CONNECTIONS_MAX: usize = 1_100;
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const ROLE: &str = "bench";
 
 pub(super) struct Postgres {
@@ -46,19 +46,19 @@ impl Postgres {
 
         let start = |number: usize, settings: &[String]| {
             let mut arguments = vec!["-D".to_owned(), data(number).display().to_string()];
-            for setting in settings.iter().chain(&common(ports[number])) {
+            for setting in settings.iter().chain(&common_settings(ports[number])) {
                 arguments.extend(["-c".to_owned(), setting.clone()]);
             }
             let (name, log) = (format!("postgres p{number}"), dir.join(format!("p{number}.log")));
             // SIGQUIT stops the server immediately and, unlike SIGKILL, releases its shared memory.
             Ok::<_, anyhow::Error>(
-                Server::start(&name, &bin.join("postgres"), arguments, log, user)?.with_last_word("QUIT"),
+                Server::start(&name, &bin.join("postgres"), arguments, log, user)?.with_shutdown_signal("QUIT"),
             )
         };
         let settings = ["synchronous_commit=on".to_owned(), "synchronous_standby_names=ANY 1 (*)".to_owned()];
         let mut postgres = Self { connections: Vec::new(), servers: Vec::new(), port: ports[0], record: record() };
         postgres.servers.push(start(0, &settings)?);
-        until("the PostgreSQL primary", READY_WITHIN, async || Ok(connect(ports[0]).await.map(drop)?)).await?;
+        poll_until("the PostgreSQL primary", READY_TIMEOUT, async || Ok(connect(ports[0]).await.map(drop)?)).await?;
         for number in 1..ports.len() {
             let mut copy = as_user(&bin.join("pg_basebackup"), user);
             copy.arg("-D").arg(data(number)).args(["-h", "127.0.0.1", "-p", &ports[0].to_string()]);
@@ -79,7 +79,7 @@ impl Postgres {
 }
 
 /// Settings shared by all three servers.
-fn common(port: u16) -> [String; 6] {
+fn common_settings(port: u16) -> [String; 6] {
     [
         format!("port={port}"),
         "listen_addresses=127.0.0.1".to_owned(),
@@ -99,7 +99,7 @@ async fn connect(port: u16) -> anyhow::Result<Client> {
     Ok(client)
 }
 
-async fn prepared(port: u16) -> anyhow::Result<Connection> {
+async fn connect_and_prepare(port: u16) -> anyhow::Result<Connection> {
     let client = connect(port).await?;
     let create = client.prepare("INSERT INTO account (id, version, record) VALUES ($1, 1, $2)").await?;
     let link = "UPDATE account SET version = version + 1, record = $3 WHERE id = $1 AND version = $2";
@@ -108,18 +108,18 @@ async fn prepared(port: u16) -> anyhow::Result<Connection> {
     Ok(Connection { client, create, link, read })
 }
 
-fn name(error: &tokio_postgres::Error) -> String {
+fn error_label(error: &tokio_postgres::Error) -> String {
     error.code().map_or_else(|| "connection lost".to_owned(), |state| format!("SQLSTATE {}", state.code()))
 }
 
-fn one_row(rows: u64) -> Result<(), String> {
+fn expect_one_row(rows: u64) -> Result<(), String> {
     if rows == 1 { Ok(()) } else { Err("version mismatch".to_owned()) }
 }
 
 impl Store for Postgres {
     async fn prepare(&mut self, in_flight: usize) -> anyhow::Result<()> {
         while self.connections.len() < in_flight {
-            self.connections.push(prepared(self.port).await?);
+            self.connections.push(connect_and_prepare(self.port).await?);
         }
         // Each idle connection holds a server process.
         self.connections.truncate(in_flight);
@@ -128,31 +128,31 @@ impl Store for Postgres {
 
     async fn create(&self, worker: usize, account: usize) -> Result<(), String> {
         let connection = self.connection(worker)?;
-        let done = connection.client.execute(&connection.create, &[&key(account), &self.record]).await;
-        one_row(done.map_err(|error| name(&error))?)
+        let result = connection.client.execute(&connection.create, &[&key(account), &self.record]).await;
+        expect_one_row(result.map_err(|error| error_label(&error))?)
     }
 
     async fn link(&self, worker: usize, account: usize, version: u64) -> Result<(), String> {
         let connection = self.connection(worker)?;
         let version = i64::try_from(version).unwrap_or(i64::MAX);
-        let done = connection.client.execute(&connection.link, &[&key(account), &version, &self.record]).await;
-        one_row(done.map_err(|error| name(&error))?)
+        let result = connection.client.execute(&connection.link, &[&key(account), &version, &self.record]).await;
+        expect_one_row(result.map_err(|error| error_label(&error))?)
     }
 
     async fn read(&self, worker: usize, account: usize) -> Result<(), String> {
         let connection = self.connection(worker)?;
         let found = connection.client.query_one(&connection.read, &[&key(account)]).await;
-        found.map(|_| ()).map_err(|error| name(&error))
+        found.map(|_| ()).map_err(|error| error_label(&error))
     }
 
     async fn check(&mut self) -> anyhow::Result<()> {
         let (port, servers) = (self.port, &mut self.servers);
-        until("the PostgreSQL standbys", READY_WITHIN, async || {
+        poll_until("the PostgreSQL standbys", READY_TIMEOUT, async || {
             servers.iter_mut().try_for_each(Server::check)?;
             let client = connect(port).await?;
-            let following = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' \
+            let query = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' \
                              AND sync_state = 'quorum' AND flush_lsn >= pg_current_wal_flush_lsn()";
-            let count: i64 = client.query_one(following, &[]).await?.get(0);
+            let count: i64 = client.query_one(query, &[]).await?.get(0);
             ensure!(count == STANDBYS, "{count} of {STANDBYS} standbys have caught up");
             Ok(())
         })
@@ -175,7 +175,7 @@ pub(super) fn user() -> anyhow::Result<Option<User>> {
 }
 
 /// Debian's PostgreSQL program directories, newest version first.
-pub(super) fn directories() -> Vec<PathBuf> {
+pub(super) fn bin_directories() -> Vec<PathBuf> {
     let entries = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let version = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()?.parse::<u32>().ok());
     let mut found: Vec<_> = entries.map(|entry| entry.path()).filter(|path| version(path).is_some()).collect();

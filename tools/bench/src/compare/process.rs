@@ -8,10 +8,10 @@ use anyhow::Context as _;
 use kindred_cli::output::{Exit, exit};
 use tokio::time::Instant;
 
-const PAUSE: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Polls between the shutdown signal and SIGKILL: two seconds in total.
-const LAST_LOOKS_MAX: u32 = 40;
+const SHUTDOWN_POLLS_MAX: u32 = 40;
 
 /// The user that a server runs as. PostgreSQL refuses to run as root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,7 +27,7 @@ pub(super) struct Server {
     user: Option<User>,
     program: PathBuf,
     arguments: Vec<String>,
-    last_word: Option<&'static str>,
+    shutdown_signal: Option<&'static str>,
     child: Option<Child>,
 }
 
@@ -41,14 +41,14 @@ impl Server {
         user: Option<User>,
     ) -> anyhow::Result<Self> {
         let (name, program) = (name.to_owned(), program.to_owned());
-        let mut server = Self { name, log, user, program, arguments, last_word: None, child: None };
+        let mut server = Self { name, log, user, program, arguments, shutdown_signal: None, child: None };
         server.spawn()?;
         Ok(server)
     }
 
     /// Sets a signal to send on drop before SIGKILL, so that the server can release resources outside its directory.
-    pub(super) fn with_last_word(mut self, signal: &'static str) -> Self {
-        self.last_word = Some(signal);
+    pub(super) fn with_shutdown_signal(mut self, signal: &'static str) -> Self {
+        self.shutdown_signal = Some(signal);
         self
     }
 
@@ -70,11 +70,11 @@ impl Server {
     }
 
     /// Sends SIGTERM, then SIGKILL after the timeout.
-    pub(super) async fn stop(&mut self, within: Duration) {
+    pub(super) async fn stop(&mut self, timeout: Duration) {
         self.signal("TERM");
-        let deadline = Instant::now() + within;
+        let deadline = Instant::now() + timeout;
         while self.is_running() && Instant::now() < deadline {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.kill();
     }
@@ -102,13 +102,13 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if let Some(signal) = self.last_word {
+        if let Some(signal) = self.shutdown_signal {
             self.signal(signal);
-            for _ in 0..LAST_LOOKS_MAX {
+            for _ in 0..SHUTDOWN_POLLS_MAX {
                 if !self.is_running() {
                     break;
                 }
-                std::thread::park_timeout(PAUSE);
+                std::thread::park_timeout(POLL_INTERVAL);
             }
         }
         self.kill();
@@ -127,42 +127,42 @@ pub(super) fn as_user(program: &Path, user: Option<User>) -> Command {
 }
 
 /// Runs a command to completion. The error includes the last line of its stderr.
-pub(super) fn run(command: &mut Command, what: &str) -> anyhow::Result<()> {
-    let output = command.stdin(Stdio::null()).output().with_context(|| what.to_owned())?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    anyhow::ensure!(output.status.success(), "{what}: {}", said.lines().last().unwrap_or("command failed"));
+pub(super) fn run(command: &mut Command, description: &str) -> anyhow::Result<()> {
+    let output = command.stdin(Stdio::null()).output().with_context(|| description.to_owned())?;
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    anyhow::ensure!(output.status.success(), "{description}: {}", stderr.lines().last().unwrap_or("command failed"));
     Ok(())
 }
 
 /// Polls until the probe succeeds. On timeout, returns its last error.
-pub(super) async fn until<T>(
-    what: &str,
-    within: Duration,
-    mut ask: impl AsyncFnMut() -> anyhow::Result<T>,
+pub(super) async fn poll_until<T>(
+    description: &str,
+    timeout: Duration,
+    mut probe: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let deadline = Instant::now() + within;
+    let deadline = Instant::now() + timeout;
     loop {
-        let error = match tokio::time::timeout_at(deadline, ask()).await {
-            Ok(Ok(answer)) => return Ok(answer),
+        let error = match tokio::time::timeout_at(deadline, probe()).await {
+            Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => error,
             Err(_) => anyhow::anyhow!("no response"),
         };
         if Instant::now() >= deadline {
-            return Err(error.context(format!("timed out after {} s waiting for {what}", within.as_secs())));
+            return Err(error.context(format!("timed out after {} s waiting for {description}", timeout.as_secs())));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Looks for `program` on `PATH`, then in the given directories.
-pub(super) fn find(program: &str, more: &[PathBuf]) -> Option<PathBuf> {
+pub(super) fn find(program: &str, extra_dirs: &[PathBuf]) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let dirs: Vec<_> = std::env::split_paths(&path).chain(more.iter().cloned()).collect();
+    let dirs: Vec<_> = std::env::split_paths(&path).chain(extra_dirs.iter().cloned()).collect();
     dirs.into_iter().map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
 /// A one-line usage error that names the packages to install.
-pub(super) fn missing(programs: &[(&str, &str)]) -> anyhow::Error {
+pub(super) fn missing_programs_error(programs: &[(&str, &str)]) -> anyhow::Error {
     let names: Vec<_> = programs.iter().map(|(program, _)| *program).collect();
     let packages: Vec<_> = programs.iter().map(|(_, package)| *package).collect();
     Exit::error(
@@ -187,29 +187,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_is_found_by_its_whole_name() {
+    fn user_lookup_matches_full_name() {
         let passwd = "root:x:0:0::/:/bin/sh\npostgres2:x:7:8::/:/bin/sh\npostgres:x:104:112::/:/bin/sh\n";
         assert_eq!(user(passwd, "postgres"), Some(User { uid: 104, gid: 112 }));
         assert_eq!(user(passwd, "post"), None);
     }
 
     #[test]
-    fn a_missing_program_is_a_wrong_command_line_and_one_line_says_what_to_do() {
-        let error = missing(&[("etcd", "etcd-server"), ("redis-server", "redis-server")]);
+    fn missing_program_is_one_line_usage_error() {
+        let error = missing_programs_error(&[("etcd", "etcd-server"), ("redis-server", "redis-server")]);
         assert_eq!(error.downcast_ref::<Exit>().unwrap().code, exit::USAGE);
         let text = error.to_string();
         assert!(text.contains("apt-get install etcd-server redis-server") && text.lines().count() == 1, "{text}");
     }
 
     #[tokio::test]
-    async fn a_server_that_ends_is_noticed_and_one_that_runs_is_killed() {
+    async fn check_detects_exited_and_killed_servers() {
         let dir = tempfile::tempdir().unwrap();
         let start = |program: &str, arguments: &[&str]| {
             let arguments = arguments.iter().map(|a| (*a).to_owned()).collect();
             Server::start(program, Path::new(program), arguments, dir.path().join("log"), None).unwrap()
         };
         let mut short = start("true", &[]);
-        let ended = until("the process to exit", Duration::from_secs(10), async || match short.check() {
+        let ended = poll_until("the process to exit", Duration::from_secs(10), async || match short.check() {
             Ok(()) => anyhow::bail!("runs"),
             Err(error) => Ok(error),
         });

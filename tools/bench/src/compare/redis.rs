@@ -10,12 +10,12 @@ use anyhow::{Context as _, ensure};
 use kindred_cli::launcher::free_ports;
 use redis::aio::MultiplexedConnection;
 
-use super::process::{Server, until};
+use super::process::{Server, poll_until};
 use super::store::{Store, key, record};
 
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of `WAIT`, after which the write counts as failed.
-const REPLICATED_WITHIN_MS: u64 = 5_000;
+const REPLICATION_TIMEOUT_MS: u64 = 5_000;
 /// Lua script that replaces the record if its version matches.
 const LINK: &str = "if (redis.call('HGET', KEYS[1], 'v') or '0') ~= ARGV[1] then return 0 end
 redis.call('HSET', KEYS[1], 'v', ARGV[1] + 1, 'r', ARGV[2]) return 1";
@@ -59,7 +59,7 @@ impl Redis {
         }
         let client = redis::Client::open(format!("redis://127.0.0.1:{}/", ports[0]))?;
         let mut connection =
-            until("the Redis master", READY_WITHIN, async || Ok(client.get_multiplexed_async_connection().await?))
+            poll_until("the Redis master", READY_TIMEOUT, async || Ok(client.get_multiplexed_async_connection().await?))
                 .await?;
         let link: String = redis::cmd("SCRIPT").arg("LOAD").arg(LINK).query_async(&mut connection).await?;
         let mut redis = Self { servers, client, connections: Vec::new(), link, record: record() };
@@ -73,20 +73,20 @@ impl Redis {
 }
 
 /// Fails unless the `INFO replication` output shows both replicas online and caught up.
-fn level(info: &str) -> anyhow::Result<()> {
+fn check_replication(info: &str) -> anyhow::Result<()> {
     let fields: std::collections::BTreeMap<_, _> =
         info.lines().filter_map(|line| line.trim().split_once(':')).collect();
     let written = fields.get("master_repl_offset").context("INFO replication has no master_repl_offset")?;
     for name in ["slave0", "slave1"] {
         let replica = fields.get(name).with_context(|| format!("{name} is not connected"))?;
         ensure!(replica.contains("state=online"), "{name} is not online: {replica}");
-        let has_all = replica.split(',').any(|field| field.strip_prefix("offset=") == Some(written));
-        ensure!(has_all, "{name} is lagging: {replica}, master offset {written}");
+        let is_caught_up = replica.split(',').any(|field| field.strip_prefix("offset=") == Some(written));
+        ensure!(is_caught_up, "{name} is lagging: {replica}, master offset {written}");
     }
     Ok(())
 }
 
-fn name(error: &redis::RedisError) -> String {
+fn error_label(error: &redis::RedisError) -> String {
     error.code().map_or_else(|| error.category().to_owned(), str::to_owned)
 }
 
@@ -94,10 +94,10 @@ impl Store for Redis {
     async fn prepare(&mut self, in_flight: usize) -> anyhow::Result<()> {
         while self.connections.len() < in_flight {
             // The library's default timeout of 500 ms is too short for a loaded machine.
-            let patient = redis::AsyncConnectionConfig::new()
-                .set_response_timeout(Some(super::super::raw::ANSWER_WITHIN))
-                .set_connection_timeout(Some(READY_WITHIN));
-            self.connections.push(self.client.get_multiplexed_async_connection_with_config(&patient).await?);
+            let config = redis::AsyncConnectionConfig::new()
+                .set_response_timeout(Some(super::super::raw::CALL_TIMEOUT))
+                .set_connection_timeout(Some(READY_TIMEOUT));
+            self.connections.push(self.client.get_multiplexed_async_connection_with_config(&config).await?);
         }
         Ok(())
     }
@@ -110,9 +110,9 @@ impl Store for Redis {
         let mut connection = self.connection(worker)?;
         let mut pipe = redis::pipe();
         pipe.cmd("EVALSHA").arg(&self.link).arg(1).arg(key(account)).arg(version).arg(&self.record);
-        pipe.cmd("WAIT").arg(1).arg(REPLICATED_WITHIN_MS);
-        let (done, replicas): (u64, u64) = pipe.query_async(&mut connection).await.map_err(|error| name(&error))?;
-        match (done, replicas) {
+        pipe.cmd("WAIT").arg(1).arg(REPLICATION_TIMEOUT_MS);
+        let (updated, replicas): (u64, u64) = pipe.query_async(&mut connection).await.map_err(|error| error_label(&error))?;
+        match (updated, replicas) {
             (1, 1..) => Ok(()),
             (1, 0) => Err("not replicated".to_owned()),
             _ => Err("version mismatch".to_owned()),
@@ -121,18 +121,18 @@ impl Store for Redis {
 
     async fn read(&self, worker: usize, account: usize) -> Result<(), String> {
         let mut connection = self.connection(worker)?;
-        let asked = redis::cmd("HMGET").arg(key(account)).arg("v").arg("r").query_async(&mut connection).await;
-        let (version, _): (Option<u64>, Option<Vec<u8>>) = asked.map_err(|error| name(&error))?;
+        let reply = redis::cmd("HMGET").arg(key(account)).arg("v").arg("r").query_async(&mut connection).await;
+        let (version, _): (Option<u64>, Option<Vec<u8>>) = reply.map_err(|error| error_label(&error))?;
         version.map(|_| ()).ok_or_else(|| "no such key".to_owned())
     }
 
     async fn check(&mut self) -> anyhow::Result<()> {
         let (client, servers) = (&self.client, &mut self.servers);
-        until("the Redis replicas", READY_WITHIN, async || {
+        poll_until("the Redis replicas", READY_TIMEOUT, async || {
             servers.iter_mut().try_for_each(Server::check)?;
             let mut connection = client.get_multiplexed_async_connection().await?;
             let info: String = redis::cmd("INFO").arg("replication").query_async(&mut connection).await?;
-            level(&info)
+            check_replication(&info)
         })
         .await
     }
@@ -147,13 +147,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_that_lags_or_is_gone_is_not_level() {
+    fn lagging_or_missing_replica_fails_check() {
         let info = |one: &str| {
             format!("role:master\r\nslave0:ip=a,port=1,state=online,offset=90,lag=0\r\n{one}master_repl_offset:90\r\n")
         };
-        level(&info("slave1:ip=a,port=2,state=online,offset=90,lag=1\r\n")).unwrap();
-        assert!(level(&info("slave1:ip=a,port=2,state=online,offset=89,lag=1\r\n")).is_err());
-        assert!(level(&info("slave1:ip=a,port=2,state=wait_bgsave,offset=90,lag=1\r\n")).is_err());
-        assert!(level(&info("")).is_err());
+        check_replication(&info("slave1:ip=a,port=2,state=online,offset=90,lag=1\r\n")).unwrap();
+        assert!(check_replication(&info("slave1:ip=a,port=2,state=online,offset=89,lag=1\r\n")).is_err());
+        assert!(check_replication(&info("slave1:ip=a,port=2,state=wait_bgsave,offset=90,lag=1\r\n")).is_err());
+        assert!(check_replication(&info("")).is_err());
     }
 }

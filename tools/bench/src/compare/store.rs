@@ -3,14 +3,14 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use super::super::drive::{Pace, Span, drive};
-use super::super::lab::{Measured, measure};
+use super::super::drive::{Pace, RunLength, drive};
+use super::super::lab::{Measurement, measure};
 
 /// About the size of a session set with a few companions.
 pub(super) const RECORD_BYTES: usize = 700;
 /// Number of records, one per account.
 pub(super) const ACCOUNTS: usize = 3_000;
-const LOADING: usize = 64;
+const LOAD_CONCURRENCY: usize = 64;
 
 /// A replicated system under comparison.
 pub(super) trait Store {
@@ -38,49 +38,49 @@ pub(super) struct Peer<S> {
 impl<S: Store> Peer<S> {
     /// Creates all records.
     pub(super) async fn load(mut store: S) -> anyhow::Result<Self> {
-        store.prepare(LOADING).await?;
+        store.prepare(LOAD_CONCURRENCY).await?;
         let next = Cell::new(0);
         let accounts = || Some(next.replace(next.get() + 1)).filter(|account| *account < ACCOUNTS);
         let call = async |worker: usize, account: usize| store.create(worker, account).await.map(|()| None);
-        let load = drive(&Pace::Closed(LOADING), Span::Calls(ACCOUNTS as u64), accounts, call).await?;
-        anyhow::ensure!(load.failed() == 0, "loading records failed: {:?}", load.errors);
+        let stats = drive(&Pace::Closed(LOAD_CONCURRENCY), RunLength::Calls(ACCOUNTS as u64), accounts, call).await?;
+        anyhow::ensure!(stats.failed() == 0, "loading records failed: {:?}", stats.errors);
         store.check().await?;
         Ok(Self { store, versions: vec![Cell::new(1); ACCOUNTS] })
     }
 
     /// Measures compare-and-set writes. Workers use disjoint accounts, so writes never conflict.
-    pub(super) async fn links(&mut self, in_flight: usize, span: Duration) -> anyhow::Result<Measured> {
+    pub(super) async fn links(&mut self, in_flight: usize, duration: Duration) -> anyhow::Result<Measurement> {
         self.store.prepare(in_flight).await?;
         let (store, versions) = (&self.store, &self.versions);
-        let turns = RefCell::new(vec![0_usize; in_flight]);
+        let cursors = RefCell::new(vec![0_usize; in_flight]);
         let call = async |worker: usize, (): ()| {
-            let account = own_account(worker, in_flight, &mut turns.borrow_mut()[worker]);
+            let account = next_worker_account(worker, in_flight, &mut cursors.borrow_mut()[worker]);
             let version = versions[account].get();
             store.link(worker, account, version).await?;
             versions[account].set(version + 1);
             Ok(None)
         };
-        measure(store.pids(), drive(&Pace::Closed(in_flight), Span::Time(span), || Some(()), call)).await
+        measure(store.pids(), drive(&Pace::Closed(in_flight), RunLength::Time(duration), || Some(()), call)).await
     }
 
-    pub(super) async fn reads(&mut self, in_flight: usize, span: Duration) -> anyhow::Result<Measured> {
+    pub(super) async fn reads(&mut self, in_flight: usize, duration: Duration) -> anyhow::Result<Measurement> {
         self.store.prepare(in_flight).await?;
         let store = &self.store;
         let next = Cell::new(0);
         let accounts = || Some(next.replace((next.get() + 1) % ACCOUNTS));
         let call = async |worker: usize, account: usize| store.read(worker, account).await.map(|()| None);
-        measure(store.pids(), drive(&Pace::Closed(in_flight), Span::Time(span), accounts, call)).await
+        measure(store.pids(), drive(&Pace::Closed(in_flight), RunLength::Time(duration), accounts, call)).await
     }
 }
 
 /// Cycles through the accounts assigned to `worker`.
-pub(super) fn own_account(worker: usize, workers: usize, turn: &mut usize) -> usize {
-    let account = worker + *turn * workers;
+pub(super) fn next_worker_account(worker: usize, workers: usize, cursor: &mut usize) -> usize {
+    let account = worker + *cursor * workers;
     if account < ACCOUNTS {
-        *turn += 1;
+        *cursor += 1;
         return account;
     }
-    *turn = 1;
+    *cursor = 1;
     worker % ACCOUNTS
 }
 
@@ -97,14 +97,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn workers_share_no_account_and_leave_none_out() {
+    fn workers_partition_accounts() {
         let mut seen = vec![0; ACCOUNTS];
         for worker in 0..7 {
-            let mut turn = 0;
+            let mut cursor = 0;
             for _ in 0..ACCOUNTS.div_ceil(7) - usize::from(worker >= ACCOUNTS % 7) {
-                seen[own_account(worker, 7, &mut turn)] += 1;
+                seen[next_worker_account(worker, 7, &mut cursor)] += 1;
             }
-            assert_eq!(own_account(worker, 7, &mut turn), worker, "wraps around");
+            assert_eq!(next_worker_account(worker, 7, &mut cursor), worker, "wraps around");
         }
         assert!(seen.iter().all(|count| *count == 1), "each account belongs to exactly one worker");
     }

@@ -3,32 +3,32 @@
 use std::time::Duration;
 
 use super::failover::Gaps;
-use super::figures::{Figures, Point, System, Work};
+use super::figures::{Results, Point, System, Workload};
 
 /// Concurrency of the measurements that do not sweep it.
-pub(super) const USUAL_IN_FLIGHT: usize = 64;
+pub(super) const DEFAULT_IN_FLIGHT: usize = 64;
 
 /// Leader stability during a period of load without faults.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Calm {
-    pub(super) lasted: Duration,
+pub(super) struct LeaderStability {
+    pub(super) duration: Duration,
     /// Raft terms started in the period. Each is a spurious election.
-    pub(super) terms_begun: u64,
+    pub(super) new_terms: u64,
 }
 
 /// Minimum duration for a period without elections to pass.
-const CALM_MIN: Duration = Duration::from_secs(600);
+const STABILITY_DURATION_MIN: Duration = Duration::from_secs(600);
 
-impl Calm {
-    fn judge(self) -> Judged {
-        let minutes = self.lasted.as_secs_f64() / 60.0;
-        let verdict = match self.terms_begun {
-            0 if self.lasted < CALM_MIN => Verdict::Open(format!("none in {minutes:.0} minutes; the run is too short")),
+impl LeaderStability {
+    fn evaluate(self) -> TargetResult {
+        let minutes = self.duration.as_secs_f64() / 60.0;
+        let verdict = match self.new_terms {
+            0 if self.duration < STABILITY_DURATION_MIN => Verdict::Inconclusive(format!("none in {minutes:.0} minutes; the run is too short")),
             0 => Verdict::Pass(0.0),
-            begun => Verdict::Miss(begun as f64),
+            count => Verdict::Miss(count as f64),
         };
-        Judged {
-            what: format!("elections without a reason in {minutes:.0} busy minutes"),
+        TargetResult {
+            name: format!("elections without a reason in {minutes:.0} busy minutes"),
             target: "0".to_owned(),
             verdict,
         }
@@ -36,17 +36,17 @@ impl Calm {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Number {
+enum Metric {
     PerSecond,
     P99,
 }
 
 /// A bound on the ratio between two points.
 struct Target {
-    what: &'static str,
-    number: Number,
-    ours: Point,
-    theirs: Point,
+    name: &'static str,
+    metric: Metric,
+    subject: Point,
+    baseline: Point,
     bound: Bound,
 }
 
@@ -61,24 +61,24 @@ pub(super) enum Verdict {
     Pass(f64),
     Miss(f64),
     /// The target could not be evaluated, for the given reason.
-    Open(String),
+    Inconclusive(String),
 }
 
 /// One row of the targets table.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Judged {
-    pub(super) what: String,
+pub(super) struct TargetResult {
+    pub(super) name: String,
     pub(super) target: String,
     pub(super) verdict: Verdict,
 }
 
 impl Bound {
-    fn judge(self, ratio: f64) -> Verdict {
-        let is_good = match self {
+    fn evaluate(self, ratio: f64) -> Verdict {
+        let is_met = match self {
             Self::AtLeast(bound) => ratio >= bound,
             Self::AtMost(bound) => ratio <= bound,
         };
-        if is_good { Verdict::Pass(ratio) } else { Verdict::Miss(ratio) }
+        if is_met { Verdict::Pass(ratio) } else { Verdict::Miss(ratio) }
     }
 
     fn text(self) -> String {
@@ -89,121 +89,121 @@ impl Bound {
     }
 }
 
-const fn kindred(work: Work, in_flight: usize) -> Point {
-    Point { work, in_flight, system: System::Kindred }
+const fn kindred(workload: Workload, in_flight: usize) -> Point {
+    Point { workload, in_flight, system: System::Kindred }
 }
 
-const fn etcd(work: Work, in_flight: usize) -> Point {
-    Point { work, in_flight, system: System::Etcd }
+const fn etcd(workload: Workload, in_flight: usize) -> Point {
+    Point { workload, in_flight, system: System::Etcd }
 }
 
 const TARGETS: [Target; 11] = [
     Target {
-        what: "public link ÷ etcd compare-and-set, 64 in flight",
-        number: Number::PerSecond,
-        ours: kindred(Work::Link, 64),
-        theirs: etcd(Work::Link, 64),
+        name: "public link ÷ etcd compare-and-set, 64 in flight",
+        metric: Metric::PerSecond,
+        subject: kindred(Workload::Link, 64),
+        baseline: etcd(Workload::Link, 64),
         bound: Bound::AtLeast(2.5),
     },
     Target {
-        what: "public link ÷ etcd compare-and-set, 256 in flight",
-        number: Number::PerSecond,
-        ours: kindred(Work::Link, 256),
-        theirs: etcd(Work::Link, 256),
+        name: "public link ÷ etcd compare-and-set, 256 in flight",
+        metric: Metric::PerSecond,
+        subject: kindred(Workload::Link, 256),
+        baseline: etcd(Workload::Link, 256),
         bound: Bound::AtLeast(4.0),
     },
     Target {
-        what: "p99 of public link ÷ etcd's, 64 in flight",
-        number: Number::P99,
-        ours: kindred(Work::Link, 64),
-        theirs: etcd(Work::Link, 64),
+        name: "p99 of public link ÷ etcd's, 64 in flight",
+        metric: Metric::P99,
+        subject: kindred(Workload::Link, 64),
+        baseline: etcd(Workload::Link, 64),
         bound: Bound::AtMost(0.2),
     },
     Target {
-        what: "p99 of public link ÷ etcd's, 256 in flight",
-        number: Number::P99,
-        ours: kindred(Work::Link, 256),
-        theirs: etcd(Work::Link, 256),
+        name: "p99 of public link ÷ etcd's, 256 in flight",
+        metric: Metric::P99,
+        subject: kindred(Workload::Link, 256),
+        baseline: etcd(Workload::Link, 256),
         bound: Bound::AtMost(0.2),
     },
     Target {
-        what: "coalesced links ÷ etcd compare-and-set, 256 in flight",
-        number: Number::PerSecond,
-        ours: kindred(Work::LinkStream, 256),
-        theirs: etcd(Work::Link, 256),
+        name: "coalesced links ÷ etcd compare-and-set, 256 in flight",
+        metric: Metric::PerSecond,
+        subject: kindred(Workload::LinkStream, 256),
+        baseline: etcd(Workload::Link, 256),
         bound: Bound::AtLeast(6.0),
     },
     Target {
-        what: "linearizable validate, unary ÷ etcd read, 64 in flight",
-        number: Number::PerSecond,
-        ours: kindred(Work::Read, 64),
-        theirs: etcd(Work::Read, 64),
+        name: "linearizable validate, unary ÷ etcd read, 64 in flight",
+        metric: Metric::PerSecond,
+        subject: kindred(Workload::Read, 64),
+        baseline: etcd(Workload::Read, 64),
         bound: Bound::AtLeast(2.5),
     },
     Target {
-        what: "linearizable validate, unary ÷ etcd read, 256 in flight",
-        number: Number::PerSecond,
-        ours: kindred(Work::Read, 256),
-        theirs: etcd(Work::Read, 256),
+        name: "linearizable validate, unary ÷ etcd read, 256 in flight",
+        metric: Metric::PerSecond,
+        subject: kindred(Workload::Read, 256),
+        baseline: etcd(Workload::Read, 256),
         bound: Bound::AtLeast(2.5),
     },
     Target {
-        what: "linearizable validate, 512 to a message ÷ etcd read, 64 in flight",
-        number: Number::PerSecond,
-        ours: kindred(Work::ReadStream, 64),
-        theirs: etcd(Work::Read, 64),
+        name: "linearizable validate, 512 to a message ÷ etcd read, 64 in flight",
+        metric: Metric::PerSecond,
+        subject: kindred(Workload::ReadStream, 64),
+        baseline: etcd(Workload::Read, 64),
         bound: Bound::AtLeast(80.0),
     },
     Target {
-        what: "linearizable validate, 512 to a message ÷ etcd read, 256 in flight",
-        number: Number::PerSecond,
-        ours: kindred(Work::ReadStream, 256),
-        theirs: etcd(Work::Read, 256),
+        name: "linearizable validate, 512 to a message ÷ etcd read, 256 in flight",
+        metric: Metric::PerSecond,
+        subject: kindred(Workload::ReadStream, 256),
+        baseline: etcd(Workload::Read, 256),
         bound: Bound::AtLeast(80.0),
     },
     Target {
-        what: "shard-level links, 16 groups ÷ 1 group, 64 in flight",
-        number: Number::PerSecond,
-        ours: kindred(Work::LinkShardManyGroups, USUAL_IN_FLIGHT),
-        theirs: kindred(Work::LinkShard, USUAL_IN_FLIGHT),
+        name: "shard-level links, 16 groups ÷ 1 group, 64 in flight",
+        metric: Metric::PerSecond,
+        subject: kindred(Workload::LinkShardManyGroups, DEFAULT_IN_FLIGHT),
+        baseline: kindred(Workload::LinkShard, DEFAULT_IN_FLIGHT),
         bound: Bound::AtLeast(2.0 / 3.0),
     },
     Target {
-        what: "public links, 16 groups ÷ 1 group, 64 in flight",
-        number: Number::PerSecond,
-        ours: kindred(Work::LinkManyGroups, USUAL_IN_FLIGHT),
-        theirs: kindred(Work::Link, USUAL_IN_FLIGHT),
+        name: "public links, 16 groups ÷ 1 group, 64 in flight",
+        metric: Metric::PerSecond,
+        subject: kindred(Workload::LinkManyGroups, DEFAULT_IN_FLIGHT),
+        baseline: kindred(Workload::Link, DEFAULT_IN_FLIGHT),
         bound: Bound::AtLeast(2.0 / 3.0),
     },
 ];
 
 /// Evaluates all targets in report order.
-pub(super) fn judge(figures: &Figures, gaps: &Gaps, calm: Calm) -> Vec<Judged> {
+pub(super) fn evaluate(results: &Results, gaps: &Gaps, stability: LeaderStability) -> Vec<TargetResult> {
     let measured = TARGETS.iter().map(|target| {
-        let verdict = target.ratio(figures).map_or_else(Verdict::Open, |ratio| target.bound.judge(ratio));
-        Judged { what: target.what.to_owned(), target: target.bound.text(), verdict }
+        let verdict = target.ratio(results).map_or_else(Verdict::Inconclusive, |ratio| target.bound.evaluate(ratio));
+        TargetResult { name: target.name.to_owned(), target: target.bound.text(), verdict }
     });
     let bound = Bound::AtMost(0.8);
-    let gap = Judged {
-        what: "median gap after SIGKILL of the leader ÷ etcd's".to_owned(),
+    let gap = TargetResult {
+        name: "median gap after SIGKILL of the leader ÷ etcd's".to_owned(),
         target: bound.text(),
-        verdict: gaps.ratio().map_or_else(Verdict::Open, |ratio| bound.judge(ratio)),
+        verdict: gaps.ratio().map_or_else(Verdict::Inconclusive, |ratio| bound.evaluate(ratio)),
     };
-    measured.chain([gap, calm.judge()]).collect()
+    measured.chain([gap, stability.evaluate()]).collect()
 }
 
 impl Target {
-    fn ratio(&self, figures: &Figures) -> Result<f64, String> {
-        let number = |point| {
-            let summary = figures.summary(point).map_err(|why| format!("{}: {why}", point.system.name()))?;
-            Ok::<_, String>(if self.number == Number::P99 { summary.p99_ms } else { summary.per_second })
+    fn ratio(&self, results: &Results) -> Result<f64, String> {
+        let value_of = |point| {
+            let summary = results.summary(point).map_err(|reason| format!("{}: {reason}", point.system.name()))?;
+            Ok::<_, String>(if self.metric == Metric::P99 { summary.p99_ms } else { summary.per_second })
         };
-        ratio(number(self.ours)?, number(self.theirs)?).ok_or_else(|| "the baseline is zero".to_owned())
+        ratio(value_of(self.subject)?, value_of(self.baseline)?).ok_or_else(|| "the baseline is zero".to_owned())
     }
 }
 
-pub(super) fn ratio(ours: f64, theirs: f64) -> Option<f64> {
-    (theirs > 0.0).then(|| ours / theirs)
+pub(super) fn ratio(subject: f64, baseline: f64) -> Option<f64> {
+    (baseline > 0.0).then(|| subject / baseline)
 }
 
 #[cfg(test)]
@@ -212,46 +212,46 @@ mod tests {
     use super::super::figures::tests::sample;
     use super::*;
 
-    fn verdict(figures: &Figures, what: &str) -> Verdict {
-        judge(figures, &Gaps::default(), Calm::default())
+    fn verdict(results: &Results, what: &str) -> Verdict {
+        evaluate(results, &Gaps::default(), LeaderStability::default())
             .into_iter()
-            .find(|judged| judged.what == what)
+            .find(|result| result.name == what)
             .unwrap()
             .verdict
     }
 
     #[test]
-    fn a_target_is_met_at_its_bound_and_missed_beyond() {
-        let mut figures = Figures::default();
-        figures.add(kindred(Work::Link, 64), sample(5_000.0, 21.0));
-        figures.add(etcd(Work::Link, 64), sample(2_000.0, 100.0));
-        assert_eq!(verdict(&figures, TARGETS[0].what), Verdict::Pass(2.5));
-        assert_eq!(verdict(&figures, TARGETS[2].what), Verdict::Miss(0.21), "a latency target is an upper bound");
-        figures.add(kindred(Work::Link, 64), sample(4_000.0, 1.0));
-        assert_eq!(verdict(&figures, TARGETS[0].what), Verdict::Miss(2.25), "uses the median of both samples");
+    fn target_passes_at_bound_and_misses_beyond() {
+        let mut results = Results::default();
+        results.add(kindred(Workload::Link, 64), sample(5_000.0, 21.0));
+        results.add(etcd(Workload::Link, 64), sample(2_000.0, 100.0));
+        assert_eq!(verdict(&results, TARGETS[0].name), Verdict::Pass(2.5));
+        assert_eq!(verdict(&results, TARGETS[2].name), Verdict::Miss(0.21), "a latency target is an upper bound");
+        results.add(kindred(Workload::Link, 64), sample(4_000.0, 1.0));
+        assert_eq!(verdict(&results, TARGETS[0].name), Verdict::Miss(2.25), "uses the median of both samples");
     }
 
     #[test]
-    fn a_rejected_point_makes_no_ratio_however_good_it_looks() {
-        let mut figures = Figures::default();
-        figures.add(kindred(Work::Read, 64), sample(90_000.0, 1.0));
+    fn rejected_point_is_inconclusive() {
+        let mut results = Results::default();
+        results.add(kindred(Workload::Read, 64), sample(90_000.0, 1.0));
         let dead = Sample { rejected: Some("etcd e2 has exited".to_owned()), ..sample(1.0, 1.0) };
-        figures.add(etcd(Work::Read, 64), dead);
-        assert_eq!(verdict(&figures, TARGETS[5].what), Verdict::Open("etcd: etcd e2 has exited".to_owned()));
+        results.add(etcd(Workload::Read, 64), dead);
+        assert_eq!(verdict(&results, TARGETS[5].name), Verdict::Inconclusive("etcd: etcd e2 has exited".to_owned()));
     }
 
     #[test]
-    fn one_election_without_a_reason_is_a_miss_and_a_short_calm_says_nothing() {
-        let calm = |seconds, terms_begun| Calm { lasted: Duration::from_secs(seconds), terms_begun }.judge().verdict;
-        assert_eq!((calm(600, 0), calm(30, 2)), (Verdict::Pass(0.0), Verdict::Miss(2.0)));
-        assert!(matches!(calm(599, 0), Verdict::Open(_)));
+    fn spurious_election_misses_and_short_run_is_inconclusive() {
+        let stability = |seconds, new_terms| LeaderStability { duration: Duration::from_secs(seconds), new_terms }.evaluate().verdict;
+        assert_eq!((stability(600, 0), stability(30, 2)), (Verdict::Pass(0.0), Verdict::Miss(2.0)));
+        assert!(matches!(stability(599, 0), Verdict::Inconclusive(_)));
     }
 
     #[test]
-    fn what_was_not_measured_is_neither_passed_nor_missed() {
-        let all = judge(&Figures::default(), &Gaps::default(), Calm::default());
+    fn unmeasured_targets_are_inconclusive() {
+        let all = evaluate(&Results::default(), &Gaps::default(), LeaderStability::default());
         assert_eq!(all.len(), TARGETS.len() + 2);
-        assert!(all.iter().all(|judged| matches!(judged.verdict, Verdict::Open(_))), "{all:?}");
+        assert!(all.iter().all(|result| matches!(result.verdict, Verdict::Inconclusive(_))), "{all:?}");
         assert_eq!((ratio(3.0, 2.0), ratio(3.0, 0.0)), (Some(1.5), None));
     }
 }

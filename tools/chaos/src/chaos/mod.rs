@@ -21,26 +21,26 @@ mod world;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kindred_cli::cluster::{Cluster, Ground};
+use kindred_cli::cluster::{Cluster, Topology};
 use kindred_cli::output::{self, Output};
-use kindred_cli::points::Doors;
+use kindred_cli::points::FailpointClients;
 use kindred_recorder::driver::Timing;
 
-use self::outcome::{Outcome, Played};
-use self::plan::{Fault, KILLS_OF_A_DECK, Plan};
+use self::outcome::{Outcome, RunRecord};
+use self::plan::{Fault, KILLS_PER_DECK, Plan};
 use self::report::Report;
-use self::screen::Screen;
-use self::strike::{Striker, Tally};
+use self::screen::Progress;
+use self::strike::{Injector, Tally};
 use self::world::World;
 use crate::harness::{Run, RunArgs, supervise};
 
 /// Low enough that snapshots and log purges overlap with the faults.
 const SNAPSHOT_EVERY_ENTRIES: u64 = 500;
 /// How long the workload continues after the last fault.
-const CALM_AT_LAST: Duration = Duration::from_secs(2);
+const COOLDOWN: Duration = Duration::from_secs(2);
 /// A run times out after this much time per kill, plus [`BASE_TIMEOUT`].
-const EACH_KILL_WITHIN: Duration = Duration::from_secs(12);
-const ENDS_WITHIN: Duration = Duration::from_secs(240);
+const TIMEOUT_PER_KILL: Duration = Duration::from_secs(12);
+const BASE_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// How many panic lines are reported.
 const PANICS_MAX: usize = 20;
@@ -51,10 +51,10 @@ const PANICS_MAX: usize = 20;
 #[command(args_conflicts_with_subcommands = true)]
 pub struct Args {
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<Mode>,
     /// Number of processes to kill. Freezes (SIGSTOP) do not count. Every run injects each kind of fault at least once;
     /// the minimum is 24.
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(KILLS_OF_A_DECK..=1_000_000))]
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(KILLS_PER_DECK..=1_000_000))]
     kills: u64,
     /// Seed for the fault sequence and the clients' choices. Timing is not reproducible.
     #[arg(long, default_value_t = 1)]
@@ -67,7 +67,7 @@ pub struct Args {
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum What {
+enum Mode {
     /// Take out one of three distant regions repeatedly, and measure link delays and validation failures elsewhere.
     ///
     /// Requires root and the `ip` command (iproute2).
@@ -79,9 +79,9 @@ enum What {
 
 /// What a run has measured so far. It is reported even if the run aborts.
 #[derive(Default)]
-struct Course {
+struct RunStats {
     tallies: BTreeMap<Fault, Tally>,
-    storm_ms: u64,
+    fault_phase_ms: u64,
     gaps: Vec<String>,
     report: Report,
     terms: u64,
@@ -95,79 +95,79 @@ pub fn main() -> std::process::ExitCode {
 
 /// Injects the faults and checks the history. Fails on any violation, or if the run covered too little.
 async fn run(args: Args) -> anyhow::Result<()> {
-    if let Some(What::Regions(regions)) = &args.what {
+    if let Some(Mode::Regions(regions)) = &args.what {
         return regions::run(regions).await;
     }
     let run = Run::new(&args.run, "kindred-chaos-")?;
-    let (screen, mut course) = (Screen::new(args.kills), Course::default());
-    let limit = ENDS_WITHIN + EACH_KILL_WITHIN.saturating_mul(u32::try_from(args.kills).unwrap_or(u32::MAX));
-    let error = supervise(limit, storm(&args, &run, &screen, &mut course)).await;
-    screen.clear();
+    let (progress, mut stats) = (Progress::new(args.kills), RunStats::default());
+    let limit = BASE_TIMEOUT + TIMEOUT_PER_KILL.saturating_mul(u32::try_from(args.kills).unwrap_or(u32::MAX));
+    let error = supervise(limit, run_faults(&args, &run, &progress, &mut stats)).await;
+    progress.clear();
     let error = error?;
-    screen.say("checking the history");
-    course.report.close(&run, error.is_some());
-    let played = Played { seed: args.seed, kills_wanted: args.kills, course: &course, error };
-    let outcome = Outcome::new(played, &kindred_check::read_file(&run.history)?);
+    progress.print("checking the history");
+    stats.report.close(&run, error.is_some());
+    let record = RunRecord { seed: args.seed, kills_wanted: args.kills, stats: &stats, error };
+    let outcome = Outcome::new(record, &kindred_check::read_file(&run.history)?);
     match args.run.output {
         Output::Json => output::json(&outcome)?,
         Output::Table => print!("{}", outcome.table()),
     }
-    outcome.complaint().map_or(Ok(()), |reason| Err(run.fail(&reason)))
+    outcome.failure().map_or(Ok(()), |reason| Err(run.fail(&reason)))
 }
 
 /// Starts the cluster, injects faults while the workload runs, then runs the final checks.
-async fn storm(args: &Args, run: &Run<'_>, screen: &Screen, course: &mut Course) -> anyhow::Result<()> {
-    screen.say("starting three nodes in three regions");
-    let (mut cluster, doors, harness) = run.start(Ground::Here, Some(SNAPSHOT_EVERY_ENTRIES), Timing::DEFAULT).await?;
+async fn run_faults(args: &Args, run: &Run<'_>, progress: &Progress, stats: &mut RunStats) -> anyhow::Result<()> {
+    progress.print("starting three nodes in three regions");
+    let (mut cluster, failpoints, harness) = run.start(Topology::Loopback, Some(SNAPSHOT_EVERY_ENTRIES), Timing::DEFAULT).await?;
     let world = World::new(harness)?;
-    let terms_before = terms(&doors).await;
-    let mut striker = Striker::new(&world, &mut cluster, doors, args.seed);
-    let began = tokio::time::Instant::now();
-    screen.say(&format!("{} kills, seed {}", args.kills, args.seed));
-    let striking = async {
-        let struck = striker.run(args.kills, &mut Plan::new(args.seed), &mut course.tallies, screen).await;
-        tokio::time::sleep(CALM_AT_LAST).await;
+    let terms_before = terms(&failpoints).await;
+    let mut injector = Injector::new(&world, &mut cluster, failpoints, args.seed);
+    let started = tokio::time::Instant::now();
+    progress.print(&format!("{} kills, seed {}", args.kills, args.seed));
+    let injecting = async {
+        let injected = injector.run(args.kills, &mut Plan::new(args.seed), &mut stats.tallies, progress).await;
+        tokio::time::sleep(COOLDOWN).await;
         world.end();
-        struck
+        injected
     };
-    let living = life::run(&world, usize::from(args.accounts), args.seed);
-    let storm = async { tokio::join!(striking, living, stood_still(&world)) };
+    let clients = life::run(&world, usize::from(args.accounts), args.seed);
+    let fault_phase = async { tokio::join!(injecting, clients, longest_stall_ms(&world)) };
     let mut follower = edge::follower(&world);
-    let (struck, (), stood_still_ms) = edge::beside(&mut follower, storm).await;
-    course.report.stood_still_ms = stood_still_ms;
-    course.storm_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let settled = match struck {
+    let (injected, (), stall_ms) = edge::while_following(&mut follower, fault_phase).await;
+    stats.report.stood_still_ms = stall_ms;
+    stats.fault_phase_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let verified = match injected {
         Ok(()) => {
-            screen.say(&format!("fault phase finished; verifying {} sessions", world.session_count()));
-            edge::beside(&mut follower, settle::settle(&mut striker)).await
+            progress.print(&format!("fault phase finished; verifying {} sessions", world.session_count()));
+            edge::while_following(&mut follower, settle::verify_after_power_loss(&mut injector)).await
         }
         Err(error) => Err(error),
     };
-    course.terms = terms(&striker.doors).await.saturating_sub(terms_before);
-    (course.gaps, course.accounts) = (world.gaps.take(), world.accounts.borrow().len() as u64);
-    course.report.panics = panics(&cluster);
+    stats.terms = terms(&injector.failpoints).await.saturating_sub(terms_before);
+    (stats.gaps, stats.accounts) = (world.gaps.take(), world.accounts.borrow().len() as u64);
+    stats.report.panics = panics(&cluster);
     // No graceful shutdown is needed: everything acknowledged is on disk.
     cluster.kill_all();
     world.recorder.finish()?;
-    settled
+    verified
 }
 
 /// Measures the longest stall of this process in ms, as caused by a busy machine or a slow disk under the history file.
 /// It is a lower bound for any delay measured in the cluster.
-async fn stood_still(world: &World) -> u64 {
-    let (turn, mut longest) = (Duration::from_millis(50), Duration::ZERO);
+async fn longest_stall_ms(world: &World) -> u64 {
+    let (interval, mut longest) = (Duration::from_millis(50), Duration::ZERO);
     while !world.is_over() {
         let slept = tokio::time::Instant::now();
-        tokio::time::sleep(turn).await;
-        longest = longest.max(slept.elapsed().saturating_sub(turn));
+        tokio::time::sleep(interval).await;
+        longest = longest.max(slept.elapsed().saturating_sub(interval));
     }
     u64::try_from(longest.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The sum of every shard's highest Raft term. Each leader change increases it.
-async fn terms(doors: &Doors) -> u64 {
+async fn terms(failpoints: &FailpointClients) -> u64 {
     let mut highest: BTreeMap<u32, u64> = BTreeMap::new();
-    for shard in doors.status().await.into_iter().flatten().flatten() {
+    for shard in failpoints.status().await.into_iter().flatten().flatten() {
         let term = highest.entry(shard.shard).or_default();
         *term = (*term).max(shard.term);
     }

@@ -6,12 +6,12 @@ use kindred_check::{Body, Event, Level, Operation, Outcome as CallOutcome, Verdi
 use kindred_cli::output::{fields, table};
 use serde::Serialize;
 
-use super::Course;
+use super::RunStats;
 use super::plan::Fault;
 use super::report::Report;
 
 /// Operations that must succeed at least once.
-const NEEDED: [&str; 14] = [
+const REQUIRED_OPERATIONS: [&str; 14] = [
     "register",
     "approve",
     "approve, replacing",
@@ -36,11 +36,11 @@ pub(super) struct Outcome {
     seed: u64,
     kills: u64,
     freezes: u64,
-    faults: Vec<Struck>,
+    faults: Vec<FaultCounts>,
     /// Summed over all shards.
     leader_changes: u64,
     accounts: u64,
-    operations: Vec<Asked>,
+    operations: Vec<OperationCounts>,
     /// The share of attempts that were answered or refused. UNDETERMINED counts as unanswered.
     answered_per_mille: u64,
     sessions: u64,
@@ -63,7 +63,7 @@ pub(super) struct Outcome {
 }
 
 #[derive(Debug, Serialize)]
-struct Struck {
+struct FaultCounts {
     fault: &'static str,
     strikes: u64,
     kills: u64,
@@ -72,7 +72,7 @@ struct Struck {
 
 /// Counts of attempts, not requests, for one kind of operation.
 #[derive(Debug, Default, Serialize)]
-struct Asked {
+struct OperationCounts {
     op: String,
     answered: u64,
     refused: u64,
@@ -83,33 +83,33 @@ struct Asked {
     reasons: BTreeMap<String, u64>,
 }
 
-pub(super) struct Played<'a> {
+pub(super) struct RunRecord<'a> {
     pub(super) seed: u64,
     pub(super) kills_wanted: u64,
-    pub(super) course: &'a Course,
+    pub(super) stats: &'a RunStats,
     pub(super) error: Option<String>,
 }
 
 impl Outcome {
     /// Checks the history and combines the findings with the run's statistics.
-    pub(super) fn new(played: Played<'_>, events: &[Event]) -> Self {
-        let report = kindred_check::judge(events);
-        let (course, operations) = (played.course, asked(events));
+    pub(super) fn new(record: RunRecord<'_>, events: &[Event]) -> Self {
+        let report = kindred_check::check_history(events);
+        let (stats, operations) = (record.stats, count_operations(events));
         let faults: Vec<_> = Fault::all()
             .map(|fault| {
-                let tally = course.tallies.get(&fault).copied().unwrap_or_default();
-                Struck { fault: fault.name(), strikes: tally.strikes, kills: tally.kills, missed: tally.missed }
+                let tally = stats.tallies.get(&fault).copied().unwrap_or_default();
+                FaultCounts { fault: fault.name(), strikes: tally.injected, kills: tally.kills, missed: tally.missed }
             })
             .collect();
-        let kills = faults.iter().map(|struck| struck.kills).sum();
+        let kills = faults.iter().map(|fault_counts| fault_counts.kills).sum();
         let mut outcome = Self {
             ok: false,
-            seed: played.seed,
+            seed: record.seed,
             kills,
-            freezes: course.tallies.get(&Fault::Freeze).map_or(0, |tally| tally.strikes),
+            freezes: stats.tallies.get(&Fault::Freeze).map_or(0, |tally| tally.injected),
             faults,
-            leader_changes: course.terms,
-            accounts: course.accounts,
+            leader_changes: stats.terms,
+            accounts: stats.accounts,
             answered_per_mille: answered_per_mille(&operations),
             operations,
             sessions: sessions(events),
@@ -117,24 +117,24 @@ impl Outcome {
             version_conflicts: report.version_conflicts,
             failover_ms: report.failover_ms,
             durable_after_power_loss: report.durable_after_power_loss == Some(true),
-            watch_gaps: course.gaps.clone(),
+            watch_gaps: stats.gaps.clone(),
             vacuous: Vec::new(),
-            storm_ms: course.storm_ms,
-            kills_per_min: (kills * 60_000).checked_div(course.storm_ms).unwrap_or_default(),
-            error: played.error,
-            report: course.report.clone().with_checks(report),
+            storm_ms: stats.fault_phase_ms,
+            kills_per_min: (kills * 60_000).checked_div(stats.fault_phase_ms).unwrap_or_default(),
+            error: record.error,
+            report: stats.report.clone().with_checks(report),
         };
-        outcome.vacuous = outcome.vacuity(played.kills_wanted);
-        outcome.ok = outcome.complaint().is_none();
+        outcome.vacuous = outcome.coverage_gaps(record.kills_wanted);
+        outcome.ok = outcome.failure().is_none();
         outcome
     }
 
     /// Lists the coverage requirements that the run did not meet.
-    fn vacuity(&self, kills_wanted: u64) -> Vec<String> {
+    fn coverage_gaps(&self, kills_wanted: u64) -> Vec<String> {
         let mut missing: Vec<String> = Vec::new();
         missing.extend(self.faults.iter().filter(|f| f.strikes == 0).map(|f| format!("no {}", f.fault)));
-        let answered = |op: &str| self.operations.iter().find(|asked| asked.op == op).map_or(0, |asked| asked.answered);
-        missing.extend(NEEDED.iter().filter(|op| answered(op) == 0).map(|op| format!("no answer to {op}")));
+        let answered = |op: &str| self.operations.iter().find(|counts| counts.op == op).map_or(0, |counts| counts.answered);
+        missing.extend(REQUIRED_OPERATIONS.iter().filter(|op| answered(op) == 0).map(|op| format!("no answer to {op}")));
         let mut conditions = vec![
             (self.kills < kills_wanted, "fewer kills than requested"),
             (self.answered_per_mille < 500, "fewer than half of the attempts were answered"),
@@ -152,7 +152,7 @@ impl Outcome {
     }
 
     /// Returns why the run failed, if it did.
-    pub(super) fn complaint(&self) -> Option<String> {
+    pub(super) fn failure(&self) -> Option<String> {
         if let Some(error) = &self.error {
             return Some(error.clone());
         }
@@ -170,14 +170,14 @@ impl Outcome {
 
     pub(super) fn table(&self) -> String {
         let mut faults = table(&["fault", "injected", "killed", "missed"]);
-        for struck in &self.faults {
-            let numbers = [struck.strikes, struck.kills, struck.missed].map(|n| n.to_string());
-            faults.add_row([struck.fault.to_owned()].into_iter().chain(numbers));
+        for fault_counts in &self.faults {
+            let numbers = [fault_counts.strikes, fault_counts.kills, fault_counts.missed].map(|n| n.to_string());
+            faults.add_row([fault_counts.fault.to_owned()].into_iter().chain(numbers));
         }
         let mut operations = table(&["operation", "answered", "refused", "unknown", "undetermined"]);
-        for asked in &self.operations {
-            let numbers = [asked.answered, asked.refused, asked.unknown, asked.undetermined].map(|n| n.to_string());
-            operations.add_row([asked.op.clone()].into_iter().chain(numbers));
+        for counts in &self.operations {
+            let numbers = [counts.answered, counts.refused, counts.unknown, counts.undetermined].map(|n| n.to_string());
+            operations.add_row([counts.op.clone()].into_iter().chain(numbers));
         }
         let text = format!("{faults}\n\n{operations}\n\n{}", fields(&self.rows()));
         text + &self.report.violation_lines()
@@ -185,7 +185,7 @@ impl Outcome {
 
     fn rows(&self) -> Vec<(&'static str, String)> {
         let n = |number: u64| number.to_string();
-        let yes = |is_so: bool| if is_so { "yes" } else { "NO" }.to_owned();
+        let yes = |is_true: bool| if is_true { "yes" } else { "NO" }.to_owned();
         let failover = self.failover_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
         vec![
             ("processes killed", format!("{} ({} per minute)", self.kills, self.kills_per_min)),
@@ -213,8 +213,8 @@ impl Outcome {
 }
 
 /// Counts attempts by operation and outcome. A call without a return counts as unknown.
-fn asked(events: &[Event]) -> Vec<Asked> {
-    let mut by_op: BTreeMap<&str, Asked> = BTreeMap::new();
+fn count_operations(events: &[Event]) -> Vec<OperationCounts> {
+    let mut by_op: BTreeMap<&str, OperationCounts> = BTreeMap::new();
     let mut called: BTreeMap<u64, &str> = BTreeMap::new();
     for event in events {
         match &event.body {
@@ -223,22 +223,22 @@ fn asked(events: &[Event]) -> Vec<Asked> {
                 by_op.entry(label(op)).or_default().unknown += 1;
             }
             Body::Return { outcome, .. } => {
-                let Some(asked) = called.get(&event.id).and_then(|label| by_op.get_mut(label)) else { continue };
+                let Some(counts) = called.get(&event.id).and_then(|label| by_op.get_mut(label)) else { continue };
                 match outcome {
                     CallOutcome::Unknown => continue,
                     CallOutcome::Refused(refusal) => {
-                        asked.refused += 1;
-                        *asked.reasons.entry(refusal.reason.clone()).or_default() += 1;
+                        counts.refused += 1;
+                        *counts.reasons.entry(refusal.reason.clone()).or_default() += 1;
                     }
-                    CallOutcome::Ok(answer) if answer.verdict == Some(Verdict::Undetermined) => asked.undetermined += 1,
-                    CallOutcome::Ok(_) => asked.answered += 1,
+                    CallOutcome::Ok(answer) if answer.verdict == Some(Verdict::Undetermined) => counts.undetermined += 1,
+                    CallOutcome::Ok(_) => counts.answered += 1,
                 }
-                asked.unknown = asked.unknown.saturating_sub(1);
+                counts.unknown = counts.unknown.saturating_sub(1);
             }
             Body::Note(_) => {}
         }
     }
-    by_op.into_iter().map(|(op, asked)| Asked { op: op.to_owned(), ..asked }).collect()
+    by_op.into_iter().map(|(op, counts)| OperationCounts { op: op.to_owned(), ..counts }).collect()
 }
 
 /// The operation's row in the table. A local list counts as a watch event.
@@ -251,22 +251,22 @@ fn label(op: &Operation) -> &'static str {
     }
 }
 
-fn answered_per_mille(operations: &[Asked]) -> u64 {
+fn answered_per_mille(operations: &[OperationCounts]) -> u64 {
     // Gateways' local operations do not depend on the nodes, so they are left out.
-    let of_nodes = operations.iter().filter(|asked| !Operation::AT_GATEWAYS.contains(&asked.op.as_str()));
-    let (told, all) = of_nodes.fold((0, 0), |(told, all), asked| {
-        let answered = asked.answered + asked.refused;
-        (told + answered, all + answered + asked.unknown + asked.undetermined)
+    let at_nodes = operations.iter().filter(|counts| !Operation::GATEWAY_LOCAL.contains(&counts.op.as_str()));
+    let (result, all) = at_nodes.fold((0, 0), |(result, all), counts| {
+        let answered = counts.answered + counts.refused;
+        (result + answered, all + answered + counts.unknown + counts.undetermined)
     });
-    (1000 * told).checked_div(all).unwrap_or_default()
+    (1000 * result).checked_div(all).unwrap_or_default()
 }
 
 fn sessions(events: &[Event]) -> u64 {
-    let told = events.iter().filter_map(|event| match &event.body {
+    let result = events.iter().filter_map(|event| match &event.body {
         Body::Return { outcome: CallOutcome::Ok(answer), .. } => answer.session.as_deref(),
         _ => None,
     });
-    told.collect::<std::collections::BTreeSet<_>>().len() as u64
+    result.collect::<std::collections::BTreeSet<_>>().len() as u64
 }
 
 #[cfg(test)]
@@ -284,28 +284,28 @@ mod tests {
         let list = recorder.call("reader", op());
         recorder.ok(list, Answer::default());
         drop(recorder.call("reader", op()));
-        let course = Course { tallies: tallies.into_iter().collect(), ..Course::default() };
-        let played = Played { seed: 1, kills_wanted: 3, course: &course, error: None };
-        Outcome::new(played, &recorder.events())
+        let stats = RunStats { tallies: tallies.into_iter().collect(), ..RunStats::default() };
+        let record = RunRecord { seed: 1, kills_wanted: 3, stats: &stats, error: None };
+        Outcome::new(record, &recorder.events())
     }
 
     #[test]
-    fn a_run_in_which_a_fault_never_happened_is_no_success() {
-        let hit = Tally { strikes: 1, kills: 1, missed: 0 };
+    fn run_fails_if_a_fault_was_never_injected() {
+        let hit = Tally { injected: 1, kills: 1, missed: 0 };
         let all = || Fault::all().map(|fault| (fault, hit));
-        let told = outcome(all().filter(|(fault, _)| *fault != Fault::Freeze));
-        assert!(!told.ok && told.vacuous.contains(&"no freeze".to_owned()), "{:?}", told.vacuous);
+        let result = outcome(all().filter(|(fault, _)| *fault != Fault::Freeze));
+        assert!(!result.ok && result.vacuous.contains(&"no freeze".to_owned()), "{:?}", result.vacuous);
         assert!(!outcome(all()).vacuous.iter().any(|text| text.contains("freeze")));
     }
 
     #[test]
-    fn what_was_never_asked_and_what_was_never_answered_are_missed() {
-        let told = outcome([]);
-        let missing = told.complaint().unwrap();
+    fn coverage_gaps_are_reported() {
+        let result = outcome([]);
+        let missing = result.failure().unwrap();
         for text in ["no answer to unlink", "fewer kills than requested", "no leader change", "power loss"] {
             assert!(missing.contains(text), "{text} in {missing}");
         }
-        assert_eq!(told.answered_per_mille, 500, "one of two lists");
+        assert_eq!(result.answered_per_mille, 500, "one of two lists");
         assert!(!missing.contains("no answer to list"), "{missing}");
     }
 }

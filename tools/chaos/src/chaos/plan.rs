@@ -5,7 +5,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 
 /// A run with fewer kills could miss a kind of fault.
-pub(super) const KILLS_OF_A_DECK: u64 = 24;
+pub(super) const KILLS_PER_DECK: u64 = 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
@@ -16,16 +16,16 @@ pub(super) enum Fault {
     /// SIGKILL to a node that is handling a write but leads none of the shards involved.
     Frontend,
     /// SIGKILL to all nodes at once.
-    All,
+    PowerLoss,
     /// SIGSTOP for longer than the leader's lease, then SIGCONT.
     Freeze,
     /// SIGKILL to a node on which a link is paused at a failpoint.
-    At(Point),
+    At(Failpoint),
 }
 
 /// Where a link can be paused. The link is cross-region, so it runs as a saga over two shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Point {
+pub(super) enum Failpoint {
     /// The frontend has learned that the approval is committed.
     Approved,
     /// The leader of the account's shard is about to propose the link.
@@ -44,7 +44,7 @@ pub(super) enum Point {
     Settled,
 }
 
-impl Point {
+impl Failpoint {
     /// In the order in which a link passes them.
     pub(super) const ALL: [Self; 8] = [
         Self::Approved,
@@ -74,8 +74,8 @@ impl Point {
 
 impl Fault {
     pub(super) fn all() -> impl Iterator<Item = Self> {
-        let at_random = [Self::Follower, Self::Leader, Self::Frontend, Self::All, Self::Freeze];
-        at_random.into_iter().chain(Point::ALL.map(Self::At))
+        let at_random = [Self::Follower, Self::Leader, Self::Frontend, Self::PowerLoss, Self::Freeze];
+        at_random.into_iter().chain(Failpoint::ALL.map(Self::At))
     }
 
     /// The name in the history.
@@ -84,37 +84,37 @@ impl Fault {
             Self::Follower => "follower",
             Self::Leader => "leader",
             Self::Frontend => "frontend",
-            Self::All => "power_loss",
+            Self::PowerLoss => "power_loss",
             Self::Freeze => "freeze",
             Self::At(point) => point.name(),
         }
     }
 
-    fn times_in_a_deck(self) -> usize {
+    fn copies_per_deck(self) -> usize {
         match self {
             Self::Follower | Self::Frontend => 4,
             Self::Leader => 5,
             Self::Freeze => 2,
-            Self::All | Self::At(_) => 1,
+            Self::PowerLoss | Self::At(_) => 1,
         }
     }
 }
 
 /// An endless sequence of faults, determined by a seed.
 pub(super) struct Plan {
-    chance: StdRng,
+    rng: StdRng,
     deck: Vec<Fault>,
 }
 
 impl Plan {
     pub(super) fn new(seed: u64) -> Self {
-        Self { chance: StdRng::seed_from_u64(seed), deck: Vec::new() }
+        Self { rng: StdRng::seed_from_u64(seed), deck: Vec::new() }
     }
 
     pub(super) fn next(&mut self) -> Fault {
         if self.deck.is_empty() {
-            self.deck = Fault::all().flat_map(|fault| std::iter::repeat_n(fault, fault.times_in_a_deck())).collect();
-            self.deck.shuffle(&mut self.chance);
+            self.deck = Fault::all().flat_map(|fault| std::iter::repeat_n(fault, fault.copies_per_deck())).collect();
+            self.deck.shuffle(&mut self.rng);
         }
         self.deck.pop().unwrap_or(Fault::Follower)
     }
@@ -127,29 +127,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_deck_holds_every_kind_and_as_many_kills_as_it_says() {
+    fn deck_has_every_fault_and_the_stated_kills() {
         let mut plan = Plan::new(7);
         let (mut kinds, mut kills) = (BTreeSet::new(), 0);
         while kinds.is_empty() || !plan.deck.is_empty() {
             let fault = plan.next();
             kinds.insert(fault);
             kills += match fault {
-                Fault::All => 3,
+                Fault::PowerLoss => 3,
                 Fault::Freeze => 0,
                 _ => 1,
             };
         }
         assert_eq!(kinds, Fault::all().collect());
-        assert_eq!(kills, KILLS_OF_A_DECK);
+        assert_eq!(kills, KILLS_PER_DECK);
     }
 
     #[test]
-    fn the_same_seed_is_the_same_plan() {
-        let of = |seed| {
+    fn seed_determines_the_plan() {
+        let faults_for = |seed| {
             let mut plan = Plan::new(seed);
             (0..60).map(|_| plan.next()).collect::<Vec<_>>()
         };
-        assert_eq!(of(1), of(1));
-        assert_ne!(of(1), of(2));
+        assert_eq!(faults_for(1), faults_for(1));
+        assert_ne!(faults_for(1), faults_for(2));
     }
 }

@@ -10,40 +10,40 @@ use super::plan::Fault;
 use super::world::World;
 
 /// Without a terminal, a line is printed after this many kills.
-const LINE_EVERY: u64 = 25;
+const KILLS_PER_LINE: u64 = 25;
 
-pub(super) struct Screen {
+pub(super) struct Progress {
     bar: Option<ProgressBar>,
     kills: u64,
     started: Instant,
-    told: Cell<u64>,
+    lines_printed: Cell<u64>,
 }
 
-impl Screen {
+impl Progress {
     pub(super) fn new(kills: u64) -> Self {
         let bar = std::io::stderr().is_terminal().then(|| bar(kills));
-        Self { bar, kills, started: Instant::now(), told: Cell::new(0) }
+        Self { bar, kills, started: Instant::now(), lines_printed: Cell::new(0) }
     }
 
-    pub(super) fn say(&self, line: &str) {
+    pub(super) fn print(&self, line: &str) {
         match &self.bar {
             Some(bar) => bar.println(line),
             None => eprintln!("{line}"),
         }
     }
 
-    pub(super) fn next(&self, fault: Fault) {
+    pub(super) fn set_fault(&self, fault: Fault) {
         if let Some(bar) = &self.bar {
             bar.set_message(fault.name());
         }
     }
 
     /// Updates the total number of kills.
-    pub(super) fn killed(&self, killed: u64, world: &World) {
+    pub(super) fn set_kills(&self, killed: u64, world: &World) {
         if let Some(bar) = &self.bar {
             bar.set_position(killed);
-        } else if killed / LINE_EVERY > self.told.get() {
-            self.told.set(killed / LINE_EVERY);
+        } else if killed / KILLS_PER_LINE > self.lines_printed.get() {
+            self.lines_printed.set(killed / KILLS_PER_LINE);
             let (seconds, sessions) = (self.started.elapsed().as_secs(), world.session_count());
             eprintln!("{killed} of {} kills after {seconds} s; {sessions} sessions acknowledged", self.kills);
         }

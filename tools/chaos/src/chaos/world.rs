@@ -5,17 +5,17 @@ use std::ops::Deref;
 
 use anyhow::Context as _;
 use kindred_client::gateway::{Gateway, Options};
-use kindred_client::{Member, request_id};
+use kindred_client::{LinkedDevice, request_id};
 use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
 use kindred_recorder::driver::{Actor, KnownSession, LinkOptions, Route, TestAccount};
-use kindred_recorder::{Edge, Token};
+use kindred_recorder::{RecordingGateway, Token};
 
 use crate::harness::Harness;
 
 pub(super) struct World {
     harness: Harness,
     /// A gateway that verifies tokens locally.
-    pub(super) edge: Edge,
+    pub(super) edge: RecordingGateway,
     /// Every acknowledged account.
     pub(super) accounts: RefCell<Vec<AccountId>>,
     /// The changes that account watches skipped.
@@ -35,7 +35,7 @@ impl World {
     pub(super) fn new(harness: Harness) -> anyhow::Result<Self> {
         let gateway = Gateway::start(&harness.any_node, &harness.env, Options::default()).context("start a gateway")?;
         let (accounts, gaps, tokens) = Default::default();
-        Ok(Self { harness, edge: Edge { who: "edge".to_owned(), gateway }, accounts, gaps, tokens })
+        Ok(Self { harness, edge: RecordingGateway { actor: "edge".to_owned(), gateway }, accounts, gaps, tokens })
     }
 
     /// Registers an account and includes it in the final checks.
@@ -46,11 +46,11 @@ impl World {
     }
 
     /// Renews a device's token. The gateway keeps checking the new token, even after the session ends.
-    pub(super) async fn renew(&self, account: &TestAccount, who: &Actor, by: &Member, first: usize) {
-        let (by, request) = (account.with_epoch(by), request_id(&self.env));
-        let reply = self.retry(who, Route::read(first), async |ask| ask.renew(&by, request).await).await;
+    pub(super) async fn renew(&self, account: &TestAccount, actor: &Actor, signer: &LinkedDevice, first: usize) {
+        let (signer, request) = (account.with_epoch(signer), request_id(&self.env));
+        let reply = self.retry(actor, Route::read(first), async |client| client.renew(&signer, request).await).await;
         if let Some(Some(token)) = reply.ok() {
-            self.tokens.borrow_mut().push((KnownSession { account: by.account, session: by.session }, token));
+            self.tokens.borrow_mut().push((KnownSession { account: signer.account, session: signer.session }, token));
         }
     }
 
@@ -71,7 +71,7 @@ impl World {
     }
 
     /// The writes in flight: each one's node and the shards that decide it, the account's shard first.
-    pub(super) fn flights(&self) -> Vec<(usize, Vec<ShardId>)> {
+    pub(super) fn write_routes(&self) -> Vec<(usize, Vec<ShardId>)> {
         let writes = self.writes_in_flight().into_iter().map(|(node, write)| {
             let ticket = write.ticket.and_then(|ticket| self.map.ticket(&ticket));
             (node, self.account_shard(write.home, &write.account).into_iter().chain(ticket).collect())

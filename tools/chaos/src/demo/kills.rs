@@ -5,25 +5,25 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use kindred_check::Note;
-use kindred_cli::points::Hold;
+use kindred_cli::points::ArmedFailpoint;
 use kindred_core::id::ShardId;
 use kindred_core::model::Receipt;
 use tokio::time::Instant;
 
 use super::people::Phone;
-use super::placing::Stand;
-use super::steps::Stage;
-use super::tour::{Kill, millis, spell};
+use super::placing::KillPlan;
+use super::steps::Demo;
+use super::tour::{Kill, millis, format_ms};
 
 /// The timeout for arming a failpoint, agreeing on a leader or converging.
-pub(super) const SOON: Duration = Duration::from_secs(15);
-const REACHED_WITHIN: Duration = Duration::from_secs(20);
+pub(super) const CONTROL_TIMEOUT: Duration = Duration::from_secs(15);
+const REACH_TIMEOUT: Duration = Duration::from_secs(20);
 /// A frozen leader keeps its role at least this long: its followers first wait for the lease and an election timeout.
-const NOT_REPLACED_FOR: Duration = Duration::from_millis(700);
+const FAILOVER_TIME_MIN: Duration = Duration::from_millis(700);
 
 /// Where the pairing saga is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Point {
+pub(super) enum Failpoint {
     /// The ticket is approved, but the session does not exist yet.
     Approved,
     /// The link is committed, but the ticket is not settled.
@@ -32,7 +32,7 @@ pub(super) enum Point {
     Settled,
 }
 
-impl Point {
+impl Failpoint {
     /// The name in the failpoint service and in the history.
     pub(super) fn name(self) -> &'static str {
         match self {
@@ -50,7 +50,7 @@ impl Point {
         }
     }
 
-    fn why(self) -> &'static [&'static str] {
+    fn explanation(self) -> &'static [&'static str] {
         match self {
             Self::Approved => &[
                 "The link is paused once the ticket's shard has committed the approval, and that shard's leader",
@@ -69,133 +69,133 @@ impl Point {
     }
 }
 
-struct Fallen {
+struct KilledNode {
     at: Instant,
     node: usize,
     log_index: u64,
 }
 
 /// The armed failpoints.
-struct Holds {
+struct ArmedFailpoints {
     /// The failpoint that triggers the kill.
-    at_victim: Hold,
+    at_victim: ArmedFailpoint,
     /// An earlier failpoint on the victim, at which the leader of the ticket's shard is frozen.
-    before: Option<Hold>,
+    before: Option<ArmedFailpoint>,
     /// Failpoints that only keep the saga from finishing by another path.
-    _others: Vec<Hold>,
+    _others: Vec<ArmedFailpoint>,
 }
 
-impl Stage<'_> {
+impl Demo<'_> {
     /// Creates an account with one companion, then links a second one and kills a node at `point`.
-    pub(super) async fn kill_at(&mut self, point: Point, account: &str) -> anyhow::Result<()> {
-        let lab = self.lab;
-        self.tour.begin(point.name(), point.title(), point.why());
-        let place = self.place(point).await?;
-        let phone = lab.register(account, place.home).await?;
-        self.link(&phone, "laptop", place.home).await?;
-        let region = |index: usize| lab.map.regions[index].name.as_str();
-        self.tour.say(&format!(
+    pub(super) async fn kill_at(&mut self, point: Failpoint, account: &str) -> anyhow::Result<()> {
+        let harness = self.harness;
+        self.narrator.begin(point.name(), point.title(), point.explanation());
+        let regions = self.choose_regions(point).await?;
+        let phone = harness.register(account, regions.home).await?;
+        self.link(&phone, "laptop", regions.home).await?;
+        let region = |index: usize| harness.map.regions[index].name.as_str();
+        self.narrator.say(&format!(
             "{account} (home region {}) has a linked laptop; a new browser opens a ticket in {}",
-            region(place.home),
-            region(place.opened_in)
+            region(regions.home),
+            region(regions.opened_in)
         ));
 
-        let browser = lab.companion(&phone, "browser");
-        let shown = lab.open(&browser, place.opened_in).await?;
-        let who = format!("{account}/phone");
-        let member = lab.scan(&phone, &shown, &who).await?;
-        let ticket_shard = lab.map.ticket(&shown.ticket).context("the ticket belongs to no shard")?;
-        let stand = self.stand(point, &place, ticket_shard, &phone).await?;
-        let holds = self.arm(point, &stand, &phone).await?;
+        let browser = harness.companion(&phone, "browser");
+        let displayed = harness.open(&browser, regions.opened_in).await?;
+        let actor = format!("{account}/phone");
+        let member = harness.scan(&phone, &displayed, &actor).await?;
+        let ticket_shard = harness.map.ticket(&displayed.ticket).context("the ticket belongs to no shard")?;
+        let kill_plan = self.plan_kill(point, &regions, ticket_shard, &phone).await?;
+        let armed = self.arm(point, &kill_plan, &phone).await?;
         // If a follower still lagged, the link's commit would need the node that is about to be frozen.
-        self.doors.level(SOON).await?;
+        self.failpoints.wait_converged(CONTROL_TIMEOUT).await?;
 
-        let told = Cell::new(0);
-        let approving = timed(&told, lab.approve(&member, &shown, &who, stand.phone_at));
-        let watching = timed(&told, lab.await_linked(&browser, &shown, stand.victim));
-        self.tour.wait(&format!("the link to reach {}", point.name()));
-        let striking = self.strike(point, &stand, holds, &phone, &told);
-        let (approved, watched, fallen) = tokio::try_join!(approving, watching, striking)?;
-        judge_link(account, &approved.0, &watched.0)?;
-        self.tell_fall(point, stand.shard, &fallen, [approved.1, watched.1]);
-        self.validate_all(account, Some(fallen.node)).await?;
-        self.revive(fallen.node).await?;
-        self.tour.end(&lab.recorder);
+        let received = Cell::new(0);
+        let approving = timed(&received, harness.approve(&member, &displayed, &actor, kill_plan.phone_at));
+        let watching = timed(&received, harness.await_linked(&browser, &displayed, kill_plan.victim));
+        self.narrator.wait(&format!("the link to reach {}", point.name()));
+        let killing = self.kill_when_reached(point, &kill_plan, armed, &phone, &received);
+        let (approved, watched, killed) = tokio::try_join!(approving, watching, killing)?;
+        check_receipts(account, &approved.0, &watched.0)?;
+        self.report_kill(point, kill_plan.shard, &killed, [approved.1, watched.1]);
+        self.validate_all(account, Some(killed.node)).await?;
+        self.restart(killed.node).await?;
+        self.narrator.end(&harness.recorder);
         Ok(())
     }
 
-    async fn arm(&self, point: Point, stand: &Stand, phone: &Phone) -> anyhow::Result<Holds> {
+    async fn arm(&self, point: Failpoint, kill_plan: &KillPlan, phone: &Phone) -> anyhow::Result<ArmedFailpoints> {
         let account = &phone.member.account;
-        let at_victim = self.doors.hold(stand.victim, point.name(), account, SOON).await?;
-        let before = match stand.freeze {
-            Some(_) => Some(self.doors.hold(stand.victim, Point::Approved.name(), account, SOON).await?),
+        let at_victim = self.failpoints.arm(kill_plan.victim, point.name(), account, CONTROL_TIMEOUT).await?;
+        let before = match kill_plan.freeze {
+            Some(_) => Some(self.failpoints.arm(kill_plan.victim, Failpoint::Approved.name(), account, CONTROL_TIMEOUT).await?),
             None => None,
         };
         let mut others = Vec::new();
-        for node in (0..self.lab.node_count()).filter(|node| *node != stand.victim) {
-            others.push(self.doors.hold(node, point.name(), account, SOON).await?);
+        for node in (0..self.harness.node_count()).filter(|node| *node != kill_plan.victim) {
+            others.push(self.failpoints.arm(node, point.name(), account, CONTROL_TIMEOUT).await?);
         }
-        if let Some(node) = stand.phone_held_at {
-            others.push(self.doors.hold(node, Point::Linked.name(), account, SOON).await?);
+        if let Some(node) = kill_plan.phone_paused_at {
+            others.push(self.failpoints.arm(node, Failpoint::Linked.name(), account, CONTROL_TIMEOUT).await?);
         }
-        Ok(Holds { at_victim, before, _others: others })
+        Ok(ArmedFailpoints { at_victim, before, _others: others })
     }
 
     /// Waits for the victim to reach the failpoint, verifies the state, kills the leader and releases the failpoints.
-    async fn strike(
+    async fn kill_when_reached(
         &mut self,
-        point: Point,
-        stand: &Stand,
-        mut holds: Holds,
+        point: Failpoint,
+        kill_plan: &KillPlan,
+        mut armed: ArmedFailpoints,
         phone: &Phone,
-        told: &Cell<u8>,
-    ) -> anyhow::Result<Fallen> {
+        received: &Cell<u8>,
+    ) -> anyhow::Result<KilledNode> {
         let mut frozen = None;
-        if let (Some(mut before), Some(node)) = (holds.before.take(), stand.freeze) {
-            self.reached(&mut before, Point::Approved, phone).await?;
+        if let (Some(mut before), Some(node)) = (armed.before.take(), kill_plan.freeze) {
+            self.await_reached(&mut before, Failpoint::Approved, phone).await?;
             self.cluster.nodes[node].freeze();
             frozen = Some((node, Instant::now()));
         }
-        let log_index = self.reached(&mut holds.at_victim, point, phone).await?;
-        self.witness(point, stand.victim, phone).await?;
-        ensure!(told.get() == 0, "{}: a device received the result before the kill", point.name());
-        let node = if self.doors.led_by(stand.victim).await.contains(&stand.shard) {
-            stand.victim
+        let log_index = self.await_reached(&mut armed.at_victim, point, phone).await?;
+        self.check_session_count(point, kill_plan.victim, phone).await?;
+        ensure!(received.get() == 0, "{}: a device received the result before the kill", point.name());
+        let node = if self.failpoints.led_by(kill_plan.victim).await.contains(&kill_plan.shard) {
+            kill_plan.victim
         } else {
-            self.doors.leader(stand.shard, SOON).await?
+            self.failpoints.leader(kill_plan.shard, CONTROL_TIMEOUT).await?
         };
         if let Some((ticket_leader, since)) = frozen
-            && since.elapsed() > NOT_REPLACED_FOR
+            && since.elapsed() > FAILOVER_TIME_MIN
         {
             let name = &self.cluster.nodes[ticket_leader].name;
-            self.tour.say(&format!("the freeze lasted {}; {name} may have lost its leadership", spell(millis(since.elapsed()))));
+            self.narrator.say(&format!("the freeze lasted {}; {name} may have lost its leadership", format_ms(millis(since.elapsed()))));
         }
-        let at = self.kill(node, point, stand.shard, log_index);
-        drop(holds);
+        let at = self.kill(node, point, kill_plan.shard, log_index);
+        drop(armed);
         if let Some((node, _)) = frozen {
             self.cluster.nodes[node].thaw();
         }
-        self.tour.wait("the phone and the browser to get the result");
-        Ok(Fallen { at, node, log_index })
+        self.narrator.wait("the phone and the browser to get the result");
+        Ok(KilledNode { at, node, log_index })
     }
 
-    async fn reached(&self, hold: &mut Hold, point: Point, phone: &Phone) -> anyhow::Result<u64> {
-        match tokio::time::timeout(REACHED_WITHIN, hold.reached()).await {
+    async fn await_reached(&self, failpoint: &mut ArmedFailpoint, point: Failpoint, phone: &Phone) -> anyhow::Result<u64> {
+        match tokio::time::timeout(REACH_TIMEOUT, failpoint.reached()).await {
             Ok(reached) => reached,
             Err(_) => bail!(
                 "timed out after {} s waiting for {}'s link to reach {} on {}",
-                REACHED_WITHIN.as_secs(),
+                REACH_TIMEOUT.as_secs(),
                 phone.account,
                 point.name(),
-                self.cluster.nodes[hold.node].name
+                self.cluster.nodes[failpoint.node].name
             ),
         }
     }
 
     /// Confirms with a linearizable read that the new session exists, or does not yet, as `point` implies.
-    async fn witness(&self, point: Point, node: usize, phone: &Phone) -> anyhow::Result<()> {
-        let listed = self.lab.list(&phone.member.account, "witness", node).await?.sessions.len();
-        let expected = if point == Point::Approved { 2 } else { 3 };
+    async fn check_session_count(&self, point: Failpoint, node: usize, phone: &Phone) -> anyhow::Result<()> {
+        let listed = self.harness.list(&phone.member.account, "witness", node).await?.sessions.len();
+        let expected = if point == Failpoint::Approved { 2 } else { 3 };
         ensure!(
             listed == expected,
             "at {}, {} has {listed} sessions instead of {expected}: the link is paused at the wrong step",
@@ -205,10 +205,10 @@ impl Stage<'_> {
         Ok(())
     }
 
-    fn kill(&mut self, node: usize, point: Point, shard: ShardId, log_index: u64) -> Instant {
+    fn kill(&mut self, node: usize, point: Failpoint, shard: ShardId, log_index: u64) -> Instant {
         let name = self.cluster.nodes[node].name.clone();
         let pid = self.cluster.nodes[node].pid().unwrap_or_default();
-        self.lab.recorder.note(
+        self.harness.recorder.note(
             "demo",
             Note::Kill {
                 node: name.clone(),
@@ -217,27 +217,27 @@ impl Stage<'_> {
                 log_index: Some(log_index),
             },
         );
-        self.lab.set_up(node, false);
+        self.harness.set_up(node, false);
         let at = Instant::now();
         self.cluster.nodes[node].kill();
-        self.tour.say(&format!(
+        self.narrator.say(&format!(
             "paused at log index {log_index}; sent SIGKILL to {name} (pid {pid}), the leader of shard {shard}"
         ));
         at
     }
 
-    fn tell_fall(&mut self, point: Point, shard: ShardId, fallen: &Fallen, told: [Instant; 2]) {
-        let [phone_ms, companion_ms] = told.map(|at| millis(at.saturating_duration_since(fallen.at)));
-        self.tour.say(&format!(
+    fn report_kill(&mut self, point: Failpoint, shard: ShardId, killed: &KilledNode, received: [Instant; 2]) {
+        let [phone_ms, companion_ms] = received.map(|at| millis(at.saturating_duration_since(killed.at)));
+        self.narrator.say(&format!(
             "one new session, none lost; result received {} (phone) and {} (browser) after the kill",
-            spell(phone_ms),
-            spell(companion_ms)
+            format_ms(phone_ms),
+            format_ms(companion_ms)
         ));
-        self.tour.killed(Kill {
-            node: self.cluster.nodes[fallen.node].name.clone(),
+        self.narrator.record_kill(Kill {
+            node: self.cluster.nodes[killed.node].name.clone(),
             shard: Some(shard.0),
             point: point.name().to_owned(),
-            log_index: Some(fallen.log_index),
+            log_index: Some(killed.log_index),
             phone_told_ms: Some(phone_ms),
             companion_told_ms: Some(companion_ms),
         });
@@ -245,19 +245,19 @@ impl Stage<'_> {
 }
 
 /// Returns the result of `work` with its completion time, and increments the counter.
-async fn timed<T>(told: &Cell<u8>, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<(T, Instant)> {
+async fn timed<T>(received: &Cell<u8>, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<(T, Instant)> {
     let done = work.await?;
-    told.set(told.get() + 1);
+    received.set(received.get() + 1);
     Ok((done, Instant::now()))
 }
 
 /// Stops the demo at once if a link went wrong. The reported figures come from the history checkers.
-fn judge_link(account: &str, approved: &Receipt, told: &Receipt) -> anyhow::Result<()> {
+fn check_receipts(account: &str, approved: &Receipt, received: &Receipt) -> anyhow::Result<()> {
     ensure!(
-        approved.session == told.session,
+        approved.session == received.session,
         "{account}'s phone received session {} but the browser received session {}",
         approved.session,
-        told.session
+        received.session
     );
     let kept = approved.sessions_before.iter().all(|session| approved.sessions_after.contains(session));
     ensure!(kept, "linking {account}'s browser removed a sibling session: {approved:?}");

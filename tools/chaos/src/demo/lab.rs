@@ -10,21 +10,21 @@ use kindred_recorder::driver::Timing;
 use crate::harness::Harness;
 
 /// Every request must be answered within this time, over all its attempts.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
 /// The delays are short because they add to the failover times that the demo reports.
 pub(super) const TIMING: Timing = Timing {
-    deadline: ANSWER_WITHIN,
+    deadline: REQUEST_DEADLINE,
     attempt: Duration::from_secs(3),
     backoff: Duration::from_millis(40),
     skip: Duration::from_millis(10),
 };
 
-pub(super) struct Lab {
+pub(super) struct DemoHarness {
     harness: Harness,
-    known: RefCell<Vec<Known>>,
+    demo_sessions: RefCell<Vec<DemoSession>>,
 }
 
-impl Deref for Lab {
+impl Deref for DemoHarness {
     type Target = Harness;
 
     fn deref(&self) -> &Harness {
@@ -34,7 +34,7 @@ impl Deref for Lab {
 
 /// An acknowledged session.
 #[derive(Clone, Debug)]
-pub(super) struct Known {
+pub(super) struct DemoSession {
     pub(super) account: AccountId,
     pub(super) session: SessionId,
     /// The device's name in the narration.
@@ -43,27 +43,27 @@ pub(super) struct Known {
     pub(super) is_unlinked: bool,
 }
 
-impl Lab {
+impl DemoHarness {
     pub(super) fn new(harness: Harness) -> Self {
-        Self { harness, known: RefCell::default() }
+        Self { harness, demo_sessions: RefCell::default() }
     }
 
     /// Adds a session to those that are validated continuously.
-    pub(super) fn learn(&self, known: Known) {
-        let mut all = self.known.borrow_mut();
-        if all.iter().all(|k| k.session != known.session) {
-            all.push(known);
+    pub(super) fn track_session(&self, tracked: DemoSession) {
+        let mut all = self.demo_sessions.borrow_mut();
+        if all.iter().all(|k| k.session != tracked.session) {
+            all.push(tracked);
         }
     }
 
-    pub(super) fn unlinked(&self, session: &SessionId) {
-        for known in self.known.borrow_mut().iter_mut().filter(|k| k.session == *session) {
-            known.is_unlinked = true;
+    pub(super) fn mark_unlinked(&self, session: &SessionId) {
+        for tracked in self.demo_sessions.borrow_mut().iter_mut().filter(|k| k.session == *session) {
+            tracked.is_unlinked = true;
         }
     }
 
     /// Every acknowledged session, oldest first.
-    pub(super) fn known(&self) -> Vec<Known> {
-        self.known.borrow().clone()
+    pub(super) fn demo_sessions(&self) -> Vec<DemoSession> {
+        self.demo_sessions.borrow().clone()
     }
 }

@@ -17,13 +17,13 @@ mod validators;
 
 use std::time::Duration;
 
-use kindred_cli::cluster::{Ground, REGIONS};
+use kindred_cli::cluster::{Topology, REGIONS};
 use kindred_cli::output::{self, Output};
 
-use self::lab::{Lab, TIMING};
-use self::outcome::{Outcome, Played};
-use self::steps::{STEPS, Stage};
-use self::tour::Tour;
+use self::lab::{DemoHarness, TIMING};
+use self::outcome::{Outcome, RunRecord};
+use self::steps::{STEPS, Demo};
+use self::tour::Narrator;
 use crate::harness::{Run, RunArgs, supervise};
 
 /// Link devices on a local cluster while nodes are killed, and verify that no other session ends.
@@ -43,24 +43,24 @@ pub fn main() -> std::process::ExitCode {
 /// Runs the demo and checks its history.
 async fn run(args: Args) -> anyhow::Result<()> {
     let run = Run::new(&args.run, "kindred-demo-")?;
-    let mut tour = Tour::new(args.run.output, STEPS);
-    tour.welcome(&[
+    let mut narrator = Narrator::new(args.run.output, STEPS);
+    narrator.welcome(&[
         "Kindred stores which devices are linked to an account, as in \"scan a QR code to link your browser\".",
         "Linking a device never ends another session, and no device is signed out without a record of why.",
         "This demo tests both guarantees on a real local cluster by killing nodes in the middle of a link.",
     ]);
     // Every step has its own timeout.
-    let error = supervise(Duration::MAX, tell(&run, &mut tour)).await;
-    let steps = tour.close();
+    let error = supervise(Duration::MAX, run_steps(&run, &mut narrator)).await;
+    let steps = narrator.close();
     let error = error?;
     let history = run.kept_history(error.is_some());
-    let played = Played { nodes: REGIONS.len(), regions: REGIONS.len(), steps, history, error };
-    let outcome = Outcome::new(played, &kindred_check::read_file(&run.history)?);
+    let record = RunRecord { nodes: REGIONS.len(), regions: REGIONS.len(), steps, history, error };
+    let outcome = Outcome::new(record, &kindred_check::read_file(&run.history)?);
     match args.run.output {
         Output::Json => output::json(&outcome)?,
         Output::Table => print!("{}", outcome.table()),
     }
-    if let Some(reason) = outcome.complaint() {
+    if let Some(reason) = outcome.failure() {
         return Err(run.fail(&reason));
     }
     if args.run.output == Output::Table {
@@ -73,8 +73,8 @@ async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Starts the cluster, runs the steps while the validators run, and stops the cluster.
-async fn tell(run: &Run<'_>, tour: &mut Tour) -> anyhow::Result<()> {
-    tour.begin(
+async fn run_steps(run: &Run<'_>, narrator: &mut Narrator) -> anyhow::Result<()> {
+    narrator.begin(
         "start",
         "start a cluster of three nodes, one process per region",
         &[
@@ -82,22 +82,22 @@ async fn tell(run: &Run<'_>, tour: &mut Tour) -> anyhow::Result<()> {
             "Every node replicates every shard. A write is acknowledged once a majority has it on disk.",
         ],
     );
-    tour.wait("the nodes to elect leaders");
-    let (mut cluster, doors, harness) = run.start(Ground::Here, None, TIMING).await?;
+    narrator.wait("the nodes to elect leaders");
+    let (mut cluster, failpoints, harness) = run.start(Topology::Loopback, None, TIMING).await?;
     for node in &cluster.nodes {
-        tour.say(&format!("{:12} {:16} pid {}", node.name, node.gateway, node.pid().unwrap_or_default()));
+        narrator.say(&format!("{:12} {:16} pid {}", node.name, node.gateway, node.pid().unwrap_or_default()));
     }
-    tour.end(&run.recorder);
-    let lab = Lab::new(harness);
-    let mut stage = Stage { lab: &lab, cluster: &mut cluster, doors, tour };
-    let story = async {
-        let told = stage.play().await;
-        lab.end();
-        told
+    narrator.end(&run.recorder);
+    let demo_harness = DemoHarness::new(harness);
+    let mut demo = Demo { harness: &demo_harness, cluster: &mut cluster, failpoints, narrator };
+    let script = async {
+        let result = demo.run().await;
+        demo_harness.end();
+        result
     };
-    let (told, ()) = tokio::join!(story, validators::run(&lab));
+    let (result, ()) = tokio::join!(script, validators::run(&demo_harness));
     // No graceful shutdown is needed: everything acknowledged is on disk.
     cluster.kill_all();
-    lab.recorder.finish()?;
-    told
+    demo_harness.recorder.finish()?;
+    result
 }

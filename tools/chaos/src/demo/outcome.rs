@@ -6,7 +6,7 @@ use kindred_check::{Body, Event, Outcome as CallOutcome, Report, Verdict, Violat
 use kindred_cli::output::fields;
 use serde::Serialize;
 
-use super::tour::{Step, spell};
+use super::tour::{Step, format_ms};
 
 /// The last line of `--output json`.
 #[derive(Debug, Serialize)]
@@ -44,7 +44,7 @@ struct Validations {
     unanswered: u64,
 }
 
-pub(super) struct Played<'a> {
+pub(super) struct RunRecord<'a> {
     pub(super) nodes: usize,
     pub(super) regions: usize,
     pub(super) steps: Vec<Step>,
@@ -55,14 +55,14 @@ pub(super) struct Played<'a> {
 
 impl Outcome {
     /// Checks the history and combines the findings with the demo's steps.
-    pub(super) fn new(played: Played<'_>, events: &[Event]) -> Self {
-        let report: Report = kindred_check::judge(events);
+    pub(super) fn new(record: RunRecord<'_>, events: &[Event]) -> Self {
+        let report: Report = kindred_check::check_history(events);
         let durable = report.durable_after_power_loss == Some(true);
         let complete = report.links_attempted > 0 && report.links_completed == report.links_attempted;
         Self {
-            ok: played.error.is_none() && report.is_clean() && durable && complete && report.failover_ms.is_some(),
-            nodes: played.nodes,
-            regions: played.regions,
+            ok: record.error.is_none() && report.is_clean() && durable && complete && report.failover_ms.is_some(),
+            nodes: record.nodes,
+            regions: record.regions,
             links_attempted: report.links_attempted,
             links_completed: report.links_completed,
             duplicate_sessions: report.duplicate_sessions,
@@ -75,9 +75,9 @@ impl Outcome {
             operations: report.operations,
             validations: Validations::of(events),
             violations: report.violations,
-            steps: played.steps,
-            history: played.history.map(|path| path.display().to_string()),
-            error: played.error,
+            steps: record.steps,
+            history: record.history.map(|path| path.display().to_string()),
+            error: record.error,
         }
     }
 
@@ -90,7 +90,7 @@ impl Outcome {
             ("  sibling sessions lost", self.siblings_lost.to_string()),
             ("  signed out without a record", self.signed_out_without_tombstone.to_string()),
             ("  durable after power loss", if self.durable_after_power_loss { "yes" } else { "no" }.to_owned()),
-            ("  longest failover", self.failover_ms.map_or_else(|| "not measured".to_owned(), spell)),
+            ("  longest failover", self.failover_ms.map_or_else(|| "not measured".to_owned(), format_ms)),
             (
                 "  session validations",
                 format!(
@@ -107,7 +107,7 @@ impl Outcome {
     }
 
     /// Returns why the demo failed, if it did.
-    pub(super) fn complaint(&self) -> Option<String> {
+    pub(super) fn failure(&self) -> Option<String> {
         if self.ok {
             return None;
         }
@@ -150,23 +150,23 @@ mod tests {
 
     use super::*;
 
-    fn played(error: Option<String>) -> Played<'static> {
-        Played { nodes: 3, regions: 3, steps: Vec::new(), history: Some(Path::new("h.jsonl")), error }
+    fn record(error: Option<String>) -> RunRecord<'static> {
+        RunRecord { nodes: 3, regions: 3, steps: Vec::new(), history: Some(Path::new("h.jsonl")), error }
     }
 
     #[test]
-    fn a_demo_that_shows_nothing_is_no_success() {
-        let outcome = Outcome::new(played(None), &[]);
-        assert!(!outcome.ok && outcome.complaint().is_some());
-        assert_eq!(Outcome::new(played(Some("broke".into())), &[]).complaint().unwrap(), "broke");
+    fn empty_history_fails() {
+        let outcome = Outcome::new(record(None), &[]);
+        assert!(!outcome.ok && outcome.failure().is_some());
+        assert_eq!(Outcome::new(record(Some("broke".into())), &[]).failure().unwrap(), "broke");
     }
 
     #[test]
-    fn the_last_line_names_each_figure_once() {
+    fn json_has_each_figure_once() {
         let recorder = Recorder::in_memory(|| 0);
         let open = recorder.call("web", Operation::Open { device_key: "k".into() });
         recorder.ok(open, Answer::default());
-        let line = serde_json::to_string(&Outcome::new(played(None), &recorder.events())).unwrap();
+        let line = serde_json::to_string(&Outcome::new(record(None), &recorder.events())).unwrap();
         for figure in [
             "nodes",
             "regions",

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use kindred_check::{Level, Note};
 use kindred_cli::cluster::Cluster;
-use kindred_cli::points::Doors;
+use kindred_cli::points::FailpointClients;
 use kindred_core::id::hex;
 use kindred_core::model::Receipt;
 use kindred_node::points::pb::ShardStatus;
@@ -13,38 +13,38 @@ use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as WhyAnswer;
 use tokio::time::Instant;
 
-use super::kills::Point;
-use super::lab::{ANSWER_WITHIN, Known, Lab};
+use super::kills::Failpoint;
+use super::lab::{REQUEST_DEADLINE, DemoSession, DemoHarness};
 use super::people::Phone;
-use super::tour::{Kill, Tour};
+use super::tour::{Kill, Narrator};
 
 /// The number of steps, including the start of the cluster.
 pub(super) const STEPS: usize = 7;
-const READY_WITHIN: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay before repeating a validation that had no definite verdict.
-const PAUSE: Duration = Duration::from_millis(40);
+const RETRY_INTERVAL: Duration = Duration::from_millis(40);
 
-pub(super) struct Stage<'a> {
-    pub(super) lab: &'a Lab,
+pub(super) struct Demo<'a> {
+    pub(super) harness: &'a DemoHarness,
     pub(super) cluster: &'a mut Cluster,
-    pub(super) doors: Doors,
-    pub(super) tour: &'a mut Tour,
+    pub(super) failpoints: FailpointClients,
+    pub(super) narrator: &'a mut Narrator,
 }
 
-impl Stage<'_> {
+impl Demo<'_> {
     /// Runs every step after the start of the cluster.
-    pub(super) async fn play(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn run(&mut self) -> anyhow::Result<()> {
         let alice = self.link_three_at_once().await?;
-        self.kill_at(Point::Approved, "bob").await?;
-        self.kill_at(Point::Linked, "carol").await?;
-        self.kill_at(Point::Settled, "dave").await?;
+        self.kill_at(Failpoint::Approved, "bob").await?;
+        self.kill_at(Failpoint::Linked, "carol").await?;
+        self.kill_at(Failpoint::Settled, "dave").await?;
         self.unlink_one(&alice).await?;
         self.power_loss().await
     }
 
     async fn link_three_at_once(&mut self) -> anyhow::Result<Phone> {
-        let lab = self.lab;
-        self.tour.begin(
+        let harness = self.harness;
+        self.narrator.begin(
             "concurrent_links",
             "link three devices to alice's account at once, one from each region",
             &[
@@ -52,126 +52,126 @@ impl Stage<'_> {
                 "alice's phone scans and approves. All three links race to update the same set of sessions.",
             ],
         );
-        self.tour.wait("three concurrent links");
-        let phone = lab.register("alice", 0).await?;
+        self.narrator.wait("three concurrent links");
+        let phone = harness.register("alice", 0).await?;
         let names = ["laptop", "browser", "tablet"];
         let linking = names.iter().enumerate().map(|(at, name)| {
             let phone = &phone;
-            async move { link(lab, phone, name, at, &format!("alice/phone {}", at + 1)).await }
+            async move { link(harness, phone, name, at, &format!("alice/phone {}", at + 1)).await }
         });
         let receipts = futures::future::try_join_all(linking).await?;
         for (name, receipt) in names.iter().zip(&receipts) {
-            self.tour.say(&format!(
+            self.narrator.say(&format!(
                 "{name:8} session {}, session set version {} -> {}",
                 receipt.session, receipt.version_before, receipt.version_after
             ));
         }
         self.validate_all("alice", None).await?;
-        self.tour.end(&lab.recorder);
+        self.narrator.end(&harness.recorder);
         Ok(phone)
     }
 
     /// Links a companion without any fault.
-    pub(super) async fn link(&mut self, phone: &Phone, what: &str, at: usize) -> anyhow::Result<Receipt> {
-        link(self.lab, phone, what, at, &format!("{}/phone", phone.account)).await
+    pub(super) async fn link(&mut self, phone: &Phone, device_name: &str, at: usize) -> anyhow::Result<Receipt> {
+        link(self.harness, phone, device_name, at, &format!("{}/phone", phone.account)).await
     }
 
     async fn unlink_one(&mut self, alice: &Phone) -> anyhow::Result<()> {
-        let lab = self.lab;
-        self.tour.begin(
+        let harness = self.harness;
+        self.narrator.begin(
             "unlink",
             "unlink alice's tablet and look up why it was signed out",
             &["Every sign-out has a permanent record (a tombstone): who ended the session, when and by which command."],
         );
-        let tablet = lab.known().into_iter().find(|known| known.name == "alice's tablet");
+        let tablet = harness.demo_sessions().into_iter().find(|tracked| tracked.name == "alice's tablet");
         let tablet = tablet.context("alice has no tablet")?;
-        lab.unlink(alice, &tablet).await?;
-        match lab.why(&tablet, 1).await?.answer {
+        harness.unlink(alice, &tablet).await?;
+        match harness.why_signed_out(&tablet, 1).await?.answer {
             Some(WhyAnswer::Ended(tombstone)) => {
-                self.tour.say(&kindred_cli::records::why(&tombstone));
-                self.tour.say(&format!("command {}, log index {}", hex(&tombstone.command), tombstone.log_index));
+                self.narrator.say(&kindred_cli::records::describe_tombstone(&tombstone));
+                self.narrator.say(&format!("command {}, log index {}", hex(&tombstone.command), tombstone.log_index));
             }
             Some(WhyAnswer::Active(_) | WhyAnswer::Suspended(_)) | None => {
                 bail!("alice's tablet was unlinked, but WhySignedOut returned no tombstone")
             }
         }
         self.validate_all("alice", None).await?;
-        self.tour.say("the tablet is signed out; the laptop and the browser are still valid");
-        self.tour.end(&lab.recorder);
+        self.narrator.say("the tablet is signed out; the laptop and the browser are still valid");
+        self.narrator.end(&harness.recorder);
         Ok(())
     }
 
     async fn power_loss(&mut self) -> anyhow::Result<()> {
-        let lab = self.lab;
-        self.tour.begin(
+        let harness = self.harness;
+        self.narrator.begin(
             "power_loss",
             "simulate a power loss: kill all three nodes, restart them and verify every session",
             &["Acknowledged writes are on disk on a majority, so every session and every sign-out must survive."],
         );
-        let stood = self.doors.status().await;
+        let status = self.failpoints.status().await;
         for (index, node) in self.cluster.nodes.iter().enumerate() {
-            lab.set_up(index, false);
+            harness.set_up(index, false);
             let (node, point) = (node.name.clone(), "power_loss".to_owned());
-            let (shard, log_index) = stood.get(index).and_then(|shards| led(shards.as_deref()?, &node)).unzip();
-            lab.recorder.note("demo", Note::Kill { node: node.clone(), shard, point: point.clone(), log_index });
-            self.tour.killed(Kill { node, shard, point, log_index, phone_told_ms: None, companion_told_ms: None });
+            let (shard, log_index) = status.get(index).and_then(|shards| busiest_shard(shards.as_deref()?, &node)).unzip();
+            harness.recorder.note("demo", Note::Kill { node: node.clone(), shard, point: point.clone(), log_index });
+            self.narrator.record_kill(Kill { node, shard, point, log_index, phone_told_ms: None, companion_told_ms: None });
         }
         self.cluster.kill_all();
-        let dark = Instant::now();
+        let killed_at = Instant::now();
         for index in 0..self.cluster.nodes.len() {
             self.start(index)?;
         }
-        self.tour.wait("the nodes to restart");
-        self.cluster.ready(READY_WITHIN).await?;
+        self.narrator.wait("the nodes to restart");
+        self.cluster.wait_ready(READY_TIMEOUT).await?;
         for index in 0..self.cluster.nodes.len() {
-            lab.set_up(index, true);
+            harness.set_up(index, true);
         }
-        self.tour
-            .say(&format!("all three nodes are ready again after {}", super::tour::spell(super::tour::millis(dark.elapsed()))));
+        self.narrator
+            .say(&format!("all three nodes are ready again after {}", super::tour::format_ms(super::tour::millis(killed_at.elapsed()))));
         for account in ["alice", "bob", "carol", "dave"] {
             self.validate_all(account, None).await?;
         }
-        let (gone, live): (Vec<_>, Vec<_>) = lab.known().into_iter().partition(|known| known.is_unlinked);
-        self.tour.say(&format!("{} sessions are still valid and {} is still signed out", live.len(), gone.len()));
-        self.tour.end(&lab.recorder);
+        let (unlinked, live): (Vec<_>, Vec<_>) = harness.demo_sessions().into_iter().partition(|tracked| tracked.is_unlinked);
+        self.narrator.say(&format!("{} sessions are still valid and {} is still signed out", live.len(), unlinked.len()));
+        self.narrator.end(&harness.recorder);
         Ok(())
     }
 
     /// Restarts a killed node and waits until it is ready.
-    pub(super) async fn revive(&mut self, node: usize) -> anyhow::Result<()> {
-        self.tour.wait(&format!("{} to restart", self.cluster.nodes[node].name));
+    pub(super) async fn restart(&mut self, node: usize) -> anyhow::Result<()> {
+        self.narrator.wait(&format!("{} to restart", self.cluster.nodes[node].name));
         self.start(node)?;
-        self.cluster.ready(READY_WITHIN).await?;
-        self.lab.set_up(node, true);
-        self.tour.say(&format!("{} has restarted", self.cluster.nodes[node].name));
+        self.cluster.wait_ready(READY_TIMEOUT).await?;
+        self.harness.set_up(node, true);
+        self.narrator.say(&format!("{} has restarted", self.cluster.nodes[node].name));
         Ok(())
     }
 
     fn start(&mut self, node: usize) -> anyhow::Result<()> {
         self.cluster.nodes[node].spawn()?;
-        self.lab.recorder.note("demo", Note::Restart { node: self.cluster.nodes[node].name.clone() });
+        self.harness.recorder.note("demo", Note::Restart { node: self.cluster.nodes[node].name.clone() });
         Ok(())
     }
 
     /// Checks on every node but `down` that each of the account's sessions gets the right verdict and that exactly the
     /// live ones are listed.
     pub(super) async fn validate_all(&self, account: &str, down: Option<usize>) -> anyhow::Result<()> {
-        let lab = self.lab;
+        let harness = self.harness;
         let all: Vec<_> =
-            lab.known().into_iter().filter(|known| known.account.as_bytes() == account.as_bytes()).collect();
-        let nodes: Vec<_> = (0..lab.node_count()).filter(|node| Some(*node) != down).collect();
-        self.tour.wait(&format!("validation of {account}'s sessions"));
-        for known in &all {
-            futures::future::try_join_all(nodes.iter().map(|node| verdict(lab, known, *node))).await?;
+            harness.demo_sessions().into_iter().filter(|tracked| tracked.account.as_bytes() == account.as_bytes()).collect();
+        let nodes: Vec<_> = (0..harness.node_count()).filter(|node| Some(*node) != down).collect();
+        self.narrator.wait(&format!("validation of {account}'s sessions"));
+        for tracked in &all {
+            futures::future::try_join_all(nodes.iter().map(|node| await_verdict(harness, tracked, *node))).await?;
         }
         let id = &all.first().context("the account has no acknowledged session")?.account;
         let live: Vec<_> = all.iter().filter(|k| !k.is_unlinked).map(|k| k.session.to_string()).collect();
         for &node in &nodes {
-            let listed = lab.list(id, "auditor", node).await?;
-            let told: Vec<_> = listed.sessions.iter().map(|s| hex(&s.session)).collect();
+            let listed = harness.list(id, "auditor", node).await?;
+            let received: Vec<_> = listed.sessions.iter().map(|s| hex(&s.session)).collect();
             ensure!(
-                told.len() == live.len() && live.iter().all(|session| told.contains(session)),
-                "the cluster lists {told:?} for {account}, but the live sessions are {live:?}"
+                received.len() == live.len() && live.iter().all(|session| received.contains(session)),
+                "the cluster lists {received:?} for {account}, but the live sessions are {live:?}"
             );
         }
         Ok(())
@@ -179,43 +179,43 @@ impl Stage<'_> {
 }
 
 /// Opens, scans and approves a ticket through one node while the companion waits for the result.
-async fn link(lab: &Lab, phone: &Phone, what: &str, at: usize, who: &str) -> anyhow::Result<Receipt> {
-    let companion = lab.companion(phone, what);
-    let shown = lab.open(&companion, at).await?;
+async fn link(harness: &DemoHarness, phone: &Phone, device_name: &str, at: usize, actor: &str) -> anyhow::Result<Receipt> {
+    let companion = harness.companion(phone, device_name);
+    let shown = harness.open(&companion, at).await?;
     let approving = async {
-        let member = lab.scan(phone, &shown, who).await?;
-        lab.approve(&member, &shown, who, at).await
+        let member = harness.scan(phone, &shown, actor).await?;
+        harness.approve(&member, &shown, actor, at).await
     };
-    let (receipt, told) = tokio::try_join!(approving, lab.await_linked(&companion, &shown, at))?;
-    ensure!(receipt.session == told.session, "the phone and the companion received different sessions for one link");
+    let (receipt, received) = tokio::try_join!(approving, harness.await_linked(&companion, &shown, at))?;
+    ensure!(receipt.session == received.session, "the phone and the companion received different sessions for one link");
     Ok(receipt)
 }
 
 /// Validates until the verdict is definite. It must be VALID for a live session, and SIGNED_OUT with a tombstone for an
 /// unlinked one.
-async fn verdict(lab: &Lab, known: &Known, node: usize) -> anyhow::Result<()> {
-    let deadline = Instant::now() + ANSWER_WITHIN;
-    let who = format!("auditor {}", node + 1);
+async fn await_verdict(harness: &DemoHarness, tracked: &DemoSession, node: usize) -> anyhow::Result<()> {
+    let deadline = Instant::now() + REQUEST_DEADLINE;
+    let actor = format!("auditor {}", node + 1);
     loop {
-        let verdict = match lab.validate(known, &who, node, Level::Linearizable).await {
+        let verdict = match harness.validate(tracked, &actor, node, Level::Linearizable).await {
             Ok(reply) => reply.verdict,
             Err(_) => None,
         };
-        match (verdict, known.is_unlinked) {
+        match (verdict, tracked.is_unlinked) {
             (Some(Verdict::Valid(_)), false) => return Ok(()),
             (Some(Verdict::SignedOut(out)), true) if out.tombstone.is_some() => return Ok(()),
-            (Some(Verdict::Valid(_)), true) => bail!("{} is valid again after its unlink", known.name),
-            (Some(Verdict::SignedOut(_)), _) => bail!("{} was reported as signed out without an unlink or without a tombstone", known.name),
+            (Some(Verdict::Valid(_)), true) => bail!("{} is valid again after its unlink", tracked.name),
+            (Some(Verdict::SignedOut(_)), _) => bail!("{} was reported as signed out without an unlink or without a tombstone", tracked.name),
             _ if Instant::now() >= deadline => {
-                bail!("timed out after {} s waiting for a verdict on {} ({})", ANSWER_WITHIN.as_secs(), known.name, known.session)
+                bail!("timed out after {} s waiting for a verdict on {} ({})", REQUEST_DEADLINE.as_secs(), tracked.name, tracked.session)
             }
-            _ => tokio::time::sleep(PAUSE).await,
+            _ => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     }
 }
 
 /// Returns the shard with the highest applied index, and that index. Shards that the node leads take precedence.
-fn led(shards: &[ShardStatus], node: &str) -> Option<(u32, u64)> {
+fn busiest_shard(shards: &[ShardStatus], node: &str) -> Option<(u32, u64)> {
     let busiest = shards.iter().max_by_key(|shard| (shard.leader == node, shard.applied_index))?;
     Some((busiest.shard, busiest.applied_index))
 }

@@ -41,35 +41,35 @@ pub(super) struct Kill {
     pub(super) companion_told_ms: Option<u64>,
 }
 
-enum Look {
-    Guided(ProgressBar),
+enum Mode {
+    Terminal(ProgressBar),
     /// Plain lines on stdout.
     Plain,
     /// Plain lines on stderr, because stdout is reserved for JSON.
-    Aside,
+    Stderr,
 }
 
-pub(super) struct Tour {
-    look: Look,
+pub(super) struct Narrator {
+    mode: Mode,
     total: usize,
     started: Instant,
-    begun: Option<(Step, Instant)>,
+    current: Option<(Step, Instant)>,
     steps: Vec<Step>,
 }
 
-impl Tour {
+impl Narrator {
     pub(super) fn new(output: Output, total: usize) -> Self {
-        let look = match output {
-            Output::Json => Look::Aside,
-            Output::Table if std::io::stdout().is_terminal() => Look::Guided(bar(total)),
-            Output::Table => Look::Plain,
+        let mode = match output {
+            Output::Json => Mode::Stderr,
+            Output::Table if std::io::stdout().is_terminal() => Mode::Terminal(bar(total)),
+            Output::Table => Mode::Plain,
         };
-        Self { look, total, started: Instant::now(), begun: None, steps: Vec::new() }
+        Self { mode, total, started: Instant::now(), current: None, steps: Vec::new() }
     }
 
     /// Prints the introduction, on a terminal only.
     pub(super) fn welcome(&self, lines: &[&str]) {
-        if matches!(self.look, Look::Guided(_)) {
+        if matches!(self.mode, Mode::Terminal(_)) {
             for line in lines {
                 self.print(line);
             }
@@ -77,13 +77,13 @@ impl Tour {
     }
 
     /// Starts a step. The explanation is printed on a terminal only.
-    pub(super) fn begin(&mut self, name: &str, title: &str, why: &[&str]) {
+    pub(super) fn begin(&mut self, name: &str, title: &str, explanation: &[&str]) {
         let number = self.steps.len() + 1;
-        if let Look::Guided(bar) = &self.look {
+        if let Mode::Terminal(bar) = &self.mode {
             bar.set_message("");
             bar.println("");
             bar.println(format!("\x1b[1m[{number}/{}] {title}\x1b[0m", self.total));
-            for line in why {
+            for line in explanation {
                 bar.println(format!("      \x1b[2m{line}\x1b[0m"));
             }
         } else {
@@ -91,12 +91,12 @@ impl Tour {
         }
         let at_ms = millis(self.started.elapsed());
         let step = Step { name: name.to_owned(), at_ms, ms: 0, kills: Vec::new() };
-        self.begun = Some((step, Instant::now()));
+        self.current = Some((step, Instant::now()));
     }
 
     /// Shows what the demo is waiting for.
     pub(super) fn wait(&self, what: &str) {
-        if let Look::Guided(bar) = &self.look {
+        if let Mode::Terminal(bar) = &self.mode {
             bar.set_message(format!("waiting for {what}"));
         }
     }
@@ -107,45 +107,45 @@ impl Tour {
     }
 
     /// Adds a kill to the current step.
-    pub(super) fn killed(&mut self, kill: Kill) {
-        if let Some((step, _)) = &mut self.begun {
+    pub(super) fn record_kill(&mut self, kill: Kill) {
+        if let Some((step, _)) = &mut self.current {
             step.kills.push(kill);
         }
     }
 
     /// Ends the current step and records it in the history.
     pub(super) fn end(&mut self, recorder: &Recorder) {
-        let Some((mut step, begun)) = self.begun.take() else { return };
-        step.ms = millis(begun.elapsed());
+        let Some((mut step, started)) = self.current.take() else { return };
+        step.ms = millis(started.elapsed());
         recorder.note("demo", Note::Step { name: step.name.clone(), ms: step.ms });
-        match &self.look {
-            Look::Guided(bar) => {
-                bar.println(format!("      \x1b[32m✓\x1b[0m {}", spell(step.ms)));
+        match &self.mode {
+            Mode::Terminal(bar) => {
+                bar.println(format!("      \x1b[32m✓\x1b[0m {}", format_ms(step.ms)));
                 bar.inc(1);
             }
-            Look::Plain | Look::Aside => self.print(&format!("      done in {}", spell(step.ms))),
+            Mode::Plain | Mode::Stderr => self.print(&format!("      done in {}", format_ms(step.ms))),
         }
         self.steps.push(step);
     }
 
     /// Returns all steps, including one that was aborted.
     pub(super) fn close(self) -> Vec<Step> {
-        if let Look::Guided(bar) = &self.look {
+        if let Mode::Terminal(bar) = &self.mode {
             bar.finish_and_clear();
         }
         let mut steps = self.steps;
-        if let Some((mut broken, begun)) = self.begun {
-            broken.ms = millis(begun.elapsed());
-            steps.push(broken);
+        if let Some((mut aborted, started)) = self.current {
+            aborted.ms = millis(started.elapsed());
+            steps.push(aborted);
         }
         steps
     }
 
     fn print(&self, line: &str) {
-        match &self.look {
-            Look::Guided(bar) => bar.println(line),
-            Look::Plain => println!("{line}"),
-            Look::Aside => eprintln!("{line}"),
+        match &self.mode {
+            Mode::Terminal(bar) => bar.println(line),
+            Mode::Plain => println!("{line}"),
+            Mode::Stderr => eprintln!("{line}"),
         }
     }
 }
@@ -164,7 +164,7 @@ pub(super) fn millis(duration: Duration) -> u64 {
 }
 
 /// Formats a duration as `812 ms` or `2.4 s`.
-pub(super) fn spell(ms: u64) -> String {
+pub(super) fn format_ms(ms: u64) -> String {
     if ms < 1000 { format!("{ms} ms") } else { format!("{}.{} s", ms / 1000, ms % 1000 / 100) }
 }
 
@@ -173,18 +173,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_step_that_broke_off_is_told_too() {
+    async fn aborted_step_is_reported() {
         let recorder = Recorder::in_memory(|| 0);
-        let mut tour = Tour::new(Output::Json, 2);
-        tour.begin("one", "One", &[]);
-        tour.end(&recorder);
-        tour.begin("two", "Two", &[]);
-        let names: Vec<_> = tour.close().into_iter().map(|step| step.name).collect();
+        let mut narrator = Narrator::new(Output::Json, 2);
+        narrator.begin("one", "One", &[]);
+        narrator.end(&recorder);
+        narrator.begin("two", "Two", &[]);
+        let names: Vec<_> = narrator.close().into_iter().map(|step| step.name).collect();
         assert_eq!(names, ["one", "two"]);
     }
 
     #[test]
-    fn times_are_short() {
-        assert_eq!((spell(812), spell(2_450)), ("812 ms".to_owned(), "2.4 s".to_owned()));
+    fn durations_are_compact() {
+        assert_eq!((format_ms(812), format_ms(2_450)), ("812 ms".to_owned(), "2.4 s".to_owned()));
     }
 }

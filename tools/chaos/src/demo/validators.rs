@@ -5,32 +5,32 @@ use std::time::Duration;
 
 use kindred_check::Level;
 
-use super::lab::Lab;
+use super::lab::DemoHarness;
 
 /// The three gateways make about 50 requests per second in total: enough to hit every failover, with little load on the
 /// machine.
-const PAUSE: Duration = Duration::from_millis(50);
+const VALIDATE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs until the demo ends.
-pub(super) async fn run(lab: &Lab) {
-    futures::future::join_all((0..lab.node_count()).map(|node| gateway(lab, node))).await;
+pub(super) async fn run(harness: &DemoHarness) {
+    futures::future::join_all((0..harness.node_count()).map(|node| run_gateway(harness, node))).await;
 }
 
-async fn gateway(lab: &Lab, node: usize) {
-    let who = format!("gateway {}", node + 1);
-    for turn in 0_usize.. {
-        if lab.is_over() {
+async fn run_gateway(harness: &DemoHarness, node: usize) {
+    let actor = format!("gateway {}", node + 1);
+    for iteration in 0_usize.. {
+        if harness.is_over() {
             return;
         }
-        let known = lab.known();
-        if let Some(session) = known.get(turn % known.len().max(1))
-            && lab.is_up(node)
+        let sessions = harness.demo_sessions();
+        if let Some(session) = sessions.get(iteration % sessions.len().max(1))
+            && harness.is_up(node)
         {
             // Two rounds in three are linearizable; the third reads the local replica.
-            let level = if turn / known.len() % 3 == 2 { Level::Local } else { Level::Linearizable };
+            let level = if iteration / sessions.len() % 3 == 2 { Level::Local } else { Level::Linearizable };
             // A missing reply is already recorded in the history as unknown.
-            let _ = lab.validate(session, &who, node, level).await;
+            let _ = harness.validate(session, &actor, node, level).await;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(VALIDATE_INTERVAL).await;
     }
 }

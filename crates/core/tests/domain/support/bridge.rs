@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kindred_core::apply::link_of;
+use kindred_core::apply::link_command;
 use kindred_core::canonical::sha256;
-use kindred_core::command::{Command, Decision, Envelope, Outcome, Proven, Reply};
+use kindred_core::command::{Command, Decision, Envelope, Outcome, Principal, Reply};
 use kindred_core::id::{DeviceKey, SessionId, Signature, TicketId};
 use kindred_core::model::{
     Account, Approval, ApprovalKind, Device, DirectoryState, Method, Rejection, Requester, Role, Scan, TicketOutcome,
@@ -12,22 +12,22 @@ use kindred_core::model::{
 };
 use kindred_core::state::{Key, Record};
 
-use super::model::{self, Op, Tamper, Who};
-use super::{ENVELOPE, REGION, Shard, account, claim, envelope, key, nobody, request, ticket_id};
+use super::model::{self, Op, Tamper, Caller};
+use super::{ENVELOPE, REGION, Shard, account, claim, envelope, key, unknown_session, request, ticket_id};
 
 /// A real shard, with the mapping between its ids and the model's numbers.
 #[derive(Clone, Default)]
 pub struct Bridge {
     pub shard: Shard,
     ids: BTreeMap<(u8, u64), (SessionId, DeviceKey)>,
-    names: BTreeMap<SessionId, u64>,
+    seqs: BTreeMap<SessionId, u64>,
 }
 
 pub fn ticket(t: u8) -> TicketId {
     ticket_id(model::ticket_key(t), opened_by(t))
 }
 
-fn key_of_nobody(a: u8) -> DeviceKey {
+fn placeholder_key(a: u8) -> DeviceKey {
     key(200 + a)
 }
 
@@ -47,114 +47,114 @@ impl Bridge {
             for (of, session) in session {
                 let a = of.id.as_bytes().last().unwrap() - b'0';
                 self.ids.insert((a, session.seq), (session.id, session.device_key));
-                self.names.insert(session.id, session.seq);
+                self.seqs.insert(session.id, session.seq);
             }
         }
         // A session linked and ended within one entry appears only as a tombstone or stub.
         for (key, record) in &self.shard.memory.records {
             if let (Key::Stub(of, id), Record::Stub(stub)) = (key, record) {
                 let a = of.as_bytes().last().unwrap() - b'0';
-                self.ids.entry((a, stub.seq)).or_insert((*id, key_of_nobody(a)));
-                self.names.insert(*id, stub.seq);
+                self.ids.entry((a, stub.seq)).or_insert((*id, placeholder_key(a)));
+                self.seqs.insert(*id, stub.seq);
             }
             if let (Key::Tombstone(of, id), Record::Tombstone(tombstone)) = (key, record) {
                 let a = of.as_bytes().last().unwrap() - b'0';
                 self.ids.insert((a, tombstone.session.seq), (*id, tombstone.session.device_key));
-                self.names.insert(*id, tombstone.session.seq);
+                self.seqs.insert(*id, tombstone.session.seq);
             }
         }
-        replies.iter().map(|(reply, _)| self.said(reply)).collect()
+        replies.iter().map(|(reply, _)| self.format_reply(reply)).collect()
     }
 
     fn session(&self, a: u8, seq: u64) -> (SessionId, DeviceKey) {
-        self.ids.get(&(a, seq)).copied().unwrap_or((nobody(0xE0 + a), key_of_nobody(a)))
+        self.ids.get(&(a, seq)).copied().unwrap_or((unknown_session(0xE0 + a), placeholder_key(a)))
     }
 
-    fn proven(&self, a: u8, who: &Who) -> Proven {
-        if who.operator {
-            return Proven::Operator("ops".into());
+    fn principal(&self, a: u8, caller: &Caller) -> Principal {
+        if caller.operator {
+            return Principal::Operator("ops".into());
         }
-        let session = self.session(a, who.seq).0;
-        let key = key(if who.forged { 250 } else { who.key });
-        Proven::Session { session, key, auth_epoch: who.epoch }
+        let session = self.session(a, caller.seq).0;
+        let key = key(if caller.forged { 250 } else { caller.key });
+        Principal::Session { session, key, auth_epoch: caller.epoch }
     }
 
     /// Builds the command for `op` from the state before its entry; `None` if that is impossible.
     pub fn command(&self, number: u64, op: &Op) -> Option<Envelope> {
-        let (proven, command) = match op {
+        let (principal, command) = match op {
             Op::Claim { a, claim: c } => {
-                (Proven::Cluster, Command::Claim { account: account(*a), claim: claim(*c), home: REGION })
+                (Principal::Cluster, Command::Claim { account: account(*a), claim: claim(*c), home: REGION })
             }
             Op::Confirm { a, claim: c } => {
-                (Proven::Cluster, Command::ConfirmClaim { account: account(*a), claim: claim(*c), home_epoch: 1 })
+                (Principal::Cluster, Command::ConfirmClaim { account: account(*a), claim: claim(*c), home_epoch: 1 })
             }
             Op::Register { a, claim: c, key: k, forged } => {
                 let (account, device_key, device) = (account(*a), key(*k), Device::default());
-                let proven = Proven::Key(key(if *forged { 250 } else { *k }));
-                (proven, Command::Register { account, claim: claim(*c), home: REGION, device_key, device })
+                let principal = Principal::Key(key(if *forged { 250 } else { *k }));
+                (principal, Command::Register { account, claim: claim(*c), home: REGION, device_key, device })
             }
-            Op::SetLimit { a, who, limit } => {
-                (self.proven(*a, who), Command::SetLimit { account: account(*a), limit: *limit })
+            Op::SetLimit { a, caller, limit } => {
+                (self.principal(*a, caller), Command::SetLimit { account: account(*a), limit: *limit })
             }
-            Op::Unlink { a, who, target } => {
+            Op::Unlink { a, caller, target } => {
                 let session = self.session(*a, *target).0;
-                (self.proven(*a, who), Command::Unlink { account: account(*a), session })
+                (self.principal(*a, caller), Command::Unlink { account: account(*a), session })
             }
-            Op::UnlinkOthers { a, who, keep, version } => {
+            Op::UnlinkOthers { a, caller, keep, version } => {
                 let keep = self.session(*a, *keep).0;
-                (self.proven(*a, who), Command::UnlinkOthers { account: account(*a), keep, set_version: *version })
+                (self.principal(*a, caller), Command::UnlinkOthers { account: account(*a), keep, set_version: *version })
             }
-            Op::Lock { a, who, locked } => {
-                (self.proven(*a, who), Command::Lock { account: account(*a), locked: *locked })
+            Op::Lock { a, caller, locked } => {
+                (self.principal(*a, caller), Command::Lock { account: account(*a), locked: *locked })
             }
-            Op::Pin { a, who, target, pinned } => {
+            Op::Pin { a, caller, target, pinned } => {
                 let session = self.session(*a, *target).0;
-                (self.proven(*a, who), Command::Pin { account: account(*a), session, pinned: *pinned })
+                (self.principal(*a, caller), Command::Pin { account: account(*a), session, pinned: *pinned })
             }
-            Op::Rotate { a, who, key: k } => {
-                let session = self.session(*a, who.seq).0;
+            Op::Rotate { a, caller, key: k } => {
+                let session = self.session(*a, caller.seq).0;
                 let command = Command::RotateDeviceKey { account: account(*a), session, device_key: key(*k) };
-                (self.proven(*a, who), command)
+                (self.principal(*a, caller), command)
             }
-            Op::Replace { a, who, key: k, keep, ends } => {
+            Op::Replace { a, caller, key: k, keep, ends } => {
                 let ends = ends.iter().map(|seq| self.session(*a, *seq).0).collect();
                 let (account, device_key, device) = (account(*a), key(*k), Device::default());
                 let command = Command::ReplacePrimary { account, device_key, device, keep_companions: *keep, ends };
-                (self.proven(*a, who), command)
+                (self.principal(*a, caller), command)
             }
-            Op::Delete { a, who, version } => {
-                (self.proven(*a, who), Command::Delete { account: account(*a), set_version: *version })
+            Op::Delete { a, caller, version } => {
+                (self.principal(*a, caller), Command::Delete { account: account(*a), set_version: *version })
             }
-            Op::Revoke { a, who, target } => {
+            Op::Revoke { a, caller, target } => {
                 let session = self.session(*a, *target).0;
-                (self.proven(*a, who), Command::Revoke { account: account(*a), session })
+                (self.principal(*a, caller), Command::Revoke { account: account(*a), session })
             }
             Op::Mark { a, claim: c } => {
-                (Proven::Cluster, Command::MarkDeleted { account: account(*a), claim: claim(*c) })
+                (Principal::Cluster, Command::MarkDeleted { account: account(*a), claim: claim(*c) })
             }
-            Op::Tick => (Proven::Cluster, Command::Tick),
+            Op::Tick => (Principal::Cluster, Command::Tick),
             _ => return self.ticket_command(number, op),
         };
-        Some(envelope(request(number), proven, command))
+        Some(envelope(request(number), principal, command))
     }
 
     fn ticket_command(&self, number: u64, op: &Op) -> Option<Envelope> {
         let number = if let Op::Open { t, .. } = op { opened_by(*t) } else { number };
-        let of_device = |t: u8, forged: bool| Proven::Key(key(if forged { 250 } else { model::ticket_key(t) }));
-        let (proven, command) = match op {
+        let of_device = |t: u8, forged: bool| Principal::Key(key(if forged { 250 } else { model::ticket_key(t) }));
+        let (principal, command) = match op {
             Op::Open { t, forged } => {
                 let (device_key, requester) = (key(model::ticket_key(*t)), Requester::default());
                 let open = Command::Open { ticket: ticket(*t), device_key, method: Method::Qr, requester, key: None };
                 (of_device(*t, *forged), open)
             }
-            Op::Scan { t, a, who } => {
-                let (approver, approver_key) = (self.session(*a, who.seq).0, key(who.key));
+            Op::Scan { t, a, caller } => {
+                let (approver, approver_key) = (self.session(*a, caller.seq).0, key(caller.key));
                 let account = account(*a);
                 let scan =
-                    Scan { account, home: REGION, approver, approver_key, auth_epoch: who.epoch, scanned_at_ms: 0 };
-                (self.proven(*a, who), Command::Scan { ticket: ticket(*t), scan })
+                    Scan { account, home: REGION, approver, approver_key, auth_epoch: caller.epoch, scanned_at_ms: 0 };
+                (self.principal(*a, caller), Command::Scan { ticket: ticket(*t), scan })
             }
-            Op::Approve { t, who, approval } => {
+            Op::Approve { t, caller, approval } => {
                 let envelope = ENVELOPE.to_vec();
                 let approve = Command::Approve {
                     ticket: ticket(*t),
@@ -162,23 +162,23 @@ impl Bridge {
                     envelope,
                     number: None,
                 };
-                (self.proven(approval.a, who), approve)
+                (self.principal(approval.a, caller), approve)
             }
-            Op::Deny { t, a, who } => (self.proven(*a, who), Command::Deny { ticket: ticket(*t) }),
+            Op::Deny { t, a, caller } => (self.principal(*a, caller), Command::Deny { ticket: ticket(*t) }),
             Op::Cancel { t, forged } => (of_device(*t, *forged), Command::Cancel { ticket: ticket(*t) }),
-            Op::Expire { t } => (Proven::Cluster, Command::Expire { tickets: vec![ticket(*t)] }),
+            Op::Expire { t } => (Principal::Cluster, Command::Expire { tickets: vec![ticket(*t)] }),
             Op::Settle { t, a, .. } => {
                 let outcome = self.shard.outcome(&account(*a), &ticket(*t))?;
-                (Proven::Cluster, Command::Settle { ticket: ticket(*t), outcome })
+                (Principal::Cluster, Command::Settle { ticket: ticket(*t), outcome })
             }
             Op::Link { t, approval } => return Some(self.link(*t, approval)),
             Op::Decide { t, a, cancelled } => {
                 let decision = if *cancelled { Decision::Cancelled } else { Decision::Expired };
-                (Proven::Cluster, Command::DecideTicket { account: account(*a), ticket: ticket(*t), decision })
+                (Principal::Cluster, Command::DecideTicket { account: account(*a), ticket: ticket(*t), decision })
             }
             _ => return None,
         };
-        Some(envelope(request(number), proven, command))
+        Some(envelope(request(number), principal, command))
     }
 
     /// The saga's Link, checked to equal the one that production code builds.
@@ -187,42 +187,42 @@ impl Bridge {
         if let Command::Link { approver_key, .. } = &mut command {
             *approver_key = Some(key(approval.key));
         }
-        let link = Envelope { policy_version: 0, ..envelope(super::RequestId(ticket(t).0), Proven::Cluster, command) };
+        let link = Envelope { policy_version: 0, ..envelope(super::RequestId(ticket(t).0), Principal::Cluster, command) };
         if let Some(Record::Ticket(ticket)) = self.shard.memory.records.get(&Key::Ticket(ticket(t)))
-            && let TicketState::Approved { approval: standing, .. } = &ticket.state
-            && *standing == self.approval(t, approval)
+            && let TicketState::Approved { approval: existing, .. } = &ticket.state
+            && *existing == self.approval(t, approval)
         {
-            assert_eq!(link_of(ticket), Some(link.clone()));
+            assert_eq!(link_command(ticket), Some(link.clone()));
         }
         link
     }
 
-    fn approval(&self, t: u8, said: &model::Approval) -> Approval {
-        let tampered = |with: Tamper| said.tamper == Some(with);
+    fn approval(&self, t: u8, spec: &model::Approval) -> Approval {
+        let tampered = |with: Tamper| spec.tamper == Some(with);
         let device = if tampered(Tamper::Key) { key(251) } else { key(model::ticket_key(t)) };
         let envelope: &[u8] = if tampered(Tamper::Envelope) { b"another" } else { ENVELOPE };
         Approval {
-            kind: said.victim.map_or(ApprovalKind::Link, |v| ApprovalKind::LinkReplacing(self.session(said.a, v).0)),
-            account: account(if tampered(Tamper::Account) { 9 } else { said.a }),
-            auth_epoch: said.epoch,
+            kind: spec.victim.map_or(ApprovalKind::Link, |v| ApprovalKind::LinkReplacing(self.session(spec.a, v).0)),
+            account: account(if tampered(Tamper::Account) { 9 } else { spec.a }),
+            auth_epoch: spec.epoch,
             ticket: ticket(if tampered(Tamper::Ticket) { t + 1 } else { t }),
             device_key_hash: sha256(&[device.as_bytes()]),
-            approver: if tampered(Tamper::Approver) { nobody(0xEF) } else { self.session(said.a, said.seq).0 },
+            approver: if tampered(Tamper::Approver) { unknown_session(0xEF) } else { self.session(spec.a, spec.seq).0 },
             envelope_hash: sha256(&[envelope]),
-            lifetime_ms: said.lifetime_ms,
+            lifetime_ms: spec.lifetime_ms,
             signature: Signature([9; 64]),
         }
     }
 
-    fn said(&self, reply: &Reply) -> String {
+    fn format_reply(&self, reply: &Reply) -> String {
         match reply {
             Ok(Outcome::Done) => "done".into(),
             Ok(Outcome::Claimed(entry)) => format!("claimed {}", entry.claim.0[0]),
             Ok(Outcome::Registered { session, set_version }) => {
-                format!("registered {} v{set_version}", self.names[session])
+                format!("registered {} v{set_version}", self.seqs[session])
             }
             Ok(Outcome::Ticket(ticket)) => self.ticket(&ticket.state),
-            Ok(Outcome::Decided(outcome)) => format!("decided {}", self.fate(outcome)),
+            Ok(Outcome::Decided(outcome)) => format!("decided {}", self.format_outcome(outcome)),
             Ok(Outcome::Ended(t)) => format!("ended {} {:?}", t.session.seq, t.reason),
             Ok(Outcome::EndedOthers { tombstones, set_version, auth_epoch }) => {
                 let ended: Vec<_> = tombstones.iter().map(|t| t.session.seq).collect();
@@ -236,7 +236,7 @@ impl Bridge {
             }
             Ok(Outcome::Replaced { session, tombstones, set_version, auth_epoch }) => {
                 let ended: Vec<_> = tombstones.iter().map(|t| t.session.seq).collect();
-                format!("replaced {} {ended:?} v{set_version} e{auth_epoch}", self.names[session])
+                format!("replaced {} {ended:?} v{set_version} e{auth_epoch}", self.seqs[session])
             }
             Ok(Outcome::Swept(swept)) => format!("swept {}", swept.len()),
             Ok(Outcome::Suspended { since_ms }) => format!("suspended since {since_ms}"),
@@ -244,32 +244,32 @@ impl Bridge {
                 let ended: Vec<_> = stubs.iter().map(|stub| stub.seq).collect();
                 format!("deleted {ended:?} v{set_version}")
             }
-            Err(rejection) => format!("no {}", self.why(rejection)),
+            Err(rejection) => format!("no {}", self.format_rejection(rejection)),
         }
     }
 
-    fn why(&self, rejection: &Rejection) -> String {
+    fn format_rejection(&self, rejection: &Rejection) -> String {
         match rejection {
             Rejection::EpochChanged { auth_epoch } => format!("EpochChanged {auth_epoch}"),
             Rejection::CompanionLimitReached { now, max } => format!("CompanionLimitReached {now}/{max}"),
-            Rejection::DeviceKeyAlreadyLinked { session } => format!("DeviceKeyAlreadyLinked {}", self.names[session]),
+            Rejection::DeviceKeyAlreadyLinked { session } => format!("DeviceKeyAlreadyLinked {}", self.seqs[session]),
             Rejection::QuarantinedActor { until_ms } => format!("QuarantinedActor {until_ms}"),
             Rejection::SessionEnded(t) => format!("SessionEnded {} {:?}", t.session.seq, t.reason),
             Rejection::SetVersionConflict { current } => format!("SetVersionConflict {current}"),
             Rejection::InvalidRequest(field) => format!("InvalidRequest {field}"),
-            Rejection::SessionPinned { session } => format!("SessionPinned {}", self.names[session]),
+            Rejection::SessionPinned { session } => format!("SessionPinned {}", self.seqs[session]),
             plain => format!("{plain:?}"),
         }
     }
 
-    fn fate(&self, outcome: &TicketOutcome) -> String {
+    fn format_outcome(&self, outcome: &TicketOutcome) -> String {
         match outcome {
             TicketOutcome::Linked(r) => {
                 assert_eq!(r.version_after, r.version_before + 1);
                 assert_eq!(r.sessions_after.last(), Some(&r.session));
                 format!("linked {} v{}-v{}", r.seq, r.version_before, r.version_after)
             }
-            TicketOutcome::Refused(reason) => format!("refused {}", self.why(reason)),
+            TicketOutcome::Refused(reason) => format!("refused {}", self.format_rejection(reason)),
             TicketOutcome::Cancelled => "cancelled".into(),
             TicketOutcome::Expired => "expired".into(),
         }
@@ -280,12 +280,12 @@ impl Bridge {
         let state = match state {
             TicketState::Open => "open".into(),
             TicketState::Scanned(scan) => {
-                let seq = self.names.get(&scan.approver).copied().unwrap_or_default();
+                let seq = self.seqs.get(&scan.approver).copied().unwrap_or_default();
                 format!("scanned {}/{seq}", a(&scan.account))
             }
             TicketState::Approved { scan, .. } => format!("approved {}", a(&scan.account)),
-            TicketState::Linked { receipt, .. } => self.fate(&TicketOutcome::Linked(receipt.clone())),
-            TicketState::Refused { reason, .. } => format!("refused {}", self.why(reason)),
+            TicketState::Linked { receipt, .. } => self.format_outcome(&TicketOutcome::Linked(receipt.clone())),
+            TicketState::Refused { reason, .. } => format!("refused {}", self.format_rejection(reason)),
             TicketState::Expired => "expired".into(),
             TicketState::Denied => "denied".into(),
             TicketState::Cancelled => "cancelled".into(),
@@ -295,37 +295,37 @@ impl Bridge {
     }
 
     /// The shard's state in the format of [`model::Model::describe`].
-    pub fn picture(&self, tickets: u8) -> Vec<String> {
+    pub fn describe(&self, tickets: u8) -> Vec<String> {
         let records = &self.shard.memory.records;
-        let mut picture = Vec::new();
+        let mut lines = Vec::new();
         for record in records.values() {
             if let Record::Directory(entry) = record {
                 let home = entry.state == DirectoryState::Home { home_epoch: 1 };
                 let a = entry.account.as_bytes().last().unwrap() - b'0';
                 let deleted = entry.state == DirectoryState::Deleted;
-                picture.push(format!("claim {a}: {} home {home} deleted {deleted}", entry.claim.0[0]));
+                lines.push(format!("claim {a}: {} home {home} deleted {deleted}", entry.claim.0[0]));
             }
         }
-        picture.extend(records.values().filter_map(|record| match record {
+        lines.extend(records.values().filter_map(|record| match record {
             Record::Account(account) => Some(self.account(account)),
             _ => None,
         }));
-        picture.extend(records.iter().filter_map(|(key, record)| match (key, record) {
+        lines.extend(records.iter().filter_map(|(key, record)| match (key, record) {
             (Key::Deleted(of), Record::Deleted(deletion)) => Some(self.deleted(of, deletion.set_version)),
             _ => None,
         }));
         for t in 0..tickets {
             if let Some(Record::Ticket(found)) = records.get(&Key::Ticket(ticket(t))) {
-                picture.push(format!("{t}: {}", self.ticket(&found.state)));
+                lines.push(format!("{t}: {}", self.ticket(&found.state)));
             }
         }
         for a in 0..9 {
             for t in 0..tickets {
                 let outcome = self.shard.outcome(&account(a), &ticket(t));
-                picture.extend(outcome.map(|outcome| format!("{t} at {a}: {}", self.fate(&outcome))));
+                lines.extend(outcome.map(|outcome| format!("{t} at {a}: {}", self.format_outcome(&outcome))));
             }
         }
-        picture
+        lines
     }
 
     fn account(&self, x: &Account) -> String {

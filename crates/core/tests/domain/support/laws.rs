@@ -12,7 +12,7 @@ use kindred_core::state::{Key, Record, Shard};
 
 /// History accumulated over the whole run.
 #[derive(Clone, Default)]
-pub struct Laws {
+pub struct InvariantChecker {
     numbers: BTreeMap<SessionId, (AccountId, u64)>,
     highest: BTreeMap<AccountId, u64>,
     tickets: BTreeSet<(AccountId, TicketId)>,
@@ -20,7 +20,7 @@ pub struct Laws {
     tombstones: BTreeMap<SessionId, Tombstone>,
 }
 
-impl Laws {
+impl InvariantChecker {
     /// Panics with the id of a violated invariant. `limit` is the highest companion limit that the entry requested.
     pub fn check(&mut self, before: &Memory, after: &Memory, limit: u32) {
         for account in accounts(after) {
@@ -31,11 +31,11 @@ impl Laws {
             check_deleted(account, after);
         }
         self.check_tombstones(after);
-        check_revoked(before, after);
+        check_revocations(before, after);
         for (key, record) in &before.records {
             // A ticket outcome may expire, but never changes (I6).
-            if let (Key::Outcome(..), Record::Outcome(was)) = (key, record) {
-                assert!(after.records.get(key).is_none_or(|is| *is == Record::Outcome(was.clone())), "I6");
+            if let (Key::Outcome(..), Record::Outcome(previous)) = (key, record) {
+                assert!(after.records.get(key).is_none_or(|current| *current == Record::Outcome(previous.clone())), "I6");
             }
         }
     }
@@ -62,14 +62,14 @@ impl Laws {
         }
         assert_eq!(live.len(), account.sessions.len(), "I1, I2, I5: the changes do not lead to the set");
         let mut records = 0;
-        for (was, is) in live.iter().zip(&account.sessions) {
-            records += grown(was, is);
+        for (previous, current) in live.iter().zip(&account.sessions) {
+            records += check_session_update(previous, current);
         }
         if let Some(old) = old {
             let raised = account.record_version.checked_sub(old.record_version).expect("record_version decreased");
             assert!(raised >= records, "a session record changed without raising the account's record_version");
-            let turned = old.locked_at_ms.is_some() != account.locked_at_ms.is_some();
-            assert!(!turned || account.auth_epoch > epoch, "I22: a lock change did not raise auth_epoch");
+            let lock_changed = old.locked_at_ms.is_some() != account.locked_at_ms.is_some();
+            assert!(!lock_changed || account.auth_epoch > epoch, "I22: a lock change did not raise auth_epoch");
         }
         assert_eq!(*self.chains.get(&account.id).unwrap(), account.set_digest, "I5: digest");
     }
@@ -115,11 +115,11 @@ impl Laws {
         for tombstone in &change.ended {
             let at = live.iter().position(|s| s.id == tombstone.session.id).expect("I2, I3: ended a session that was not live");
             let actor = actor_of(tombstone, live, after);
-            grown(&live.remove(at), &tombstone.session);
+            check_session_update(&live.remove(at), &tombstone.session);
             if let Some(actor) = actor {
-                let young = actor.role == Role::Companion && tombstone.at_ms < actor.quarantine_until_ms;
+                let quarantined = actor.role == Role::Companion && tombstone.at_ms < actor.quarantine_until_ms;
                 let itself = actor.id == tombstone.session.id;
-                assert!(!young || itself, "I20: a quarantined session ended another");
+                assert!(!quarantined || itself, "I20: a quarantined session ended another");
                 let pinned = tombstone.session.pinned && actor.role == Role::Companion;
                 assert!(!pinned || itself, "a sibling ended a pinned session");
             }
@@ -127,8 +127,8 @@ impl Laws {
             assert_eq!(kept, Some(&Record::Tombstone(tombstone.clone())), "I3");
         }
         let linked = !change.added.is_empty();
-        let came_as_primary = change.added.iter().all(|s| s.role == Role::Primary);
-        let replaced = match came_as_primary {
+        let added_primary = change.added.iter().all(|s| s.role == Role::Primary);
+        let replaced = match added_primary {
             true => change.ended.iter().all(|t| t.reason == EndReason::PrimaryReplaced),
             false => change.ended.iter().all(|t| t.reason == EndReason::ReplacedByLink) && change.ended.len() <= 1,
         };
@@ -143,9 +143,9 @@ impl Laws {
             if let Some(ticket) = session.ticket {
                 assert!(self.tickets.insert((account.id.clone(), ticket)), "I6: ticket reused");
                 let outcome = after.records.get(&Key::Outcome(account.id.clone(), ticket));
-                let told =
+                let as_batch =
                     matches!(outcome, Some(Record::Outcome(TicketOutcome::Linked(r))) if r.session == session.id);
-                assert!(told, "I6: the ticket outcome does not name the session");
+                assert!(as_batch, "I6: the ticket outcome does not name the session");
             }
             live.push(session.clone());
         }
@@ -174,9 +174,9 @@ impl Laws {
                 Some(Record::Stub(stub)) => Some(*stub),
                 _ => None,
             };
-            let whole = after.records.contains_key(&Key::Tombstone(account.clone(), *id));
-            assert!(!(whole && stub.is_some()), "I3: a tombstone and a stub");
-            let ended = whole || stub.is_some();
+            let has_tombstone = after.records.contains_key(&Key::Tombstone(account.clone(), *id));
+            assert!(!(has_tombstone && stub.is_some()), "I3: a tombstone and a stub");
+            let ended = has_tombstone || stub.is_some();
             assert!(ended || !self.tombstones.contains_key(id), "I3: a tombstone is gone");
             if let (Some(stub), Some(first)) = (stub, self.tombstones.get(id)) {
                 assert_eq!(stub, Stub::from(first), "I3: a stub differs from its tombstone");
@@ -188,39 +188,39 @@ impl Laws {
 }
 
 /// The revocation feed lists exactly the newly ended sessions, and retains them long enough.
-fn check_revoked(before: &Memory, after: &Memory) {
-    let came_along = |account: &AccountId| {
+fn check_revocations(before: &Memory, after: &Memory) {
+    let is_imported = |account: &AccountId| {
         let is_new = !before.records.contains_key(&Key::Account(account.clone()));
         let now = after.records.get(&Key::Account(account.clone()));
         is_new && matches!(now, Some(Record::Account(account)) if account.home_epoch > 1)
     };
     let ended = |memory: &Memory| -> BTreeSet<SessionId> {
         let left = memory.records.keys().filter_map(|key| match key {
-            Key::Tombstone(account, session) | Key::Stub(account, session) if !came_along(account) => Some(*session),
+            Key::Tombstone(account, session) | Key::Stub(account, session) if !is_imported(account) => Some(*session),
             _ => None,
         });
         left.collect()
     };
-    let told = |(key, record): (&Key, &Record)| match (key, record) {
+    let as_batch = |(key, record): (&Key, &Record)| match (key, record) {
         (Key::Revoked(log_index), Record::Revoked(revoked)) => Some((*log_index, revoked.clone())),
         _ => None,
     };
     let new: Vec<_> =
-        after.records.iter().filter(|(key, _)| !before.records.contains_key(key)).filter_map(told).collect();
+        after.records.iter().filter(|(key, _)| !before.records.contains_key(key)).filter_map(as_batch).collect();
     let named: BTreeSet<_> = new.iter().flat_map(|(_, revoked)| &revoked.sessions).map(|stub| stub.session).collect();
     assert!(
         ended(after).difference(&ended(before)).eq(&named),
         "the revocation feed differs from the ended sessions"
     );
-    let (was, is) = (clock(before), clock(after));
+    let (previous, current) = (clock(before), clock(after));
     match &new[..] {
-        [] => assert_eq!(was.last_revoked, is.last_revoked),
-        [(log_index, revoked)] => assert_eq!((revoked.previous, *log_index), (was.last_revoked, is.last_revoked)),
+        [] => assert_eq!(previous.last_revoked, current.last_revoked),
+        [(log_index, revoked)] => assert_eq!((revoked.previous, *log_index), (previous.last_revoked, current.last_revoked)),
         more => panic!("one entry wrote {} revocation batches", more.len()),
     }
-    for (log_index, gone) in before.records.iter().filter(|(key, _)| !after.records.contains_key(key)).filter_map(told)
+    for (log_index, gone) in before.records.iter().filter(|(key, _)| !after.records.contains_key(key)).filter_map(as_batch)
     {
-        assert!(is.time_ms >= gone.at_ms + REVOCATION_TTL_MS, "revocations at {log_index} expired early");
+        assert!(current.time_ms >= gone.at_ms + REVOCATION_TTL_MS, "revocations at {log_index} expired early");
     }
 }
 
@@ -232,25 +232,25 @@ fn clock(memory: &Memory) -> Shard {
 }
 
 /// Checks that only mutable fields of a session changed, and returns how many times it was updated.
-fn grown(was: &Session, is: &Session) -> u64 {
+fn check_session_update(previous: &Session, current: &Session) -> u64 {
     let changed = Session {
-        device_key: is.device_key,
-        key_generation: is.key_generation,
-        pinned: is.pinned,
-        presence: is.presence,
-        connection: is.connection.clone(),
-        status_index: if was.status_index == 0 { is.status_index } else { was.status_index },
-        record_version: is.record_version,
-        ..was.clone()
+        device_key: current.device_key,
+        key_generation: current.key_generation,
+        pinned: current.pinned,
+        activity: current.activity,
+        connection: current.connection.clone(),
+        status_index: if previous.status_index == 0 { current.status_index } else { previous.status_index },
+        record_version: current.record_version,
+        ..previous.clone()
     };
-    assert_eq!(changed, *is, "I1: an immutable session field changed");
-    let rotations = is.key_generation.checked_sub(was.key_generation).expect("I11: key_generation decreased");
-    let records = is.record_version.checked_sub(was.record_version).expect("record_version decreased");
+    assert_eq!(changed, *current, "I1: an immutable session field changed");
+    let rotations = current.key_generation.checked_sub(previous.key_generation).expect("I11: key_generation decreased");
+    let records = current.record_version.checked_sub(previous.record_version).expect("record_version decreased");
     assert!(
-        records >= rotations && (rotations > 0 || was.device_key == is.device_key),
+        records >= rotations && (rotations > 0 || previous.device_key == current.device_key),
         "I11: key changed without a new generation"
     );
-    assert!(records > 0 || was == is, "a record changed under the same version");
+    assert!(records > 0 || previous == current, "a record changed under the same version");
     records
 }
 

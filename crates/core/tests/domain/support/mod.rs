@@ -11,7 +11,7 @@ use std::sync::LazyLock;
 
 use kindred_core::apply::apply;
 use kindred_core::canonical::{TicketKey, sha256};
-use kindred_core::command::{Answer, Command, Entry, Envelope, Outcome, Proven, Query, Reply};
+use kindred_core::command::{Answer, Command, Entry, Envelope, Outcome, Principal, Query, Reply};
 use kindred_core::id::{
     AccountId, ClaimId, DeviceKey, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot, TicketId,
 };
@@ -26,7 +26,7 @@ use kindred_core::ticket_keys::TicketKeys;
 
 pub const REGION: RegionIndex = RegionIndex(0);
 /// Tickets are opened in this other region, so that the full saga runs. `same_shard` tests the shortcut.
-pub const ABROAD: RegionIndex = RegionIndex(1);
+pub const OTHER_REGION: RegionIndex = RegionIndex(1);
 pub const HOUR_MS: u64 = 3_600_000;
 pub const ENVELOPE: &[u8] = b"sealed for the companion";
 /// The ticket key of every test ticket.
@@ -39,9 +39,9 @@ pub static TICKET_KEYS: LazyLock<TicketKeys> = LazyLock::new(|| TicketKeys::new(
 pub struct Shard {
     pub memory: Memory,
     pub index: u64,
-    fresh: u64,
-    unwatched: bool,
-    laws: laws::Laws,
+    counter: u64,
+    skip_checks: bool,
+    checker: laws::InvariantChecker,
 }
 
 impl Shard {
@@ -56,22 +56,22 @@ impl Shard {
         });
         let limit = limits.max().unwrap_or_default();
         let entry =
-            Entry { elapsed_ms, wall_ms: 1_700_000_000_000 + self.index, entropy, gives_places: true, commands };
+            Entry { elapsed_ms, wall_ms: 1_700_000_000_000 + self.index, entropy, assigns_status_indexes: true, commands };
         let applied = apply(&self.memory, &entry, self.index, REGION).unwrap();
-        let before = if self.unwatched { Memory::default() } else { self.memory.clone() };
-        self.memory.absorb(&applied.changes);
-        if !self.unwatched {
+        let before = if self.skip_checks { Memory::default() } else { self.memory.clone() };
+        self.memory.write(&applied.changes);
+        if !self.skip_checks {
             assert_eq!(applied, apply(&before, &entry, self.index, REGION).unwrap(), "I14");
             assert!(applied.changes.windows(2).all(|w| w[0].0 < w[1].0), "changes must be sorted and unique by key");
-            self.laws.check(&before, &self.memory, limit);
+            self.checker.check(&before, &self.memory, limit);
         }
         assert_eq!(applied.time_ms, self.now());
         applied.replies
     }
 
     /// Turns off the checks, for histories that are too long to check at every step or that bypass `apply`.
-    pub fn unwatched(&mut self) {
-        self.unwatched = true;
+    pub fn skip_checks(&mut self) {
+        self.skip_checks = true;
     }
 
     /// One command in an entry of its own.
@@ -80,20 +80,20 @@ impl Shard {
     }
 
     /// One command under a fresh request id.
-    pub fn ask(&mut self, proven: Proven, command: Command) -> Reply {
-        self.fresh += 1;
-        self.run(envelope(request(1 << 40 | self.fresh), proven, command))
+    pub fn submit(&mut self, principal: Principal, command: Command) -> Reply {
+        self.counter += 1;
+        self.run(envelope(request(1 << 40 | self.counter), principal, command))
     }
 
     pub fn by_cluster(&mut self, command: Command) -> Reply {
-        self.ask(Proven::Cluster, command)
+        self.submit(Principal::Cluster, command)
     }
 
     /// Advances shard time without applying an entry. No timer fires until a command handles it.
     pub fn sleep(&mut self, ms: u64) {
         let mut clock = self.clock();
         // The idle clock runs only until SILENCE_MS after the last activity.
-        clock.idle_ms += ms.min((clock.heard_ms + SILENCE_MS).saturating_sub(clock.time_ms));
+        clock.idle_ms += ms.min((clock.last_activity_ms + SILENCE_MS).saturating_sub(clock.time_ms));
         clock.time_ms += ms;
         self.memory.records.insert(Key::Shard, Record::Shard(clock));
     }
@@ -144,7 +144,7 @@ impl Shard {
         }
     }
 
-    pub fn says(&self, query: &Query) -> Answer {
+    pub fn query(&self, query: &Query) -> Answer {
         kindred_core::query::answer(&self.memory, &TICKET_KEYS, self.now(), query).unwrap()
     }
 
@@ -165,7 +165,7 @@ impl Shard {
     /// A registered account with its primary, whose key is `key(n)`.
     pub fn registered(&mut self, n: u8) -> (AccountId, Session) {
         let id = account(n);
-        let reply = self.ask(Proven::Key(key(n)), register(&id, key(n)));
+        let reply = self.submit(Principal::Key(key(n)), register(&id, key(n)));
         assert!(matches!(reply, Ok(Outcome::Registered { .. })), "{reply:?}");
         (id.clone(), self.account(&id).sessions[0].clone())
     }
@@ -181,14 +181,14 @@ impl Shard {
 
     /// Submits a Link with a valid approval: the account's half of a pairing.
     pub fn link(&mut self, account: &AccountId, approver: &Session, n: u8, kind: ApprovalKind) -> Reply {
-        self.fresh += 1;
-        let ticket = ticket_id(n, 1 << 41 | self.fresh);
+        self.counter += 1;
+        let ticket = ticket_id(n, 1 << 41 | self.counter);
         let approval = Approval { kind, ..approval(&self.account(account), approver, &ticket, n) };
         self.by_cluster(link(ticket, n, approval))
     }
 
     /// Waits out the quarantine of all current sessions.
-    pub fn grow_up(&mut self) {
+    pub fn pass_quarantine(&mut self) {
         self.sleep(24 * HOUR_MS);
     }
 }
@@ -212,17 +212,17 @@ pub fn claim(n: u8) -> ClaimId {
 }
 
 /// A session id that was never issued.
-pub fn nobody(n: u8) -> SessionId {
+pub fn unknown_session(n: u8) -> SessionId {
     SessionId([n; 16])
 }
 
 /// The ticket that the device with `key(n)` opens under that request id.
 pub fn ticket_id(n: u8, opened_by: u64) -> TicketId {
-    TicketId::compose(ABROAD, Slot::of(key(n).as_bytes()), &key(n), &request(opened_by))
+    TicketId::compose(OTHER_REGION, Slot::of(key(n).as_bytes()), &key(n), &request(opened_by))
 }
 
-pub fn envelope(request: RequestId, proven: Proven, command: Command) -> Envelope {
-    Envelope { request, policy_version: 3, proven, command }
+pub fn envelope(request: RequestId, principal: Principal, command: Command) -> Envelope {
+    Envelope { request, policy_version: 3, principal, command }
 }
 
 pub fn register(account: &AccountId, device_key: DeviceKey) -> Command {
@@ -237,7 +237,7 @@ pub fn open(n: u8, opened_by: u64) -> Envelope {
         requester: Requester::default(),
         key: Some(TICKET_KEY.id()),
     };
-    envelope(request(opened_by), Proven::Key(key(n)), command)
+    envelope(request(opened_by), Principal::Key(key(n)), command)
 }
 
 pub fn scan(account: &Account, session: &Session) -> Scan {
@@ -252,8 +252,8 @@ pub fn scan(account: &Account, session: &Session) -> Scan {
 }
 
 /// The principal of this session under the account's current epoch.
-pub fn proven(account: &Account, session: &Session) -> Proven {
-    Proven::Session { session: session.id, key: session.device_key, auth_epoch: account.auth_epoch }
+pub fn session_principal(account: &Account, session: &Session) -> Principal {
+    Principal::Session { session: session.id, key: session.device_key, auth_epoch: account.auth_epoch }
 }
 
 /// A valid approval for the device with `key(n)`. The signature is a placeholder, because only `admit` verifies it.
@@ -316,7 +316,7 @@ pub fn state_name(state: &TicketState) -> &'static str {
 }
 
 /// The state of the returned ticket, or the name of the rejection.
-pub fn answer(reply: &Reply) -> String {
+pub fn reply_name(reply: &Reply) -> String {
     match reply {
         Ok(Outcome::Ticket(ticket)) => state_name(&ticket.state).to_owned(),
         Ok(Outcome::Done) => "done".to_owned(),

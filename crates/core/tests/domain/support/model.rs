@@ -10,7 +10,7 @@ const HOUR_MS: u64 = 3_600_000;
 
 /// The caller: a session number, with the key and `auth_epoch` that it uses.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Who {
+pub struct Caller {
     pub seq: u64,
     pub key: u8,
     pub forged: bool,
@@ -51,24 +51,24 @@ pub enum Op {
     Claim { a: u8, claim: u8 },
     Confirm { a: u8, claim: u8 },
     Register { a: u8, claim: u8, key: u8, forged: bool },
-    SetLimit { a: u8, who: Who, limit: u32 },
-    Unlink { a: u8, who: Who, target: u64 },
-    UnlinkOthers { a: u8, who: Who, keep: u64, version: u64 },
+    SetLimit { a: u8, caller: Caller, limit: u32 },
+    Unlink { a: u8, caller: Caller, target: u64 },
+    UnlinkOthers { a: u8, caller: Caller, keep: u64, version: u64 },
     Open { t: u8, forged: bool },
-    Scan { t: u8, a: u8, who: Who },
-    Approve { t: u8, who: Who, approval: Approval },
-    Deny { t: u8, a: u8, who: Who },
+    Scan { t: u8, a: u8, caller: Caller },
+    Approve { t: u8, caller: Caller, approval: Approval },
+    Deny { t: u8, a: u8, caller: Caller },
     Cancel { t: u8, forged: bool },
     Expire { t: u8 },
-    Settle { t: u8, a: u8, fate: String },
+    Settle { t: u8, a: u8, outcome: String },
     Link { t: u8, approval: Approval },
     Decide { t: u8, a: u8, cancelled: bool },
-    Lock { a: u8, who: Who, locked: bool },
-    Pin { a: u8, who: Who, target: u64, pinned: bool },
-    Rotate { a: u8, who: Who, key: u8 },
-    Replace { a: u8, who: Who, key: u8, keep: bool, ends: Vec<u64> },
-    Delete { a: u8, who: Who, version: u64 },
-    Revoke { a: u8, who: Who, target: u64 },
+    Lock { a: u8, caller: Caller, locked: bool },
+    Pin { a: u8, caller: Caller, target: u64, pinned: bool },
+    Rotate { a: u8, caller: Caller, key: u8 },
+    Replace { a: u8, caller: Caller, key: u8, keep: bool, ends: Vec<u64> },
+    Delete { a: u8, caller: Caller, version: u64 },
+    Revoke { a: u8, caller: Caller, target: u64 },
     Mark { a: u8, claim: u8 },
     Tick,
 }
@@ -82,11 +82,11 @@ impl Op {
             Self::Unlink { a, target, .. } => (format!("account {a}"), format!("unlink {target}")),
             Self::UnlinkOthers { a, keep, .. } => (format!("account {a}"), format!("others {keep}")),
             Self::Open { t, .. } => (format!("ticket {t}"), "open".into()),
-            Self::Scan { t, a, who } => (format!("ticket {t}"), format!("scan {a} {}", who.seq)),
+            Self::Scan { t, a, caller } => (format!("ticket {t}"), format!("scan {a} {}", caller.seq)),
             Self::Approve { t, approval, .. } => (format!("ticket {t}"), format!("{:?}", approval.signed())),
             Self::Lock { a, locked, .. } => (format!("account {a}"), format!("lock {locked}")),
             Self::Pin { a, target, pinned, .. } => (format!("account {a}"), format!("pin {target} {pinned}")),
-            Self::Rotate { a, who, key } => (format!("account {a}"), format!("rotate {} {key}", who.seq)),
+            Self::Rotate { a, caller, key } => (format!("account {a}"), format!("rotate {} {key}", caller.seq)),
             Self::Replace { a, key, keep, .. } => (format!("account {a}"), format!("replace {key} {keep}")),
             Self::Delete { a, .. } => (format!("account {a}"), "delete".into()),
             Self::Revoke { a, target, .. } => (format!("account {a}"), format!("revoke {target}")),
@@ -107,191 +107,191 @@ pub fn ticket_key(t: u8) -> u8 {
 pub struct Member {
     pub key: u8,
     pub primary: bool,
-    pub young_until: u64,
+    pub quarantine_until: u64,
     pub pinned: bool,
     pub generation: u64,
-    pub records: u64,
+    pub record_version: u64,
 }
 
 impl Member {
-    pub fn new(key: u8, primary: bool, young_until: u64) -> Self {
-        Self { key, primary, young_until, pinned: false, generation: 1, records: 1 }
+    pub fn new(key: u8, primary: bool, quarantine_until: u64) -> Self {
+        Self { key, primary, quarantine_until, pinned: false, generation: 1, record_version: 1 }
     }
 }
 
 #[derive(Clone, Debug, Default)]
-pub struct Acc {
+pub struct AccountModel {
     pub epoch: u64,
     pub version: u64,
     pub limit: u32,
-    pub given: u64,
+    pub last_seq: u64,
     pub locked: bool,
     pub live: BTreeMap<u64, Member>,
-    pub dead: BTreeMap<u64, (String, u8)>,
+    pub ended: BTreeMap<u64, (String, u8)>,
 }
 
 #[derive(Clone, Debug)]
-pub enum St {
+pub enum Phase {
     Open,
-    Scanned(u8, Who, u64),
+    Scanned(u8, Caller, u64),
     Approved(u8, Approval),
-    Over(String),
+    Closed(String),
 }
 
 #[derive(Clone, Debug)]
-pub struct Tick {
-    pub st: St,
+pub struct TicketModel {
+    pub phase: Phase,
     pub deadline: u64,
-    over_at: u64,
+    closed_at: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Model {
     pub now: u64,
     pub claims: BTreeMap<u8, (u8, bool)>,
-    pub accounts: BTreeMap<u8, Acc>,
-    pub tickets: BTreeMap<u8, Tick>,
-    pub fates: BTreeMap<(u8, u8), String>,
+    pub accounts: BTreeMap<u8, AccountModel>,
+    pub tickets: BTreeMap<u8, TicketModel>,
+    pub outcomes: BTreeMap<(u8, u8), String>,
     /// Deleted accounts, in their final state.
-    pub deleted: BTreeMap<u8, Acc>,
+    pub deleted: BTreeMap<u8, AccountModel>,
     pub marked: BTreeSet<u8>,
-    answered: BTreeMap<(String, u64), (String, String, u64)>,
+    replies: BTreeMap<(String, u64), (String, String, u64)>,
 }
 
 impl Model {
     /// Checks the real reply to one command and advances the model.
-    pub fn step(&mut self, request: u64, op: &Op, said: &str) -> Result<(), String> {
-        let same = |expected: String| if said == expected { Ok(()) } else { Err(format!("expected: {expected}")) };
+    pub fn step(&mut self, request: u64, op: &Op, reply: &str) -> Result<(), String> {
+        let same = |expected: String| if reply == expected { Ok(()) } else { Err(format!("expected: {expected}")) };
         let id = op.idempotency();
         if let Some((scope, arguments)) = &id
-            && let Some((earlier, kept, _)) = self.answered.get(&(scope.clone(), request))
+            && let Some((earlier, stored, _)) = self.replies.get(&(scope.clone(), request))
         {
-            return same(if earlier != arguments { "no RequestIdReused".into() } else { self.again(op, kept) });
+            return same(if earlier != arguments { "no RequestIdReused".into() } else { self.retry_reply(op, stored) });
         }
-        let wrong = self.wrong(op);
-        match said.strip_prefix("no ") {
-            Some(why) if wrong.contains(why) => {}
-            Some(_) => return Err(format!("permitted rejections: {wrong:?}")),
-            None if !wrong.is_empty() => return Err(format!("expected one of these rejections: {wrong:?}")),
+        let violations = self.violations(op);
+        match reply.strip_prefix("no ") {
+            Some(rule) if violations.contains(rule) => {}
+            Some(_) => return Err(format!("permitted rejections: {violations:?}")),
+            None if !violations.is_empty() => return Err(format!("expected one of these rejections: {violations:?}")),
             None => {
-                let expected = self.accept(op, said)?;
+                let expected = self.accept(op, reply)?;
                 same(expected)?;
             }
         }
         if let Some((scope, arguments)) = id {
-            self.answered.insert((scope, request), (arguments, said.to_owned(), self.now));
+            self.replies.insert((scope, request), (arguments, reply.to_owned(), self.now));
         }
         Ok(())
     }
 
     /// The reply to a retry: the stored one, with the ticket's current state.
-    fn again(&self, op: &Op, kept: &str) -> String {
+    fn retry_reply(&self, op: &Op, stored: &str) -> String {
         let (Op::Open { t, .. }
         | Op::Scan { t, .. }
         | Op::Approve { t, .. }
         | Op::Deny { t, .. }
         | Op::Cancel { t, .. }) = op
         else {
-            return kept.to_owned();
+            return stored.to_owned();
         };
-        match self.tickets.get(t).map(|ticket| &ticket.st) {
-            _ if kept.starts_with("no ") => kept.to_owned(),
+        match self.tickets.get(t).map(|ticket| &ticket.phase) {
+            _ if stored.starts_with("no ") => stored.to_owned(),
             None => "no TicketNotFound".into(),
-            Some(St::Over(over)) if over.starts_with("refused ") && matches!(op, Op::Approve { .. }) => {
-                over.replacen("refused", "no", 1)
+            Some(Phase::Closed(closed)) if closed.starts_with("refused ") && matches!(op, Op::Approve { .. }) => {
+                closed.replacen("refused", "no", 1)
             }
             Some(_) => self.ticket(*t),
         }
     }
 
     /// Every rule that the command breaks.
-    fn wrong(&self, op: &Op) -> BTreeSet<String> {
-        let mut wrong = BTreeSet::new();
-        let mut no = |broken: bool, why: &str| _ = broken && wrong.insert(why.to_owned());
+    fn violations(&self, op: &Op) -> BTreeSet<String> {
+        let mut violations = BTreeSet::new();
+        let mut reject_if = |broken: bool, rule: &str| _ = broken && violations.insert(rule.to_owned());
         match op {
             Op::Claim { a, claim } => {
-                no(self.claims.get(a).is_some_and(|c| c.0 != *claim) || self.marked.contains(a), "AccountExists");
+                reject_if(self.claims.get(a).is_some_and(|c| c.0 != *claim) || self.marked.contains(a), "AccountExists");
             }
             Op::Confirm { a, claim } => {
-                no(!self.claims.contains_key(a), "AccountNotFound");
-                no(self.claims.get(a).is_some_and(|c| c.0 != *claim), "AccountExists");
+                reject_if(!self.claims.contains_key(a), "AccountNotFound");
+                reject_if(self.claims.get(a).is_some_and(|c| c.0 != *claim), "AccountExists");
             }
             Op::Register { a, forged, .. } => {
-                no(*forged, "ProofInvalid");
-                no(self.accounts.contains_key(a) || self.deleted.contains_key(a), "AccountExists");
+                reject_if(*forged, "ProofInvalid");
+                reject_if(self.accounts.contains_key(a) || self.deleted.contains_key(a), "AccountExists");
             }
-            Op::SetLimit { a, who, limit } => {
-                wrong.extend(self.wrong_owner(*a, who));
-                let mut no = |broken: bool, why: &str| _ = broken && wrong.insert(why.to_owned());
-                no(!(1..=64).contains(limit), "InvalidRequest limit");
+            Op::SetLimit { a, caller, limit } => {
+                violations.extend(self.owner_violations(*a, caller));
+                let mut reject_if = |broken: bool, rule: &str| _ = broken && violations.insert(rule.to_owned());
+                reject_if(!(1..=64).contains(limit), "InvalidRequest limit");
             }
-            Op::Unlink { a, who, target } => {
-                wrong.extend(self.wrong_actor(*a, who));
-                let Some(account) = self.accounts.get(a) else { return wrong };
+            Op::Unlink { a, caller, target } => {
+                violations.extend(self.actor_violations(*a, caller));
+                let Some(account) = self.accounts.get(a) else { return violations };
                 if let Some(named) = account.live.get(target) {
-                    wrong.extend(self.wrong_end(*a, who, *target, named));
-                    if account.locked && !who.operator && who.seq != *target {
-                        wrong.insert("AccountLocked".into());
+                    violations.extend(self.end_violations(*a, caller, *target, named));
+                    if account.locked && !caller.operator && caller.seq != *target {
+                        violations.insert("AccountLocked".into());
                     }
-                } else if !account.dead.contains_key(target) {
-                    wrong.insert("SessionUnknown".into());
+                } else if !account.ended.contains_key(target) {
+                    violations.insert("SessionUnknown".into());
                 }
             }
-            Op::UnlinkOthers { a, who, keep, version } => {
-                wrong.extend(self.wrong_actor(*a, who));
-                let Some(account) = self.accounts.get(a) else { return wrong };
-                let mut no = |broken: bool, why: &str| _ = broken && wrong.insert(why.to_owned());
-                no(!who.operator && account.locked, "AccountLocked");
-                no(!who.operator && who.seq != *keep, "CallerNotAllowed");
-                no(!account.live.contains_key(keep), "SessionUnknown");
-                no(*version != account.version, &format!("SetVersionConflict {}", account.version));
-                let young = self.member(*a, who).filter(|m| !m.primary && self.now < m.young_until);
-                no(young.is_some(), &format!("QuarantinedActor {}", young.map_or(0, |m| m.young_until)));
+            Op::UnlinkOthers { a, caller, keep, version } => {
+                violations.extend(self.actor_violations(*a, caller));
+                let Some(account) = self.accounts.get(a) else { return violations };
+                let mut reject_if = |broken: bool, rule: &str| _ = broken && violations.insert(rule.to_owned());
+                reject_if(!caller.operator && account.locked, "AccountLocked");
+                reject_if(!caller.operator && caller.seq != *keep, "CallerNotAllowed");
+                reject_if(!account.live.contains_key(keep), "SessionUnknown");
+                reject_if(*version != account.version, &format!("SetVersionConflict {}", account.version));
+                let quarantined = self.member(*a, caller).filter(|m| !m.primary && self.now < m.quarantine_until);
+                reject_if(quarantined.is_some(), &format!("QuarantinedActor {}", quarantined.map_or(0, |m| m.quarantine_until)));
             }
-            Op::Open { forged, .. } => no(*forged, "ProofInvalid"),
+            Op::Open { forged, .. } => reject_if(*forged, "ProofInvalid"),
             Op::Scan { .. } | Op::Approve { .. } | Op::Deny { .. } | Op::Cancel { .. } | Op::Settle { .. } => {
-                return self.wrong_for_ticket(op);
+                return self.ticket_violations(op);
             }
             Op::Expire { .. } | Op::Link { .. } | Op::Decide { .. } | Op::Tick => {}
-            _ => return self.wrong_for_life(op),
+            _ => return self.manage_violations(op),
         }
-        wrong
+        violations
     }
 
-    pub(super) fn member(&self, a: u8, who: &Who) -> Option<&Member> {
-        self.accounts.get(&a).filter(|_| !who.operator).and_then(|account| account.live.get(&who.seq))
+    pub(super) fn member(&self, a: u8, caller: &Caller) -> Option<&Member> {
+        self.accounts.get(&a).filter(|_| !caller.operator).and_then(|account| account.live.get(&caller.seq))
     }
 
-    pub(super) fn wrong_actor(&self, a: u8, who: &Who) -> Vec<String> {
+    pub(super) fn actor_violations(&self, a: u8, caller: &Caller) -> Vec<String> {
         let Some(account) = self.accounts.get(&a) else { return vec!["AccountNotFound".into()] };
-        match (account.live.get(&who.seq), account.dead.get(&who.seq)) {
-            _ if who.operator => vec![],
-            (None, Some((reason, key))) if !who.forged && who.key == *key => {
-                vec![format!("SessionEnded {} {reason}", who.seq)]
+        match (account.live.get(&caller.seq), account.ended.get(&caller.seq)) {
+            _ if caller.operator => vec![],
+            (None, Some((reason, key))) if !caller.forged && caller.key == *key => {
+                vec![format!("SessionEnded {} {reason}", caller.seq)]
             }
             (None, _) => vec!["ProofInvalid".into()],
-            (Some(member), _) if who.forged || who.key != member.key => vec!["ProofInvalid".into()],
-            (Some(_), _) if who.epoch != account.epoch => vec![format!("EpochChanged {}", account.epoch)],
+            (Some(member), _) if caller.forged || caller.key != member.key => vec!["ProofInvalid".into()],
+            (Some(_), _) if caller.epoch != account.epoch => vec![format!("EpochChanged {}", account.epoch)],
             (Some(_), _) => vec![],
         }
     }
 
     /// A session may end itself. The primary and unquarantined companions may end companions. An operator may end any.
-    fn wrong_end(&self, a: u8, who: &Who, target: u64, named: &Member) -> Vec<String> {
-        match self.member(a, who) {
+    fn end_violations(&self, a: u8, caller: &Caller, target: u64, named: &Member) -> Vec<String> {
+        match self.member(a, caller) {
             None => vec![],
             Some(_) if named.primary => vec!["CallerNotAllowed".into()],
-            Some(actor) if !actor.primary && who.seq != target && named.pinned && self.now >= actor.young_until => {
+            Some(actor) if !actor.primary && caller.seq != target && named.pinned && self.now >= actor.quarantine_until => {
                 vec![format!("SessionPinned {target}")]
             }
-            Some(actor) if !actor.primary && who.seq != target && self.now < actor.young_until => {
-                vec![format!("QuarantinedActor {}", actor.young_until)]
+            Some(actor) if !actor.primary && caller.seq != target && self.now < actor.quarantine_until => {
+                vec![format!("QuarantinedActor {}", actor.quarantine_until)]
             }
             Some(_) => vec![],
         }
     }
 
-    fn wrong_for_ticket(&self, op: &Op) -> BTreeSet<String> {
+    fn ticket_violations(&self, op: &Op) -> BTreeSet<String> {
         let (Op::Scan { t, .. }
         | Op::Approve { t, .. }
         | Op::Deny { t, .. }
@@ -300,82 +300,82 @@ impl Model {
         else {
             return BTreeSet::new();
         };
-        let mut wrong = BTreeSet::new();
-        if let Op::Scan { who, .. } = op
-            && (who.forged || who.operator)
+        let mut violations = BTreeSet::new();
+        if let Op::Scan { caller, .. } = op
+            && (caller.forged || caller.operator)
         {
-            wrong.insert("ProofInvalid".to_owned());
+            violations.insert("ProofInvalid".to_owned());
         }
         let Some(ticket) = self.tickets.get(t) else {
-            wrong.insert("TicketNotFound".to_owned());
-            return wrong;
+            violations.insert("TicketNotFound".to_owned());
+            return violations;
         };
         let late = self.now >= ticket.deadline;
-        let over = match &ticket.st {
-            St::Over(over) => match over.as_str() {
+        let closed = match &ticket.phase {
+            Phase::Closed(closed) => match closed.as_str() {
                 "expired" => "TicketExpired",
                 "denied" => "TicketDenied",
                 "cancelled" => "TicketCancelled",
-                over => over.strip_prefix("refused ").unwrap_or("TicketAlreadyUsed"),
+                closed => closed.strip_prefix("refused ").unwrap_or("TicketAlreadyUsed"),
             },
-            St::Approved(..) => "TicketAlreadyUsed",
+            Phase::Approved(..) => "TicketAlreadyUsed",
             _ => "",
         };
-        let mut no = |broken: bool, why: &str| _ = broken && wrong.insert(why.to_owned());
-        match (op, &ticket.st) {
-            (Op::Cancel { forged, .. }, _) => no(*forged, "ProofInvalid"),
+        let mut reject_if = |broken: bool, rule: &str| _ = broken && violations.insert(rule.to_owned());
+        match (op, &ticket.phase) {
+            (Op::Cancel { forged, .. }, _) => reject_if(*forged, "ProofInvalid"),
             (Op::Settle { .. }, _) => {}
-            (Op::Scan { a, .. }, st) => {
-                no(!over.is_empty(), over);
-                no(over.is_empty() && late, "TicketExpired");
-                no(matches!(st, St::Scanned(by, ..) if by != a), "TicketAlreadyUsed");
+            (Op::Scan { a, .. }, phase) => {
+                reject_if(!closed.is_empty(), closed);
+                reject_if(closed.is_empty() && late, "TicketExpired");
+                reject_if(matches!(phase, Phase::Scanned(by, ..) if by != a), "TicketAlreadyUsed");
             }
-            (Op::Deny { .. }, St::Over(over)) if over == "denied" => {}
-            (Op::Approve { approval, .. }, St::Approved(_, standing)) if standing.signed() == approval.signed() => {}
-            (Op::Approve { .. } | Op::Deny { .. }, St::Open) => no(true, "TicketNotReady"),
-            (Op::Deny { a, who, .. }, St::Scanned(by, scan, _)) => {
-                let same = (a, who.seq, who.key) == (by, scan.seq, scan.key);
-                no(who.operator || who.forged || !same, "ProofInvalid");
+            (Op::Deny { .. }, Phase::Closed(closed)) if closed == "denied" => {}
+            (Op::Approve { approval, .. }, Phase::Approved(_, existing)) if existing.signed() == approval.signed() => {}
+            (Op::Approve { .. } | Op::Deny { .. }, Phase::Open) => reject_if(true, "TicketNotReady"),
+            (Op::Deny { a, caller, .. }, Phase::Scanned(by, scan, _)) => {
+                let same = (a, caller.seq, caller.key) == (by, scan.seq, scan.key);
+                reject_if(caller.operator || caller.forged || !same, "ProofInvalid");
             }
-            (Op::Approve { who, approval, .. }, St::Scanned(by, scan, at)) => {
+            (Op::Approve { caller, approval, .. }, Phase::Scanned(by, scan, at)) => {
                 let alike = approval.a == *by && approval.seq == scan.seq && approval.tamper.is_none();
-                no(!alike, "ApprovalInvalid");
-                no(who != scan || approval.a != *by, "ProofInvalid");
-                no(approval.epoch != scan.epoch, &format!("EpochChanged {}", scan.epoch));
-                no(late || self.now > at + approval.lifetime_ms, "TicketExpired");
+                reject_if(!alike, "ApprovalInvalid");
+                reject_if(caller != scan || approval.a != *by, "ProofInvalid");
+                reject_if(approval.epoch != scan.epoch, &format!("EpochChanged {}", scan.epoch));
+                reject_if(late || self.now > at + approval.lifetime_ms, "TicketExpired");
             }
-            _ => no(true, over),
+            _ => reject_if(true, closed),
         }
-        wrong
+        violations
     }
 
     /// Every reason for which the account's shard may refuse the link.
-    fn wrong_link(&self, t: u8, approval: &Approval) -> BTreeSet<String> {
-        let mut wrong = BTreeSet::new();
+    fn link_violations(&self, t: u8, approval: &Approval) -> BTreeSet<String> {
+        let mut violations = BTreeSet::new();
         let Some(account) = self.accounts.get(&approval.a) else { return BTreeSet::from(["AccountNotFound".into()]) };
-        let mut no = |broken: bool, why: &str| _ = broken && wrong.insert(why.to_owned());
-        no(approval.epoch != account.epoch, &format!("EpochChanged {}", account.epoch));
-        no(account.live.get(&approval.seq).is_none_or(|m| m.key != approval.key), "ApprovalInvalid");
-        no(account.locked, "AccountLocked");
+        let mut reject_if = |broken: bool, rule: &str| _ = broken && violations.insert(rule.to_owned());
+        reject_if(approval.epoch != account.epoch, &format!("EpochChanged {}", account.epoch));
+        reject_if(account.live.get(&approval.seq).is_none_or(|m| m.key != approval.key), "ApprovalInvalid");
+        reject_if(account.locked, "AccountLocked");
         let stays = |seq: &u64| Some(*seq) != approval.victim;
         let same = account.live.iter().find(|(seq, m)| stays(seq) && m.key == ticket_key(t));
-        no(same.is_some(), &format!("DeviceKeyAlreadyLinked {}", same.map_or(0, |(seq, _)| *seq)));
+        reject_if(same.is_some(), &format!("DeviceKeyAlreadyLinked {}", same.map_or(0, |(seq, _)| *seq)));
         let companions = account.live.iter().filter(|(seq, m)| stays(seq) && !m.primary).count();
         let full = companions >= usize::try_from(account.limit).unwrap();
-        no(full, &format!("CompanionLimitReached {companions}/{}", account.limit));
+        reject_if(full, &format!("CompanionLimitReached {companions}/{}", account.limit));
         if let Some(victim) = approval.victim {
-            no(!account.live.contains_key(&victim), "SessionUnknown");
+            reject_if(!account.live.contains_key(&victim), "SessionUnknown");
             let (seq, key, epoch) = (approval.seq, approval.key, approval.epoch);
-            let who = Who { seq, key, forged: false, epoch, operator: false };
-            wrong.extend(
-                account.live.get(&victim).into_iter().flat_map(|m| self.wrong_end(approval.a, &who, victim, m)),
+            let caller = Caller { seq, key, forged: false, epoch, operator: false };
+            violations.extend(
+                account.live.get(&victim).into_iter().flat_map(|m| self.end_violations(approval.a, &caller, victim, m)),
             );
         }
-        wrong
+        violations
     }
 
     /// Applies a valid operation and returns the expected reply.
-    fn accept(&mut self, op: &Op, said: &str) -> Result<String, String> {
+    fn accept(&mut self, op: &Op, reply: &str) -> Result<String, String> {
         let now = self.now;
         Ok(match op {
             Op::Claim { a, claim } => format!("claimed {}", self.claims.entry(*a).or_insert((*claim, false)).0),
@@ -384,33 +384,33 @@ impl Model {
                 "done".into()
             }
             Op::Register { a, key, .. } => {
-                let account = Acc { epoch: 1, limit: 4, ..Acc::default() };
+                let account = AccountModel { epoch: 1, limit: 4, ..AccountModel::default() };
                 self.accounts.insert(*a, account).map_or(Ok(()), |_| Err("registered twice"))?;
-                format!("registered {} v1", self.join(*a, Member::new(*key, true, 0)))
+                format!("registered {} v1", self.add_session(*a, Member::new(*key, true, 0)))
             }
             Op::SetLimit { a, limit, .. } => {
                 self.accounts.get_mut(a).unwrap().limit = *limit;
                 "done".into()
             }
-            Op::Unlink { a, who, target } => {
-                let by_primary = self.member(*a, who).is_some_and(|m| m.primary);
-                let reason = match who {
-                    Who { operator: true, .. } => "AdminRevoked",
-                    who if who.seq == *target => "SelfLogout",
+            Op::Unlink { a, caller, target } => {
+                let by_primary = self.member(*a, caller).is_some_and(|m| m.primary);
+                let reason = match caller {
+                    Caller { operator: true, .. } => "AdminRevoked",
+                    caller if caller.seq == *target => "SelfLogout",
                     _ if by_primary => "UserUnlinkedFromPrimary",
                     _ => "UserUnlinkedFromSibling",
                 };
                 if self.accounts[a].live.contains_key(target) {
-                    self.leave(*a, &[*target], reason);
+                    self.end_sessions(*a, &[*target], reason);
                 }
-                format!("ended {target} {}", self.accounts[a].dead[target].0)
+                format!("ended {target} {}", self.accounts[a].ended[target].0)
             }
-            Op::UnlinkOthers { a, who, keep, .. } => {
-                let spared = self.member(*a, who).is_some_and(|m| !m.primary);
+            Op::UnlinkOthers { a, caller, keep, .. } => {
+                let spared = self.member(*a, caller).is_some_and(|m| !m.primary);
                 let spared = |m: &Member| m.primary || (spared && m.pinned);
                 let others = self.accounts[a].live.iter().filter(|(seq, m)| *seq != keep && !spared(m));
                 let others: Vec<u64> = others.map(|(seq, _)| *seq).collect();
-                self.leave(*a, &others, "LogoutOthers");
+                self.end_sessions(*a, &others, "LogoutOthers");
                 let account = self.accounts.get_mut(a).unwrap();
                 account.epoch += 1;
                 format!("ended {others:?} v{} e{}", account.version, account.epoch)
@@ -421,135 +421,135 @@ impl Model {
             | Op::Deny { .. }
             | Op::Cancel { .. }
             | Op::Expire { .. }
-            | Op::Settle { .. } => self.accept_for_ticket(op),
-            Op::Link { t, approval } => match self.fates.get(&(approval.a, *t)) {
-                Some(fate) => format!("decided {fate}"),
-                None => self.link(*t, approval, said)?,
+            | Op::Settle { .. } => self.accept_ticket_op(op),
+            Op::Link { t, approval } => match self.outcomes.get(&(approval.a, *t)) {
+                Some(outcome) => format!("decided {outcome}"),
+                None => self.link(*t, approval, reply)?,
             },
             Op::Decide { t, a, cancelled } => {
-                let fate = if *cancelled { "cancelled" } else { "expired" };
-                format!("decided {}", self.fates.entry((*a, *t)).or_insert_with(|| fate.into()))
+                let outcome = if *cancelled { "cancelled" } else { "expired" };
+                format!("decided {}", self.outcomes.entry((*a, *t)).or_insert_with(|| outcome.into()))
             }
             Op::Tick => {
-                self.tickets.retain(|_, t| !matches!(t.st, St::Over(_)) || now < t.over_at + 24 * HOUR_MS);
-                self.answered.retain(|_, (_, _, at)| now < *at + 24 * HOUR_MS);
+                self.tickets.retain(|_, t| !matches!(t.phase, Phase::Closed(_)) || now < t.closed_at + 24 * HOUR_MS);
+                self.replies.retain(|_, (_, _, at)| now < *at + 24 * HOUR_MS);
                 "done".into()
             }
-            _ => self.accept_for_life(op),
+            _ => self.accept_manage_op(op),
         })
     }
 
-    fn accept_for_ticket(&mut self, op: &Op) -> String {
+    fn accept_ticket_op(&mut self, op: &Op) -> String {
         let now = self.now;
         match op {
             Op::Open { t, .. } => {
-                let fresh = Tick { st: St::Open, deadline: now + 160_000, over_at: 0 };
+                let fresh = TicketModel { phase: Phase::Open, deadline: now + 160_000, closed_at: 0 };
                 self.tickets.entry(*t).or_insert(fresh);
                 self.ticket(*t)
             }
-            Op::Scan { t, a, who } => self.becomes(*t, St::Scanned(*a, *who, now)),
-            Op::Approve { t, approval, .. } => self.becomes(*t, St::Approved(approval.a, *approval)),
-            Op::Deny { t, .. } => self.becomes(*t, St::Over("denied".into())),
-            Op::Cancel { t, .. } => match self.tickets[t].st {
-                St::Open | St::Scanned(..) => self.becomes(*t, St::Over("cancelled".into())),
+            Op::Scan { t, a, caller } => self.set_phase(*t, Phase::Scanned(*a, *caller, now)),
+            Op::Approve { t, approval, .. } => self.set_phase(*t, Phase::Approved(approval.a, *approval)),
+            Op::Deny { t, .. } => self.set_phase(*t, Phase::Closed("denied".into())),
+            Op::Cancel { t, .. } => match self.tickets[t].phase {
+                Phase::Open | Phase::Scanned(..) => self.set_phase(*t, Phase::Closed("cancelled".into())),
                 _ => self.ticket(*t),
             },
             Op::Expire { t } => {
                 let due = self.tickets.get(t).filter(|ticket| now >= ticket.deadline);
-                if due.is_some_and(|ticket| matches!(ticket.st, St::Open | St::Scanned(..))) {
-                    self.becomes(*t, St::Over("expired".into()));
+                if due.is_some_and(|ticket| matches!(ticket.phase, Phase::Open | Phase::Scanned(..))) {
+                    self.set_phase(*t, Phase::Closed("expired".into()));
                 }
                 "done".into()
             }
-            Op::Settle { t, fate, .. } => match self.tickets[t].st {
-                St::Approved(..) => self.becomes(*t, St::Over(fate.clone())),
+            Op::Settle { t, outcome, .. } => match self.tickets[t].phase {
+                Phase::Approved(..) => self.set_phase(*t, Phase::Closed(outcome.clone())),
                 _ => self.ticket(*t),
             },
             _ => String::new(),
         }
     }
 
-    fn link(&mut self, t: u8, approval: &Approval, said: &str) -> Result<String, String> {
-        let wrong = self.wrong_link(t, approval);
-        let fate = if let Some(why) = said.strip_prefix("decided refused ") {
-            wrong.contains(why).then_some(()).ok_or(format!("permitted link refusals: {wrong:?}"))?;
-            format!("refused {why}")
-        } else if !wrong.is_empty() {
-            return Err(format!("expected one of these link refusals: {wrong:?}"));
+    fn link(&mut self, t: u8, approval: &Approval, reply: &str) -> Result<String, String> {
+        let violations = self.link_violations(t, approval);
+        let outcome = if let Some(rule) = reply.strip_prefix("decided refused ") {
+            violations.contains(rule).then_some(()).ok_or(format!("permitted link refusals: {violations:?}"))?;
+            format!("refused {rule}")
+        } else if !violations.is_empty() {
+            return Err(format!("expected one of these link refusals: {violations:?}"));
         } else {
             let version = self.accounts[&approval.a].version;
             if let Some(victim) = approval.victim {
-                self.leave(approval.a, &[victim], "ReplacedByLink");
+                self.end_sessions(approval.a, &[victim], "ReplacedByLink");
                 self.accounts.get_mut(&approval.a).unwrap().version = version;
             }
             let member = Member::new(ticket_key(t), false, self.now + 24 * HOUR_MS);
-            format!("linked {} v{version}-v{}", self.join(approval.a, member), version + 1)
+            format!("linked {} v{version}-v{}", self.add_session(approval.a, member), version + 1)
         };
-        self.fates.insert((approval.a, t), fate.clone());
-        Ok(format!("decided {fate}"))
+        self.outcomes.insert((approval.a, t), outcome.clone());
+        Ok(format!("decided {outcome}"))
     }
 
-    pub(super) fn join(&mut self, a: u8, member: Member) -> u64 {
+    pub(super) fn add_session(&mut self, a: u8, member: Member) -> u64 {
         let account = self.accounts.get_mut(&a).unwrap();
-        account.given += 1;
+        account.last_seq += 1;
         account.version += 1;
-        account.live.insert(account.given, member);
-        account.given
+        account.live.insert(account.last_seq, member);
+        account.last_seq
     }
 
-    pub(super) fn leave(&mut self, a: u8, named: &[u64], reason: &str) {
+    pub(super) fn end_sessions(&mut self, a: u8, named: &[u64], reason: &str) {
         let account = self.accounts.get_mut(&a).unwrap();
         for seq in named {
             let member = account.live.remove(seq).unwrap();
-            account.dead.insert(*seq, (reason.to_owned(), member.key));
+            account.ended.insert(*seq, (reason.to_owned(), member.key));
         }
         account.version += u64::from(!named.is_empty());
     }
 
-    fn becomes(&mut self, t: u8, st: St) -> String {
+    fn set_phase(&mut self, t: u8, phase: Phase) -> String {
         let ticket = self.tickets.get_mut(&t).unwrap();
         // A terminal state is final. Only a repeated Deny gets here with one.
-        if !matches!(ticket.st, St::Over(_)) {
-            ticket.st = st;
-            ticket.over_at = self.now;
+        if !matches!(ticket.phase, Phase::Closed(_)) {
+            ticket.phase = phase;
+            ticket.closed_at = self.now;
         }
         self.ticket(t)
     }
 
     fn ticket(&self, t: u8) -> String {
-        match &self.tickets[&t].st {
-            St::Open => "ticket open".into(),
-            St::Scanned(a, who, _) => format!("ticket scanned {a}/{}", who.seq),
-            St::Approved(a, _) => format!("ticket approved {a}"),
-            St::Over(over) => format!("ticket {over}"),
+        match &self.tickets[&t].phase {
+            Phase::Open => "ticket open".into(),
+            Phase::Scanned(a, caller, _) => format!("ticket scanned {a}/{}", caller.seq),
+            Phase::Approved(a, _) => format!("ticket approved {a}"),
+            Phase::Closed(closed) => format!("ticket {closed}"),
         }
     }
 
     /// The state as comparable lines of text.
-    pub fn picture(&self) -> Vec<String> {
-        let mut picture = Vec::new();
+    pub fn describe(&self) -> Vec<String> {
+        let mut lines = Vec::new();
         for (a, (claim, home)) in &self.claims {
             let marked = self.marked.contains(a);
-            picture.push(format!("claim {a}: {claim} home {} deleted {marked}", *home && !marked));
+            lines.push(format!("claim {a}: {claim} home {} deleted {marked}", *home && !marked));
         }
         for (a, x) in &self.accounts {
             let live = x
                 .live
                 .iter()
-                .map(|(seq, m)| (*seq, m.key, m.primary, m.young_until, (m.pinned, m.generation, m.records)));
+                .map(|(seq, m)| (*seq, m.key, m.primary, m.quarantine_until, (m.pinned, m.generation, m.record_version)));
             let live: Vec<_> = live.collect();
-            let dead: Vec<_> = x.dead.iter().map(|(seq, (reason, key))| (*seq, *key, reason.clone())).collect();
-            picture.push(format!(
+            let dead: Vec<_> = x.ended.iter().map(|(seq, (reason, key))| (*seq, *key, reason.clone())).collect();
+            lines.push(format!(
                 "account {a}: e{} v{} limit {} locked {} live {live:?} dead {dead:?}",
                 x.epoch, x.version, x.limit, x.locked
             ));
         }
         for (a, x) in &self.deleted {
-            let stubs: Vec<_> = x.dead.iter().map(|(seq, (reason, _))| (*seq, reason.clone())).collect();
-            picture.push(format!("deleted {a}: v{} stubs {stubs:?}", x.version));
+            let stubs: Vec<_> = x.ended.iter().map(|(seq, (reason, _))| (*seq, reason.clone())).collect();
+            lines.push(format!("deleted {a}: v{} stubs {stubs:?}", x.version));
         }
-        picture.extend(self.tickets.keys().map(|t| format!("{t}: {}", self.ticket(*t))));
-        picture.extend(self.fates.iter().map(|((a, t), fate)| format!("{t} at {a}: {fate}")));
-        picture
+        lines.extend(self.tickets.keys().map(|t| format!("{t}: {}", self.ticket(*t))));
+        lines.extend(self.outcomes.iter().map(|((a, t), outcome)| format!("{t} at {a}: {outcome}")));
+        lines
     }
 }

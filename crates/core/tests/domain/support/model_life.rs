@@ -2,84 +2,84 @@
 
 use std::collections::BTreeSet;
 
-use super::model::{Member, Model, Op, Who};
+use super::model::{Member, Model, Op, Caller};
 
 impl Model {
     /// Every rule that the command breaks.
-    pub(super) fn wrong_for_life(&self, op: &Op) -> BTreeSet<String> {
-        let mut wrong = BTreeSet::new();
+    pub(super) fn manage_violations(&self, op: &Op) -> BTreeSet<String> {
+        let mut violations = BTreeSet::new();
         match op {
-            Op::Lock { a, who, .. } => {
-                wrong.extend(self.wrong_actor(*a, who));
-                self.only(&mut wrong, self.accounts.contains_key(a) && !who.operator, "CallerNotAllowed");
+            Op::Lock { a, caller, .. } => {
+                violations.extend(self.actor_violations(*a, caller));
+                self.reject_if(&mut violations, self.accounts.contains_key(a) && !caller.operator, "CallerNotAllowed");
             }
-            Op::Revoke { a, who, target } => {
-                wrong.extend(self.wrong_actor(*a, who));
-                let Some(account) = self.accounts.get(a) else { return wrong };
+            Op::Revoke { a, caller, target } => {
+                violations.extend(self.actor_violations(*a, caller));
+                let Some(account) = self.accounts.get(a) else { return violations };
                 let live = account.live.contains_key(target);
-                self.only(&mut wrong, live && !who.operator, "CallerNotAllowed");
-                self.only(&mut wrong, !live && !account.dead.contains_key(target), "SessionUnknown");
+                self.reject_if(&mut violations, live && !caller.operator, "CallerNotAllowed");
+                self.reject_if(&mut violations, !live && !account.ended.contains_key(target), "SessionUnknown");
             }
-            Op::Pin { a, who, target, .. } => {
-                wrong.extend(self.wrong_owner(*a, who));
-                let Some(account) = self.accounts.get(a) else { return wrong };
-                self.only(&mut wrong, !account.live.contains_key(target), "SessionUnknown");
+            Op::Pin { a, caller, target, .. } => {
+                violations.extend(self.owner_violations(*a, caller));
+                let Some(account) = self.accounts.get(a) else { return violations };
+                self.reject_if(&mut violations, !account.live.contains_key(target), "SessionUnknown");
                 let primary = account.live.get(target).is_some_and(|m| m.primary);
-                self.only(&mut wrong, primary, "CallerNotAllowed");
+                self.reject_if(&mut violations, primary, "CallerNotAllowed");
             }
-            Op::Rotate { a, who, key } => {
-                wrong.extend(self.wrong_actor(*a, who));
-                let Some(account) = self.accounts.get(a) else { return wrong };
-                self.only(&mut wrong, who.operator, "CallerNotAllowed");
-                self.only(&mut wrong, !account.live.contains_key(&who.seq), "SessionUnknown");
-                self.only(&mut wrong, account.locked && !who.operator, "AccountLocked");
-                self.wrong_key(&mut wrong, *a, *key);
+            Op::Rotate { a, caller, key } => {
+                violations.extend(self.actor_violations(*a, caller));
+                let Some(account) = self.accounts.get(a) else { return violations };
+                self.reject_if(&mut violations, caller.operator, "CallerNotAllowed");
+                self.reject_if(&mut violations, !account.live.contains_key(&caller.seq), "SessionUnknown");
+                self.reject_if(&mut violations, account.locked && !caller.operator, "AccountLocked");
+                self.check_key_unused(&mut violations, *a, *key);
             }
-            Op::Replace { a, who, key, keep, ends } => {
-                wrong.extend(self.wrong_owner(*a, who));
-                self.wrong_key(&mut wrong, *a, *key);
-                let Some(account) = self.accounts.get(a) else { return wrong };
+            Op::Replace { a, caller, key, keep, ends } => {
+                violations.extend(self.owner_violations(*a, caller));
+                self.check_key_unused(&mut violations, *a, *key);
+                let Some(account) = self.accounts.get(a) else { return violations };
                 let conflict = *ends != self.replaced(*a, *keep);
-                self.only(&mut wrong, conflict, &format!("SetVersionConflict {}", account.version));
+                self.reject_if(&mut violations, conflict, &format!("SetVersionConflict {}", account.version));
             }
-            Op::Delete { a, who, version } => {
-                wrong.extend(self.wrong_owner(*a, who));
-                let Some(account) = self.accounts.get(a) else { return wrong };
+            Op::Delete { a, caller, version } => {
+                violations.extend(self.owner_violations(*a, caller));
+                let Some(account) = self.accounts.get(a) else { return violations };
                 let conflict = *version != account.version;
-                self.only(&mut wrong, conflict, &format!("SetVersionConflict {}", account.version));
+                self.reject_if(&mut violations, conflict, &format!("SetVersionConflict {}", account.version));
             }
             Op::Mark { a, claim } => {
-                self.only(&mut wrong, !self.claims.contains_key(a), "AccountNotFound");
-                self.only(&mut wrong, self.claims.get(a).is_some_and(|c| c.0 != *claim), "AccountExists");
+                self.reject_if(&mut violations, !self.claims.contains_key(a), "AccountNotFound");
+                self.reject_if(&mut violations, self.claims.get(a).is_some_and(|c| c.0 != *claim), "AccountExists");
             }
             _ => {}
         }
-        wrong
+        violations
     }
 
-    fn only(&self, wrong: &mut BTreeSet<String>, broken: bool, why: &str) {
+    fn reject_if(&self, violations: &mut BTreeSet<String>, broken: bool, rule: &str) {
         if broken {
-            wrong.insert(why.to_owned());
+            violations.insert(rule.to_owned());
         }
     }
 
     /// Checks a command reserved for the primary and operators. On a locked account, only operators are allowed.
-    pub(super) fn wrong_owner(&self, a: u8, who: &Who) -> Vec<String> {
-        let mut wrong = self.wrong_actor(a, who);
+    pub(super) fn owner_violations(&self, a: u8, caller: &Caller) -> Vec<String> {
+        let mut violations = self.actor_violations(a, caller);
         let locked = self.accounts.get(&a).is_some_and(|account| account.locked);
-        if !who.operator && locked {
-            wrong.push("AccountLocked".into());
+        if !caller.operator && locked {
+            violations.push("AccountLocked".into());
         }
-        if self.member(a, who).is_some_and(|m| !m.primary) {
-            wrong.push("CallerNotAllowed".into());
+        if self.member(a, caller).is_some_and(|m| !m.primary) {
+            violations.push("CallerNotAllowed".into());
         }
-        wrong
+        violations
     }
 
-    fn wrong_key(&self, wrong: &mut BTreeSet<String>, a: u8, key: u8) {
+    fn check_key_unused(&self, violations: &mut BTreeSet<String>, a: u8, key: u8) {
         let Some(account) = self.accounts.get(&a) else { return };
         if let Some((seq, _)) = account.live.iter().find(|(_, m)| m.key == key) {
-            wrong.insert(format!("DeviceKeyAlreadyLinked {seq}"));
+            violations.insert(format!("DeviceKeyAlreadyLinked {seq}"));
         }
     }
 
@@ -90,7 +90,7 @@ impl Model {
     }
 
     /// Applies a valid operation and returns the expected reply.
-    pub(super) fn accept_for_life(&mut self, op: &Op) -> String {
+    pub(super) fn accept_manage_op(&mut self, op: &Op) -> String {
         match op {
             Op::Lock { a, locked, .. } => {
                 let account = self.accounts.get_mut(a).unwrap();
@@ -100,36 +100,36 @@ impl Model {
             }
             Op::Revoke { a, target, .. } => {
                 if self.accounts[a].live.contains_key(target) {
-                    self.leave(*a, &[*target], "CredentialCompromised");
+                    self.end_sessions(*a, &[*target], "CredentialCompromised");
                 }
-                format!("ended {target} {}", self.accounts[a].dead[target].0)
+                format!("ended {target} {}", self.accounts[a].ended[target].0)
             }
-            Op::Pin { a, target, pinned, .. } => self.record(*a, *target, |m| {
+            Op::Pin { a, target, pinned, .. } => self.update_session(*a, *target, |m| {
                 let changed = m.pinned != *pinned;
                 m.pinned = *pinned;
                 changed
             }),
-            Op::Rotate { a, who, key } => self.record(*a, who.seq, |m| {
+            Op::Rotate { a, caller, key } => self.update_session(*a, caller.seq, |m| {
                 m.key = *key;
                 m.generation += 1;
                 true
             }),
             Op::Replace { a, key, ends, .. } => {
                 let version = self.accounts[a].version;
-                self.leave(*a, ends, "PrimaryReplaced");
+                self.end_sessions(*a, ends, "PrimaryReplaced");
                 self.accounts.get_mut(a).unwrap().version = version;
-                let seq = self.join(*a, Member::new(*key, true, 0));
+                let seq = self.add_session(*a, Member::new(*key, true, 0));
                 let account = self.accounts.get_mut(a).unwrap();
                 account.epoch += 1;
                 format!("replaced {seq} {ends:?} v{} e{}", account.version, account.epoch)
             }
             Op::Delete { a, .. } => {
                 let live: Vec<u64> = self.accounts[a].live.keys().copied().collect();
-                self.leave(*a, &live, "AccountDeleted");
+                self.end_sessions(*a, &live, "AccountDeleted");
                 let account = self.accounts.remove(a).unwrap();
-                let said = format!("deleted {live:?} v{}", account.version);
+                let reply = format!("deleted {live:?} v{}", account.version);
                 self.deleted.insert(*a, account);
-                said
+                reply
             }
             Op::Mark { a, .. } => {
                 self.marked.insert(*a);
@@ -139,9 +139,9 @@ impl Model {
         }
     }
 
-    fn record(&mut self, a: u8, seq: u64, change: impl FnOnce(&mut Member) -> bool) -> String {
+    fn update_session(&mut self, a: u8, seq: u64, change: impl FnOnce(&mut Member) -> bool) -> String {
         let member = self.accounts.get_mut(&a).unwrap().live.get_mut(&seq).unwrap();
-        member.records += u64::from(change(member));
-        format!("session {seq} key {} r{} pinned {}", member.key, member.records, member.pinned)
+        member.record_version += u64::from(change(member));
+        format!("session {seq} key {} r{} pinned {}", member.key, member.record_version, member.pinned)
     }
 }

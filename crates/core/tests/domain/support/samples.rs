@@ -1,9 +1,9 @@
 //! Sample records, produced by a real shard.
 
-use kindred_core::bundle::{Bundle, Page};
-use kindred_core::command::KeptReply;
+use kindred_core::bundle::{Bundle, ExportPage};
+use kindred_core::command::IdempotencyRecord;
 use kindred_core::model::SetChange;
-use kindred_core::moving::Luggage;
+use kindred_core::moving::AccountPayload;
 
 use super::*;
 
@@ -23,18 +23,18 @@ impl Samples {
 
     pub fn at(time_ms: u64) -> Self {
         let mut shard = Shard::default();
-        shard.unwatched();
+        shard.skip_checks();
         shard.sleep(time_ms);
-        let (id, phone) = shard.registered(1);
-        let [laptop, tablet] = [2, 3].map(|n| shard.linked(&id, &phone, n));
+        let (id, primary) = shard.registered(1);
+        let [laptop, tablet] = [2, 3].map(|n| shard.linked(&id, &primary, n));
         let unlink = Command::Unlink { account: id.clone(), session: tablet.id };
-        let tablet = ended(&shard.ask(proven(&shard.account(&id), &phone), unlink));
+        let tablet = ended(&shard.submit(session_principal(&shard.account(&id), &primary), unlink));
         shard.run(open(4, 1)).unwrap();
         Self { account: shard.account(&id), ticket: shard.ticket(&ticket_id(4, 1)), shard, laptop, tablet }
     }
 
-    pub fn page(&self) -> Page {
-        let Answer::Export(page) = self.shard.says(&Query::Export(None)) else { panic!("expected an export page") };
+    pub fn page(&self) -> ExportPage {
+        let Answer::Export(page) = self.shard.query(&Query::Export(None)) else { panic!("expected an export page") };
         *page
     }
 
@@ -42,9 +42,9 @@ impl Samples {
         self.page().bundles.remove(0)
     }
 
-    pub fn luggage(&self, records: Vec<(Key, Record)>) -> Luggage {
+    pub fn payload(&self, records: Vec<(Key, Record)>) -> AccountPayload {
         let (account, time_ms) = (self.account.id.clone(), self.shard.now());
-        Luggage { account, from: ABROAD, shard: None, home_epoch: 2, time_ms, idle_ms: 0, records }
+        AccountPayload { account, from: OTHER_REGION, shard: None, home_epoch: 2, time_ms, idle_ms: 0, records }
     }
 
     /// The change that produced `version`: 3 linked the tablet and 4 ended it.
@@ -72,8 +72,8 @@ impl Samples {
     }
 }
 
-pub fn kept(reply: Reply) -> Record {
-    Record::Reply(KeptReply { command_hash: sha256(&[]), log_index: 1, shard: Some(ShardId(100)), reply })
+pub fn stored_reply(reply: Reply) -> Record {
+    Record::Reply(IdempotencyRecord { command_hash: sha256(&[]), log_index: 1, shard: Some(ShardId(100)), reply })
 }
 
 /// A stub for the session with this seq.

@@ -10,19 +10,19 @@ use kindred_wire::pb::admin::v1 as pb;
 use prost::Message;
 
 use super::table::Case;
-use super::world::World;
+use super::world::Fixture;
 use crate::support::NODES;
 
-pub fn request(world: &World, name: &str, case: Case) -> Vec<u8> {
+pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
     match name {
-        "ExportAccounts" => export(world, case).encode_to_vec(),
-        "ImportAccounts" => import(world, case).encode_to_vec(),
+        "ExportAccounts" => export(fixture, case).encode_to_vec(),
+        "ImportAccounts" => import(fixture, case).encode_to_vec(),
         "ListRegionKeys" => pb::ListRegionKeysRequest {}.encode_to_vec(),
-        "RotateRegionKey" => pb::RotateRegionKeyRequest { name: key(world, case), at_once: true }.encode_to_vec(),
-        "RetireRegionKey" => pb::RetireRegionKeyRequest { name: key(world, case) }.encode_to_vec(),
-        "SweepSessions" => sweep(world, case).encode_to_vec(),
+        "RotateRegionKey" => pb::RotateRegionKeyRequest { name: key(fixture, case), at_once: true }.encode_to_vec(),
+        "RetireRegionKey" => pb::RetireRegionKeyRequest { name: key(fixture, case) }.encode_to_vec(),
+        "SweepSessions" => sweep(fixture, case).encode_to_vec(),
         "GetTopology" => pb::GetTopologyRequest {}.encode_to_vec(),
-        "MoveAccount" => moved(world, case).encode_to_vec(),
+        "MoveAccount" => move_account(fixture, case).encode_to_vec(),
         "MoveShard" => {
             let voters = vec![NODES[1].into(); if case == Case::Oversized { 6 } else { 1 }];
             pb::MoveShardRequest { shard: 100, voters }.encode_to_vec()
@@ -46,12 +46,12 @@ pub fn request(world: &World, name: &str, case: Case) -> Vec<u8> {
     }
 }
 
-fn moved(world: &World, case: Case) -> pb::MoveAccountRequest {
+fn move_account(fixture: &Fixture, case: Case) -> pb::MoveAccountRequest {
     pb::MoveAccountRequest {
         account: match case {
             Case::ForeignAccount => raw(b"nobody"),
             Case::Oversized => raw(&[b'a'; 65]),
-            _ => raw(world.phone.account.as_bytes()),
+            _ => raw(fixture.phone.account.as_bytes()),
         },
         request_id: raw(&[3; 16][usize::from(case == Case::WrongLength)..]),
         region: match case {
@@ -74,24 +74,24 @@ fn policy(case: Case) -> pb::SetRegionPolicyRequest {
     }
 }
 
-fn sweep(world: &World, case: Case) -> pb::SweepSessionsRequest {
-    let session = world.phone.session.as_bytes();
+fn sweep(fixture: &Fixture, case: Case) -> pb::SweepSessionsRequest {
+    let session = fixture.phone.session.as_bytes();
     let named = pb::NamedSession {
-        account: if case == Case::ForeignAccount { raw(b"nobody") } else { raw(world.phone.account.as_bytes()) },
+        account: if case == Case::ForeignAccount { raw(b"nobody") } else { raw(fixture.phone.account.as_bytes()) },
         session: raw(&session[usize::from(case == Case::WrongLength)..]),
     };
     pb::SweepSessionsRequest { sessions: vec![named; if case == Case::Oversized { 65 } else { 1 }] }
 }
 
-fn key(world: &World, case: Case) -> String {
-    if case == Case::Oversized { "k".repeat(129) } else { world.key_name("west") }
+fn key(fixture: &Fixture, case: Case) -> String {
+    if case == Case::Oversized { "k".repeat(129) } else { fixture.key_name("west") }
 }
 
-fn export(world: &World, case: Case) -> pb::ExportAccountsRequest {
+fn export(fixture: &Fixture, case: Case) -> pb::ExportAccountsRequest {
     let shard = match case {
-        Case::WrongRegion => world.cluster.groups.account_shard("east", &world.phone.account).0,
+        Case::WrongRegion => fixture.cluster.groups.account_shard("east", &fixture.phone.account).0,
         Case::UnknownRegion => u32::MAX,
-        _ => world.cluster.groups.account_shard("west", &world.phone.account).0,
+        _ => fixture.cluster.groups.account_shard("west", &fixture.phone.account).0,
     };
     let account = match case {
         Case::Oversized => raw(&[b'a'; 65]),
@@ -101,12 +101,12 @@ fn export(world: &World, case: Case) -> pb::ExportAccountsRequest {
     pb::ExportAccountsRequest { after: Some(pb::Cursor { map_epoch: 0, shard, account }) }
 }
 
-fn import(world: &World, case: Case) -> pb::ImportAccountsRequest {
+fn import(fixture: &Fixture, case: Case) -> pb::ImportAccountsRequest {
     let id = match case {
-        Case::ForeignAccount => world.phone.account.clone(),
+        Case::ForeignAccount => fixture.phone.account.clone(),
         _ => AccountId::new(b"dora").unwrap(),
     };
-    let mut account = bundle(&moving(id), "west".into());
+    let mut account = bundle(&sample_bundle(id), "west".into());
     if case == Case::UnknownEnum {
         account.sessions[0].role = 99;
     }
@@ -123,7 +123,7 @@ fn import(world: &World, case: Case) -> pb::ImportAccountsRequest {
 }
 
 /// An exported account with only a primary.
-fn moving(id: AccountId) -> Bundle {
+fn sample_bundle(id: AccountId) -> Bundle {
     let phone = Session {
         id: SessionId([1; 16]),
         seq: 1,
@@ -139,7 +139,7 @@ fn moving(id: AccountId) -> Bundle {
         record_version: 1,
         quarantine_until_ms: 0,
         pinned: false,
-        presence: Default::default(),
+        activity: Default::default(),
         status_index: 0,
         connection: None,
     };
@@ -157,14 +157,14 @@ fn moving(id: AccountId) -> Bundle {
         sessions: vec![phone],
         locked_at_ms: None,
         record_version: 1,
-        moves: Default::default(),
-        past: Vec::new(),
+        migration: Default::default(),
+        audit_trail: Vec::new(),
     };
     Bundle {
         account,
         tombstones: Vec::new(),
         stubs: Vec::new(),
-        key_marks: Vec::new(),
+        key_hashes: Vec::new(),
         linked: Vec::new(),
         time_ms: 5,
         idle_ms: 0,

@@ -11,9 +11,9 @@ use tonic::{Request, Status};
 
 /// A pass-through codec.
 #[derive(Default)]
-struct Raw;
+struct RawCodec;
 
-impl Codec for Raw {
+impl Codec for RawCodec {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;
@@ -27,7 +27,7 @@ impl Codec for Raw {
     }
 }
 
-impl Encoder for Raw {
+impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -37,7 +37,7 @@ impl Encoder for Raw {
     }
 }
 
-impl Decoder for Raw {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -52,7 +52,7 @@ pub async fn call(
     caller: Caller,
     method: &str,
     body: Vec<u8>,
-    within: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> Result<Bytes, Status> {
     let service = tower::util::MapRequest::new(routes.clone(), move |mut request: http::Request<_>| {
         request.extensions_mut().insert(caller.clone());
@@ -61,10 +61,10 @@ pub async fn call(
     let mut grpc = tonic::client::Grpc::new(service);
     grpc.ready().await.map_err(|error| Status::unknown(error.to_string()))?;
     let mut request = Request::new(Bytes::from(body));
-    if let Some(within) = within {
-        request.set_timeout(within);
+    if let Some(timeout) = timeout {
+        request.set_timeout(timeout);
     }
     let path = PathAndQuery::try_from(format!("/{method}")).unwrap();
-    let mut answers = grpc.server_streaming(request, path, Raw).await?.into_inner();
+    let mut answers = grpc.server_streaming(request, path, RawCodec).await?.into_inner();
     answers.message().await?.ok_or_else(|| Status::unknown("the response has no message"))
 }

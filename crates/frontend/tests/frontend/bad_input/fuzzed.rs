@@ -4,22 +4,22 @@ use kindred_test_support::fuzz;
 use kindred_wire::reason::Reason;
 
 use super::table::{Case, TABLE};
-use super::world::World;
+use super::world::Fixture;
 
 
 #[tokio::test]
-async fn a_mangled_request_is_refused_with_a_reason_or_is_another_good_one() {
+async fn fuzzed_request_succeeds_or_is_refused_without_effect() {
     for (seed, row) in (0..).zip(TABLE) {
-        let mut world = World::new().await;
-        let mut mutator = fuzz::Mutator::new(seed, vec![world.good(row.method)]);
+        let mut fixture = Fixture::new().await;
+        let mut mutator = fuzz::Mutator::new(seed, vec![fixture.valid_request(row.method)]);
         for _ in 0..fuzz::rounds(100) {
-            let before = world.held();
-            let answer = world.send(row.method, Case::Replayed, mutator.mutated()).await.remove(0);
+            let before = fixture.records();
+            let answer = fixture.send(row.method, Case::Replayed, mutator.mutated()).await.remove(0);
             match answer {
-                Ok(_) => world = World::new().await,
+                Ok(_) => fixture = Fixture::new().await,
                 Err(status) => {
                     assert!(Reason::of(&status).is_some(), "{}: {status:?}", row.method);
-                    assert_eq!(world.changed_since(&before), None, "{}: {status:?}", row.method);
+                    assert_eq!(fixture.changed_since(&before), None, "{}: {status:?}", row.method);
                 }
             }
         }

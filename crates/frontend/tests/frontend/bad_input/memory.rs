@@ -15,7 +15,7 @@ use tonic::Status;
 use tower::ServiceExt as _;
 
 use super::table::TABLE;
-use super::world::{World, bytes_max, lists, roles};
+use super::world::{Fixture, bytes_max, repeated_fields, roles};
 
 /// Budget for the call itself. Only the first frame of the message is buffered.
 const BYTES_MAX: u64 = 64 * 1_024;
@@ -23,9 +23,9 @@ const BYTES_MAX: u64 = 64 * 1_024;
 const PER_BYTE: u64 = 3 + 3 * 16;
 
 /// A body split into HTTP/2-sized frames.
-struct Framed(Bytes);
+struct FramedBody(Bytes);
 
-impl Body for Framed {
+impl Body for FramedBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -46,13 +46,13 @@ async fn trailers(mut body: tonic::body::Body) -> Option<http::HeaderMap> {
 }
 
 /// Sends `body` and returns the status and the peak bytes allocated.
-fn sent(runtime: &Runtime, world: &World, method: &str, body: Bytes) -> (Option<Status>, u64) {
+fn send_measured(runtime: &Runtime, fixture: &Fixture, method: &str, body: Bytes) -> (Option<Status>, u64) {
     let request = http::Request::post(format!("/{method}")).header("content-type", "application/grpc");
-    let mut request = request.body(Framed(body)).unwrap();
-    request.extensions_mut().insert(Caller::unproven(roles(method)[0]));
-    let routes = world.routes.clone();
+    let mut request = request.body(FramedBody(body)).unwrap();
+    request.extensions_mut().insert(Caller::anonymous(roles(method)[0]));
+    let routes = fixture.routes.clone();
     let mut status = None;
-    let taken = allocation_counter::measure(|| {
+    let allocated = allocation_counter::measure(|| {
         status = runtime.block_on(async {
             let response = routes.oneshot(request).await.unwrap();
             match Status::from_header_map(response.headers()) {
@@ -62,50 +62,50 @@ fn sent(runtime: &Runtime, world: &World, method: &str, body: Bytes) -> (Option<
             }
         });
     });
-    (status, taken.bytes_max)
+    (status, allocated.bytes_max)
 }
 
 #[test]
-fn a_message_that_is_too_large_is_refused_by_its_announced_length() {
+fn oversized_message_is_refused_by_declared_length() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let world = runtime.block_on(World::new());
+    let fixture = runtime.block_on(Fixture::new());
     // One message of 5 MiB, and one that declares 2 GiB but has ten bytes.
-    let whole = [&[0, 0, 0x50, 0, 0][..], &[b'a'; 0x50_0000]].concat();
-    for body in [whole, b"\0\x7F\x7F\x7F\x7Ften bytes.".to_vec()].map(Bytes::from) {
+    let complete = [&[0, 0, 0x50, 0, 0][..], &[b'a'; 0x50_0000]].concat();
+    for body in [complete, b"\0\x7F\x7F\x7F\x7Ften bytes.".to_vec()].map(Bytes::from) {
         for row in TABLE {
-            let (status, taken) = sent(&runtime, &world, row.method, body.clone());
+            let (status, allocated) = send_measured(&runtime, &fixture, row.method, body.clone());
             assert_eq!(status.as_ref().and_then(Reason::of), Some(Reason::InvalidRequest), "{}", row.method);
-            assert!(taken < BYTES_MAX, "{}: allocated {taken} bytes", row.method);
+            assert!(allocated < BYTES_MAX, "{}: allocated {allocated} bytes", row.method);
         }
     }
 }
 
 /// A message of about `bytes` bytes that consists of empty elements of the repeated field at `path`.
-fn of_nothing(way: &[u32], bytes: usize) -> Vec<u8> {
-    let (list, outer) = way.split_last().unwrap();
-    let field = |number: u32, held: Vec<u8>| {
+fn empty_elements(path: &[u32], bytes: usize) -> Vec<u8> {
+    let (list, outer) = path.split_last().unwrap();
+    let field = |number: u32, contents: Vec<u8>| {
         let mut field = Vec::new();
         encode_key(number, WireType::LengthDelimited, &mut field);
-        encode_length_delimiter(held.len(), &mut field).unwrap();
-        [field, held].concat()
+        encode_length_delimiter(contents.len(), &mut field).unwrap();
+        [field, contents].concat()
     };
     let element = field(*list, Vec::new());
     let elements = element.repeat((bytes - 64) / element.len());
-    outer.iter().rev().fold(elements, |held, number| field(*number, held))
+    outer.iter().rev().fold(elements, |contents, number| field(*number, contents))
 }
 
 #[test]
-fn a_message_of_nothing_but_an_endless_list_takes_memory_in_proportion() {
+fn long_list_uses_proportional_memory() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let world = runtime.block_on(World::new());
+    let fixture = runtime.block_on(Fixture::new());
     let mut found = 0;
     for row in TABLE {
-        for way in lists(row.method) {
-            let message = of_nothing(&way, bytes_max(row.method));
+        for path in repeated_fields(row.method) {
+            let message = empty_elements(&path, bytes_max(row.method));
             let size = u64::try_from(message.len()).unwrap();
             let head = [&[0][..], &u32::try_from(size).unwrap().to_be_bytes()].concat();
-            let (_, taken) = sent(&runtime, &world, row.method, Bytes::from([head, message].concat()));
-            assert!(taken < PER_BYTE * size, "{} {way:?}: allocated {taken} bytes for a message of {size}", row.method);
+            let (_, allocated) = send_measured(&runtime, &fixture, row.method, Bytes::from([head, message].concat()));
+            assert!(allocated < PER_BYTE * size, "{} {path:?}: allocated {allocated} bytes for a message of {size}", row.method);
             found += 1;
         }
     }

@@ -1,6 +1,6 @@
 //! Requests to kindred.pairing.v1.Pairing.
 
-use kindred_client::{Device, Member};
+use kindred_client::{Device, LinkedDevice};
 use kindred_core::arguments;
 use kindred_core::limits::{APPROVALS_MAX, ENVELOPE_BYTES_MAX};
 use kindred_core::model::Requester;
@@ -10,33 +10,33 @@ use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use prost::Message;
 
 use super::table::Case;
-use super::world::{World, moved};
+use super::world::{Fixture, with_region};
 
 /// Longer than any ticket's lifetime.
-const OVER_MS: u64 = 200_000;
+const PAST_EXPIRY_MS: u64 = 200_000;
 
-pub fn request(world: &World, name: &str, case: Case) -> Vec<u8> {
+pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
     let body = match name {
-        "OpenTicket" => open(world, case).encode_to_vec(),
-        "WatchTicket" => watch(world, case).encode_to_vec(),
-        "ScanTicket" => scan(world, case).encode_to_vec(),
-        "ApproveStream" => approve_many(world, case).encode_to_vec(),
-        "ApproveTicket" => approve(world, case).encode_to_vec(),
-        "DenyTicket" => deny(world, case).encode_to_vec(),
-        "CancelTicket" => cancel(world, case).encode_to_vec(),
+        "OpenTicket" => open(fixture, case).encode_to_vec(),
+        "WatchTicket" => watch(fixture, case).encode_to_vec(),
+        "ScanTicket" => scan(fixture, case).encode_to_vec(),
+        "ApproveStream" => approve_stream(fixture, case).encode_to_vec(),
+        "ApproveTicket" => approve(fixture, case).encode_to_vec(),
+        "DenyTicket" => deny(fixture, case).encode_to_vec(),
+        "CancelTicket" => cancel(fixture, case).encode_to_vec(),
         _ => panic!("no request builder for {name}"),
     };
     if case == Case::Expired && name != "OpenTicket" {
-        world.cluster.advance(OVER_MS);
+        fixture.cluster.advance(PAST_EXPIRY_MS);
     }
     body
 }
 
 /// A ticket id or reference, with the region or length that the case calls for.
-fn placed(bytes: &[u8], case: Case) -> Vec<u8> {
+fn ticket_bytes(bytes: &[u8], case: Case) -> Vec<u8> {
     let mut bytes = match case {
-        Case::WrongRegion => moved(bytes, 1),
-        Case::UnknownRegion => moved(bytes, u16::MAX),
+        Case::WrongRegion => with_region(bytes, 1),
+        Case::UnknownRegion => with_region(bytes, u16::MAX),
         _ => bytes.to_vec(),
     };
     if case == Case::WrongLength {
@@ -46,26 +46,26 @@ fn placed(bytes: &[u8], case: Case) -> Vec<u8> {
 }
 
 /// The approver: the primary, or an impostor for `WrongKey`.
-fn phone(world: &World, case: Case) -> Member {
+fn phone(fixture: &Fixture, case: Case) -> LinkedDevice {
     match case {
-        Case::WrongKey => world.impostor(&world.phone),
-        _ => world.phone.clone(),
+        Case::WrongKey => fixture.impostor(&fixture.phone),
+        _ => fixture.phone.clone(),
     }
 }
 
-fn device(world: &World, case: Case) -> Device {
-    if case == Case::WrongKey { world.stranger.clone() } else { world.scanned.0.clone() }
+fn device(fixture: &Fixture, case: Case) -> Device {
+    if case == Case::WrongKey { fixture.stranger.clone() } else { fixture.scanned.0.clone() }
 }
 
-fn open(world: &World, case: Case) -> pb::OpenTicketRequest {
-    let device = &world.opener;
+fn open(fixture: &Fixture, case: Case) -> pb::OpenTicketRequest {
+    let device = &fixture.opener;
     let location = "l".repeat(if case == Case::Oversized { 65 } else { 4 });
     let requester = Requester { location, ..Requester::default() };
-    let mut proof = device.sign_open(world.cluster.request(), &requester);
+    let mut proof = device.sign_open(fixture.cluster.request(), &requester);
     match case {
-        Case::WrongKey => proof.signature = world.stranger.sign_open(world.cluster.request(), &requester).signature,
-        Case::Transplanted => proof.signature = device.sign_cancel(world.cluster.request(), &world.ticket()).signature,
-        Case::ForeignAccount => proof.account = raw(world.phone.account.as_bytes()),
+        Case::WrongKey => proof.signature = fixture.stranger.sign_open(fixture.cluster.request(), &requester).signature,
+        Case::WrongMethod => proof.signature = device.sign_cancel(fixture.cluster.request(), &fixture.ticket()).signature,
+        Case::ForeignAccount => proof.account = raw(fixture.phone.account.as_bytes()),
         _ => {}
     }
     let mut device_key = device.key().as_bytes().to_vec();
@@ -81,33 +81,33 @@ fn open(world: &World, case: Case) -> pb::OpenTicketRequest {
     }
 }
 
-fn watch(world: &World, case: Case) -> pb::WatchTicketRequest {
-    let (ticket, request) = (world.ticket(), world.cluster.request());
-    let device = device(world, case);
+fn watch(fixture: &Fixture, case: Case) -> pb::WatchTicketRequest {
+    let (ticket, request) = (fixture.ticket(), fixture.cluster.request());
+    let device = device(fixture, case);
     let mut proof = match case {
-        Case::Transplanted => device.sign_cancel(request, &ticket),
+        Case::WrongMethod => device.sign_cancel(request, &ticket),
         _ => device.sign_watch(request, &ticket),
     };
     if case == Case::ForeignAccount {
-        proof.account = raw(world.phone.account.as_bytes());
+        proof.account = raw(fixture.phone.account.as_bytes());
     }
     let access = match case {
         Case::Oversized => Access::WatchSecret(raw(&[7; 4_096])),
         _ => Access::Proof(proof),
     };
-    pb::WatchTicketRequest { ticket: raw(&placed(ticket.as_bytes(), case)), access: Some(access) }
+    pb::WatchTicketRequest { ticket: raw(&ticket_bytes(ticket.as_bytes(), case)), access: Some(access) }
 }
 
-fn scan(world: &World, case: Case) -> pb::ScanTicketRequest {
-    let reference = placed(&world.reference, case);
+fn scan(fixture: &Fixture, case: Case) -> pb::ScanTicketRequest {
+    let reference = ticket_bytes(&fixture.reference, case);
     let member = match case {
-        Case::ForeignAccount => world.intruder(),
-        _ => phone(world, case),
+        Case::ForeignAccount => fixture.intruder(),
+        _ => phone(fixture, case),
     };
-    let request = world.cluster.request();
+    let request = fixture.cluster.request();
     let mut request = pb::ScanTicketRequest {
         proof: Some(match case {
-            Case::Transplanted => member.sign(arguments::METHOD_DENY, request, &arguments::scan(&reference)),
+            Case::WrongMethod => member.sign(arguments::METHOD_DENY, request, &arguments::scan(&reference)),
             _ => member.sign_scan(request, &reference),
         }),
         reference: raw(&reference),
@@ -119,21 +119,21 @@ fn scan(world: &World, case: Case) -> pb::ScanTicketRequest {
     request
 }
 
-fn approve(world: &World, case: Case) -> pb::ApproveTicketRequest {
-    let mut what = world.scanned.1.clone();
-    what.ticket.0 = placed(&what.ticket.0, case).try_into().unwrap_or(what.ticket.0);
+fn approve(fixture: &Fixture, case: Case) -> pb::ApproveTicketRequest {
+    let mut approval = fixture.scanned.1.clone();
+    approval.ticket.0 = ticket_bytes(&approval.ticket.0, case).try_into().unwrap_or(approval.ticket.0);
     if case == Case::Oversized {
-        what.envelope = vec![7; ENVELOPE_BYTES_MAX + 1];
+        approval.envelope = vec![7; ENVELOPE_BYTES_MAX + 1];
     }
     let member = match case {
-        Case::ForeignAccount => world.bob.clone(),
-        _ => phone(world, case),
+        Case::ForeignAccount => fixture.bob.clone(),
+        _ => phone(fixture, case),
     };
-    let mut request = world.client.approval(&member, &what, world.cluster.request());
+    let mut request = fixture.client.approval(&member, &approval, fixture.cluster.request());
     match case {
-        Case::Transplanted => {
-            let hash = arguments::deny(&what.ticket);
-            request.proof = Some(member.sign(arguments::METHOD_DENY, world.cluster.request(), &hash));
+        Case::WrongMethod => {
+            let hash = arguments::deny(&approval.ticket);
+            request.proof = Some(member.sign(arguments::METHOD_DENY, fixture.cluster.request(), &hash));
         }
         Case::WrongLength => request.approval.as_mut().unwrap().device_key_hash = raw(&[1; 31]),
         _ => {}
@@ -141,53 +141,53 @@ fn approve(world: &World, case: Case) -> pb::ApproveTicketRequest {
     request
 }
 
-fn approve_many(world: &World, case: Case) -> pb::ApproveStreamRequest {
+fn approve_stream(fixture: &Fixture, case: Case) -> pb::ApproveStreamRequest {
     let (request, count) = match case {
-        Case::Oversized => (approve(world, Case::Replayed), APPROVALS_MAX + 1),
-        _ => (approve(world, case), 1),
+        Case::Oversized => (approve(fixture, Case::Replayed), APPROVALS_MAX + 1),
+        _ => (approve(fixture, case), 1),
     };
     let approval = pb::NumberedApproval { number: 7, request: Some(Box::new(request)) };
     pb::ApproveStreamRequest { approvals: vec![approval; count] }
 }
 
-fn deny(world: &World, case: Case) -> pb::DenyTicketRequest {
+fn deny(fixture: &Fixture, case: Case) -> pb::DenyTicketRequest {
     let member = match case {
-        Case::ForeignAccount => world.bob.clone(),
-        _ => phone(world, case),
+        Case::ForeignAccount => fixture.bob.clone(),
+        _ => phone(fixture, case),
     };
-    let request = world.cluster.request();
+    let request = fixture.cluster.request();
     let mut proof = match case {
-        Case::Transplanted => member.sign(arguments::METHOD_CANCEL, request, &arguments::deny(&world.ticket())),
-        _ => member.sign_deny(request, &world.ticket()),
+        Case::WrongMethod => member.sign(arguments::METHOD_CANCEL, request, &arguments::deny(&fixture.ticket())),
+        _ => member.sign_deny(request, &fixture.ticket()),
     };
     if case == Case::Oversized {
         proof.account = raw(&[b'a'; 65]);
     }
-    pb::DenyTicketRequest { proof: Some(proof), ticket: raw(&placed(world.ticket().as_bytes(), case)) }
+    pb::DenyTicketRequest { proof: Some(proof), ticket: raw(&ticket_bytes(fixture.ticket().as_bytes(), case)) }
 }
 
-fn cancel(world: &World, case: Case) -> pb::CancelTicketRequest {
-    let (device, request) = (device(world, case), world.cluster.request());
+fn cancel(fixture: &Fixture, case: Case) -> pb::CancelTicketRequest {
+    let (device, request) = (device(fixture, case), fixture.cluster.request());
     let mut proof = match case {
-        Case::Transplanted => device.sign_watch(request, &world.ticket()),
-        _ => device.sign_cancel(request, &world.ticket()),
+        Case::WrongMethod => device.sign_watch(request, &fixture.ticket()),
+        _ => device.sign_cancel(request, &fixture.ticket()),
     };
     match case {
         Case::Oversized => proof.account = raw(&[b'a'; 65]),
-        Case::ForeignAccount => proof.account = raw(world.phone.account.as_bytes()),
+        Case::ForeignAccount => proof.account = raw(fixture.phone.account.as_bytes()),
         _ => {}
     }
-    pb::CancelTicketRequest { proof: Some(proof), ticket: raw(&placed(world.ticket().as_bytes(), case)) }
+    pb::CancelTicketRequest { proof: Some(proof), ticket: raw(&ticket_bytes(fixture.ticket().as_bytes(), case)) }
 }
 
 /// An approval with a lifetime of one second, two seconds after the scan.
-pub fn lapsed(world: &World) -> Vec<u8> {
-    let mut request = approve(world, Case::Replayed);
-    let mut approval = convert::approval_in(request.approval.take()).unwrap();
+pub fn expired_approval(fixture: &Fixture) -> Vec<u8> {
+    let mut request = approve(fixture, Case::Replayed);
+    let mut approval = convert::decode_approval(request.approval.take()).unwrap();
     approval.lifetime_ms = 1_000;
-    let approval = world.phone.sign_approval(approval);
-    request.proof = Some(world.phone.sign_approve(world.cluster.request(), &approval));
+    let approval = fixture.phone.sign_approval(approval);
+    request.proof = Some(fixture.phone.sign_approve(fixture.cluster.request(), &approval));
     request.approval = Some(convert::approval(&approval));
-    world.cluster.advance(2_000);
+    fixture.cluster.advance(2_000);
     request.encode_to_vec()
 }

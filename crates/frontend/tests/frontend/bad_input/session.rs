@@ -2,75 +2,75 @@
 
 use kindred_core::arguments;
 use kindred_core::id::{Digest, SessionId};
-use kindred_core::reconcile::{Believed, Set};
+use kindred_core::reconcile::{ClientView, Set};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
-use kindred_wire::reconcile::believed;
+use kindred_wire::reconcile::client_view;
 use prost::Message;
 
-use super::account::{actor, asked_about, hint};
+use super::account::{actor, target_account, hint};
 use super::table::Case;
-use super::world::World;
+use super::world::Fixture;
 
-pub fn request(world: &World, name: &str, case: Case) -> Vec<u8> {
+pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
     match name {
-        "Validate" => validate(world, case).encode_to_vec(),
-        "ValidateStream" => validate_stream(world, case).encode_to_vec(),
-        "AcquireConnection" => acquire(world, case).encode_to_vec(),
-        "ListSessions" => list(world, case).encode_to_vec(),
-        "Unlink" => unlink(world, case).encode_to_vec(),
-        "Pin" => pin(world, case).encode_to_vec(),
-        "RenewToken" => renew(world, case).encode_to_vec(),
-        "RotateDeviceKey" => rotate(world, case).encode_to_vec(),
-        "UnlinkOthers" => unlink_others(world, case).encode_to_vec(),
-        "WhySignedOut" => why(world, case).encode_to_vec(),
-        "Reconcile" => reconcile(world, case).encode_to_vec(),
-        "WatchAccount" => watch(world, case).encode_to_vec(),
+        "Validate" => validate(fixture, case).encode_to_vec(),
+        "ValidateStream" => validate_stream(fixture, case).encode_to_vec(),
+        "AcquireConnection" => acquire(fixture, case).encode_to_vec(),
+        "ListSessions" => list(fixture, case).encode_to_vec(),
+        "Unlink" => unlink(fixture, case).encode_to_vec(),
+        "Pin" => pin(fixture, case).encode_to_vec(),
+        "RenewToken" => renew(fixture, case).encode_to_vec(),
+        "RotateDeviceKey" => rotate(fixture, case).encode_to_vec(),
+        "UnlinkOthers" => unlink_others(fixture, case).encode_to_vec(),
+        "WhySignedOut" => why_signed_out(fixture, case).encode_to_vec(),
+        "Reconcile" => reconcile(fixture, case).encode_to_vec(),
+        "WatchAccount" => watch(fixture, case).encode_to_vec(),
         _ => panic!("no request builder for {name}"),
     }
 }
 
 /// The account and session ids to send.
-fn named(world: &World, case: Case) -> (prost::bytes::Bytes, Vec<u8>) {
+fn target_ids(fixture: &Fixture, case: Case) -> (prost::bytes::Bytes, Vec<u8>) {
     let member = match case {
-        Case::Expired => &world.gone,
-        Case::ForeignAccount => &world.bob,
-        _ => &world.companion,
+        Case::Expired => &fixture.unlinked,
+        Case::ForeignAccount => &fixture.bob,
+        _ => &fixture.companion,
     };
     let mut session = member.session.as_bytes().to_vec();
     if case == Case::WrongLength {
         session.pop();
     }
     let account = match case {
-        Case::ForeignAccount => raw(world.phone.account.as_bytes()),
-        _ => asked_about(world, case),
+        Case::ForeignAccount => raw(fixture.phone.account.as_bytes()),
+        _ => target_account(fixture, case),
     };
     (account, session)
 }
 
-fn validate(world: &World, case: Case) -> pb::ValidateRequest {
-    let (account, session) = named(world, case);
+fn validate(fixture: &Fixture, case: Case) -> pb::ValidateRequest {
+    let (account, session) = target_ids(fixture, case);
     let level = if case == Case::UnknownEnum { 99 } else { pb::Level::Linearizable.into() };
     pb::ValidateRequest { account, session: raw(&session), level, home_region: hint(case), ..Default::default() }
 }
 
-fn validate_stream(world: &World, case: Case) -> pb::ValidateStreamRequest {
-    let (account, session) = named(world, case);
+fn validate_stream(fixture: &Fixture, case: Case) -> pb::ValidateStreamRequest {
+    let (account, session) = target_ids(fixture, case);
     let questions = match case {
         Case::Empty => 0,
-        Case::Oversized => kindred_core::limits::SESSIONS_ASKED_MAX + 1,
+        Case::Oversized => kindred_core::limits::SESSIONS_PER_QUERY_MAX + 1,
         _ => 1,
     };
-    let account = if case == Case::Oversized { raw(world.phone.account.as_bytes()) } else { account };
+    let account = if case == Case::Oversized { raw(fixture.phone.account.as_bytes()) } else { account };
     let question = pb::Question { account, session: raw(&session), ..Default::default() };
     let level = if case == Case::UnknownEnum { 99 } else { pb::Level::Linearizable.into() };
     let questions = vec![question; questions];
     pb::ValidateStreamRequest { batch: 7, level, questions, home_region: hint(case) }
 }
 
-fn acquire(world: &World, case: Case) -> pb::AcquireConnectionRequest {
-    let request = world.cluster.request();
+fn acquire(fixture: &Fixture, case: Case) -> pb::AcquireConnectionRequest {
+    let request = fixture.cluster.request();
     let request_id = match case {
         Case::Empty => raw(&[]),
         Case::WrongLength => raw(&request.as_bytes()[1..]),
@@ -80,16 +80,16 @@ fn acquire(world: &World, case: Case) -> pb::AcquireConnectionRequest {
     pb::AcquireConnectionRequest { token: "a.b.c".into(), gateway, continues: 0, request_id }
 }
 
-fn list(world: &World, case: Case) -> pb::ListSessionsRequest {
-    pb::ListSessionsRequest { account: asked_about(world, case), home_region: hint(case) }
+fn list(fixture: &Fixture, case: Case) -> pb::ListSessionsRequest {
+    pb::ListSessionsRequest { account: target_account(fixture, case), home_region: hint(case) }
 }
 
-fn watch(world: &World, case: Case) -> pb::WatchAccountRequest {
-    pb::WatchAccountRequest { account: asked_about(world, case), home_region: hint(case), ..Default::default() }
+fn watch(fixture: &Fixture, case: Case) -> pb::WatchAccountRequest {
+    pb::WatchAccountRequest { account: target_account(fixture, case), home_region: hint(case), ..Default::default() }
 }
 
-fn why(world: &World, case: Case) -> pb::WhySignedOutRequest {
-    let (account, session) = named(world, case);
+fn why_signed_out(fixture: &Fixture, case: Case) -> pb::WhySignedOutRequest {
+    let (account, session) = target_ids(fixture, case);
     let which = match case {
         Case::WrongKey => Which::DeviceKey(raw(&[7; 31])),
         _ => Which::Session(raw(&session)),
@@ -97,14 +97,14 @@ fn why(world: &World, case: Case) -> pb::WhySignedOutRequest {
     pb::WhySignedOutRequest { account, which: Some(which), home_region: hint(case) }
 }
 
-fn unlink(world: &World, case: Case) -> pb::UnlinkRequest {
+fn unlink(fixture: &Fixture, case: Case) -> pb::UnlinkRequest {
     // The actor is valid, but the target belongs to bob.
     let (actor, target) = match case {
-        Case::ForeignAccount => (world.phone.clone(), world.bob.session),
-        _ => (actor(world, case), world.companion.session),
+        Case::ForeignAccount => (fixture.phone.clone(), fixture.bob.session),
+        _ => (actor(fixture, case), fixture.companion.session),
     };
-    let method = if case == Case::Transplanted { arguments::METHOD_UNLINK_OTHERS } else { arguments::METHOD_UNLINK };
-    let mut proof = actor.sign(method, world.cluster.request(), &arguments::unlink(&actor.account, &target));
+    let method = if case == Case::WrongMethod { arguments::METHOD_UNLINK_OTHERS } else { arguments::METHOD_UNLINK };
+    let mut proof = actor.sign(method, fixture.cluster.request(), &arguments::unlink(&actor.account, &target));
     if case == Case::Oversized {
         proof.account = raw(&[b'a'; 65]);
     }
@@ -115,11 +115,11 @@ fn unlink(world: &World, case: Case) -> pb::UnlinkRequest {
     pb::UnlinkRequest { proof: Some(proof), session: raw(&session), home_region: hint(case), ..Default::default() }
 }
 
-fn unlink_others(world: &World, case: Case) -> pb::UnlinkOthersRequest {
-    let actor = actor(world, case);
-    let method = if case == Case::Transplanted { arguments::METHOD_UNLINK } else { arguments::METHOD_UNLINK_OTHERS };
+fn unlink_others(fixture: &Fixture, case: Case) -> pb::UnlinkOthersRequest {
+    let actor = actor(fixture, case);
+    let method = if case == Case::WrongMethod { arguments::METHOD_UNLINK } else { arguments::METHOD_UNLINK_OTHERS };
     let hash = arguments::unlink_others(&actor.account, &actor.session);
-    let mut proof = actor.sign(method, world.cluster.request(), &hash);
+    let mut proof = actor.sign(method, fixture.cluster.request(), &hash);
     match case {
         Case::Oversized => proof.account = raw(&[b'a'; 65]),
         Case::WrongLength => proof.session = raw(&[1; 17]),
@@ -128,10 +128,10 @@ fn unlink_others(world: &World, case: Case) -> pb::UnlinkOthersRequest {
     pb::UnlinkOthersRequest { proof: Some(proof), home_region: hint(case), ..Default::default() }
 }
 
-fn pin(world: &World, case: Case) -> pb::PinRequest {
-    let (actor, target) = (actor(world, case), world.companion.session);
-    let method = if case == Case::Transplanted { arguments::METHOD_UNLINK } else { arguments::METHOD_PIN };
-    let mut proof = actor.sign(method, world.cluster.request(), &arguments::pin(&actor.account, &target, true));
+fn pin(fixture: &Fixture, case: Case) -> pb::PinRequest {
+    let (actor, target) = (actor(fixture, case), fixture.companion.session);
+    let method = if case == Case::WrongMethod { arguments::METHOD_UNLINK } else { arguments::METHOD_PIN };
+    let mut proof = actor.sign(method, fixture.cluster.request(), &arguments::pin(&actor.account, &target, true));
     if case == Case::Oversized {
         proof.account = raw(&[b'a'; 65]);
     }
@@ -139,11 +139,11 @@ fn pin(world: &World, case: Case) -> pb::PinRequest {
     pb::PinRequest { proof: Some(proof), session, pinned: true, home_region: hint(case), ..Default::default() }
 }
 
-fn renew(world: &World, case: Case) -> pb::RenewTokenRequest {
-    let actor = actor(world, case);
-    let method = if case == Case::Transplanted { arguments::METHOD_UNLINK } else { arguments::METHOD_RENEW };
+fn renew(fixture: &Fixture, case: Case) -> pb::RenewTokenRequest {
+    let actor = actor(fixture, case);
+    let method = if case == Case::WrongMethod { arguments::METHOD_UNLINK } else { arguments::METHOD_RENEW };
     let hash = arguments::renew(&actor.account, &actor.session, "kindred-edge");
-    let mut proof = actor.sign(method, world.cluster.request(), &hash);
+    let mut proof = actor.sign(method, fixture.cluster.request(), &hash);
     match case {
         Case::Oversized => proof.account = raw(&[b'a'; 65]),
         Case::WrongLength => proof.session = raw(&[1; 17]),
@@ -155,10 +155,10 @@ fn renew(world: &World, case: Case) -> pb::RenewTokenRequest {
     pb::RenewTokenRequest { proof: Some(proof), audience, device_wall_ms: 1, home_region: hint(case), token }
 }
 
-fn rotate(world: &World, case: Case) -> pb::RotateDeviceKeyRequest {
-    let (actor, device, request) = (actor(world, case), &world.newcomer, world.cluster.request());
+fn rotate(fixture: &Fixture, case: Case) -> pb::RotateDeviceKeyRequest {
+    let (actor, device, request) = (actor(fixture, case), &fixture.new_device, fixture.cluster.request());
     let hash = arguments::rotate(&actor.account, &actor.session, &device.key());
-    let method = if case == Case::Transplanted { arguments::METHOD_PIN } else { arguments::METHOD_ROTATE };
+    let method = if case == Case::WrongMethod { arguments::METHOD_PIN } else { arguments::METHOD_ROTATE };
     let mut proof = actor.sign(method, request, &hash);
     if case == Case::Oversized {
         proof.account = raw(&[b'a'; 65]);
@@ -171,20 +171,20 @@ fn rotate(world: &World, case: Case) -> pb::RotateDeviceKeyRequest {
     }
 }
 
-fn reconcile(world: &World, case: Case) -> pb::ReconcileRequest {
-    let actor = actor(world, case);
+fn reconcile(fixture: &Fixture, case: Case) -> pb::ReconcileRequest {
+    let actor = actor(fixture, case);
     let set = match case {
         Case::Oversized => Set::Sessions((0..257_u64).map(numbered).collect()),
         _ => Set::Digest(Digest([7; 32])),
     };
-    let belief = Believed { set_version: 1, set };
-    let method = if case == Case::Transplanted { arguments::METHOD_UNLINK } else { arguments::METHOD_RECONCILE };
-    let proof = actor.sign(method, world.cluster.request(), &arguments::reconcile(&world.phone.account, &belief));
+    let view = ClientView { set_version: 1, set };
+    let method = if case == Case::WrongMethod { arguments::METHOD_UNLINK } else { arguments::METHOD_RECONCILE };
+    let proof = actor.sign(method, fixture.cluster.request(), &arguments::reconcile(&fixture.phone.account, &view));
     let mut request = pb::ReconcileRequest {
-        account: raw(world.phone.account.as_bytes()),
+        account: raw(fixture.phone.account.as_bytes()),
         home_region: hint(case),
-        set_version: belief.set_version,
-        view: Some(believed(&belief)),
+        set_version: view.set_version,
+        view: Some(client_view(&view)),
         proof: Some(proof),
     };
     if case == Case::WrongLength {

@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kindred_client::{Approve, Client, Device, Member, Patience};
-use kindred_core::command::{Aggregate, Committed, Query, Submission};
+use kindred_client::{Approve, Client, Device, LinkedDevice, RetryPolicy};
+use kindred_core::command::{Aggregate, CommitResult, Query, Submission};
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId, TicketId};
 use kindred_core::map::ShardMap;
-use kindred_core::membership::Standing;
+use kindred_core::membership::ShardStatus;
 use kindred_core::model::{Device as About, Requester};
 use kindred_core::region_keys::Purpose;
 use kindred_core::state::{Key, Record};
-use kindred_frontend::access::{guarded, row};
+use kindred_frontend::access::{with_authz, rule_for};
 use kindred_frontend::{IMPORT_BYTES_MAX, REQUEST_BYTES_MAX};
-use kindred_wire::approvals::answered;
+use kindred_wire::approvals::decode_answer;
 use kindred_wire::caller::{Caller, Role};
-use kindred_wire::gateways::Gateways;
+use kindred_wire::gateways::Subscribers;
 use kindred_wire::pb::error::v1::{Reason, Refusal};
 use kindred_wire::pb::{FILE_DESCRIPTOR_SET, account as account_pb, admin, edge, pairing, session};
-use kindred_wire::shards::{BoxFuture, Consistency, Observed, ShardError, Shards};
+use kindred_wire::shards::{BoxFuture, Consistency, ReadResult, ShardError, Shards};
 use kindred_wire::status::metadata;
 use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
@@ -31,24 +31,24 @@ use tonic::service::Routes;
 use super::calls::call;
 use super::table::Case;
 use super::{account, admin as admin_calls, pairing as pairing_calls, revocations, session as session_calls};
-use crate::support::{Cluster, MemoryShards, Seen, Strike, routes};
+use crate::support::{Cluster, MemoryShards, FailpointLog, FailAt, routes};
 
 /// All shard records except the clocks.
-pub type Held = BTreeMap<(ShardId, Key), Record>;
+pub type Records = BTreeMap<(ShardId, Key), Record>;
 
-pub struct World {
+pub struct Fixture {
     pub cluster: Cluster,
     pub client: Client,
     pub routes: Routes,
-    silent: Routes,
+    unresponsive: Routes,
     /// The primary of the account ann, whose home region is west.
-    pub phone: Member,
+    pub phone: LinkedDevice,
     /// A live companion of ann.
-    pub companion: Member,
+    pub companion: LinkedDevice,
     /// An unlinked companion of ann.
-    pub gone: Member,
+    pub unlinked: LinkedDevice,
     /// The primary of the account bob, whose home region is east.
-    pub bob: Member,
+    pub bob: LinkedDevice,
     /// A ticket that ann's primary has scanned, and its device.
     pub scanned: (Device, Approve),
     /// That ticket's QR reference.
@@ -56,58 +56,58 @@ pub struct World {
     /// A device that has opened a ticket before.
     pub opener: Device,
     /// An unlinked key with nonces for ann's account and for registering cleo in the west region.
-    pub newcomer: Device,
+    pub new_device: Device,
     /// An unlinked key with a nonce for registering cleo in the east region.
-    pub wanderer: Device,
+    pub east_device: Device,
     /// An unlinked key without nonces.
     pub stranger: Device,
 }
 
-impl World {
+impl Fixture {
     pub async fn new() -> Self {
         let cluster = Cluster::start().await;
         let client = cluster.client(&["north"]);
         let mut phone = cluster.register("ann", "west").await;
-        let (companion, _) = cluster.linked("north", &mut phone).await;
-        let (gone, _) = cluster.linked("north", &mut phone).await;
-        client.unlink(&phone, &gone.session, cluster.request()).await.unwrap();
+        let (companion, _) = cluster.link("north", &mut phone).await;
+        let (unlinked, _) = cluster.link("north", &mut phone).await;
+        client.unlink(&phone, &unlinked.session, cluster.request()).await.unwrap();
         client.set_limit(&phone, 6, cluster.request()).await.unwrap();
         let bob = cluster.register("bob", "east").await;
-        let scanned = cluster.scanned("north", &mut phone).await;
+        let scanned = cluster.open_and_scan("north", &mut phone).await;
         let opener = cluster.device();
         client.open(&opener, &Requester::default(), cluster.request()).await.unwrap();
         // These calls fail, but leave the devices with nonces for hand-built requests.
-        client.unlink(&gone, &phone.session, cluster.request()).await.unwrap_err();
-        let (newcomer, wanderer) = (cluster.device(), cluster.device());
-        client.rotate_key(&gone, &newcomer, cluster.request()).await.map(drop).unwrap_err();
-        let once = cluster.client(&["north"]).with_patience(Patience { attempts: 1, ..Patience::default() });
-        let (cleo, about) = (AccountId::new(b"cleo").unwrap(), About::default());
-        for (device, home) in [(&newcomer, "west"), (&wanderer, "east")] {
+        client.unlink(&unlinked, &phone.session, cluster.request()).await.unwrap_err();
+        let (new_device, east_device) = (cluster.device(), cluster.device());
+        client.rotate_key(&unlinked, &new_device, cluster.request()).await.map(drop).unwrap_err();
+        let no_retry = cluster.client(&["north"]).with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() });
+        let (cleo, info) = (AccountId::new(b"cleo").unwrap(), About::default());
+        for (device, home) in [(&new_device, "west"), (&east_device, "east")] {
             // The directory shard fails, so nothing is claimed.
-            let unavailable = (Strike::Before, ShardError::Unavailable { retry_after_ms: 9 });
+            let unavailable = (FailAt::Before, ShardError::Unavailable { retry_after_ms: 9 });
             cluster.groups.fail_submits(ShardId(1), &[unavailable]);
-            once.register(device, &cleo, &about, home, cluster.request()).await.map(drop).unwrap_err();
+            no_retry.register(device, &cleo, &info, home, cluster.request()).await.map(drop).unwrap_err();
         }
         let stranger = cluster.device();
         let shards = Arc::new(MemoryShards::at(cluster.groups.clone(), RegionIndex(0)));
-        let served = |shards| guarded(routes(shards, Arc::new(Seen::default()), &cluster.env), cluster.env.clone());
+        let served = |shards| with_authz(routes(shards, Arc::new(FailpointLog::default()), &cluster.env), cluster.env.clone());
         let routes = served(shards.clone() as Arc<dyn Shards>);
-        let silent = served(Arc::new(Silent(shards)));
+        let unresponsive = served(Arc::new(UnresponsiveShards(shards)));
         let reference = cluster.groups.reference(&scanned.1.ticket);
         Self {
             cluster,
             client,
             routes,
-            silent,
+            unresponsive,
             phone,
             companion,
-            gone,
+            unlinked,
             bob,
             scanned,
             reference,
             opener,
-            newcomer,
-            wanderer,
+            new_device,
+            east_device,
             stranger,
         }
     }
@@ -118,7 +118,7 @@ impl World {
             Case::Empty => return Vec::new(),
             // A bytes field whose length exceeds the rest of the message.
             Case::Malformed => return vec![0x0A, 0xFF, 0xFF, 0xFF, 0xFF, 0x0F, 1, 2, 3],
-            Case::TooLarge => return padded(self.good(method), bytes_max(method) + 1),
+            Case::TooLarge => return padded(self.valid_request(method), bytes_max(method) + 1),
             _ => {}
         }
         let (service, name) = method.rsplit_once('/').unwrap();
@@ -134,7 +134,7 @@ impl World {
     }
 
     /// Encodes a valid request to `method`.
-    pub fn good(&self, method: &str) -> Vec<u8> {
+    pub fn valid_request(&self, method: &str) -> Vec<u8> {
         self.request(method, Case::Replayed)
     }
 
@@ -144,20 +144,20 @@ impl World {
         if case == Case::WrongRole {
             let mut answers = Vec::new();
             for role in Role::ALL.into_iter().filter(|role| !allowed.contains(role)) {
-                answers.push(call(&self.routes, Caller::unproven(role), method, body.clone(), None).await);
+                answers.push(call(&self.routes, Caller::anonymous(role), method, body.clone(), None).await);
             }
             return answers;
         }
-        let caller = Caller::unproven(allowed[0]);
+        let caller = Caller::anonymous(allowed[0]);
         let answer = match case {
-            Case::Deadline => call(&self.silent, caller, method, body, Some(Duration::from_millis(1))).await,
+            Case::Deadline => call(&self.unresponsive, caller, method, body, Some(Duration::from_millis(1))).await,
             _ => call(&self.routes, caller, method, body, None).await,
         };
         vec![answer]
     }
 
     pub async fn send_as(&self, role: Role, method: &str, body: Vec<u8>) -> Result<Bytes, Status> {
-        call(&self.routes, Caller::unproven(role), method, body, None).await
+        call(&self.routes, Caller::anonymous(role), method, body, None).await
     }
 
     /// The name of the region's active ticket key.
@@ -167,9 +167,9 @@ impl World {
         kindred_wire::signing::key_name(key.purpose, region, &key.id)
     }
 
-    pub fn held(&self) -> Held {
+    pub fn records(&self) -> Records {
         let all =
-            self.cluster.groups.picture().into_iter().flat_map(|(shard, memory)| {
+            self.cluster.groups.snapshot().into_iter().flat_map(|(shard, memory)| {
                 memory.records.into_iter().map(move |(key, record)| ((shard, key), record))
             });
         all.filter(|((_, key), _)| *key != Key::Shard).collect()
@@ -177,29 +177,29 @@ impl World {
 
     /// Describes the first difference from `before`. Ignores new stored replies and their removal timers, since a shard
     /// also stores its rejections.
-    pub fn changed_since(&self, before: &Held) -> Option<String> {
-        let now = self.held();
-        let lost = before.iter().find(|(key, record)| now.get(*key) != Some(*record));
-        let made = now.keys().find(|key| {
+    pub fn changed_since(&self, before: &Records) -> Option<String> {
+        let now = self.records();
+        let changed = before.iter().find(|(key, record)| now.get(*key) != Some(*record));
+        let added = now.keys().find(|key| {
             let (_, of) = key;
-            let is_kept_reply = match of {
+            let is_stored_reply = match of {
                 Key::AccountReply(..) | Key::TicketReply(..) => true,
                 Key::Timer(_, timer) => timer.is_removal(),
                 _ => false,
             };
-            !is_kept_reply && !before.contains_key(*key)
+            !is_stored_reply && !before.contains_key(*key)
         });
-        lost.map(|(key, _)| format!("{key:?}")).or(made.map(|key| format!("{key:?}, which is new")))
+        changed.map(|(key, _)| format!("{key:?}")).or(added.map(|key| format!("{key:?}, which is new")))
     }
 
     /// `member` with the wrong key.
-    pub fn impostor(&self, member: &Member) -> Member {
-        Member { device: self.stranger.clone(), ..member.clone() }
+    pub fn impostor(&self, member: &LinkedDevice) -> LinkedDevice {
+        LinkedDevice { device: self.stranger.clone(), ..member.clone() }
     }
 
     /// Bob's session, claiming to belong to ann's account.
-    pub fn intruder(&self) -> Member {
-        Member { account: self.phone.account.clone(), ..self.bob.clone() }
+    pub fn intruder(&self) -> LinkedDevice {
+        LinkedDevice { account: self.phone.account.clone(), ..self.bob.clone() }
     }
 
     /// The scanned ticket.
@@ -209,19 +209,19 @@ impl World {
 }
 
 /// Rewrites the region in a ticket id or reference.
-pub fn moved(bytes: &[u8], region: u16) -> Vec<u8> {
+pub fn with_region(bytes: &[u8], region: u16) -> Vec<u8> {
     [&region.to_be_bytes(), &bytes[2..]].concat()
 }
 
 /// Corrupts the signature of a request's proof of possession.
-pub fn dispossessed(method: &str, good: &[u8]) -> Vec<u8> {
+pub fn with_bad_possession(method: &str, valid: &[u8]) -> Vec<u8> {
     let forged = |proof: &mut Option<session::v1::DeviceProof>| proof.as_mut().unwrap().signature = vec![9; 64].into();
     if method.ends_with("/RotateDeviceKey") {
-        let mut request = session::v1::RotateDeviceKeyRequest::decode(good).unwrap();
+        let mut request = session::v1::RotateDeviceKeyRequest::decode(valid).unwrap();
         forged(&mut request.possession);
         return request.encode_to_vec();
     }
-    let mut request = account_pb::v1::ReplacePrimaryRequest::decode(good).unwrap();
+    let mut request = account_pb::v1::ReplacePrimaryRequest::decode(valid).unwrap();
     forged(&mut request.possession);
     request.encode_to_vec()
 }
@@ -242,11 +242,11 @@ pub fn bytes_max(method: &str) -> usize {
 
 /// The roles that may call the method.
 pub fn roles(method: &str) -> &'static [Role] {
-    row(method).unwrap().1
+    rule_for(method).unwrap().1
 }
 
 /// The reason embedded in a reply, and the field in its metadata.
-pub fn told(method: &str, reply: &Bytes) -> Option<(Reason, String)> {
+pub fn embedded_reason(method: &str, reply: &Bytes) -> Option<(Reason, String)> {
     let refusal = |refusal: &Refusal| (refusal.reason(), refusal.metadata.get("field").cloned().unwrap_or_default());
     match method.rsplit_once('/')?.1 {
         "ImportAccounts" => {
@@ -258,7 +258,7 @@ pub fn told(method: &str, reply: &Bytes) -> Option<(Reason, String)> {
         }
         "ApproveStream" => {
             let answer = pairing::v1::ApproveStreamReply::decode(reply.clone()).ok()?.answers.into_iter().next()?;
-            let status = answered(answer).err()?;
+            let status = decode_answer(answer).err()?;
             let field = metadata(&status).get("field").cloned().unwrap_or_default();
             Some((kindred_wire::reason::Reason::of(&status)?.proto(), field))
         }
@@ -282,7 +282,7 @@ pub fn told(method: &str, reply: &Bytes) -> Option<(Reason, String)> {
 fn verdict(reply: session::v1::ValidateReply) -> Option<(Reason, String)> {
     match reply.verdict? {
         session::v1::validate_reply::Verdict::SignedOut(_) => Some((Reason::SignedOut, String::new())),
-        session::v1::validate_reply::Verdict::Undetermined(doubt) => Some((doubt.reason(), String::new())),
+        session::v1::validate_reply::Verdict::Undetermined(undetermined) => Some((undetermined.reason(), String::new())),
         _ => None,
     }
 }
@@ -339,20 +339,20 @@ pub fn has_enum(method: &str) -> bool {
 }
 
 /// The field-number path of each repeated field in the method's request, at any depth.
-pub fn lists(method: &str) -> Vec<Vec<u32>> {
+pub fn repeated_fields(method: &str) -> Vec<Vec<u32>> {
     let messages = messages();
     let mut open = vec![(rpcs()[method].clone(), Vec::new())];
     let mut lists = Vec::new();
-    while let Some((name, way)) = open.pop() {
+    while let Some((name, path)) = open.pop() {
         for field in messages.get(&name).into_iter().flat_map(|message| &message.field) {
-            let way = [way.as_slice(), &[u32::try_from(field.number()).unwrap()]].concat();
+            let path = [path.as_slice(), &[u32::try_from(field.number()).unwrap()]].concat();
             // Repeated numbers need no allocation per element.
             if field.label() == Label::Repeated && matches!(field.r#type(), Type::Message | Type::Bytes | Type::String)
             {
-                lists.push(way.clone());
+                lists.push(path.clone());
             }
             if field.r#type() == Type::Message {
-                open.push((field.type_name().to_owned(), way));
+                open.push((field.type_name().to_owned(), path));
             }
         }
     }
@@ -360,9 +360,9 @@ pub fn lists(method: &str) -> Vec<Vec<u32>> {
 }
 
 /// Shards that never answer.
-struct Silent(Arc<MemoryShards>);
+struct UnresponsiveShards(Arc<MemoryShards>);
 
-impl Shards for Silent {
+impl Shards for UnresponsiveShards {
     fn cluster(&self) -> Option<ClusterId> {
         self.0.cluster()
     }
@@ -372,19 +372,19 @@ impl Shards for Silent {
     fn region(&self) -> RegionIndex {
         self.0.region()
     }
-    fn submit(&self, _: ShardId, _: Submission) -> BoxFuture<'_, Result<Committed, ShardError>> {
+    fn submit(&self, _: ShardId, _: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
         Box::pin(std::future::pending())
     }
-    fn query(&self, _: ShardId, _: Query, _: Consistency) -> BoxFuture<'_, Result<Observed, ShardError>> {
+    fn query(&self, _: ShardId, _: Query, _: Consistency) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
         Box::pin(std::future::pending())
     }
     fn changed(&self, _: ShardId, _: Aggregate, _: u64) -> BoxFuture<'static, ()> {
         Box::pin(std::future::pending())
     }
-    fn gateways(&self) -> &Arc<Gateways> {
-        self.0.gateways()
+    fn subscribers(&self) -> &Arc<Subscribers> {
+        self.0.subscribers()
     }
-    fn standing(&self, _: ShardId) -> BoxFuture<'_, Option<Standing>> {
+    fn shard_status(&self, _: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
         Box::pin(std::future::pending())
     }
 }

@@ -9,32 +9,32 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use kindred_client::{Approve, Client, Device, Member, Qr};
-use kindred_core::admit::{Gate, admit};
+use kindred_client::{Approve, Client, Device, LinkedDevice, Qr};
+use kindred_core::admit::{AdmissionContext, admit};
 use kindred_core::apply::apply;
 use kindred_core::canonical::TicketKey;
 use kindred_core::command::{
-    Aggregate, Answer, Command, Committed, Effect, Entry, Envelope, OutboxItem, Proven, Query, Submission,
+    Aggregate, Answer, Command, CommitResult, Effect, Entry, Envelope, OutboxItem, Principal, Query, Submission,
 };
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, RegionKeyId, RequestId, SessionId, ShardId, TicketId};
 use kindred_core::incarnation;
 use kindred_core::map::ShardMap;
-use kindred_core::membership::{self, Standing};
+use kindred_core::membership::{self, ShardStatus};
 use kindred_core::memory::Memory;
 use kindred_core::model::{Receipt, Requester, Stub};
-use kindred_core::moving::{MoveStep, Place, errands};
+use kindred_core::moving::{MoveStep, StepTarget, pending_steps};
 use kindred_core::query::answer;
 use kindred_core::region_keys::{KeyStep, Purpose, RegionKeys};
 use kindred_core::registry::{Node, RegistryStep, Site};
 use kindred_core::state::{Key, Record, View};
 use kindred_core::ticket_keys::TicketKeys;
-use kindred_frontend::signing::{NoVault, Signing};
-use kindred_frontend::{Bounds, services_within};
+use kindred_frontend::signing::{NoVault, TokenSigner};
+use kindred_frontend::{ServiceLimits, services_with};
 use kindred_wire::caller::{Caller, Role};
-use kindred_wire::gateways::Gateways;
+use kindred_wire::gateways::Subscribers;
 use kindred_wire::net::{Listener, Net, Stream, incoming};
-use kindred_wire::shards::{BoxFuture, Consistency, Observed, Points, ShardError, Shards};
+use kindred_wire::shards::{BoxFuture, Consistency, ReadResult, FailpointHook, ShardError, Shards};
 use kindred_wire::signing::{Secret, Vault};
 use tokio::sync::{mpsc, watch};
 
@@ -46,12 +46,12 @@ pub const NODES: [&str; 4] = ["a", "b", "c", "d"];
 pub const OPS: &str = "ops";
 
 /// A manual clock and deterministic entropy.
-pub struct World {
+pub struct FakeEnv {
     now_ms: AtomicU64,
-    drawn: AtomicU64,
+    draws: AtomicU64,
 }
 
-impl Clock for World {
+impl Clock for FakeEnv {
     fn monotonic_ms(&self) -> u64 {
         self.now_ms.load(Ordering::SeqCst)
     }
@@ -60,9 +60,9 @@ impl Clock for World {
     }
 }
 
-impl Entropy for World {
+impl Entropy for FakeEnv {
     fn fill(&self, bytes: &mut [u8]) {
-        let number = self.drawn.fetch_add(1, Ordering::SeqCst).to_be_bytes();
+        let number = self.draws.fetch_add(1, Ordering::SeqCst).to_be_bytes();
         for (at, byte) in bytes.iter_mut().enumerate() {
             *byte = kindred_core::canonical::sha256(&[&number]).0[at % 32];
         }
@@ -71,7 +71,7 @@ impl Entropy for World {
 
 /// Whether an injected error occurs before or after the command is committed.
 #[derive(Clone, Copy, PartialEq)]
-pub enum Strike {
+pub enum FailAt {
     Before,
     After,
 }
@@ -81,46 +81,46 @@ struct Group {
     memory: Memory,
     index: u64,
     time_ms: u64,
-    submit_errors: VecDeque<(Strike, ShardError)>,
+    submit_errors: VecDeque<(FailAt, ShardError)>,
     query_error: Option<ShardError>,
     /// If set, the shard has no leader and local reads report this age.
-    silent_for_ms: Option<u64>,
+    leaderless_for_ms: Option<u64>,
     /// If set, local reads see this stale state.
-    behind: Option<Memory>,
+    stale: Option<Memory>,
 }
 
 /// The state of all shards.
 pub struct Groups {
     map: Arc<ShardMap>,
     groups: Mutex<BTreeMap<ShardId, Group>>,
-    touched: watch::Sender<u64>,
+    changed: watch::Sender<u64>,
     /// Whether outbox effects are delivered immediately.
-    settles: Mutex<bool>,
+    auto_deliver: Mutex<bool>,
     /// Remaining budget of account migration steps.
-    steps: Mutex<usize>,
+    migration_steps: Mutex<usize>,
 }
 
 impl Groups {
     pub fn new() -> Arc<Self> {
-        let map = Arc::new(ShardMap::fixed(&REGIONS.map(str::to_owned), 2));
+        let map = Arc::new(ShardMap::initial(&REGIONS.map(str::to_owned), 2));
         let groups = Mutex::new(map.shards().into_iter().map(|(id, _)| (id, Group::default())).collect());
         Arc::new(Self {
             map,
             groups,
-            touched: watch::Sender::new(0),
-            settles: Mutex::new(true),
-            steps: Mutex::new(usize::MAX),
+            changed: watch::Sender::new(0),
+            auto_deliver: Mutex::new(true),
+            migration_steps: Mutex::new(usize::MAX),
         })
     }
 
     /// Publishes each region's keys, as the directory shard's leader would.
     pub fn make_keys(&self) {
-        let vault = OpenVault::default();
+        let vault = PlaintextVault::default();
         for (region, named) in (0..).map(RegionIndex).zip(&self.map.regions) {
             for purpose in Purpose::ALL.repeat(3) {
-                let (id, sealed) = vault.make(purpose, &named.name).unwrap();
-                let step = KeyStep::Publish { purpose, region, id, sealed };
-                self.propose(self.map.directory[0], 0, vec![by_cluster(Command::RegionKeys(step))]);
+                let (id, encrypted) = vault.generate(purpose, &named.name).unwrap();
+                let step = KeyStep::Publish { purpose, region, id, encrypted };
+                self.propose(self.map.directory[0], 0, vec![cluster_envelope(Command::RegionKeys(step))]);
             }
         }
     }
@@ -131,7 +131,7 @@ impl Groups {
             let site = Site { region: RegionIndex(id % 3), zone: String::new() };
             let node = Node { id: id.into(), address: format!("{name}:1"), site };
             let step = RegistryStep::Announce { name: name.into(), node };
-            self.propose(self.map.directory[0], 0, vec![by_cluster(Command::Registry(step))]);
+            self.propose(self.map.directory[0], 0, vec![cluster_envelope(Command::Registry(step))]);
         }
     }
 
@@ -143,9 +143,9 @@ impl Groups {
     }
 
     /// The ticket keys that this shard's leader would hold.
-    fn keys_of(&self, shard: ShardId) -> TicketKeys {
+    fn ticket_keys(&self, shard: ShardId) -> TicketKeys {
         let (keys, region) = (self.region_keys(), self.region_of(shard));
-        let opened = keys.of(Purpose::Ticket, region).map(|key| TicketKey(key.sealed.as_slice().try_into().unwrap()));
+        let opened = keys.of(Purpose::Ticket, region).map(|key| TicketKey(key.encrypted.as_slice().try_into().unwrap()));
         TicketKeys::new(keys.active(Purpose::Ticket, region).map(|key| key.id), opened)
     }
 
@@ -154,7 +154,7 @@ impl Groups {
         let (shard, key) = (self.ticket_shard(ticket), Key::Ticket(*ticket));
         let found = self.groups.lock()[&shard].memory.records.get(&key).cloned();
         let Some(Record::Ticket(found)) = found else { panic!("there is no such ticket") };
-        self.keys_of(shard).of(&found).unwrap().reference(ticket, 0)
+        self.ticket_keys(shard).of(&found).unwrap().reference(ticket, 0)
     }
 
     fn region_of(&self, shard: ShardId) -> RegionIndex {
@@ -171,7 +171,7 @@ impl Groups {
     }
 
     /// Advances the shard's idle clock, as if other sessions had stayed active.
-    pub fn idle_for(&self, shard: ShardId, ms: u64) {
+    pub fn advance_idle_clock(&self, shard: ShardId, ms: u64) {
         let mut groups = self.groups.lock();
         if let Some(Record::Shard(clock)) = groups.get_mut(&shard).unwrap().memory.records.get_mut(&Key::Shard) {
             clock.idle_ms += ms;
@@ -183,7 +183,7 @@ impl Groups {
     }
 
     /// Copies every record of every shard.
-    pub fn picture(&self) -> Vec<(ShardId, Memory)> {
+    pub fn snapshot(&self) -> Vec<(ShardId, Memory)> {
         self.groups.lock().iter().map(|(id, group)| (*id, group.memory.clone())).collect()
     }
 
@@ -192,17 +192,17 @@ impl Groups {
     }
 
     /// Simulates a disaster recovery: restores `snapshot` and starts the next incarnation.
-    pub fn recover(&self, then: Vec<(ShardId, Memory)>) {
+    pub fn recover(&self, snapshot: Vec<(ShardId, Memory)>) {
         let mut groups = self.groups.lock();
-        for (shard, mut memory) in then {
+        for (shard, mut memory) in snapshot {
             let group = groups.get_mut(&shard).unwrap();
-            let is_again = match memory.get(&Key::Shard).unwrap() {
-                Some(Record::Shard(shard)) => incarnation::is_recalling(&shard),
+            let is_repairing = match memory.get(&Key::Shard).unwrap() {
+                Some(Record::Shard(shard)) => incarnation::is_in_repair_window(&shard),
                 _ => false,
             };
             for record in memory.records.values_mut() {
                 match record {
-                    Record::Account(account) => *account = incarnation::account(account.clone(), is_again),
+                    Record::Account(account) => *account = incarnation::account(account.clone(), is_repairing),
                     Record::Shard(shard) => {
                         *shard = incarnation::shard(shard.clone());
                         group.time_ms = shard.time_ms;
@@ -210,14 +210,14 @@ impl Groups {
                     _ => {}
                 }
             }
-            group.index = incarnation::place(group.index, incarnation::of(group.index) + 1);
+            group.index = incarnation::with_incarnation(group.index, incarnation::of(group.index) + 1);
             group.memory = memory;
         }
         drop(groups);
-        self.touched.send_modify(|n| *n += 1);
+        self.changed.send_modify(|n| *n += 1);
     }
 
-    pub fn fail_submits(&self, shard: ShardId, errors: &[(Strike, ShardError)]) {
+    pub fn fail_submits(&self, shard: ShardId, errors: &[(FailAt, ShardError)]) {
         self.groups.lock().get_mut(&shard).unwrap().submit_errors.extend(errors);
     }
 
@@ -226,36 +226,36 @@ impl Groups {
     }
 
     /// Makes the shard leaderless, with local reads of age `for_ms`. `None` restores the leader.
-    pub fn silence(&self, shard: ShardId, for_ms: Option<u64>) {
-        self.groups.lock().get_mut(&shard).unwrap().silent_for_ms = for_ms;
+    pub fn set_leaderless(&self, shard: ShardId, for_ms: Option<u64>) {
+        self.groups.lock().get_mut(&shard).unwrap().leaderless_for_ms = for_ms;
     }
 
     /// Freezes the state that local reads see. Linearizable reads still see new writes.
-    pub fn keep_behind(&self, shard: ShardId) {
+    pub fn freeze_local_reads(&self, shard: ShardId) {
         let mut groups = self.groups.lock();
         let group = groups.get_mut(&shard).unwrap();
-        group.behind = Some(group.memory.clone());
+        group.stale = Some(group.memory.clone());
     }
 
     /// Proposes a command as the shard's leader.
-    pub fn by_leader(&self, shard: ShardId, command: Command) -> Committed {
-        self.propose(shard, 0, vec![by_cluster(command)]).remove(0)
+    pub fn propose_as_leader(&self, shard: ShardId, command: Command) -> CommitResult {
+        self.propose(shard, 0, vec![cluster_envelope(command)]).remove(0)
     }
 
     /// Reduces a tombstone to a stub, as happens after 90 days.
-    pub fn age(&self, account: &AccountId, session: &SessionId) {
-        let shard = self.home(account);
-        let (whole, stub) = (Key::Tombstone(account.clone(), *session), Key::Stub(account.clone(), *session));
+    pub fn reduce_to_stub(&self, account: &AccountId, session: &SessionId) {
+        let shard = self.home_shard(account);
+        let (full, stub) = (Key::Tombstone(account.clone(), *session), Key::Stub(account.clone(), *session));
         let mut groups = self.groups.lock();
         let memory = &mut groups.get_mut(&shard).unwrap().memory;
-        let Some(Record::Tombstone(tombstone)) = memory.get(&whole).unwrap() else { panic!("no tombstone") };
-        memory.absorb(&[(whole, None), (stub, Some(Record::Stub(Stub::from(&tombstone))))]);
+        let Some(Record::Tombstone(tombstone)) = memory.get(&full).unwrap() else { panic!("no tombstone") };
+        memory.write(&[(full, None), (stub, Some(Record::Stub(Stub::from(&tombstone))))]);
     }
 
-    pub fn set_settles(&self, settles: bool) {
-        *self.settles.lock() = settles;
-        if settles {
-            self.perform();
+    pub fn set_auto_deliver(&self, enabled: bool) {
+        *self.auto_deliver.lock() = enabled;
+        if enabled {
+            self.deliver_effects();
         }
     }
 
@@ -266,7 +266,7 @@ impl Groups {
             while left_ms > 0 {
                 let step_ms = left_ms.min(5_000);
                 left_ms -= step_ms;
-                self.propose(shard, step_ms, vec![by_cluster(Command::Tick)]);
+                self.propose(shard, step_ms, vec![cluster_envelope(Command::Tick)]);
             }
             let due: Vec<_> = {
                 let groups = self.groups.lock();
@@ -280,21 +280,21 @@ impl Groups {
                     })
                     .collect()
             };
-            self.propose(shard, 0, vec![by_cluster(Command::Expire { tickets: due })]);
+            self.propose(shard, 0, vec![cluster_envelope(Command::Expire { tickets: due })]);
         }
     }
 
-    fn propose(&self, shard: ShardId, elapsed_ms: u64, commands: Vec<Envelope>) -> Vec<Committed> {
+    fn propose(&self, shard: ShardId, elapsed_ms: u64, commands: Vec<Envelope>) -> Vec<CommitResult> {
         let region = self.region_of(shard);
         let mut groups = self.groups.lock();
         let group = groups.get_mut(&shard).unwrap();
         group.index += 1;
-        let entry = Entry { elapsed_ms, wall_ms: 1_700_000_000_000, entropy: [7; 32], gives_places: true, commands };
+        let entry = Entry { elapsed_ms, wall_ms: 1_700_000_000_000, entropy: [7; 32], assigns_status_indexes: true, commands };
         let applied = apply(&group.memory, &entry, group.index, region).unwrap();
-        group.memory.absorb(&applied.changes);
+        group.memory.write(&applied.changes);
         group.time_ms = applied.time_ms;
         let shard_time_ms = applied.time_ms;
-        let committed = applied.replies.into_iter().map(|(reply, log_index)| Committed {
+        let committed = applied.replies.into_iter().map(|(reply, log_index)| CommitResult {
             reply,
             log_index,
             shard_time_ms,
@@ -303,12 +303,12 @@ impl Groups {
         });
         let committed = committed.collect();
         drop(groups);
-        self.touched.send_modify(|n| *n += 1);
+        self.changed.send_modify(|n| *n += 1);
         committed
     }
 
     /// The account's shard. For an unknown account, the directory shard, which ignores the command.
-    fn home(&self, account: &AccountId) -> ShardId {
+    fn home_shard(&self, account: &AccountId) -> ShardId {
         let directory = self.map.directory(account).unwrap();
         let groups = self.groups.lock();
         match groups[&directory].memory.get(&Key::Directory(account.clone())).unwrap() {
@@ -318,37 +318,37 @@ impl Groups {
     }
 
     /// Lets account migrations run `steps` more steps and then pause. They are unlimited by default.
-    pub fn move_by(&self, steps: usize) {
-        *self.steps.lock() = steps;
-        self.perform();
+    pub fn allow_migration_steps(&self, steps: usize) {
+        *self.migration_steps.lock() = steps;
+        self.deliver_effects();
     }
 
     /// Runs an account migration, as the source shard's leader would. Returns true once it is complete.
-    fn see_off(&self, shard: ShardId, account: &AccountId, home_epoch: u64) -> bool {
+    fn run_migration(&self, shard: ShardId, account: &AccountId, home_epoch: u64) -> bool {
         loop {
             let left = {
                 let groups = self.groups.lock();
-                errands(&groups[&shard].memory, self.region_of(shard), account, home_epoch).unwrap()
+                pending_steps(&groups[&shard].memory, self.region_of(shard), account, home_epoch).unwrap()
             };
             if left.is_empty() {
                 return true;
             }
-            for (place, step) in left {
-                let Some(steps) = self.steps.lock().checked_sub(1) else { return false };
-                *self.steps.lock() = steps;
-                let at = match place {
-                    Place::Here => shard,
-                    Place::Directory => self.map.directory(account).unwrap(),
-                    Place::Home(home) => self.map.account(home, account).unwrap(),
+            for (target, step) in left {
+                let Some(steps) = self.migration_steps.lock().checked_sub(1) else { return false };
+                *self.migration_steps.lock() = steps;
+                let at = match target {
+                    StepTarget::Source => shard,
+                    StepTarget::Directory => self.map.directory(account).unwrap(),
+                    StepTarget::Home(home) => self.map.account(home, account).unwrap(),
                 };
-                self.propose(at, 0, vec![by_cluster(Command::Move(step))]).remove(0).reply.unwrap();
+                self.propose(at, 0, vec![cluster_envelope(Command::Move(step))]).remove(0).reply.unwrap();
             }
         }
     }
 
     /// Delivers all outbox effects, as leaders would.
-    fn perform(&self) {
-        if !*self.settles.lock() {
+    fn deliver_effects(&self) {
+        if !*self.auto_deliver.lock() {
             return;
         }
         for shard in self.all() {
@@ -356,15 +356,15 @@ impl Groups {
             for item in items {
                 let (target, command) = match item.effect {
                     Effect::MoveHome { account, home_epoch } => {
-                        if self.see_off(shard, &account, home_epoch) {
+                        if self.run_migration(shard, &account, home_epoch) {
                             let ack = Command::AckEffects { effects: vec![item.id] };
-                            self.propose(shard, 0, vec![by_cluster(ack)]);
+                            self.propose(shard, 0, vec![cluster_envelope(ack)]);
                         }
                         continue;
                     }
-                    Effect::EndPlaces { account, home, places, .. } => {
+                    Effect::RevokeStatusIndexes { account, home, status_indexes, .. } => {
                         let at = self.map.account(home, &account).unwrap();
-                        (at, Command::Move(MoveStep::EndPlaces { account, places }))
+                        (at, Command::Move(MoveStep::RevokeStatusIndexes { account, status_indexes }))
                     }
                     Effect::Settle { ticket, outcome } => {
                         (self.map.ticket(&ticket).unwrap(), Command::Settle { ticket, outcome })
@@ -376,60 +376,60 @@ impl Groups {
                         (self.map.directory(&account).unwrap(), Command::MarkDeleted { account, claim })
                     }
                     Effect::AttachCode { account, ticket, requester } => {
-                        (self.home(&account), Command::AttachCode { account, ticket, requester })
+                        (self.home_shard(&account), Command::AttachCode { account, ticket, requester })
                     }
                     Effect::HoldCode { account, ticket } => {
-                        (self.home(&account), Command::HoldCode { account, ticket })
+                        (self.home_shard(&account), Command::HoldCode { account, ticket })
                     }
                     Effect::DetachCode { account, ticket } => {
-                        (self.home(&account), Command::DetachCode { account, ticket })
+                        (self.home_shard(&account), Command::DetachCode { account, ticket })
                     }
                 };
-                self.propose(target, 0, vec![by_cluster(command)]);
-                self.propose(shard, 0, vec![by_cluster(Command::AckEffects { effects: vec![item.id] })]);
+                self.propose(target, 0, vec![cluster_envelope(command)]);
+                self.propose(shard, 0, vec![cluster_envelope(Command::AckEffects { effects: vec![item.id] })]);
             }
         }
     }
 }
 
-fn by_cluster(command: Command) -> Envelope {
-    Envelope { request: RequestId([0; 16]), policy_version: 0, proven: Proven::Cluster, command }
+fn cluster_envelope(command: Command) -> Envelope {
+    Envelope { request: RequestId([0; 16]), policy_version: 0, principal: Principal::Cluster, command }
 }
 
 /// A vault with deterministic, unencrypted keys.
 #[derive(Default)]
-pub struct OpenVault(AtomicU64);
+pub struct PlaintextVault(AtomicU64);
 
-impl Vault for OpenVault {
-    fn has(&self, _: &str) -> bool {
+impl Vault for PlaintextVault {
+    fn has_region(&self, _: &str) -> bool {
         true
     }
-    fn make(&self, purpose: Purpose, region: &str) -> Option<(RegionKeyId, Vec<u8>)> {
+    fn generate(&self, purpose: Purpose, region: &str) -> Option<(RegionKeyId, Vec<u8>)> {
         let number = self.0.fetch_add(1, Ordering::SeqCst).to_be_bytes();
         let secret = kindred_core::canonical::sha256(&[region.as_bytes(), &number]).0;
         Some((Secret::new(secret).id(purpose), secret.to_vec()))
     }
-    fn open(&self, _: Purpose, _: &str, _: &RegionKeyId, sealed: &[u8]) -> Option<Secret> {
+    fn decrypt(&self, _: Purpose, _: &str, _: &RegionKeyId, sealed: &[u8]) -> Option<Secret> {
         Some(Secret::new(sealed.try_into().ok()?))
     }
 }
 
 /// The public services, with token signing keys.
-pub fn routes(shards: Arc<dyn Shards>, seen: Arc<Seen>, env: &Env) -> tonic::service::Routes {
-    routes_with(Arc::new(OpenVault::default()), shards, seen, env)
+pub fn routes(shards: Arc<dyn Shards>, failpoints: Arc<FailpointLog>, env: &Env) -> tonic::service::Routes {
+    routes_with(Arc::new(PlaintextVault::default()), shards, failpoints, env)
 }
 
-fn routes_with(vault: Arc<dyn Vault>, shards: Arc<dyn Shards>, seen: Arc<Seen>, env: &Env) -> tonic::service::Routes {
+fn routes_with(vault: Arc<dyn Vault>, shards: Arc<dyn Shards>, failpoints: Arc<FailpointLog>, env: &Env) -> tonic::service::Routes {
     let issuer = Some("https://kindred.example".to_owned());
-    let signing = Signing::new(shards.clone(), env.clone(), vault, issuer, false);
-    services_within(shards, seen, env.clone(), signing, Bounds::default())
+    let signing = TokenSigner::new(shards.clone(), env.clone(), vault, issuer, false);
+    services_with(shards, failpoints, env.clone(), signing, ServiceLimits::default())
 }
 
 /// One node's view of the shards.
 pub struct MemoryShards {
     groups: Arc<Groups>,
     region: RegionIndex,
-    gateways: Arc<Gateways>,
+    gateways: Arc<Subscribers>,
 }
 
 impl MemoryShards {
@@ -449,17 +449,17 @@ impl Shards for MemoryShards {
         self.region
     }
 
-    fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<Committed, ShardError>> {
+    fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
         Box::pin(async move {
-            if self.groups.groups.lock()[&shard].silent_for_ms.is_some() {
+            if self.groups.groups.lock()[&shard].leaderless_for_ms.is_some() {
                 return Err(ShardError::Unavailable { retry_after_ms: 1 });
             }
-            let strike = self.groups.groups.lock().get_mut(&shard).unwrap().submit_errors.pop_front();
-            if let Some((Strike::Before, error)) = strike {
+            let fault = self.groups.groups.lock().get_mut(&shard).unwrap().submit_errors.pop_front();
+            if let Some((FailAt::Before, error)) = fault {
                 return Err(error);
             }
-            let keys = self.groups.keys_of(shard);
-            let gate = |now_ms| Gate { cluster: &CLUSTER, shard, keys: &keys, now_ms };
+            let keys = self.groups.ticket_keys(shard);
+            let gate = |now_ms| AdmissionContext { cluster: &CLUSTER, shard, keys: &keys, now_ms };
             let admitted = {
                 let groups = self.groups.groups.lock();
                 let group = &groups[&shard];
@@ -469,82 +469,82 @@ impl Shards for MemoryShards {
                 Ok(envelope) => {
                     let committed = self.groups.propose(shard, 1, vec![envelope]).remove(0);
                     let nonce = gate(committed.shard_time_ms).next_nonce(&submission);
-                    Committed { nonce, ..committed }
+                    CommitResult { nonce, ..committed }
                 }
                 Err(committed) => committed,
             };
-            self.groups.perform();
-            match strike {
-                Some((Strike::After, error)) => Err(error),
+            self.groups.deliver_effects();
+            match fault {
+                Some((FailAt::After, error)) => Err(error),
                 _ => Ok(committed),
             }
         })
     }
 
-    fn query(&self, shard: ShardId, query: Query, level: Consistency) -> BoxFuture<'_, Result<Observed, ShardError>> {
+    fn query(&self, shard: ShardId, query: Query, level: Consistency) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
         Box::pin(async move {
-            let keys = self.groups.keys_of(shard);
+            let keys = self.groups.ticket_keys(shard);
             let groups = self.groups.groups.lock();
             let group = &groups[&shard];
             if let Some(error) = group.query_error {
                 return Err(error);
             }
-            if group.silent_for_ms.is_some() && level == Consistency::Linearizable {
+            if group.leaderless_for_ms.is_some() && level == Consistency::Linearizable {
                 return Err(ShardError::Unavailable { retry_after_ms: 1 });
             }
             let answer = match &query {
-                Query::Sign { key, sealed, message } => {
-                    let secret = OpenVault::default().open(Purpose::Token, "", key, sealed);
+                Query::Sign { key, encrypted, message } => {
+                    let secret = PlaintextVault::default().decrypt(Purpose::Token, "", key, encrypted);
                     Answer::Signed(secret.map(|secret| secret.signer().sign(message)))
                 }
                 _ => {
-                    let behind = group.behind.as_ref().filter(|_| level == Consistency::Local);
-                    answer(behind.unwrap_or(&group.memory), &keys, group.time_ms, &query).unwrap()
+                    let stale = group.stale.as_ref().filter(|_| level == Consistency::Local);
+                    answer(stale.unwrap_or(&group.memory), &keys, group.time_ms, &query).unwrap()
                 }
             };
-            let age_ms = group.silent_for_ms.unwrap_or_default();
-            Ok(Observed { shard, answer, age_ms, shard_time_ms: group.time_ms, applied_index: group.index })
+            let age_ms = group.leaderless_for_ms.unwrap_or_default();
+            Ok(ReadResult { shard, answer, age_ms, shard_time_ms: group.time_ms, applied_index: group.index })
         })
     }
 
     fn changed(&self, _: ShardId, _: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()> {
-        let mut touched = self.groups.touched.subscribe();
+        let mut changed = self.groups.changed.subscribe();
         Box::pin(async move {
-            let _ = tokio::time::timeout(Duration::from_millis(timeout_ms), touched.changed()).await;
+            let _ = tokio::time::timeout(Duration::from_millis(timeout_ms), changed.changed()).await;
         })
     }
 
-    fn gateways(&self) -> &Arc<Gateways> {
+    fn subscribers(&self) -> &Arc<Subscribers> {
         &self.gateways
     }
 
-    fn suspending(&self) -> Vec<ShardId> {
+    fn shards_with_suspensions(&self) -> Vec<ShardId> {
         let groups = self.groups.groups.lock();
         let holds = |group: &Group| !group.memory.suspensions(None, 1).unwrap().is_empty();
         groups.iter().filter(|(_, group)| holds(group)).map(|(shard, _)| *shard).collect()
     }
 
-    fn standing(&self, _: ShardId) -> BoxFuture<'_, Option<Standing>> {
+    fn shard_status(&self, _: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
         let member = |(id, name): (u16, &str)| membership::Member {
             replica: id.into(),
             node: name.into(),
             region: RegionIndex(id % 3),
-            votes: id < 3,
-            is_heard: true,
-            is_lost: false,
-            behind: 0,
+            is_voter: id < 3,
+            is_reachable: true,
+            is_dead: false,
+            lag: 0,
             lacks_keys: id == 2,
         };
         let voters = || NODES[..3].iter().map(|name| (*name).to_owned()).collect();
-        let standing = Standing {
+        let status = ShardStatus {
             version: 4,
             leader: NODES[0].into(),
             members: (0..).zip(NODES).map(member).collect(),
-            wanted: voters(),
+            desired_voters: voters(),
             may_lead: NODES[..2].iter().map(|name| (*name).to_owned()).collect(),
-            waits: String::new(),
+            blocked_reason: String::new(),
         };
-        Box::pin(std::future::ready(Some(standing)))
+        Box::pin(std::future::ready(Some(status)))
     }
 
     fn transfer_leader(&self, _: ShardId, to: String) -> BoxFuture<'_, bool> {
@@ -554,24 +554,24 @@ impl Shards for MemoryShards {
 
 /// Records the failpoints reached.
 #[derive(Default)]
-pub struct Seen(pub Mutex<Vec<&'static str>>);
+pub struct FailpointLog(pub Mutex<Vec<&'static str>>);
 
-impl Points for Seen {
+impl FailpointHook for FailpointLog {
     fn reach(&self, point: &'static str, _: &AccountId, _: u64) -> BoxFuture<'static, ()> {
         self.0.lock().push(point);
         Box::pin(std::future::ready(()))
     }
 }
 
-type Accepting = mpsc::UnboundedSender<Stream>;
+type ConnectionSender = mpsc::UnboundedSender<Stream>;
 
 /// An in-process network.
 #[derive(Default)]
-struct Wires(Arc<Mutex<BTreeMap<String, Accepting>>>);
+struct MemoryNet(Arc<Mutex<BTreeMap<String, ConnectionSender>>>);
 
-struct Accept(mpsc::UnboundedReceiver<Stream>, String);
+struct MemoryListener(mpsc::UnboundedReceiver<Stream>, String);
 
-impl Listener for Accept {
+impl Listener for MemoryListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move { self.0.recv().await.ok_or_else(|| io::ErrorKind::BrokenPipe.into()) })
     }
@@ -580,7 +580,7 @@ impl Listener for Accept {
     }
 }
 
-impl Net for Wires {
+impl Net for MemoryNet {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>> {
         let to = self.0.lock().get(&address).cloned();
         Box::pin(async move {
@@ -594,16 +594,16 @@ impl Net for Wires {
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
         let (tx, rx) = mpsc::unbounded_channel();
         self.0.lock().insert(address.clone(), tx);
-        Box::pin(async move { Ok(Box::new(Accept(rx, address)) as Box<dyn Listener>) })
+        Box::pin(async move { Ok(Box::new(MemoryListener(rx, address)) as Box<dyn Listener>) })
     }
 }
 
 /// One frontend in each of three regions, plus [`OPS`], all sharing the same shards.
 pub struct Cluster {
     pub groups: Arc<Groups>,
-    pub seen: Arc<Seen>,
+    pub failpoints: Arc<FailpointLog>,
     pub env: Env,
-    world: Arc<World>,
+    fake_env: Arc<FakeEnv>,
     pub net: Arc<dyn Net>,
     /// Call counts by method.
     calls: Arc<Mutex<BTreeMap<String, usize>>>,
@@ -612,25 +612,25 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start() -> Self {
-        let world = Arc::new(World { now_ms: AtomicU64::new(5), drawn: AtomicU64::new(0) });
-        let env = Env { clock: world.clone(), entropy: world.clone() };
-        let (groups, seen) = (Groups::new(), Arc::new(Seen::default()));
+        let fake_env = Arc::new(FakeEnv { now_ms: AtomicU64::new(5), draws: AtomicU64::new(0) });
+        let env = Env { clock: fake_env.clone(), entropy: fake_env.clone() };
+        let (groups, failpoints) = (Groups::new(), Arc::new(FailpointLog::default()));
         groups.make_keys();
         groups.announce_nodes();
-        let net: Arc<dyn Net> = Arc::new(Wires::default());
+        let net: Arc<dyn Net> = Arc::new(MemoryNet::default());
         let (calls, mut servers) = (Arc::<Mutex<BTreeMap<_, _>>>::default(), BTreeMap::new());
         for (region, index, is_ops) in [("north", 0, false), ("east", 1, false), ("west", 2, false), (OPS, 1, true)] {
             let shards = Arc::new(MemoryShards::at(groups.clone(), RegionIndex(index)));
-            let vault: Arc<dyn Vault> = if is_ops { Arc::new(NoVault) } else { Arc::new(OpenVault::default()) };
-            let mut routes = routes_with(vault, shards, seen.clone(), &env);
+            let vault: Arc<dyn Vault> = if is_ops { Arc::new(NoVault) } else { Arc::new(PlaintextVault::default()) };
+            let mut routes = routes_with(vault, shards, failpoints.clone(), &env);
             if is_ops {
                 // Stands in for the identity from a client certificate.
                 let caller = Caller { role: Role::Operator, name: "root".into() };
-                let known = tower::util::MapRequestLayer::new(move |mut request: http::Request<_>| {
+                let as_operator = tower::util::MapRequestLayer::new(move |mut request: http::Request<_>| {
                     request.extensions_mut().insert(caller.clone());
                     request
                 });
-                routes = tonic::service::Routes::from(routes.into_axum_router().layer(known));
+                routes = tonic::service::Routes::from(routes.into_axum_router().layer(as_operator));
             }
             let counted = calls.clone();
             let counting = tower::util::MapRequestLayer::new(move |request: http::Request<_>| {
@@ -646,7 +646,7 @@ impl Cluster {
                 tokio::spawn(async move { server.serve_with_incoming(incoming(listener)).await.unwrap() }),
             );
         }
-        Self { groups, seen, env, world, net, calls, servers }
+        Self { groups, failpoints, env, fake_env, net, calls, servers }
     }
 
     /// The number of calls to `method`, including failed ones.
@@ -679,19 +679,19 @@ impl Cluster {
 
     /// Advances the node clock and shard time.
     pub fn advance(&self, ms: u64) {
-        self.world.now_ms.fetch_add(ms, Ordering::SeqCst);
+        self.fake_env.now_ms.fetch_add(ms, Ordering::SeqCst);
         self.groups.advance(ms);
     }
 
-    pub async fn register(&self, name: &str, home: &str) -> Member {
+    pub async fn register(&self, name: &str, home: &str) -> LinkedDevice {
         let account = AccountId::new(name.as_bytes()).unwrap();
-        let about = kindred_core::model::Device { platform: "android".into(), ..Default::default() };
+        let info = kindred_core::model::Device { platform: "android".into(), ..Default::default() };
         let client = self.client(&["north"]);
-        client.register(&self.device(), &account, &about, home, self.request()).await.unwrap().0
+        client.register(&self.device(), &account, &info, home, self.request()).await.unwrap().0
     }
 
     /// Opens a ticket in `region` and scans it with `phone`.
-    pub async fn scanned(&self, region: &str, phone: &mut Member) -> (Device, Approve) {
+    pub async fn open_and_scan(&self, region: &str, phone: &mut LinkedDevice) -> (Device, Approve) {
         let (client, device) = (self.client(&[region]), self.device());
         let opened = client.open(&device, &Requester::default(), self.request()).await.unwrap();
         let qr = Qr::parse(&opened.qr_payload).unwrap();
@@ -702,10 +702,10 @@ impl Cluster {
     }
 
     /// Links a companion whose ticket is opened in `region`.
-    pub async fn linked(&self, region: &str, phone: &mut Member) -> (Member, Receipt) {
-        let (device, what) = self.scanned(region, phone).await;
-        let receipt = self.client(&["west"]).approve(phone, &what, self.request()).await.unwrap();
-        let companion = Member { device, session: receipt.session, ..phone.clone() };
+    pub async fn link(&self, region: &str, phone: &mut LinkedDevice) -> (LinkedDevice, Receipt) {
+        let (device, approval) = self.open_and_scan(region, phone).await;
+        let receipt = self.client(&["west"]).approve(phone, &approval, self.request()).await.unwrap();
+        let companion = LinkedDevice { device, session: receipt.session, ..phone.clone() };
         (companion, receipt)
     }
 }

@@ -17,65 +17,65 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kindred_cli::cluster::{REGIONS, Site};
+use kindred_cli::cluster::{REGIONS, NodeNetwork};
 use kindred_cli::output::{Exit, exit};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::sea::{Leg, Sea};
+use super::sea::{WanPath, Wan};
 
 /// Where `ip netns` stores namespaces.
 const NAMESPACES: &str = "/var/run/netns";
 /// Waits for stdin to close, then deletes the namespaces given as arguments.
-const KEEPER: &str = "trap '' HUP INT TERM; read -r _; for name; do ip netns delete \"$name\"; done";
+const CLEANUP_SCRIPT: &str = "trap '' HUP INT TERM; read -r _; for name; do ip netns delete \"$name\"; done";
 /// VXLAN traffic to region N uses this port plus N.
 const FIRST_PORT: u16 = 4_000;
 
 /// The namespaces and the WAN emulator. Dropping it removes them.
-pub(super) struct Apart {
-    pub(super) sites: Vec<Site>,
-    pub(super) sea: Sea,
-    _keeper: Keeper,
+pub(super) struct Namespaces {
+    pub(super) networks: Vec<NodeNetwork>,
+    pub(super) wan: Wan,
+    _cleanup: CleanupProcess,
 }
 
-impl Apart {
+impl Namespaces {
     /// Creates the namespaces and moves this thread into the hub, where its later sockets and child processes also
     /// live. `delays` are the one-way delays between regions 1 and 2, 2 and 3, and 3 and 1.
-    pub(super) fn make(delays: [Duration; 3]) -> anyhow::Result<Self> {
+    pub(super) fn create(delays: [Duration; 3]) -> anyhow::Result<Self> {
         if !rustix::process::geteuid().is_root() {
             return Err(Exit::error(exit::USAGE, "creating network namespaces requires root; run this command as root"));
         }
         let name = |what: &str| format!("kindred-{}-{what}", std::process::id());
         let hub = name("hub");
-        let sites: Vec<_> = (1..)
+        let networks: Vec<_> = (1..)
             .zip(REGIONS)
-            .map(|(number, region)| Site {
+            .map(|(number, region)| NodeNetwork {
                 namespace: name(region),
-                near: near(number, 2).to_string(),
-                far: far(number),
+                client_host: veth_address(number, 2).to_string(),
+                peer_host: peer_address(number),
             })
             .collect();
         ip("-Version")?;
-        let keeper = Keeper::of(sites.iter().map(|site| &site.namespace).chain([&hub]))?;
+        let cleanup = CleanupProcess::spawn(networks.iter().map(|network| &network.namespace).chain([&hub]))?;
         ip(&format!("netns add {hub}"))?;
         ip(&format!("-n {hub} link set lo up"))?;
-        for (number, site) in (1..).zip(&sites) {
-            connect(&hub, number, &site.namespace)?;
+        for (number, network) in (1..).zip(&networks) {
+            connect(&hub, number, &network.namespace)?;
         }
-        let between = File::open(format!("{NAMESPACES}/{hub}")).context("open a network namespace")?;
-        move_into_link_name_space(between.as_fd(), Some(LinkNameSpaceType::Network))
+        let hub_namespace = File::open(format!("{NAMESPACES}/{hub}")).context("open a network namespace")?;
+        move_into_link_name_space(hub_namespace.as_fd(), Some(LinkNameSpaceType::Network))
             .context("enter a network namespace")?;
-        let sea = Sea::open(legs(delays))?;
-        Ok(Self { sites, sea, _keeper: keeper })
+        let wan = Wan::open(paths(delays))?;
+        Ok(Self { networks, wan, _cleanup: cleanup })
     }
 }
 
 /// An address on a region's veth pair: `end` is 1 in the hub and 2 in the region.
-fn near(number: u8, end: u8) -> Ipv4Addr {
+fn veth_address(number: u8, end: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, number, end)
 }
 
 /// The address at which other nodes reach the region's node.
-fn far(number: u8) -> String {
+fn peer_address(number: u8) -> String {
     Ipv4Addr::new(10, 78, 0, number).to_string()
 }
 
@@ -85,7 +85,7 @@ fn port(number: u8) -> u16 {
 
 /// Creates a region's namespace, its veth pair to the hub and its tunnels to the other regions.
 fn connect(hub: &str, number: u8, region: &str) -> anyhow::Result<()> {
-    let (inside, outside, own) = (near(number, 2), near(number, 1), far(number));
+    let (inside, outside, own) = (veth_address(number, 2), veth_address(number, 1), peer_address(number));
     // The MTU leaves room for a standard packet plus the VXLAN headers.
     let wan = format!("link add name wan mtu 2000 netns {region} type veth peer name wan{number} mtu 2000 netns {hub}");
     for line in [
@@ -105,34 +105,34 @@ fn connect(hub: &str, number: u8, region: &str) -> anyhow::Result<()> {
         // Remote checksum offload: the receiver completes the inner checksums, because the emulator forwards packets
         // unchanged.
         let ends = format!("local {inside} remote {outside} dstport {}", port(other));
-        let way = format!("type vxlan id 1 {ends} nolearning udpcsum remcsumtx remcsumrx");
-        ip(&format!("-n {region} link add name to{other} {way}"))?;
+        let tunnel = format!("type vxlan id 1 {ends} nolearning udpcsum remcsumtx remcsumrx");
+        ip(&format!("-n {region} link add name to{other} {tunnel}"))?;
         ip(&format!("-n {region} link set to{other} up"))?;
-        ip(&format!("-n {region} route add {}/32 dev to{other} src {own}", far(other)))?;
+        ip(&format!("-n {region} route add {}/32 dev to{other} src {own}", peer_address(other)))?;
     }
     Ok(())
 }
 
 /// Both directions between each pair of regions.
-fn legs(delays: [Duration; 3]) -> Vec<Leg> {
-    let ways = [(1, 2), (2, 3), (3, 1)].into_iter().zip(delays);
-    ways.flat_map(|((one, other), delay)| {
-        [(one, other), (other, one)].map(|(from, to)| Leg {
+fn paths(delays: [Duration; 3]) -> Vec<WanPath> {
+    let pairs = [(1, 2), (2, 3), (3, 1)].into_iter().zip(delays);
+    pairs.flat_map(|((one, other), delay)| {
+        [(one, other), (other, one)].map(|(from, to)| WanPath {
             from: usize::from(from - 1),
             to: usize::from(to - 1),
             delay,
-            inlet: SocketAddr::from((near(from, 1), port(to))),
-            outlet: SocketAddr::from((near(to, 2), port(from))),
+            inlet: SocketAddr::from((veth_address(from, 1), port(to))),
+            outlet: SocketAddr::from((veth_address(to, 2), port(from))),
         })
     })
     .collect()
 }
 
 fn ip(arguments: &str) -> anyhow::Result<()> {
-    let ran = Command::new("ip").args(arguments.split_whitespace()).stdin(Stdio::null()).output();
-    let why = match ran {
-        Ok(ran) if ran.status.success() => return Ok(()),
-        Ok(ran) => String::from_utf8_lossy(&ran.stderr).trim().to_owned(),
+    let output = Command::new("ip").args(arguments.split_whitespace()).stdin(Stdio::null()).output();
+    let cause = match output {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let text =
                 "the `ip` command was not found; install iproute2 (Debian, Ubuntu) or iproute (Fedora)";
@@ -140,23 +140,23 @@ fn ip(arguments: &str) -> anyhow::Result<()> {
         }
         Err(error) => error.to_string(),
     };
-    let text = format!("cannot set up network namespaces on this machine: `ip {arguments}` failed: {why}");
+    let text = format!("cannot set up network namespaces on this machine: `ip {arguments}` failed: {cause}");
     Err(Exit::error(exit::USAGE, text))
 }
 
 /// A child process that deletes the namespaces on drop, or when this process dies. Ctrl-C does not reach it.
-struct Keeper(Child);
+struct CleanupProcess(Child);
 
-impl Keeper {
-    fn of<'a>(namespaces: impl Iterator<Item = &'a String>) -> anyhow::Result<Self> {
+impl CleanupProcess {
+    fn spawn<'a>(namespaces: impl Iterator<Item = &'a String>) -> anyhow::Result<Self> {
         let mut command = Command::new("sh");
-        command.args(["-c", KEEPER, "sh"]).args(namespaces).process_group(0);
+        command.args(["-c", CLEANUP_SCRIPT, "sh"]).args(namespaces).process_group(0);
         let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         Ok(Self(child.context("start the shell that removes the network namespaces on exit")?))
     }
 }
 
-impl Drop for Keeper {
+impl Drop for CleanupProcess {
     fn drop(&mut self) {
         drop(self.0.stdin.take());
         let _ = self.0.wait();
@@ -168,15 +168,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_way_leads_from_one_region_to_another_and_there_is_one_back_of_the_same_length() {
+    fn paths_are_symmetric() {
         let delays = [40, 120, 80].map(Duration::from_millis);
-        let legs = legs(delays);
-        assert_eq!(legs.len(), 6);
-        for leg in &legs {
-            let back = legs.iter().find(|back| (back.from, back.to) == (leg.to, leg.from)).unwrap();
-            assert_eq!(back.delay, leg.delay);
+        let all = paths(delays);
+        assert_eq!(all.len(), 6);
+        for path in &all {
+            let back = all.iter().find(|back| (back.from, back.to) == (path.to, path.from)).unwrap();
+            assert_eq!(back.delay, path.delay);
         }
-        let from_chennai = legs.iter().find(|leg| (leg.from, leg.to) == (2, 0)).unwrap();
+        let from_chennai = all.iter().find(|path| (path.from, path.to) == (2, 0)).unwrap();
         assert_eq!(from_chennai.delay, delays[2]);
         // Chennai sends to Amsterdam's port on the hub. Amsterdam receives on Chennai's port.
         assert_eq!(from_chennai.inlet.to_string(), "10.77.3.1:4001");

@@ -18,17 +18,17 @@ use crate::chaos::world::{World, link_via};
 /// The default companion limit of an account.
 const COMPANIONS_MAX: usize = 4;
 /// The first link may need retries while leadership is still moving to the home regions.
-const FIRST_TRIES: usize = 5;
-const BREATH: Duration = Duration::from_millis(400);
+const FIRST_LINK_ATTEMPTS: usize = 5;
+const LINK_INTERVAL: Duration = Duration::from_millis(400);
 /// Longer than the link interval, so that there is always a companion to unlink.
-const UNLINK_EVERY: Duration = Duration::from_millis(1_500);
-const VALIDATE_EVERY: Duration = Duration::from_millis(50);
+const UNLINK_INTERVAL: Duration = Duration::from_millis(1_500);
+const VALIDATE_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the gateway has to fetch the keys of all regions.
-const READY_WITHIN: Duration = Duration::from_secs(30);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An operation whose delay is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum What {
+pub(super) enum WaitKind {
     Link,
     /// The primary unlinks a companion.
     Unlink,
@@ -37,101 +37,101 @@ pub(super) enum What {
 /// The time from an operation's first attempt to its success.
 #[derive(Clone, Copy, Debug)]
 struct Wait {
-    what: What,
+    kind: WaitKind,
     lane: usize,
-    asked: Instant,
-    answered: Instant,
+    started: Instant,
+    finished: Instant,
 }
 
 /// An account and the region that its clients connect from.
 struct Lane {
-    household: TestAccount,
-    clients: usize,
+    account: TestAccount,
+    client_region: usize,
 }
 
 /// Validation results for sessions that stay live for the whole run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Verdicts {
-    pub(super) asked: u64,
+    pub(super) total: u64,
     /// Validations that got no reply, or a verdict other than VALID.
     pub(super) unanswered: u64,
     /// The longest time that one gateway went without a VALID verdict.
     pub(super) gap: Duration,
 }
 
-pub(super) struct Life<'w> {
+pub(super) struct Workload<'w> {
     world: &'w World,
     lanes: Vec<Lane>,
     /// Sessions that are never unlinked.
-    kept: Vec<KnownSession>,
+    permanent: Vec<KnownSession>,
     /// Whether each region's node is running. A partitioned node still is.
-    lives: Vec<Cell<bool>>,
+    is_running: Vec<Cell<bool>>,
     waits: RefCell<Vec<Wait>>,
     verdicts: Cell<Verdicts>,
 }
 
-impl<'w> Life<'w> {
+impl<'w> Workload<'w> {
     /// Registers the accounts and links one permanent companion to each.
-    pub(super) async fn begin(world: &'w World) -> anyhow::Result<Self> {
+    pub(super) async fn start(world: &'w World) -> anyhow::Result<Self> {
         let count = world.node_count();
-        let lanes = (0..count * count).map(|lane| Lane::begin(world, lane / count, lane % count));
+        let lanes = (0..count * count).map(|lane| Lane::start(world, lane / count, lane % count));
         let lanes = try_join_all(lanes).await?;
-        let kept = lanes.iter().flat_map(|lane| {
-            let companions = lane.household.companions();
+        let permanent = lanes.iter().flat_map(|lane| {
+            let companions = lane.account.companions();
             let first = companions.first().map(|companion| companion.session);
-            let sessions = [Some(lane.household.primary().session), first].into_iter().flatten();
+            let sessions = [Some(lane.account.primary().session), first].into_iter().flatten();
             sessions
-                .map(|session| KnownSession { account: lane.household.account.clone(), session })
+                .map(|session| KnownSession { account: lane.account.account.clone(), session })
                 .collect::<Vec<_>>()
         });
-        let life = Self {
+        let workload = Self {
             world,
-            kept: kept.collect(),
+            permanent: permanent.collect(),
             lanes,
-            lives: vec![Cell::new(true); count],
+            is_running: vec![Cell::new(true); count],
             waits: RefCell::default(),
             verdicts: Cell::default(),
         };
         let is_ready = async {
-            for phone in 0..life.lanes.len() {
-                while !life.lets_in(phone) {
-                    sleep(VALIDATE_EVERY).await;
+            for primary in 0..workload.lanes.len() {
+                while !workload.accepts_token(primary) {
+                    sleep(VALIDATE_INTERVAL).await;
                 }
             }
         };
-        timeout(READY_WITHIN, is_ready).await.context("the gateway did not accept valid tokens before the timeout")?;
-        Ok(life)
+        timeout(READY_TIMEOUT, is_ready).await.context("the gateway did not accept valid tokens before the timeout")?;
+        Ok(workload)
     }
 
     /// Runs all clients until the run ends.
     pub(super) async fn run(&self) {
-        let links = join_all(self.lanes.iter().enumerate().map(|(number, lane)| self.links(number, lane)));
-        let unlinks = join_all(self.lanes.iter().enumerate().map(|(number, lane)| self.unlinks(number, lane)));
-        let gateways = join_all((0..self.lives.len()).map(|node| self.gateway(node)));
-        tokio::join!(links, unlinks, gateways, self.edge());
+        let links = join_all(self.lanes.iter().enumerate().map(|(number, lane)| self.run_links(number, lane)));
+        let unlinks = join_all(self.lanes.iter().enumerate().map(|(number, lane)| self.run_unlinks(number, lane)));
+        let gateways = join_all((0..self.is_running.len()).map(|node| self.run_gateway(node)));
+        tokio::join!(links, unlinks, gateways, self.run_token_checks());
     }
 
-    pub(super) fn set_lives(&self, region: usize, lives: bool) {
-        self.lives[region].set(lives);
+    pub(super) fn set_running(&self, region: usize, is_running: bool) {
+        self.is_running[region].set(is_running);
     }
 
     /// Whether all clients outside the region `without` have completed a link and an unlink that started after `since`.
-    pub(super) fn goes_on(&self, without: usize, since: Instant) -> bool {
+    pub(super) fn has_progressed(&self, without: usize, since: Instant) -> bool {
         let waits = self.waits.borrow();
-        let has = |lane: usize, what: What| waits.iter().any(|w| w.lane == lane && w.what == what && w.asked >= since);
-        let mut others = (0..self.lanes.len()).filter(|lane| self.lanes[*lane].clients != without);
-        others.all(|lane| has(lane, What::Link) && has(lane, What::Unlink))
+        let has = |lane: usize, kind: WaitKind| waits.iter().any(|w| w.lane == lane && w.kind == kind && w.started >= since);
+        let mut others = (0..self.lanes.len()).filter(|lane| self.lanes[*lane].client_region != without);
+        others.all(|lane| has(lane, WaitKind::Link) && has(lane, WaitKind::Unlink))
     }
 
     /// The longest wait of any client outside the region `without`. Time before `since` does not count.
-    pub(super) fn longest(&self, what: What, without: usize, since: Instant) -> Duration {
+    pub(super) fn longest_wait(&self, kind: WaitKind, without: usize, since: Instant) -> Duration {
         let waits = self.waits.borrow();
-        let of_others = waits.iter().filter(|wait| wait.what == what && self.lanes[wait.lane].clients != without);
-        let waited = of_others.map(|wait| wait.answered.saturating_duration_since(wait.asked.max(since)));
+        let of_others = waits.iter().filter(|wait| wait.kind == kind && self.lanes[wait.lane].client_region != without);
+        let waited = of_others.map(|wait| wait.finished.saturating_duration_since(wait.started.max(since)));
         waited.max().unwrap_or_default()
     }
 
-    pub(super) fn forget(&self) {
+    pub(super) fn clear_waits(&self) {
         self.waits.borrow_mut().clear();
     }
 
@@ -139,104 +139,104 @@ impl<'w> Life<'w> {
         self.verdicts.get()
     }
 
-    fn got(&self, what: What, lane: usize, asked: Instant) {
-        self.waits.borrow_mut().push(Wait { what, lane, asked, answered: Instant::now() });
+    fn record_wait(&self, kind: WaitKind, lane: usize, started: Instant) {
+        self.waits.borrow_mut().push(Wait { kind, lane, started, finished: Instant::now() });
     }
 
-    async fn links(&self, number: usize, lane: &Lane) {
-        let (who, household) = (lane.household.actor("phone"), &lane.household);
+    async fn run_links(&self, number: usize, lane: &Lane) {
+        let (actor, account) = (lane.account.actor("phone"), &lane.account);
         let mut since = None;
         while !self.world.is_over() {
-            if self.world.is_up(lane.clients) {
-                let asked = *since.get_or_insert_with(Instant::now);
-                let companions = household.companions();
+            if self.world.is_up(lane.client_region) {
+                let started = *since.get_or_insert_with(Instant::now);
+                let companions = account.companions();
                 // The first companion is permanent.
                 let oldest = companions.get(1).filter(|_| companions.len() >= COMPANIONS_MAX);
                 let replaces = oldest.map(|companion| companion.session);
-                if household.link(&who, &link_via(lane.clients, lane.clients, replaces)).await.is_some() {
-                    self.got(What::Link, number, asked);
+                if account.link(&actor, &link_via(lane.client_region, lane.client_region, replaces)).await.is_some() {
+                    self.record_wait(WaitKind::Link, number, started);
                     since = None;
                 } else {
-                    lane.tidy(self.world, &who).await;
+                    lane.unlink_orphans(self.world, &actor).await;
                 }
             } else {
                 // The region's clients go down with it.
                 since = None;
             }
-            sleep(BREATH).await;
+            sleep(LINK_INTERVAL).await;
         }
     }
 
-    async fn unlinks(&self, number: usize, lane: &Lane) {
-        let (who, household) = (lane.household.actor("phone"), &lane.household);
+    async fn run_unlinks(&self, number: usize, lane: &Lane) {
+        let (actor, account) = (lane.account.actor("phone"), &lane.account);
         let mut since = None;
         while !self.world.is_over() {
-            let latest = household.companions().into_iter().skip(1).next_back();
-            if !self.world.is_up(lane.clients) {
+            let latest = account.companions().into_iter().skip(1).next_back();
+            if !self.world.is_up(lane.client_region) {
                 since = None;
             } else if let Some(latest) = latest {
-                let asked = *since.get_or_insert_with(Instant::now);
-                if household
-                    .unlink(&who, &household.primary(), latest.session, Route::write(lane.clients))
+                let started = *since.get_or_insert_with(Instant::now);
+                if account
+                    .unlink(&actor, &account.primary(), latest.session, Route::write(lane.client_region))
                     .await
                     .is_some()
                 {
-                    self.got(What::Unlink, number, asked);
+                    self.record_wait(WaitKind::Unlink, number, started);
                     since = None;
                 }
             }
-            sleep(UNLINK_EVERY).await;
+            sleep(UNLINK_INTERVAL).await;
         }
     }
 
     /// Validates sessions with local reads at the region's node.
-    async fn gateway(&self, region: usize) {
-        let who = format!("gateway in {}", self.world.map.regions[region].name);
+    async fn run_gateway(&self, region: usize) {
+        let actor = format!("gateway in {}", self.world.map.regions[region].name);
         let mut since = None;
-        for known in self.kept.iter().cycle() {
+        for known in self.permanent.iter().cycle() {
             if self.world.is_over() {
                 return;
             }
-            if self.lives[region].get() {
-                let asked = Instant::now();
-                let asking = self.world.ask(region, &who).validate((&known.account, known.session), Level::Local);
-                let told = asking.await.ok().and_then(|reply| reply.verdict);
+            if self.is_running[region].get() {
+                let started = Instant::now();
+                let validating = self.world.recording(region, &actor).validate((&known.account, known.session), Level::Local);
+                let verdict = validating.await.ok().and_then(|reply| reply.verdict);
                 // A gateway goes down with its region, so its last attempt does not count.
-                if self.lives[region].get() {
-                    self.told(&mut since, asked, matches!(told, Some(Verdict::Valid(_))));
+                if self.is_running[region].get() {
+                    self.record_verdict(&mut since, started, matches!(verdict, Some(Verdict::Valid(_))));
                 }
             } else {
                 since = None;
             }
-            sleep(VALIDATE_EVERY).await;
+            sleep(VALIDATE_INTERVAL).await;
         }
     }
 
     /// Checks every primary's token locally at the gateway.
-    async fn edge(&self) {
+    async fn run_token_checks(&self) {
         let mut since = None;
-        for phone in (0..self.lanes.len()).cycle() {
+        for primary in (0..self.lanes.len()).cycle() {
             if self.world.is_over() {
                 return;
             }
-            self.told(&mut since, Instant::now(), self.lets_in(phone));
-            sleep(VALIDATE_EVERY).await;
+            self.record_verdict(&mut since, Instant::now(), self.accepts_token(primary));
+            sleep(VALIDATE_INTERVAL).await;
         }
     }
 
-    fn lets_in(&self, phone: usize) -> bool {
-        let Some((known, token)) = self.world.recent_token(phone) else { return false };
+    fn accepts_token(&self, primary: usize) -> bool {
+        let Some((known, token)) = self.world.recent_token(primary) else { return false };
         let verdict = self.world.edge.check(&self.world.recorder, (&known.account, known.session), &token);
         matches!(verdict, gateway::Verdict::Valid(_))
     }
 
     /// Counts a verdict. `since` is when the gateway's current run of failures began.
-    fn told(&self, since: &mut Option<Instant>, asked: Instant, is_valid: bool) {
+    fn record_verdict(&self, since: &mut Option<Instant>, started: Instant, is_valid: bool) {
         let mut verdicts = self.verdicts.get();
-        verdicts.asked += 1;
+        verdicts.total += 1;
         if !is_valid {
             verdicts.unanswered += 1;
-            since.get_or_insert(asked);
+            since.get_or_insert(started);
         }
         if let Some(since) = since {
             verdicts.gap = verdicts.gap.max(since.elapsed());
@@ -249,32 +249,32 @@ impl<'w> Life<'w> {
 }
 
 impl Lane {
-    async fn begin(world: &World, home: usize, clients: usize) -> anyhow::Result<Self> {
+    async fn start(world: &World, home: usize, client_region: usize) -> anyhow::Result<Self> {
         let regions = &world.map.regions;
-        let name = format!("{}.from.{}", regions[home].name, regions[clients].name);
-        let household = world.register(&name, home).await;
-        let lane = Self { household: household.with_context(|| format!("cannot register account {name}"))?, clients };
-        let (who, phone) = (lane.household.actor("phone"), lane.household.primary());
-        for _ in 0..FIRST_TRIES {
-            if lane.household.link(&who, &link_via(clients, clients, None)).await.is_some() {
+        let name = format!("{}.from.{}", regions[home].name, regions[client_region].name);
+        let account = world.register(&name, home).await;
+        let lane = Self { account: account.with_context(|| format!("cannot register account {name}"))?, client_region };
+        let (actor, primary) = (lane.account.actor("phone"), lane.account.primary());
+        for _ in 0..FIRST_LINK_ATTEMPTS {
+            if lane.account.link(&actor, &link_via(client_region, client_region, None)).await.is_some() {
                 break;
             }
         }
-        ensure!(!lane.household.companions().is_empty(), "cannot link the first companion of {name}");
-        world.renew(&lane.household, &who, &phone, clients).await;
+        ensure!(!lane.account.companions().is_empty(), "cannot link the first companion of {name}");
+        world.renew(&lane.account, &actor, &primary, client_region).await;
         Ok(lane)
     }
 
     /// Unlinks companions whose receipt was never received, since they count towards the limit.
-    async fn tidy(&self, world: &World, who: &Actor) {
-        let (household, phone) = (&self.household, self.household.primary());
-        let listing = world.retry(who, Route::read(self.clients), async |ask| ask.list(&household.account).await);
+    async fn unlink_orphans(&self, world: &World, actor: &Actor) {
+        let (account, primary) = (&self.account, self.account.primary());
+        let listing = world.retry(actor, Route::read(self.client_region), async |client| client.list(&account.account).await);
         let Some(reply) = listing.await.ok() else { return };
-        let mut known: Vec<_> = household.companions().iter().map(|companion| companion.session).collect();
-        known.push(phone.session);
+        let mut known: Vec<_> = account.companions().iter().map(|companion| companion.session).collect();
+        known.push(primary.session);
         let listed = reply.sessions.iter().filter_map(|session| SessionId::from_slice(&session.session));
-        for lost in listed.filter(|session| !known.contains(session)) {
-            household.unlink(who, &phone, lost, Route::write(self.clients)).await;
+        for orphan in listed.filter(|session| !known.contains(session)) {
+            account.unlink(actor, &primary, orphan, Route::write(self.client_region)).await;
         }
     }
 }

@@ -16,22 +16,22 @@ mod sea;
 
 use std::time::Duration;
 
-use kindred_cli::cluster::Ground;
+use kindred_cli::cluster::Topology;
 use kindred_cli::output::{self, Exit, Output, exit};
 use kindred_recorder::driver::Timing;
 
-use self::apart::Apart;
-use self::life::Life;
-use self::loss::{Lost, Taker};
-use self::outcome::{Outcome, Played};
-use super::settle::ask_all;
+use self::apart::Namespaces;
+use self::life::Workload;
+use self::loss::{Outage, OutageInjector};
+use self::outcome::{Outcome, RunRecord};
+use super::settle::verify_all;
 use super::world::World;
-use super::{panics, stood_still};
+use super::{panics, longest_stall_ms};
 use crate::harness::{Run, RunArgs, supervise};
 
 /// A run times out after this much time per outage, plus [`BASE_TIMEOUT`].
-const EACH_WITHIN: Duration = Duration::from_secs(90);
-const ENDS_WITHIN: Duration = Duration::from_secs(300);
+const TIMEOUT_PER_OUTAGE: Duration = Duration::from_secs(90);
+const BASE_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -54,56 +54,56 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     };
     let delays_ms = [first, second, third];
     // Done first, so that a machine without namespaces fails before any file is created.
-    let apart = Apart::make(delays_ms.map(Duration::from_millis))?;
+    let namespaces = Namespaces::create(delays_ms.map(Duration::from_millis))?;
     let run = Run::new(&args.run, "kindred-regions-")?;
-    let mut played = Played { wanted: args.losses as usize, delays_ms, ..Played::default() };
-    let limit = ENDS_WITHIN + EACH_WITHIN.saturating_mul(args.losses);
-    played.error = supervise(limit, play(args, &run, &apart, &mut played)).await?;
-    played.packets = (apart.sea.carried_least(), apart.sea.lost());
-    drop(apart);
-    played.report.close(&run, played.error.is_some());
-    let outcome = Outcome::new(played, &kindred_check::read_file(&run.history)?);
+    let mut record = RunRecord { wanted: args.losses as usize, delays_ms, ..RunRecord::default() };
+    let limit = BASE_TIMEOUT + TIMEOUT_PER_OUTAGE.saturating_mul(args.losses);
+    record.error = supervise(limit, run_scenario(args, &run, &namespaces, &mut record)).await?;
+    record.packets = (namespaces.wan.min_forwarded(), namespaces.wan.dropped());
+    drop(namespaces);
+    record.report.close(&run, record.error.is_some());
+    let outcome = Outcome::new(record, &kindred_check::read_file(&run.history)?);
     match args.run.output {
         Output::Json => output::json(&outcome)?,
         Output::Table => print!("{}", outcome.table()),
     }
-    outcome.complaint().map_or(Ok(()), |reason| Err(run.fail(&reason)))
+    outcome.failure().map_or(Ok(()), |reason| Err(run.fail(&reason)))
 }
 
 /// Starts a node in each region, injects outages while the workload runs, then runs the final checks.
-async fn play(args: &Args, run: &Run<'_>, apart: &Apart, played: &mut Played) -> anyhow::Result<()> {
+async fn run_scenario(args: &Args, run: &Run<'_>, namespaces: &Namespaces, record: &mut RunRecord) -> anyhow::Result<()> {
     eprintln!("starting three nodes in three regions with emulated WAN delays");
-    let (mut cluster, doors, harness) = run.start(Ground::Apart(apart.sites.clone()), None, Timing::DEFAULT).await?;
+    let (mut cluster, failpoints, harness) = run.start(Topology::Namespaces(namespaces.networks.clone()), None, Timing::DEFAULT).await?;
     let world = World::new(harness)?;
-    let life = Life::begin(&world).await?;
-    let taking = async {
-        let mut taker = Taker { world: &world, life: &life, cluster: &mut cluster, doors: &doors, sea: &apart.sea };
-        let taken = take(&mut taker, args.losses as usize, &mut played.losses).await;
+    let clients = Workload::start(&world).await?;
+    let injecting = async {
+        let mut injector = OutageInjector { world: &world, workload: &clients, cluster: &mut cluster, failpoints: &failpoints, wan: &namespaces.wan };
+        let injected = inject_outages(&mut injector, args.losses as usize, &mut record.losses).await;
         world.end();
-        taken
+        injected
     };
-    let (taken, (), stood_still_ms) = tokio::join!(taking, life.run(), stood_still(&world));
-    (played.report.stood_still_ms, played.verdicts) = (stood_still_ms, life.verdicts());
-    let settled = match taken {
+    let (injected, (), stall_ms) = tokio::join!(injecting, clients.run(), longest_stall_ms(&world));
+    (record.report.stood_still_ms, record.verdicts) = (stall_ms, clients.verdicts());
+    let verified = match injected {
         Ok(()) => {
             eprintln!("verifying {} sessions", world.session_count());
-            ask_all(&world, &doors).await
+            verify_all(&world, &failpoints).await
         }
         Err(error) => Err(error),
     };
-    played.report.panics = panics(&cluster);
+    record.report.panics = panics(&cluster);
     // No graceful shutdown is needed: everything acknowledged is on disk.
     cluster.kill_all();
     world.recorder.finish()?;
-    settled
+    verified
 }
 
-async fn take(taker: &mut Taker<'_>, count: usize, losses: &mut Vec<Lost>) -> anyhow::Result<()> {
+async fn inject_outages(injector: &mut OutageInjector<'_>, count: usize, outages: &mut Vec<Outage>) -> anyhow::Result<()> {
     for number in 0..count {
-        let lost = taker.lose(number).await?;
-        let (region, how, gap_ms) = (lost.region, lost.how.words(), lost.link_gap_ms.max(lost.unlink_gap_ms));
+        let outage = injector.run_outage(number).await?;
+        let (region, how, gap_ms) = (outage.region, outage.how.label(), outage.link_gap_ms.max(outage.unlink_gap_ms));
         eprintln!("outage {} of {count}: {region} was {how}; other regions waited up to {gap_ms} ms", number + 1);
-        losses.push(lost);
+        outages.push(outage);
     }
     Ok(())
 }

@@ -7,17 +7,17 @@ use kindred_cli::output::{fields, table};
 use serde::Serialize;
 
 use super::life::Verdicts;
-use super::loss::Lost;
+use super::loss::Outage;
 use crate::chaos::report::Report;
 
 /// The limit for the 99th percentile of the link delay over all outages.
 const LINK_GAP_MS_MAX: u64 = 15_000;
 
 #[derive(Default)]
-pub(super) struct Played {
+pub(super) struct RunRecord {
     pub(super) wanted: usize,
     pub(super) delays_ms: [u64; 3],
-    pub(super) losses: Vec<Lost>,
+    pub(super) losses: Vec<Outage>,
     pub(super) verdicts: Verdicts,
     /// Packets forwarded on the least used path, and packets dropped on all paths.
     pub(super) packets: (u64, u64),
@@ -32,9 +32,9 @@ pub(super) struct Outcome {
     ok: bool,
     /// One-way delays between regions 1 and 2, 2 and 3, and 3 and 1.
     delays_ms: [u64; 3],
-    losses: Vec<Lost>,
-    link_gap_ms: Gap,
-    unlink_gap_ms: Gap,
+    losses: Vec<Outage>,
+    link_gap_ms: Percentiles,
+    unlink_gap_ms: Percentiles,
     /// Validations of permanently live sessions, at every running node and locally at a gateway.
     validations: u64,
     validations_unanswered: u64,
@@ -48,13 +48,13 @@ pub(super) struct Outcome {
 
 /// Nearest-rank percentiles over all outages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-struct Gap {
+struct Percentiles {
     p50: u64,
     p99: u64,
     max: u64,
 }
 
-impl Gap {
+impl Percentiles {
     fn of(gaps: impl Iterator<Item = u64>) -> Self {
         let mut gaps: Vec<_> = gaps.collect();
         gaps.sort_unstable();
@@ -65,7 +65,7 @@ impl Gap {
         Self { p50: rank(50), p99: rank(99), max: rank(100) }
     }
 
-    fn words(self) -> String {
+    fn summary(self) -> String {
         format!("p50 {} ms, p99 {} ms, max {} ms", self.p50, self.p99, self.max)
     }
 }
@@ -76,53 +76,53 @@ fn ms(duration: Duration) -> u64 {
 
 impl Outcome {
     /// Checks the history and combines the findings with the run's measurements.
-    pub(super) fn new(played: Played, events: &[Event]) -> Self {
-        let report = kindred_check::judge(events);
+    pub(super) fn new(record: RunRecord, events: &[Event]) -> Self {
+        let report = kindred_check::check_history(events);
         let mut outcome = Self {
             ok: false,
-            delays_ms: played.delays_ms,
-            link_gap_ms: Gap::of(played.losses.iter().map(|lost| lost.link_gap_ms)),
-            unlink_gap_ms: Gap::of(played.losses.iter().map(|lost| lost.unlink_gap_ms)),
-            losses: played.losses,
-            validations: played.verdicts.asked,
-            validations_unanswered: played.verdicts.unanswered,
-            validation_gap_ms: ms(played.verdicts.gap),
-            packets_lost: played.packets.1,
-            complaints: played.error.into_iter().collect(),
-            report: played.report.with_checks(report),
+            delays_ms: record.delays_ms,
+            link_gap_ms: Percentiles::of(record.losses.iter().map(|outage| outage.link_gap_ms)),
+            unlink_gap_ms: Percentiles::of(record.losses.iter().map(|outage| outage.unlink_gap_ms)),
+            losses: record.losses,
+            validations: record.verdicts.total,
+            validations_unanswered: record.verdicts.unanswered,
+            validation_gap_ms: ms(record.verdicts.gap),
+            packets_lost: record.packets.1,
+            complaints: record.error.into_iter().collect(),
+            report: record.report.with_checks(report),
         };
-        let wrong = [
+        let conditions = [
             (!outcome.report.violations.is_empty(), "the history violates a guarantee"),
             (!outcome.report.panics.is_empty(), "a node panicked"),
             (outcome.validations_unanswered > 0, "a live session failed a validation"),
             (outcome.link_gap_ms.p99 > LINK_GAP_MS_MAX, "links waited too long"),
-            (outcome.losses.len() < played.wanted, "fewer outages than requested"),
+            (outcome.losses.len() < record.wanted, "fewer outages than requested"),
             (outcome.validations == 0, "no session was validated"),
-            (played.packets.0 == 0, "traffic between nodes bypassed the WAN emulator"),
+            (record.packets.0 == 0, "traffic between nodes bypassed the WAN emulator"),
         ];
-        outcome.complaints.extend(wrong.into_iter().filter(|(is_so, _)| *is_so).map(|(_, text)| text.to_owned()));
+        outcome.complaints.extend(conditions.into_iter().filter(|(has_failed, _)| *has_failed).map(|(_, text)| text.to_owned()));
         outcome.ok = outcome.complaints.is_empty();
         outcome
     }
 
     /// Returns why the run failed, if it did.
-    pub(super) fn complaint(&self) -> Option<String> {
+    pub(super) fn failure(&self) -> Option<String> {
         (!self.ok).then(|| self.complaints.join("; "))
     }
 
     pub(super) fn table(&self) -> String {
         let mut losses = table(&["region", "outage", "link wait (ms)", "unlink wait (ms)"]);
-        for lost in &self.losses {
-            let (link, unlink) = (lost.link_gap_ms.to_string(), lost.unlink_gap_ms.to_string());
-            losses.add_row([lost.region, lost.how.words(), &link, &unlink]);
+        for outage in &self.losses {
+            let (link, unlink) = (outage.link_gap_ms.to_string(), outage.unlink_gap_ms.to_string());
+            losses.add_row([outage.region, outage.how.label(), &link, &unlink]);
         }
         let [first, second, third] = self.delays_ms;
         let text = format!(
             "{losses}\n\n{}",
             fields(&[
                 ("one-way delays", format!("{first}, {second} and {third} ms")),
-                ("longest link wait per outage", self.link_gap_ms.words()),
-                ("longest unlink wait per outage", self.unlink_gap_ms.words()),
+                ("longest link wait per outage", self.link_gap_ms.summary()),
+                ("longest unlink wait per outage", self.unlink_gap_ms.summary()),
                 ("validations", format!("{} ({} unanswered)", self.validations, self.validations_unanswered)),
                 ("longest validation gap", format!("{} ms", self.validation_gap_ms)),
                 ("links completed", format!("{} of {}", self.report.links_completed, self.report.links_attempted)),
@@ -140,37 +140,37 @@ impl Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chaos::regions::loss::How;
+    use crate::chaos::regions::loss::OutageKind;
 
     fn outcome(link_gap_ms: u64, verdicts: Verdicts) -> Outcome {
-        let lost = Lost { region: "boston", how: How::Deaf, link_gap_ms, unlink_gap_ms: 1 };
-        let played = Played {
+        let outage = Outage { region: "boston", how: OutageKind::Deaf, link_gap_ms, unlink_gap_ms: 1 };
+        let record = RunRecord {
             wanted: 1,
             delays_ms: [1, 2, 3],
-            losses: vec![lost],
+            losses: vec![outage],
             verdicts,
             packets: (1, 0),
             report: Report::default(),
             error: None,
         };
-        Outcome::new(played, &[])
+        Outcome::new(record, &[])
     }
 
     #[test]
-    fn a_session_that_was_not_valid_once_or_a_link_that_waited_too_long_is_no_success() {
-        let good = Verdicts { asked: 9, ..Verdicts::default() };
-        assert_eq!(outcome(LINK_GAP_MS_MAX, good).complaint(), None);
-        assert!(outcome(LINK_GAP_MS_MAX + 1, good).complaint().unwrap().contains("links waited"));
-        let doubtful = Verdicts { unanswered: 1, ..good };
-        assert!(outcome(1, doubtful).complaint().unwrap().contains("failed a validation"));
-        assert!(outcome(1, Verdicts::default()).complaint().unwrap().contains("no session was validated"));
+    fn failed_validation_or_slow_link_fails_the_run() {
+        let good = Verdicts { total: 9, ..Verdicts::default() };
+        assert_eq!(outcome(LINK_GAP_MS_MAX, good).failure(), None);
+        assert!(outcome(LINK_GAP_MS_MAX + 1, good).failure().unwrap().contains("links waited"));
+        let with_failure = Verdicts { unanswered: 1, ..good };
+        assert!(outcome(1, with_failure).failure().unwrap().contains("failed a validation"));
+        assert!(outcome(1, Verdicts::default()).failure().unwrap().contains("no session was validated"));
     }
 
     #[test]
-    fn the_99th_percentile_of_twenty_is_the_longest() {
-        let gap = Gap::of((1..=20).rev());
-        assert_eq!(gap, Gap { p50: 10, p99: 20, max: 20 });
-        assert_eq!(Gap::of((1..=200).rev()).p99, 198);
-        assert_eq!(Gap::of(std::iter::empty()), Gap::default());
+    fn percentiles_use_the_nearest_rank() {
+        let gap = Percentiles::of((1..=20).rev());
+        assert_eq!(gap, Percentiles { p50: 10, p99: 20, max: 20 });
+        assert_eq!(Percentiles::of((1..=200).rev()).p99, 198);
+        assert_eq!(Percentiles::of(std::iter::empty()), Percentiles::default());
     }
 }

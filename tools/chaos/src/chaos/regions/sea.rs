@@ -12,20 +12,20 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 /// The limit per path. Further packets are dropped.
-const UNDER_WAY_MAX: usize = 20_000;
+const IN_FLIGHT_MAX: usize = 20_000;
 const PACKET_BYTES_MAX: usize = 65_535;
 /// The socket's receive buffer, which holds packets while this process is not scheduled.
-const KEPT_BYTES: usize = 8 << 20;
+const RECV_BUFFER_BYTES: usize = 8 << 20;
 
 /// Forwards packets until it is dropped.
-pub(super) struct Sea {
-    ways: Vec<Arc<Way>>,
-    _ends: oneshot::Sender<()>,
+pub(super) struct Wan {
+    relays: Vec<Arc<Relay>>,
+    _shutdown: oneshot::Sender<()>,
 }
 
 /// One direction between two regions.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Leg {
+pub(super) struct WanPath {
     /// The index of the sending region.
     pub(super) from: usize,
     /// The index of the receiving region.
@@ -37,88 +37,88 @@ pub(super) struct Leg {
     pub(super) outlet: SocketAddr,
 }
 
-struct Way {
-    leg: Leg,
+struct Relay {
+    path: WanPath,
     is_cut: AtomicBool,
-    carried: AtomicU64,
-    lost: AtomicU64,
+    forwarded: AtomicU64,
+    dropped: AtomicU64,
 }
 
-impl Sea {
+impl Wan {
     /// Binds the sockets in this thread's network namespace and starts a forwarding thread.
-    pub(super) fn open(legs: Vec<Leg>) -> anyhow::Result<Self> {
-        let (mut ways, mut carrying) = (Vec::new(), Vec::new());
-        for leg in legs {
-            let inlet = UdpSocket::bind(leg.inlet).with_context(|| format!("listen on {}", leg.inlet))?;
+    pub(super) fn open(paths: Vec<WanPath>) -> anyhow::Result<Self> {
+        let (mut relays, mut forwarding) = (Vec::new(), Vec::new());
+        for path in paths {
+            let inlet = UdpSocket::bind(path.inlet).with_context(|| format!("listen on {}", path.inlet))?;
             // A buffer this large needs root. Without it, bursts lose more packets.
-            let _ = rustix::net::sockopt::set_socket_recv_buffer_size_force(&inlet, KEPT_BYTES);
+            let _ = rustix::net::sockopt::set_socket_recv_buffer_size_force(&inlet, RECV_BUFFER_BYTES);
             let outlet = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-            outlet.connect(leg.outlet).with_context(|| format!("connect to {}", leg.outlet))?;
+            outlet.connect(path.outlet).with_context(|| format!("connect to {}", path.outlet))?;
             inlet.set_nonblocking(true)?;
             outlet.set_nonblocking(true)?;
-            let (is_cut, carried, lost) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
-            let way = Arc::new(Way { leg, is_cut, carried, lost });
-            carrying.push((way.clone(), inlet, outlet));
-            ways.push(way);
+            let (is_cut, forwarded, dropped) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+            let relay = Arc::new(Relay { path, is_cut, forwarded, dropped });
+            forwarding.push((relay.clone(), inlet, outlet));
+            relays.push(relay);
         }
-        let (ends, end) = oneshot::channel::<()>();
+        let (shutdown, stopped) = oneshot::channel::<()>();
         let runtime = kindred_cli::process::runtime(1)?;
-        let carry = move || {
+        let forward = move || {
             runtime.block_on(async {
-                let carrying = carrying.into_iter().map(|(way, inlet, outlet)| way.carry(inlet, outlet));
+                let forwarding = forwarding.into_iter().map(|(relay, inlet, outlet)| relay.forward(inlet, outlet));
                 tokio::select! {
                     biased;
-                    _ = end => {}
-                    _ = futures::future::join_all(carrying) => {}
+                    _ = stopped => {}
+                    _ = futures::future::join_all(forwarding) => {}
                 }
             });
         };
-        std::thread::Builder::new().name("wan".to_owned()).spawn(carry)?;
-        Ok(Self { ways, _ends: ends })
+        std::thread::Builder::new().name("wan".to_owned()).spawn(forward)?;
+        Ok(Self { relays, _shutdown: shutdown })
     }
 
     /// Cuts the paths for which the predicate holds, given both region indexes, and restores all others.
-    pub(super) fn cut(&self, loses: impl Fn(usize, usize) -> bool) {
-        for way in &self.ways {
-            way.is_cut.store(loses(way.leg.from, way.leg.to), Ordering::Relaxed);
+    pub(super) fn cut(&self, drops: impl Fn(usize, usize) -> bool) {
+        for relay in &self.relays {
+            relay.is_cut.store(drops(relay.path.from, relay.path.to), Ordering::Relaxed);
         }
     }
 
     /// The number of packets forwarded on the least used path.
-    pub(super) fn carried_least(&self) -> u64 {
-        self.ways.iter().map(|way| way.carried.load(Ordering::Relaxed)).min().unwrap_or_default()
+    pub(super) fn min_forwarded(&self) -> u64 {
+        self.relays.iter().map(|relay| relay.forwarded.load(Ordering::Relaxed)).min().unwrap_or_default()
     }
 
     /// The number of packets dropped on all paths.
-    pub(super) fn lost(&self) -> u64 {
-        self.ways.iter().map(|way| way.lost.load(Ordering::Relaxed)).sum()
+    pub(super) fn dropped(&self) -> u64 {
+        self.relays.iter().map(|relay| relay.dropped.load(Ordering::Relaxed)).sum()
     }
 }
 
-impl Way {
+impl Relay {
     /// Forwards packets until a socket fails.
-    async fn carry(self: Arc<Self>, inlet: UdpSocket, outlet: UdpSocket) {
+    async fn forward(self: Arc<Self>, inlet: UdpSocket, outlet: UdpSocket) {
         let (inlet, outlet) = (tokio::net::UdpSocket::from_std(inlet), tokio::net::UdpSocket::from_std(outlet));
         let (Ok(inlet), Ok(outlet)) = (inlet, outlet) else { return };
-        let mut under_way: VecDeque<(Instant, Vec<u8>)> = VecDeque::new();
+        let mut in_flight: VecDeque<(Instant, Vec<u8>)> = VecDeque::new();
         let mut packet = vec![0; PACKET_BYTES_MAX];
         loop {
-            let next = under_way.front().map(|(arrives, _)| *arrives);
+            let next = in_flight.front().map(|(arrives, _)| *arrives);
             tokio::select! {
                 biased;
                 () = arrival(next) => {
-                    if let Some((_, packet)) = under_way.pop_front() {
+                    if let Some((_, packet)) = in_flight.pop_front() {
                         // Sending fails while the destination node is down.
                         let _ = outlet.send(&packet).await;
-                        self.carried.fetch_add(1, Ordering::Relaxed);
+                        self.forwarded.fetch_add(1, Ordering::Relaxed);
                     }
                 }
-                came = inlet.recv(&mut packet) => {
-                    let Ok(length) = came else { return };
-                    if self.is_cut.load(Ordering::Relaxed) || under_way.len() >= UNDER_WAY_MAX {
-                        self.lost.fetch_add(1, Ordering::Relaxed);
+                received = inlet.recv(&mut packet) => {
+                    let Ok(length) = received else { return };
+                    if self.is_cut.load(Ordering::Relaxed) || in_flight.len() >= IN_FLIGHT_MAX {
+                        self.dropped.fetch_add(1, Ordering::Relaxed);
                     } else {
-                        under_way.push_back((Instant::now() + self.leg.delay, packet[..length].to_vec()));
+                        in_flight.push_back((Instant::now() + self.path.delay, packet[..length].to_vec()));
                     }
                 }
             }
@@ -138,31 +138,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_way_that_is_cut_loses_what_comes_and_the_way_back_does_not() {
-        let here = || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let (one, other) = (here(), here());
-        let inlets = [here(), here()].map(|socket| socket.local_addr().unwrap());
-        let leg = |from: usize, to: usize, outlet: &UdpSocket| {
+    fn cut_drops_one_direction_only() {
+        let bind = || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let (one, other) = (bind(), bind());
+        let inlets = [bind(), bind()].map(|socket| socket.local_addr().unwrap());
+        let path = |from: usize, to: usize, outlet: &UdpSocket| {
             let outlet = outlet.local_addr().unwrap();
-            Leg { from, to, delay: Duration::from_millis(1), inlet: inlets[from], outlet }
+            WanPath { from, to, delay: Duration::from_millis(1), inlet: inlets[from], outlet }
         };
-        let sea = Sea::open(vec![leg(0, 1, &other), leg(1, 0, &one)]).unwrap();
-        let says = |from: usize, text: &[u8]| here().send_to(text, inlets[from]).unwrap();
-        let hears = |socket: &UdpSocket| {
+        let wan = Wan::open(vec![path(0, 1, &other), path(1, 0, &one)]).unwrap();
+        let send = |from: usize, text: &[u8]| bind().send_to(text, inlets[from]).unwrap();
+        let receive = |socket: &UdpSocket| {
             let mut packet = [0; 9];
             let length = socket.recv(&mut packet).unwrap();
             packet[..length].to_vec()
         };
-        sea.cut(|from, _| from == 0);
-        says(0, b"lost");
-        says(1, b"back");
-        assert_eq!(hears(&one), b"back");
-        while sea.lost() == 0 {
+        wan.cut(|from, _| from == 0);
+        send(0, b"lost");
+        send(1, b"back");
+        assert_eq!(receive(&one), b"back");
+        while wan.dropped() == 0 {
             std::thread::yield_now();
         }
-        sea.cut(|_, _| false);
-        says(0, b"there");
-        assert_eq!(hears(&other), b"there");
-        assert_eq!(sea.lost(), 1);
+        wan.cut(|_, _| false);
+        send(0, b"there");
+        assert_eq!(receive(&other), b"there");
+        assert_eq!(wan.dropped(), 1);
     }
 }
