@@ -63,7 +63,9 @@ fn decoded_sizes(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
 
 fn part(field: &FieldDescriptor) -> Option<String> {
     let (of, parts) = match field.kind() {
-        Kind::Message(message) if !field.is_map() => (rust_path(&message), format!("<{} as DecodedSize>::PARTS", rust_path(&message))),
+        Kind::Message(message) if !field.is_map() => {
+            (rust_path(&message), format!("<{} as DecodedSize>::PARTS", rust_path(&message)))
+        }
         Kind::String | Kind::Bytes if field.is_list() => ("Bytes".to_owned(), "&[]".to_owned()),
         _ => return None,
     };

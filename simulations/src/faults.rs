@@ -115,7 +115,7 @@ faults! {
 
 impl Fault {
     pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|fault| fault.word() == name)
+        Self::ALL.iter().copied().find(|fault| fault.as_str() == name)
     }
 
     /// Whether the workload injects this fault, as opposed to the world.
@@ -126,7 +126,7 @@ impl Fault {
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 

@@ -58,7 +58,8 @@ pub struct Registry {
 impl Registry {
     /// Reads every `*.toml` file in `directory`. Fails on a malformed file or a duplicate mutant name.
     pub fn load(directory: &Path) -> anyhow::Result<Self> {
-        let listing = std::fs::read_dir(directory).with_context(|| format!("cannot list mutants in {}", directory.display()))?;
+        let listing =
+            std::fs::read_dir(directory).with_context(|| format!("cannot list mutants in {}", directory.display()))?;
         let mut files = listing.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
         files.retain(|path| path.extension().is_some_and(|extension| extension == "toml"));
         files.sort();

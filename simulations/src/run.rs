@@ -13,11 +13,11 @@ use kindred_machine::SimulatedClock;
 use crate::scenarios;
 use crate::scenarios::file::Scenario;
 use crate::summary::{self, OutcomeCounts, Summary, Violation};
-use crate::workload::design::WorkloadSpec;
-use crate::workload::drive::Runner;
-use crate::workload::looking::LogObserver;
-use crate::workload::plan::{self, Filter, PlannedFault, ClientFault};
-use crate::workload::stage::RunState;
+use crate::workload::checks::log_checks::LogObserver;
+use crate::workload::plan::{self, ClientFault, Filter, PlannedFault};
+use crate::workload::run_state::RunState;
+use crate::workload::runner::Runner;
+use crate::workload::spec::WorkloadSpec;
 use crate::workload::{self, NodeClients};
 use crate::world::{SimError, World};
 
@@ -48,8 +48,13 @@ fn summarize(planned: &PlannedFault) -> summary::PlannedFaultSummary {
             format!("account a{account} amount {amount} for ms {for_ms}")
         }
     };
-    let fault = planned.fault().word().to_owned();
-    summary::PlannedFaultSummary { index: Some(planned.index as u64), at_ms: planned.at_ms, fault, detail: Some(detail) }
+    let fault = planned.fault().as_str().to_owned();
+    summary::PlannedFaultSummary {
+        index: Some(planned.index as u64),
+        at_ms: planned.at_ms,
+        fault,
+        detail: Some(detail),
+    }
 }
 
 /// Runs the seed in this process. Call it at most once per process.
@@ -141,7 +146,11 @@ fn run_file_scenario(args: &Args, filter: &Filter, history: Option<&Path>) -> an
 }
 
 /// Starts the nodes, and the workload on its own host.
-fn start_cluster_and_clients(world: &mut World, stage: &Arc<RunState>, spec: &Rc<WorkloadSpec>) -> Result<(), SimError> {
+fn start_cluster_and_clients(
+    world: &mut World,
+    stage: &Arc<RunState>,
+    spec: &Rc<WorkloadSpec>,
+) -> Result<(), SimError> {
     let all: Vec<usize> = (0..world.setup().nodes).collect();
     let nodes = all.iter().map(|node| world.connector(CLIENT_HOST, &[*node])).collect();
     let clients = NodeClients { nodes, any_node: world.connector(CLIENT_HOST, &all) };
@@ -181,7 +190,7 @@ fn check_run(world: &World, stage: &RunState, spec: &WorkloadSpec) -> Summary {
         violations,
         simulated_ms: u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX),
         operations,
-        faults: counts.iter().map(|(fault, times)| (fault.word().to_owned(), times)).chain(topology_events).collect(),
+        faults: counts.iter().map(|(fault, times)| (fault.as_str().to_owned(), times)).chain(topology_events).collect(),
         points: world.failpoint_crashes().clone(),
         leader_changes: figures.leader_changes,
         snapshots_installed: figures.snapshots_installed,
@@ -229,7 +238,7 @@ fn digest(world: &str, events: &[Event]) -> String {
         // The recorder has already reported any serialization error.
         lines.extend(serde_json::to_vec(event).unwrap_or_default());
     }
-    kindred_core::canonical::sha256(&[&lines, world.as_bytes()]).to_string()
+    kindred_core::crypto::canonical::sha256(&[&lines, world.as_bytes()]).to_string()
 }
 
 #[cfg(test)]
@@ -245,7 +254,10 @@ mod tests {
         stage.recorder.ok(answered, kindred_check::Answer::default());
         let refused = stage.recorder.call("c", op());
         stage.recorder.refused(refused, "TICKET_EXPIRED", None);
-        assert_eq!(count_operations(&stage.recorder.events())["cancel"], OutcomeCounts { ok: 1, refused: 1, unknown: 1 });
+        assert_eq!(
+            count_operations(&stage.recorder.events())["cancel"],
+            OutcomeCounts { ok: 1, refused: 1, unknown: 1 }
+        );
     }
 
     #[test]

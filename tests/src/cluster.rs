@@ -12,12 +12,12 @@ pub use kindred_cli::cluster::REGIONS;
 use kindred_cli::config::Listen;
 use kindred_cli::launcher::{self, NodeProcess, free_ports};
 use kindred_client::{Client, RetryPolicy};
-use kindred_core::map::ShardMap;
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_wire::net::{Net, Tcp};
 use kindred_wire::tls::{Files, Tls};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use crate::points::{self, Replicas};
+use crate::failpoints::{self, Replicas};
 use crate::{WAIT_TIMEOUT, eventually, trace};
 
 /// Name of the node that [`Cluster::add`] starts. Every test cluster has a certificate for it.
@@ -96,7 +96,8 @@ impl Cluster {
             names.iter().zip(&peers).map(|(name, port)| (&**name, format!("127.0.0.1:{port}"))).collect();
         let mut cluster = Self { nodes: Vec::new(), net, options, root, _permit: permit };
         for ((region, node_ports), (name, peer)) in REGIONS.iter().zip(ports.chunks_exact(3)).zip(&peer_addresses) {
-            let node = cluster.prepare_node(NodeSpec { name, dir_name: name, region, peer, peers: &peer_addresses }, node_ports)?;
+            let node = cluster
+                .prepare_node(NodeSpec { name, dir_name: name, region, peer, peers: &peer_addresses }, node_ports)?;
             cluster.nodes.push(node);
         }
         for node in &mut cluster.nodes {
@@ -276,7 +277,7 @@ impl Node {
 
     /// Returns the leader and progress of each replica on this node.
     pub async fn status(&self) -> Result<Replicas, String> {
-        points::status(self.net.clone(), &self.gateway).await
+        failpoints::status(self.net.clone(), &self.gateway).await
     }
 
     /// Succeeds if the node reports `SERVING`.

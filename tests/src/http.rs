@@ -24,7 +24,8 @@ pub async fn send_request(address: &str, method_and_path: &str, headers: &str) -
         Ok::<_, std::io::Error>(response)
     };
     let response = tokio::time::timeout(RESPONSE_TIMEOUT, exchange).await;
-    let response = response.map_err(|_| format!("request to {address} timed out"))?.map_err(|error| error.to_string())?;
+    let response =
+        response.map_err(|_| format!("request to {address} timed out"))?.map_err(|error| error.to_string())?;
     let (head, body) = response.split_once("\r\n\r\n").ok_or("incomplete response headers")?;
     Ok((head.to_owned(), body.to_owned()))
 }

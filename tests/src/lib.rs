@@ -13,10 +13,10 @@
 //! Start with [`cluster`].
 
 pub mod cluster;
+pub mod failpoints;
 pub mod http;
-pub mod people;
-pub mod points;
 pub mod trace;
+pub mod users;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -26,7 +26,7 @@ use tokio::sync::RwLock;
 use tokio::time::{Instant, sleep, timeout_at};
 
 pub use cluster::{Cluster, Options, REGIONS};
-pub use people::{TestUsers, ValidationResult};
+pub use users::{TestUsers, ValidationResult};
 
 /// Default timeout for [`eventually`], long enough for a busy two-core machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
@@ -108,7 +108,11 @@ fn newer_source(binary: &Path) -> anyhow::Result<Option<PathBuf>> {
             match path.is_dir() {
                 true => pending.push(path),
                 // An editor's temporary file may have been deleted by now.
-                false if path.metadata().is_ok_and(|metadata| metadata.modified().is_ok_and(|modified| modified > built)) => {
+                false
+                    if path
+                        .metadata()
+                        .is_ok_and(|metadata| metadata.modified().is_ok_and(|modified| modified > built)) =>
+                {
                     return Ok(Some(path));
                 }
                 false => {}

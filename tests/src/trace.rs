@@ -43,7 +43,8 @@ pub fn check_strace() -> anyhow::Result<()> {
     match Command::new("strace").args(["-f", "-o", "/dev/null", "true"]).output() {
         Ok(output) if output.status.success() => Ok(()),
         Ok(output) => bail!(
-            "strace cannot trace here; if a sandbox or seccomp forbids ptrace, allow it (docker run --cap-add SYS_PTRACE): {}",
+            "strace cannot trace here; if a sandbox or seccomp forbids ptrace, allow it (docker run --cap-add \
+             SYS_PTRACE): {}",
             String::from_utf8_lossy(&output.stderr).trim()
         ),
         Err(_) => {
@@ -119,7 +120,7 @@ fn micros(seconds: &str) -> Option<u64> {
 /// Finds the first write of this log entry to a WAL file, and the first sync of that file that started after it.
 pub fn sync_times(calls: &[Call], shard: ShardId, index: u64) -> Option<SyncTimes> {
     // RocksDB's WAL stores keys verbatim after their length. A log entry's key is shard ‖ index, big-endian
-    // (crates/store/src/keys.rs); that format is stable.
+    // (crates/store/src/keys/mod.rs); that format is stable.
     let mut key = vec![12];
     key.extend_from_slice(&shard.0.to_be_bytes());
     key.extend_from_slice(&index.to_be_bytes());

@@ -46,14 +46,19 @@ impl Topology {
         let count = REGIONS.len();
         let (hosts, ports) = match self {
             Self::Loopback => (vec![("127.0.0.1", "127.0.0.1"); count], free_ports(PORTS.len() * count)?),
-            Self::Namespaces(networks) => {
-                (networks.iter().map(|network| (&*network.client_host, &*network.peer_host)).collect(), PORTS.repeat(networks.len()))
-            }
+            Self::Namespaces(networks) => (
+                networks.iter().map(|network| (&*network.client_host, &*network.peer_host)).collect(),
+                PORTS.repeat(networks.len()),
+            ),
         };
         let mut ports = ports.into_iter();
         let mut next_address = |host: &str| format!("{host}:{}", ports.next().unwrap_or_default());
-        let listen =
-            |(client_host, peer_host)| config::Listen { gateway: next_address(client_host), node: next_address(peer_host), operations: next_address(client_host), web: next_address(client_host) };
+        let listen = |(client_host, peer_host)| config::Listen {
+            gateway: next_address(client_host),
+            node: next_address(peer_host),
+            operations: next_address(client_host),
+            web: next_address(client_host),
+        };
         Ok(hosts.into_iter().map(listen).collect())
     }
 
@@ -168,7 +173,12 @@ impl Cluster {
             match tokio::time::timeout_at(deadline, wait_serving(node, &self.net)).await {
                 Ok(serving) => serving?,
                 Err(_) => {
-                    bail!("waited {} s for node {} to serve; see {}", timeout.as_secs(), node.name, node.log().display())
+                    bail!(
+                        "waited {} s for node {} to serve; see {}",
+                        timeout.as_secs(),
+                        node.name,
+                        node.log().display()
+                    )
                 }
             }
         }

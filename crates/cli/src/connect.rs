@@ -188,7 +188,8 @@ pub fn is_final(error: &Error) -> bool {
 fn details(error: &Error) -> String {
     let Some(status) = error.status() else { return String::new() };
     if error.reason() == Some(Reason::SignedOut) {
-        return tombstone(status).map_or_else(String::new, |t| format!(" ({})", crate::records::describe_tombstone(&t)));
+        return tombstone(status)
+            .map_or_else(String::new, |t| format!(" ({})", crate::records::describe_tombstone(&t)));
     }
     let pairs: Vec<_> = metadata(status).iter().map(|(key, value)| format!("{key} {value}")).collect();
     if pairs.is_empty() { String::new() } else { format!(" ({})", pairs.join(", ")) }
@@ -222,6 +223,8 @@ mod tests {
     fn refusal_message_includes_metadata() {
         let full = Failure::new(Reason::CompanionLimitReached).with("now", 4).with("max", 4);
         let error = Error::from(tonic::Status::from(full));
-        assert!(rpc_error("approve", &error).to_string().starts_with("approve: COMPANION_LIMIT_REACHED (max 4, now 4): "));
+        assert!(
+            rpc_error("approve", &error).to_string().starts_with("approve: COMPANION_LIMIT_REACHED (max 4, now 4): ")
+        );
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kindred_client::Client;
-use kindred_wire::bundle::import_request_id;
+use kindred_wire::convert::bundle::import_request_id;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::import_result::Result as Outcome;

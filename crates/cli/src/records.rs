@@ -27,7 +27,8 @@ pub fn print_tombstone(tombstone: &pb::Tombstone) {
     let session = tombstone.session.clone().unwrap_or_default();
     if tombstone.stub {
         let index = tombstone.log_index.to_string();
-        let rows = [("session", hex(&session.session)), ("signed out", describe_tombstone(tombstone)), ("log index", index)];
+        let rows =
+            [("session", hex(&session.session)), ("signed out", describe_tombstone(tombstone)), ("log index", index)];
         print!("{}", fields(&rows));
         return;
     }

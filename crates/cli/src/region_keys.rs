@@ -79,8 +79,9 @@ impl KekFile {
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
         let file_name = path.display();
-        let metadata = std::fs::metadata(path)
-            .with_context(|| format!("cannot read {file_name} (`kindred keys new` creates this file, once per cluster)"))?;
+        let metadata = std::fs::metadata(path).with_context(|| {
+            format!("cannot read {file_name} (`kindred keys new` creates this file, once per cluster)")
+        })?;
         let mode = metadata.permissions().mode() & 0o777;
         // Kubernetes mounts secrets for non-root processes as root-owned and group-readable.
         let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
@@ -353,7 +354,10 @@ mod tests {
         read.bootstrap_until = u64::MAX;
         assert_eq!(read.bootstrap_window(&env), BOOTSTRAP_WINDOW);
         read.bootstrap_until = until - 2 * BOOTSTRAP_WINDOW.as_secs();
-        assert_eq!((read.bootstrap_window(&env), file(&[("eu", 1)]).bootstrap_window(&env)), (Duration::ZERO, Duration::ZERO));
+        assert_eq!(
+            (read.bootstrap_window(&env), file(&[("eu", 1)]).bootstrap_window(&env)),
+            (Duration::ZERO, Duration::ZERO)
+        );
         assert!(parse_error(&format!("{HEAD}\nfounds until tomorrow\n")).contains("founds until SECONDS"));
     }
 

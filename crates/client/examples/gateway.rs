@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_client::gateway::{Gateway, CloseReason, Options, Verdict};
+use kindred_client::gateway::{CloseReason, Gateway, Options, Verdict};
 use kindred_client::{Client, env};
 use kindred_wire::net::Tcp;
 use kindred_wire::tls::{Files, Tls};
@@ -50,7 +50,9 @@ async fn hold_connection(gateway: Gateway, token: String) {
         }
     };
     match connection.closed().await {
-        CloseReason::Replaced { gateway, .. } => println!("connection taken over by {gateway}; the session is still valid"),
+        CloseReason::Replaced { gateway, .. } => {
+            println!("connection taken over by {gateway}; the session is still valid")
+        }
         CloseReason::SignedOut(ended) => println!("signed out ({})", ended.reason.as_str_name()),
     }
 }

@@ -3,16 +3,16 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::{Signer as _, SigningKey};
-use kindred_core::arguments;
-use kindred_core::canonical::{DeviceProof, REF_LEN, approval_bytes, proof_bytes};
 use kindred_core::code::{Code, MatchNumber};
+use kindred_core::crypto::canonical::{DeviceProof, REF_LEN, approval_bytes, proof_bytes};
+use kindred_core::crypto::request_hash;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ClusterId, DeviceKey, Digest, RequestId, SessionId, Signature, TicketId};
 use kindred_core::model::{Approval, Requester};
 use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
 
-use crate::nonces::{Nonces, Topic};
+use crate::transport::nonces::{Nonces, Topic};
 
 /// Generates a random request id.
 pub fn request_id(env: &Env) -> RequestId {
@@ -58,17 +58,32 @@ impl Device {
 
     /// Signs an `OpenTicket` request.
     pub fn sign_open(&self, request: RequestId, requester: &Requester) -> pb::DeviceProof {
-        self.sign_without_session(&Topic::NewTicket, arguments::METHOD_OPEN, request, &arguments::open(&self.key(), requester))
+        self.sign_without_session(
+            &Topic::NewTicket,
+            request_hash::METHOD_OPEN,
+            request,
+            &request_hash::open(&self.key(), requester),
+        )
     }
 
     /// Signs a `WatchTicket` request, which gives the watch access to the envelope.
     pub fn sign_watch(&self, request: RequestId, ticket: &TicketId) -> pb::DeviceProof {
-        self.sign_without_session(&Topic::Ticket(*ticket), arguments::METHOD_WATCH, request, &arguments::watch(ticket))
+        self.sign_without_session(
+            &Topic::Ticket(*ticket),
+            request_hash::METHOD_WATCH,
+            request,
+            &request_hash::watch(ticket),
+        )
     }
 
     /// Signs a `CancelTicket` request.
     pub fn sign_cancel(&self, request: RequestId, ticket: &TicketId) -> pb::DeviceProof {
-        self.sign_without_session(&Topic::Ticket(*ticket), arguments::METHOD_CANCEL, request, &arguments::cancel(ticket))
+        self.sign_without_session(
+            &Topic::Ticket(*ticket),
+            request_hash::METHOD_CANCEL,
+            request,
+            &request_hash::cancel(ticket),
+        )
     }
 
     /// Signs the registration of `account` with this device as its primary.
@@ -78,8 +93,8 @@ impl Device {
         account: &AccountId,
         device: &kindred_core::model::Device,
     ) -> pb::DeviceProof {
-        let hash = arguments::register(account, &self.key(), device);
-        self.sign_possession(arguments::METHOD_REGISTER, request, account, &hash)
+        let hash = request_hash::register(account, &self.key(), device);
+        self.sign_possession(request_hash::METHOD_REGISTER, request, account, &hash)
     }
 
     /// Proves possession of a key that has no session in `account` yet: in a registration, or as the new key in a call
@@ -95,7 +110,13 @@ impl Device {
         self.sign(method, unsigned(Some(account.clone()), None, request, 0, self.nonces.get(&topic)), hash)
     }
 
-    pub(crate) fn sign_without_session(&self, topic: &Topic, method: &str, request: RequestId, hash: &Digest) -> pb::DeviceProof {
+    pub(crate) fn sign_without_session(
+        &self,
+        topic: &Topic,
+        method: &str,
+        request: RequestId,
+        hash: &Digest,
+    ) -> pb::DeviceProof {
         self.sign(method, unsigned(None, None, request, 0, self.nonces.get(topic)), hash)
     }
 
@@ -143,6 +164,10 @@ pub struct LinkedDevice {
     pub home_region: String,
 }
 
+#[doc(hidden)]
+#[deprecated(note = "renamed to `LinkedDevice`")]
+pub type Member = LinkedDevice;
+
 impl LinkedDevice {
     /// Signs a call of `method` on this device's account. `arguments` is the hash of the request's arguments.
     pub fn sign(&self, method: &str, request: RequestId, arguments: &Digest) -> pb::DeviceProof {
@@ -151,13 +176,13 @@ impl LinkedDevice {
 
     /// Signs a `DenyTicket` request.
     pub fn sign_deny(&self, request: RequestId, ticket: &TicketId) -> pb::DeviceProof {
-        self.sign_with_topic(&Topic::Ticket(*ticket), arguments::METHOD_DENY, request, &arguments::deny(ticket))
+        self.sign_with_topic(&Topic::Ticket(*ticket), request_hash::METHOD_DENY, request, &request_hash::deny(ticket))
     }
 
     /// Signs a `ScanTicket` request for a typed code.
     pub fn sign_scan_code(&self, request: RequestId, code: &Code) -> pb::DeviceProof {
         let topic = Topic::TypedCode(self.account.clone());
-        self.sign_with_topic(&topic, arguments::METHOD_SCAN, request, &arguments::scan_code(code))
+        self.sign_with_topic(&topic, request_hash::METHOD_SCAN, request, &request_hash::scan_code(code))
     }
 
     fn sign_with_topic(&self, topic: &Topic, method: &str, request: RequestId, arguments: &Digest) -> pb::DeviceProof {
@@ -173,7 +198,7 @@ impl LinkedDevice {
     /// Signs a `ScanTicket` request for a QR reference.
     pub fn sign_scan(&self, request: RequestId, reference: &[u8]) -> pb::DeviceProof {
         let topic = Topic::Ticket(ticket_of(reference));
-        self.sign_with_topic(&topic, arguments::METHOD_SCAN, request, &arguments::scan(reference))
+        self.sign_with_topic(&topic, request_hash::METHOD_SCAN, request, &request_hash::scan(reference))
     }
 
     /// Signs an approval. All its other fields must be set.
@@ -195,7 +220,12 @@ impl LinkedDevice {
         number: Option<MatchNumber>,
     ) -> pb::DeviceProof {
         let topic = Topic::Ticket(approval.ticket);
-        self.sign_with_topic(&topic, arguments::METHOD_APPROVE, request, &arguments::approve_with(approval, number))
+        self.sign_with_topic(
+            &topic,
+            request_hash::METHOD_APPROVE,
+            request,
+            &request_hash::approve_with(approval, number),
+        )
     }
 }
 

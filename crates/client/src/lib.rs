@@ -36,22 +36,14 @@
 //! ```
 #![warn(missing_docs)]
 
-mod admin;
-mod calls;
 pub mod chain;
-mod codes;
 pub mod device;
 pub mod env;
 pub mod gateway;
-mod life;
-mod nodes;
-mod nonces;
-mod operator;
-mod reconcile;
-mod retries;
 pub mod revocations;
-mod together;
+mod rpc;
 pub mod tokens;
+mod transport;
 pub mod watch;
 
 use std::future::Future;
@@ -69,15 +61,18 @@ use kindred_wire::status::{Failure, metadata, retry_after};
 use tonic::{Code, Status};
 
 use crate::device::SigningContext;
-use crate::retries::RetryBudget;
-use crate::together::ApprovalBatcher;
+use crate::transport::approval_batcher::ApprovalBatcher;
+use crate::transport::retries::RetryBudget;
 
-pub use admin::AccountExport;
-pub use calls::Approve;
 pub use chain::{ChainError, View};
 pub use device::{Device, LinkedDevice, Qr, request_id};
 pub use gateway::{Gateway, Verdict};
-pub use operator::Operator;
+pub use rpc::admin::AccountExport;
+pub use rpc::calls::Approve;
+pub use rpc::operator::Operator;
+#[doc(hidden)]
+#[allow(deprecated)]
+pub use {chain::Broken, device::Member};
 
 /// How often a call is signed again: once for a fresh nonce, and once more if that nonce came from the wrong shard
 /// because the request named the wrong home region.
@@ -140,6 +135,10 @@ pub struct RetryPolicy {
     pub pause_max: Duration,
 }
 
+#[doc(hidden)]
+#[deprecated(note = "renamed to `RetryPolicy`")]
+pub type Patience = RetryPolicy;
+
 impl Default for RetryPolicy {
     fn default() -> Self {
         Self {
@@ -190,6 +189,12 @@ impl Client {
     pub fn with_retry_policy(mut self, retry_policy: RetryPolicy) -> Self {
         self.retry_policy = retry_policy;
         self
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `with_retry_policy`")]
+    pub fn with_patience(self, retry_policy: RetryPolicy) -> Self {
+        self.with_retry_policy(retry_policy)
     }
 
     /// The currently preferred node.
@@ -246,7 +251,10 @@ impl Client {
     }
 
     /// The retry loop. `attempt` receives the node's index and channel.
-    async fn call_with_retries<Rep, F>(&self, attempt: impl Fn(usize, RpcChannel) -> F) -> Result<tonic::Response<Rep>, Error>
+    async fn call_with_retries<Rep, F>(
+        &self,
+        attempt: impl Fn(usize, RpcChannel) -> F,
+    ) -> Result<tonic::Response<Rep>, Error>
     where
         F: Future<Output = Result<tonic::Response<Rep>, Status>>,
     {

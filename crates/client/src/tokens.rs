@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use kindred_core::arguments::{METHOD_RENEW, renew};
+use kindred_core::crypto::request_hash::{METHOD_RENEW, renew};
 use kindred_core::env::Env;
 use kindred_core::id::RequestId;
 use kindred_wire::convert::{Invalid, raw};
@@ -35,6 +35,10 @@ pub struct TokenRefresher {
     _task: Arc<JoinSet<()>>,
 }
 
+#[doc(hidden)]
+#[deprecated(note = "renamed to `TokenRefresher`")]
+pub type Keeper = TokenRefresher;
+
 #[derive(Clone, Default)]
 struct TokenState {
     token: Option<session::Token>,
@@ -65,13 +69,20 @@ impl TokenRefresher {
         if state.borrow().token.as_ref().is_some_and(is_match) {
             self.renew_now.notify_one();
         }
-        let is_ready = |state: &TokenState| state.error.is_some() || state.token.as_ref().is_some_and(|token| !is_match(token));
+        let is_ready =
+            |state: &TokenState| state.error.is_some() || state.token.as_ref().is_some_and(|token| !is_match(token));
         let result = state.wait_for(is_ready).await.map(|state| state.clone());
         match result {
             Ok(TokenState { token: Some(token), .. }) if token.jwt != rejected => Ok(token),
             Ok(TokenState { error: Some(error), .. }) => Err(error),
             _ => Err(Arc::new(Status::cancelled("the token renewal task has stopped").into())),
         }
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `replace_rejected`")]
+    pub async fn other_than(&self, rejected: &str) -> Result<session::Token, Arc<Error>> {
+        self.replace_rejected(rejected).await
     }
 }
 
@@ -155,6 +166,19 @@ impl Client {
         self.signed(&[member.signing()], message, async |c, r| SessionClient::new(c).renew_token(r).await).await
     }
 
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `renew_token_with_previous`")]
+    pub async fn renew_token_by(
+        &self,
+        member: &LinkedDevice,
+        audience: Audience,
+        last: &str,
+        wall_ms: impl Fn() -> u64,
+        request: RequestId,
+    ) -> Result<session::RenewTokenReply, Error> {
+        self.renew_token_with_previous(member, audience, last, wall_ms, request).await
+    }
+
     /// Registers the token's device as connected to `gateway`. [`crate::Gateway::connect`] also watches for takeovers.
     pub async fn acquire_connection(
         &self,
@@ -180,7 +204,10 @@ impl Client {
 
     /// Also returns the node's wall clock from the `date` header, if present, in ms since the Unix epoch with
     /// one-second precision.
-    pub(crate) async fn signing_keys_with_clock(&self, version: u64) -> Result<(edge::GetKeysReply, Option<u64>), Error> {
+    pub(crate) async fn signing_keys_with_clock(
+        &self,
+        version: u64,
+    ) -> Result<(edge::GetKeysReply, Option<u64>), Error> {
         let message = edge::GetKeysRequest { version };
         let reply = self.call_with_metadata(message, &async |c, r| KeysClient::new(c).get_keys(r).await).await?;
         let date = reply.metadata().get("date").and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());

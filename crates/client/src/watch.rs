@@ -11,7 +11,7 @@ use kindred_wire::pb::session::v1::watch_account_reply::Event as AccountEvent;
 use kindred_wire::pb::{pairing::v1 as pairing, session::v1 as session};
 use tonic::{Status, Streaming};
 
-use crate::nonces::Topic;
+use crate::transport::nonces::Topic;
 use crate::{Client, Device, Error, RESIGNS_MAX, may_retry};
 
 /// Watches one ticket until it reaches a terminal state.

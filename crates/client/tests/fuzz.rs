@@ -1,11 +1,11 @@
 //! Fuzzes a device's untrusted input: QR payloads and replies from the cluster.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use kindred_test_support::allocation::bounded;
-use kindred_test_support::fuzz;
 use kindred_client::{Qr, View};
 use kindred_core::id::{Digest, RequestId, SessionId};
 use kindred_core::model::SetChange;
+use kindred_test_support::allocation::bounded;
+use kindred_test_support::fuzz;
 use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
 use prost::Message;
@@ -13,7 +13,6 @@ use prost::Message;
 #[path = "../../store/tests/store/samples.rs"]
 #[allow(dead_code)]
 mod samples;
-
 
 const ROUNDS: usize = 3_000;
 

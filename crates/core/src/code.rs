@@ -9,7 +9,7 @@ use std::fmt;
 
 use subtle::ConstantTimeEq as _;
 
-use crate::canonical::{Canonical, TicketKey, hmac};
+use crate::crypto::canonical::{Canonical, TicketKey, hmac};
 use crate::id::{DeviceKey, Digest, TicketId};
 use crate::model::Requester;
 
@@ -27,7 +27,8 @@ pub const NUMBERS: u16 = 10_000;
 /// Rejection-sampling bound: bytes from this value up would bias the code toward the first letters.
 const UNBIASED_BOUND: u8 = 240;
 
-const _: () = assert!((UNBIASED_BOUND as usize).is_multiple_of(ALPHABET.len()) && UNBIASED_BOUND as usize + ALPHABET.len() > 256);
+const _: () =
+    assert!((UNBIASED_BOUND as usize).is_multiple_of(ALPHABET.len()) && UNBIASED_BOUND as usize + ALPHABET.len() > 256);
 
 /// An eight-letter pairing code. It is secret while its ticket is open, so it has neither `Debug` nor `PartialEq`;
 /// compare with [`Self::matches`].
@@ -64,6 +65,11 @@ impl Code {
         [left, b"-", right].concat().into_iter().map(char::from).collect()
     }
 
+    #[deprecated(note = "renamed to `formatted`")]
+    pub fn shown(&self) -> String {
+        self.formatted()
+    }
+
     /// Compares two codes in constant time.
     pub fn matches(&self, typed: &Self) -> bool {
         self.0.ct_eq(&typed.0).into()
@@ -88,6 +94,11 @@ impl TicketKey {
     /// brute-forced from the log.
     pub fn attempt_digest(&self, ticket: &TicketId, typed: &Code) -> Digest {
         hmac(&self.0, &[b"tried", ticket.as_bytes(), typed.letters()])
+    }
+
+    #[deprecated(note = "renamed to `attempt_digest`")]
+    pub fn tried(&self, ticket: &TicketId, typed: &Code) -> Digest {
+        self.attempt_digest(ticket, typed)
     }
 }
 
@@ -164,6 +175,9 @@ pub enum CodeState {
     /// it.
     Over,
 }
+
+#[doc(hidden)]
+pub use CodeState as Standing;
 
 #[cfg(test)]
 mod tests {

@@ -90,7 +90,7 @@ bytes_id!(
 impl TicketId {
     /// Derives the id deterministically, so that a device that retries Open gets the same ticket.
     pub fn compose(region: RegionIndex, slot: Slot, device_key: &DeviceKey, request: &RequestId) -> Self {
-        let digest = crate::canonical::sha256(&[device_key.as_bytes(), request.as_bytes()]);
+        let digest = crate::crypto::canonical::sha256(&[device_key.as_bytes(), request.as_bytes()]);
         let mut id = [0; 16];
         id[..2].copy_from_slice(&region.0.to_be_bytes());
         id[2..4].copy_from_slice(&slot.0.to_be_bytes());
@@ -203,7 +203,7 @@ impl Slot {
 
     /// The slot of `key`: the first ten bits of its SHA-256.
     pub fn of(key: &[u8]) -> Self {
-        let digest = crate::canonical::sha256(&[key]);
+        let digest = crate::crypto::canonical::sha256(&[key]);
         Self(u16::from_be_bytes([digest.0[0], digest.0[1]]) >> 6)
     }
 }
@@ -224,8 +224,10 @@ mod tests {
 
     #[test]
     fn account_ids_compare_by_bytes_at_any_length() {
-        let texts: Vec<_> =
-            [1, 2, INLINE_LEN - 1, INLINE_LEN, INLINE_LEN + 1, 64].into_iter().flat_map(|len| [vec![0; len], vec![7; len]]).collect();
+        let texts: Vec<_> = [1, 2, INLINE_LEN - 1, INLINE_LEN, INLINE_LEN + 1, 64]
+            .into_iter()
+            .flat_map(|len| [vec![0; len], vec![7; len]])
+            .collect();
         for one in &texts {
             let id = AccountId::new(one).unwrap();
             assert_eq!(id.as_bytes(), one);

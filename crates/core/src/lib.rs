@@ -23,40 +23,21 @@
 //! - [`migration`]: moving accounts between regions and slots between shards.
 //! - [`recovery`]: incarnations, and repair of state that a disaster recovery lost.
 
-pub mod admit;
-pub mod apply;
-pub mod arguments;
-pub mod bundle;
-pub mod canonical;
-mod clocks;
+pub mod account;
+pub mod cluster;
 pub mod code;
-pub mod command;
-pub mod digest;
+pub mod crypto;
 pub mod env;
 pub mod id;
-pub mod incarnation;
-pub mod invariants;
 pub mod limits;
-pub mod map;
-pub mod membership;
-pub mod memory;
+pub mod migration;
 pub mod model;
-pub mod moving;
 #[cfg(kindred_mutants)]
 pub mod mutants;
-pub mod nonce;
-pub mod past;
-pub mod placement;
-pub mod presence;
-pub mod query;
-pub mod recall;
 pub mod reconcile;
-pub mod region_keys;
-pub mod registry;
-pub mod rules;
-pub mod signatures;
-pub mod slots;
-pub mod state;
-pub mod suspension;
-pub mod ticket_keys;
-pub mod transfer;
+pub mod recovery;
+pub mod state_machine;
+
+// Paths that release 0.1.0 exposed to users of `kindred-client`.
+#[doc(hidden)]
+pub use {account::set_digest as digest, crypto::canonical, crypto::request_hash as arguments};

@@ -242,7 +242,8 @@ const _: () = assert!(CODE_TICKET_TTL_MS >= QR_TICKET_TTL_MS && TICKET_KEPT_MS >
 // The margin covers a minute of clock skew at gateways, and a token signed while its session was ending.
 const _: () = assert!(REVOCATION_TTL_MS >= TOKEN_TTL_MS + FAILSTATIC_MS_MAX + 10 * 60_000);
 // A new subscriber must find the latest notice of every suspension, and notices must overlap.
-const _: () = assert!(REVOCATION_TTL_MS > SUSPENSION_NOTICE_TTL_MS && SUSPENSION_NOTICE_TTL_MS > SUSPENSION_NOTICE_INTERVAL_MS);
+const _: () =
+    assert!(REVOCATION_TTL_MS > SUSPENSION_NOTICE_TTL_MS && SUSPENSION_NOTICE_TTL_MS > SUSPENSION_NOTICE_INTERVAL_MS);
 // A device must have time for many renewal attempts.
 const _: () = assert!(TOKEN_TTL_MS > 10 * (TOKEN_RENEW_MS + TOKEN_RENEW_JITTER_MS));
 const _: () = assert!(TOKEN_RENEW_MS > TOKEN_RENEW_JITTER_MS);
@@ -281,3 +282,29 @@ pub const SLOT_BATCH_RECORDS_MAX: usize = 512;
 /// Estimated size at which a slot batch is full. Its last record may be a whole account payload.
 pub const SLOT_BATCH_BYTES_MAX: usize = 512 * 1024;
 const _: () = assert!(SLOT_BATCH_BYTES_MAX + ACCOUNT_PAYLOAD_BYTES_MAX < ENTRY_BYTES_MAX);
+#[deprecated(note = "renamed to `SUSPENSION_NOTICE_TTL_MS`")]
+pub const SUSPENSION_TOLD_FOR_MS: u64 = SUSPENSION_NOTICE_TTL_MS;
+#[deprecated(note = "renamed to `SUSPENSION_NOTICE_INTERVAL_MS`")]
+pub const SUSPENSION_TOLD_EVERY_MS: u64 = SUSPENSION_NOTICE_INTERVAL_MS;
+#[deprecated(note = "renamed to `REGION_KEY_ROTATION_MS`")]
+pub const REGION_KEY_TURN_MS: u64 = REGION_KEY_ROTATION_MS;
+#[deprecated(note = "renamed to `SESSIONS_PER_QUERY_MAX`")]
+pub const SESSIONS_ASKED_MAX: usize = SESSIONS_PER_QUERY_MAX;
+#[deprecated(note = "renamed to `STATUS_INDEXES_SKIPPED`")]
+pub const STATUS_PLACES_SKIPPED: u64 = STATUS_INDEXES_SKIPPED;
+#[deprecated(note = "renamed to `ACCOUNTS_SCANNED_MAX`")]
+pub const HOLDERS_SEEN_MAX: usize = ACCOUNTS_SCANNED_MAX;
+#[deprecated(note = "renamed to `ACCOUNT_PAYLOAD_RECORDS_MAX`")]
+pub const LUGGAGE_RECORDS_MAX: usize = ACCOUNT_PAYLOAD_RECORDS_MAX;
+#[deprecated(note = "renamed to `ACCOUNT_PAYLOAD_BYTES_MAX`")]
+pub const LUGGAGE_BYTES_MAX: usize = ACCOUNT_PAYLOAD_BYTES_MAX;
+#[deprecated(note = "renamed to `MOVE_TIMEOUT_MS`")]
+pub const MOVE_PATIENCE_MS: u64 = MOVE_TIMEOUT_MS;
+#[deprecated(note = "renamed to `ACCOUNT_PAYLOAD_KEPT_MS`")]
+pub const LUGGAGE_KEPT_MS: u64 = ACCOUNT_PAYLOAD_KEPT_MS;
+#[deprecated(note = "renamed to `FORMER_STATUS_INDEXES_MAX`")]
+pub const PLACES_LISTED_MAX: usize = FORMER_STATUS_INDEXES_MAX;
+#[deprecated(note = "renamed to `SLOT_BATCH_RECORDS_MAX`")]
+pub const PARCEL_RECORDS_MAX: usize = SLOT_BATCH_RECORDS_MAX;
+#[deprecated(note = "renamed to `SLOT_BATCH_BYTES_MAX`")]
+pub const PARCEL_BYTES_MAX: usize = SLOT_BATCH_BYTES_MAX;

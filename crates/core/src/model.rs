@@ -1,12 +1,12 @@
 //! Stored entities: accounts, sessions, tombstones and tickets.
 
+use crate::account::activity::Activity;
+use crate::account::audit::AuditEvent;
+use crate::account::suspension::SuspensionNotice;
 use crate::id::{
     AccountId, ClaimId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId,
 };
-use crate::moving::{MigrationState, Redirect};
-use crate::past::AuditEvent;
-use crate::presence::Activity;
-use crate::suspension::SuspensionNotice;
+use crate::migration::account::{MigrationState, Redirect};
 
 /// An account and its session set.
 #[derive(Clone, Debug, PartialEq, Eq)]

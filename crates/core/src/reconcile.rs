@@ -1,10 +1,10 @@
 //! Compares a client's view of a session set with the stored set. Read-only: a wrong view never changes the state.
 
-use crate::digest;
+use crate::account::set_digest;
 use crate::id::{Digest, SessionId};
 use crate::model::{Account, Session, SetChange, Stub, Tombstone};
-use crate::query::changes;
-use crate::state::{Key, ReadError, Record, View};
+use crate::state_machine::query::changes;
+use crate::state_machine::state::{Key, ReadError, Record, View};
 
 /// The session set that a client claims to have.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +14,9 @@ pub struct ClientView {
     /// The set at that version.
     pub set: Set,
 }
+
+#[deprecated(note = "renamed to `ClientView`")]
+pub type Believed = ClientView;
 
 /// A session set, as a digest or a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +97,7 @@ fn by_digest(view: &dyn View, account: &Account, version: u64, claimed: &Digest)
     }
     let changes = changes(view, account, version)?;
     if let Some(first) = changes.first()
-        && digest::next(claimed, first.version, &first.added, &first.ended) != first.digest
+        && set_digest::next(claimed, first.version, &first.added, &first.ended) != first.digest
     {
         return Ok(differs(first.version, &first.digest));
     }
@@ -139,7 +142,11 @@ pub fn omitted<'a>(account: &'a Account, claimed: &[(SessionId, u64)]) -> Vec<&'
     account.sessions.iter().filter(|s| !claimed.contains(&(s.id, s.seq))).collect()
 }
 
-fn unexpected(view: &dyn View, account: &Account, claimed: &[(SessionId, u64)]) -> Result<Vec<UnexpectedSession>, ReadError> {
+fn unexpected(
+    view: &dyn View,
+    account: &Account,
+    claimed: &[(SessionId, u64)],
+) -> Result<Vec<UnexpectedSession>, ReadError> {
     let mut found = Vec::new();
     for (session, seq) in claimed {
         let state = match account.sessions.iter().find(|s| s.id == *session) {

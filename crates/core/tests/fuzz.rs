@@ -1,14 +1,12 @@
 //! Fuzzes the parsers of untrusted input: none may panic, and accepted values must round-trip.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+use kindred_core::code::{Code, MatchNumber};
+use kindred_core::crypto::canonical::TicketKey;
+use kindred_core::crypto::signatures::verify;
+use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, Signature, TicketId, hex, unhex};
 use kindred_test_support::allocation::bounded;
 use kindred_test_support::fuzz;
-use kindred_core::canonical::TicketKey;
-use kindred_core::code::{Code, MatchNumber};
-use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, Signature, TicketId, hex, unhex};
-use kindred_core::signatures::verify;
-
-
 
 #[test]
 fn code_round_trips() {

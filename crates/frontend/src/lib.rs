@@ -16,40 +16,18 @@
 //! Start with `context`, which all services share, then `pairing::approve` and `session::validate`. Each gRPC package
 //! has a folder: `account`, `pairing`, `session`, `edge` and `admin`. `middleware` wraps them all.
 
-pub mod access;
 mod account;
 mod admin;
-mod approve;
-mod approve_many;
-mod by;
-mod deadline;
-pub mod details;
-mod front;
-mod heard;
-mod homes;
-pub mod keys;
-mod life;
-mod lost;
+mod context;
+pub mod edge;
+mod home_cache;
+pub mod log_limiter;
 pub mod metrics;
-mod moving;
-mod nodes;
+pub mod middleware;
 mod pairing;
-mod presence;
-mod recall;
-mod reconcile;
-mod renew;
-mod revocations;
-pub mod seldom;
+mod principal;
+mod recovery;
 mod session;
-mod shown;
-pub mod signing;
-mod status_lists;
-mod suspensions;
-mod validate;
-mod validate_token;
-mod watch_account;
-mod watch_requests;
-mod watch_ticket;
 
 use std::sync::{Arc, LazyLock};
 
@@ -64,7 +42,7 @@ use kindred_wire::pb::session::v1::session_server::SessionServer;
 use kindred_wire::shards::{FailpointHook, Shards};
 use tonic::service::Routes;
 
-use crate::signing::{NoVault, TokenSigner};
+use crate::edge::signing::{NoVault, TokenSigner};
 
 /// Maximum size of an import request, which only operators can send.
 pub const IMPORT_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -100,7 +78,7 @@ pub fn services_with(
     limits: ServiceLimits,
 ) -> Routes {
     metrics::describe();
-    let ctx = front::ServiceContext::new(shards, failpoints, env, signing, limits.call_timeout);
+    let ctx = context::ServiceContext::new(shards, failpoints, env, signing, limits.call_timeout);
     let routes = REFLECTION
         .clone()
         .add_service(AdminServer::new(ctx.clone()).max_decoding_message_size(IMPORT_BYTES_MAX))
@@ -109,7 +87,7 @@ pub fn services_with(
         .add_service(KeysServer::new(ctx.clone()).max_decoding_message_size(limits.request_bytes_max))
         .add_service(RevocationsServer::new(ctx.clone()).max_decoding_message_size(limits.request_bytes_max))
         .add_service(SessionServer::new(ctx).max_decoding_message_size(limits.request_bytes_max));
-    details::with_error_details(deadline::with_deadline(routes, limits.call_timeout))
+    middleware::error_details::with_error_details(middleware::deadline::with_deadline(routes, limits.call_timeout))
 }
 
 /// The gRPC reflection service. Built once per process, because it is the slowest part of starting a node.

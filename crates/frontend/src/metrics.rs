@@ -21,12 +21,7 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
         "Time from the arrival of an authorized call to the start of its response",
     ),
     (REFUSALS, "counter", "reason: as in kindred.error.v1, or none", "Non-OK responses, by reason"),
-    (
-        UNLINKS_HELD,
-        "counter",
-        "",
-        "Unlinks turned into suspensions because the account's home region was unreachable",
-    ),
+    (UNLINKS_HELD, "counter", "", "Unlinks turned into suspensions because the account's home region was unreachable"),
 ];
 
 /// Registers the descriptions with the metrics recorder.

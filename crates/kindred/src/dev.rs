@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kindred_cli::cluster::{Cluster, Topology, Options};
+use kindred_cli::cluster::{Cluster, Options, Topology};
 use kindred_cli::output::{Output, json, table};
 use kindred_cli::process::interrupted;
 

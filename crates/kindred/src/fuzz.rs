@@ -2,16 +2,15 @@
 
 use std::path::Path;
 
-use kindred_test_support::fuzz;
 use kindred_cli::config::{Config, Overrides};
 use kindred_cli::keys::{KeyFile, account_id, session_id};
 use kindred_cli::region_keys::KekFile;
+use kindred_test_support::fuzz;
 use kindred_wire::pb::admin::v1 as pb;
 
 use crate::ctl::file::{FORMAT, Reader, Writer};
 use crate::ctl::import::Progress;
 use crate::phone::view;
-
 
 const CONFIG: &str = r#"
     [node]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use kindred_cli::config::{Config, Overrides};
 use kindred_cli::output::{self, Exit, Output, exit, table, timestamp};
-use kindred_core::map::ShardMap;
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_replica::Error;
 use kindred_replica::recovery::{self, DataDirInfo, Plan, RecoveryReport, ShardSource};
 use kindred_rocks::RocksEngine;
@@ -69,8 +69,9 @@ pub fn recover(args: &RecoveryArgs, output: Output) -> anyhow::Result<()> {
         ));
     }
     let progress = crate::ctl::spinner("records");
-    let result =
-        recovery::recover(&disks, &map, &kindred_client::env::real(), &mut |index| progress.set_position(index.records));
+    let result = recovery::recover(&disks, &map, &kindred_client::env::real(), &mut |index| {
+        progress.set_position(index.records)
+    });
     progress.finish_and_clear();
     report.print_result(&result.map_err(recovery_error)?, output)
 }
@@ -193,7 +194,8 @@ impl Report<'_> {
     }
 
     fn print_result(&self, result: &RecoveryReport, output: Output) -> anyhow::Result<()> {
-        let RecoveryReport { incarnation, accounts, entries, entries_restored, deleted_again, missing, missing_sample } = result;
+        let RecoveryReport { incarnation, accounts, entries, entries_restored, deleted_again, missing, missing_sample } =
+            result;
         if output == Output::Json {
             let sample: Vec<_> = missing_sample.iter().map(ToString::to_string).collect();
             return output::json(&json!({

@@ -9,7 +9,7 @@ use kindred_cli::config::{Config, Mode, OFF, Overrides, Tokens};
 use kindred_cli::output::{Exit, Output, exit};
 use kindred_cli::process::{runtime, stop_signal, watch_parent};
 use kindred_cli::region_keys::KekFile;
-use kindred_core::map::ShardMap;
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_node::{FailpointMode, Node, Options};
 use kindred_wire::net::{Net, Tcp};
 use kindred_wire::tls::Tls;
@@ -133,10 +133,15 @@ fn close(engine: Arc<kindred_rocks::RocksEngine>) {
     tracing::info!("stopped");
 }
 
-async fn serve(config: Config, keks: &KekFile, transport: Transport) -> anyhow::Result<Arc<kindred_rocks::RocksEngine>> {
+async fn serve(
+    config: Config,
+    keks: &KekFile,
+    transport: Transport,
+) -> anyhow::Result<Arc<kindred_rocks::RocksEngine>> {
     let env = kindred_client::env::real();
     let operations = operations(&config.listen.operations)?;
-    transport.watch_certificates(Duration::from_millis(config.tls.as_ref().map_or(5_000, |tls| tls.reload_interval_ms)))?;
+    transport
+        .watch_certificates(Duration::from_millis(config.tls.as_ref().map_or(5_000, |tls| tls.reload_interval_ms)))?;
     std::fs::create_dir_all(&config.node.data_dir)?;
     let engine = kindred_rocks::RocksEngine::open(&config.node.data_dir)
         .with_context(|| format!("open data directory {}", config.node.data_dir.display()))?;

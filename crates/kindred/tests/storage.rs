@@ -4,9 +4,9 @@
 #[path = "../../replica/tests/support/mod.rs"]
 mod support;
 
-use kindred_replica::log_store::LogStore;
-use kindred_replica::machine::StateMachine;
-use kindred_replica::types::Types;
+use kindred_replica::raft::log_store::LogStore;
+use kindred_replica::raft::state_machine::StateMachine;
+use kindred_replica::raft::types::Types;
 use kindred_rocks::RocksEngine;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};

@@ -13,13 +13,11 @@
 //! **Invariant:** every connection has a [`kindred_wire::caller::Caller`], taken from its certificate or, in plaintext
 //! mode, from the configuration.
 
-mod date;
+pub mod failpoints;
 mod limits;
+pub mod listeners;
 pub mod metrics;
 pub mod operations;
-pub mod plain;
-pub mod points;
-mod server;
 pub mod vault;
 pub mod web;
 
@@ -28,15 +26,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::Env;
-use kindred_core::map::ShardMap;
-use kindred_frontend::signing::TokenSigner;
+use kindred_frontend::edge::signing::TokenSigner;
 use kindred_replica::{Replicas, Timings};
 use kindred_store::engine::Engine;
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::caller::Role;
 use kindred_wire::net::Net;
-use kindred_wire::shards::{NoFailpoints, FailpointHook, Shards};
+use kindred_wire::shards::{FailpointHook, NoFailpoints, Shards};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
@@ -172,7 +170,8 @@ impl Node {
         };
         let gateway_address = gateway_listener.local_addr().unwrap_or_else(|_| options.listen_gateway.clone());
 
-        let failpoints = matches!(options.failpoints, FailpointMode::Served).then(|| points::FailpointRegistry::new(&options.name));
+        let failpoints = matches!(options.failpoints, FailpointMode::Served)
+            .then(|| failpoints::FailpointRegistry::new(&options.name));
         let points: Arc<dyn FailpointHook> = match (&failpoints, options.failpoints) {
             (Some(failpoints), _) => Arc::new(failpoints.clone()),
             (None, FailpointMode::Injected(points)) => points,
@@ -208,17 +207,17 @@ impl Node {
         let public = public_routes(&replicas, (points, failpoints), &env, signing.clone(), limits)
             .add_service(health.1.max_decoding_message_size(limits.request_bytes_max));
         let role = plaintext.map(|plaintext| plaintext.gateway);
-        let gateways = server::GrpcServer::new("gateway", public, role, limits, &env);
+        let gateways = listeners::grpc::GrpcServer::new("gateway", public, role, limits, &env);
         let peers = Routes::new(replicas.peer_service());
-        let nodes = server::GrpcServer {
+        let nodes = listeners::grpc::GrpcServer {
             connections_max: limits.node_connections_max,
             connection_age: limits.node_connection_age,
-            ..server::GrpcServer::new("node", peers, plaintext.map(|_| Role::Node), limits, &env)
+            ..listeners::grpc::GrpcServer::new("node", peers, plaintext.map(|_| Role::Node), limits, &env)
         };
         let open = stop.child_token();
         let servers = vec![
-            server::spawn(nodes, node_listener, stop.clone()),
-            server::spawn(gateways, gateway_listener, open.clone()),
+            listeners::grpc::spawn(nodes, node_listener, stop.clone()),
+            listeners::grpc::spawn(gateways, gateway_listener, open.clone()),
         ];
         let mut monitors = vec![
             tokio::spawn(report_health(replicas.clone(), health.0, shutting_down.clone())),
@@ -265,19 +264,21 @@ impl Node {
 /// The services for gateways and operators, except health.
 fn public_routes(
     replicas: &Arc<Replicas>,
-    (points, failpoints): (Arc<dyn FailpointHook>, Option<points::FailpointRegistry>),
+    (points, failpoints): (Arc<dyn FailpointHook>, Option<failpoints::FailpointRegistry>),
     env: &Env,
     signing: Arc<TokenSigner>,
     limits: Limits,
 ) -> Routes {
-    let bounds =
-        kindred_frontend::ServiceLimits { request_bytes_max: limits.request_bytes_max, call_timeout: limits.call_timeout };
+    let bounds = kindred_frontend::ServiceLimits {
+        request_bytes_max: limits.request_bytes_max,
+        call_timeout: limits.call_timeout,
+    };
     let shards: Arc<dyn Shards> = replicas.clone();
     let routes = kindred_frontend::services_with(shards, points, env.clone(), signing, bounds);
     let Some(failpoints) = failpoints else { return routes };
     let watched = replicas.clone();
-    let status: points::StatusSource = Arc::new(move || shard_status(&watched));
-    routes.add_service(points::Service::new(failpoints, status))
+    let status: failpoints::StatusSource = Arc::new(move || shard_status(&watched));
+    routes.add_service(failpoints::Service::new(failpoints, status))
 }
 
 /// Reports SERVING while every hosted shard has a known leader and the node is not shutting down.
@@ -313,10 +314,10 @@ async fn close_when_fenced(replicas: Arc<Replicas>, open: CancellationToken) {
     open.cancel();
 }
 
-fn shard_status(replicas: &Replicas) -> Vec<points::pb::ShardStatus> {
+fn shard_status(replicas: &Replicas) -> Vec<failpoints::pb::ShardStatus> {
     let status = replicas.status().into_iter();
     status
-        .map(|s| points::pb::ShardStatus {
+        .map(|s| failpoints::pb::ShardStatus {
             shard: s.shard.0,
             leader: s.leader.unwrap_or_default(),
             term: s.term,

@@ -102,7 +102,7 @@ pub(crate) async fn run(node: NodeHandles, listener: Box<dyn Listener>, render: 
         .route("/startupz", get(startupz))
         .route("/metrics", get(render_metrics))
         .with_state(AppState { node, liveness, render });
-    crate::plain::serve(listener, router, CONNECTIONS_MAX, &env).await;
+    crate::listeners::plaintext::serve(listener, router, CONNECTIONS_MAX, &env).await;
 }
 
 async fn probe_runtime(node: NodeHandles, liveness: Arc<Liveness>) {
@@ -164,7 +164,10 @@ async fn render_metrics(State(state): State<AppState>) -> impl IntoResponse {
 
 /// Builds a probe response: 200 if there are no reasons, otherwise 503 with a body such as
 /// `{"ready":false,"why":["shard 100: no leader is known"]}`.
-pub fn probe_response<T: AsRef<str>>(what: &str, reasons: &[T]) -> (StatusCode, [(header::HeaderName, &'static str); 1], String) {
+pub fn probe_response<T: AsRef<str>>(
+    what: &str,
+    reasons: &[T],
+) -> (StatusCode, [(header::HeaderName, &'static str); 1], String) {
     let code = if reasons.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let lines: Vec<_> = reasons.iter().map(AsRef::as_ref).collect();
     let body = serde_json::json!({ what: reasons.is_empty(), "why": lines });

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use kindred_core::canonical::Canonical;
+use kindred_core::crypto::canonical::Canonical;
+use kindred_core::crypto::region_keys::Purpose;
 use kindred_core::env::Env;
 use kindred_core::id::RegionKeyId;
-use kindred_core::region_keys::Purpose;
-use kindred_wire::signing::{Secret, Vault};
+use kindred_wire::token::signing::{Secret, Vault};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 /// Domain tag of the associated data.
@@ -129,7 +129,8 @@ mod tests {
     fn key_is_bound_to_region_purpose_and_id() {
         let vault = self::vault(&[("eu", 9), ("us", 9)]);
         for (purpose, another) in [(Purpose::Token, Purpose::Ticket), (Purpose::Ticket, Purpose::Token)] {
-            let ((id, sealed), (other, _)) = (vault.generate(purpose, "eu").unwrap(), vault.generate(purpose, "eu").unwrap());
+            let ((id, sealed), (other, _)) =
+                (vault.generate(purpose, "eu").unwrap(), vault.generate(purpose, "eu").unwrap());
             assert_eq!(vault.decrypt(purpose, "eu", &id, &sealed).map(|secret| secret.id(purpose)), Some(id));
             assert!(
                 vault.decrypt(purpose, "us", &id, &sealed).is_none(),
@@ -159,7 +160,8 @@ mod tests {
         let opens = |vault: &KekVault, (id, sealed): &(RegionKeyId, Vec<u8>)| {
             vault.decrypt(Purpose::Ticket, "eu", id, sealed).is_some()
         };
-        let (old, new) = (before.generate(Purpose::Ticket, "eu").unwrap(), between.generate(Purpose::Ticket, "eu").unwrap());
+        let (old, new) =
+            (before.generate(Purpose::Ticket, "eu").unwrap(), between.generate(Purpose::Ticket, "eu").unwrap());
         assert_eq!([&before, &between, &after].map(|vault| opens(vault, &old)), [true, true, false]);
         assert_eq!([&before, &between, &after].map(|vault| opens(vault, &new)), [false, true, true]);
     }

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, Method, StatusCode, Uri, header};
 use kindred_core::env::Env;
-use kindred_frontend::signing::TokenSigner;
+use kindred_frontend::edge::signing::TokenSigner;
 use kindred_wire::net::{Listener, Net};
 
 const CONNECTIONS_MAX: usize = 256;
@@ -23,7 +23,7 @@ pub struct Options {
 /// Serves until dropped.
 pub(crate) async fn run(listener: Box<dyn Listener>, signing: Arc<TokenSigner>, env: Env) {
     let router = Router::new().fallback(document).with_state(signing);
-    crate::plain::serve(listener, router, CONNECTIONS_MAX, &env).await;
+    crate::listeners::plaintext::serve(listener, router, CONNECTIONS_MAX, &env).await;
 }
 
 async fn document(State(signing): State<Arc<TokenSigner>>, method: Method, uri: Uri, headers: HeaderMap) -> Response {
@@ -39,7 +39,8 @@ async fn document(State(signing): State<Arc<TokenSigner>>, method: Method, uri: 
     }
     let tag = format!("\"{}\"", document.etag);
     let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|value| value.to_str().ok());
-    let is_unmodified = known.flat_map(|tags| tags.split(',')).any(|known| known.trim().trim_start_matches("W/") == tag);
+    let is_unmodified =
+        known.flat_map(|tags| tags.split(',')).any(|known| known.trim().trim_start_matches("W/") == tag);
     let cached = [(header::ETAG, tag), (header::CACHE_CONTROL, document.cache_control.to_owned())];
     if is_unmodified {
         return (StatusCode::NOT_MODIFIED, cached).into_response();

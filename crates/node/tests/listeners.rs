@@ -13,7 +13,7 @@ use kindred_wire::net::{Net as _, Stream, Tcp, channel};
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::account::v1::{GetAccountRequest, GetClusterRequest};
 use kindred_wire::reason::Reason;
-use support::{TestNode, Handshake, TIMEOUT, check_responds, eventually};
+use support::{Handshake, TIMEOUT, TestNode, check_responds, eventually};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::{Code, Request};
 use tonic_health::pb::HealthCheckRequest;

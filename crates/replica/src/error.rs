@@ -43,14 +43,14 @@ impl From<kindred_store::codec::Malformed> for Error {
     }
 }
 
-impl From<kindred_core::state::ReadError> for Error {
-    fn from(error: kindred_core::state::ReadError) -> Self {
+impl From<kindred_core::state_machine::state::ReadError> for Error {
+    fn from(error: kindred_core::state_machine::state::ReadError) -> Self {
         if error.is_corrupt { Self::Corrupt(error.what) } else { Self::Undecodable(error.what) }
     }
 }
 
-impl From<crate::codec::Malformed> for Error {
-    fn from(error: crate::codec::Malformed) -> Self {
+impl From<crate::raft::codec::Malformed> for Error {
+    fn from(error: crate::raft::codec::Malformed) -> Self {
         Self::Undecodable(error.to_string())
     }
 }

@@ -4,30 +4,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::{Bytes, BytesMut};
+use kindred_core::cluster::membership::{self, ShardStatus};
+use kindred_core::cluster::registry::{Node, Site};
+use kindred_core::id::{ClusterId, RegionIndex};
 use kindred_test_support::allocation::bounded;
 use kindred_test_support::fuzz;
-use bytes::{Bytes, BytesMut};
-use kindred_core::id::{ClusterId, RegionIndex};
-use kindred_core::membership::{self, ShardStatus};
-use kindred_core::registry::{Node, Site};
 use openraft::EntryPayload;
 use openraft::raft::{
     AppendEntriesRequest, StreamAppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use prost::Message as _;
 
-use crate::codec::{Compact, encode_append_result, encode_transfer_result, decode_append_result, decode_transfer_result};
-use crate::forming::{FormResponse, ReplicaIds};
-use crate::frames::{PeerError, Failure, Frame, Frames, Hello, Kind};
-use crate::identity::{ClusterIdentity, StoredIdentity};
-use crate::lineage::{Incarnation, Incarnations};
-use crate::network::decode_append;
-use crate::registry::{Announcement, AddressBook};
-use crate::snapshot::{ChunkResponse, Chunk};
+use crate::cluster::bootstrap::{FormResponse, ReplicaIds};
+use crate::cluster::identity::{ClusterIdentity, StoredIdentity};
+use crate::cluster::incarnation::{Incarnation, Incarnations};
+use crate::cluster::registry::{AddressBook, Announcement};
+use crate::raft::codec::{
+    Compact, decode_append_result, decode_transfer_result, encode_append_result, encode_transfer_result,
+};
+use crate::raft::network::decode_append;
+use crate::raft::snapshot::{Chunk, ChunkResponse};
+use crate::raft::types::{Data, LogEntry, Member, Membership, SnapshotMeta, StoredMembership, Types, Vote, log_id};
 use crate::state::AppliedMeta;
-use crate::types::{Data, LogEntry, Member, Membership, SnapshotMeta, StoredMembership, Types, Vote, log_id};
-
-
+use crate::transport::frames::{Failure, Frame, Frames, Hello, Kind, PeerError};
 
 const ROUNDS: usize = 3_000;
 
@@ -134,12 +134,17 @@ fn follower_responses() {
         Err(TransferLeaderError::VoteChanged { expected: Vote::new(1, 2), actual: Vote::new(3, 4) }),
         Err(TransferLeaderError::LogNotFlushed { expected: Some(log_id(1, 2)), actual: None }),
     ];
-    fuzz::run(12, transferred.iter().map(|result| encode_transfer_result(result).to_vec()).collect(), ROUNDS, |bytes| {
-        let shared = Bytes::copy_from_slice(bytes);
-        if let Ok(read) = bounded(bytes, || decode_transfer_result(shared)) {
-            assert_eq!(decode_transfer_result(encode_transfer_result(&read)), Ok(read));
-        }
-    });
+    fuzz::run(
+        12,
+        transferred.iter().map(|result| encode_transfer_result(result).to_vec()).collect(),
+        ROUNDS,
+        |bytes| {
+            let shared = Bytes::copy_from_slice(bytes);
+            if let Ok(read) = bounded(bytes, || decode_transfer_result(shared)) {
+                assert_eq!(decode_transfer_result(encode_transfer_result(&read)), Ok(read));
+            }
+        },
+    );
 }
 
 #[test]
@@ -154,7 +159,14 @@ fn snapshot_chunks_and_responses() {
 fn hello_and_bootstrap_messages() {
     let hello = |cluster, lineage| Hello { format: 1, cluster, node_id: 7, name: "eu-0".into(), incarnations: lineage };
     let cluster = Some(ClusterId([1; 16]));
-    check_round_trip(15, &[hello(None, Incarnations::default()), hello(cluster, Incarnations::default()), hello(cluster, incarnations())]);
+    check_round_trip(
+        15,
+        &[
+            hello(None, Incarnations::default()),
+            hello(cluster, Incarnations::default()),
+            hello(cluster, incarnations()),
+        ],
+    );
     let ids = || ReplicaIds(BTreeMap::from([(1, 2), (100, u64::MAX)]));
     check_round_trip(16, &[ids()]);
     check_round_trip(17, &[FormResponse { member: member("a"), ids: ids() }]);
@@ -166,7 +178,10 @@ fn node_metadata() {
     let cluster_identity = ClusterIdentity { cluster: Some(ClusterId([1; 16])), bootstrapping: true };
     let stored = |lineage| StoredIdentity { node_id: 7, name: "eu-0".into(), cluster_identity, incarnations: lineage };
     check_round_trip(19, &[stored(Incarnations::default()), stored(incarnations())]);
-    check_round_trip(20, &[AppliedMeta { generation: 1, applied: Some(log_id(1, 2)), membership: stored_membership() }]);
+    check_round_trip(
+        20,
+        &[AppliedMeta { generation: 1, applied: Some(log_id(1, 2)), membership: stored_membership() }],
+    );
 }
 
 #[test]

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use kindred_core::id::{ClusterId, hex, unhex};
 use openraft::EntryPayload;
 
-use crate::codec::Compact;
-use crate::frames::{FORMAT, Hello};
-use crate::identity::{ClusterIdentity, StoredIdentity};
-use crate::lineage::Incarnations;
+use crate::cluster::identity::{ClusterIdentity, StoredIdentity};
+use crate::cluster::incarnation::Incarnations;
+use crate::raft::codec::Compact;
+use crate::raft::types::{Data, LogEntry, Member, Membership, StoredMembership, Vote, log_id};
 use crate::state::AppliedMeta;
-use crate::types::{Data, LogEntry, Member, Membership, StoredMembership, Vote, log_id};
+use crate::transport::frames::{FORMAT, Hello};
 
 const GOLDEN: &str = include_str!("golden.txt");
 
@@ -37,10 +37,16 @@ fn encodings_match_golden_file() {
     let stored = StoredMembership::new(Some(log_id(1, 1)), membership.clone());
     check_golden("applied", &AppliedMeta { generation: 2, applied: Some(log_id(3, 41)), membership: stored });
     let cluster_identity = ClusterIdentity { cluster, bootstrapping: false };
-    check_golden("node", &StoredIdentity { node_id: 7, name: "eu-0".into(), cluster_identity, incarnations: Incarnations::default() });
+    check_golden(
+        "node",
+        &StoredIdentity { node_id: 7, name: "eu-0".into(), cluster_identity, incarnations: Incarnations::default() },
+    );
     check_golden("blank", &LogEntry { log_id: log_id(4, 42), payload: EntryPayload::Blank });
     let entry = EntryPayload::Normal(Data(Bytes::from_static(b"entry")));
     check_golden("normal", &LogEntry { log_id: log_id(4, 43), payload: entry });
     check_golden("membership", &LogEntry { log_id: log_id(4, 44), payload: EntryPayload::Membership(membership) });
-    check_golden("hello", &Hello { format: FORMAT, cluster, node_id: 7, name: "eu-0".into(), incarnations: Incarnations::default() });
+    check_golden(
+        "hello",
+        &Hello { format: FORMAT, cluster, node_id: 7, name: "eu-0".into(), incarnations: Incarnations::default() },
+    );
 }

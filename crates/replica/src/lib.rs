@@ -26,50 +26,25 @@
 //! - Only a leader delivers effects, and only those in its outbox.
 //! - A shard has one replica on each node, and only its leader changes the membership.
 
-pub mod cache;
-pub mod codec;
-mod duties;
+pub mod cluster;
 mod error;
-mod forming;
-mod frames;
-mod freshness;
+pub mod failpoints;
 #[cfg(test)]
 mod fuzz;
 #[cfg(test)]
 mod golden;
-pub mod health;
-mod homing;
 mod host;
-pub mod identity;
-mod lineage;
-mod link;
-pub mod log_store;
-pub mod machine;
-pub mod maps;
-mod members;
+mod leader;
 pub mod metrics;
-mod moves;
-mod network;
-mod peer;
-pub mod points;
-mod proposer;
-mod pulse;
-mod ready;
+pub mod raft;
 pub mod recovery;
-mod region_keys;
-mod registry;
 mod replica;
-pub mod runtime;
-mod snapshot;
 pub mod state;
-mod survey;
-mod suspensions;
-mod transfers;
-pub mod types;
-mod verifier;
+mod transport;
 
 pub use error::Error;
-pub use frames::FORMAT;
-pub use host::{Options, Replicas, ReplicaStatus, Timings};
-pub use ready::ShardCounts;
+pub use host::readiness::ShardCounts;
+pub use host::shard_map::SharedShardMap;
+pub use host::{Options, ReplicaStatus, Replicas, Timings};
 pub use replica::Replica;
+pub use transport::frames::FORMAT;

@@ -19,12 +19,7 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (PROPOSAL_SECONDS, "histogram", "", "Time from proposing an entry to its result"),
     (PROPOSALS_SHED, "counter", "", "Proposals refused because the queue was full"),
     (REPLICAS_REBUILT, "counter", "", "Replicas rebuilt from their peers after corruption"),
-    (
-        MEMBERSHIP_CHANGES,
-        "counter",
-        "",
-        "Raft membership changes made by this node as leader",
-    ),
+    (MEMBERSHIP_CHANGES, "counter", "", "Raft membership changes made by this node as leader"),
     (SHARDS_HOSTED, "gauge", "", "Replicas running on this node"),
     (SHARDS_LED, "gauge", "", "Shards that this node leads"),
     (SHARDS_UNREADY, "gauge", "", "Shards that keep this node from being ready"),

@@ -4,36 +4,36 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kindred_core::admit::{AdmissionContext, examine};
-use kindred_core::command::{Answer, Command, CommitResult, Envelope, Query, Submission};
+use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::env::Env;
 use kindred_core::id::{ClusterId, RegionIndex, ShardId};
 use kindred_core::limits::{PROPOSALS_QUEUED_MAX, PROPOSE_WITHIN_MS_MAX, TICK_INTERVAL_MS};
 use kindred_core::model::Rejection;
-use kindred_core::query::answer;
-use kindred_core::state::{Key, ReadError, Record, View as _};
-use kindred_core::ticket_keys::TicketKeys;
+use kindred_core::state_machine::admit::{AdmissionContext, examine};
+use kindred_core::state_machine::command::{Answer, Command, CommitResult, Envelope, Query, Submission};
+use kindred_core::state_machine::query::answer;
+use kindred_core::state_machine::state::{Key, ReadError, Record, View as _};
+use kindred_wire::routing::bulk_throttle::BulkThrottle;
 use kindred_wire::shards::{ReadResult, ShardError};
-use kindred_wire::turnstile::BulkThrottle;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::{Instant as _, ReadPolicy};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use crate::frames::{Frame, Kind};
-use crate::freshness::Freshness;
-use crate::link::{CallError, PeerPool};
-use crate::log_store::LogStore;
-use crate::members::JoinQueue;
-use crate::network::leader_age_ms;
-use crate::proposer::{Proposal, Proposer};
-use crate::pulse::ElectionTimer;
-use crate::region_keys::Keyring;
-use crate::snapshot::SnapshotReceiver;
+use crate::cluster::membership::JoinQueue;
+use crate::host::batch_verifier::BatchVerifier;
+use crate::host::region_keys::Keyring;
+use crate::raft::election::ElectionTimer;
+use crate::raft::freshness::Freshness;
+use crate::raft::log_store::LogStore;
+use crate::raft::network::leader_age_ms;
+use crate::raft::proposer::{Proposal, Proposer};
+use crate::raft::snapshot::SnapshotReceiver;
+use crate::raft::types::{Member, Raft, Types};
 use crate::state::State;
-use crate::types::{Member, Raft, Types};
-use crate::verifier::BatchVerifier;
+use crate::transport::client::{CallError, PeerPool};
+use crate::transport::frames::{Frame, Kind};
 
 /// A proposal that has not committed this long after its deadline is reported as having an unknown outcome.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -116,9 +116,9 @@ impl Replica {
     pub async fn start(
         parts: ReplicaParts,
         config: Arc<openraft::Config>,
-        network: crate::network::Network,
+        network: crate::raft::network::Network,
     ) -> Result<Self, crate::error::Error> {
-        let machine = crate::machine::StateMachine::new(parts.state.clone());
+        let machine = crate::raft::state_machine::StateMachine::new(parts.state.clone());
         #[cfg(kindred_mutants)]
         let peers = network.peers.clone();
         let raft_cell = network.raft.clone();
@@ -208,9 +208,13 @@ impl Replica {
         let envelope = match self.admit(submission).await? {
             Ok(envelope) => envelope,
             // A stored reply is final, and `WrongShard` is only a redirect.
-            Err(stored) if stored.log_index > 0 || matches!(stored.reply, Err(Rejection::WrongShard)) => return Ok(stored),
+            Err(stored) if stored.log_index > 0 || matches!(stored.reply, Err(Rejection::WrongShard)) => {
+                return Ok(stored);
+            }
             // Not final either: a retry with a fresh nonce is checked against the current state.
-            Err(stale) if matches!(stale.reply, Err(Rejection::NonceStale { .. })) && !may_become_suspension(submission) => {
+            Err(stale)
+                if matches!(stale.reply, Err(Rejection::NonceStale { .. })) && !may_become_suspension(submission) =>
+            {
                 return Ok(stale);
             }
             Err(_) => {
@@ -392,9 +396,10 @@ impl Replica {
         });
         let observed = self.ok_or_unavailable(result)?;
         Ok(match query {
-            Query::Sign { key, encrypted, message } => {
-                ReadResult { answer: Answer::Signed(self.keyring.sign(self.home, (key, encrypted), message)), ..observed }
-            }
+            Query::Sign { key, encrypted, message } => ReadResult {
+                answer: Answer::Signed(self.keyring.sign(self.home, (key, encrypted), message)),
+                ..observed
+            },
             _ => observed,
         })
     }
@@ -443,7 +448,7 @@ impl Replica {
 
     /// Enables or disables campaigning. A replica without the region keys campaigns only if the shard `is_leaderless`,
     /// since it may be the only one with an up-to-date log. It then catches the others up and transfers leadership
-    /// ([`crate::members`]).
+    /// ([`crate::cluster::membership`]).
     pub fn update_candidacy(&self, is_leaderless: bool) {
         let campaigns = !self.is_stepping_down() && (is_leaderless || self.may_lead());
         self.raft.runtime_config().elect(campaigns);

@@ -3,9 +3,9 @@
 
 mod support;
 
-use kindred_replica::log_store::LogStore;
-use kindred_replica::machine::StateMachine;
-use kindred_replica::types::Types;
+use kindred_replica::raft::log_store::LogStore;
+use kindred_replica::raft::state_machine::StateMachine;
+use kindred_replica::raft::types::Types;
 use kindred_store::simulated::SimEngine;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};

@@ -78,7 +78,11 @@ fn block_end(block: &[u8], last: bool) -> BlockEnd {
     while let Some(header) = rest.first_chunk::<HEADER>() {
         let size = size(header);
         if header[6] == 0 && size == HEADER {
-            return if rest.iter().all(|byte| *byte == 0) { BlockEnd::Zeros } else { BlockEnd::Corrupt("a zero-filled gap") };
+            return if rest.iter().all(|byte| *byte == 0) {
+                BlockEnd::Zeros
+            } else {
+                BlockEnd::Corrupt("a zero-filled gap")
+            };
         }
         match rest.get(size..) {
             Some(next) => rest = next,
@@ -104,7 +108,6 @@ fn is_record(bytes: &[u8]) -> bool {
     let sum = crc32c::crc32c(checked).rotate_right(15).wrapping_add(0xA282_EAD8);
     (1..=4).contains(&header[6]) && header[..4] == sum.to_le_bytes()
 }
-
 
 #[cfg(test)]
 mod tests {

@@ -8,7 +8,7 @@ use std::sync::{Arc, mpsc};
 
 use bytes::Bytes;
 use kindred_rocks::RocksEngine;
-use kindred_store::contract;
+use kindred_store::conformance;
 use kindred_store::engine::{Column, Durability, Engine, Error, Read, Write};
 use kindred_store::log_writer::LogWriter;
 use tempfile::TempDir;
@@ -22,8 +22,8 @@ fn satisfies_engine_contract() {
         directories.borrow_mut().push(directory);
         engine
     };
-    contract::check(make, reopen);
-    contract::check(make, |engine| {
+    conformance::check(make, reopen);
+    conformance::check(make, |engine| {
         engine.flush().unwrap();
         reopen(engine)
     });

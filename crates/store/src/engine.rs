@@ -1,6 +1,6 @@
 //! The storage engine interface: an ordered key-value store with atomic batches. It is minimal, so that the same code
-//! runs on RocksDB and on the simulated disk. Calls block; keep them off latency-sensitive tasks. [`crate::contract`]
-//! specifies the required behaviour as tests.
+//! runs on RocksDB and on the simulated disk. Calls block; keep them off latency-sensitive tasks.
+//! [`crate::conformance`] specifies the required behaviour as tests.
 
 use bytes::Bytes;
 

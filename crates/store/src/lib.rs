@@ -22,7 +22,7 @@
 
 pub mod codec;
 #[doc(hidden)]
-pub mod contract;
+pub mod conformance;
 pub mod engine;
 pub mod keys;
 pub mod log_writer;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kindred_core::command::OutboxItem;
+use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId, ShardId, TicketId};
 use kindred_core::model::{Account, RevocationBatch, Stub, TicketOutcome, Tombstone};
-use kindred_core::state::{Change, Key, ReadError, Record, Timer, View, key_hash};
-use kindred_core::suspension::Suspension;
+use kindred_core::state_machine::command::OutboxItem;
+use kindred_core::state_machine::state::{Change, Key, ReadError, Record, Timer, View, key_hash};
 
 use crate::codec::{self, Malformed};
 use crate::engine::{self, Batch, Column, Read, Write};

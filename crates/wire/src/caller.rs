@@ -48,8 +48,18 @@ impl Caller {
         Self { role, name: Arc::from("") }
     }
 
+    #[deprecated(note = "renamed to `anonymous`")]
+    pub fn unproven(role: Role) -> Self {
+        Self::anonymous(role)
+    }
+
     /// Returns true if the caller is anonymous or authenticated as `name`.
     pub fn may_act_as(&self, name: &str) -> bool {
         self.name.is_empty() || *self.name == *name
+    }
+
+    #[deprecated(note = "renamed to `may_act_as`")]
+    pub fn may_be(&self, name: &str) -> bool {
+        self.may_act_as(name)
     }
 }

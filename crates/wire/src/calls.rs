@@ -31,6 +31,9 @@ pub type CallService = BoxCloneSyncService<Request<Body>, Response<Body>, BoxErr
 /// The server side of a direct network. Every request gets a response.
 pub type DirectServer = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
+#[deprecated(note = "renamed to `DirectServer`")]
+pub type ServedCalls = DirectServer;
+
 type Http2Call = <Channel as Service<Request<Body>>>::Future;
 type DirectCall = Pin<Box<dyn Future<Output = Result<Response<Body>, BoxError>> + Send>>;
 
@@ -42,6 +45,9 @@ pub enum RpcChannel {
     /// Direct calls, without a connection.
     Direct(CallService),
 }
+
+#[doc(hidden)]
+pub use RpcChannel as Calls;
 
 impl Service<Request<Body>> for RpcChannel {
     type Response = Response<Body>;

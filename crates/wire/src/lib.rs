@@ -13,25 +13,21 @@
 //! Start with [`reason`] and [`status`] for errors, [`convert`] for messages, [`shards`] and `routing` for shard
 //! access, [`net`] and [`tls`] for transport, and [`token`] for tokens.
 
-pub mod approvals;
-pub mod bundle;
 pub mod caller;
 pub mod calls;
 pub mod codec;
 pub mod convert;
-pub mod gateways;
-pub mod homes;
 pub mod metrics;
 pub mod net;
 pub mod nonce;
-pub mod past;
 pub mod pb;
 pub mod reason;
-pub mod reconcile;
+pub mod routing;
 pub mod shards;
-pub mod signing;
 pub mod status;
-pub mod status_list;
 pub mod tls;
 pub mod token;
-pub mod turnstile;
+
+// Paths that release 0.1.0 exposed to users of `kindred-client`.
+#[doc(hidden)]
+pub use {convert::bundle, token::signing, token::status_list};

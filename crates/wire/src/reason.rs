@@ -228,7 +228,11 @@ mod tests {
     fn retryable_reasons_use_retryable_codes() {
         for reason in Reason::ALL {
             let is_retryable = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
-            assert_eq!(is_retryable, matches!(reason.code(), Code::Unavailable | Code::ResourceExhausted), "{reason:?}");
+            assert_eq!(
+                is_retryable,
+                matches!(reason.code(), Code::Unavailable | Code::ResourceExhausted),
+                "{reason:?}"
+            );
         }
     }
 }

@@ -4,12 +4,12 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use kindred_core::command::{Aggregate, Answer, CommitResult, Query, Submission};
+use kindred_core::cluster::membership::ShardStatus;
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{ClusterId, RegionIndex, ShardId};
-use kindred_core::map::ShardMap;
-use kindred_core::membership::ShardStatus;
+use kindred_core::state_machine::command::{Aggregate, Answer, CommitResult, Query, Submission};
 
-use crate::gateways::{AckQuery, Subscribers, AckReport};
+use crate::routing::subscribers::{AckQuery, AckReport, Subscribers};
 
 /// A boxed future, for use in dyn-compatible traits.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

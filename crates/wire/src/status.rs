@@ -46,7 +46,12 @@ impl Failure {
     /// Creates a failure without metadata. For SIGNED_OUT use [`Self::signed_out`], which attaches the tombstone.
     pub fn new(reason: Reason) -> Self {
         let is_retryable = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
-        Self { reason, metadata: BTreeMap::new(), retry_after_ms: is_retryable.then_some(RETRY_AFTER_MS), tombstone: None }
+        Self {
+            reason,
+            metadata: BTreeMap::new(),
+            retry_after_ms: is_retryable.then_some(RETRY_AFTER_MS),
+            tombstone: None,
+        }
     }
 
     /// Reports that the caller's own session has ended.
@@ -164,6 +169,11 @@ impl From<Failure> for Status {
 /// Rebuilds a `status` that has no details with `code` and the details for `reason`. Keeps the message.
 pub fn with_reason(status: &Status, code: tonic::Code, reason: Reason) -> Status {
     Status::with_details(code, status.message(), details(&Failure::new(reason), code, status.message()))
+}
+
+#[deprecated(note = "renamed to `with_reason`")]
+pub fn explained(status: &Status, code: tonic::Code, reason: Reason) -> Status {
+    with_reason(status, code, reason)
 }
 
 /// Rebuilds a status from its encoded details, which include the code and message. Invalid details give UNKNOWN.

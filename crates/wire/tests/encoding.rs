@@ -4,19 +4,19 @@
 use std::fmt::Write as _;
 
 use ed25519_dalek::{Signer as _, SigningKey};
-use kindred_core::arguments;
-use kindred_core::canonical::{DeviceProof, TicketKey, approval_bytes, proof_bytes, sha256};
+use kindred_core::account::set_digest;
 use kindred_core::code::MatchNumber;
-use kindred_core::digest;
+use kindred_core::crypto::canonical::{DeviceProof, TicketKey, approval_bytes, proof_bytes, sha256};
+use kindred_core::crypto::nonce::nonce;
+use kindred_core::crypto::request_hash;
+use kindred_core::crypto::signatures::verify;
 use kindred_core::id::{
     AccountId, ClusterId, DeviceKey, Digest, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot, TicketId, hex,
 };
 use kindred_core::model::{Approval, ApprovalKind, Device, Requester};
-use kindred_core::nonce::nonce;
 use kindred_core::reconcile::{ClientView, Set};
-use kindred_core::signatures::verify;
 use kindred_wire::convert;
-use kindred_wire::signing::{KeySet, Signer, kid, thumbprint};
+use kindred_wire::token::signing::{KeySet, Signer, kid, thumbprint};
 use kindred_wire::token::{Audience, Claims, sign, verify as verify_token};
 
 const CLUSTER: ClusterId = ClusterId([0xC1; 16]);
@@ -81,8 +81,8 @@ fn vectors() -> String {
     let phone_key = DeviceKey(phone().verifying_key().to_bytes());
     let link = approval(ApprovalKind::Link);
     let replacing = approval(ApprovalKind::LinkReplacing(SessionId([0x55; 16])));
-    let unlink = arguments::unlink(&account(), &SessionId([0x55; 16]));
-    let proof = proof(arguments::METHOD_UNLINK, &unlink);
+    let unlink = request_hash::unlink(&account(), &SessionId([0x55; 16]));
+    let proof = proof(request_hash::METHOD_UNLINK, &unlink);
 
     line("phone public key", phone_key.as_bytes());
     line("companion public key", companion().as_bytes());
@@ -90,21 +90,21 @@ fn vectors() -> String {
     line("ticket id", ticket().as_bytes());
     line("ref, window 3", &reference);
     line("watch secret", key.watch_secret(&ticket()).as_bytes());
-    line("arguments Register", arguments::register(&account(), &phone_key, &device()).as_bytes());
-    line("arguments SetLimit 5", arguments::set_limit(&account(), 5).as_bytes());
-    line("arguments OpenTicket", arguments::open(&companion(), &requester).as_bytes());
-    line("arguments WatchTicket", arguments::watch(&ticket()).as_bytes());
-    line("arguments ScanTicket", arguments::scan(&reference).as_bytes());
-    line("arguments ApproveTicket", arguments::approve(&link).as_bytes());
-    line("arguments DenyTicket", arguments::deny(&ticket()).as_bytes());
-    line("arguments CancelTicket", arguments::cancel(&ticket()).as_bytes());
+    line("arguments Register", request_hash::register(&account(), &phone_key, &device()).as_bytes());
+    line("arguments SetLimit 5", request_hash::set_limit(&account(), 5).as_bytes());
+    line("arguments OpenTicket", request_hash::open(&companion(), &requester).as_bytes());
+    line("arguments WatchTicket", request_hash::watch(&ticket()).as_bytes());
+    line("arguments ScanTicket", request_hash::scan(&reference).as_bytes());
+    line("arguments ApproveTicket", request_hash::approve(&link).as_bytes());
+    line("arguments DenyTicket", request_hash::deny(&ticket()).as_bytes());
+    line("arguments CancelTicket", request_hash::cancel(&ticket()).as_bytes());
     line("arguments Unlink", unlink.as_bytes());
-    line("arguments UnlinkOthers", arguments::unlink_others(&account(), &SESSION).as_bytes());
+    line("arguments UnlinkOthers", request_hash::unlink_others(&account(), &SESSION).as_bytes());
     line("approval bytes", &approval_bytes(&CLUSTER, &link));
     line("approval signature", link.signature.as_bytes());
     line("approval bytes, replacing", &approval_bytes(&CLUSTER, &replacing));
     line("approval signature, replacing", replacing.signature.as_bytes());
-    line("proof bytes, Unlink", &proof_bytes(&CLUSTER, arguments::METHOD_UNLINK, &proof, &unlink));
+    line("proof bytes, Unlink", &proof_bytes(&CLUSTER, request_hash::METHOD_UNLINK, &proof, &unlink));
     line("proof signature, Unlink", proof.signature.as_bytes());
     text + &nonce_and_manage_vectors()
 }
@@ -115,21 +115,21 @@ fn nonce_and_manage_vectors() -> String {
     let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();
     let (ann, new, victim) = (account(), companion(), SessionId([0x55; 16]));
     let nonce = nonce(&TicketKey([0x44; 32]), ShardId(100), 60_000);
-    let (unlink, rotate) = (arguments::unlink(&ann, &victim), arguments::rotate(&ann, &SESSION, &new));
-    let renewed = proof_by(&phone(), Some(SESSION), 1, &nonce, arguments::METHOD_UNLINK, &unlink);
+    let (unlink, rotate) = (request_hash::unlink(&ann, &victim), request_hash::rotate(&ann, &SESSION, &new));
+    let renewed = proof_by(&phone(), Some(SESSION), 1, &nonce, request_hash::METHOD_UNLINK, &unlink);
     let seed = SigningKey::from_bytes(&[0x02; 32]);
-    let possession = proof_by(&seed, None, 0, &nonce, arguments::METHOD_ROTATE, &rotate);
+    let possession = proof_by(&seed, None, 0, &nonce, request_hash::METHOD_ROTATE, &rotate);
 
     line("nonce, shard 100, 60 s", &nonce);
-    line("arguments ReplacePrimary, keep", arguments::replace_primary(&ann, &new, &device(), true).as_bytes());
-    line("arguments ReplacePrimary, end", arguments::replace_primary(&ann, &new, &device(), false).as_bytes());
-    line("arguments Delete", arguments::delete(&ann).as_bytes());
-    line("arguments Pin", arguments::pin(&ann, &victim, true).as_bytes());
-    line("arguments Pin, let go", arguments::pin(&ann, &victim, false).as_bytes());
+    line("arguments ReplacePrimary, keep", request_hash::replace_primary(&ann, &new, &device(), true).as_bytes());
+    line("arguments ReplacePrimary, end", request_hash::replace_primary(&ann, &new, &device(), false).as_bytes());
+    line("arguments Delete", request_hash::delete(&ann).as_bytes());
+    line("arguments Pin", request_hash::pin(&ann, &victim, true).as_bytes());
+    line("arguments Pin, let go", request_hash::pin(&ann, &victim, false).as_bytes());
     line("arguments RotateDeviceKey", rotate.as_bytes());
-    line("proof bytes, Unlink, nonce", &proof_bytes(&CLUSTER, arguments::METHOD_UNLINK, &renewed, &unlink));
+    line("proof bytes, Unlink, nonce", &proof_bytes(&CLUSTER, request_hash::METHOD_UNLINK, &renewed, &unlink));
     line("proof signature, Unlink, nonce", renewed.signature.as_bytes());
-    line("possession bytes, Rotate", &proof_bytes(&CLUSTER, arguments::METHOD_ROTATE, &possession, &rotate));
+    line("possession bytes, Rotate", &proof_bytes(&CLUSTER, request_hash::METHOD_ROTATE, &possession, &rotate));
     line("possession signature, Rotate", possession.signature.as_bytes());
     text
 }
@@ -158,9 +158,9 @@ fn code_vectors() -> String {
     let link = approval(ApprovalKind::Link);
     line("code", &code.formatted());
     line("number to match", &number.to_string());
-    line("arguments OpenTicket, code", &arguments::open_code(&companion(), &requester, &account()).to_string());
-    line("arguments ScanTicket, code", &arguments::scan_code(&code).to_string());
-    line("arguments ApproveTicket, number", &arguments::approve_with(&link, Some(number)).to_string());
+    line("arguments OpenTicket, code", &request_hash::open_code(&companion(), &requester, &account()).to_string());
+    line("arguments ScanTicket, code", &request_hash::scan_code(&code).to_string());
+    line("arguments ApproveTicket, number", &request_hash::approve_with(&link, Some(number)).to_string());
     text
 }
 
@@ -170,28 +170,28 @@ fn chain_vectors() -> String {
     let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();
     let phone_key = DeviceKey(phone().verifying_key().to_bytes());
     let (primary, linked) = (SESSION, SessionId([0x55; 16]));
-    let start = digest::empty(&account());
-    let first = digest::next_from_parts(&start, 1, [(primary, 1, phone_key)], []);
-    let second = digest::next_from_parts(&first, 2, [(linked, 2, companion())], []);
+    let start = set_digest::empty(&account());
+    let first = set_digest::next_from_parts(&start, 1, [(primary, 1, phone_key)], []);
+    let second = set_digest::next_from_parts(&first, 2, [(linked, 2, companion())], []);
     let replaced = SessionId([0x66; 16]);
-    let third = digest::next_from_parts(&second, 3, [(replaced, 3, phone_key)], [(linked, 2, 5)]);
-    let fourth = digest::next_from_parts(&third, 4, [], [(replaced, 3, 1)]);
+    let third = set_digest::next_from_parts(&second, 3, [(replaced, 3, phone_key)], [(linked, 2, 5)]);
+    let fourth = set_digest::next_from_parts(&third, 4, [], [(replaced, 3, 1)]);
     line("digest, set_version 0", start.as_bytes());
     line("digest, set_version 1", first.as_bytes());
-    line("bytes of change 2", &digest::preimage(&first, 2, [(linked, 2, companion())], []).finish());
+    line("bytes of change 2", &set_digest::preimage(&first, 2, [(linked, 2, companion())], []).finish());
     line("digest, set_version 2", second.as_bytes());
-    line("bytes of change 3", &digest::preimage(&second, 3, [(replaced, 3, phone_key)], [(linked, 2, 5)]).finish());
+    line("bytes of change 3", &set_digest::preimage(&second, 3, [(replaced, 3, phone_key)], [(linked, 2, 5)]).finish());
     line("digest, set_version 3", third.as_bytes());
-    line("bytes of change 4", &digest::preimage(&third, 4, [], [(replaced, 3, 1)]).finish());
+    line("bytes of change 4", &set_digest::preimage(&third, 4, [], [(replaced, 3, 1)]).finish());
     line("digest, set_version 4", fourth.as_bytes());
 
     let view = |set| ClientView { set_version: 2, set };
-    let by_digest = arguments::reconcile(&account(), &view(Set::Digest(second)));
-    let by_list = arguments::reconcile(&account(), &view(Set::Sessions(vec![(primary, 1), (linked, 2)])));
-    let proof = proof(arguments::METHOD_RECONCILE, &by_list);
+    let by_digest = request_hash::reconcile(&account(), &view(Set::Digest(second)));
+    let by_list = request_hash::reconcile(&account(), &view(Set::Sessions(vec![(primary, 1), (linked, 2)])));
+    let proof = proof(request_hash::METHOD_RECONCILE, &by_list);
     line("arguments Reconcile, digest", by_digest.as_bytes());
     line("arguments Reconcile, list", by_list.as_bytes());
-    line("proof bytes, Reconcile, list", &proof_bytes(&CLUSTER, arguments::METHOD_RECONCILE, &proof, &by_list));
+    line("proof bytes, Reconcile, list", &proof_bytes(&CLUSTER, request_hash::METHOD_RECONCILE, &proof, &by_list));
     line("proof signature, Reconcile, list", proof.signature.as_bytes());
     text
 }
@@ -219,7 +219,7 @@ fn token_vectors() -> String {
     let issuer = "https://id.example";
     let token = sign(&claims, issuer, &signer);
     assert_eq!(verify_token(&token, &KeySet::new(issuer.into(), 1, [("eu".into(), signer.id())])), Ok(claims));
-    let renew = arguments::renew(&account(), &SESSION, Audience::Edge.name());
+    let renew = request_hash::renew(&account(), &SESSION, Audience::Edge.name());
     line("arguments RenewToken", &renew.to_string());
     line("thumbprint of the phone's key", &thumbprint(&phone_key).to_string());
     line("kid", &kid("eu", &signer.id()));
@@ -234,22 +234,22 @@ fn documented_vectors_match_code() {
         assert!(document.contains(&vectors), "docs/reference/encoding.md must contain exactly:\n{vectors}");
     }
     for method in [
-        arguments::METHOD_REGISTER,
-        arguments::METHOD_SET_LIMIT,
-        arguments::METHOD_OPEN,
-        arguments::METHOD_WATCH,
-        arguments::METHOD_SCAN,
-        arguments::METHOD_APPROVE,
-        arguments::METHOD_DENY,
-        arguments::METHOD_CANCEL,
-        arguments::METHOD_UNLINK,
-        arguments::METHOD_UNLINK_OTHERS,
-        arguments::METHOD_RECONCILE,
-        arguments::METHOD_RENEW,
-        arguments::METHOD_REPLACE_PRIMARY,
-        arguments::METHOD_DELETE,
-        arguments::METHOD_PIN,
-        arguments::METHOD_ROTATE,
+        request_hash::METHOD_REGISTER,
+        request_hash::METHOD_SET_LIMIT,
+        request_hash::METHOD_OPEN,
+        request_hash::METHOD_WATCH,
+        request_hash::METHOD_SCAN,
+        request_hash::METHOD_APPROVE,
+        request_hash::METHOD_DENY,
+        request_hash::METHOD_CANCEL,
+        request_hash::METHOD_UNLINK,
+        request_hash::METHOD_UNLINK_OTHERS,
+        request_hash::METHOD_RECONCILE,
+        request_hash::METHOD_RENEW,
+        request_hash::METHOD_REPLACE_PRIMARY,
+        request_hash::METHOD_DELETE,
+        request_hash::METHOD_PIN,
+        request_hash::METHOD_ROTATE,
     ] {
         assert!(document.contains(method), "{method} is not documented");
     }
@@ -258,15 +258,15 @@ fn documented_vectors_match_code() {
 #[test]
 fn signed_messages_round_trip_and_verify() {
     let key = DeviceKey(phone().verifying_key().to_bytes());
-    let hash = arguments::unlink(&account(), &SESSION);
-    let proof = proof(arguments::METHOD_UNLINK, &hash);
+    let hash = request_hash::unlink(&account(), &SESSION);
+    let proof = proof(request_hash::METHOD_UNLINK, &hash);
     let (again, by) = convert::decode_proof(Some(convert::proof(&proof, &key))).unwrap();
     assert_eq!((&again, by), (&proof, key));
-    assert!(verify(&key, &proof_bytes(&CLUSTER, arguments::METHOD_UNLINK, &again, &hash), &again.signature));
-    assert!(!verify(&key, &proof_bytes(&CLUSTER, arguments::METHOD_DENY, &again, &hash), &again.signature));
+    assert!(verify(&key, &proof_bytes(&CLUSTER, request_hash::METHOD_UNLINK, &again, &hash), &again.signature));
+    assert!(!verify(&key, &proof_bytes(&CLUSTER, request_hash::METHOD_DENY, &again, &hash), &again.signature));
     assert!(!verify(
         &key,
-        &proof_bytes(&ClusterId([0; 16]), arguments::METHOD_UNLINK, &again, &hash),
+        &proof_bytes(&ClusterId([0; 16]), request_hash::METHOD_UNLINK, &again, &hash),
         &again.signature
     ));
     for kind in [ApprovalKind::Link, ApprovalKind::LinkReplacing(SESSION)] {
@@ -278,7 +278,7 @@ fn signed_messages_round_trip_and_verify() {
 #[test]
 fn decoding_checks_limits_and_names_field() {
     let key = DeviceKey([9; 32]);
-    let good = convert::proof(&proof(arguments::METHOD_DENY, &Digest([0; 32])), &key);
+    let good = convert::proof(&proof(request_hash::METHOD_DENY, &Digest([0; 32])), &key);
     type Corruption = fn(&mut kindred_wire::pb::session::v1::DeviceProof);
     let corruptions: [(&str, Corruption); 6] = [
         ("proof.account", |p| p.account = vec![0; 65].into()),

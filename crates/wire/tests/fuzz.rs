@@ -1,23 +1,25 @@
 //! Fuzzes the decoders of public messages, statuses, tokens and certificates.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use kindred_test_support::allocation::{bounded, within};
-use kindred_test_support::fuzz;
 use bytes::Bytes;
-use kindred_core::bundle::Bundle;
+use kindred_core::account::bundle::Bundle;
 use kindred_core::id::{AccountId, DeviceKey, Digest, RegionIndex, SessionId, TicketId};
 use kindred_core::model::{ApprovalKind, Requester};
 use kindred_core::reconcile::{ClientView, Set};
-use kindred_wire::bundle::{bundle, decode_bundle, decode_cursor};
+use kindred_test_support::allocation::{bounded, within};
+use kindred_test_support::fuzz;
 use kindred_wire::codec::read;
+use kindred_wire::convert::bundle::{bundle, decode_bundle, decode_cursor};
+use kindred_wire::convert::reconcile::{client_view, decode_client_view};
 use kindred_wire::convert::{self, Decoded};
 use kindred_wire::pb::{admin::v1 as admin, pairing::v1 as pairing, session::v1 as session};
 use kindred_wire::reason::Reason;
-use kindred_wire::reconcile::{client_view, decode_client_view};
-use kindred_wire::signing::{KeySet, Signer};
 use kindred_wire::status::{Failure, metadata, retry_after, tombstone};
 use kindred_wire::tls::{Identity, Tls};
-use kindred_wire::token::{Audience, Claims, SubjectSpan, account, unverified_ids, sign, subject, verify_with_details, verify};
+use kindred_wire::token::signing::{KeySet, Signer};
+use kindred_wire::token::{
+    Audience, Claims, SubjectSpan, account, sign, subject, unverified_ids, verify, verify_with_details,
+};
 use prost::Message;
 use tonic::{Code, Status};
 
@@ -25,7 +27,6 @@ use tonic::{Code, Status};
 #[allow(dead_code)]
 mod samples;
 mod support;
-
 
 const ROUNDS: usize = 3_000;
 
@@ -55,9 +56,14 @@ fn proofs_and_devices() {
     let proof = |without_account: bool| {
         let submission = samples::submissions().into_iter().find_map(|submission| submission.proof).unwrap();
         let account = submission.account.clone().filter(|_| !without_account);
-        convert::proof(&kindred_core::canonical::DeviceProof { account, ..submission }, &DeviceKey([3; 32]))
+        convert::proof(&kindred_core::crypto::canonical::DeviceProof { account, ..submission }, &DeviceKey([3; 32]))
     };
-    fuzz_round_trip(1, &[proof(true), proof(false)], |p| convert::decode_proof(Some(p)), |(p, key)| convert::proof(p, key));
+    fuzz_round_trip(
+        1,
+        &[proof(true), proof(false)],
+        |p| convert::decode_proof(Some(p)),
+        |(p, key)| convert::proof(p, key),
+    );
     let device = samples::session(1).device;
     fuzz_round_trip(2, &[convert::device(&device)], |d| convert::decode_device(Some(d)), convert::device);
     let requester = Requester { device, location: "Lyon".into() };

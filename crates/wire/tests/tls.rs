@@ -164,8 +164,7 @@ async fn ca_rotation_keeps_existing_connections() {
     // Trust both authorities, switch to the new certificates, then trust only the new authority.
     let old_client = tls(&old.issue(&[OPERATOR]), &both).unwrap();
     let (newer_server, newer_client) = (new.issue(&[NODE_A]), new.issue(&[GATEWAY]));
-    for (files, party, cert) in [(&server_files, &server, &newer_server), (&client_files, &client, &newer_client)]
-    {
+    for (files, party, cert) in [(&server_files, &server, &newer_server), (&client_files, &client, &newer_client)] {
         let trusted = std::fs::read_to_string(files.files().certificate).unwrap();
         let before = CertAndKey { pem: trusted, key: std::fs::read_to_string(files.files().key).unwrap() };
         files.write(&before, &both);
@@ -173,8 +172,7 @@ async fn ca_rotation_keeps_existing_connections() {
         files.write(cert, &both);
         assert_eq!(party.reload().unwrap(), ReloadOutcome::Taken);
     }
-    for (files, party, cert) in [(&server_files, &server, &newer_server), (&client_files, &client, &newer_client)]
-    {
+    for (files, party, cert) in [(&server_files, &server, &newer_server), (&client_files, &client, &newer_client)] {
         files.write(cert, &new.pem);
         assert_eq!(party.reload().unwrap(), ReloadOutcome::Taken);
     }

@@ -43,7 +43,10 @@ impl Net for MessageNet {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>> {
         Box::pin(async move {
             tokio::time::sleep(CONNECT_FAILURE_DELAY).await;
-            Err(io::Error::new(io::ErrorKind::Unsupported, format!("cannot dial {address}: the message-level network has no byte streams")))
+            Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                format!("cannot dial {address}: the message-level network has no byte streams"),
+            ))
         })
     }
 

@@ -1,8 +1,7 @@
 //! Digest of all simulated network traffic. Two runs with equal digests exchanged the same messages.
 
-
-use parking_lot::Mutex;
 use kindred_core::id::hex;
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 
 /// Running hash and message count. There is one per world.

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
 use bytes::Bytes;
 use http::HeaderMap;
 use kindred_wire::calls::DirectServer;
+use parking_lot::Mutex;
 use rand::{RngExt as _, rngs::StdRng};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::AbortHandle;
@@ -258,8 +258,7 @@ impl Fabric {
     pub(super) fn send(&self, stream: u64, to_server: bool, kind: Kind) {
         let at_us = clock::now_us();
         let mut core = self.core.lock();
-        let Some(Stream { client, server, between_nodes, is_feed, is_mutation, dead, .. }) =
-            core.streams.get(&stream)
+        let Some(Stream { client, server, between_nodes, is_feed, is_mutation, dead, .. }) = core.streams.get(&stream)
         else {
             return;
         };

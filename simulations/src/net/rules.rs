@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rand::{RngExt as _, rngs::StdRng};
 
-use crate::faults::{FaultCounts, Fault};
+use crate::faults::{Fault, FaultCounts};
 
 /// Index of a host: nodes first, in order, then clients.
 pub type Host = usize;

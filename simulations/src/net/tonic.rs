@@ -8,11 +8,11 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use kindred_core::canonical::sha256;
+use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::hex;
 use kindred_wire::net::{Listener, Net, Stream};
 use kindred_wire::shards::BoxFuture;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::net::digest::TrafficDigest;
@@ -207,7 +207,11 @@ impl FaultyStream {
         if !state.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
             state.wakers.push(cx.waker().clone());
         }
-        if state.dead || self.process.muted.load(Ordering::Relaxed) { StreamStatus::Dead } else { StreamStatus::Healthy }
+        if state.dead || self.process.muted.load(Ordering::Relaxed) {
+            StreamStatus::Dead
+        } else {
+            StreamStatus::Healthy
+        }
     }
 
     /// Decides whether this write is a reply to drop. If so, breaks the connection.

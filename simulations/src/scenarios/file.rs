@@ -7,12 +7,12 @@ use anyhow::{Context as _, bail};
 use serde::Deserialize;
 use toml::{Table, Value};
 
-use crate::faults::{Fault, Injection, FAILPOINTS};
-use crate::workload::design::{LoadProfile, WorkloadSpec};
-use crate::workload::mix::Mix;
-use crate::workload::plan::{Event, Filter, PlannedFault, ClientFault, numbered};
-use crate::workload::steps::{Step, Verb};
-use crate::workload::upheavals::TopologyEvent;
+use crate::faults::{FAILPOINTS, Fault, Injection};
+use crate::workload::clients::mix::Mix;
+use crate::workload::plan::topology_events::TopologyEvent;
+use crate::workload::plan::{ClientFault, Event, Filter, PlannedFault, numbered};
+use crate::workload::script::steps::{Step, Verb};
+use crate::workload::spec::{LoadProfile, WorkloadSpec};
 use crate::world::setup::REGION_NAMES;
 use crate::world::{Network, Setup, World};
 
@@ -232,7 +232,11 @@ impl Scenario {
         let scenario: Self = toml::from_str(text)?;
         let RawWorld { nodes, regions, .. } = scenario.world;
         anyhow::ensure!((1..=27).contains(&nodes), "world.nodes must be between 1 and 27");
-        anyhow::ensure!((1..=REGION_NAMES.len()).contains(&regions), "world.regions must be between 1 and {}", REGION_NAMES.len());
+        anyhow::ensure!(
+            (1..=REGION_NAMES.len()).contains(&regions),
+            "world.regions must be between 1 and {}",
+            REGION_NAMES.len()
+        );
         anyhow::ensure!(regions <= nodes, "world.regions must not exceed world.nodes");
         let RawWorld { founders, networks, .. } = &scenario.world;
         anyhow::ensure!(*founders <= nodes, "world.founders must not exceed world.nodes");
@@ -262,7 +266,8 @@ impl Scenario {
 
     fn setup(&self, seed: u64, network: Network) -> anyhow::Result<Setup> {
         let RawWorld { nodes, regions, shards_per_region, snapshot_every_entries, .. } = self.world;
-        let mut setup = Setup { nodes, regions, shards_per_region, time_limit: RUN_TIME_MAX, ..Setup::new(seed, network) };
+        let mut setup =
+            Setup { nodes, regions, shards_per_region, time_limit: RUN_TIME_MAX, ..Setup::new(seed, network) };
         setup.raft_settings.snapshot_every_entries = snapshot_every_entries;
         if self.world.far_apart {
             setup.raft_settings = setup.raft_settings.with_wan_timings();
@@ -275,7 +280,11 @@ impl Scenario {
 
     /// Builds the world without starting any node.
     pub fn build(&self, (seed, network): (u64, Network), filter: &Filter) -> anyhow::Result<World> {
-        anyhow::ensure!(self.world.networks.contains(&network), "the scenario does not support the {} network", network.as_str());
+        anyhow::ensure!(
+            self.world.networks.contains(&network),
+            "the scenario does not support the {} network",
+            network.as_str()
+        );
         let mut setup = self.setup(seed, network)?;
         if self.world.knobs {
             setup.raft_settings = setup.raft_settings.with_documented_timings(seed);
@@ -306,7 +315,8 @@ impl Scenario {
             spec.validate_interval_ms = think_time_ms / 4..think_time_ms;
             spec.abandon_ratio = f64::from(self.run.hasty_per_mille.min(1_000)) / 1_000.0;
             spec.waits_for_tickets = self.run.patient;
-            let plan = self.fault.iter().map(|fault| parse_planned_fault(fault, &spec)).collect::<anyhow::Result<_>>()?;
+            let plan =
+                self.fault.iter().map(|fault| parse_planned_fault(fault, &spec)).collect::<anyhow::Result<_>>()?;
             spec.plan = filter.apply(numbered(plan));
         } else if !self.fault.is_empty() {
             bail!("[[fault]] cannot be combined with run.swarm, which generates the faults");
@@ -341,7 +351,10 @@ fn parse_step(raw: &RawStep, nodes: &[String]) -> anyhow::Result<Step> {
     };
     let event = raw.fault.as_ref().map(|fault| parse_fault(fault.clone(), nodes)).transpose()?;
     let is_fault = matches!(event, Some(Event::World(_)));
-    anyhow::ensure!(is_fault == (raw.verb == Verb::Fault), "a step must have a `fault` table if and only if it has do = \"fault\"");
+    anyhow::ensure!(
+        is_fault == (raw.verb == Verb::Fault),
+        "a step must have a `fault` table if and only if it has do = \"fault\""
+    );
     Ok(Step {
         verb: raw.verb,
         account: raw.account.clone(),
@@ -365,22 +378,34 @@ fn parse_planned_fault(table: &Table, spec: &WorkloadSpec) -> anyhow::Result<Pla
     let mut table = table.clone();
     let at = table.remove("at").context("a fault needs `at`, such as \"12.5s\"")?;
     let at_ms = parse_ms(at.as_str().context("`at` must be a duration such as \"12.5s\"")?)?;
-    anyhow::ensure!(at_ms < spec.fault_phase_ms, "a fault at {at_ms} ms would never fire: it must come before the end of run.storm");
+    anyhow::ensure!(
+        at_ms < spec.fault_phase_ms,
+        "a fault at {at_ms} ms would never fire: it must come before the end of run.storm"
+    );
     let event = parse_fault(table, &spec.nodes)?;
     if let Event::Clients(ClientFault { account, .. }) = event {
-        anyhow::ensure!(account < spec.accounts, "there is no account {account}: the index is zero-based and must be less than run.accounts");
+        anyhow::ensure!(
+            account < spec.accounts,
+            "there is no account {account}: the index is zero-based and must be less than run.accounts"
+        );
     }
     Ok(PlannedFault { index: 0, at_ms, event })
 }
 
 /// Parses a fault table. Node names become indexes, and durations become milliseconds in the matching `_ms` field.
 fn parse_fault(table: Table, nodes: &[String]) -> anyhow::Result<Event> {
-    let word = table.get("fault").and_then(Value::as_str).context("a fault needs the key `fault`, which names its kind")?.to_owned();
+    let word = table
+        .get("fault")
+        .and_then(Value::as_str)
+        .context("a fault needs the key `fault`, which names its kind")?
+        .to_owned();
     let fault = Fault::from_name(&word).with_context(|| format!("unknown fault `{word}`"))?;
     let mut plain = Table::new();
     for (key, value) in table {
         let (key, value) = match (key.as_str(), value) {
-            ("node" | "a" | "b" | "to", Value::String(name)) => (key, Value::Integer(node_index(&name, nodes)?.try_into()?)),
+            ("node" | "a" | "b" | "to", Value::String(name)) => {
+                (key, Value::Integer(node_index(&name, nodes)?.try_into()?))
+            }
             ("nodes", Value::Array(names)) => {
                 let all = names.iter().map(|name| {
                     let name = name.as_str().context("`nodes` must be a list of node names")?;
@@ -406,7 +431,10 @@ fn parse_fault(table: Table, nodes: &[String]) -> anyhow::Result<Event> {
     let injection = Injection::deserialize(Value::Table(plain)).with_context(|| format!("fault {word}"))?;
     let Value::Table(known) = Value::try_from(&injection)? else { bail!("fault {word}") };
     if let Some(unknown) = given.iter().find(|key| !known.contains_key(*key)) {
-        bail!("fault {word} has no key `{unknown}`; valid keys: {}", known.keys().cloned().collect::<Vec<_>>().join(", "));
+        bail!(
+            "fault {word} has no key `{unknown}`; valid keys: {}",
+            known.keys().cloned().collect::<Vec<_>>().join(", ")
+        );
     }
     if let Injection::CrashAtPoint { point, .. } = &injection {
         anyhow::ensure!(
@@ -436,7 +464,9 @@ fn parse_signed_ms(text: &str) -> anyhow::Result<i64> {
     });
     let parsed = parsed.filter(|ms: &f64| ms.is_finite() && ms.abs() <= 1e12);
     #[expect(clippy::cast_possible_truncation, reason = "bounded just above")]
-    parsed.map(|ms| ms.round() as i64).with_context(|| format!("invalid duration `{text}`; expected a value such as 300ms, 12.5s, 2m or 1h"))
+    parsed
+        .map(|ms| ms.round() as i64)
+        .with_context(|| format!("invalid duration `{text}`; expected a value such as 300ms, 12.5s, 2m or 1h"))
 }
 
 #[cfg(test)]

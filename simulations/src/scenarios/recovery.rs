@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::id::ShardId;
-use kindred_core::state::Key;
+use kindred_core::state_machine::state::Key;
 use kindred_replica::recovery::{inspect, recover};
 use kindred_replica::state::decode_voters;
 use kindred_store::engine::{Column, Read as _};
@@ -12,9 +12,9 @@ use kindred_store::keys::{self, MetaKey};
 use kindred_store::simulated::SimEngine;
 
 use super::owner::Owner;
-use super::{CLIENT_RNG_STREAM, NODES, Progress, check, link_and_check, run_script, setup, cut_power};
+use super::{CLIENT_RNG_STREAM, NODES, Progress, check, cut_power, link_and_check, run_script, setup};
 use crate::trace::line;
-use crate::world::{ClientConnector, SimError, Setup, World};
+use crate::world::{ClientConnector, Setup, SimError, World};
 
 /// The node that fails. It must not be the bootstrap node, which leads at first.
 const VICTIM: usize = 2;
@@ -26,7 +26,10 @@ const DISCOVERY_TIME: Duration = Duration::from_secs(5);
 const HOME: ShardId = ShardId(200);
 
 /// Links companions in three rounds. Between the rounds, at stages 1 and 3, the devices wait until `act` returns true.
-fn link_around_faults(setup: Setup, mut act: impl FnMut(&mut World, u32) -> Result<bool, SimError>) -> Result<World, SimError> {
+fn link_around_faults(
+    setup: Setup,
+    mut act: impl FnMut(&mut World, u32) -> Result<bool, SimError>,
+) -> Result<World, SimError> {
     let devices = async |owner: &mut Owner, nodes: &ClientConnector, progress: &Progress| {
         link_and_check(owner, nodes, 1).await?;
         progress.reach(1);

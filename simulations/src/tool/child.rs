@@ -101,7 +101,7 @@ pub enum RunStatus {
 pub struct RunResult {
     pub job: Job,
     pub status: RunStatus,
-    /// Always present for [`Ended::Ok`] and [`Ended::Violated`].
+    /// Always present for [`RunStatus::Ok`] and [`RunStatus::Violated`].
     pub summary: Option<Summary>,
     pub wall: Duration,
     pub dir: PathBuf,
@@ -122,9 +122,12 @@ impl RunResult {
                 [first, rest @ ..] => format!("{}: {} (and {} more)", first.rule, first.detail, rest.len()),
             },
             (RunStatus::TimedOut, _) => format!("timed out after {} s of wall-clock time", self.wall.as_secs()),
-            _ => {
-                self.stderr_tail().lines().rfind(|line| !line.trim().is_empty()).unwrap_or("the run wrote no summary").to_owned()
-            }
+            _ => self
+                .stderr_tail()
+                .lines()
+                .rfind(|line| !line.trim().is_empty())
+                .unwrap_or("the run wrote no summary")
+                .to_owned(),
         }
     }
 }

@@ -75,7 +75,7 @@ pub fn default_network(scenario: &str) -> Network {
 /// The fault kinds that a sweep on `network` must trigger.
 pub fn fault_kinds(network: Network) -> Vec<&'static str> {
     let possible = |fault: &&Fault| network == Network::Messages || !UNSUPPORTED_OVER_TONIC.contains(*fault);
-    Fault::ALL.iter().filter(possible).map(|fault| fault.word()).collect()
+    Fault::ALL.iter().filter(possible).map(|fault| fault.as_str()).collect()
 }
 
 pub fn run(output: Output) -> anyhow::Result<u8> {

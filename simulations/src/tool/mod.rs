@@ -19,7 +19,6 @@ pub mod explain;
 mod fake;
 pub mod judge;
 pub mod list;
-pub mod minimise;
 pub mod mutants;
 pub mod output;
 pub mod progress;
@@ -27,7 +26,6 @@ pub mod run;
 pub mod seeds;
 pub mod summary;
 pub mod sweep;
-pub mod totals;
 pub mod twice;
 
 use std::process::ExitCode;

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-pub use kindred_cli::output::{Output, fields, lines, duration, table, thousands};
+pub use kindred_cli::output::{Output, duration, fields, lines, table, thousands};
 use serde::Serialize;
 
 /// Exit codes of every command.

@@ -7,7 +7,7 @@ use crate::trace;
 
 use super::child::{Job, NONE};
 use super::list;
-use super::output::{self, Exit, Output, exit, fields, print, duration, thousands};
+use super::output::{self, Exit, Output, duration, exit, fields, print, thousands};
 use super::summary::Summary;
 
 /// The filter for `--trace` without a value.
@@ -152,7 +152,9 @@ fn text(summary: &Summary, job: &Job) -> String {
     let explain = command.replacen("sim run", "sim explain", 1);
     text.push_str(&format!("\nreplay    {command}\nminimise  {minimise}\nexplain   {explain}\n"));
     text.push_str(&match &summary.broken {
-        Some(broken) => format!("failed: {} violations, and the run did not complete: {broken}\n", summary.violations.len()),
+        Some(broken) => {
+            format!("failed: {} violations, and the run did not complete: {broken}\n", summary.violations.len())
+        }
         None => format!("failed: {} violations\n", summary.violations.len()),
     });
     text

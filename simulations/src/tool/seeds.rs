@@ -32,9 +32,9 @@ impl FromStr for Seeds {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let number = |part: &str| {
-            part.trim()
-                .parse::<u64>()
-                .map_err(|_| format!("invalid seed range `{text}`: expected a number such as 7 or an inclusive range such as 1..50"))
+            part.trim().parse::<u64>().map_err(|_| {
+                format!("invalid seed range `{text}`: expected a number such as 7 or an inclusive range such as 1..50")
+            })
         };
         let (first, last) = match text.split_once("..") {
             Some((first, last)) => (number(first)?, number(last.trim_start_matches('='))?),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::explain::words;
+use super::explain::format;
 pub use crate::summary::{OutcomeCounts, PlannedFaultSummary, Summary, Violation};
 
 pub const FILE: &str = "summary.json";
@@ -16,7 +16,7 @@ impl Summary {
         let mut summary: Self =
             serde_json::from_slice(&text).map_err(|error| anyhow::anyhow!("{}: {error}", path.display()))?;
         for planned in &mut summary.plan {
-            planned.detail = planned.detail.as_deref().map(|detail| words::detail(detail, &["fault"]));
+            planned.detail = planned.detail.as_deref().map(|detail| format::detail(detail, &["fault"]));
         }
         Ok(summary)
     }

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::run::Network;
 
-use super::child::{self, RunStatus, Job, RunResult, TRACE_FILE};
+use super::child::{self, Job, RunResult, RunStatus, TRACE_FILE};
 use super::output::{self, Exit, Output, exit, print};
 use super::progress::Progress;
 use super::run::TRACE_DEFAULT;
@@ -134,7 +134,9 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         Output::Table => print(text(&pairs)),
     }
     Ok(
-        if pairs.iter().any(|pair| (!pair.identical && pair.ended != RunStatus::TimedOut) || pair.ended == RunStatus::Violated)
+        if pairs
+            .iter()
+            .any(|pair| (!pair.identical && pair.ended != RunStatus::TimedOut) || pair.ended == RunStatus::Violated)
         {
             exit::VIOLATION
         } else if pairs.iter().any(|pair| pair.ended != RunStatus::Ok) {

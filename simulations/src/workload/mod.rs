@@ -15,43 +15,27 @@
 //!
 //! Start with [`spec`], [`plan`] and [`run_state`], then read [`clients`], [`script`] and [`checks`].
 
-mod abuse;
-pub mod acts;
-pub mod codes;
-pub mod design;
-pub mod drive;
-pub mod gateways;
-pub mod household;
-pub mod kinds;
-pub mod life;
-pub mod looking;
-pub mod mix;
-pub mod moving;
-pub mod people;
+pub mod checks;
+pub mod clients;
+pub mod operations;
 pub mod plan;
-pub mod revocations;
-pub mod rivals;
-pub mod settle;
-pub mod stage;
-pub mod steps;
-pub mod story;
-pub mod tokens;
-pub mod trouble;
-pub mod upheavals;
-pub mod watches;
+pub mod run_state;
+pub mod runner;
+pub mod script;
+pub mod spec;
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
 use kindred_check::Note;
-use kindred_check::checkers::liveness::SERVE;
+use kindred_check::checkers::cluster::liveness::SERVE;
 use kindred_core::env::Env;
 
-use self::design::WorkloadSpec;
-use self::household::SimAccount;
-use self::people::Clients;
-use self::stage::{Phase, RunState};
+use self::clients::Clients;
+use self::clients::account::SimAccount;
+use self::run_state::{Phase, RunState};
+use self::spec::WorkloadSpec;
 use crate::summary::Violation;
 use crate::world::{ClientConnector, SimError};
 
@@ -64,7 +48,12 @@ pub struct NodeClients {
 }
 
 /// Runs all clients, from the first registration to the final checks. Must run on a simulated host.
-pub async fn main(run_state: Arc<RunState>, env: Env, node_clients: NodeClients, spec: Rc<WorkloadSpec>) -> Result<(), SimError> {
+pub async fn main(
+    run_state: Arc<RunState>,
+    env: Env,
+    node_clients: NodeClients,
+    spec: Rc<WorkloadSpec>,
+) -> Result<(), SimError> {
     let clients = Clients::connect(run_state.clone(), env, node_clients).await?;
     tokio::select! {
         biased;
@@ -78,9 +67,9 @@ pub async fn main(run_state: Arc<RunState>, env: Env, node_clients: NodeClients,
 /// Runs the revocation feeds, watches and gateways. Never returns.
 async fn run_observers(clients: &Clients, spec: &WorkloadSpec) {
     tokio::join!(
-        revocations::run(clients, spec),
-        watches::run(clients, spec),
-        gateways::run(clients, spec)
+        clients::revocations::run(clients, spec),
+        clients::watches::run(clients, spec),
+        clients::gateways::run(clients, spec)
     );
 }
 
@@ -96,18 +85,19 @@ async fn run_phases(run_state: &RunState, clients: &Arc<Clients>, spec: &Rc<Work
     while let Some((sim_account, name)) = registering.next().await {
         match sim_account {
             Some(sim_account) => clients.add_account(&sim_account),
-            None => run_state.report_violation(Violation::new("liveness", format!("account {name} could not be registered"))),
+            None => run_state
+                .report_violation(Violation::new("liveness", format!("account {name} could not be registered"))),
         }
     }
-    life::run(clients, spec).await;
+    clients::load::run(clients, spec).await;
     run_state.wait(Phase::Heal).await;
-    settle::prepare_accounts(clients).await;
+    checks::final_checks::prepare_accounts(clients).await;
     run_state.advance_to(Phase::Quiet);
     run_state.wait(Phase::Serve).await;
     run_state.recorder.note("world", Note::Step { name: SERVE.into(), ms: 0 });
-    settle::check_links(clients).await;
-    settle::check_sessions(clients).await;
+    checks::final_checks::check_links(clients).await;
+    checks::final_checks::check_sessions(clients).await;
     if spec.waits_for_tickets {
-        settle::check_ticket_expiry(clients).await;
+        checks::final_checks::check_ticket_expiry(clients).await;
     }
 }

@@ -4,8 +4,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use kindred_core::env::{Clock, Entropy, Env};
+use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::Instant;
 
@@ -60,7 +60,7 @@ pub struct NodeClock(Mutex<ClockState>);
 
 #[derive(Default)]
 struct ClockState {
-    /// World time of the last rate change or jump. `shown_us` is the monotonic reading at that time.
+    /// World time of the last rate change or jump. `base_us` is the monotonic reading at that time.
     since: Duration,
     base_us: i64,
     ppm: i64,

@@ -1,9 +1,9 @@
 //! Events of the world and their conversion to history notes.
 
-use kindred_check::{RecoveredAccount, Note};
+use kindred_check::{Note, RecoveredAccount};
 
 use crate::faults::Injection;
-use crate::world::seat::ExitCause;
+use crate::world::node::ExitCause;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
@@ -87,20 +87,22 @@ impl EventKind {
             Self::Started { is_restart: false, .. } | Self::SecondCluster { .. } => return None,
             Self::Started { node, is_restart: true } => Note::Restart { node: name(*node) },
             Self::Killed { node, cause, .. } => kill(*node, cause, None),
-            Self::Died { node, death: ExitCause::Failpoint { point, log_index } } => kill(*node, point, Some(*log_index)),
+            Self::Died { node, death: ExitCause::Failpoint { point, log_index } } => {
+                kill(*node, point, Some(*log_index))
+            }
             Self::Died { node, death: ExitCause::Storage(_) } => kill(*node, "sync_error", None),
             Self::Died { node, death: ExitCause::Start(_) } => kill(*node, "start", None),
             Self::Paused { node } => Note::Freeze { node: name(*node) },
             Self::Resumed { node } => Note::Thaw { node: name(*node) },
             Self::Injected(Injection::Pause { .. }) | Self::Healed(Injection::Pause { .. }) => return None,
             Self::Injected(injection) => Note::Fault {
-                fault: injection.fault().word().to_owned(),
+                fault: injection.fault().as_str().to_owned(),
                 node: injection.node().map(&name),
                 peer: peer(injection).map(&name),
                 detail: serde_json::to_string(injection).ok(),
             },
             Self::Healed(injection) => Note::Healed {
-                fault: injection.fault().word().to_owned(),
+                fault: injection.fault().as_str().to_owned(),
                 node: injection.node().map(&name),
                 peer: peer(injection).map(&name),
             },

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kindred_core::map::ShardMap;
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_node::RaftOptions;
 use kindred_node::vault::Keks;
 use kindred_wire::caller::Role;
@@ -199,7 +199,8 @@ impl Setup {
     pub(crate) fn keks(&self, node: usize, is_misconfigured: bool) -> Keks {
         let home = node % self.regions.max(1);
         let has = |region: &usize| {
-            self.key_regions.get(&node).is_none_or(|regions| regions.contains(region)) && !(is_misconfigured && *region == home)
+            self.key_regions.get(&node).is_none_or(|regions| regions.contains(region))
+                && !(is_misconfigured && *region == home)
         };
         let keks: Vec<_> = (0..self.regions).filter(has).map(|region| (region, [region as u8 + 1; 32])).collect();
         Keks::new(keks.iter().map(|(region, kek)| (REGION_NAMES[*region], kek)))

@@ -7,7 +7,11 @@ fn run(scenario: &str, seed: u64) -> Vec<u8> {
     let output =
         Command::new(env!("CARGO_BIN_EXE_sim")).args(["run", scenario, "--seed", &seed, "--trace"]).output().unwrap();
     let tail = String::from_utf8_lossy(&output.stdout).lines().rev().take(30).collect::<Vec<_>>().join("\n");
-    assert!(output.status.success(), "sim run {scenario} --seed {seed}\n{tail}\n{}", String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "sim run {scenario} --seed {seed}\n{tail}\n{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
     output.stdout
 }
 

@@ -68,8 +68,16 @@ fn registry_matches_source() {
         assert!(!declared.is_empty(), "{} lists no sites", mutant.name);
         // `sites` may also list files that only call the mutated code.
         let found = sites.get(&mutant.name).cloned().unwrap_or_default();
-        assert!(!found.is_empty() && found.is_subset(&declared), "{}: declared {declared:?}, found {found:?}", mutant.name);
-        assert!(declared.iter().all(|path| text(path).contains("cfg(kindred_mutants)")), "{}: {declared:?}", mutant.name);
+        assert!(
+            !found.is_empty() && found.is_subset(&declared),
+            "{}: declared {declared:?}, found {found:?}",
+            mutant.name
+        );
+        assert!(
+            declared.iter().all(|path| text(path).contains("cfg(kindred_mutants)")),
+            "{}: {declared:?}",
+            mutant.name
+        );
         assert!(!mutant.breaks.is_empty() && !mutant.found_by.is_empty(), "{}", mutant.name);
         let checks = ["passes", "not reached", "fooled", "bypassed"];
         assert!(checks.iter().any(|check| mutant.runtime_check.starts_with(check)), "{}", mutant.name);
@@ -97,7 +105,7 @@ fn normal_build_contains_no_mutant() {
     assert_eq!(found_in(&binary, &names), Vec::<&str>::new());
     // Positive control for the search.
     assert_eq!(found_in(&binary, &["grpc-status".to_owned()]), ["grpc-status"]);
-    assert!(kindred_simulations::mutants::choose(&names[0]).unwrap_err().contains("no mutants"));
+    assert!(kindred_simulations::mutants::activate(&names[0]).unwrap_err().contains("no mutants"));
 }
 
 /// The `names` that occur in `binary`. The search anchors on their dash, which is a rare byte in a binary.

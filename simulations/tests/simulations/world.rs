@@ -6,9 +6,9 @@ use std::time::Duration;
 use kindred_client::revocations::Feed;
 use kindred_client::{Client, request_id};
 use kindred_core::id::ShardId;
-use kindred_simulations::faults::{Fault, Injection, InjectError};
+use kindred_simulations::faults::{Fault, InjectError, Injection};
 use kindred_simulations::scenarios::owner::Owner;
-use kindred_simulations::world::{ExitCause, SimError, Network, Setup, EventKind, World};
+use kindred_simulations::world::{EventKind, ExitCause, Network, Setup, SimError, World};
 use kindred_wire::pb::error::v1::Reason;
 use kindred_wire::pb::session::v1::ValidateRequest;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -84,7 +84,10 @@ fn replicas_agree_without_faults() {
         assert!(last.sessions.len() == 5 && last.ended.is_empty(), "{last:?}");
         let same = applied.iter().filter(|one| (one.log_index, &one.digest) == (last.log_index, &last.digest));
         assert_eq!(same.map(|one| &one.node).collect::<std::collections::BTreeSet<_>>().len(), 3);
-        assert!(applied.iter().all(|one| one.commands_known || one.is_repeat), "the commands of some entry were not captured");
+        assert!(
+            applied.iter().all(|one| one.commands_known || one.is_repeat),
+            "the commands of some entry were not captured"
+        );
         assert!(world.stats().leader_changes < 20);
         assert!(world.fault_counts().iter().count() == 0);
     }
@@ -181,8 +184,7 @@ fn process_dies_at_armed_failpoint() {
                 world.inject(&injection).unwrap();
             }
             let events = finish(&mut world);
-            let died =
-                |kind: &EventKind| matches!(kind, EventKind::Died { death: ExitCause::Failpoint { point: at, .. }, .. } if at == point);
+            let died = |kind: &EventKind| matches!(kind, EventKind::Died { death: ExitCause::Failpoint { point: at, .. }, .. } if at == point);
             assert!(events.iter().any(died), "{point} over {}: {events:?}", network.as_str());
             assert!(world.fault_counts().get(Fault::CrashAtPoint) > 0);
         }
@@ -292,7 +294,8 @@ fn node_recovers_from_bad_config() {
 fn watch_resumes_after_half_open_connection() {
     let mut world = World::new(Setup::new(7, Network::Tonic)).unwrap();
     world.start_all().unwrap();
-    let (watching, linking, env) = (world.connector("devices", &[0]), world.connector("devices", &[1, 2]), world.env(1));
+    let (watching, linking, env) =
+        (world.connector("devices", &[0]), world.connector("devices", &[1, 2]), world.env(1));
     world.client("devices", async move {
         let (watching, linking) = (watching.connect()?, linking.connect()?);
         let mut owner = Owner::register(&linking, env, "alice", "boston").await?;

@@ -20,43 +20,28 @@
 //! Start with [`history`], then [`timeline`], [`checkers`] and [`report`]. [`mod@log`], [`raft`] and [`mod@search`] are
 //! separate checks.
 
-mod calm;
 pub mod checkers;
-mod commands;
-#[cfg(test)]
-mod fuzz;
 pub mod history;
 pub mod log;
-mod losses;
-pub mod note;
-pub mod operation;
 pub mod raft;
-#[cfg(test)]
-mod random;
-pub mod read;
-pub mod recorder;
 pub mod report;
 pub mod search;
 #[cfg(test)]
-mod story;
+mod tests;
 pub mod timeline;
-pub mod views;
 
-pub use history::{Answer, Body, Event, SetMember, Outcome, Refusal, WatchEvent, Tombstone, Verdict};
-pub use note::{StoredTicket, RecoveredAccount, Note, TicketState};
-pub use operation::{Level, Operation};
-pub use read::{read, read_file};
-pub use recorder::{PendingCall, Recorder};
+pub use history::note::{Note, RecoveredAccount, StoredTicket, TicketState};
+pub use history::operation::{Level, Operation};
+pub use history::reader::{read, read_file};
+pub use history::recorder::{PendingCall, Recorder};
+pub use history::{Answer, Body, Event, Outcome, Refusal, SetMember, Tombstone, Verdict, WatchEvent};
 pub use report::{Report, Violation, check_history, check_history_file};
 
 /// A history that cannot be read, written or indexed. Broken invariants are [`Violation`]s instead.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot access history {path}: {source}")]
-    Io {
-        path: String,
-        source: std::io::Error,
-    },
+    Io { path: String, source: std::io::Error },
     /// A line is not a valid event.
     #[error("invalid event on history line {line}: {source}")]
     Line {
@@ -73,7 +58,5 @@ pub enum Error {
         what: &'static str,
     },
     #[error("history exceeds the limit of {max} events")]
-    TooLong {
-        max: usize,
-    },
+    TooLong { max: usize },
 }

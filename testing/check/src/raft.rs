@@ -94,7 +94,13 @@ fn check_matching(one: &ReplicaLog, other: &ReplicaLog) -> Option<String> {
         if must_match && (own_entry.term, &own_entry.digest) != (other_entry.term, &other_entry.digest) {
             return Some(format!(
                 "entry {} is {} with term {} on {}, but {} with term {} on {}",
-                own_entry.index, own_entry.digest, own_entry.term, one.node, other_entry.digest, other_entry.term, other.node
+                own_entry.index,
+                own_entry.digest,
+                own_entry.term,
+                one.node,
+                other_entry.digest,
+                other_entry.term,
+                other.node
             ));
         }
     }
@@ -112,7 +118,11 @@ fn check_quorum(voters: &[u64], logs: &[ReplicaLog]) -> Option<String> {
     };
     let holders = logs.iter().filter(holds).count();
     (last > 0 && holders * 2 <= voters.len()).then(|| {
-        format!("entry {last} is committed on {}, but stored on only {holders} of {} voters", furthest.node, voters.len())
+        format!(
+            "entry {last} is committed on {}, but stored on only {holders} of {} voters",
+            furthest.node,
+            voters.len()
+        )
     })
 }
 
@@ -192,7 +202,11 @@ mod tests {
         assert_eq!(findings(&logs), [QUORUM]);
         assert_eq!(check(200, None, &logs), [], "a disk was destroyed");
         assert_eq!(findings(&[log("n1", &[1, 1], 2), log("n2", &[1, 1], 1)]), Vec::<String>::new());
-        assert_eq!(findings(&[log("n1", &[1, 1], 2), log("n2", &[1, 2], 1)]), [QUORUM], "a different entry at that index");
+        assert_eq!(
+            findings(&[log("n1", &[1, 1], 2), log("n2", &[1, 2], 1)]),
+            [QUORUM],
+            "a different entry at that index"
+        );
     }
 
     #[test]

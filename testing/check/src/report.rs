@@ -6,12 +6,13 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::Error;
-use crate::checkers::{
-    ALL, duplicates, durable, elections, failstatic, liveness, refusing, returning, revocations, siblings, tickets,
-    unproven, versions,
-};
+use crate::checkers::ALL;
+use crate::checkers::cluster::{elections, liveness};
+use crate::checkers::gateway::{failstatic, revocation_feed, revocation_finality, revocation_latency};
+use crate::checkers::pairing::ticket_states;
+use crate::checkers::session_set::{duplicates, durability, siblings, tombstones, versions};
+use crate::history::reader::read_file;
 use crate::history::{Event, Note, Operation, Verdict};
-use crate::read::read_file;
 use crate::timeline::{Op, Position, Timeline};
 
 /// The result of checking a history. Violation counters count distinct subjects, not occurrences.
@@ -124,8 +125,8 @@ pub fn check_history(events: &[Event]) -> Report {
     report.links_completed = attempted.intersection(&completed).count() as u64;
     report.duplicate_sessions = report.count(duplicates::NAME);
     report.siblings_lost = report.count(siblings::NAME);
-    report.signed_out_without_tombstone = report.count(unproven::NAME);
-    report.durability_lost = report.count(durable::NAME);
+    report.signed_out_without_tombstone = report.count(tombstones::NAME);
+    report.durability_lost = report.count(durability::NAME);
     report.version_conflicts = report.count(versions::NAME);
     report.durable_after_power_loss =
         after_power_loss(&timeline).map(|confirmed| confirmed && report.durability_lost == 0);
@@ -142,13 +143,13 @@ fn not_judged(timeline: &Timeline<'_>) -> Vec<String> {
     let did = |is_match: fn(&Operation) -> bool| timeline.operations.iter().any(|op| is_match(op.op));
     let is_checked = did(|op| matches!(op, Operation::Check { .. }));
     let applicable = [
-        (tickets::NAME, has(|note| matches!(note, Note::Tickets { .. }))),
+        (ticket_states::NAME, has(|note| matches!(note, Note::Tickets { .. }))),
         (elections::NAME, has(|note| matches!(note, Note::Leader { .. }))),
         (liveness::NAME, liveness::is_applicable(timeline)),
         (failstatic::NAME, is_checked),
-        (refusing::NAME, is_checked),
-        (returning::NAME, is_checked),
-        (revocations::NAME, did(|op| matches!(op, Operation::Revocations))),
+        (revocation_latency::NAME, is_checked),
+        (revocation_finality::NAME, is_checked),
+        (revocation_feed::NAME, did(|op| matches!(op, Operation::Revocations))),
     ];
     applicable.into_iter().filter(|(_, is_applicable)| !is_applicable).map(|(name, _)| name.to_owned()).collect()
 }
@@ -207,7 +208,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::history::{Answer, Body, Outcome};
-    use crate::story::HistoryBuilder;
+    use crate::tests::history_builder::HistoryBuilder;
 
     #[test]
     fn valid_history_is_clean() {
@@ -258,7 +259,11 @@ mod tests {
             let (session, ticket) = (format!("s{number}"), format!("t{number}"));
             let present = ["s1", "s2", "s3", session.as_str()];
             let approve = HistoryBuilder::approve(&ticket, &ticket);
-            history.ok("phone", approve, Answer { seq: Some(number), ..HistoryBuilder::linked(&session, version + 1, &present) });
+            history.ok(
+                "phone",
+                approve,
+                Answer { seq: Some(number), ..HistoryBuilder::linked(&session, version + 1, &present) },
+            );
             history.list(version + 1, &present);
             let ended = HistoryBuilder::ended(&[(&session, &ticket, version + 2)]);
             history.ok("phone", HistoryBuilder::unlink(&session, &ticket), ended);
@@ -280,7 +285,11 @@ mod tests {
         history.validate("s1", Verdict::Valid, 4, None);
         history.validate("s2", Verdict::SignedOut, 4, Some("r2"));
         history.validate("s3", Verdict::Undetermined, 4, None);
-        assert_eq!(check_history(&history.events).durable_after_power_loss, Some(false), "s3 was not confirmed after the power loss");
+        assert_eq!(
+            check_history(&history.events).durable_after_power_loss,
+            Some(false),
+            "s3 was not confirmed after the power loss"
+        );
         history.validate("s3", Verdict::Valid, 4, None);
         assert_eq!(check_history(&history.events).durable_after_power_loss, Some(true));
     }
@@ -292,7 +301,11 @@ mod tests {
         let at_us = history.events.last().unwrap().at_us;
         history.events.push(Event { id: 900, client: "demo".into(), at_us, body: Body::Note(kill) });
         assert_eq!(check_history(&history.events).failover_ms, None, "no mutation followed the kill");
-        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        history.ok(
+            "phone",
+            HistoryBuilder::approve("t4", "k4"),
+            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
+        );
         history.events.last_mut().unwrap().at_us = at_us + 700_000;
         assert_eq!(check_history(&history.events).failover_ms, Some(700));
     }

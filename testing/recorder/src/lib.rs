@@ -13,10 +13,10 @@
 //!
 //! Start with [`RecordingClient`] and [`record`]. [`RecordingGateway`] and [`FeedFollower`] record what gateways see.
 
-mod ask;
+mod calls;
 pub mod driver;
 mod gateway;
-mod life;
+mod manage;
 mod pairing;
 pub mod record;
 mod tokens;
@@ -27,9 +27,9 @@ use kindred_client::Error;
 use kindred_wire::reason::Retry;
 use kindred_wire::status::{LOST_REGION, metadata, tombstone};
 
-pub use ask::RecordingClient;
-pub use gateway::{RecordingGateway, FeedFollower};
-pub use pairing::{PreparedApproval, DisplayedTicket, ticket_outcome};
+pub use calls::RecordingClient;
+pub use gateway::{FeedFollower, RecordingGateway};
+pub use pairing::{DisplayedTicket, PreparedApproval, ticket_outcome};
 pub use tokens::Token;
 pub use watch::Watcher;
 

@@ -120,7 +120,9 @@ impl RecordingClient<'_> {
         let watch = self.client.watch_ticket_as(device, ticket, request);
         let watching = async {
             let outcome = tokio::time::timeout(timeout, ticket_outcome(watch)).await;
-            outcome.unwrap_or_else(|_| Err(Error::from(Status::deadline_exceeded("timed out waiting for the ticket's outcome"))))
+            outcome.unwrap_or_else(|_| {
+                Err(Error::from(Status::deadline_exceeded("timed out waiting for the ticket's outcome")))
+            })
         };
         self.attempt(op, watching, answer).await
     }

@@ -102,7 +102,9 @@ pub fn checked(verdict: &gateway::Verdict) -> Answer {
 
 /// Converts a feed event that carries ended sessions. Returns `None` for other events.
 pub fn revoked(event: &FeedEvent) -> Option<Answer> {
-    let (FeedEvent::Ended { shard, sessions, .. } | FeedEvent::Snapshot { shard, sessions, .. }) = event else { return None };
+    let (FeedEvent::Ended { shard, sessions, .. } | FeedEvent::Snapshot { shard, sessions, .. }) = event else {
+        return None;
+    };
     let to_stub = |ended: &EndedSession| stub(&ended.session, ended.reason, ended.log_index);
     let (tombstones, snapshot) = (sessions.iter().map(to_stub).collect(), matches!(event, FeedEvent::Snapshot { .. }));
     Some(Answer { shard: Some(*shard), tombstones, snapshot, ..Answer::default() })

@@ -1,6 +1,6 @@
 //! Records an account watch. The wait for each event is one operation in the history.
 
-use kindred_check::{Answer, SetMember, Operation, Outcome, Recorder, WatchEvent};
+use kindred_check::{Answer, Operation, Outcome, Recorder, SetMember, WatchEvent};
 use kindred_client::watch::AccountWatch;
 use kindred_client::{Client, Error};
 use kindred_core::id::{AccountId, hex};

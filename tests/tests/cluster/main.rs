@@ -1,31 +1,14 @@
 //! End-to-end tests with real processes, RocksDB and sockets.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod accounts;
-mod by_hand;
-mod calls;
-mod codes;
-mod configuration;
-mod deployment;
-mod durability;
-mod edge;
-mod foreign;
-mod homes;
-mod membership;
-#[cfg(not(kindred_mutants))]
-mod mutants;
-mod nodes;
-mod operations;
-mod operators;
-mod recovery;
-mod revocations;
-mod secrets;
-mod shards;
-mod stopping;
-mod tls;
-mod tokens;
+mod api;
+mod cli;
+mod gateway;
+mod node;
+mod replication;
+mod security;
 mod tools;
-mod watching;
+mod topology;
 
 use kindred_tests::{Cluster, kindred};
 use serde_json::Value;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use kindred_cli::output::Output;
 
-use super::drive::Pace;
-use super::schedule::{Arrivals, Schedule};
 use super::{compare, edge, idle, outage};
+use crate::loadgen::driver::Pace;
+use crate::loadgen::schedule::{Arrivals, Schedule};
 
 /// Benchmark links, validations, pairings and watches on a local cluster. `compare` adds other systems.
 #[derive(Debug, clap::Parser)]

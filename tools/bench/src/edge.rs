@@ -10,7 +10,7 @@ use futures::{Stream, StreamExt as _, stream};
 use kindred_cli::output::{self, Output, table};
 use kindred_client::Client;
 use kindred_client::gateway::{Gateway, Options, Verdict};
-use kindred_core::canonical::sha256;
+use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{AccountId, DeviceKey, SessionId};
 use kindred_core::limits::{REVOCATION_TTL_MS, TOKEN_TTL_MS};
 use kindred_wire::convert::raw;
@@ -20,13 +20,13 @@ use kindred_wire::pb::edge::v1::keys_server::{Keys, KeysServer};
 use kindred_wire::pb::edge::v1::revocations_server::{Revocations, RevocationsServer};
 use kindred_wire::pb::edge::v1::watch_reply::Event;
 use kindred_wire::pb::session::v1::{EndReason, Position};
-use kindred_wire::signing::{Signer, kid, thumbprint};
+use kindred_wire::token::signing::{Signer, kid, thumbprint};
 use kindred_wire::token::{Audience, Claims, sign};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::lab::print_status;
+use crate::harness::print_status;
 
 const REGION: &str = "home";
 const ISSUER: &str = "https://kindred.invalid";
@@ -83,14 +83,20 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let uncached_rate = measure_checks(&gateway, few, few.len())?;
     let small_cache_rate = measure_checks(&gateway, few, args.checks as usize)?;
     print_status("caching the remaining tokens");
-    parallel_map(args.tokens - SMALL_CACHE_TOKENS as u32, |number| _ = black_box(gateway.check(&others[number as usize])));
+    parallel_map(args.tokens - SMALL_CACHE_TOKENS as u32, |number| {
+        _ = black_box(gateway.check(&others[number as usize]))
+    });
     let per_token = (resident_bytes()?.saturating_sub(before)) / tokens.len() as u64;
     let full_cache_rate = measure_checks(&gateway, &tokens, args.checks as usize)?;
     // The cache may drop about one token in a thousand while it grows. Each check of such a token verifies its
     // signature.
     ensure!(gateway.status().tokens * 100 >= tokens.len() * 99, "{:?}", gateway.status());
 
-    let results = [("remembered, among 30000", small_cache_rate), ("remembered, among all", full_cache_rate), ("new", uncached_rate)];
+    let results = [
+        ("remembered, among 30000", small_cache_rate),
+        ("remembered, among all", full_cache_rate),
+        ("new", uncached_rate),
+    ];
     if args.output == Output::Json {
         let results = results.map(|(label, per_s)| json!({ "tokens": label, "checks_per_s": per_s.round() }));
         return output::json(&json!({
@@ -151,7 +157,8 @@ fn token(number: u32, now_s: u64, signer: &Signer) -> String {
         audience: Audience::Edge,
         client: "web".to_owned(),
         id,
-        account: AccountId::new(format!("account-{number}").as_bytes()).unwrap_or_else(|| unreachable!("the account id is within the length limit")),
+        account: AccountId::new(format!("account-{number}").as_bytes())
+            .unwrap_or_else(|| unreachable!("the account id is within the length limit")),
         session: SessionId(id),
         region: REGION.to_owned(),
         set_version: 2,

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::args::ClusterArgs;
-use super::cpu::{CpuTimer, resident_bytes};
-use super::lab::{Harness, spinner, print_status, count_new_terms};
+use crate::harness::{Harness, count_new_terms, print_status, spinner};
+use crate::loadgen::cpu::{CpuTimer, resident_bytes};
 
 /// Delay before measuring, so that leaders move to their home regions and startup writes are cleaned up.
 const SETTLE_TIME: Duration = Duration::from_secs(10);
@@ -48,7 +48,11 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let mut usages = Vec::new();
     for shards in &args.shards {
         let usage = measure_idle(args, &env, *shards).await?;
-        print_status(&format!("{} groups: the busiest node uses {:.1} % of a core", usage.groups, 100.0 * usage.busiest()));
+        print_status(&format!(
+            "{} groups: the busiest node uses {:.1} % of a core",
+            usage.groups,
+            100.0 * usage.busiest()
+        ));
         usages.push(usage);
     }
     match args.output {
@@ -99,8 +103,7 @@ fn smallest_cluster(usages: &[IdleUsage]) -> Option<&IdleUsage> {
 }
 
 fn print(args: &Args, usages: &[IdleUsage]) {
-    let mut grid =
-        table(&["groups", "% of a core, per node", "memory, MiB", "per group, KiB", "entries", "elections"]);
+    let mut grid = table(&["groups", "% of a core, per node", "memory, MiB", "per group, KiB", "entries", "elections"]);
     for usage in usages {
         let cores: Vec<_> = usage.cores.iter().map(|cores| format!("{:.1}", 100.0 * cores)).collect();
         let per_group = smallest_cluster(usages).and_then(|baseline| usage.memory_per_group(baseline));

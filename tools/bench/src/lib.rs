@@ -11,38 +11,25 @@
 
 mod args;
 mod compare;
-mod cpu;
-mod drive;
 mod edge;
-mod households;
+mod harness;
 mod idle;
-mod lab;
-mod link;
-mod load;
+mod loadgen;
 mod outage;
-mod people;
-mod prepare;
-mod raw;
-mod replicas;
 mod report;
-mod revoked;
-mod schedule;
-mod shard;
-mod streamed;
-mod validate;
-mod watch;
+mod workloads;
 
 use kindred_cli::output::{self, Exit, Output, exit};
 use kindred_cli::process::interrupted;
 use kindred_wire::pb::session::v1::Level;
 
-use self::args::{Args, Operation, BenchCommand};
-use self::drive::Pace;
-use self::lab::{Harness, Measurement, print_status, count_new_terms};
-use self::prepare::TicketOrigin;
-use self::report::{Point, ClusterHealth};
-use self::validate::KeyDistribution;
-use self::watch::FanOut;
+use self::args::{Args, BenchCommand, Operation};
+use self::harness::fixtures::TicketOrigin;
+use self::harness::{Harness, Measurement, count_new_terms, print_status};
+use self::loadgen::driver::Pace;
+use self::report::{ClusterHealth, Point};
+use self::workloads::validate::KeyDistribution;
+use self::workloads::watch::FanOut;
 
 /// Entry point of `kindred-bench`.
 pub fn main() -> std::process::ExitCode {
@@ -96,7 +83,12 @@ async fn bench(args: &Args) -> anyhow::Result<()> {
     }
 }
 
-async fn run_operation(args: &Args, harness: &Harness<'_>, operation: Operation, pace: &Pace) -> anyhow::Result<Measurement> {
+async fn run_operation(
+    args: &Args,
+    harness: &Harness<'_>,
+    operation: Operation,
+    pace: &Pace,
+) -> anyhow::Result<Measurement> {
     let (links, duration) = (args.links as usize, args.duration());
     let popularity = KeyDistribution { zipf: args.zipf, seed: args.seed };
     use Operation::{Mixed, Validate, ValidateLocal, ValidateStream};

@@ -26,10 +26,10 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::args::ClusterArgs;
-use super::drive::{CallResult, Pace, RunLength, drive};
-use super::households::TestAccount;
-use super::lab::{Harness, progress, print_status};
-use super::load::CallStats;
+use crate::harness::bulk_import::TestAccount;
+use crate::harness::{Harness, print_status, progress};
+use crate::loadgen::driver::{CallResult, Pace, RunLength, drive};
+use crate::loadgen::stats::CallStats;
 
 /// Concurrent token renewals.
 const RENEW_CONCURRENCY: usize = 32;
@@ -83,13 +83,16 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let accounts = harness.import_accounts(count).await?;
     let companions = accounts.iter().flat_map(|account| account.companions.iter().map(move |c| (account, c)));
     let companions: Vec<_> = companions.collect();
-    let (to_unlink, to_keep) = companions.split_at_checked(unlinked).context("--unlinked exceeds the number of companions")?;
+    let (to_unlink, to_keep) =
+        companions.split_at_checked(unlinked).context("--unlinked exceeds the number of companions")?;
     let primaries = accounts.iter().map(|account| (account.home, &account.primary));
     // The companions to unlink come last.
-    let devices = primaries.chain(to_keep.iter().chain(to_unlink).map(|(account, companion)| (account.home, *companion)));
+    let devices =
+        primaries.chain(to_keep.iter().chain(to_unlink).map(|(account, companion)| (account.home, *companion)));
     let mut input = harness.renew_tokens(devices.collect()).await?;
     let gateways = Gateways::start(&harness, &env, &input).await?;
-    let example = args.example.as_deref().map(|program| ExampleGateway::start(program, &harness, &input[0])).transpose()?;
+    let example =
+        args.example.as_deref().map(|program| ExampleGateway::start(program, &harness, &input[0])).transpose()?;
 
     harness.cluster.kill_all();
     print_status("killed all nodes");
@@ -123,7 +126,8 @@ impl Harness<'_> {
             let (client, request) = (&self.fixtures.clients[home], request_id(self.fixtures.env));
             let reply = client.renew_token(device, Audience::Edge, || 0, request).await;
             bar.inc(1);
-            let token = reply.map_err(|error| rpc_error("renew", &error))?.token.context("the renewal reply has no token")?.jwt;
+            let token =
+                reply.map_err(|error| rpc_error("renew", &error))?.token.context("the renewal reply has no token")?.jwt;
             Ok::<_, anyhow::Error>(TokenCase { token, expected: "VALID" })
         });
         let input: Vec<_> = renewed.buffered(RENEW_CONCURRENCY).collect().await;
@@ -162,7 +166,8 @@ impl Gateways {
     }
 
     async fn gateway(&self, phase: &'static str, input: &[TokenCase]) -> anyhow::Result<Pass> {
-        let check = async |_: usize, input: &TokenCase| expect_verdict(verdict_name(&self.gateway.check(&input.token)), input);
+        let check =
+            async |_: usize, input: &TokenCase| expect_verdict(verdict_name(&self.gateway.check(&input.token)), input);
         Ok(Pass { checker: "gateway", phase, stats: check_all(input, 1, check).await? })
     }
 
@@ -204,7 +209,11 @@ impl Gateways {
     }
 }
 
-async fn check_all(input: &[TokenCase], in_flight: usize, check: impl AsyncFn(usize, &TokenCase) -> CallResult) -> anyhow::Result<CallStats> {
+async fn check_all(
+    input: &[TokenCase],
+    in_flight: usize,
+    check: impl AsyncFn(usize, &TokenCase) -> CallResult,
+) -> anyhow::Result<CallStats> {
     let at = Cell::new(0);
     let next = || input.get(at.replace(at.get() + 1));
     drive(&Pace::Closed(in_flight), RunLength::Calls(input.len() as u64), next, check).await
@@ -247,8 +256,10 @@ impl ExampleGateway {
         let mut command = Command::new(program);
         command.env("KINDRED_ADDRESS", harness.cluster.gateways().join(","));
         command.envs(harness.cluster.tls.iter().map(|dir| ("KINDRED_TLS", dir)));
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start the example gateway")?;
-        let (tokens, lines) = child.stdin.take().zip(child.stdout.take()).context("open the pipes of the example gateway")?;
+        let mut child =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start the example gateway")?;
+        let (tokens, lines) =
+            child.stdin.take().zip(child.stdout.take()).context("open the pipes of the example gateway")?;
         let mut example = Self { child, tokens, lines: io::BufReader::new(lines).lines() };
         example.expect_accepted(first).map_err(anyhow::Error::msg)?;
         Ok(example)

@@ -5,9 +5,9 @@ use kindred_cli::output::table;
 use serde_json::{Value, json};
 
 use super::args::{Args, Mix, Operation};
-use super::drive::Pace;
-use super::lab::Measurement;
-use super::load::{CallStats, QUANTILES};
+use crate::harness::Measurement;
+use crate::loadgen::driver::Pace;
+use crate::loadgen::stats::{CallStats, QUANTILES};
 
 /// The result of one operation at one load level.
 pub(super) struct Point {
@@ -74,7 +74,8 @@ impl Point {
             "servers_s": cpu.servers_s,
             "generator_s": cpu.generator_s,
         });
-        let kinds = stats.kinds.iter().map(|(kind, histogram)| ((*kind).to_owned(), stats.of_kind(histogram).to_json()));
+        let kinds =
+            stats.kinds.iter().map(|(kind, histogram)| ((*kind).to_owned(), stats.of_kind(histogram).to_json()));
         value["kinds"] = Value::Object(kinds.collect());
         value
     }

@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kindred_check::Recorder;
-use kindred_cli::cluster::{Cluster, Topology, Options, REGIONS};
+use kindred_cli::cluster::{Cluster, Options, REGIONS, Topology};
+use kindred_cli::failpoints::FailpointClients;
 use kindred_cli::output::{Exit, Output, exit};
-use kindred_cli::points::FailpointClients;
 use kindred_cli::process::{interrupted, server_binary};
 use kindred_client::Client;
-use kindred_core::map::ShardMap;
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_recorder::driver::{Connections, Driver, NodeSelector, Timing};
 use tokio::time::{Instant, timeout};
 
@@ -85,7 +85,8 @@ impl<'a> Run<'a> {
             topology,
         };
         let cluster = Cluster::start(options, &env).await?;
-        let failpoints = FailpointClients::new(&cluster.net, cluster.nodes.iter().map(|node| (&*node.name, &*node.gateway)))?;
+        let failpoints =
+            FailpointClients::new(&cluster.net, cluster.nodes.iter().map(|node| (&*node.name, &*node.gateway)))?;
         let connect = |addresses: &[String]| Client::connect(cluster.net.clone(), addresses);
         let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.gateway.clone()).collect();
         let (any_node, nodes) = (connect(&addresses)?, addresses.chunks(1).map(connect).collect::<Result<_, _>>()?);

@@ -34,7 +34,10 @@ impl Config {
         }
         self.check_tokens()?;
         self.limits.check()?;
-        self.tls.as_ref().with_context(|| format!("missing [tls] section; {}", super::tls::MISSING_SECTION_HINT))?.check()?;
+        self.tls
+            .as_ref()
+            .with_context(|| format!("missing [tls] section; {}", super::tls::MISSING_SECTION_HINT))?
+            .check()?;
         if !matches!(self.telemetry.log_format.as_str(), "text" | "json") {
             bail!("telemetry.log_format `{}` must be `text` or `json`", self.telemetry.log_format);
         }
@@ -153,9 +156,12 @@ impl Config {
             return tempfile::tempfile_in(dir).map(drop).with_context(unwritable);
         }
         // The directory would be created under its nearest existing ancestor.
-        let ancestor =
-            dir.ancestors().skip(1).map(|ancestor| if ancestor.as_os_str().is_empty() { Path::new(".") } else { ancestor });
-        let nearest = ancestor.into_iter().find(|ancestor| ancestor.symlink_metadata().is_ok()).with_context(unwritable)?;
+        let ancestor = dir
+            .ancestors()
+            .skip(1)
+            .map(|ancestor| if ancestor.as_os_str().is_empty() { Path::new(".") } else { ancestor });
+        let nearest =
+            ancestor.into_iter().find(|ancestor| ancestor.symlink_metadata().is_ok()).with_context(unwritable)?;
         tempfile::tempdir_in(nearest).map(drop).with_context(unwritable)
     }
 }

@@ -10,11 +10,10 @@
 //! **Invariant:** a takeover does not affect the session (I21).
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use futures::StreamExt as _;
 use futures::stream;
 use kindred_core::env::Env;
@@ -23,6 +22,7 @@ use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
@@ -51,6 +51,9 @@ pub enum CloseReason {
     SignedOut(SignedOut),
 }
 
+#[doc(hidden)]
+pub use CloseReason as Lost;
+
 /// A device's connection to this gateway. The gateway tracks it until it is dropped.
 pub struct Connection {
     session: SessionId,
@@ -75,6 +78,12 @@ impl Connection {
             // The sender is gone, so no close reason can arrive.
             None => std::future::pending().await,
         }
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `closed`")]
+    pub async fn lost(&mut self) -> CloseReason {
+        self.closed().await
     }
 }
 
@@ -186,8 +195,14 @@ impl Connections {
             Some(Verdict::Valid(valid)) => valid.connection,
             _ => 0,
         });
-        let closed = batch.iter().zip(numbers).filter(|(connection, number)| *number > connection.number).map(|(connection, _)| connection);
-        stream::iter(closed).for_each_concurrent(CONCURRENT_LOOKUPS, |connection| self.close_replaced(client, connection)).await;
+        let closed = batch
+            .iter()
+            .zip(numbers)
+            .filter(|(connection, number)| *number > connection.number)
+            .map(|(connection, _)| connection);
+        stream::iter(closed)
+            .for_each_concurrent(CONCURRENT_LOOKUPS, |connection| self.close_replaced(client, connection))
+            .await;
     }
 
     /// Looks up the gateway that took over, and closes the local connection.
@@ -202,7 +217,10 @@ impl Connections {
         };
         let Some(by) = valid.session.and_then(|session| session.connection) else { return };
         if let Some(entry) = self.entries().get(&connection.session).filter(|entry| entry.number < by.number) {
-            mark_replaced(&entry.closed, CloseReason::Replaced { gateway: by.gateway, since_wall_ms: by.since_wall_ms });
+            mark_replaced(
+                &entry.closed,
+                CloseReason::Replaced { gateway: by.gateway, since_wall_ms: by.since_wall_ms },
+            );
         }
     }
 }

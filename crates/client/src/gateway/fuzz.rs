@@ -3,20 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 
+use kindred_core::crypto::canonical::sha256;
+use kindred_core::id::{Digest, SessionId};
 use kindred_test_support::allocation::bounded;
 use kindred_test_support::fuzz;
-use kindred_core::canonical::sha256;
-use kindred_core::id::{Digest, SessionId};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::edge::v1::{GetKeysReply, SigningKey};
-use kindred_wire::signing::{Signer, kid};
+use kindred_wire::token::signing::{Signer, kid};
 use prost::Message as _;
 
 use super::keys::Keys;
-use super::knowledge::GatewayState;
-use super::stored;
-use crate::revocations::{EndReason, EndedSession, FeedEvent, Position};
+use super::state::GatewayState;
+use super::state_file;
 use crate::env;
+use crate::revocations::{EndReason, EndedSession, FeedEvent, Position};
 
 const SHARD: u32 = 100;
 
@@ -38,14 +38,14 @@ fn fuzzed_state_file() {
     let sessions = vec![EndedSession { session, seq: 3, reason, log_index: 40, keep_ms: 3_600_000 }];
     let event = FeedEvent::Ended { shard: SHARD, sessions, position: Position::default() };
     original.apply_event(event, &BTreeMap::from([(SHARD, Position::default())]), &BTreeSet::from([SHARD]));
-    stored::write(&original, &path).unwrap();
+    state_file::write(&original, &path).unwrap();
 
     let message = std::fs::read(&path).unwrap().split_off(Digest::LEN);
     fuzz::run(1, vec![message], 500, |message| {
         // Recompute the checksum, so that the fuzzed bytes reach the decoder.
         std::fs::write(&path, [sha256(&[message]).as_bytes(), message].concat()).unwrap();
         let state = new_state();
-        match bounded(message, || stored::read(&state, &path)) {
+        match bounded(message, || state_file::read(&state, &path)) {
             Ok(()) => assert!(state.ended(&SessionId([1; 16])).is_none()),
             Err(error) => assert_eq!(error.kind(), ErrorKind::InvalidData),
         }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use kindred_core::id::RegionKeyId;
 use kindred_wire::pb::edge::v1::GetKeysReply;
-use kindred_wire::signing::{KeySet, kid};
+use kindred_wire::token::signing::{KeySet, kid};
 
 /// Slots in the table of published keys. If two keys collide, one key's tokens are verified on every check.
 const PUBLISHED_KEY_SLOTS: usize = 1_024;

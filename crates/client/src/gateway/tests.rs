@@ -16,13 +16,13 @@ use kindred_wire::net::{Listener, Net, Stream};
 use kindred_wire::pb::edge::v1::{GetKeysReply, SigningKey};
 use kindred_wire::pb::session::v1::EndReason;
 use kindred_wire::shards::BoxFuture;
-use kindred_wire::signing::{Signer, kid, thumbprint};
+use kindred_wire::token::signing::{Signer, kid, thumbprint};
 use kindred_wire::token::{Audience, Claims, TokenError, sign};
 
-use super::connections::{self, Connections, CloseReason};
-use super::knowledge::GatewayState;
+use super::connections::{self, CloseReason, Connections};
+use super::state::GatewayState;
 use super::verdict::{SignedOut, Verdict};
-use super::{FAILSTATIC_MAX, Gateway, Options, stored};
+use super::{FAILSTATIC_MAX, Gateway, Options, state_file};
 use crate::Client;
 use crate::revocations::{EndedSession, FeedEvent, Position, SuspendedSession};
 
@@ -280,7 +280,9 @@ fn undetermined_until_all_shards_report() {
 #[test]
 fn tokens_do_not_expire_while_one_region_is_down() {
     let fixture = Fixture::new();
-    let alive = |shard, age_ms| fixture.receive_with_shards(&[SHARD, 200], FeedEvent::Alive { shard, age_ms, key_set_version: 1 });
+    let alive = |shard, age_ms| {
+        fixture.receive_with_shards(&[SHARD, 200], FeedEvent::Alive { shard, age_ms, key_set_version: 1 })
+    };
     alive(200, 0);
     // Shard 200 becomes unreachable, so its devices cannot renew.
     fixture.advance(3 * HOUR_MS);
@@ -335,7 +337,11 @@ fn only_revoked_sessions_are_signed_out_in_any_event_order() {
                 fixture.end(&[session]);
             }
             1 => fixture.receive(FeedEvent::Snapshot { shard: SHARD, sessions: Vec::new(), position: None }),
-            2 => fixture.receive(FeedEvent::Snapshot { shard: SHARD, sessions: Vec::new(), position: Some(Position::default()) }),
+            2 => fixture.receive(FeedEvent::Snapshot {
+                shard: SHARD,
+                sessions: Vec::new(),
+                position: Some(Position::default()),
+            }),
             3 => fixture.receive_keys(u64::from(draw(5)), &[("eu", 1)]),
             4 => fixture.advance(u64::from(draw(20_000))),
             _ => fixture.heartbeat(),
@@ -397,13 +403,13 @@ fn state_file_allows_restart_without_nodes() {
     let path = dir.path().join("known");
     let before = Fixture::new();
     before.end(&[2]);
-    stored::write(&before.state, &path).unwrap();
+    state_file::write(&before.state, &path).unwrap();
 
     let restarted = |later_ms: u64| {
         before.fake.wall_ms.fetch_add(later_ms, Ordering::Relaxed);
         before.fake.monotonic_ms.store(0, Ordering::Relaxed);
         let state = new_state(&before.fake);
-        stored::read(&state, &path).unwrap();
+        state_file::read(&state, &path).unwrap();
         Fixture { fake: before.fake.clone(), state }
     };
     let soon = restarted(HOUR_MS);
@@ -425,10 +431,10 @@ fn state_file_allows_restart_without_nodes() {
     let mut bytes = std::fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    let error = stored::read(&new_state(&before.fake), &path).unwrap_err();
+    let error = state_file::read(&new_state(&before.fake), &path).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::InvalidData);
     std::fs::remove_file(&path).unwrap();
-    stored::read(&new_state(&before.fake), &path).unwrap();
+    state_file::read(&new_state(&before.fake), &path).unwrap();
 }
 
 #[test]
@@ -445,9 +451,9 @@ fn unfinished_replay_persists_the_old_position() {
         if !is_replaying {
             fixture.state.update_revocations(|revoked, _| revoked.replay_positions.clear());
         }
-        stored::write(&fixture.state, &path).unwrap();
+        state_file::write(&fixture.state, &path).unwrap();
         let restarted = new_state(&fixture.fake);
-        stored::read(&restarted, &path).unwrap();
+        state_file::read(&restarted, &path).unwrap();
         assert_eq!(restarted.revoked().positions[&SHARD], position(incarnation));
     }
 }
@@ -478,11 +484,11 @@ fn suspension_lasts_until_lifted_expired_or_revoked() {
 
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("known");
-    stored::write(&fixture.state, &path).unwrap();
+    state_file::write(&fixture.state, &path).unwrap();
     fixture.advance(HOUR_MS / 2);
     fixture.heartbeat();
     let restarted = new_state(&fixture.fake);
-    stored::read(&restarted, &path).unwrap();
+    state_file::read(&restarted, &path).unwrap();
     let since_ms = HOUR_MS / 2 + 1_500;
     assert_eq!(restarted.check(&token(1), None), Verdict::Suspended { since_ms }, "a suspension survives a restart");
 

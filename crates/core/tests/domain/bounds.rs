@@ -1,16 +1,16 @@
 //! Values at a limit are accepted and values above it are rejected. `apply` depends on size estimates, so they must be
 //! the same in every release.
 
-use kindred_core::bundle::Bundle;
-use kindred_core::canonical::sha256;
-use kindred_core::command::{Command, Outcome, Principal};
+use kindred_core::account::bundle::Bundle;
+use kindred_core::account::suspension::Suspension;
+use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::ShardId;
 use kindred_core::limits::*;
+use kindred_core::migration::account::{AccountPayload, FormerStatusIndex};
+use kindred_core::migration::slots::SlotBatch;
 use kindred_core::model::{Device, Rejection, Requester, Session, SetChange, Stub, TicketOutcome};
-use kindred_core::moving::{FormerStatusIndex, AccountPayload};
-use kindred_core::state::{Key, Record};
-use kindred_core::suspension::Suspension;
-use kindred_core::transfer::SlotBatch;
+use kindred_core::state_machine::command::{Command, Outcome, Principal};
+use kindred_core::state_machine::state::{Key, Record};
 
 use crate::support::samples::{Samples, stored_reply, stub};
 use crate::support::*;
@@ -108,11 +108,22 @@ fn label_lengths_are_bounded() {
 fn record_size_estimates_are_stable() {
     let mut samples = Samples::new();
     for limit in 5..17 {
-        samples.shard.submit(Principal::Operator("ops".into()), Command::SetLimit { account: account(1), limit }).unwrap();
+        samples
+            .shard
+            .submit(Principal::Operator("ops".into()), Command::SetLimit { account: account(1), limit })
+            .unwrap();
     }
     let mut ann = samples.shard.account(&account(1));
-    ann.migration.former_indexes =
-        vec![FormerStatusIndex { home: OTHER_REGION, shard: Some(ShardId(200)), session: unknown_session(1), status_index: 1, until_ms: 1 }; 64];
+    ann.migration.former_indexes = vec![
+        FormerStatusIndex {
+            home: OTHER_REGION,
+            shard: Some(ShardId(200)),
+            session: unknown_session(1),
+            status_index: 1,
+            until_ms: 1
+        };
+        64
+    ];
     let ended = vec![samples.tablet.clone(); 5];
     let receipt = samples.bundle().linked.into_iter().map(|(_, receipt)| receipt).find(|receipt| receipt.seq == 3);
     let sizes = [
@@ -123,7 +134,10 @@ fn record_size_estimates_are_stable() {
         (Record::Change(SetChange { ended: ended.clone(), ..samples.change(3) }), 7 * KIB),
         (stored_reply(Ok(Outcome::EndedOthers { tombstones: ended, set_version: 4, auth_epoch: 2 })), 6 * KIB),
         (
-            Record::Suspensions(vec![Suspension { session: unknown_session(1), since_ms: 0, due_ms: 0, unlink: None }; 64]),
+            Record::Suspensions(vec![
+                Suspension { session: unknown_session(1), since_ms: 0, due_ms: 0, unlink: None };
+                64
+            ]),
             17 * KIB,
         ),
     ];
@@ -150,7 +164,8 @@ fn full_payload_drops_only_old_changes() {
     let has = |key| payload.records.iter().any(|(packed, _)| *packed == key);
     assert!(has(Key::Account(account(1))) && has(Key::Change(account(1), 59)) && !has(Key::Change(account(1), 10)));
     assert!(payload.size_estimate() <= ACCOUNT_PAYLOAD_BYTES_MAX);
-    let reply = stored_reply(Ok(Outcome::EndedOthers { tombstones: large.ended.clone(), set_version: 4, auth_epoch: 2 }));
+    let reply =
+        stored_reply(Ok(Outcome::EndedOthers { tombstones: large.ended.clone(), set_version: 4, auth_epoch: 2 }));
     assert_eq!(
         moved(&|n| (Key::AccountReply(account(1), request(n)), reply.clone())),
         Err(Rejection::InvalidRequest("size"))

@@ -2,16 +2,16 @@
 
 use crate::support::samples::{Samples, stub};
 use crate::support::*;
-use kindred_core::command::{Answer, Command, Outcome, Principal, Query, SessionStatus};
+use kindred_core::crypto::region_keys::RegionKeys;
 use kindred_core::id::{AccountId, SessionId};
-use kindred_core::incarnation::{self, of, with_incarnation};
 use kindred_core::limits::{INCARNATION_NUMBERS, LABEL_BYTES_MAX, QUARANTINE_MS, REVOCATION_TTL_MS};
+use kindred_core::migration::account::{MigrationState, OutboundMove};
 use kindred_core::model::{Account, Actor, ApprovalKind, EndReason, Rejection, Role, Session, Stub};
-use kindred_core::moving::{OutboundMove, MigrationState};
-use kindred_core::query::answer;
-use kindred_core::recall::{LostSession, Repair};
-use kindred_core::region_keys::RegionKeys;
-use kindred_core::state::{Key, Record, Timer};
+use kindred_core::recovery::incarnation::{self, of, with_incarnation};
+use kindred_core::recovery::repair::{LostSession, Repair};
+use kindred_core::state_machine::command::{Answer, Command, Outcome, Principal, Query, SessionStatus};
+use kindred_core::state_machine::query::answer;
+use kindred_core::state_machine::state::{Key, Record, Timer};
 
 /// A recovered shard that has a primary and a tablet, and the writes that it lost.
 struct Fixture {
@@ -95,7 +95,8 @@ fn lost_numbers_are_not_reissued() {
     let mut fixture = Fixture::new();
     let account = fixture.shard.account(&fixture.id);
     assert_eq!(account.sessions, [fixture.primary.clone(), fixture.tablet.clone()], "sessions are unchanged");
-    let old_principal = Principal::Session { session: fixture.primary.id, key: fixture.primary.device_key, auth_epoch: 1 };
+    let old_principal =
+        Principal::Session { session: fixture.primary.id, key: fixture.primary.device_key, auth_epoch: 1 };
     assert!(account.auth_epoch >= INCARNATION_NUMBERS && account.set_version > INCARNATION_NUMBERS);
     let new = fixture.shard.linked(&fixture.id, &fixture.primary, 5);
     assert!(new.seq > fixture.laptop.seq + 1 && of(new.seq) == 1);
@@ -111,13 +112,20 @@ fn lost_session_is_readmitted_once() {
     let (lost_session, laptop) = (fixture.lost_session(&fixture.laptop), fixture.laptop.id);
     let Ok(Outcome::Session(restored)) = fixture.readmit(lost_session.clone()) else { panic!("not readmitted") };
     assert_eq!((restored.id, restored.device_key, restored.role), (laptop, fixture.laptop.device_key, Role::Companion));
-    assert!(restored.seq > fixture.laptop.seq && restored.quarantine_until_ms > fixture.shard.now(), "expected a new seq and quarantine");
+    assert!(
+        restored.seq > fixture.laptop.seq && restored.quarantine_until_ms > fixture.shard.now(),
+        "expected a new seq and quarantine"
+    );
     assert_eq!(fixture.live(), [fixture.primary.id, fixture.tablet.id, laptop]);
     assert_eq!(fixture.readmit(lost_session.clone()), Ok(Outcome::Session(restored)), "readmission is idempotent");
 
     let by = session_principal(&fixture.shard.account(&fixture.id), &fixture.primary);
     let tombstone = ended(&fixture.shard.submit(by, Command::Unlink { account: fixture.id.clone(), session: laptop }));
-    assert_eq!(fixture.readmit(lost_session), Ok(Outcome::Ended(Box::new(tombstone))), "the old token cannot revive an ended session");
+    assert_eq!(
+        fixture.readmit(lost_session),
+        Ok(Outcome::Ended(Box::new(tombstone))),
+        "the old token cannot revive an ended session"
+    );
 }
 
 #[test]
@@ -157,7 +165,11 @@ fn unlink_others_blocks_readmission() {
     let others = Command::UnlinkOthers { account: fixture.id.clone(), keep, set_version };
     fixture.shard.submit(session_principal(&account, &fixture.primary), others).unwrap();
     assert_eq!(fixture.live(), [fixture.primary.id]);
-    assert_eq!(fixture.readmit(laptop.clone()), Err(Rejection::SessionUnknown), "UnlinkOthers also excludes lost sessions");
+    assert_eq!(
+        fixture.readmit(laptop.clone()),
+        Err(Rejection::SessionUnknown),
+        "UnlinkOthers also excludes lost sessions"
+    );
     fixture.shard = recovered(fixture.shard.clone());
     assert_eq!(fixture.readmit(laptop), Err(Rejection::SessionUnknown), "a second recovery does not undo that");
 }
@@ -203,7 +215,8 @@ fn replayed_revocations_are_applied_then_published() {
     assert_eq!(fixture.live().len(), 2, "Revoke needs a recorded revocation");
 
     fixture.repair(Repair::Record(vec![tablet, guest]));
-    let guest_token = LostSession { session: guest.session, device_key: key(4), ..fixture.lost_session(&fixture.laptop) };
+    let guest_token =
+        LostSession { session: guest.session, device_key: key(4), ..fixture.lost_session(&fixture.laptop) };
     // The status-list index predates the recovery and is reset.
     assert_eq!(fixture.readmit(guest_token), Ok(Outcome::EndedBefore(Stub { status_index: 0, ..guest })));
     assert_eq!(fixture.shard.clock().last_revoked, 0, "nothing is published yet");
@@ -222,13 +235,18 @@ fn replayed_revocations_are_applied_then_published() {
     else {
         panic!("expected revocations")
     };
-    let published: Vec<_> = entries.iter().flat_map(|(_, revoked)| &revoked.sessions).map(|stub| stub.session).collect();
+    let published: Vec<_> =
+        entries.iter().flat_map(|(_, revoked)| &revoked.sessions).map(|stub| stub.session).collect();
     assert_eq!(published, [tablet.session, guest.session], "each is published once");
     assert!(matches!(fixture.status(guest.session), SessionStatus::Stub(stub) if stub.reason == guest.reason));
 
     fixture.shard.sleep(REVOCATION_TTL_MS);
     fixture.shard.by_cluster(Command::Tick).unwrap();
-    assert_eq!(fixture.shard.count(|key| matches!(key, Key::Forgotten(_))), 0, "the record expires with the session's tokens");
+    assert_eq!(
+        fixture.shard.count(|key| matches!(key, Key::Forgotten(_))),
+        0,
+        "the record expires with the session's tokens"
+    );
 }
 
 #[test]
@@ -255,7 +273,7 @@ fn find_sessions_scans_all_accounts() {
     sessions.sort();
     let wanted = vec![sessions[5].1, unknown_session(77), sessions[2].1];
     let find = |after| answer(&shard.memory, &TICKET_KEYS, 0, &Query::FindSessions(after, wanted.clone())).unwrap();
-    let Answer::FindSessions { found: found, last } = find(None) else { panic!("expected FindSessions") };
+    let Answer::FindSessions { found, last } = find(None) else { panic!("expected FindSessions") };
     assert_eq!((found, &last), (vec![sessions[2].clone(), sessions[5].clone()], &Some(sessions[7].0.clone())));
     assert_eq!(find(last), Answer::FindSessions { found: vec![], last: None });
 }
@@ -267,8 +285,12 @@ fn incarnations(account: &Account) -> [u64; 4] {
 #[test]
 fn recovery_raises_counters_and_cancels_migration() {
     let samples = Samples::new();
-    let outbound = Some(OutboundMove { to: OTHER_REGION, home_epoch: 2, since_ms: 0, is_fenced: true, operator: "ops".into() });
-    let before = Account { migration: MigrationState { outbound: outbound.clone(), ..MigrationState::default() }, ..samples.account.clone() };
+    let outbound =
+        Some(OutboundMove { to: OTHER_REGION, home_epoch: 2, since_ms: 0, is_fenced: true, operator: "ops".into() });
+    let before = Account {
+        migration: MigrationState { outbound: outbound.clone(), ..MigrationState::default() },
+        ..samples.account.clone()
+    };
     let mut after = incarnation::account(before.clone(), false);
     assert_eq!((incarnations(&after), of(after.home_epoch), &after.migration.outbound), ([1; 4], 1, &None));
     let change = (Key::Change(account(1), 4), Record::Change(samples.change(4)));
@@ -281,7 +303,10 @@ fn recovery_raises_counters_and_cancels_migration() {
     );
     assert_eq!(incarnation::region_keys(RegionKeys { version: 7, keys: Vec::new() }).version, with_incarnation(7, 1));
     assert!(incarnation::shard(samples.shard.clock()).last_status_index > 1_000_000);
-    assert_eq!([with_incarnation(with_incarnation(7, 1), 3), incarnation::initial(7, with_incarnation(9, 3))], [3 << 40 | 7; 2]);
+    assert_eq!(
+        [with_incarnation(with_incarnation(7, 1), 3), incarnation::initial(7, with_incarnation(9, 3))],
+        [3 << 40 | 7; 2]
+    );
 }
 
 #[test]
@@ -321,7 +346,8 @@ fn only_earlier_revocations_are_recorded() {
     fixture.repair(Repair::Record(vec![before, since]));
     let due = [before, since].map(|stub| fixture.shard.due(&Timer::ForgottenRemoval(stub.session)));
     assert_eq!(due, [vec![fixture.shard.now() + REVOCATION_TTL_MS], vec![]]);
-    fixture.repair(Repair::Revoke { gateway: "g".repeat(LABEL_BYTES_MAX), sessions: vec![(account(1), before.session)] });
+    fixture
+        .repair(Repair::Revoke { gateway: "g".repeat(LABEL_BYTES_MAX), sessions: vec![(account(1), before.session)] });
     let actor = fixture.shard.tombstone(&fixture.id, &before.session).unwrap().actor;
     assert!(matches!(actor, Actor::Operator(name) if name.len() == LABEL_BYTES_MAX));
 }

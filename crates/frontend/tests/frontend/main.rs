@@ -2,22 +2,13 @@
 //! once.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-mod access;
 mod admin;
-mod approve_many;
 mod bad_input;
-mod codes;
-mod details;
-mod life;
-mod lost;
-mod moves;
-mod nodes;
-mod presence;
-mod reconcile;
+mod manage;
+mod middleware;
+mod pairing;
 mod recovery;
 mod revocations;
 mod services;
+mod session;
 mod support;
-mod suspensions;
-mod tokens;
-mod validate_stream;

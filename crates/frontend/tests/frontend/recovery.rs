@@ -7,7 +7,7 @@ use crate::support::Cluster;
 use kindred_client::gateway::Options;
 use kindred_client::revocations::{Feed, FeedEvent};
 use kindred_client::{Client, Gateway, LinkedDevice, Verdict as Judged};
-use kindred_core::incarnation::of;
+use kindred_core::recovery::incarnation::of;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1::tombstone::Actor;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -45,7 +45,8 @@ impl Fixture {
 
     /// Renews with the device key and, unless it is empty, the `last` token.
     async fn renew(&self, device: &LinkedDevice, last: &str) -> Result<RenewTokenReply, Reason> {
-        let renewed = self.client.renew_token_with_previous(device, Audience::Edge, last, || 0, self.cluster.request()).await;
+        let renewed =
+            self.client.renew_token_with_previous(device, Audience::Edge, last, || 0, self.cluster.request()).await;
         renewed.map_err(|error| error.reason().unwrap())
     }
 
@@ -84,7 +85,11 @@ async fn lost_session_is_readmitted_with_token_and_key() {
     let thief = LinkedDevice { device: fixture.cluster.device(), ..laptop.clone() };
     assert_eq!(fixture.renew(&thief, &token).await.unwrap_err(), Reason::ProofInvalid, "the token alone is not enough");
     let other = fixture.token(&tablet).await;
-    assert_eq!(fixture.renew(&laptop, &other).await.unwrap_err(), Reason::ProofInvalid, "another session's token is not enough");
+    assert_eq!(
+        fixture.renew(&laptop, &other).await.unwrap_err(),
+        Reason::ProofInvalid,
+        "another session's token is not enough"
+    );
 
     let readmitted = fixture.renew(&laptop, &token).await.unwrap().session.unwrap();
     assert_eq!(
@@ -98,7 +103,11 @@ async fn lost_session_is_readmitted_with_token_and_key() {
     let again = fixture.renew(&laptop, &token).await.unwrap().session.unwrap();
     assert_eq!(again.seq, readmitted.seq);
     fixture.unlink(&laptop).await;
-    assert_eq!(fixture.renew(&laptop, &token).await.unwrap_err(), Reason::SignedOut, "an ended session is not readmitted");
+    assert_eq!(
+        fixture.renew(&laptop, &token).await.unwrap_err(),
+        Reason::SignedOut,
+        "an ended session is not readmitted"
+    );
 }
 
 #[tokio::test(start_paused = true)]

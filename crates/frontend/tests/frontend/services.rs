@@ -1,6 +1,6 @@
 //! Registration, pairing and sign-out through the real client, against in-memory shards.
 
-use crate::support::{Cluster, OPS, FailAt};
+use crate::support::{Cluster, FailAt, OPS};
 use kindred_client::{Client, Error, RetryPolicy};
 use kindred_core::id::{AccountId, RequestId};
 use kindred_core::model::{Device, Requester};
@@ -104,10 +104,7 @@ async fn watch_reports_each_step_and_envelope_needs_device_key() {
         assert_eq!((linked.session.as_ref(), linked.envelope.to_vec()), (receipt.session.as_bytes(), envelope));
         assert_eq!(watch.next().await.unwrap(), None);
     }
-    assert_eq!(
-        *cluster.failpoints.0.lock(),
-        ["ticket.approved", "link.committed", "ticket.settled", "ticket.settled"]
-    );
+    assert_eq!(*cluster.failpoints.0.lock(), ["ticket.approved", "link.committed", "ticket.settled", "ticket.settled"]);
 
     for (access, reason) in [
         (Access::WatchSecret(raw(&[0; 32])), Reason::ProofInvalid),
@@ -236,9 +233,15 @@ async fn terminal_ticket_states_reach_both_sides() {
     let device = cluster.device();
     let opened = client.open(&device, &Requester::default(), cluster.request()).await.unwrap();
     client.scan(&mut phone, &opened.reference, cluster.request()).await.unwrap();
-    assert_eq!(refusal_reason(client.scan(&mut bob, &opened.reference, cluster.request()).await), Reason::TicketAlreadyUsed);
+    assert_eq!(
+        refusal_reason(client.scan(&mut bob, &opened.reference, cluster.request()).await),
+        Reason::TicketAlreadyUsed
+    );
     cluster.advance(160_000);
-    assert_eq!(refusal_reason(client.scan(&mut phone, &opened.reference, cluster.request()).await), Reason::TicketExpired);
+    assert_eq!(
+        refusal_reason(client.scan(&mut phone, &opened.reference, cluster.request()).await),
+        Reason::TicketExpired
+    );
     assert_eq!(refusal_reason(client.scan(&mut phone, &[0; 34], cluster.request()).await), Reason::TicketNotFound);
     assert_eq!(refusal_reason(client.scan(&mut phone, &[0; 9], cluster.request()).await), Reason::InvalidRequest);
 }
@@ -337,10 +340,16 @@ async fn tombstone_signs_out_only_its_session() {
     assert_eq!(tombstone(error.status().unwrap()), Some(tomb));
     let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
     let mut old_device = one.clone();
-    assert_eq!(refusal_reason(client.scan(&mut old_device, &opened.reference, cluster.request()).await), Reason::SignedOut);
+    assert_eq!(
+        refusal_reason(client.scan(&mut old_device, &opened.reference, cluster.request()).await),
+        Reason::SignedOut
+    );
     // A caller with the wrong key learns nothing.
     old_device.device = cluster.device();
-    assert_eq!(refusal_reason(client.scan(&mut old_device, &opened.reference, cluster.request()).await), Reason::ProofInvalid);
+    assert_eq!(
+        refusal_reason(client.scan(&mut old_device, &opened.reference, cluster.request()).await),
+        Reason::ProofInvalid
+    );
     assert_eq!(refusal_reason(client.unlink(&old_device, &two.session, cluster.request()).await), Reason::ProofInvalid);
 }
 
@@ -387,7 +396,11 @@ async fn shard_failure_gives_undetermined() {
         undetermined(validate_request(&phone, Level::Local), reason).await;
     }
     cluster.groups.fail_queries(shard, None);
-    undetermined(ValidateRequest { min_set_version: 9, ..validate_request(&phone, Level::Local) }, PbReason::ShardUnavailable).await;
+    undetermined(
+        ValidateRequest { min_set_version: 9, ..validate_request(&phone, Level::Local) },
+        PbReason::ShardUnavailable,
+    )
+    .await;
     phone.session.0[0] ^= 1;
     undetermined(validate_request(&phone, Level::Linearizable), PbReason::SessionUnknown).await;
     let no_account = ValidateRequest { account: raw(b"nobody"), ..validate_request(&phone, Level::Linearizable) };
@@ -397,7 +410,11 @@ async fn shard_failure_gives_undetermined() {
 }
 
 /// Fails a registration of `ann` after the claim is committed. Returns the id and a client that does not retry.
-async fn interrupted_registration(cluster: &Cluster, device: &kindred_client::Device, request: RequestId) -> (AccountId, Client) {
+async fn interrupted_registration(
+    cluster: &Cluster,
+    device: &kindred_client::Device,
+    request: RequestId,
+) -> (AccountId, Client) {
     let account = AccountId::new(b"ann").unwrap();
     let shard = cluster.groups.account_shard("north", &account);
     cluster.groups.fail_submits(shard, &[(FailAt::Before, ShardError::OutcomeUnknown)]);
@@ -451,9 +468,16 @@ async fn abandoned_claim_does_not_reserve_id() {
     let west = cluster.client(&["west"]);
     let (member, reply) = west.register(&phone, &account, &info, "west", again).await.unwrap();
     assert_eq!((member.home_region.as_str(), reply.set_version), ("north", 1));
-    assert_eq!(west.register(&phone, &account, &info, "west", again).await.unwrap().1, reply, "a retry gets the same reply");
+    assert_eq!(
+        west.register(&phone, &account, &info, "west", again).await.unwrap().1,
+        reply,
+        "a retry gets the same reply"
+    );
     // The first device retries too late and changes nothing.
-    assert_eq!(refusal_reason(north.register(&old_device, &account, &info, "", request).await.map(|r| r.1)), Reason::AccountExists);
+    assert_eq!(
+        refusal_reason(north.register(&old_device, &account, &info, "", request).await.map(|r| r.1)),
+        Reason::AccountExists
+    );
     assert_eq!(west.sessions(&account, "").await.unwrap().sessions.len(), 1);
 }
 
@@ -466,7 +490,9 @@ async fn account_watch_is_gapless_and_sends_heartbeats() {
     let (one, _) = cluster.link("north", &mut phone).await;
     client.unlink(&phone, &one.session, cluster.request()).await.unwrap();
     for version in 1..=3 {
-        let AccountEvent::Change(change) = watch.next().await.unwrap() else { panic!("missing the change for version {version}") };
+        let AccountEvent::Change(change) = watch.next().await.unwrap() else {
+            panic!("missing the change for version {version}")
+        };
         assert_eq!((change.version, change.added.len() + change.ended.len()), (version, 1));
     }
     let listed = client.sessions(&phone.account, "").await.unwrap();

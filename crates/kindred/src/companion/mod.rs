@@ -1,6 +1,6 @@
 //! `kindred companion`: acts as a device that requests to be linked.
 
-mod big;
+mod banner;
 mod qr;
 mod screen;
 
@@ -8,10 +8,10 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kindred_cli::connect::{self, ClusterArgs, rpc_error, refusal_error};
+use kindred_cli::connect::{self, ClusterArgs, refusal_error, rpc_error};
 use kindred_cli::keys::{KeyFile, account_id};
 use kindred_cli::output::{self, Exit, Output, exit, fields};
-use kindred_cli::records::{describe_device, session_json, describe_tombstone};
+use kindred_cli::records::{describe_device, describe_tombstone, session_json};
 use kindred_client::watch::TicketWatch;
 use kindred_client::{Client, Device, RetryPolicy, request_id};
 use kindred_core::code::MatchNumber;
@@ -247,7 +247,8 @@ async fn follow(watch: &mut TicketWatch, display: &mut PairingDisplay) -> anyhow
     }
 }
 
-const CONTESTED_STATUS: &str = "two accounts scanned this code; if the first was not yours, press Ctrl-C and start again";
+const CONTESTED_STATUS: &str =
+    "two accounts scanned this code; if the first was not yours, press Ctrl-C and start again";
 
 /// The display while the companion waits for approval.
 struct PairingDisplay {
@@ -278,7 +279,7 @@ impl PairingDisplay {
             Output::Json => output::json(&json!({ "event": "offered", "code": code, "ticket_ttl_ms": ticket_ttl_ms })),
             Output::Table if self.screen.is_some() => {
                 let hint = format!("Type this on the phone: kindred phone pair --code {code}");
-                let block = format!("{hint}\n\n{}\n{}\n", big::draw(code), self.status_line());
+                let block = format!("{hint}\n\n{}\n{}\n", banner::draw(code), self.status_line());
                 if let Some(screen) = &mut self.screen {
                     screen.draw(&block);
                 }
@@ -299,12 +300,15 @@ impl PairingDisplay {
         if self.output == Output::Json {
             return output::json(&json!({ "event": "scanned", "number": number.to_string() }));
         }
-        self.set_status("scanned", &format!("check that the phone also shows {number}; waiting for the owner to approve"))?;
+        self.set_status(
+            "scanned",
+            &format!("check that the phone also shows {number}; waiting for the owner to approve"),
+        )?;
         let line = self.status_line();
         if let Some(screen) = &mut self.screen {
             screen.draw(&format!(
                 "Check that the phone shows the same number:\n\n{}\n{line}\n",
-                big::draw(&number.to_string())
+                banner::draw(&number.to_string())
             ));
         }
         Ok(())

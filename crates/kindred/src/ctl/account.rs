@@ -2,17 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
-use kindred_cli::connect::{self, rpc_error, is_final};
+use kindred_cli::connect::{self, is_final, rpc_error};
 use kindred_cli::keys::{account_id, session_id};
 use kindred_cli::output::{self, Exit, Output, exit, fields};
-use kindred_cli::records::{print_tombstone, session_json, describe_suspension, suspension_json, tombstone_json};
+use kindred_cli::records::{describe_suspension, print_tombstone, session_json, suspension_json, tombstone_json};
 use kindred_client::{Client, Error, Operator};
 use kindred_core::id::{AccountId, RequestId, unhex};
 use kindred_wire::pb::account::v1::GetAccountReply;
 use serde_json::json;
 
-use super::{moving, timeline};
-use crate::phone::life::{Companions, print_deletion, open_new_primary, print_replacement};
+use super::{account_migration, timeline};
+use crate::phone::manage::{Companions, open_new_primary, print_deletion, print_replacement};
 use crate::session::wait::Wait;
 use crate::session::why::{self, SessionSelector};
 
@@ -84,7 +84,7 @@ enum Command {
         companions: Companions,
     },
     /// Move the account to another home region, without ending any session.
-    Move(moving::MoveArgs),
+    Move(account_migration::MoveArgs),
     /// Delete the account permanently. Its id can never be reused.
     Delete {
         /// Confirm the deletion (required).
@@ -142,7 +142,7 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
         Command::ReplacePrimary { new_keys, companions } => commands.replace(&new_keys, companions).await,
         Command::Move(move_args) => {
             commands.check_reply("move", commands.operator.move_to(&move_args.to).await)?;
-            moving::run(&commands.operator, &move_args, output).await
+            account_migration::run(&commands.operator, &move_args, output).await
         }
         Command::Delete { yes: false } => Err(Exit::error(exit::USAGE, "account not deleted; add --yes to confirm")),
         Command::Delete { yes: true } => {
@@ -211,7 +211,7 @@ fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow:
             "account": account.to_string(),
             "home_region": reply.home_region,
             "home_epoch": reply.home_epoch,
-            "moves": moving::moves_json(reply),
+            "moves": account_migration::moves_json(reply),
             "auth_epoch": reply.auth_epoch,
             "set_version": reply.set_version,
             "record_version": reply.record_version,
@@ -229,7 +229,7 @@ fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow:
         fields(&[
             ("account", account.to_string()),
             ("home region", format!("{}, epoch {}", reply.home_region, reply.home_epoch)),
-            ("moves", moving::describe_moves(reply)),
+            ("moves", account_migration::describe_moves(reply)),
             ("sessions", reply.sessions.to_string()),
             ("companions", format!("{} of {}", reply.companions, reply.companion_limit)),
             ("set version", reply.set_version.to_string()),
@@ -238,7 +238,10 @@ fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow:
         ])
     );
     for suspension in &reply.suspensions {
-        println!("{}: it was unlinked while the home region was unreachable; a decision is pending", describe_suspension(suspension));
+        println!(
+            "{}: it was unlinked while the home region was unreachable; a decision is pending",
+            describe_suspension(suspension)
+        );
     }
     Ok(())
 }

@@ -4,11 +4,11 @@ use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Exit, Output, exit, table, timestamp};
 use kindred_cli::records::{describe_device, session_json};
 use kindred_client::Client;
+use kindred_core::account::activity::{IdleAction, due_action};
 use kindred_core::id::{RegionIndex, hex};
 use kindred_core::limits::SWEEP_MAX;
-use kindred_core::presence::{IdleAction, due_action};
-use kindred_wire::bundle::decode_bundle;
 use kindred_wire::convert;
+use kindred_wire::convert::bundle::decode_bundle;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::swept_session::What;
 use kindred_wire::pb::session::v1::{Role, SessionRecord};
@@ -120,8 +120,10 @@ async fn scan(client: &Client) -> anyhow::Result<(u64, Vec<IdleSession>)> {
 async fn sweep(client: &Client, found: &[IdleSession]) -> anyhow::Result<SweepCounts> {
     let (bar, mut counts) = (super::bar(found.len() as u64, "sessions"), SweepCounts::default());
     for batch in found.chunks(SWEEP_MAX) {
-        let to_proto =
-            |idle: &IdleSession| pb::NamedSession { account: idle.account.clone(), session: idle.record.session.clone() };
+        let to_proto = |idle: &IdleSession| pb::NamedSession {
+            account: idle.account.clone(),
+            session: idle.record.session.clone(),
+        };
         let reply = client.sweep_sessions(batch.iter().map(to_proto).collect()).await;
         for swept in reply.map_err(|error| rpc_error("sweep", &error))?.sessions {
             match swept.what {

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::export::{PROGRESS_INTERVAL, format_account, file_error};
+use super::export::{PROGRESS_INTERVAL, file_error, format_account};
 use super::file::{Error, Next, Reader};
 
 /// Maximum number of refusals printed individually in table output.
@@ -174,7 +174,9 @@ impl Progress {
         let number = self.refused.values().sum::<u64>();
         match output {
             Output::Json => output::json(&json!({ "account": format_account(account), "refused": reason }))?,
-            Output::Table if number < PRINTED_REFUSALS_MAX => bar.suspend(|| eprintln!("{}: {reason}", format_account(account))),
+            Output::Table if number < PRINTED_REFUSALS_MAX => {
+                bar.suspend(|| eprintln!("{}: {reason}", format_account(account)))
+            }
             Output::Table => {}
         }
         *self.refused.entry(reason).or_default() += 1;

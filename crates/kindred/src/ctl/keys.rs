@@ -65,7 +65,10 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
             let signing: Vec<_> = signing.map(|key| key.name.clone()).collect();
             if signing.is_empty() {
                 let in_region = region.map_or_else(String::new, |region| format!(" in region `{region}`"));
-                return Err(Exit::error(exit::FAILED, format!("no active key{in_region}; see `kindred ctl keys list`")));
+                return Err(Exit::error(
+                    exit::FAILED,
+                    format!("no active key{in_region}; see `kindred ctl keys list`"),
+                ));
             }
             for name in signing {
                 keys = client.rotate_region_key(&name, now).await.map_err(to_error("rotate"))?;

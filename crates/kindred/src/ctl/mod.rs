@@ -1,12 +1,12 @@
 //! `kindred ctl`: operator commands, authenticated by the client certificate.
 
 mod account;
+mod account_migration;
 mod export;
 pub(crate) mod file;
 mod idle;
 pub(crate) mod import;
 mod keys;
-mod moving;
 mod nodes;
 mod shards;
 mod timeline;

@@ -95,7 +95,9 @@ fn remaining_work(topology: &GetTopologyReply, node: &str, desired: NodeState) -
     let current = find(topology, node)?;
     // Stop waiting if another operator has requested a different state.
     let is_done = match desired {
-        NodeState::Draining => current.state() != desired || (current.votes == 0 && topology.shards.iter().all(has_leader)),
+        NodeState::Draining => {
+            current.state() != desired || (current.votes == 0 && topology.shards.iter().all(has_leader))
+        }
         NodeState::Leaving => current.state() != desired,
         _ => true,
     };
@@ -154,8 +156,7 @@ fn list(topology: &GetTopologyReply, output: Output) -> anyhow::Result<()> {
         let nodes: Vec<_> = topology.nodes.iter().map(node_json).collect();
         return output::json(&json!({ "nodes": nodes }));
     }
-    let mut rows =
-        table(&["node", "region", "zone", "address", "state", "replicas", "voting", "leading", "reachable"]);
+    let mut rows = table(&["node", "region", "zone", "address", "state", "replicas", "voting", "leading", "reachable"]);
     for node in &topology.nodes {
         let zone = if node.zone.is_empty() { "-" } else { &node.zone };
         rows.add_row([

@@ -86,8 +86,12 @@ pub(super) enum FailureDomain {
 pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
     let (shard, topology) = match command {
         Command::List => return list(&topology(client).await?, |_| true, output),
-        Command::Split { shard, patience: wait_args } => return move_slots(client, (shard, None), wait_args, output).await,
-        Command::Merge { shard, into, patience: wait_args } => return move_slots(client, (shard, Some(into)), wait_args, output).await,
+        Command::Split { shard, patience: wait_args } => {
+            return move_slots(client, (shard, None), wait_args, output).await;
+        }
+        Command::Merge { shard, into, patience: wait_args } => {
+            return move_slots(client, (shard, Some(into)), wait_args, output).await;
+        }
         Command::Move { shard, to, patience: wait_args, .. } => {
             client.move_shard(shard, &to).await.map_err(|error| rpc_error("move", &error))?;
             (shard, wait_args.wait(client, |topology| remaining_work(topology, |known| known.shard == shard)).await?)
@@ -207,7 +211,11 @@ fn shard_json(shard: &ShardStanding) -> Value {
     })
 }
 
-fn list(topology: &GetTopologyReply, is_selected: impl Fn(&ShardStanding) -> bool, output: Output) -> anyhow::Result<()> {
+fn list(
+    topology: &GetTopologyReply,
+    is_selected: impl Fn(&ShardStanding) -> bool,
+    output: Output,
+) -> anyhow::Result<()> {
     let shards = topology.shards.iter().filter(|shard| is_selected(shard));
     if output == Output::Json {
         let transfer = topology.transfer.map(|SlotTransfer { from, to, slots, moved, is_founding }| {

@@ -4,7 +4,7 @@ use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Exit, Output, exit, table, timestamp};
 use kindred_cli::records::{actor, describe_device, printable, session_json, tombstone_json};
 use kindred_client::{ChainError, Client, chain};
-use kindred_core::digest;
+use kindred_core::account::set_digest;
 use kindred_core::id::{AccountId, Digest, hex};
 use kindred_core::limits::{CHANGES_KEPT, RECORD_CHANGES_KEPT};
 use kindred_wire::convert;
@@ -14,7 +14,7 @@ use kindred_wire::pb::session::v1::record_change::Actor;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use serde_json::{Value, json};
 
-use super::moving;
+use super::account_migration;
 
 /// The retained history of an account.
 struct Timeline {
@@ -31,8 +31,9 @@ struct Timeline {
 
 pub(super) async fn run(client: &Client, account: &AccountId, output: Output) -> anyhow::Result<()> {
     let listed = client.sessions(account, "").await.map_err(|error| rpc_error("timeline", &error))?;
-    let account_reply = client.account(account, &listed.home_region).await.map_err(|error| rpc_error("timeline", &error))?;
-    let moved = moving::latest(&account_reply).cloned();
+    let account_reply =
+        client.account(account, &listed.home_region).await.map_err(|error| rpc_error("timeline", &error))?;
+    let moved = account_migration::latest(&account_reply).cloned();
     let timeline = Timeline { audit_events: account_reply.past, moved, ..read(client, account, &listed).await? };
     let told = convert::digest(&listed.set_digest, "set_digest").map_err(|error| chain_error(&error.into()))?;
     if timeline.end.0 == listed.set_version && timeline.end.1 != told {
@@ -46,7 +47,7 @@ pub(super) async fn run(client: &Client, account: &AccountId, output: Output) ->
             "set_digest": timeline.end.1.to_string(),
             "verified_from": if timeline.is_complete { "BEGINNING" } else { "FIRST_KEPT" },
             "changes": timeline.changes.iter().map(change_json).collect::<Vec<_>>(),
-            "moved": timeline.moved.as_ref().map(moving::latest_json),
+            "moved": timeline.moved.as_ref().map(account_migration::latest_json),
             "record_changes": timeline.audit_events.iter().map(audit_json).collect::<Vec<_>>(),
         })),
         Output::Table => {
@@ -59,7 +60,7 @@ pub(super) async fn run(client: &Client, account: &AccountId, output: Output) ->
 /// Reads and verifies the changes from the oldest retained one up to the listed version.
 async fn read(client: &Client, account: &AccountId, listed: &pb::ListSessionsReply) -> anyhow::Result<Timeline> {
     let from = listed.set_version.saturating_sub(CHANGES_KEPT);
-    let mut at = (from == 0).then(|| (0, digest::empty(account)));
+    let mut at = (from == 0).then(|| (0, set_digest::empty(account)));
     let (mut is_complete, mut changes) = (from == 0, Vec::new());
     let mut watch = client.watch_account(account, from, &listed.home_region);
     while at.is_none_or(|(version, _)| version < listed.set_version) {
@@ -84,7 +85,7 @@ async fn read(client: &Client, account: &AccountId, listed: &pb::ListSessionsRep
             Event::Heartbeat(_) | Event::Records(_) | Event::LinkRequested(_) | Event::LinkRequestOver(_) => {}
         }
     }
-    let end = at.unwrap_or_else(|| (0, digest::empty(account)));
+    let end = at.unwrap_or_else(|| (0, set_digest::empty(account)));
     Ok(Timeline { end, is_complete, changes, audit_events: Vec::new(), moved: None })
 }
 
@@ -134,7 +135,8 @@ type Row = [String; 9];
 /// index, or by wall clock if the account has moved, because each home region has its own log.
 fn rows(timeline: &Timeline) -> Vec<Row> {
     let sort_key = |log_index: u64, wall_ms: u64| (timeline.moved.as_ref().map(|_| wall_ms), log_index);
-    let changes = timeline.changes.iter().map(|change| (sort_key(change.log_index, change.wall_ms), membership_rows(change)));
+    let changes =
+        timeline.changes.iter().map(|change| (sort_key(change.log_index, change.wall_ms), membership_rows(change)));
     let mut steps: Vec<_> = changes.collect();
     if let Some(moved) = &timeline.moved {
         let at = timeline.changes.partition_point(|change| change.version <= moved.set_version);
@@ -152,7 +154,8 @@ fn rows(timeline: &Timeline) -> Vec<Row> {
 }
 
 fn print(timeline: &Timeline) {
-    let mut output_table = table(&["version", "time", "event", "session", "device", "by", "policy", "command", "log index"]);
+    let mut output_table =
+        table(&["version", "time", "event", "session", "device", "by", "policy", "command", "log index"]);
     output_table.add_rows(rows(timeline));
     println!("{output_table}");
     let (version, digest) = &timeline.end;

@@ -8,8 +8,8 @@ use kindred_wire::token::TOKEN_BYTES_MAX;
 use tonic::{Request, Response, Status};
 
 use self::pb::checks_server::{Checks, ChecksServer};
-use super::answer::VerdictText;
 use super::metrics;
+use super::response::VerdictText;
 
 #[allow(missing_docs, clippy::all)]
 mod pb {
@@ -71,8 +71,11 @@ mod tests {
     #[test]
     fn verdicts_map_to_proto_with_retry_delay() {
         let undetermined = Verdict::Undetermined { retry_after_ms: 7 };
-        let verdicts =
-            [Verdict::Stale(TokenError::Key), Verdict::Malformed(TokenError::Holder), Verdict::Suspended { since_ms: 1 }];
+        let verdicts = [
+            Verdict::Stale(TokenError::Key),
+            Verdict::Malformed(TokenError::Holder),
+            Verdict::Suspended { since_ms: 1 },
+        ];
         let numbers = verdicts.iter().chain([&undetermined]).map(|verdict| to_reply(verdict).verdict());
         let expected = [pb::Verdict::Stale, pb::Verdict::Malformed, pb::Verdict::Suspended, pb::Verdict::Undetermined];
         assert!(numbers.eq(expected));

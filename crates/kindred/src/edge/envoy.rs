@@ -7,7 +7,7 @@ use tonic::{Code, Request, Response, Status};
 
 use self::pb::authorization_server::{Authorization, AuthorizationServer};
 use self::pb::check_response::HttpResponse;
-use super::answer::{AuthResponse, authorize};
+use super::response::{AuthResponse, authorize};
 
 #[allow(missing_docs, clippy::all)]
 mod pb {

@@ -8,12 +8,12 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use kindred_client::gateway::Gateway;
 use kindred_core::env::Env;
+use kindred_node::listeners::plaintext;
 use kindred_node::operations::{Render, probe_response};
-use kindred_node::plain;
 use kindred_wire::net::Listener;
 
-use super::answer::authorize;
 use super::metrics;
+use super::response::authorize;
 
 /// Concurrent connections from gateways.
 const CONNECTIONS_MAX: usize = 4_096;
@@ -23,7 +23,7 @@ const OPERATIONS_CONNECTIONS_MAX: usize = 64;
 /// Treats every request as a token check. Proxies forward their client's method and path, so this listener must serve
 /// nothing else.
 pub(super) async fn serve_checks(listener: Box<dyn Listener>, gateway: Gateway, env: Env) {
-    plain::serve(listener, Router::new().fallback(check).with_state(gateway), CONNECTIONS_MAX, &env).await;
+    plaintext::serve(listener, Router::new().fallback(check).with_state(gateway), CONNECTIONS_MAX, &env).await;
 }
 
 async fn check(State(gateway): State<Gateway>, headers: HeaderMap) -> Response {
@@ -50,7 +50,7 @@ pub(super) async fn serve_operations(listener: Box<dyn Listener>, (gateway, rend
         .route("/readyz", get(readyz))
         .route("/metrics", get(render_metrics))
         .with_state(OperationsState { gateway, render });
-    plain::serve(listener, router, OPERATIONS_CONNECTIONS_MAX, &env).await;
+    plaintext::serve(listener, router, OPERATIONS_CONNECTIONS_MAX, &env).await;
 }
 
 /// The sidecar is ready when it can distinguish live sessions from ended ones.

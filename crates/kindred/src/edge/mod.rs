@@ -6,12 +6,12 @@
 //!   other gRPC gateways ───────────────────────────► check ─┘
 //! ```
 
-mod answer;
 mod check;
 mod envoy;
 mod http;
 pub(crate) mod metrics;
 mod oauth;
+mod response;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use kindred_cli::output::{Exit, exit};
 use kindred_cli::process;
 use kindred_client::gateway::{Gateway, Options};
 use kindred_core::env::Env;
-use kindred_node::plain;
+use kindred_node::listeners::plaintext;
 use kindred_wire::net::{Listener, Net as _, Tcp};
 use tokio::task::JoinSet;
 use tonic::service::Routes;
@@ -121,7 +121,7 @@ async fn serve_grpc(listener: Box<dyn Listener>, gateway: Gateway, env: Env) {
             routes
         }
     };
-    plain::serve_grpc(listener, routes, GRPC_CONNECTIONS_MAX, &env).await;
+    plaintext::serve_grpc(listener, routes, GRPC_CONNECTIONS_MAX, &env).await;
 }
 
 /// Binds a listener that does not authenticate callers, and warns unless it is on loopback.

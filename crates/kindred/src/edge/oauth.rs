@@ -14,7 +14,7 @@ use http::{HeaderName, StatusCode, header};
 use kindred_client::gateway::Gateway;
 use kindred_client::{Client, Verdict};
 use kindred_core::env::Env;
-use kindred_node::plain;
+use kindred_node::listeners::plaintext;
 use kindred_wire::net::Listener;
 use kindred_wire::reason::Reason;
 use kindred_wire::token::{TOKEN_BYTES_MAX, subject};
@@ -39,7 +39,7 @@ struct OauthState {
 pub(super) async fn serve(listener: Box<dyn Listener>, gateway: Gateway, nodes: Client, env: Env) {
     let router = Router::new().route("/introspect", post(introspect)).route("/revoke", post(revoke));
     let router = router.with_state(OauthState { gateway, nodes });
-    plain::serve(listener, router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)), CONNECTIONS_MAX, &env).await;
+    plaintext::serve(listener, router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)), CONNECTIONS_MAX, &env).await;
 }
 
 /// Returns the form's `token` parameter if there is exactly one. Other parameters are ignored.
@@ -76,7 +76,9 @@ async fn revoke(State(state): State<OauthState>, form: Bytes) -> Response {
     let Some(token) = token(&form) else { return no_token() };
     match state.nodes.unlink_by_token(&token).await {
         Ok(_) => StatusCode::OK.into_response(),
-        Err(error) if error.reason().is_some_and(|reason| INVALID_TOKEN_REASONS.contains(&reason)) => StatusCode::OK.into_response(),
+        Err(error) if error.reason().is_some_and(|reason| INVALID_TOKEN_REASONS.contains(&reason)) => {
+            StatusCode::OK.into_response()
+        }
         // A primary cannot unlink itself: the account would have no owner.
         Err(error) if error.reason() == Some(Reason::CallerNotAllowed) => {
             bad_request("unsupported_token_type", "the token of a primary device cannot be revoked")

@@ -114,8 +114,8 @@ fn check_numbers_match(displayed: MatchNumber, expected: MatchNumber) -> anyhow:
         return Ok(());
     }
     let error = format!(
-        "the other device shows {displayed}, but this request has {expected}: it comes from a different device; do not approve \
-         it"
+        "the other device shows {displayed}, but this request has {expected}: it comes from a different device; do \
+         not approve it"
     );
     Err(Exit::error(exit::REFUSED, error))
 }

@@ -1,7 +1,7 @@
 //! `kindred phone`: acts as an account's primary device.
 
 mod code;
-pub mod life;
+pub mod manage;
 mod reconcile;
 mod show;
 pub(crate) mod view;
@@ -10,7 +10,7 @@ mod watch;
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
-use kindred_cli::connect::{self, ClusterArgs, rpc_error, is_final};
+use kindred_cli::connect::{self, ClusterArgs, is_final, rpc_error};
 use kindred_cli::keys::{KeyFile, account_id, session_id};
 use kindred_cli::output::{Exit, Output, exit};
 use kindred_client::{Approve, Client, LinkedDevice, Qr};
@@ -155,7 +155,7 @@ enum Command {
         new_keys: PathBuf,
         /// Whether to keep or end the companions' sessions.
         #[arg(long, value_enum)]
-        companions: life::Companions,
+        companions: manage::Companions,
         /// Device name of the new phone. Defaults to its key file's name.
         #[arg(long)]
         name: Option<String>,
@@ -215,7 +215,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Command::Delete { yes } => phone.delete(yes).await,
         Command::Why(selector) => {
             let own = || Which::Session(raw(phone.member.session.as_bytes()));
-            let (which, LinkedDevice { account, home_region, .. }) = (selector.to_proto()?.unwrap_or_else(own), &phone.member);
+            let (which, LinkedDevice { account, home_region, .. }) =
+                (selector.to_proto()?.unwrap_or_else(own), &phone.member);
             why::explain(&phone.client, account, home_region, which, output).await
         }
     }
@@ -345,7 +346,11 @@ impl Phone {
 }
 
 /// Clears the pending request id once the outcome is definite. Until then, repeating the command reuses it.
-fn finish_request<T>(file: &mut KeyFile, operation: &str, result: Result<T, kindred_client::Error>) -> anyhow::Result<T> {
+fn finish_request<T>(
+    file: &mut KeyFile,
+    operation: &str,
+    result: Result<T, kindred_client::Error>,
+) -> anyhow::Result<T> {
     if result.as_ref().err().is_none_or(is_final) {
         file.complete()?;
     }

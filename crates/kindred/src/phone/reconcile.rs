@@ -2,7 +2,7 @@
 
 use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Exit, Output, exit, table};
-use kindred_cli::records::{describe_device, session_json, tombstone_json, describe_tombstone};
+use kindred_cli::records::{describe_device, describe_tombstone, session_json, tombstone_json};
 use kindred_client::{View, request_id};
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;

@@ -15,7 +15,12 @@ use kindred_wire::pb::pairing::v1::ScanTicketReply;
 use kindred_wire::pb::session::v1 as pb;
 use serde_json::json;
 
-pub(super) fn registered(member: &LinkedDevice, reply: &RegisterReply, keys: &Path, output: Output) -> anyhow::Result<()> {
+pub(super) fn registered(
+    member: &LinkedDevice,
+    reply: &RegisterReply,
+    keys: &Path,
+    output: Output,
+) -> anyhow::Result<()> {
     if output == Output::Json {
         return output::json(&json!({
             "account": member.account.to_string(),

@@ -2,7 +2,7 @@
 
 use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Output};
-use kindred_cli::records::{describe_device, device_json, printable, session_json, tombstone_json, describe_tombstone};
+use kindred_cli::records::{describe_device, describe_tombstone, device_json, printable, session_json, tombstone_json};
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
@@ -88,7 +88,9 @@ fn as_json(event: &Event) -> Value {
 
 fn lines(event: &Event) -> Vec<String> {
     match event {
-        Event::Snapshot(snapshot) => vec![format!("set version {}: {} sessions", snapshot.set_version, snapshot.sessions.len())],
+        Event::Snapshot(snapshot) => {
+            vec![format!("set version {}: {} sessions", snapshot.set_version, snapshot.sessions.len())]
+        }
         Event::Change(change) => {
             let device = |session: &pb::SessionRecord| describe_device(&session.device.clone().unwrap_or_default());
             let linked = change.added.iter().map(|s| format!("linked: {} {}", hex(&s.session), device(s)));

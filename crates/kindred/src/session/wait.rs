@@ -52,7 +52,8 @@ impl Wait {
             position.ok_or_else(|| anyhow::anyhow!("--wait: the node returned no log position to wait for"))?;
         let gateways = if let Self::Count(count) = self { count.get() } else { 0 };
         let reply = client.clone().with_retry_policy(RETRY_POLICY).await_applied(position, gateways, WAIT_MS).await;
-        let reply = reply.map_err(|error| rpc_error("the session has ended, but waiting for gateways failed", &error))?;
+        let reply =
+            reply.map_err(|error| rpc_error("the session has ended, but waiting for gateways failed", &error))?;
         let message = self.describe(&reply);
         match output {
             Output::Json => output::json(&json!({
@@ -84,8 +85,8 @@ impl Wait {
         };
         let wanted = if let Self::Count(count) = self { format!(" (waiting for {count})") } else { String::new() };
         format!(
-            "the session has ended, but so far is rejected by only {applied} of {watching} gateways{wanted}{unreachable}; \
-             run the same command to keep waiting"
+            "the session has ended, but so far is rejected by only {applied} of {watching} \
+             gateways{wanted}{unreachable}; run the same command to keep waiting"
         )
     }
 }

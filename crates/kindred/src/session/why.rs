@@ -3,7 +3,9 @@
 use kindred_cli::connect::rpc_error;
 use kindred_cli::keys::session_id;
 use kindred_cli::output::{self, Exit, Output, exit, timestamp};
-use kindred_cli::records::{print_tombstone, printable, session_json, describe_suspension, suspension_json, tombstone_json};
+use kindred_cli::records::{
+    describe_suspension, print_tombstone, printable, session_json, suspension_json, tombstone_json,
+};
 use kindred_client::Client;
 use kindred_core::id::{AccountId, DeviceKey, hex, unhex};
 use kindred_wire::convert::raw;
@@ -60,7 +62,9 @@ pub async fn explain(
         return output::json(&match answer {
             Answer::Ended(tombstone) => json!({ "ended": tombstone_json(tombstone), "advice": reply.advice }),
             Answer::Active(session) => json!({ "active": session_json(session), "advice": reply.advice }),
-            Answer::Suspended(suspension) => json!({ "suspended": suspension_json(suspension), "advice": reply.advice }),
+            Answer::Suspended(suspension) => {
+                json!({ "suspended": suspension_json(suspension), "advice": reply.advice })
+            }
         });
     }
     match answer {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::{Clock, Entropy, Env};
-use kindred_core::map::ShardMap;
 use kindred_node::{Limits, Node, Options, Plaintext, RaftOptions};
 use kindred_store::log_writer::LogWriter;
 use kindred_store::simulated::SimEngine;
@@ -37,7 +37,7 @@ struct TestEntropy(AtomicU64);
 
 impl Entropy for TestEntropy {
     fn fill(&self, bytes: &mut [u8]) {
-        let random = kindred_core::canonical::sha256(&[&self.0.fetch_add(1, Ordering::Relaxed).to_be_bytes()]);
+        let random = kindred_core::crypto::canonical::sha256(&[&self.0.fetch_add(1, Ordering::Relaxed).to_be_bytes()]);
         bytes.iter_mut().enumerate().for_each(|(at, byte)| *byte = random.0[at % 32]);
     }
 }
@@ -144,7 +144,12 @@ impl TestNode {
             keks: kindred_node::vault::Keks::new([("eu", &[9; 32])]),
             listen_gateway: "127.0.0.1:0".into(),
             listen_node: peer.clone(),
-            raft: RaftOptions { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500, snapshot_every_entries: 1_000 },
+            raft: RaftOptions {
+                heartbeat_ms: 75,
+                election_min_ms: 250,
+                election_max_ms: 500,
+                snapshot_every_entries: 1_000,
+            },
             failpoints: kindred_node::FailpointMode::Off,
             limits,
             plaintext,

@@ -4,26 +4,26 @@
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use kindred_core::apply::apply;
-use kindred_core::command::Entry;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
-use kindred_core::incarnation;
-use kindred_core::state::{Change, Key, Record, View as _};
+use kindred_core::recovery::incarnation;
+use kindred_core::state_machine::apply::apply;
+use kindred_core::state_machine::command::Entry;
+use kindred_core::state_machine::state::{Change, Key, Record, View as _};
 use kindred_store::codec::{decode_entry as decode_data, verify_checksum};
 use kindred_store::engine::{Batch, Column, Durability, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::state::{StateView, writes};
 use openraft::EntryPayload;
 
-use super::{ReplicaInfo, Progress, RecoveryReport, ShardSource, unrecoverable, for_each_unapplied};
+use super::{Progress, RecoveryReport, ReplicaInfo, ShardSource, for_each_unapplied, unrecoverable};
+use crate::cluster::identity::{StoredIdentity, random_id};
+use crate::cluster::incarnation::{Incarnation, Incarnations};
 use crate::error::Error;
-use crate::host::following::single_voter_batch;
-use crate::identity::{StoredIdentity, random_id};
-use crate::lineage::{Incarnation, Incarnations};
-use crate::log_store::read_meta;
+use crate::host::shard_sync::single_voter_batch;
+use crate::raft::log_store::read_meta;
+use crate::raft::types::{Member, log_id};
 use crate::state::{AppliedMeta, delete_other_generations};
-use crate::types::{Member, log_id};
 
 const PAGE_RECORDS: usize = 256;
 /// Accounts per page. This many commands fit in one entry.
@@ -63,7 +63,12 @@ fn applied(engine: &dyn Engine, shard: ShardId) -> Result<Option<AppliedMeta>, E
 }
 
 impl<'a> Rebuild<'a> {
-    pub(super) fn new(engine: &'a dyn Engine, env: &'a Env, incarnation: u64, on_progress: &'a mut dyn FnMut(Progress)) -> Self {
+    pub(super) fn new(
+        engine: &'a dyn Engine,
+        env: &'a Env,
+        incarnation: u64,
+        on_progress: &'a mut dyn FnMut(Progress),
+    ) -> Self {
         let report = RecoveryReport { incarnation, ..RecoveryReport::default() };
         let (staged, members) = (BTreeMap::new(), BTreeMap::new());
         Self { engine, env, incarnation, on_progress, records: 0, staged, term: 0, members, report }
@@ -73,7 +78,9 @@ impl<'a> Rebuild<'a> {
     pub(super) fn stage(&mut self, from: &dyn Engine, source: &ShardSource, info: &ReplicaInfo) -> Result<(), Error> {
         let shard = source.shard;
         let live = applied(self.engine, shard)?.map_or(1, |applied| applied.generation);
-        let Some(next) = live.checked_add(1) else { return unrecoverable(format!("shard {shard} has exhausted its generation numbers")) };
+        let Some(next) = live.checked_add(1) else {
+            return unrecoverable(format!("shard {shard} has exhausted its generation numbers"));
+        };
         // Remove leftovers of an interrupted recovery or snapshot.
         self.engine.commit(delete_other_generations(shard, live), Durability::Buffered)?;
         let (old, at) = applied(from, shard)?.map_or((1, None), |applied| (applied.generation, applied.applied));
@@ -228,7 +235,12 @@ impl<'a> Rebuild<'a> {
         let term = incarnation::with_incarnation(self.term + 1, self.incarnation);
         let mut batch = Batch::new();
         for (shard, StagedShard { generation, index, .. }) in &self.staged {
-            batch.extend(single_voter_batch(*shard, (random_id(self.env), member.clone()), log_id(term, *index), *generation)?);
+            batch.extend(single_voter_batch(
+                *shard,
+                (random_id(self.env), member.clone()),
+                log_id(term, *index),
+                *generation,
+            )?);
         }
         let new_incarnation = Incarnation { number: self.incarnation, tag: random_id(self.env) };
         batch.push(StoredIdentity { incarnations: Incarnations::new(new_incarnation), ..identity }.to_write());

@@ -1,13 +1,13 @@
 //! Reconciles slot ownership, on which shards may disagree after losing writes. Each slot goes to the shard with its
 //! newest complete copy and is cleared from the others. Any slot migration in progress is dropped.
 
-use kindred_core::command::{Command, Principal};
+use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap};
+use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{ShardId, Slot};
 use kindred_core::limits::{INCARNATION_NUMBERS, SLOT_BATCH_RECORDS_MAX};
-use kindred_core::map::{FIRST_EPOCH, ShardMap};
-use kindred_core::slots::Slots;
-use kindred_core::state::Key;
-use kindred_core::transfer::SlotMigrationStep;
+use kindred_core::migration::slots::SlotMigrationStep;
+use kindred_core::state_machine::command::{Command, Principal};
+use kindred_core::state_machine::state::Key;
 use kindred_store::engine::Engine;
 use kindred_store::keys::MetaKey;
 use kindred_store::state::StateView;
@@ -15,7 +15,7 @@ use kindred_store::state::StateView;
 use super::rebuild::Rebuild;
 use super::unrecoverable;
 use crate::error::Error;
-use crate::log_store::read_meta;
+use crate::raft::log_store::read_meta;
 use crate::state::AppliedMeta;
 
 /// Shard ids to skip, since the lost writes may have allocated some.
@@ -54,7 +54,11 @@ impl Rebuild<'_> {
             epoch = epoch.max(own.epoch);
             copies.push((own.epoch, *shard, own.slots(*shard)));
             // A source shard keeps migrated slots until every node has the destination's copy.
-            copies.extend(own.moving().filter(|migration| migration.from == *shard).map(|migration| (migration.start_epoch, *shard, migration.slots)));
+            copies.extend(
+                own.moving()
+                    .filter(|migration| migration.from == *shard)
+                    .map(|migration| (migration.start_epoch, *shard, migration.slots)),
+            );
         }
         if epoch == FIRST_EPOCH {
             return Ok(first);
@@ -121,7 +125,11 @@ mod tests {
     const DESTINATION: ShardId = ShardId(10_000);
 
     fn owners(source: (u64, Slots), destination: (u64, Slots)) -> Vec<Slots> {
-        let copies = [(source.0, SOURCE, source.1), (2, SOURCE, Slots::range(4..8)), (destination.0, DESTINATION, destination.1)];
+        let copies = [
+            (source.0, SOURCE, source.1),
+            (2, SOURCE, Slots::range(4..8)),
+            (destination.0, DESTINATION, destination.1),
+        ];
         assign_slots(vec![SOURCE, DESTINATION], &copies).into_iter().map(|(_, slots)| slots).collect()
     }
 

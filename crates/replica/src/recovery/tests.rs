@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use bytes::Bytes;
-use kindred_core::apply::apply;
-use kindred_core::command::{Command, Entry, Envelope, Principal};
+use kindred_core::cluster::registry::{Node, NodeState, RegistryStep, Site};
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{AccountId, ClaimId, ClusterId, DeviceKey, RegionIndex, RequestId, ShardId};
-use kindred_core::incarnation;
 use kindred_core::limits::INCARNATION_NUMBERS;
-use kindred_core::map::ShardMap;
-use kindred_core::memory::Memory;
+use kindred_core::migration::account::{AccountPayload, MoveStep};
 use kindred_core::model::{Account, Device, DirectoryState};
-use kindred_core::moving::{AccountPayload, MoveStep};
-use kindred_core::registry::{Node, NodeState, RegistryStep, Site};
-use kindred_core::state::{Key, Record, View as _};
+use kindred_core::recovery::incarnation;
+use kindred_core::state_machine::apply::apply;
+use kindred_core::state_machine::command::{Command, Entry, Envelope, Principal};
+use kindred_core::state_machine::memory::Memory;
+use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_store::codec::encode_entry as encode_data;
 use kindred_store::engine::{Column, Durability, Engine, Read, Write};
 use kindred_store::keys::{self, MetaKey};
@@ -26,11 +26,11 @@ use kindred_store::state::StateView;
 use openraft::EntryPayload;
 
 use super::{DataDirInfo, Incarnation, Incarnations, RecoveryReport, inspect, plan, recover};
+use crate::cluster::identity::{ClusterIdentity, StoredIdentity};
 use crate::error::Error;
-use crate::identity::{ClusterIdentity, StoredIdentity};
-use crate::log_store::{encode_entry, put_meta, read_meta};
+use crate::raft::log_store::{encode_entry, put_meta, read_meta};
+use crate::raft::types::{Data, LogEntry, Member, Membership, log_id};
 use crate::state::AppliedMeta;
-use crate::types::{Data, LogEntry, Member, Membership, log_id};
 
 const DIRECTORY: ShardId = ShardId(1);
 const HOME: ShardId = ShardId(100);
@@ -112,7 +112,12 @@ impl Disk {
 
     fn set_identity(&self, cluster_identity: ClusterIdentity, incarnations: Incarnations) {
         let name = NODES[self.1 as usize];
-        let stored = StoredIdentity { node_id: u64::from(name.as_bytes()[0]), name: name.into(), cluster_identity, incarnations };
+        let stored = StoredIdentity {
+            node_id: u64::from(name.as_bytes()[0]),
+            name: name.into(),
+            cluster_identity,
+            incarnations,
+        };
         self.0.commit(vec![stored.to_write()], Durability::Synced).unwrap();
     }
 
@@ -226,7 +231,8 @@ fn each_shard_uses_the_most_up_to_date_log() {
     assert_eq!(other.dump(), untouched);
 
     // A later term beats a longer log.
-    let longer = Disk::new(0).log(DIRECTORY, 1, vec![]).log(HOME, 1, vec![register_command("ann"), register_command("bob")]);
+    let longer =
+        Disk::new(0).log(DIRECTORY, 1, vec![]).log(HOME, 1, vec![register_command("ann"), register_command("bob")]);
     let later = Disk::new(1).log(DIRECTORY, 1, vec![]).log(HOME, 2, vec![register_command("cleo")]);
     assert_eq!(plan(&[longer.inspect(), later.inspect()], &map()).unwrap().shards[1].from, 1);
 }
@@ -241,7 +247,8 @@ fn directory_entries_and_deletions_are_restored() {
 
     // Ann was deleted, but her home shard has lost the deletion.
     let deleted = envelope(Command::MarkDeleted { account: id("ann"), claim: claim("ann") }, Principal::Cluster);
-    let survivor = Disk::new(0).log(DIRECTORY, 1, vec![claim_command("ann"), deleted]).log(HOME, 1, vec![register_command("ann")]);
+    let survivor =
+        Disk::new(0).log(DIRECTORY, 1, vec![claim_command("ann"), deleted]).log(HOME, 1, vec![register_command("ann")]);
     assert_eq!(survivor.recover(&[]).unwrap().deleted_again, 1);
     assert_eq!((survivor.account("ann"), survivor.directory("ann")), (None, Some(DirectoryState::Deleted)));
     assert!(survivor.get(HOME, &Key::Deleted(id("ann"))).is_some());
@@ -273,7 +280,9 @@ fn migrating_account_ends_up_in_one_region() {
         recover(&[&*disk.0], &map, &env(), &mut |_| {}).unwrap();
         let Some(Record::Directory(entry)) = disk.get(DIRECTORY, &Key::Directory(id("ann"))) else { panic!("unknown") };
         let there = if entry.home == RegionIndex(0) { HOME } else { AWAY };
-        let Some(Record::Account(ann)) = disk.get(there, &Key::Account(id("ann"))) else { panic!("the account is not in its home region") };
+        let Some(Record::Account(ann)) = disk.get(there, &Key::Account(id("ann"))) else {
+            panic!("the account is not in its home region")
+        };
         assert_eq!((ann.home, ann.sessions.len(), ann.migration.outbound), (entry.home, 1, None));
         assert!(ann.home_epoch > INCARNATION_NUMBERS && ann.set_version == INCARNATION_NUMBERS + 1);
         entry.home
@@ -294,7 +303,8 @@ fn migrating_account_ends_up_in_one_region() {
     // The directory shard committed the migration, but the destination has lost the staged copy.
     let commit = MoveStep::Commit { account: id("ann"), from: RegionIndex(0), to: RegionIndex(1), home_epoch: 2 };
     let commit = envelope(Command::Move(commit), Principal::Cluster);
-    let disk = Disk::new(0).log(DIRECTORY, 1, vec![claim_command("ann"), commit]).log(HOME, 1, moves()).log(AWAY, 1, vec![]);
+    let disk =
+        Disk::new(0).log(DIRECTORY, 1, vec![claim_command("ann"), commit]).log(HOME, 1, moves()).log(AWAY, 1, vec![]);
     assert_eq!(recovered_home(&disk), RegionIndex(0));
 }
 
@@ -322,8 +332,13 @@ fn incompatible_directories_are_refused() {
         other => panic!("{other:?}"),
     };
     let (survivor, other) = (disk(0, 6, 3), disk(1, 6, 3));
-    assert!(refused(&[survivor.inspect(), disk(0, 1, 1).inspect()]).contains("two of the data directories belong to a"));
-    other.set_identity(ClusterIdentity { cluster: Some(ClusterId([8; 16])), bootstrapping: false }, Incarnations::default());
+    assert!(
+        refused(&[survivor.inspect(), disk(0, 1, 1).inspect()]).contains("two of the data directories belong to a")
+    );
+    other.set_identity(
+        ClusterIdentity { cluster: Some(ClusterId([8; 16])), bootstrapping: false },
+        Incarnations::default(),
+    );
     assert!(refused(&[survivor.inspect(), other.inspect()]).contains("different clusters"));
     let lacking = Disk::new(0).log(DIRECTORY, 1, vec![]);
     assert!(refused(&[lacking.inspect()]).contains("has shard 100"));
@@ -336,7 +351,10 @@ fn incompatible_directories_are_refused() {
     let cluster_identity = ClusterIdentity { cluster: Some(ClusterId([7; 16])), bootstrapping: false };
     remaining.set_identity(cluster_identity, Incarnations { latest: later, ..Incarnations::default() });
     assert!(refused(&[remaining.inspect()]).contains("recovered without the directory of b"));
-    for founding in [ClusterIdentity { cluster: None, bootstrapping: false }, ClusterIdentity { bootstrapping: true, ..cluster_identity }] {
+    for founding in [
+        ClusterIdentity { cluster: None, bootstrapping: false },
+        ClusterIdentity { bootstrapping: true, ..cluster_identity },
+    ] {
         remaining.set_identity(founding, Incarnations::default());
         assert!(matches!(inspect(remaining.0.as_ref(), &map()), Err(Error::Unrecoverable(_))));
     }

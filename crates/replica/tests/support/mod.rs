@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{RegionIndex, ShardId};
-use kindred_replica::log_store::LogStore;
-use kindred_replica::machine::StateMachine;
-use kindred_replica::state::{StorageContext, State};
+use kindred_replica::raft::log_store::LogStore;
+use kindred_replica::raft::state_machine::StateMachine;
+use kindred_replica::state::{State, StorageContext};
 use kindred_store::engine::Engine;
 use kindred_store::log_writer::LogWriter;
 
@@ -39,7 +39,7 @@ pub fn env() -> Env {
 pub fn store(engine: Arc<dyn Engine>) -> (LogStore, StateMachine) {
     let writer = LogWriter::run_task(engine.clone());
     let context = || StorageContext {
-        shard_map: kindred_replica::maps::SharedShardMap::new(kindred_core::map::ShardMap::initial(&[], 1)),
+        shard_map: kindred_replica::SharedShardMap::new(kindred_core::cluster::shard_map::ShardMap::initial(&[], 1)),
         engine: engine.clone(),
         log_writer: writer.clone(),
         env: env(),

@@ -79,7 +79,10 @@ pub(super) fn required<T>(part: Option<T>, what: &'static str) -> Result<T, Malf
 }
 
 /// Converts a required message.
-pub(super) fn decode_required<M, T: TryFrom<M, Error = Malformed>>(part: Option<M>, what: &'static str) -> Result<T, Malformed> {
+pub(super) fn decode_required<M, T: TryFrom<M, Error = Malformed>>(
+    part: Option<M>,
+    what: &'static str,
+) -> Result<T, Malformed> {
     required(part, what)?.try_into()
 }
 

@@ -2,16 +2,19 @@
 
 use bytes::Bytes;
 use kindred_core::code::MatchNumber;
-use kindred_core::command::{Command, Decision, Entry, Envelope, Principal};
+use kindred_core::state_machine::command::{Command, Decision, Entry, Envelope, Principal};
 
 use super::Malformed;
-use super::bundle::{install_to_proto, install_from_proto};
-use super::code::{match_number_from_proto, code_ref_to_proto};
-use super::convert::{UNIT, account, encode_all, id, ids, optional_id, required, decode_required, decode_all, raw, raw_account, raws, region};
-use super::decision::{method_from_proto, method_to_proto};
-use super::life::{manage_to_proto, manage_from_proto};
-use super::presence::{connect_from_proto, sessions_from_proto, activity_to_proto};
-use super::suspension::{lift_from_proto, suspend_from_proto, suspension_to_proto};
+use super::account::activity::{activity_to_proto, connect_from_proto, sessions_from_proto};
+use super::account::bundle::{install_from_proto, install_to_proto};
+use super::account::manage::{manage_from_proto, manage_to_proto};
+use super::account::suspension::{lift_from_proto, suspend_from_proto, suspension_to_proto};
+use super::convert::{
+    UNIT, account, decode_all, decode_required, encode_all, id, ids, optional_id, raw, raw_account, raws, region,
+    required,
+};
+use super::pairing::code::{code_ref_to_proto, match_number_from_proto};
+use super::pairing::ticket::{method_from_proto, method_to_proto};
 use crate::proto::storage::v1 as pb;
 use crate::proto::storage::v1::command::Command as Arm;
 
@@ -97,7 +100,8 @@ impl TryFrom<pb::Proven> for Principal {
 
 impl From<&Command> for pb::Command {
     fn from(command: &Command) -> Self {
-        let special = ticket_command_to_proto(command).or_else(|| install_to_proto(command)).or_else(|| manage_to_proto(command));
+        let special =
+            ticket_command_to_proto(command).or_else(|| install_to_proto(command)).or_else(|| manage_to_proto(command));
         let special = special.or_else(|| activity_to_proto(command)).or_else(|| suspension_to_proto(command));
         let arm = special.unwrap_or_else(|| account_command_to_proto(command));
         Self { command: Some(arm) }
@@ -266,7 +270,9 @@ impl TryFrom<pb::Command> for Command {
             Arm::Deny(ticket) => Self::Deny { ticket: id(&ticket)? },
             Arm::Cancel(ticket) => Self::Cancel { ticket: id(&ticket)? },
             Arm::Expire(c) => Self::Expire { tickets: ids(&c.tickets)? },
-            Arm::Settle(c) => Self::Settle { ticket: id(&c.ticket)?, outcome: decode_required(c.outcome, "outcome of a Settle")? },
+            Arm::Settle(c) => {
+                Self::Settle { ticket: id(&c.ticket)?, outcome: decode_required(c.outcome, "outcome of a Settle")? }
+            }
             Arm::Link(c) => Self::Link {
                 ticket: id(&c.ticket)?,
                 device_key: id(&c.device_key)?,

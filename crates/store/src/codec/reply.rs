@@ -1,15 +1,15 @@
 //! Command outcomes, idempotency records and outbox items.
 
-use kindred_core::command::{Effect, IdempotencyRecord, OutboxItem, Outcome, Reply};
 use kindred_core::id::ShardId;
-use kindred_core::state::Timer;
+use kindred_core::state_machine::command::{Effect, IdempotencyRecord, OutboxItem, Outcome, Reply};
+use kindred_core::state_machine::state::Timer;
 
 use super::Malformed;
-use super::bundle::installed_from_proto;
-use super::code::code_ref_to_proto;
-use super::convert::{UNIT, account, encode_all, id, required, decode_required, decode_all, raw, raw_account, region};
-use super::moving::{status_indexes_to_proto, migration_ref_to_proto};
-use super::presence::{sweep_from_proto, sweep_to_proto};
+use super::account::activity::{sweep_from_proto, sweep_to_proto};
+use super::account::bundle::installed_from_proto;
+use super::cluster::account_migration::{migration_ref_to_proto, status_indexes_to_proto};
+use super::convert::{UNIT, account, decode_all, decode_required, encode_all, id, raw, raw_account, region, required};
+use super::pairing::code::code_ref_to_proto;
 use crate::keys;
 use crate::proto::storage::v1 as pb;
 
@@ -98,7 +98,9 @@ impl TryFrom<pb::Outcome> for Outcome {
                 set_version: replaced.set_version,
                 auth_epoch: replaced.auth_epoch,
             },
-            Arm::Deleted(deleted) => Self::Deleted { stubs: decode_all(deleted.stubs)?, set_version: deleted.set_version },
+            Arm::Deleted(deleted) => {
+                Self::Deleted { stubs: decode_all(deleted.stubs)?, set_version: deleted.set_version }
+            }
             Arm::Swept(swept) => sweep_from_proto(swept)?,
             Arm::SuspendedSinceMs(since_ms) => Self::Suspended { since_ms },
         })
@@ -179,9 +181,10 @@ impl TryFrom<pb::OutboxItem> for OutboxItem {
     fn try_from(item: pb::OutboxItem) -> Result<Self, Malformed> {
         use pb::outbox_item::Effect as Arm;
         let effect = match required(item.effect, "effect of an outbox item")? {
-            Arm::Settle(settle) => {
-                Effect::Settle { ticket: id(&settle.ticket)?, outcome: decode_required(settle.outcome, "outcome of an effect")? }
-            }
+            Arm::Settle(settle) => Effect::Settle {
+                ticket: id(&settle.ticket)?,
+                outcome: decode_required(settle.outcome, "outcome of an effect")?,
+            },
             Arm::ConfirmClaim(confirm) => Effect::ConfirmClaim {
                 account: account(&confirm.account)?,
                 claim: id(&confirm.claim)?,
@@ -198,7 +201,12 @@ impl TryFrom<pb::OutboxItem> for OutboxItem {
             Arm::MoveHome(of) => Effect::MoveHome { account: account(&of.account)?, home_epoch: of.home_epoch },
             Arm::EndPlaces(ended) => {
                 let (account, home) = (account(&ended.account)?, region(ended.home)?);
-                Effect::RevokeStatusIndexes { account, home, shard: ended.shard.map(ShardId), status_indexes: ended.places }
+                Effect::RevokeStatusIndexes {
+                    account,
+                    home,
+                    shard: ended.shard.map(ShardId),
+                    status_indexes: ended.places,
+                }
             }
         };
         Ok(Self { id: item.id, due_ms: item.due_ms, effect })

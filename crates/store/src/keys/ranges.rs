@@ -1,11 +1,11 @@
 //! Half-open key ranges in column `state`.
 
 use kindred_core::id::{AccountId, ShardId};
-use kindred_core::state::Key;
+use kindred_core::state_machine::state::Key;
 
 use super::{
-    ACCOUNT, ACCOUNT_RECORD_TAGS, CHANGE, DELETED, DIRECTORY, KEY_INDEX, LUGGAGE, MOVED, OUTBOX, OUTCOME, REVOKED, STUB,
-    SUSPENSIONS, TIMER, TOMBSTONE, prefix, push_account, state, successor,
+    ACCOUNT, ACCOUNT_RECORD_TAGS, CHANGE, DELETED, DIRECTORY, KEY_INDEX, LUGGAGE, MOVED, OUTBOX, OUTCOME, REVOKED,
+    STUB, SUSPENSIONS, TIMER, TOMBSTONE, prefix, push_account, state, successor,
 };
 
 /// One generation of a shard's state.

@@ -2,13 +2,13 @@
 
 use std::fmt::Write as _;
 
-use kindred_core::bundle::{Bundle, ExportPage};
-use kindred_core::command::{
-    Answer, Command, CommitResult, Comparison, Entry, Envelope, Outcome, Principal, Query, Submission,
-};
+use kindred_core::account::bundle::{Bundle, ExportPage};
 use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId, hex};
 use kindred_core::model::{EndReason, SetChange, Stub};
 use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, UnexpectedSession, Verdict};
+use kindred_core::state_machine::command::{
+    Answer, Command, CommitResult, Comparison, Entry, Envelope, Outcome, Principal, Query, Submission,
+};
 use kindred_store::codec;
 
 use crate::samples;
@@ -58,8 +58,10 @@ fn answers() -> Vec<Answer> {
         log_index: 6,
         wall_ms: 7,
     };
-    let statuses = [StoredState::Ended(Box::new(samples::tombstone(4))), StoredState::OtherSeq(0), StoredState::Unknown];
-    let unexpected = statuses.into_iter().map(|status| UnexpectedSession { session: SessionId([2; 16]), seq: 3, state: status });
+    let statuses =
+        [StoredState::Ended(Box::new(samples::tombstone(4))), StoredState::OtherSeq(0), StoredState::Unknown];
+    let unexpected =
+        statuses.into_iter().map(|status| UnexpectedSession { session: SessionId([2; 16]), seq: 3, state: status });
     let differences = Differences {
         unexpected: unexpected.collect(),
         missing: vec![SessionId([4; 16])],
@@ -143,7 +145,8 @@ fn stubs_round_trip() {
         home: RegionIndex(3),
     };
     let envelope = Envelope { request: RequestId([1; 16]), policy_version: 0, principal: Principal::Cluster, command };
-    let entry = Entry { elapsed_ms: 1, wall_ms: 2, entropy: [3; 32], assigns_status_indexes: false, commands: vec![envelope] };
+    let entry =
+        Entry { elapsed_ms: 1, wall_ms: 2, entropy: [3; 32], assigns_status_indexes: false, commands: vec![envelope] };
     assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
     let before = UnexpectedSession { session: stub.session, seq: stub.seq, state: StoredState::EndedBefore(stub) };
     for verdict in [

@@ -1,9 +1,9 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
-use kindred_core::command::{Command, CommitResult, Decision, Principal};
 use kindred_core::model::Rejection;
-use kindred_core::state::{Key, Record};
+use kindred_core::state_machine::command::{Command, CommitResult, Decision, Principal};
+use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec::{self, Kind, Malformed, QueryResult};
 
 use crate::samples::{self, Random};

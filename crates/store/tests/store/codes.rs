@@ -2,11 +2,13 @@
 
 use std::fmt::Write as _;
 
-use kindred_core::code::{AttachedCode, Codes, MatchNumber, CodeState};
-use kindred_core::command::{Answer, CodeAnswer, Command, CommitResult, Effect, OutboxItem, Principal, Query, Submission};
+use kindred_core::code::{AttachedCode, CodeState, Codes, MatchNumber};
 use kindred_core::id::{Digest, RequestId, ShardId, TicketId, hex, unhex};
 use kindred_core::model::{ApprovalKind, Method, Rejection, Ticket, TicketState};
-use kindred_core::state::{Key, Record, Timer};
+use kindred_core::state_machine::command::{
+    Answer, CodeAnswer, Command, CommitResult, Effect, OutboxItem, Principal, Query, Submission,
+};
+use kindred_core::state_machine::state::{Key, Record, Timer};
 use kindred_store::codec;
 use kindred_store::keys;
 
@@ -60,7 +62,7 @@ fn records() -> Vec<(Key, Record)> {
         all.push((Key::Outbox(id), Record::Outbox(OutboxItem { id, due_ms: 10, effect })));
     }
     for reason in rejections() {
-        let reply = kindred_core::command::IdempotencyRecord {
+        let reply = kindred_core::state_machine::command::IdempotencyRecord {
             command_hash: Digest([1; 32]),
             log_index: 2,
             reply: Err(reason),

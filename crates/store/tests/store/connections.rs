@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use kindred_core::command::{Command, CommitResult, Entry, Principal};
 use kindred_core::id::{SessionId, hex};
 use kindred_core::model::{Account, Connection, Rejection, Session, Stub};
-use kindred_core::state::{Key, Record, Shard};
+use kindred_core::state_machine::command::{Command, CommitResult, Entry, Principal};
+use kindred_core::state_machine::state::{Key, Record, Shard};
 use kindred_store::codec;
 
 use crate::samples;
@@ -29,7 +29,10 @@ fn records() -> [(Key, Record); 3] {
 fn entry() -> Entry {
     let (account, session) = (samples::account_id(), SessionId([1; 16]));
     let command = Command::Connect { account, session, gateway: "east".into(), continues: 2 };
-    Entry { assigns_status_indexes: true, ..samples::entry(vec![samples::envelope(Principal::Token(session), command)]) }
+    Entry {
+        assigns_status_indexes: true,
+        ..samples::entry(vec![samples::envelope(Principal::Token(session), command)])
+    }
 }
 
 #[test]

@@ -3,18 +3,16 @@
 
 use std::fmt::Debug;
 
-use kindred_test_support::allocation::bounded;
-use kindred_test_support::fuzz;
 use bytes::Bytes;
-use kindred_core::command::{Command, CommitResult, Principal};
 use kindred_core::id::ShardId;
-use kindred_core::state::{Key, Record};
+use kindred_core::state_machine::command::{Command, CommitResult, Principal};
+use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec::{self, Kind, Malformed, QueryResult};
 use kindred_store::keys;
+use kindred_test_support::allocation::bounded;
+use kindred_test_support::fuzz;
 
-use crate::{registry, samples, transfer};
-
-
+use crate::{registry, samples, slot_migration};
 
 const ROUNDS: usize = 3_000;
 
@@ -104,7 +102,7 @@ fn node_registry() {
 
 #[test]
 fn slot_migration_steps() {
-    fuzz_codec(50, &transfer::entries(), codec::encode_entry, codec::decode_entry);
+    fuzz_codec(50, &slot_migration::entries(), codec::encode_entry, codec::decode_entry);
 }
 
 #[test]

@@ -1,11 +1,11 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 
-use parking_lot::Mutex;
 use bytes::Bytes;
 use kindred_store::engine::{Batch, Column, Durability, Engine, Error, Pair, Read, Write};
 use kindred_store::log_writer::{LogWriter, Stats};
 use kindred_store::simulated::SimEngine;
+use parking_lot::Mutex;
 
 fn put(n: u32, size: usize) -> Batch {
     vec![Write::Put(Column::Log, n.to_be_bytes().to_vec(), Bytes::from(vec![7; size]))]
@@ -175,9 +175,11 @@ impl Engine for FailingEngine {
 fn failure_is_reported_once_before_callbacks() {
     let (sender, receiver) = mpsc::channel();
     let failures = sender.clone();
-    let writer =
-        LogWriter::run_thread(Arc::new(FailingEngine), Box::new(move |error| failures.send(error.to_string()).unwrap()))
-            .unwrap();
+    let writer = LogWriter::run_thread(
+        Arc::new(FailingEngine),
+        Box::new(move |error| failures.send(error.to_string()).unwrap()),
+    )
+    .unwrap();
     for n in 0..3 {
         let sender = sender.clone();
         writer.submit(put(n, 1), Box::new(move |result| sender.send(format!("{n} {}", result.is_err())).unwrap()));

@@ -1,6 +1,9 @@
 //! Tests of kindred-store's public API, in one binary to save link time.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod account_migration;
+mod activity;
+mod audit;
 mod bundles;
 mod codec;
 mod codes;
@@ -9,15 +12,12 @@ mod fuzz;
 mod golden;
 mod keys;
 mod log_writer;
-mod moving;
-mod past;
-mod presence;
-mod recall;
+mod recovery;
 mod region_keys;
 mod registry;
-mod revoked;
+mod revocations;
 mod samples;
 mod simulated;
+mod slot_migration;
 mod state;
 mod suspensions;
-mod transfer;

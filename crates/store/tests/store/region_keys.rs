@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
-use kindred_core::command::{Answer, Command, CommitResult, Outcome, Principal, Query};
+use kindred_core::crypto::region_keys::{KeyStage, KeyStep, Purpose, RegionKey, RegionKeys};
 use kindred_core::id::{RegionIndex, RegionKeyId, ShardId, hex};
 use kindred_core::model::{Method, Ticket, TicketState};
-use kindred_core::region_keys::{KeyStage, KeyStep, Purpose, RegionKey, RegionKeys};
-use kindred_core::state::{Key, Record};
+use kindred_core::state_machine::command::{Answer, Command, CommitResult, Outcome, Principal, Query};
+use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::{codec, keys};
 
 use crate::samples;

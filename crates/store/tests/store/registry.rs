@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use kindred_core::command::{Answer, Command, Principal, Query};
+use kindred_core::cluster::registry::{
+    DesiredState, Node, NodeRecord, NodeState, Policy, Registry, RegistryStep, Site, Survival,
+};
 use kindred_core::id::{RegionIndex, ShardId, hex};
 use kindred_core::model::Rejection;
-use kindred_core::registry::{Node, NodeState, Policy, NodeRecord, Registry, RegistryStep, Site, Survival, DesiredState};
-use kindred_core::state::{Key, Record};
+use kindred_core::state_machine::command::{Answer, Command, Principal, Query};
+use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::{codec, keys};
 
 use crate::samples;
@@ -42,7 +44,10 @@ pub fn steps() -> Vec<RegistryStep> {
         RegistryStep::Place { shard: ShardId(100), voters: vec!["eu-1".into()] },
         RegistryStep::Place { shard: ShardId(100), voters: vec![] },
     ];
-    steps.extend([DesiredState::Active, DesiredState::Drain, DesiredState::Decommission].map(|desired| RegistryStep::SetState { name: "eu-1".into(), desired }));
+    steps.extend(
+        [DesiredState::Active, DesiredState::Drain, DesiredState::Decommission]
+            .map(|desired| RegistryStep::SetState { name: "eu-1".into(), desired }),
+    );
     steps
 }
 
@@ -61,7 +66,7 @@ fn round_trips() {
         assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
     }
     assert_eq!(codec::decode_query(&codec::encode_query(&Query::Registry)), Ok(Query::Registry));
-    let refused = kindred_core::command::CommitResult {
+    let refused = kindred_core::state_machine::command::CommitResult {
         reply: Err(Rejection::TooFewNodes { left: 2, needed: 3 }),
         log_index: 1,
         shard_time_ms: 2,

@@ -1,10 +1,10 @@
 //! A sample of every variant. Where possible, fields differ from their defaults and from each other.
 
-use kindred_core::canonical::DeviceProof;
-use kindred_core::command::*;
+use kindred_core::crypto::canonical::DeviceProof;
 use kindred_core::id::*;
 use kindred_core::model::*;
-use kindred_core::state::{Key, Record, Shard, Timer};
+use kindred_core::state_machine::command::*;
+use kindred_core::state_machine::state::{Key, Record, Shard, Timer};
 
 /// splitmix64, so that a failure is reproducible from its seed.
 pub struct Random(pub u64);
@@ -329,7 +329,9 @@ pub fn records() -> Vec<(Key, Record)> {
     );
     all.extend(ticket_states().into_iter().map(|state| (Key::Ticket(ticket_id), Record::Ticket(ticket(state)))));
     all.extend(
-        replies().into_iter().map(|reply| (Key::AccountReply(account.clone(), RequestId([1; 16])), reply_record(reply))),
+        replies()
+            .into_iter()
+            .map(|reply| (Key::AccountReply(account.clone(), RequestId([1; 16])), reply_record(reply))),
     );
     all.push((Key::TicketReply(ticket_id, RequestId([1; 16])), reply_record(Ok(Outcome::Done))));
     all.extend(timers().into_iter().map(|timer| (Key::Timer(77, timer), Record::Timer)));
@@ -366,7 +368,9 @@ fn later_records() -> Vec<(Key, Record)> {
         all.push((Key::Tombstone(account.clone(), ended.session.id), Record::Tombstone(ended)));
     }
     let request = RequestId([3; 16]);
-    all.extend(later_replies().into_iter().map(|reply| (Key::AccountReply(account.clone(), request), reply_record(reply))));
+    all.extend(
+        later_replies().into_iter().map(|reply| (Key::AccountReply(account.clone(), request), reply_record(reply))),
+    );
     all
 }
 

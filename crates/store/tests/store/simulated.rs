@@ -1,5 +1,5 @@
 use bytes::Bytes;
-use kindred_store::contract;
+use kindred_store::conformance;
 use kindred_store::engine::{Column, Durability, Engine, Error, Read, Write};
 use kindred_store::simulated::{Faults, SimEngine};
 
@@ -14,7 +14,7 @@ fn keys(engine: &SimEngine) -> Vec<Vec<u8>> {
 #[test]
 fn satisfies_engine_contract() {
     for lose in [0, 1, usize::MAX] {
-        contract::check(SimEngine::new, |engine| {
+        conformance::check(SimEngine::new, |engine| {
             engine.crash(lose);
             engine
         });

@@ -1,10 +1,10 @@
 use std::sync::Arc;
 
-use kindred_core::command::{Effect, OutboxItem};
 use kindred_core::id::{AccountId, ClaimId, DeviceKey, SessionId, ShardId};
-use kindred_core::memory::Memory;
 use kindred_core::model::Tombstone;
-use kindred_core::state::{Change, Key, Record, Timer, View, key_hash};
+use kindred_core::state_machine::command::{Effect, OutboxItem};
+use kindred_core::state_machine::memory::Memory;
+use kindred_core::state_machine::state::{Change, Key, Record, Timer, View, key_hash};
 use kindred_store::engine::{Column, Durability, Engine};
 use kindred_store::keys;
 use kindred_store::simulated::SimEngine;

@@ -2,12 +2,12 @@
 
 use std::fmt::Write as _;
 
-use kindred_core::command::{Answer, Command, CommitResult, Outcome, Principal, Query};
+use kindred_core::account::suspension::{SignedUnlink, Suspension, SuspensionNotice};
 use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, ShardId, Signature, hex};
-use kindred_core::memory::Memory;
 use kindred_core::model::RevocationBatch;
-use kindred_core::state::{Change, Key, Record, Shard, Timer, View as _};
-use kindred_core::suspension::{SuspensionNotice, SignedUnlink, Suspension};
+use kindred_core::state_machine::command::{Answer, Command, CommitResult, Outcome, Principal, Query};
+use kindred_core::state_machine::memory::Memory;
+use kindred_core::state_machine::state::{Change, Key, Record, Shard, Timer, View as _};
 use kindred_store::engine::{Durability, Engine as _};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};
@@ -85,7 +85,8 @@ fn suspensions_are_paged_in_account_order() {
     let view = StateView::new(&*engine, ShardId(7), 0);
     for after in [None, Some("a"), Some("a\0"), Some("aa"), Some("b"), Some("c")].map(|name| name.map(account)) {
         for limit in [0, 1, 100] {
-            let read = |view: &dyn kindred_core::state::View| view.suspensions(after.as_ref(), limit).unwrap();
+            let read =
+                |view: &dyn kindred_core::state_machine::state::View| view.suspensions(after.as_ref(), limit).unwrap();
             assert_eq!(read(&view), read(&memory), "{after:?} {limit}");
         }
     }

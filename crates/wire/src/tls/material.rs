@@ -118,15 +118,17 @@ impl Files {
     /// Checks that the files are consistent and builds the configurations.
     pub(super) fn build(&self, bytes: FileContents) -> Result<Material, Error> {
         let chain = certificates(&bytes.certificate, &self.certificate)?;
-        let Some(leaf) = chain.first() else { return Err(file_error(&self.certificate, "contains no PEM certificate")) };
+        let Some(leaf) = chain.first() else {
+            return Err(file_error(&self.certificate, "contains no PEM certificate"));
+        };
         let identity = Identity::of(leaf).map_err(|why| Error::Identity { path: self.certificate.clone(), why })?;
         let mut roots = RootCertStore::empty();
         for certificate in certificates(&bytes.trust, &self.trust)? {
             roots.add(certificate).map_err(|error| file_error(&self.trust, error))?;
         }
         // Discard the parse error, which could quote the key.
-        let key =
-            PrivateKeyDer::from_pem_slice(&bytes.key).map_err(|_| file_error(&self.key, "contains no PEM private key"))?;
+        let key = PrivateKeyDer::from_pem_slice(&bytes.key)
+            .map_err(|_| file_error(&self.key, "contains no PEM private key"))?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let parts = ParsedFiles { chain, key, roots: Arc::new(roots), identity, provider };
         let verifier = self.client_verifier(&parts)?;
@@ -190,7 +192,8 @@ impl ParsedFiles {
 
     fn client(&self) -> Result<ClientConfig, rustls::Error> {
         let (roots, provider) = (self.roots.clone(), self.provider.clone());
-        let verifier = NodeVerifier { roots, provider: provider.clone(), trust_domain: self.identity.trust_domain.clone() };
+        let verifier =
+            NodeVerifier { roots, provider: provider.clone(), trust_domain: self.identity.trust_domain.clone() };
         let mut client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])?
             .dangerous()

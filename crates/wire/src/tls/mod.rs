@@ -38,6 +38,9 @@ pub enum ReloadOutcome {
     Taken,
 }
 
+#[doc(hidden)]
+pub use ReloadOutcome as Reloaded;
+
 /// A [`Net`] with mutual TLS. It dials only nodes. It accepts any certificate of the same trust domain and attaches the
 /// peer's identity to the stream.
 pub struct Tls {
@@ -109,18 +112,27 @@ impl Tls {
         }
     }
 
+    #[deprecated(note = "renamed to `reload_loop`")]
+    pub async fn follow(self: Arc<Self>, interval: Duration, trigger: Arc<Notify>) {
+        Self::reload_loop(self, interval, trigger).await
+    }
+
     fn connect(&self, address: String, name: Option<&str>) -> BoxFuture<'static, io::Result<Stream>> {
         let (dialled, client) = (self.inner.dial(address.clone()), self.material.load().client.clone());
         let name = name.map(str::to_owned);
         Box::pin(async move {
             let stream = dialled.await?;
             let connector = TlsConnector::from(client);
-            let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, connector.connect(server_name(&address), stream)).await;
+            let handshake =
+                tokio::time::timeout(HANDSHAKE_TIMEOUT, connector.connect(server_name(&address), stream)).await;
             let handshake = handshake.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
             let stream = handshake.map_err(|error| handshake_error(&address, &error))?;
             let identity = peer_identity(stream.get_ref().1.peer_certificates())?;
             if name.is_some_and(|name| name != *identity.name) {
-                return Err(io::Error::new(io::ErrorKind::InvalidData, format!("unexpected node at {address}: its certificate is for {identity}")));
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("unexpected node at {address}: its certificate is for {identity}"),
+                ));
             }
             Ok(Stream::new(stream).with_caller(identity.caller()))
         })

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::story::{Kind, Row, RunRecord};
+use super::record::{Kind, Row, RunRecord};
 
 /// A time span. It is open-ended if `to_us` is `None`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -234,6 +234,9 @@ mod tests {
             r#""note":"freeze","node":"a""#,
             r#""note":"kill","node":"a","point":"power_loss""#,
         ]);
-        assert_eq!(as_tuples(&lanes.nodes[0].status), [("paused", 0, Some(1)), ("paused", 2, Some(3)), ("down", 3, None)]);
+        assert_eq!(
+            as_tuples(&lanes.nodes[0].status),
+            [("paused", 0, Some(1)), ("paused", 2, Some(3)), ("down", 3, None)]
+        );
     }
 }

@@ -9,11 +9,11 @@
 //! It treats history events as generic JSON (docs/testing/history-format.md), so new operations and notes need no
 //! change here.
 
+pub mod format;
 pub mod lanes;
 pub mod page;
-pub mod story;
+pub mod record;
 pub mod table;
-pub mod words;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -22,11 +22,11 @@ use serde::Serialize;
 
 use crate::run::Network;
 
-use super::child::{self, RunStatus, Job};
+use super::child::{self, Job, RunStatus};
 use super::list;
 use super::output::{self, Exit, Output, exit, print};
 use super::run::FaultArgs;
-use story::{Row, RunRecord};
+use record::{Row, RunRecord};
 use table::Filter;
 
 /// Arguments of `sim explain`.
@@ -105,7 +105,9 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     }
     match &record.summary.broken {
         _ if !record.violations.is_empty() => Ok(exit::VIOLATION),
-        Some(reason) => Err(Exit::broken(format!("the run did not complete, so the events shown are partial: {reason}"))),
+        Some(reason) => {
+            Err(Exit::broken(format!("the run did not complete, so the events shown are partial: {reason}")))
+        }
         None => Ok(exit::OK),
     }
 }
@@ -128,7 +130,11 @@ async fn run_seed(args: &Args, dir: PathBuf) -> anyhow::Result<Option<String>> {
         RunStatus::Refused => Err(Exit::usage(result.failure_message().trim_start_matches("sim: ").to_owned())),
         // The partial history is the best clue to the cause.
         _ if result.dir.join(super::summary::HISTORY).exists() => Ok(Some(result.failure_message())),
-        _ => Err(Exit::broken(format!("the run did not complete: {}\n  {}", result.failure_message(), result.job.command()))),
+        _ => Err(Exit::broken(format!(
+            "the run did not complete: {}\n  {}",
+            result.failure_message(),
+            result.job.command()
+        ))),
     }
 }
 

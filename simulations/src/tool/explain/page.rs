@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::super::summary::{PlannedFaultSummary, Violation};
 use super::lanes::Lanes;
-use super::story::{Row, RunRecord};
+use super::record::{Row, RunRecord};
 
 const TEMPLATE: &str = include_str!("timeline/page.html");
 const STYLE: &str = include_str!("timeline/style.css");
@@ -13,7 +13,7 @@ const SCRIPT: &str = concat!(
     include_str!("timeline/lanes.js"),
     include_str!("timeline/draw.js"),
     include_str!("timeline/panels.js"),
-    include_str!("timeline/acts.js")
+    include_str!("timeline/input.js")
 );
 
 #[derive(Serialize)]

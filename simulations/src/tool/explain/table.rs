@@ -1,8 +1,8 @@
 //! Renders a run as a text table.
 
-use super::super::output::{lines, duration, table};
-use super::story::{Kind, Row, RunRecord};
-use super::words::short;
+use super::super::output::{duration, lines, table};
+use super::format::short;
+use super::record::{Kind, Row, RunRecord};
 
 /// Maximum number of violations printed. One cause often produces many.
 const VIOLATIONS_SHOWN_MAX: usize = 12;

@@ -4,8 +4,8 @@
 //! neither their code nor their names, and reads the list from `simulations/mutants/*.toml`.
 
 pub mod build;
-pub mod hunt;
 pub mod report;
+pub mod search;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::run::Network;
 
 use super::child;
 use super::output::{self, Exit, Output, exit, lines, print, table};
-use crate::mutants::{Mutant, Registry, PendingMutant};
+use crate::mutants::{Mutant, PendingMutant, Registry};
 
 use report::Report;
 
@@ -67,8 +67,8 @@ struct List<'a> {
 pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     let repository = repository(args.repository.as_deref())?;
     let registry_dir = repository.join(REGISTRY_DIR);
-    let Registry { mut mutants, waiting } =
-        Registry::load(&registry_dir).map_err(|error| Exit::usage(format!("{error:#}; see {}/README.md", registry_dir.display())))?;
+    let Registry { mut mutants, waiting } = Registry::load(&registry_dir)
+        .map_err(|error| Exit::usage(format!("{error:#}; see {}/README.md", registry_dir.display())))?;
     if !args.only.is_empty() {
         if let Some(unknown) = args.only.iter().find(|name| mutants.iter().all(|mutant| mutant.name != **name)) {
             return Err(Exit::usage(format!("unknown mutant `{unknown}`; see `sim mutants --list`")));
@@ -87,7 +87,7 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         None => build::build(&repository).await?,
     };
     let scratch = tempfile::tempdir()?;
-    let plan = hunt::Plan {
+    let plan = search::Plan {
         mutated,
         baseline: child::current_exe()?,
         network: args.network,
@@ -97,7 +97,7 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         limit: Duration::from_secs(args.seed_limit),
         scratch: scratch.path().to_owned(),
     };
-    let report = hunt::search_all(&plan, mutants).await?;
+    let report = search::search_all(&plan, mutants).await?;
     let file = match &args.report {
         Some(path) if path.as_os_str() == "none" => None,
         Some(path) => Some(path.clone()),

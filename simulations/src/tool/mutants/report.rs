@@ -126,7 +126,13 @@ impl Report {
     fn cells(trial: &Trial) -> [String; 5] {
         let figure = |seeds: Option<u64>| seeds.map_or_else(|| "survived".to_owned(), |seeds| seeds.to_string());
         let searches = format!("{} of {}", trial.kills.len(), trial.kills.len() as u64 + trial.survived);
-        [trial.mutant.name.clone(), figure(trial.seeds_median), figure(trial.seeds_max), searches, trial.rules.join(", ")]
+        [
+            trial.mutant.name.clone(),
+            figure(trial.seeds_median),
+            figure(trial.seeds_max),
+            searches,
+            trial.rules.join(", "),
+        ]
     }
 
     pub fn text(&self) -> String {

@@ -30,67 +30,48 @@
 //!
 //! [`mod@crate::log`] and [`crate::raft`] check replica state instead of histories.
 
+pub mod account;
+pub mod cluster;
+pub mod gateway;
+pub mod pairing;
+pub mod session_set;
+
 use crate::report::Violation;
 use crate::timeline::Timeline;
-
-pub mod binding;
-pub mod deadlines;
-pub mod doors;
-pub mod duplicates;
-pub mod durable;
-pub mod elections;
-pub mod failstatic;
-pub mod forged;
-pub mod forgotten;
-pub mod held;
-pub mod linearizable;
-pub mod liveness;
-pub mod refusals;
-pub mod refusing;
-pub mod repeats;
-pub mod returning;
-pub mod revocations;
-pub mod siblings;
-pub mod suspended;
-pub mod tickets;
-pub mod tokens;
-pub mod unproven;
-pub mod versions;
-pub mod watches;
 
 pub type Check = fn(&Timeline<'_>) -> Vec<Violation>;
 
 pub const ALL: [Check; 24] = [
-    siblings::check,
-    unproven::check,
-    duplicates::check,
-    versions::check,
-    durable::check,
-    linearizable::check,
-    watches::check,
-    suspended::check,
-    held::check,
-    tokens::check,
-    refusals::check,
-    tickets::check,
-    repeats::check,
-    doors::check,
-    binding::check,
-    deadlines::check,
-    forgotten::check,
-    elections::check,
-    liveness::check,
-    failstatic::check,
-    refusing::check,
-    returning::check,
-    revocations::check,
-    forged::check,
+    session_set::siblings::check,
+    session_set::tombstones::check,
+    session_set::duplicates::check,
+    session_set::versions::check,
+    session_set::durability::check,
+    session_set::linearizability::check,
+    session_set::watches::check,
+    account::locks::check,
+    account::suspensions::check,
+    gateway::token_validity::check,
+    account::refusals::check,
+    pairing::ticket_states::check,
+    account::idempotency::check,
+    pairing::auth_epoch::check,
+    pairing::key_binding::check,
+    pairing::deadlines::check,
+    pairing::ticket_availability::check,
+    cluster::elections::check,
+    cluster::liveness::check,
+    gateway::failstatic::check,
+    gateway::revocation_latency::check,
+    gateway::revocation_finality::check,
+    gateway::revocation_feed::check,
+    gateway::forged_tokens::check,
 ];
 
 #[cfg(test)]
 pub(crate) mod testing {
     use super::Check;
-    use crate::story::HistoryBuilder;
+    use crate::tests::history_builder::HistoryBuilder;
     use crate::timeline::Timeline;
 
     /// The violations as `"checker subject"`, sorted and deduplicated.

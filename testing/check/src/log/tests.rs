@@ -8,7 +8,8 @@ struct LogBuilder {
 
 impl LogBuilder {
     fn registered() -> Self {
-        let mut state = AppliedState { node: "n1".into(), shard: 200, term: 1, account: "a".into(), ..AppliedState::default() };
+        let mut state =
+            AppliedState { node: "n1".into(), shard: 200, term: 1, account: "a".into(), ..AppliedState::default() };
         (state.log_index, state.set_version) = (10, 1);
         state.sessions = vec![live("s1", 1)];
         state.linked = vec!["s1".into()];

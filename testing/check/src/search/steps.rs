@@ -250,9 +250,10 @@ fn mutation<'a>(op: &Op<'a>) -> Option<(String, Effect<'a>)> {
     let exactly = Removal::Sessions;
     Some(match op.op {
         Operation::Register { .. } => ("register".to_owned(), Effect::AddPrimary(session, exactly(Vec::new()))),
-        Operation::Approve { ticket, replaces, .. } => {
-            (format!("link {ticket}"), Effect::AddCompanion(session, exactly(replaces.iter().map(String::as_str).collect())))
-        }
+        Operation::Approve { ticket, replaces, .. } => (
+            format!("link {ticket}"),
+            Effect::AddCompanion(session, exactly(replaces.iter().map(String::as_str).collect())),
+        ),
         Operation::WatchLinked { ticket, .. } if session.is_some() => {
             (format!("link {ticket}"), Effect::AddCompanion(session, exactly(Vec::new())))
         }

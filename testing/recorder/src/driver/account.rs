@@ -3,15 +3,15 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
 use kindred_client::{Error, LinkedDevice, request_id};
 use kindred_core::id::{AccountId, RequestId, SessionId, TicketId};
 use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::pb::session::v1::{Tombstone, UnlinkReply};
 use kindred_wire::reason::Reason;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{Actor, Driver, Reply, Route, WriteTarget};
-use crate::{RecordingClient, PreparedApproval, DisplayedTicket};
+use crate::{DisplayedTicket, PreparedApproval, RecordingClient};
 
 /// How many past requests of each kind are kept for replay.
 const REPLAY_ITEMS_MAX: usize = 16;
@@ -49,7 +49,8 @@ impl TestAccount {
         let (actor, mut reply) = (Actor::new(format!("{name}/phone")), Reply::Unknown);
         for _ in 0..REGISTER_ROUNDS {
             let target = WriteTarget { account: account.clone(), home, ticket: None };
-            let register = async |client: RecordingClient<'_>| client.register(&device, &account, (&info, region), request).await;
+            let register =
+                async |client: RecordingClient<'_>| client.register(&device, &account, (&info, region), request).await;
             reply = driver.attempts(&actor, Route::write(home), Some(target), register).await.0;
             if !matches!(reply, Reply::Unknown) {
                 break;
@@ -166,7 +167,13 @@ impl TestAccount {
     }
 
     /// Unlinks `target`. Returns the reply if there was one; it may be a suspension.
-    pub async fn unlink(&self, actor: &Actor, signer: &LinkedDevice, target: SessionId, route: Route) -> Option<UnlinkReply> {
+    pub async fn unlink(
+        &self,
+        actor: &Actor,
+        signer: &LinkedDevice,
+        target: SessionId,
+        route: Route,
+    ) -> Option<UnlinkReply> {
         let (signer, request) = (self.with_epoch(signer), request_id(&self.driver.env));
         push_bounded(&mut self.state().unlinks, (signer.clone(), target, request));
         let reply = self.write(actor, route, None, async |client| client.unlink(&signer, &target, request).await).await;
@@ -202,7 +209,9 @@ impl TestAccount {
     }
 
     pub async fn why_signed_out(&self, actor: &Actor, target: SessionId, first: usize) {
-        self.driver.retry(actor, Route::read(first), async |client| client.why_signed_out(&self.account, target).await).await;
+        self.driver
+            .retry(actor, Route::read(first), async |client| client.why_signed_out(&self.account, target).await)
+            .await;
     }
 
     /// Retries a write, lists its attempts as in flight, and takes the `auth_epoch` from a refusal.

@@ -8,7 +8,7 @@ use kindred_core::model::{Receipt, Requester};
 use tokio::sync::oneshot;
 
 use super::{Actor, Route, TestAccount, device_info, push_bounded};
-use crate::{RecordingClient, PreparedApproval, DisplayedTicket};
+use crate::{DisplayedTicket, PreparedApproval, RecordingClient};
 
 /// The timeout of one ticket watch. The companion then tries the next node.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,7 +67,9 @@ impl TestAccount {
         let name = self.next_companion();
         let requester = Requester { device: device_info(platform, &name), location: "somewhere".into() };
         let (request, actor) = (request_id(&self.driver.env), Actor::new(&name));
-        let reply = self.driver.retry(&actor, Route::write(node), async |client| client.open(&device, &requester, request).await);
+        let reply = self
+            .driver
+            .retry(&actor, Route::write(node), async |client| client.open(&device, &requester, request).await);
         let reply = reply.await.ok()?;
         let (ticket, qr) = (TicketId::from_slice(&reply.ticket)?, Qr::parse(&reply.qr_payload)?);
         let displayed = DisplayedTicket { name, device, ticket, qr };
@@ -76,16 +78,28 @@ impl TestAccount {
     }
 
     /// Scans a ticket. Returns the scanning device at the `auth_epoch` of the reply.
-    pub async fn scan(&self, actor: &Actor, displayed: &DisplayedTicket, (approver, first): (&LinkedDevice, usize)) -> Option<LinkedDevice> {
+    pub async fn scan(
+        &self,
+        actor: &Actor,
+        displayed: &DisplayedTicket,
+        (approver, first): (&LinkedDevice, usize),
+    ) -> Option<LinkedDevice> {
         let request = request_id(&self.driver.env);
-        let scan = async |client: RecordingClient<'_>| client.scan(approver, (&displayed.ticket, &displayed.qr.reference), request).await;
+        let scan = async |client: RecordingClient<'_>| {
+            client.scan(approver, (&displayed.ticket, &displayed.qr.reference), request).await
+        };
         let (approver, _) = self.write(actor, Route::write(first), Some(displayed.ticket), scan).await.ok()?;
         self.observe_epoch(approver.auth_epoch);
         Some(approver)
     }
 
     /// Scans a ticket and signs its approval.
-    pub async fn sign(&self, actor: &Actor, displayed: DisplayedTicket, options: &LinkOptions) -> Option<SignedApproval> {
+    pub async fn sign(
+        &self,
+        actor: &Actor,
+        displayed: DisplayedTicket,
+        options: &LinkOptions,
+    ) -> Option<SignedApproval> {
         let approver = options.approver.as_ref().map_or_else(|| self.primary(), |approver| self.with_epoch(approver));
         let approver = self.scan(actor, &displayed, (&approver, options.primary_at)).await?;
         let approval = self.driver.approval(&approver, (displayed.ticket, displayed.qr.device_key), options);
@@ -103,7 +117,9 @@ impl TestAccount {
         let approving = async {
             push_bounded(&mut self.state().approvals, signed.approval.clone());
             let route = Route { abandon_after: options.abandon_after, ..Route::write(options.primary_at) };
-            let reply = self.write(actor, route, Some(signed.approval.ticket), async |client| client.approve(&signed.approval).await);
+            let reply = self.write(actor, route, Some(signed.approval.ticket), async |client| {
+                client.approve(&signed.approval).await
+            });
             let receipt = reply.await.ok().inspect(add_early);
             if receipt.is_none() {
                 let _ = report_failure.send(());
@@ -138,7 +154,11 @@ impl TestAccount {
     /// Adds the linked companion and removes the session that it replaced.
     pub fn add_linked(&self, signed: &SignedApproval, receipt: &Receipt) {
         self.remove(signed.approval.replaces.as_slice());
-        self.add(LinkedDevice { device: signed.displayed.device.clone(), session: receipt.session, ..signed.approver.clone() });
+        self.add(LinkedDevice {
+            device: signed.displayed.device.clone(),
+            session: receipt.session,
+            ..signed.approver.clone()
+        });
     }
 
     /// Opens a ticket and ends it without a link: the primary denies it, or else the companion cancels it.
@@ -147,17 +167,26 @@ impl TestAccount {
         let (route, request) = (Route::write(node), request_id(&self.driver.env));
         if is_denied {
             let Some(primary) = self.scan(actor, &displayed, (&self.primary(), node)).await else { return };
-            self.driver.retry(actor, route, async |client| client.deny(&primary, &displayed.ticket, request).await).await;
+            self.driver
+                .retry(actor, route, async |client| client.deny(&primary, &displayed.ticket, request).await)
+                .await;
         } else {
             let actor = Actor::new(&displayed.name);
-            self.driver.retry(&actor, route, async |client| client.cancel(&displayed.device, &displayed.ticket, request).await).await;
+            self.driver
+                .retry(&actor, route, async |client| client.cancel(&displayed.device, &displayed.ticket, request).await)
+                .await;
         }
     }
 }
 
 impl super::Driver {
     /// Signs an approval that links this device key.
-    pub fn approval(&self, approver: &LinkedDevice, (ticket, device_key): (TicketId, DeviceKey), options: &LinkOptions) -> PreparedApproval {
+    pub fn approval(
+        &self,
+        approver: &LinkedDevice,
+        (ticket, device_key): (TicketId, DeviceKey),
+        options: &LinkOptions,
+    ) -> PreparedApproval {
         let (request, replaces) = (request_id(&self.env), options.replaces);
         let approve = Approve { ticket, device_key, replaces, envelope: b"opaque to the cluster".to_vec() };
         let message = self.client(options.primary_at).approval(approver, &approve, request);

@@ -14,11 +14,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use kindred_check::Recorder;
 use kindred_client::{Client, Device, Error, RetryPolicy};
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ClusterId, SessionId, TicketId};
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::account::{TestAccount, device_info, ended_sessions, push_bounded};

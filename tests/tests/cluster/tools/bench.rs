@@ -16,7 +16,8 @@ fn bench(arguments: &[&str], path: Option<&str>) -> Output {
 
 #[test]
 fn bench_runs_every_operation_on_all_replicas() {
-    let arguments = "--links 200 --round 200 --seconds 1 --in-flight 4 --watchers 6 --watched 2 --changes 10 --gateways 20 --output json";
+    let arguments = "--links 200 --round 200 --seconds 1 --in-flight 4 --watchers 6 --watched 2 --changes 10 --gateways 20 \
+         --output json";
     let output = bench(&arguments.split(' ').collect::<Vec<_>>(), None);
     let stderr = String::from_utf8_lossy(&output.stderr);
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no JSON report: {stderr}"));
@@ -72,7 +73,8 @@ fn idle_bench_reports_groups_and_resource_use() {
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no JSON report: {stderr}"));
     let idle = &report["clusters"][0];
     assert_eq!((output.status.code(), &idle["groups"]), (Some(0), &Value::from(7)), "{report} {stderr}");
-    let nonzero_count = |what: &str| idle[what].as_array().unwrap().iter().filter(|value| value.as_f64() > Some(0.0)).count();
+    let nonzero_count =
+        |what: &str| idle[what].as_array().unwrap().iter().filter(|value| value.as_f64() > Some(0.0)).count();
     assert_eq!((nonzero_count("cores"), nonzero_count("memory_bytes")), (3, 3), "{report}");
 }
 

@@ -31,10 +31,15 @@ async fn kill_loop_loses_nothing_and_checkers_detect_tampering() {
     let history = dir.path().join("history.jsonl");
     let arguments = ["chaos", "--kills", "30", "--accounts", "4", "--history", history.to_str().unwrap()];
     let (_, summary) = super::run(&arguments, dir.path(), TIMEOUT).await;
-    assert_eq!((&summary["ok"], &summary["violations"]), (&Value::from(true), &Value::from(Vec::<Value>::new())), "{summary}");
+    assert_eq!(
+        (&summary["ok"], &summary["violations"]),
+        (&Value::from(true), &Value::from(Vec::<Value>::new())),
+        "{summary}"
+    );
     assert!(summary["kills"].as_u64().unwrap() >= 30, "{summary}");
     let faults = summary["faults"].as_array().unwrap();
-    let injection_count = |name: &str| faults.iter().find(|fault| fault["fault"] == name).unwrap()["strikes"].as_u64().unwrap();
+    let injection_count =
+        |name: &str| faults.iter().find(|fault| fault["fault"] == name).unwrap()["strikes"].as_u64().unwrap();
     for name in FAULTS {
         assert!(injection_count(name) > 0, "no {name} in {summary}");
     }
@@ -55,7 +60,9 @@ async fn kill_loop_loses_nothing_and_checkers_detect_tampering() {
 fn alter_history(events: &[Event], change: fn(&Body, &mut Answer) -> bool) -> Vec<Event> {
     let mut events = events.to_vec();
     for index in (0..events.len()).rev() {
-        let Some(call) = events.iter().take(index).rev().find(|call| call.id == events[index].id).cloned() else { continue };
+        let Some(call) = events.iter().take(index).rev().find(|call| call.id == events[index].id).cloned() else {
+            continue;
+        };
         if let Body::Return { outcome: Outcome::Ok(reply), .. } = &mut events[index].body
             && change(&call.body, reply)
         {

@@ -1,4 +1,4 @@
-//! Tests of `kindred bench`, `demo` and `chaos`. They depend on timing, so each holds [`MACHINE`] exclusively.
+//! Tests of `kindred bench`, `demo` and `chaos`. They depend on timing, so each holds [`MACHINE_LOCK`] exclusively.
 
 mod bench;
 mod demo;

@@ -12,7 +12,11 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 async fn region_outage_spares_other_regions_and_ends_no_session() {
     let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
     let (pid, summary) = super::run(&["chaos", "regions", "--losses", "2"], dir.path(), TIMEOUT).await;
-    assert_eq!((&summary["ok"], &summary["violations"]), (&Value::from(true), &Value::from(Vec::<Value>::new())), "{summary}");
+    assert_eq!(
+        (&summary["ok"], &summary["violations"]),
+        (&Value::from(true), &Value::from(Vec::<Value>::new())),
+        "{summary}"
+    );
     let losses = summary["losses"].as_array().unwrap().iter();
     let losses: Vec<_> = losses.map(|loss| (loss["region"].as_str().unwrap(), loss["how"].as_str().unwrap())).collect();
     assert_eq!(losses, [("amsterdam", "killed"), ("boston", "cut_off")]);

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use kindred_wire::net::{Net, Tcp};
 use tonic::transport::Channel;
 
-use super::super::lab::open_channel;
-use super::super::raw::CALL_TIMEOUT;
 use super::process::{Server, poll_until};
 use super::store::{Store, key, record};
+use crate::harness::open_channel;
+use crate::harness::raw_rpc::CALL_TIMEOUT;
 
 /// Generated from `tools/bench/proto/etcd.proto`.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used)]
@@ -83,7 +83,8 @@ impl Etcd {
 
     fn connect(&mut self, connections: usize) -> anyhow::Result<()> {
         let net: Arc<dyn Net> = Arc::new(Tcp);
-        let connect_all = || self.addresses.iter().map(|address| open_channel(&net, address)).collect::<anyhow::Result<Vec<_>>>();
+        let connect_all =
+            || self.addresses.iter().map(|address| open_channel(&net, address)).collect::<anyhow::Result<Vec<_>>>();
         self.channels = (0..connections).map(|_| connect_all()).collect::<anyhow::Result<_>>()?;
         Ok(())
     }
@@ -115,7 +116,10 @@ impl Etcd {
             ensure!(members.iter().all(|member| member.leader == first.leader), "members disagree on the leader");
             let applied = |member: &proto::StatusResponse| member.raft_applied_index;
             let applied_indexes: Vec<_> = members.iter().map(applied).collect();
-            ensure!(applied_indexes.iter().all(|index| *index == applied_indexes[0]), "applied indexes differ: {applied_indexes:?}");
+            ensure!(
+                applied_indexes.iter().all(|index| *index == applied_indexes[0]),
+                "applied indexes differ: {applied_indexes:?}"
+            );
             let is_leader = |member: &proto::StatusResponse| {
                 member.header.as_ref().is_some_and(|header| header.member_id == member.leader)
             };

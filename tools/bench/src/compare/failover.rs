@@ -9,12 +9,12 @@ use kindred_client::{Client, RetryPolicy};
 use kindred_core::id::{AccountId, RegionIndex};
 use tokio::time::Instant;
 
-use super::super::lab::{Harness, spinner};
-use super::super::prepare::TicketOrigin;
 use super::etcd::Etcd;
-use super::figures::median;
+use super::results::median;
 use super::store::{Peer, next_worker_account};
 use super::targets::ratio;
+use crate::harness::fixtures::TicketOrigin;
+use crate::harness::{Harness, spinner};
 
 /// Number of concurrent writers.
 const IN_FLIGHT: usize = 64;
@@ -122,14 +122,19 @@ pub(super) async fn kill_kindred(lab: &mut Harness<'_>, writes: usize) -> anyhow
         .map(|_| Ok(Client::connect(lab.net.clone(), &gateways)?))
         .collect::<anyhow::Result<Vec<_>>>()?;
     let client = |worker: usize| {
-        let retry_policy = RetryPolicy { attempts, attempt: attempt_timeout(worker), pause: RETRY_INTERVAL, pause_max: 5 * RETRY_INTERVAL };
+        let retry_policy = RetryPolicy {
+            attempts,
+            attempt: attempt_timeout(worker),
+            pause: RETRY_INTERVAL,
+            pause_max: 5 * RETRY_INTERVAL,
+        };
         connections[worker % connections.len()].clone().with_retry_policy(retry_policy)
     };
     let clients: Vec<_> = (0..IN_FLIGHT).map(client).collect();
     let write = async |worker: usize, number: usize| {
         let message = ready[number].message.clone();
         let sent = clients[worker].send_approval(message).await;
-        sent.map(|_| ()).map_err(super::super::people::error_label)
+        sent.map(|_| ()).map_err(crate::workloads::pairing::error_label)
     };
     let bar = spinner("links while the leader is killed");
     let nodes = &mut lab.cluster.nodes;
@@ -144,7 +149,7 @@ pub(super) async fn kill_kindred(lab: &mut Harness<'_>, writes: usize) -> anyhow
     gap_ms
 }
 
-/// Like `kill_ours`, for etcd. After a version mismatch, a writer reads the record to see whether an earlier attempt
+/// Like `kill_kindred`, for etcd. After a version mismatch, a writer reads the record to see whether an earlier attempt
 /// succeeded.
 pub(super) async fn kill_etcd(peer: &mut Peer<Etcd>, writes: usize) -> anyhow::Result<f64> {
     peer.store.wait_converged().await?;

@@ -1,8 +1,8 @@
 //! Generates `docs/reference/benchmark-comparison.md` for `make bench-compare`.
 
-use super::super::streamed::VALIDATIONS_PER_MESSAGE;
-use super::figures::System;
 use super::report::{COLUMN_HEADERS, Report, Row, is_kindred_only, verdict_cells};
+use super::results::System;
+use crate::workloads::validate_stream::VALIDATIONS_PER_MESSAGE;
 
 const HEADER: &str = "# Benchmark comparison
 
@@ -22,7 +22,8 @@ pub(super) fn render(report: &Report) -> String {
     if let Some(gaps) = report.gap_summary() {
         text += &format!("\n{gaps}.\n");
     }
-    let (kindred_only, compared): (Vec<_>, Vec<_>) = report.rows().into_iter().partition(|row| is_kindred_only(row.point.workload));
+    let (kindred_only, compared): (Vec<_>, Vec<_>) =
+        report.rows().into_iter().partition(|row| is_kindred_only(row.point.workload));
     text += "\n## Comparison\n\n";
     text += &results_table(&compared);
     if !kindred_only.is_empty() {
@@ -70,9 +71,9 @@ fn table_row(cells: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::super::failover::Gaps;
-    use super::super::figures::tests::sample;
-    use super::super::figures::{Results, Point, Sample, Workload};
     use super::*;
+    use crate::compare::results::tests::sample;
+    use crate::compare::results::{Point, Results, Sample, Workload};
 
     #[test]
     fn page_shows_ratios_targets_and_rejections() {

@@ -9,12 +9,12 @@
 
 mod etcd;
 mod failover;
-mod figures;
 mod markdown;
 mod postgres;
 mod process;
 mod redis;
 mod report;
+mod results;
 mod store;
 mod targets;
 
@@ -28,19 +28,19 @@ use tokio::time::Instant;
 
 use self::etcd::Etcd;
 use self::failover::Gaps;
-use self::figures::{Results, Point, Sample, System, Workload};
 use self::postgres::Postgres;
 use self::redis::Redis;
 use self::report::{Report, is_kindred_only};
+use self::results::{Point, Results, Sample, System, Workload};
 use self::store::{Peer, Store};
-use self::targets::{LeaderStability, DEFAULT_IN_FLIGHT};
+use self::targets::{DEFAULT_IN_FLIGHT, LeaderStability};
 use super::args::{ClusterArgs, Mix};
-use super::drive::Pace;
-use super::lab::{Harness, Measurement, print_status, count_new_terms};
-use super::prepare::TicketOrigin;
-use super::schedule::{Arrivals, Schedule};
-use super::validate::KeyDistribution;
-use super::watch::FanOut;
+use crate::harness::fixtures::TicketOrigin;
+use crate::harness::{Harness, Measurement, count_new_terms, print_status};
+use crate::loadgen::driver::Pace;
+use crate::loadgen::schedule::{Arrivals, Schedule};
+use crate::workloads::validate::KeyDistribution;
+use crate::workloads::watch::FanOut;
 
 /// Gives 16 Raft groups: five in each of three regions, plus the directory shard.
 const MANY_SHARDS_PER_REGION: u32 = 5;
@@ -123,7 +123,10 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
         let dir = args.local.data.clone().map_or_else(|| temporary.path().to_owned(), |dir| dir.join("peers"));
         let is_used = std::fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some());
         if is_used {
-            return Err(Exit::error(exit::USAGE, format!("{} is not empty; pass a different --data directory", dir.display())));
+            return Err(Exit::error(
+                exit::USAGE,
+                format!("{} is not empty; pass a different --data directory", dir.display()),
+            ));
         }
         std::fs::create_dir_all(&dir)?;
         // PostgreSQL may run as another user, which must be able to traverse this directory.
@@ -141,7 +144,8 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
             measure_kindred_only(args, &harness, &mut results).await?;
         }
         // The run so far had constant load and no faults, so no leader should have changed.
-        let stability = LeaderStability { duration: started.elapsed(), new_terms: count_new_terms(&terms, &harness.terms().await) };
+        let stability =
+            LeaderStability { duration: started.elapsed(), new_terms: count_new_terms(&terms, &harness.terms().await) };
         measure_failovers(args, &mut harness, &mut peers, &mut gaps).await?;
         harness.cluster.kill_all();
         stability
@@ -157,7 +161,9 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     }
     match report.rejected() {
         0 => Ok(()),
-        rejected => Err(Exit::error(exit::FAILED, format!("{rejected} measurements were rejected; see the reasons above"))),
+        rejected => {
+            Err(Exit::error(exit::FAILED, format!("{rejected} measurements were rejected; see the reasons above")))
+        }
     }
 }
 
@@ -226,7 +232,12 @@ fn record_sample(results: &mut Results, point: Point, measurement: &Measurement,
 }
 
 /// Kills Kindred's leader and etcd's leader alternately.
-async fn measure_failovers(args: &Args, harness: &mut Harness<'_>, peers: &mut Peers, gaps: &mut Gaps) -> anyhow::Result<()> {
+async fn measure_failovers(
+    args: &Args,
+    harness: &mut Harness<'_>,
+    peers: &mut Peers,
+    gaps: &mut Gaps,
+) -> anyhow::Result<()> {
     let Some(etcd) = &mut peers.etcd else { return Ok(()) };
     let writes = args.kill_writes as usize;
     let Gaps { kindred_ms, etcd_ms, rejected } = gaps;
@@ -235,7 +246,10 @@ async fn measure_failovers(args: &Args, harness: &mut Harness<'_>, peers: &mut P
         Gaps::record(etcd_ms, rejected, failover::kill_etcd(etcd, writes).await);
         let last = |gaps: &[f64]| gaps.last().copied().unwrap_or(f64::NAN);
         let (kindred_gap, etcd_gap) = (last(kindred_ms), last(etcd_ms));
-        print_status(&format!("kill {number} of {}: write gap {kindred_gap:.0} ms for Kindred, {etcd_gap:.0} ms for etcd", args.kills));
+        print_status(&format!(
+            "kill {number} of {}: write gap {kindred_gap:.0} ms for Kindred, {etcd_gap:.0} ms for etcd",
+            args.kills
+        ));
     }
     Ok(())
 }
@@ -256,7 +270,12 @@ async fn measure_many_groups(args: &Args, env: &Env, results: &mut Results) -> a
                 harness.shard_links(harness.batch_size, &pace).await?
             };
             let check = harness.check_replicas(&before, workload).await;
-            record_sample(results, Point { workload, in_flight: DEFAULT_IN_FLIGHT, system: System::Kindred }, &measurement, &check);
+            record_sample(
+                results,
+                Point { workload, in_flight: DEFAULT_IN_FLIGHT, system: System::Kindred },
+                &measurement,
+                &check,
+            );
         }
     }
     harness.cluster.kill_all();
@@ -266,7 +285,11 @@ async fn measure_many_groups(args: &Args, env: &Env, results: &mut Results) -> a
 impl Harness<'_> {
     /// Fails unless all nodes are running and all replicas applied the same entries. Read workloads write only ticks,
     /// so for them the replicas need only converge.
-    async fn check_replicas(&self, before: &kindred_cli::points::Replicas, workload: Workload) -> anyhow::Result<()> {
+    async fn check_replicas(
+        &self,
+        before: &kindred_cli::failpoints::Replicas,
+        workload: Workload,
+    ) -> anyhow::Result<()> {
         match workload {
             Workload::Read | Workload::ReadStream => self.wait_caught_up().await.map(drop),
             _ => self.check_all_applied(before).await.map(drop),
@@ -290,7 +313,11 @@ impl Programs {
         let redis = locate(PeerSystem::Redis, "redis-server", "redis-server", &[]);
         // Resolve symlinks: the other PostgreSQL programs are beside the real `initdb`.
         let postgres = postgres.map(|program| std::fs::canonicalize(&program).unwrap_or(program));
-        if missing.is_empty() { Ok(Self { etcd, postgres, redis }) } else { Err(process::missing_programs_error(&missing)) }
+        if missing.is_empty() {
+            Ok(Self { etcd, postgres, redis })
+        } else {
+            Err(process::missing_programs_error(&missing))
+        }
     }
 }
 

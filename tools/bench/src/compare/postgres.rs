@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use kindred_cli::launcher::free_ports;
 use tokio_postgres::{Client, NoTls, Statement};
 
-use super::process::{self, Server, User, as_user, run, poll_until};
+use super::process::{self, Server, User, as_user, poll_until, run};
 use super::store::{Store, key, record};
 
 const STANDBYS: i64 = 2;
@@ -171,7 +171,9 @@ pub(super) fn user() -> anyhow::Result<Option<User>> {
     }
     let passwd = std::fs::read_to_string("/etc/passwd").context("read /etc/passwd")?;
     let found = process::user(&passwd, "postgres").or_else(|| process::user(&passwd, "nobody"));
-    found.map(Some).context("PostgreSQL cannot run as root, and neither user `postgres` nor `nobody` exists; run as another user")
+    found
+        .map(Some)
+        .context("PostgreSQL cannot run as root, and neither user `postgres` nor `nobody` exists; run as another user")
 }
 
 /// Debian's PostgreSQL program directories, newest version first.

@@ -58,9 +58,10 @@ impl Redis {
             servers.push(Server::start(&format!("redis r{number}"), program, flags, log, None)?);
         }
         let client = redis::Client::open(format!("redis://127.0.0.1:{}/", ports[0]))?;
-        let mut connection =
-            poll_until("the Redis master", READY_TIMEOUT, async || Ok(client.get_multiplexed_async_connection().await?))
-                .await?;
+        let mut connection = poll_until("the Redis master", READY_TIMEOUT, async || {
+            Ok(client.get_multiplexed_async_connection().await?)
+        })
+        .await?;
         let link: String = redis::cmd("SCRIPT").arg("LOAD").arg(LINK).query_async(&mut connection).await?;
         let mut redis = Self { servers, client, connections: Vec::new(), link, record: record() };
         redis.check().await?;
@@ -95,7 +96,7 @@ impl Store for Redis {
         while self.connections.len() < in_flight {
             // The library's default timeout of 500 ms is too short for a loaded machine.
             let config = redis::AsyncConnectionConfig::new()
-                .set_response_timeout(Some(super::super::raw::CALL_TIMEOUT))
+                .set_response_timeout(Some(crate::harness::raw_rpc::CALL_TIMEOUT))
                 .set_connection_timeout(Some(READY_TIMEOUT));
             self.connections.push(self.client.get_multiplexed_async_connection_with_config(&config).await?);
         }
@@ -111,7 +112,8 @@ impl Store for Redis {
         let mut pipe = redis::pipe();
         pipe.cmd("EVALSHA").arg(&self.link).arg(1).arg(key(account)).arg(version).arg(&self.record);
         pipe.cmd("WAIT").arg(1).arg(REPLICATION_TIMEOUT_MS);
-        let (updated, replicas): (u64, u64) = pipe.query_async(&mut connection).await.map_err(|error| error_label(&error))?;
+        let (updated, replicas): (u64, u64) =
+            pipe.query_async(&mut connection).await.map_err(|error| error_label(&error))?;
         match (updated, replicas) {
             (1, 1..) => Ok(()),
             (1, 0) => Err("not replicated".to_owned()),

@@ -9,7 +9,7 @@ use kindred_core::env::Env;
 use serde_json::{Value, json};
 
 use super::failover::Gaps;
-use super::figures::{Results, Point, System, Workload, median};
+use super::results::{Point, Results, System, Workload, median};
 use super::targets::{LeaderStability, TargetResult, Verdict, evaluate, ratio};
 use super::{Args, Programs};
 
@@ -29,7 +29,8 @@ pub(super) struct Row {
 }
 
 /// Column headers of [`Row::cells`].
-pub(super) const COLUMN_HEADERS: [&str; 6] = ["per second", "lowest to highest", "Kindred ÷ it", "p50 ms", "p99 ms", "cores"];
+pub(super) const COLUMN_HEADERS: [&str; 6] =
+    ["per second", "lowest to highest", "Kindred ÷ it", "p50 ms", "p99 ms", "cores"];
 
 impl Report {
     /// Combines the results with a description of the environment.
@@ -144,7 +145,7 @@ impl Report {
     }
 
     fn to_json(&self) -> Value {
-        let point = |(point, samples): (&Point, &Vec<super::figures::Sample>)| {
+        let point = |(point, samples): (&Point, &Vec<super::results::Sample>)| {
             let mut value = match self.results.summary(*point) {
                 Ok(summary) => json!({ "per_second": summary.per_second, "p50_ms": summary.p50_ms,
                     "p99_ms": summary.p99_ms, "server_cores": summary.server_cores,
@@ -194,7 +195,9 @@ pub(super) fn is_kindred_only(workload: Workload) -> bool {
 fn optimisation() -> String {
     let level = server_binary().map(|binary| first_output_line(Command::new(binary).arg("opt-level")));
     match level.as_deref().unwrap_or("unknown") {
-        "0" | "1" => "opt-level 0 or 1: Kindred's results are NOT meaningful; build with opt-level 2 or higher".to_owned(),
+        "0" | "1" => {
+            "opt-level 0 or 1: Kindred's results are NOT meaningful; build with opt-level 2 or higher".to_owned()
+        }
         level => format!("opt-level {level}"),
     }
 }

@@ -3,8 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use super::super::drive::{Pace, RunLength, drive};
-use super::super::lab::{Measurement, measure};
+use crate::harness::{Measurement, measure};
+use crate::loadgen::driver::{Pace, RunLength, drive};
 
 /// About the size of a session set with a few companions.
 pub(super) const RECORD_BYTES: usize = 700;

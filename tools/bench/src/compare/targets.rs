@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::failover::Gaps;
-use super::figures::{Results, Point, System, Workload};
+use super::results::{Point, Results, System, Workload};
 
 /// Concurrency of the measurements that do not sweep it.
 pub(super) const DEFAULT_IN_FLIGHT: usize = 64;
@@ -23,7 +23,9 @@ impl LeaderStability {
     fn evaluate(self) -> TargetResult {
         let minutes = self.duration.as_secs_f64() / 60.0;
         let verdict = match self.new_terms {
-            0 if self.duration < STABILITY_DURATION_MIN => Verdict::Inconclusive(format!("none in {minutes:.0} minutes; the run is too short")),
+            0 if self.duration < STABILITY_DURATION_MIN => {
+                Verdict::Inconclusive(format!("none in {minutes:.0} minutes; the run is too short"))
+            }
             0 => Verdict::Pass(0.0),
             count => Verdict::Miss(count as f64),
         };
@@ -208,9 +210,9 @@ pub(super) fn ratio(subject: f64, baseline: f64) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::figures::Sample;
-    use super::super::figures::tests::sample;
     use super::*;
+    use crate::compare::results::Sample;
+    use crate::compare::results::tests::sample;
 
     fn verdict(results: &Results, what: &str) -> Verdict {
         evaluate(results, &Gaps::default(), LeaderStability::default())
@@ -242,7 +244,9 @@ mod tests {
 
     #[test]
     fn spurious_election_misses_and_short_run_is_inconclusive() {
-        let stability = |seconds, new_terms| LeaderStability { duration: Duration::from_secs(seconds), new_terms }.evaluate().verdict;
+        let stability = |seconds, new_terms| {
+            LeaderStability { duration: Duration::from_secs(seconds), new_terms }.evaluate().verdict
+        };
         assert_eq!((stability(600, 0), stability(30, 2)), (Verdict::Pass(0.0), Verdict::Miss(2.0)));
         assert!(matches!(stability(599, 0), Verdict::Inconclusive(_)));
     }

@@ -7,30 +7,30 @@
 //! ```
 
 mod edge;
-mod held;
-mod life;
+mod failpoint_kill;
+mod final_checks;
+mod injector;
 mod outcome;
 mod plan;
+mod progress;
 mod regions;
 mod report;
-mod screen;
-mod settle;
-mod strike;
+mod workload;
 mod world;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kindred_cli::cluster::{Cluster, Topology};
+use kindred_cli::failpoints::FailpointClients;
 use kindred_cli::output::{self, Output};
-use kindred_cli::points::FailpointClients;
 use kindred_recorder::driver::Timing;
 
+use self::injector::{Injector, Tally};
 use self::outcome::{Outcome, RunRecord};
 use self::plan::{Fault, KILLS_PER_DECK, Plan};
+use self::progress::Progress;
 use self::report::Report;
-use self::screen::Progress;
-use self::strike::{Injector, Tally};
 use self::world::World;
 use crate::harness::{Run, RunArgs, supervise};
 
@@ -118,7 +118,8 @@ async fn run(args: Args) -> anyhow::Result<()> {
 /// Starts the cluster, injects faults while the workload runs, then runs the final checks.
 async fn run_faults(args: &Args, run: &Run<'_>, progress: &Progress, stats: &mut RunStats) -> anyhow::Result<()> {
     progress.print("starting three nodes in three regions");
-    let (mut cluster, failpoints, harness) = run.start(Topology::Loopback, Some(SNAPSHOT_EVERY_ENTRIES), Timing::DEFAULT).await?;
+    let (mut cluster, failpoints, harness) =
+        run.start(Topology::Loopback, Some(SNAPSHOT_EVERY_ENTRIES), Timing::DEFAULT).await?;
     let world = World::new(harness)?;
     let terms_before = terms(&failpoints).await;
     let mut injector = Injector::new(&world, &mut cluster, failpoints, args.seed);
@@ -130,7 +131,7 @@ async fn run_faults(args: &Args, run: &Run<'_>, progress: &Progress, stats: &mut
         world.end();
         injected
     };
-    let clients = life::run(&world, usize::from(args.accounts), args.seed);
+    let clients = workload::run(&world, usize::from(args.accounts), args.seed);
     let fault_phase = async { tokio::join!(injecting, clients, longest_stall_ms(&world)) };
     let mut follower = edge::follower(&world);
     let (injected, (), stall_ms) = edge::while_following(&mut follower, fault_phase).await;
@@ -139,7 +140,7 @@ async fn run_faults(args: &Args, run: &Run<'_>, progress: &Progress, stats: &mut
     let verified = match injected {
         Ok(()) => {
             progress.print(&format!("fault phase finished; verifying {} sessions", world.session_count()));
-            edge::while_following(&mut follower, settle::verify_after_power_loss(&mut injector)).await
+            edge::while_following(&mut follower, final_checks::verify_after_power_loss(&mut injector)).await
         }
         Err(error) => Err(error),
     };

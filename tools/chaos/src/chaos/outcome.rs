@@ -133,8 +133,10 @@ impl Outcome {
     fn coverage_gaps(&self, kills_wanted: u64) -> Vec<String> {
         let mut missing: Vec<String> = Vec::new();
         missing.extend(self.faults.iter().filter(|f| f.strikes == 0).map(|f| format!("no {}", f.fault)));
-        let answered = |op: &str| self.operations.iter().find(|counts| counts.op == op).map_or(0, |counts| counts.answered);
-        missing.extend(REQUIRED_OPERATIONS.iter().filter(|op| answered(op) == 0).map(|op| format!("no answer to {op}")));
+        let answered =
+            |op: &str| self.operations.iter().find(|counts| counts.op == op).map_or(0, |counts| counts.answered);
+        missing
+            .extend(REQUIRED_OPERATIONS.iter().filter(|op| answered(op) == 0).map(|op| format!("no answer to {op}")));
         let mut conditions = vec![
             (self.kills < kills_wanted, "fewer kills than requested"),
             (self.answered_per_mille < 500, "fewer than half of the attempts were answered"),
@@ -230,7 +232,9 @@ fn count_operations(events: &[Event]) -> Vec<OperationCounts> {
                         counts.refused += 1;
                         *counts.reasons.entry(refusal.reason.clone()).or_default() += 1;
                     }
-                    CallOutcome::Ok(answer) if answer.verdict == Some(Verdict::Undetermined) => counts.undetermined += 1,
+                    CallOutcome::Ok(answer) if answer.verdict == Some(Verdict::Undetermined) => {
+                        counts.undetermined += 1
+                    }
                     CallOutcome::Ok(_) => counts.answered += 1,
                 }
                 counts.unknown = counts.unknown.saturating_sub(1);
@@ -275,7 +279,7 @@ mod tests {
     use kindred_check::{Answer, Recorder};
 
     use super::*;
-    use crate::chaos::strike::Tally;
+    use crate::chaos::injector::Tally;
 
     /// The outcome of a run with these faults, one answered list and one unanswered list.
     fn outcome(tallies: impl IntoIterator<Item = (Fault, Tally)>) -> Outcome {

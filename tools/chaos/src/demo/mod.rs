@@ -6,24 +6,24 @@
 //!               └──history──► file ──► kindred-check ──► outcome
 //! ```
 
-mod kills;
-mod lab;
+mod devices;
+mod failpoint_kill;
+mod harness;
+mod narrator;
 mod outcome;
-mod people;
-mod placing;
+mod placement;
 mod steps;
-mod tour;
 mod validators;
 
 use std::time::Duration;
 
-use kindred_cli::cluster::{Topology, REGIONS};
+use kindred_cli::cluster::{REGIONS, Topology};
 use kindred_cli::output::{self, Output};
 
-use self::lab::{DemoHarness, TIMING};
+use self::harness::{DemoHarness, TIMING};
+use self::narrator::Narrator;
 use self::outcome::{Outcome, RunRecord};
-use self::steps::{STEPS, Demo};
-use self::tour::Narrator;
+use self::steps::{Demo, STEPS};
 use crate::harness::{Run, RunArgs, supervise};
 
 /// Link devices on a local cluster while nodes are killed, and verify that no other session ends.

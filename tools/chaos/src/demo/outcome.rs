@@ -6,7 +6,7 @@ use kindred_check::{Body, Event, Outcome as CallOutcome, Report, Verdict, Violat
 use kindred_cli::output::fields;
 use serde::Serialize;
 
-use super::tour::{Step, format_ms};
+use super::narrator::{Step, format_ms};
 
 /// The last line of `--output json`.
 #[derive(Debug, Serialize)]

@@ -5,18 +5,18 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use kindred_check::{Level, Note};
 use kindred_cli::cluster::Cluster;
-use kindred_cli::points::FailpointClients;
+use kindred_cli::failpoints::FailpointClients;
 use kindred_core::id::hex;
 use kindred_core::model::Receipt;
-use kindred_node::points::pb::ShardStatus;
+use kindred_node::failpoints::pb::ShardStatus;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as WhyAnswer;
 use tokio::time::Instant;
 
-use super::kills::Failpoint;
-use super::lab::{REQUEST_DEADLINE, DemoSession, DemoHarness};
-use super::people::Phone;
-use super::tour::{Kill, Narrator};
+use super::devices::Phone;
+use super::failpoint_kill::Failpoint;
+use super::harness::{DemoHarness, DemoSession, REQUEST_DEADLINE};
+use super::narrator::{Kill, Narrator};
 
 /// The number of steps, including the start of the cluster.
 pub(super) const STEPS: usize = 7;
@@ -112,9 +112,17 @@ impl Demo<'_> {
         for (index, node) in self.cluster.nodes.iter().enumerate() {
             harness.set_up(index, false);
             let (node, point) = (node.name.clone(), "power_loss".to_owned());
-            let (shard, log_index) = status.get(index).and_then(|shards| busiest_shard(shards.as_deref()?, &node)).unzip();
+            let (shard, log_index) =
+                status.get(index).and_then(|shards| busiest_shard(shards.as_deref()?, &node)).unzip();
             harness.recorder.note("demo", Note::Kill { node: node.clone(), shard, point: point.clone(), log_index });
-            self.narrator.record_kill(Kill { node, shard, point, log_index, phone_told_ms: None, companion_told_ms: None });
+            self.narrator.record_kill(Kill {
+                node,
+                shard,
+                point,
+                log_index,
+                phone_told_ms: None,
+                companion_told_ms: None,
+            });
         }
         self.cluster.kill_all();
         let killed_at = Instant::now();
@@ -126,13 +134,20 @@ impl Demo<'_> {
         for index in 0..self.cluster.nodes.len() {
             harness.set_up(index, true);
         }
-        self.narrator
-            .say(&format!("all three nodes are ready again after {}", super::tour::format_ms(super::tour::millis(killed_at.elapsed()))));
+        self.narrator.say(&format!(
+            "all three nodes are ready again after {}",
+            super::narrator::format_ms(super::narrator::millis(killed_at.elapsed()))
+        ));
         for account in ["alice", "bob", "carol", "dave"] {
             self.validate_all(account, None).await?;
         }
-        let (unlinked, live): (Vec<_>, Vec<_>) = harness.demo_sessions().into_iter().partition(|tracked| tracked.is_unlinked);
-        self.narrator.say(&format!("{} sessions are still valid and {} is still signed out", live.len(), unlinked.len()));
+        let (unlinked, live): (Vec<_>, Vec<_>) =
+            harness.demo_sessions().into_iter().partition(|tracked| tracked.is_unlinked);
+        self.narrator.say(&format!(
+            "{} sessions are still valid and {} is still signed out",
+            live.len(),
+            unlinked.len()
+        ));
         self.narrator.end(&harness.recorder);
         Ok(())
     }
@@ -157,8 +172,11 @@ impl Demo<'_> {
     /// live ones are listed.
     pub(super) async fn validate_all(&self, account: &str, down: Option<usize>) -> anyhow::Result<()> {
         let harness = self.harness;
-        let all: Vec<_> =
-            harness.demo_sessions().into_iter().filter(|tracked| tracked.account.as_bytes() == account.as_bytes()).collect();
+        let all: Vec<_> = harness
+            .demo_sessions()
+            .into_iter()
+            .filter(|tracked| tracked.account.as_bytes() == account.as_bytes())
+            .collect();
         let nodes: Vec<_> = (0..harness.node_count()).filter(|node| Some(*node) != down).collect();
         self.narrator.wait(&format!("validation of {account}'s sessions"));
         for tracked in &all {
@@ -179,7 +197,13 @@ impl Demo<'_> {
 }
 
 /// Opens, scans and approves a ticket through one node while the companion waits for the result.
-async fn link(harness: &DemoHarness, phone: &Phone, device_name: &str, at: usize, actor: &str) -> anyhow::Result<Receipt> {
+async fn link(
+    harness: &DemoHarness,
+    phone: &Phone,
+    device_name: &str,
+    at: usize,
+    actor: &str,
+) -> anyhow::Result<Receipt> {
     let companion = harness.companion(phone, device_name);
     let shown = harness.open(&companion, at).await?;
     let approving = async {
@@ -187,7 +211,10 @@ async fn link(harness: &DemoHarness, phone: &Phone, device_name: &str, at: usize
         harness.approve(&member, &shown, actor, at).await
     };
     let (receipt, received) = tokio::try_join!(approving, harness.await_linked(&companion, &shown, at))?;
-    ensure!(receipt.session == received.session, "the phone and the companion received different sessions for one link");
+    ensure!(
+        receipt.session == received.session,
+        "the phone and the companion received different sessions for one link"
+    );
     Ok(receipt)
 }
 
@@ -205,9 +232,16 @@ async fn await_verdict(harness: &DemoHarness, tracked: &DemoSession, node: usize
             (Some(Verdict::Valid(_)), false) => return Ok(()),
             (Some(Verdict::SignedOut(out)), true) if out.tombstone.is_some() => return Ok(()),
             (Some(Verdict::Valid(_)), true) => bail!("{} is valid again after its unlink", tracked.name),
-            (Some(Verdict::SignedOut(_)), _) => bail!("{} was reported as signed out without an unlink or without a tombstone", tracked.name),
+            (Some(Verdict::SignedOut(_)), _) => {
+                bail!("{} was reported as signed out without an unlink or without a tombstone", tracked.name)
+            }
             _ if Instant::now() >= deadline => {
-                bail!("timed out after {} s waiting for a verdict on {} ({})", REQUEST_DEADLINE.as_secs(), tracked.name, tracked.session)
+                bail!(
+                    "timed out after {} s waiting for a verdict on {} ({})",
+                    REQUEST_DEADLINE.as_secs(),
+                    tracked.name,
+                    tracked.session
+                )
             }
             _ => tokio::time::sleep(RETRY_INTERVAL).await,
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kindred_check::Level;
 
-use super::lab::DemoHarness;
+use super::harness::DemoHarness;
 
 /// The three gateways make about 50 requests per second in total: enough to hit every failover, with little load on the
 /// machine.

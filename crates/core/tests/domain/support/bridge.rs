@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use kindred_core::apply::link_command;
-use kindred_core::canonical::sha256;
-use kindred_core::command::{Command, Decision, Envelope, Outcome, Principal, Reply};
+use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{DeviceKey, SessionId, Signature, TicketId};
 use kindred_core::model::{
     Account, Approval, ApprovalKind, Device, DirectoryState, Method, Rejection, Requester, Role, Scan, TicketOutcome,
     TicketState,
 };
-use kindred_core::state::{Key, Record};
+use kindred_core::state_machine::apply::link_command;
+use kindred_core::state_machine::command::{Command, Decision, Envelope, Outcome, Principal, Reply};
+use kindred_core::state_machine::state::{Key, Record};
 
-use super::model::{self, Op, Tamper, Caller};
-use super::{ENVELOPE, REGION, Shard, account, claim, envelope, key, unknown_session, request, ticket_id};
+use super::model::{self, Caller, Op, Tamper};
+use super::{ENVELOPE, REGION, Shard, account, claim, envelope, key, request, ticket_id, unknown_session};
 
 /// A real shard, with the mapping between its ids and the model's numbers.
 #[derive(Clone, Default)]
@@ -102,7 +102,10 @@ impl Bridge {
             }
             Op::UnlinkOthers { a, caller, keep, version } => {
                 let keep = self.session(*a, *keep).0;
-                (self.principal(*a, caller), Command::UnlinkOthers { account: account(*a), keep, set_version: *version })
+                (
+                    self.principal(*a, caller),
+                    Command::UnlinkOthers { account: account(*a), keep, set_version: *version },
+                )
             }
             Op::Lock { a, caller, locked } => {
                 (self.principal(*a, caller), Command::Lock { account: account(*a), locked: *locked })
@@ -187,7 +190,8 @@ impl Bridge {
         if let Command::Link { approver_key, .. } = &mut command {
             *approver_key = Some(key(approval.key));
         }
-        let link = Envelope { policy_version: 0, ..envelope(super::RequestId(ticket(t).0), Principal::Cluster, command) };
+        let link =
+            Envelope { policy_version: 0, ..envelope(super::RequestId(ticket(t).0), Principal::Cluster, command) };
         if let Some(Record::Ticket(ticket)) = self.shard.memory.records.get(&Key::Ticket(ticket(t)))
             && let TicketState::Approved { approval: existing, .. } = &ticket.state
             && *existing == self.approval(t, approval)

@@ -2,27 +2,27 @@
 #![allow(dead_code)] // each test file uses its own part
 
 pub mod bridge;
-pub mod laws;
+pub mod invariants;
 pub mod model;
-mod model_life;
+mod model_manage;
 pub mod samples;
 
 use std::sync::LazyLock;
 
-use kindred_core::apply::apply;
-use kindred_core::canonical::{TicketKey, sha256};
-use kindred_core::command::{Answer, Command, Entry, Envelope, Outcome, Principal, Query, Reply};
+use kindred_core::crypto::canonical::{TicketKey, sha256};
+use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::id::{
     AccountId, ClaimId, DeviceKey, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot, TicketId,
 };
 use kindred_core::limits::SILENCE_MS;
-use kindred_core::memory::Memory;
 use kindred_core::model::{
     Account, Approval, ApprovalKind, Device, EndReason, Method, Receipt, Rejection, Requester, Scan, Session, Stub,
     Ticket, TicketOutcome, TicketState, Tombstone,
 };
-use kindred_core::state::{Key, Record, Shard as Clock, Timer, View as _};
-use kindred_core::ticket_keys::TicketKeys;
+use kindred_core::state_machine::apply::apply;
+use kindred_core::state_machine::command::{Answer, Command, Entry, Envelope, Outcome, Principal, Query, Reply};
+use kindred_core::state_machine::memory::Memory;
+use kindred_core::state_machine::state::{Key, Record, Shard as Clock, Timer, View as _};
 
 pub const REGION: RegionIndex = RegionIndex(0);
 /// Tickets are opened in this other region, so that the full saga runs. `same_shard` tests the shortcut.
@@ -41,7 +41,7 @@ pub struct Shard {
     pub index: u64,
     counter: u64,
     skip_checks: bool,
-    checker: laws::InvariantChecker,
+    checker: invariants::InvariantChecker,
 }
 
 impl Shard {
@@ -55,8 +55,13 @@ impl Shard {
             _ => None,
         });
         let limit = limits.max().unwrap_or_default();
-        let entry =
-            Entry { elapsed_ms, wall_ms: 1_700_000_000_000 + self.index, entropy, assigns_status_indexes: true, commands };
+        let entry = Entry {
+            elapsed_ms,
+            wall_ms: 1_700_000_000_000 + self.index,
+            entropy,
+            assigns_status_indexes: true,
+            commands,
+        };
         let applied = apply(&self.memory, &entry, self.index, REGION).unwrap();
         let before = if self.skip_checks { Memory::default() } else { self.memory.clone() };
         self.memory.write(&applied.changes);
@@ -145,7 +150,7 @@ impl Shard {
     }
 
     pub fn query(&self, query: &Query) -> Answer {
-        kindred_core::query::answer(&self.memory, &TICKET_KEYS, self.now(), query).unwrap()
+        kindred_core::state_machine::query::answer(&self.memory, &TICKET_KEYS, self.now(), query).unwrap()
     }
 
     /// The due times of this timer, including batched occurrences.

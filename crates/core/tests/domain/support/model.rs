@@ -210,7 +210,10 @@ impl Model {
         let mut reject_if = |broken: bool, rule: &str| _ = broken && violations.insert(rule.to_owned());
         match op {
             Op::Claim { a, claim } => {
-                reject_if(self.claims.get(a).is_some_and(|c| c.0 != *claim) || self.marked.contains(a), "AccountExists");
+                reject_if(
+                    self.claims.get(a).is_some_and(|c| c.0 != *claim) || self.marked.contains(a),
+                    "AccountExists",
+                );
             }
             Op::Confirm { a, claim } => {
                 reject_if(!self.claims.contains_key(a), "AccountNotFound");
@@ -246,7 +249,10 @@ impl Model {
                 reject_if(!account.live.contains_key(keep), "SessionUnknown");
                 reject_if(*version != account.version, &format!("SetVersionConflict {}", account.version));
                 let quarantined = self.member(*a, caller).filter(|m| !m.primary && self.now < m.quarantine_until);
-                reject_if(quarantined.is_some(), &format!("QuarantinedActor {}", quarantined.map_or(0, |m| m.quarantine_until)));
+                reject_if(
+                    quarantined.is_some(),
+                    &format!("QuarantinedActor {}", quarantined.map_or(0, |m| m.quarantine_until)),
+                );
             }
             Op::Open { forged, .. } => reject_if(*forged, "ProofInvalid"),
             Op::Scan { .. } | Op::Approve { .. } | Op::Deny { .. } | Op::Cancel { .. } | Op::Settle { .. } => {
@@ -281,7 +287,9 @@ impl Model {
         match self.member(a, caller) {
             None => vec![],
             Some(_) if named.primary => vec!["CallerNotAllowed".into()],
-            Some(actor) if !actor.primary && caller.seq != target && named.pinned && self.now >= actor.quarantine_until => {
+            Some(actor)
+                if !actor.primary && caller.seq != target && named.pinned && self.now >= actor.quarantine_until =>
+            {
                 vec![format!("SessionPinned {target}")]
             }
             Some(actor) if !actor.primary && caller.seq != target && self.now < actor.quarantine_until => {
@@ -533,10 +541,9 @@ impl Model {
             lines.push(format!("claim {a}: {claim} home {} deleted {marked}", *home && !marked));
         }
         for (a, x) in &self.accounts {
-            let live = x
-                .live
-                .iter()
-                .map(|(seq, m)| (*seq, m.key, m.primary, m.quarantine_until, (m.pinned, m.generation, m.record_version)));
+            let live = x.live.iter().map(|(seq, m)| {
+                (*seq, m.key, m.primary, m.quarantine_until, (m.pinned, m.generation, m.record_version))
+            });
             let live: Vec<_> = live.collect();
             let dead: Vec<_> = x.ended.iter().map(|(seq, (reason, key))| (*seq, *key, reason.clone())).collect();
             lines.push(format!(

@@ -1,9 +1,9 @@
 //! Sample records, produced by a real shard.
 
-use kindred_core::bundle::{Bundle, ExportPage};
-use kindred_core::command::IdempotencyRecord;
+use kindred_core::account::bundle::{Bundle, ExportPage};
+use kindred_core::migration::account::AccountPayload;
 use kindred_core::model::SetChange;
-use kindred_core::moving::AccountPayload;
+use kindred_core::state_machine::command::IdempotencyRecord;
 
 use super::*;
 

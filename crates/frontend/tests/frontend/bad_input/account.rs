@@ -1,15 +1,15 @@
 //! Requests to kindred.account.v1.Account.
 
 use kindred_client::LinkedDevice;
-use kindred_core::arguments;
+use kindred_core::crypto::request_hash;
 use kindred_core::id::AccountId;
 use kindred_core::model::{Device as About, Requester};
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::account::v1 as pb;
 use prost::Message;
 
+use super::fixture::Fixture;
 use super::table::Case;
-use super::world::Fixture;
 
 pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
     match name {
@@ -88,8 +88,8 @@ pub fn actor(fixture: &Fixture, case: Case) -> LinkedDevice {
 fn set_limit(fixture: &Fixture, case: Case) -> pb::SetLimitRequest {
     let limit = if case == Case::Oversized { 65 } else { 5 };
     let actor = actor(fixture, case);
-    let method = if case == Case::WrongMethod { arguments::METHOD_UNLINK } else { arguments::METHOD_SET_LIMIT };
-    let mut proof = actor.sign(method, fixture.cluster.request(), &arguments::set_limit(&actor.account, limit));
+    let method = if case == Case::WrongMethod { request_hash::METHOD_UNLINK } else { request_hash::METHOD_SET_LIMIT };
+    let mut proof = actor.sign(method, fixture.cluster.request(), &request_hash::set_limit(&actor.account, limit));
     if case == Case::WrongLength {
         proof.request_id = raw(&[1; 15]);
     }
@@ -100,9 +100,9 @@ fn replace_primary(fixture: &Fixture, case: Case) -> pb::ReplacePrimaryRequest {
     let (actor, device, request) = (actor(fixture, case), &fixture.new_device, fixture.cluster.request());
     let platform = "p".repeat(if case == Case::Oversized { 65 } else { 8 });
     let info = About { platform, ..Default::default() };
-    let hash = arguments::replace_primary(&actor.account, &device.key(), &info, true);
-    let good = arguments::METHOD_REPLACE_PRIMARY;
-    let method = if case == Case::WrongMethod { arguments::METHOD_DELETE } else { good };
+    let hash = request_hash::replace_primary(&actor.account, &device.key(), &info, true);
+    let good = request_hash::METHOD_REPLACE_PRIMARY;
+    let method = if case == Case::WrongMethod { request_hash::METHOD_DELETE } else { good };
     let mut device_key = device.key().as_bytes().to_vec();
     device_key.truncate(if case == Case::WrongLength { 31 } else { 32 });
     pb::ReplacePrimaryRequest {
@@ -118,8 +118,8 @@ fn replace_primary(fixture: &Fixture, case: Case) -> pb::ReplacePrimaryRequest {
 
 fn delete(fixture: &Fixture, case: Case) -> pb::DeleteRequest {
     let actor = actor(fixture, case);
-    let method = if case == Case::WrongMethod { arguments::METHOD_SET_LIMIT } else { arguments::METHOD_DELETE };
-    let mut proof = actor.sign(method, fixture.cluster.request(), &arguments::delete(&actor.account));
+    let method = if case == Case::WrongMethod { request_hash::METHOD_SET_LIMIT } else { request_hash::METHOD_DELETE };
+    let mut proof = actor.sign(method, fixture.cluster.request(), &request_hash::delete(&actor.account));
     match case {
         Case::Oversized => proof.account = raw(&[b'a'; 65]),
         Case::WrongLength => proof.request_id = raw(&[1; 17]),

@@ -1,16 +1,16 @@
 //! Requests to kindred.admin.v1.Admin.
 
-use kindred_core::bundle::Bundle;
-use kindred_core::digest;
+use kindred_core::account::bundle::Bundle;
+use kindred_core::account::set_digest;
 use kindred_core::id::{AccountId, ClaimId, DeviceKey, RegionIndex, SessionId};
 use kindred_core::model::{Account, Device, Role, Session};
-use kindred_wire::bundle::bundle;
+use kindred_wire::convert::bundle::bundle;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1 as pb;
 use prost::Message;
 
+use super::fixture::Fixture;
 use super::table::Case;
-use super::world::Fixture;
 use crate::support::NODES;
 
 pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
@@ -144,7 +144,7 @@ fn sample_bundle(id: AccountId) -> Bundle {
         connection: None,
     };
     let account = Account {
-        set_digest: digest::empty(&id),
+        set_digest: set_digest::empty(&id),
         id,
         home: RegionIndex(2),
         home_epoch: 1,

@@ -14,8 +14,8 @@ use tokio::runtime::Runtime;
 use tonic::Status;
 use tower::ServiceExt as _;
 
+use super::fixture::{Fixture, bytes_max, repeated_fields, roles};
 use super::table::TABLE;
-use super::world::{Fixture, bytes_max, repeated_fields, roles};
 
 /// Budget for the call itself. Only the first frame of the message is buffered.
 const BYTES_MAX: u64 = 64 * 1_024;
@@ -105,7 +105,11 @@ fn long_list_uses_proportional_memory() {
             let size = u64::try_from(message.len()).unwrap();
             let head = [&[0][..], &u32::try_from(size).unwrap().to_be_bytes()].concat();
             let (_, allocated) = send_measured(&runtime, &fixture, row.method, Bytes::from([head, message].concat()));
-            assert!(allocated < PER_BYTE * size, "{} {path:?}: allocated {allocated} bytes for a message of {size}", row.method);
+            assert!(
+                allocated < PER_BYTE * size,
+                "{} {path:?}: allocated {allocated} bytes for a message of {size}",
+                row.method
+            );
             found += 1;
         }
     }

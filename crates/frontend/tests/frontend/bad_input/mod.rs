@@ -4,21 +4,21 @@
 mod account;
 mod admin;
 mod calls;
-mod fuzzed;
+mod fixture;
+mod fuzzing;
 mod memory;
 mod pairing;
 mod revocations;
 mod session;
 mod table;
-mod world;
 
 use std::collections::BTreeSet;
 
+use fixture::{Fixture, embedded_reason};
 use kindred_wire::caller::Role;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::metadata;
 use table::{CASES, Case, Expect, TABLE};
-use world::{Fixture, embedded_reason};
 
 /// Runs one case. Returns a description of the mismatch, or `None` if the result is as expected.
 async fn check_case(method: &'static str, case: Case, expect: &Expect) -> Option<String> {
@@ -108,14 +108,16 @@ async fn replayed_requests_change_nothing() {
 #[test]
 fn every_public_rpc_has_a_row_for_every_case() {
     let listed: BTreeSet<_> = TABLE.iter().map(|row| row.method.to_owned()).collect();
-    assert_eq!(listed, world::public_methods(), "a new rpc needs its row in table.rs");
+    assert_eq!(listed, fixture::public_methods(), "a new rpc needs its row in table.rs");
     assert_eq!(listed.len(), TABLE.len(), "duplicate row");
     for row in TABLE {
         let cases: Vec<_> = row.expect.iter().map(|(case, _)| *case).collect();
         assert_eq!(cases, CASES, "{}", row.method);
         for (case, expect) in row.expect {
             let explanation = match expect {
-                Expect::NotApplicable(explanation) | Expect::Accepted(explanation) | Expect::Applied(explanation) => *explanation,
+                Expect::NotApplicable(explanation) | Expect::Accepted(explanation) | Expect::Applied(explanation) => {
+                    *explanation
+                }
                 _ => "needs no explanation",
             };
             assert!(!explanation.is_empty(), "{} {case:?}: missing explanation", row.method);
@@ -128,21 +130,21 @@ fn every_enum_has_unknown_value_case() {
     for row in TABLE {
         let expect = &row.expect.iter().find(|(case, _)| *case == Case::UnknownEnum).unwrap().1;
         let is_na = matches!(expect, Expect::NotApplicable(_));
-        assert_eq!(!is_na, world::has_enum(row.method), "{}", row.method);
+        assert_eq!(!is_na, fixture::has_enum(row.method), "{}", row.method);
     }
 }
 
 #[test]
 fn every_rpc_is_closed_to_some_role() {
     for row in TABLE {
-        assert!(Role::ALL.iter().any(|role| !world::roles(row.method).contains(role)), "{}", row.method);
+        assert!(Role::ALL.iter().any(|role| !fixture::roles(row.method).contains(role)), "{}", row.method);
     }
 }
 
 #[tokio::test]
 async fn operator_request_needs_account() {
-    for method in world::public_methods() {
-        let is_for_both = [Role::Gateway, Role::Operator].iter().all(|role| world::roles(&method).contains(role));
+    for method in fixture::public_methods() {
+        let is_for_both = [Role::Gateway, Role::Operator].iter().all(|role| fixture::roles(&method).contains(role));
         let row = TABLE.iter().find(|row| row.method == method).unwrap();
         let is_by_proof = row.expect[0].1 == Expect::Reason(Reason::CallerNotAllowed);
         if is_for_both && is_by_proof {
@@ -159,7 +161,7 @@ async fn bad_possession_proof_is_refused() {
     for method in ["kindred.account.v1.Account/ReplacePrimary", "kindred.session.v1.Session/RotateDeviceKey"] {
         let fixture = Fixture::new().await;
         let before = fixture.records();
-        let body = world::with_bad_possession(method, &fixture.valid_request(method));
+        let body = fixture::with_bad_possession(method, &fixture.valid_request(method));
         let status = fixture.send_as(Role::Gateway, method, body).await.unwrap_err();
         assert_eq!(Reason::of(&status), Some(Reason::ProofInvalid), "{method}");
         assert_eq!(fixture.changed_since(&before), None);

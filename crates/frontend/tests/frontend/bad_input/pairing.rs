@@ -1,7 +1,7 @@
 //! Requests to kindred.pairing.v1.Pairing.
 
 use kindred_client::{Device, LinkedDevice};
-use kindred_core::arguments;
+use kindred_core::crypto::request_hash;
 use kindred_core::limits::{APPROVALS_MAX, ENVELOPE_BYTES_MAX};
 use kindred_core::model::Requester;
 use kindred_wire::convert::{self, raw};
@@ -9,8 +9,8 @@ use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use prost::Message;
 
+use super::fixture::{Fixture, with_region};
 use super::table::Case;
-use super::world::{Fixture, with_region};
 
 /// Longer than any ticket's lifetime.
 const PAST_EXPIRY_MS: u64 = 200_000;
@@ -64,7 +64,9 @@ fn open(fixture: &Fixture, case: Case) -> pb::OpenTicketRequest {
     let mut proof = device.sign_open(fixture.cluster.request(), &requester);
     match case {
         Case::WrongKey => proof.signature = fixture.stranger.sign_open(fixture.cluster.request(), &requester).signature,
-        Case::WrongMethod => proof.signature = device.sign_cancel(fixture.cluster.request(), &fixture.ticket()).signature,
+        Case::WrongMethod => {
+            proof.signature = device.sign_cancel(fixture.cluster.request(), &fixture.ticket()).signature
+        }
         Case::ForeignAccount => proof.account = raw(fixture.phone.account.as_bytes()),
         _ => {}
     }
@@ -107,7 +109,7 @@ fn scan(fixture: &Fixture, case: Case) -> pb::ScanTicketRequest {
     let request = fixture.cluster.request();
     let mut request = pb::ScanTicketRequest {
         proof: Some(match case {
-            Case::WrongMethod => member.sign(arguments::METHOD_DENY, request, &arguments::scan(&reference)),
+            Case::WrongMethod => member.sign(request_hash::METHOD_DENY, request, &request_hash::scan(&reference)),
             _ => member.sign_scan(request, &reference),
         }),
         reference: raw(&reference),
@@ -132,8 +134,8 @@ fn approve(fixture: &Fixture, case: Case) -> pb::ApproveTicketRequest {
     let mut request = fixture.client.approval(&member, &approval, fixture.cluster.request());
     match case {
         Case::WrongMethod => {
-            let hash = arguments::deny(&approval.ticket);
-            request.proof = Some(member.sign(arguments::METHOD_DENY, fixture.cluster.request(), &hash));
+            let hash = request_hash::deny(&approval.ticket);
+            request.proof = Some(member.sign(request_hash::METHOD_DENY, fixture.cluster.request(), &hash));
         }
         Case::WrongLength => request.approval.as_mut().unwrap().device_key_hash = raw(&[1; 31]),
         _ => {}
@@ -157,7 +159,7 @@ fn deny(fixture: &Fixture, case: Case) -> pb::DenyTicketRequest {
     };
     let request = fixture.cluster.request();
     let mut proof = match case {
-        Case::WrongMethod => member.sign(arguments::METHOD_CANCEL, request, &arguments::deny(&fixture.ticket())),
+        Case::WrongMethod => member.sign(request_hash::METHOD_CANCEL, request, &request_hash::deny(&fixture.ticket())),
         _ => member.sign_deny(request, &fixture.ticket()),
     };
     if case == Case::Oversized {

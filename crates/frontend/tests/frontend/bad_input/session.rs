@@ -1,17 +1,17 @@
 //! Requests to kindred.session.v1.Session.
 
-use kindred_core::arguments;
+use kindred_core::crypto::request_hash;
 use kindred_core::id::{Digest, SessionId};
 use kindred_core::reconcile::{ClientView, Set};
 use kindred_wire::convert::raw;
+use kindred_wire::convert::reconcile::client_view;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
-use kindred_wire::reconcile::client_view;
 use prost::Message;
 
-use super::account::{actor, target_account, hint};
+use super::account::{actor, hint, target_account};
+use super::fixture::Fixture;
 use super::table::Case;
-use super::world::Fixture;
 
 pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
     match name {
@@ -103,8 +103,9 @@ fn unlink(fixture: &Fixture, case: Case) -> pb::UnlinkRequest {
         Case::ForeignAccount => (fixture.phone.clone(), fixture.bob.session),
         _ => (actor(fixture, case), fixture.companion.session),
     };
-    let method = if case == Case::WrongMethod { arguments::METHOD_UNLINK_OTHERS } else { arguments::METHOD_UNLINK };
-    let mut proof = actor.sign(method, fixture.cluster.request(), &arguments::unlink(&actor.account, &target));
+    let method =
+        if case == Case::WrongMethod { request_hash::METHOD_UNLINK_OTHERS } else { request_hash::METHOD_UNLINK };
+    let mut proof = actor.sign(method, fixture.cluster.request(), &request_hash::unlink(&actor.account, &target));
     if case == Case::Oversized {
         proof.account = raw(&[b'a'; 65]);
     }
@@ -117,8 +118,9 @@ fn unlink(fixture: &Fixture, case: Case) -> pb::UnlinkRequest {
 
 fn unlink_others(fixture: &Fixture, case: Case) -> pb::UnlinkOthersRequest {
     let actor = actor(fixture, case);
-    let method = if case == Case::WrongMethod { arguments::METHOD_UNLINK } else { arguments::METHOD_UNLINK_OTHERS };
-    let hash = arguments::unlink_others(&actor.account, &actor.session);
+    let method =
+        if case == Case::WrongMethod { request_hash::METHOD_UNLINK } else { request_hash::METHOD_UNLINK_OTHERS };
+    let hash = request_hash::unlink_others(&actor.account, &actor.session);
     let mut proof = actor.sign(method, fixture.cluster.request(), &hash);
     match case {
         Case::Oversized => proof.account = raw(&[b'a'; 65]),
@@ -130,8 +132,8 @@ fn unlink_others(fixture: &Fixture, case: Case) -> pb::UnlinkOthersRequest {
 
 fn pin(fixture: &Fixture, case: Case) -> pb::PinRequest {
     let (actor, target) = (actor(fixture, case), fixture.companion.session);
-    let method = if case == Case::WrongMethod { arguments::METHOD_UNLINK } else { arguments::METHOD_PIN };
-    let mut proof = actor.sign(method, fixture.cluster.request(), &arguments::pin(&actor.account, &target, true));
+    let method = if case == Case::WrongMethod { request_hash::METHOD_UNLINK } else { request_hash::METHOD_PIN };
+    let mut proof = actor.sign(method, fixture.cluster.request(), &request_hash::pin(&actor.account, &target, true));
     if case == Case::Oversized {
         proof.account = raw(&[b'a'; 65]);
     }
@@ -141,8 +143,8 @@ fn pin(fixture: &Fixture, case: Case) -> pb::PinRequest {
 
 fn renew(fixture: &Fixture, case: Case) -> pb::RenewTokenRequest {
     let actor = actor(fixture, case);
-    let method = if case == Case::WrongMethod { arguments::METHOD_UNLINK } else { arguments::METHOD_RENEW };
-    let hash = arguments::renew(&actor.account, &actor.session, "kindred-edge");
+    let method = if case == Case::WrongMethod { request_hash::METHOD_UNLINK } else { request_hash::METHOD_RENEW };
+    let hash = request_hash::renew(&actor.account, &actor.session, "kindred-edge");
     let mut proof = actor.sign(method, fixture.cluster.request(), &hash);
     match case {
         Case::Oversized => proof.account = raw(&[b'a'; 65]),
@@ -157,15 +159,15 @@ fn renew(fixture: &Fixture, case: Case) -> pb::RenewTokenRequest {
 
 fn rotate(fixture: &Fixture, case: Case) -> pb::RotateDeviceKeyRequest {
     let (actor, device, request) = (actor(fixture, case), &fixture.new_device, fixture.cluster.request());
-    let hash = arguments::rotate(&actor.account, &actor.session, &device.key());
-    let method = if case == Case::WrongMethod { arguments::METHOD_PIN } else { arguments::METHOD_ROTATE };
+    let hash = request_hash::rotate(&actor.account, &actor.session, &device.key());
+    let method = if case == Case::WrongMethod { request_hash::METHOD_PIN } else { request_hash::METHOD_ROTATE };
     let mut proof = actor.sign(method, request, &hash);
     if case == Case::Oversized {
         proof.account = raw(&[b'a'; 65]);
     }
     pb::RotateDeviceKeyRequest {
         proof: Some(proof),
-        possession: Some(device.sign_possession(arguments::METHOD_ROTATE, request, &actor.account, &hash)),
+        possession: Some(device.sign_possession(request_hash::METHOD_ROTATE, request, &actor.account, &hash)),
         device_key: raw(&device.key().as_bytes()[usize::from(case == Case::WrongLength)..]),
         home_region: hint(case),
     }
@@ -178,8 +180,8 @@ fn reconcile(fixture: &Fixture, case: Case) -> pb::ReconcileRequest {
         _ => Set::Digest(Digest([7; 32])),
     };
     let view = ClientView { set_version: 1, set };
-    let method = if case == Case::WrongMethod { arguments::METHOD_UNLINK } else { arguments::METHOD_RECONCILE };
-    let proof = actor.sign(method, fixture.cluster.request(), &arguments::reconcile(&fixture.phone.account, &view));
+    let method = if case == Case::WrongMethod { request_hash::METHOD_UNLINK } else { request_hash::METHOD_RECONCILE };
+    let proof = actor.sign(method, fixture.cluster.request(), &request_hash::reconcile(&fixture.phone.account, &view));
     let mut request = pb::ReconcileRequest {
         account: raw(fixture.phone.account.as_bytes()),
         home_region: hint(case),

@@ -82,7 +82,7 @@ pub struct Row {
 }
 
 use Case as C;
-use Expect::{Accepted, Applied, Field, NotApplicable, Same, Embedded};
+use Expect::{Accepted, Applied, Embedded, Field, NotApplicable, Same};
 
 const fn refused(reason: Reason) -> Expect {
     Expect::Reason(reason)

@@ -4,38 +4,38 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use kindred_client::{Approve, Client, Device, LinkedDevice, Qr};
-use kindred_core::admit::{AdmissionContext, admit};
-use kindred_core::apply::apply;
-use kindred_core::canonical::TicketKey;
-use kindred_core::command::{
-    Aggregate, Answer, Command, CommitResult, Effect, Entry, Envelope, OutboxItem, Principal, Query, Submission,
-};
+use kindred_core::cluster::membership::{self, ShardStatus};
+use kindred_core::cluster::registry::{Node, RegistryStep, Site};
+use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::crypto::canonical::TicketKey;
+use kindred_core::crypto::region_keys::{KeyStep, Purpose, RegionKeys};
+use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, RegionKeyId, RequestId, SessionId, ShardId, TicketId};
-use kindred_core::incarnation;
-use kindred_core::map::ShardMap;
-use kindred_core::membership::{self, ShardStatus};
-use kindred_core::memory::Memory;
+use kindred_core::migration::account::{MoveStep, StepTarget, pending_steps};
 use kindred_core::model::{Receipt, Requester, Stub};
-use kindred_core::moving::{MoveStep, StepTarget, pending_steps};
-use kindred_core::query::answer;
-use kindred_core::region_keys::{KeyStep, Purpose, RegionKeys};
-use kindred_core::registry::{Node, RegistryStep, Site};
-use kindred_core::state::{Key, Record, View};
-use kindred_core::ticket_keys::TicketKeys;
-use kindred_frontend::signing::{NoVault, TokenSigner};
+use kindred_core::recovery::incarnation;
+use kindred_core::state_machine::admit::{AdmissionContext, admit};
+use kindred_core::state_machine::apply::apply;
+use kindred_core::state_machine::command::{
+    Aggregate, Answer, Command, CommitResult, Effect, Entry, Envelope, OutboxItem, Principal, Query, Submission,
+};
+use kindred_core::state_machine::memory::Memory;
+use kindred_core::state_machine::query::answer;
+use kindred_core::state_machine::state::{Key, Record, View};
+use kindred_frontend::edge::signing::{NoVault, TokenSigner};
 use kindred_frontend::{ServiceLimits, services_with};
 use kindred_wire::caller::{Caller, Role};
-use kindred_wire::gateways::Subscribers;
 use kindred_wire::net::{Listener, Net, Stream, incoming};
-use kindred_wire::shards::{BoxFuture, Consistency, ReadResult, FailpointHook, ShardError, Shards};
-use kindred_wire::signing::{Secret, Vault};
+use kindred_wire::routing::subscribers::Subscribers;
+use kindred_wire::shards::{BoxFuture, Consistency, FailpointHook, ReadResult, ShardError, Shards};
+use kindred_wire::token::signing::{Secret, Vault};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 pub const CLUSTER: ClusterId = ClusterId([0xC1; 16]);
@@ -64,7 +64,7 @@ impl Entropy for FakeEnv {
     fn fill(&self, bytes: &mut [u8]) {
         let number = self.draws.fetch_add(1, Ordering::SeqCst).to_be_bytes();
         for (at, byte) in bytes.iter_mut().enumerate() {
-            *byte = kindred_core::canonical::sha256(&[&number]).0[at % 32];
+            *byte = kindred_core::crypto::canonical::sha256(&[&number]).0[at % 32];
         }
     }
 }
@@ -145,7 +145,8 @@ impl Groups {
     /// The ticket keys that this shard's leader would hold.
     fn ticket_keys(&self, shard: ShardId) -> TicketKeys {
         let (keys, region) = (self.region_keys(), self.region_of(shard));
-        let opened = keys.of(Purpose::Ticket, region).map(|key| TicketKey(key.encrypted.as_slice().try_into().unwrap()));
+        let opened =
+            keys.of(Purpose::Ticket, region).map(|key| TicketKey(key.encrypted.as_slice().try_into().unwrap()));
         TicketKeys::new(keys.active(Purpose::Ticket, region).map(|key| key.id), opened)
     }
 
@@ -275,7 +276,7 @@ impl Groups {
                 timers
                     .into_iter()
                     .filter_map(|(_, timer)| match timer {
-                        kindred_core::state::Timer::TicketDeadline(ticket) => Some(ticket),
+                        kindred_core::state_machine::state::Timer::TicketDeadline(ticket) => Some(ticket),
                         _ => None,
                     })
                     .collect()
@@ -289,7 +290,8 @@ impl Groups {
         let mut groups = self.groups.lock();
         let group = groups.get_mut(&shard).unwrap();
         group.index += 1;
-        let entry = Entry { elapsed_ms, wall_ms: 1_700_000_000_000, entropy: [7; 32], assigns_status_indexes: true, commands };
+        let entry =
+            Entry { elapsed_ms, wall_ms: 1_700_000_000_000, entropy: [7; 32], assigns_status_indexes: true, commands };
         let applied = apply(&group.memory, &entry, group.index, region).unwrap();
         group.memory.write(&applied.changes);
         group.time_ms = applied.time_ms;
@@ -406,7 +408,7 @@ impl Vault for PlaintextVault {
     }
     fn generate(&self, purpose: Purpose, region: &str) -> Option<(RegionKeyId, Vec<u8>)> {
         let number = self.0.fetch_add(1, Ordering::SeqCst).to_be_bytes();
-        let secret = kindred_core::canonical::sha256(&[region.as_bytes(), &number]).0;
+        let secret = kindred_core::crypto::canonical::sha256(&[region.as_bytes(), &number]).0;
         Some((Secret::new(secret).id(purpose), secret.to_vec()))
     }
     fn decrypt(&self, _: Purpose, _: &str, _: &RegionKeyId, sealed: &[u8]) -> Option<Secret> {
@@ -419,7 +421,12 @@ pub fn routes(shards: Arc<dyn Shards>, failpoints: Arc<FailpointLog>, env: &Env)
     routes_with(Arc::new(PlaintextVault::default()), shards, failpoints, env)
 }
 
-fn routes_with(vault: Arc<dyn Vault>, shards: Arc<dyn Shards>, failpoints: Arc<FailpointLog>, env: &Env) -> tonic::service::Routes {
+fn routes_with(
+    vault: Arc<dyn Vault>,
+    shards: Arc<dyn Shards>,
+    failpoints: Arc<FailpointLog>,
+    env: &Env,
+) -> tonic::service::Routes {
     let issuer = Some("https://kindred.example".to_owned());
     let signing = TokenSigner::new(shards.clone(), env.clone(), vault, issuer, false);
     services_with(shards, failpoints, env.clone(), signing, ServiceLimits::default())

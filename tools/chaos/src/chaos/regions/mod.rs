@@ -8,11 +8,11 @@
 //!                                                       └──history──► kindred-check ──► outcome
 //! ```
 
-mod apart;
-mod life;
-mod loss;
+mod netns;
+mod outage;
 mod outcome;
-mod sea;
+mod wan;
+mod workload;
 
 use std::time::Duration;
 
@@ -20,13 +20,13 @@ use kindred_cli::cluster::Topology;
 use kindred_cli::output::{self, Exit, Output, exit};
 use kindred_recorder::driver::Timing;
 
-use self::apart::Namespaces;
-use self::life::Workload;
-use self::loss::{Outage, OutageInjector};
+use self::netns::Namespaces;
+use self::outage::{Outage, OutageInjector};
 use self::outcome::{Outcome, RunRecord};
-use super::settle::verify_all;
+use self::workload::Workload;
+use super::final_checks::verify_all;
 use super::world::World;
-use super::{panics, longest_stall_ms};
+use super::{longest_stall_ms, panics};
 use crate::harness::{Run, RunArgs, supervise};
 
 /// A run times out after this much time per outage, plus [`BASE_TIMEOUT`].
@@ -71,13 +71,25 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 /// Starts a node in each region, injects outages while the workload runs, then runs the final checks.
-async fn run_scenario(args: &Args, run: &Run<'_>, namespaces: &Namespaces, record: &mut RunRecord) -> anyhow::Result<()> {
+async fn run_scenario(
+    args: &Args,
+    run: &Run<'_>,
+    namespaces: &Namespaces,
+    record: &mut RunRecord,
+) -> anyhow::Result<()> {
     eprintln!("starting three nodes in three regions with emulated WAN delays");
-    let (mut cluster, failpoints, harness) = run.start(Topology::Namespaces(namespaces.networks.clone()), None, Timing::DEFAULT).await?;
+    let (mut cluster, failpoints, harness) =
+        run.start(Topology::Namespaces(namespaces.networks.clone()), None, Timing::DEFAULT).await?;
     let world = World::new(harness)?;
     let clients = Workload::start(&world).await?;
     let injecting = async {
-        let mut injector = OutageInjector { world: &world, workload: &clients, cluster: &mut cluster, failpoints: &failpoints, wan: &namespaces.wan };
+        let mut injector = OutageInjector {
+            world: &world,
+            workload: &clients,
+            cluster: &mut cluster,
+            failpoints: &failpoints,
+            wan: &namespaces.wan,
+        };
         let injected = inject_outages(&mut injector, args.losses as usize, &mut record.losses).await;
         world.end();
         injected
@@ -98,7 +110,11 @@ async fn run_scenario(args: &Args, run: &Run<'_>, namespaces: &Namespaces, recor
     verified
 }
 
-async fn inject_outages(injector: &mut OutageInjector<'_>, count: usize, outages: &mut Vec<Outage>) -> anyhow::Result<()> {
+async fn inject_outages(
+    injector: &mut OutageInjector<'_>,
+    count: usize,
+    outages: &mut Vec<Outage>,
+) -> anyhow::Result<()> {
     for number in 0..count {
         let outage = injector.run_outage(number).await?;
         let (region, how, gap_ms) = (outage.region, outage.how.label(), outage.link_gap_ms.max(outage.unlink_gap_ms));

@@ -6,8 +6,8 @@ use kindred_check::Event;
 use kindred_cli::output::{fields, table};
 use serde::Serialize;
 
-use super::life::Verdicts;
-use super::loss::Outage;
+use super::outage::Outage;
+use super::workload::Verdicts;
 use crate::chaos::report::Report;
 
 /// The limit for the 99th percentile of the link delay over all outages.
@@ -100,7 +100,9 @@ impl Outcome {
             (outcome.validations == 0, "no session was validated"),
             (record.packets.0 == 0, "traffic between nodes bypassed the WAN emulator"),
         ];
-        outcome.complaints.extend(conditions.into_iter().filter(|(has_failed, _)| *has_failed).map(|(_, text)| text.to_owned()));
+        outcome
+            .complaints
+            .extend(conditions.into_iter().filter(|(has_failed, _)| *has_failed).map(|(_, text)| text.to_owned()));
         outcome.ok = outcome.complaints.is_empty();
         outcome
     }
@@ -140,7 +142,7 @@ impl Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::chaos::regions::loss::OutageKind;
+    use crate::chaos::regions::outage::OutageKind;
 
     fn outcome(link_gap_ms: u64, verdicts: Verdicts) -> Outcome {
         let outage = Outage { region: "boston", how: OutageKind::Deaf, link_gap_ms, unlink_gap_ms: 1 };

@@ -1,0 +1,335 @@
+//! Local token validation for gateways. A check takes microseconds, makes no network call and keeps working while the
+//! cluster is down.
+//!
+//! ```text
+//!   token ─► cached? ─no─► verify ─► revoked? ─► expired? ─► Verdict
+//!                            ▲          ▲           ▲
+//!   GetKeys ─► keys ─────────┘          │           │ time up to which the set is complete
+//!   Revocations/Watch ─► revocation set ┴───────────┘
+//! ```
+//!
+//! The verdicts are specified in `docs/reference/tokens.md`. **Invariant:** only a revocation or tombstone that names
+//! exactly this session yields [`Verdict::SignedOut`]. Missing, stale or corrupt data never does.
+//!
+//! Start with [`Gateway`], [`Verdict`] and [`Connection`]. The decision logic is in `state`.
+
+mod connections;
+#[cfg(test)]
+mod fuzz;
+mod keys;
+mod prefetch;
+mod revocation_filter;
+mod revocation_replay;
+mod revocation_set;
+mod state;
+mod state_file;
+#[cfg(test)]
+mod tests;
+mod token_cache;
+mod token_hash;
+mod verdict;
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kindred_core::env::Env;
+use kindred_core::id::{DeviceKey, SessionId};
+use kindred_core::limits::{FAILSTATIC_MS_MAX, REVOCATION_TTL_MS};
+use kindred_wire::convert::Invalid;
+use kindred_wire::pb::session::v1 as pb;
+use kindred_wire::pb::session::v1::validate_reply::Verdict as NodeVerdict;
+use kindred_wire::token::TokenError;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::Status as RpcStatus;
+
+use self::connections::Connections;
+use self::revocation_replay::RevocationReplay;
+use self::state::GatewayState;
+use crate::revocations::Feed;
+use crate::{Client, Error, RetryPolicy};
+
+#[doc(hidden)]
+pub use connections::Lost;
+pub use connections::{CloseReason, Connection};
+pub use verdict::{Session, SignedOut, Verdict};
+
+/// Key refresh interval. Keys are published at least an hour before use, and heartbeats announce changes.
+const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
+/// Minimum interval between refreshes triggered by unknown key ids, which bounds the load that forged tokens cause.
+pub(crate) const KEY_REFRESH_COOLDOWN: Duration = Duration::from_secs(30);
+/// Retry interval if no node replied or none had the latest keys.
+const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const KEY_RETRY_POLICY: RetryPolicy = RetryPolicy {
+    attempts: 4,
+    attempt: Duration::from_secs(5),
+    pause: Duration::from_millis(50),
+    pause_max: Duration::from_secs(1),
+};
+/// Interval between writes of the state file.
+const SAVE_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum concurrent [`Gateway::confirm`] calls.
+const CONFIRMS_MAX: usize = 256;
+/// Deadline for [`Gateway::confirm`] and [`Gateway::connect`], including retries.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+/// The retry hint in [`Verdict::Undetermined`].
+pub(crate) const RETRY_AFTER_MS: u64 = 1_000;
+
+/// Configuration of a [`Gateway`].
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The name recorded with this gateway's device connections: 1 to 64 bytes and unique among gateways. Defaults to a
+    /// random name.
+    pub name: Option<String>,
+    /// The file in which keys and revocations are persisted, so that the gateway can start while no node is reachable.
+    /// Use one file per cluster. `None` disables persistence.
+    pub file: Option<PathBuf>,
+    /// How long sessions stay valid while no node is reachable. Capped at [`FAILSTATIC_MAX`].
+    pub failstatic: Duration,
+    /// Capacity of the verified-token cache, in sessions. Each takes at most 128 bytes.
+    pub tokens_max: usize,
+}
+
+/// Maximum [`Options::failstatic`]. Nodes retain revocations for this long beyond a token's lifetime.
+pub const FAILSTATIC_MAX: Duration = Duration::from_millis(FAILSTATIC_MS_MAX);
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { name: None, file: None, failstatic: FAILSTATIC_MAX, tokens_max: 1_000_000 }
+    }
+}
+
+/// Checks tokens locally. Background tasks keep its keys and revocations current until the last clone is dropped.
+#[derive(Clone)]
+pub struct Gateway {
+    state: Arc<GatewayState>,
+    client: Client,
+    options: Arc<Options>,
+    confirms: Arc<Semaphore>,
+    connections: Arc<Connections>,
+    _tasks: Arc<JoinSet<()>>,
+}
+
+/// The freshness and size of a gateway's local state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Status {
+    /// The gateway has keys and sufficiently recent revocations. If false, valid tokens get [`Verdict::Undetermined`].
+    pub is_ready: bool,
+    /// How long ago the revocation set was last known to be complete; `None` if it never was.
+    pub age_ms: Option<u64>,
+    /// The same age per shard.
+    pub shards: Vec<(u32, Option<u64>)>,
+    /// Version of the key set; 0 if there is none.
+    pub key_set_version: u64,
+    /// Number of revoked sessions.
+    pub revoked: usize,
+    /// Number of cached tokens.
+    pub tokens: usize,
+    /// How far the local wall clock is ahead of the nodes', with one-second precision. It affects no verdict while a
+    /// node is reachable.
+    pub clock_ahead_ms: i64,
+}
+
+impl Gateway {
+    /// Loads the state file and starts following the cluster. Fails if the file exists but cannot be read. A corrupt
+    /// file is logged and ignored.
+    pub fn start(client: &Client, env: &Env, options: Options) -> io::Result<Self> {
+        let failstatic_ms = u64::try_from(options.failstatic.min(FAILSTATIC_MAX).as_millis()).unwrap_or(u64::MAX);
+        let state = Arc::new(GatewayState::new(env.clone(), failstatic_ms, options.tokens_max));
+        if let Some(path) = &options.file {
+            match state_file::read(&state, path) {
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    tracing::warn!(%error, path = %path.display(), "ignoring corrupt gateway state file; starting with empty state");
+                }
+                read => read?,
+            }
+        }
+        let options = Arc::new(options);
+        let connections = Arc::new(Connections::new(options.name.clone(), env));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(connections::poll_takeovers(connections.clone(), client.clone()));
+        tasks.spawn(refresh_keys(state.clone(), client.clone().with_retry_policy(KEY_RETRY_POLICY)));
+        tasks.spawn(follow_revocations(state.clone(), connections.clone(), client.clone()));
+        tasks.spawn(save_periodically(state.clone(), options.clone()));
+        let (client, confirms) = (client.clone(), Arc::new(Semaphore::new(CONFIRMS_MAX)));
+        Ok(Self { state, client, options, confirms, connections, _tasks: Arc::new(tasks) })
+    }
+
+    /// Waits until the gateway has keys and revocations, from a node or from the state file.
+    pub async fn ready(&self) {
+        // Cannot fail: `self` owns the sender.
+        let _ = self.state.is_ready().wait_for(|is_ready| *is_ready).await;
+    }
+
+    /// Checks a token locally. Gateways are not notified of account locks, so this returns [`Verdict::Suspended`] only
+    /// for a session that was unlinked while its home region was unreachable.
+    pub fn check(&self, token: &str) -> Verdict {
+        self.state.check(token, None)
+    }
+
+    /// Like [`Self::check`], and also requires the token to be bound to `holder`, a key the device has proved it holds.
+    pub fn check_with_key(&self, token: &str, holder: &DeviceKey) -> Verdict {
+        self.state.check(token, Some(holder))
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `check_with_key`")]
+    pub fn check_held(&self, token: &str, holder: &DeviceKey) -> Verdict {
+        self.check_with_key(token, holder)
+    }
+
+    /// Verifies the token locally, then validates its session at a node and records a sign-out. Returns within two
+    /// seconds. If no node replies or too many confirmations are in flight, the verdict is [`Verdict::Undetermined`],
+    /// and the caller can fall back to [`Self::check`].
+    pub async fn confirm(&self, token: &str, level: pb::Level) -> Verdict {
+        let session = match self.state.session(token) {
+            Ok(session) => session,
+            Err(verdict) => return verdict,
+        };
+        let undetermined = Verdict::Undetermined { retry_after_ms: RETRY_AFTER_MS };
+        let Ok(_permit) = self.confirms.try_acquire() else { return undetermined };
+        let request = pb::ValidateRequest { token: token.to_owned(), level: level.into(), ..Default::default() };
+        let Ok(Ok(reply)) = timeout(CONFIRM_TIMEOUT, self.client.validate(request)).await else { return undetermined };
+        match reply.verdict {
+            // A lagging replica must not override a known revocation.
+            Some(NodeVerdict::Valid(_)) => self.state.denied(&session.id).unwrap_or(Verdict::Valid(session)),
+            Some(NodeVerdict::SignedOut(received)) => match tombstone(received.tombstone.as_ref(), &session.id) {
+                Some(ended) => {
+                    self.state.record_sign_out(ended, reply.shard, REVOCATION_TTL_MS);
+                    Verdict::SignedOut(ended)
+                }
+                None => undetermined,
+            },
+            Some(NodeVerdict::Suspended(received)) => Verdict::Suspended { since_ms: received.since_ms },
+            Some(NodeVerdict::Undetermined(received)) => {
+                Verdict::Undetermined { retry_after_ms: received.retry_after_ms }
+            }
+            Some(NodeVerdict::Stale(received)) => {
+                TokenError::from_proto(received.problem()).map_or(undetermined, Verdict::Stale)
+            }
+            Some(NodeVerdict::Malformed(received)) => {
+                TokenError::from_proto(received.problem()).map_or(undetermined, Verdict::Malformed)
+            }
+            None => undetermined,
+        }
+    }
+
+    /// Registers the token's device as connected to this gateway. Only [`Self::check`] decides whether to accept the
+    /// device: while no node is reachable, registration fails but sessions stay valid.
+    ///
+    /// `continues` is the [`Connection::number`] that an automatic reconnect resumes. Pass 0 for a connection that the
+    /// user requested, which takes over from any existing one. Resuming a connection that was taken over fails with
+    /// CONNECTION_REPLACED, and the device must not retry automatically.
+    ///
+    /// Fails with UNAVAILABLE if no node replies within two seconds. Keep retrying with the same `continues` while the
+    /// device is connected: until registration succeeds, this gateway cannot detect a takeover.
+    pub async fn connect(&self, token: &str, continues: u64) -> Result<Connection, Error> {
+        let unavailable =
+            || Error::from(RpcStatus::unavailable("cannot register the connection: no node is reachable; retry later"));
+        let session = match self.state.session(token) {
+            Ok(session) => session,
+            Err(Verdict::Undetermined { .. }) => return Err(unavailable()),
+            Err(_) => return Err(Invalid("token").into()),
+        };
+        let acquired = self.connections.acquire(&self.client, &session, token, continues);
+        let connection = timeout(CONFIRM_TIMEOUT, acquired).await.unwrap_or_else(|_| Err(unavailable()))?;
+        // The revocation may have arrived before the connection was registered.
+        self.connections.end(self.state.ended(&session.id).into_iter().collect());
+        Ok(connection)
+    }
+
+    /// Reports the freshness and size of the local state.
+    pub fn status(&self) -> Status {
+        let now_ms = self.state.now_ms();
+        let revoked = self.state.revoked();
+        let age = |at_ms: i64| u64::try_from(now_ms.saturating_sub(at_ms)).unwrap_or_default();
+        Status {
+            is_ready: *self.state.is_ready().borrow() && self.state.is_fresh(),
+            age_ms: self.state.age_ms(),
+            shards: revoked.shards().iter().map(|(shard, at_ms)| (*shard, at_ms.map(age))).collect(),
+            key_set_version: self.state.keys().set.version,
+            revoked: revoked.len(),
+            tokens: self.state.tokens(),
+            clock_ahead_ms: self.state.clock_ahead_ms(),
+        }
+    }
+
+    /// Writes the state file now. The gateway also does this once a minute.
+    pub async fn save(&self) -> io::Result<()> {
+        save(&self.state, &self.options).await
+    }
+}
+
+/// Converts the tombstone if it belongs to session `id`.
+fn tombstone(received: Option<&pb::Tombstone>, id: &SessionId) -> Option<SignedOut> {
+    let record = received?.session.as_ref().filter(|record| record.session == id.as_bytes())?;
+    let (reason, log_index) = (received?.reason(), received?.log_index);
+    Some(SignedOut { session: *id, seq: record.seq, reason, log_index })
+}
+
+async fn save(state: &Arc<GatewayState>, options: &Arc<Options>) -> io::Result<()> {
+    if options.file.is_none() || !*state.is_ready().borrow() {
+        return Ok(());
+    }
+    let _saving = state.saving.lock().await;
+    let (state, options) = (state.clone(), options.clone());
+    let written = tokio::task::spawn_blocking(move || match &options.file {
+        Some(path) => state_file::write(&state, path),
+        None => Ok(()),
+    });
+    written.await.map_err(io::Error::other)?
+}
+
+async fn save_periodically(state: Arc<GatewayState>, options: Arc<Options>) {
+    loop {
+        sleep(SAVE_INTERVAL).await;
+        if let Err(error) = save(&state, &options).await {
+            tracing::warn!(%error, "cannot write the gateway state file; keeping the previous one");
+        }
+    }
+}
+
+/// Refreshes the keys periodically, when a heartbeat announces a newer set, and when a token has an unknown key id.
+async fn refresh_keys(state: Arc<GatewayState>, client: Client) {
+    loop {
+        let started = Instant::now();
+        let answer = client.signing_keys_with_clock(state.keys().set.version).await;
+        let is_answered = answer.is_ok();
+        if let Ok((received, wall_ms)) = answer {
+            wall_ms.into_iter().for_each(|wall_ms| state.set_clock(wall_ms));
+            state.apply_keys(received);
+        }
+        let mut due =
+            started + if is_answered && state.has_latest_keys() { KEY_REFRESH_INTERVAL } else { KEY_RETRY_INTERVAL };
+        loop {
+            tokio::select! {
+                biased;
+                () = sleep_until(due) => break,
+                () = state.key_refresh.notified() => {
+                    let interval = if state.has_latest_keys() { KEY_REFRESH_COOLDOWN } else { KEY_RETRY_INTERVAL };
+                    due = due.min(started + interval);
+                }
+            }
+        }
+    }
+}
+
+async fn follow_revocations(state: Arc<GatewayState>, connections: Arc<Connections>, client: Client) {
+    let after = state.revoked().positions.clone();
+    let (mut feed, mut replay) = (Feed::follow(&client, after), RevocationReplay::default());
+    loop {
+        let event = tokio::select! {
+            biased;
+            event = feed.next() => event,
+            () = replay.drive() => continue,
+        };
+        replay.observe(&event, &state, &client);
+        let ended = connections::revoked_sessions(&event);
+        state.apply_event(event, feed.positions(), feed.shards());
+        connections.end(ended);
+        feed.applied();
+    }
+}

@@ -1,0 +1,310 @@
+//! The gateway's local state and the verdict rules of `docs/reference/tokens.md`. Performs no I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+
+use arc_swap::ArcSwap;
+use kindred_core::env::Env;
+use kindred_core::id::{DeviceKey, SessionId};
+use kindred_wire::pb::edge::v1::GetKeysReply;
+use kindred_wire::token::signing::thumbprint;
+use kindred_wire::token::{Audience, LEEWAY_S, TOKEN_BYTES_MAX, TokenError, claims, verify_with_details};
+use parking_lot::{RwLock, RwLockReadGuard};
+use tokio::sync::{Mutex, Notify, watch};
+
+use super::keys::{Keys, PublishedKeys};
+use super::revocation_filter::RevocationFilter;
+use super::revocation_set::RevocationSet;
+use super::token_cache::{CachedToken, SessionHash, TokenCache, session_hash, session_hash_in};
+use super::verdict::{Session, SignedOut, Verdict};
+use super::{KEY_REFRESH_COOLDOWN, RETRY_AFTER_MS};
+use crate::revocations::{FeedEvent, Position};
+
+/// The timestamp of something that has not happened.
+const NEVER_MS: i64 = i64::MIN;
+
+/// Times are milliseconds on the gateway's monotonic clock, negative before its start. The local wall clock is used
+/// only until a node reports its own.
+pub(crate) struct GatewayState {
+    env: Env,
+    failstatic_ms: i64,
+    tokens: TokenCache,
+    keys: ArcSwap<Keys>,
+    published_keys: PublishedKeys,
+    /// When a node last sent or confirmed the keys.
+    keys_fetched_ms: AtomicI64,
+    /// The highest key set version announced by a heartbeat.
+    announced_key_version: AtomicU64,
+    revoked: RwLock<RevocationSet>,
+    /// Bloom filter in front of `revoked`.
+    filter: Arc<RevocationFilter>,
+    /// The time up to which the revocations of all shards are complete.
+    complete_ms: AtomicI64,
+    /// The same for the most current shard: in effect, the last contact with a node.
+    last_contact_ms: AtomicI64,
+    /// The nodes' wall clock minus the local monotonic clock.
+    wall_offset_ms: AtomicI64,
+    /// Requests an early key refresh.
+    pub(crate) key_refresh: Notify,
+    /// Serializes writes of the state file.
+    pub(crate) saving: Mutex<()>,
+    is_ready: watch::Sender<bool>,
+}
+
+impl GatewayState {
+    pub(crate) fn new(env: Env, failstatic_ms: u64, tokens_max: usize) -> Self {
+        let revoked = RevocationSet::default();
+        let state = Self {
+            failstatic_ms: i64::try_from(failstatic_ms).unwrap_or(i64::MAX),
+            tokens: TokenCache::new(tokens_max, &env),
+            keys: ArcSwap::default(),
+            published_keys: PublishedKeys::default(),
+            keys_fetched_ms: AtomicI64::new(NEVER_MS),
+            announced_key_version: AtomicU64::new(0),
+            filter: revoked.filter.clone(),
+            revoked: RwLock::new(revoked),
+            complete_ms: AtomicI64::new(NEVER_MS),
+            last_contact_ms: AtomicI64::new(NEVER_MS),
+            wall_offset_ms: AtomicI64::new(0),
+            key_refresh: Notify::new(),
+            saving: Mutex::default(),
+            is_ready: watch::Sender::new(false),
+            env,
+        };
+        state.set_clock(state.env.clock.wall_ms());
+        state
+    }
+
+    /// `holder` is the key that the device has proved it holds, if any.
+    pub(crate) fn check(&self, token: &str, holder: Option<&DeviceKey>) -> Verdict {
+        match self.verify(token) {
+            Ok(_) if holder.is_some_and(|holder| !is_bound_to(token, holder)) => Verdict::Malformed(TokenError::Holder),
+            Ok((session, hash)) => self.verdict(session, hash),
+            Err(verdict) => verdict,
+        }
+    }
+
+    /// Verifies the token and returns its session, ignoring expiry and revocation.
+    pub(crate) fn session(&self, token: &str) -> Result<Session, Verdict> {
+        self.verify(token).map(|(session, _)| session)
+    }
+
+    /// Like [`Self::session`], and also returns the session's hash.
+    fn verify(&self, token: &str) -> Result<(Session, SessionHash), Verdict> {
+        if token.len() > TOKEN_BYTES_MAX {
+            return Err(Verdict::Malformed(TokenError::Unreadable));
+        }
+        let hash = session_hash_in(token);
+        self.filter.prefetch(hash);
+        let cache_key = self.tokens.key(hash, token);
+        if let Some(cached) = self.tokens.get(cache_key).filter(|cached| self.published_keys.contains(cached.signer))
+            && let Some(account) = cached.subject.read(token)
+        {
+            return Ok((Session { account, id: cached.session, expires_s: cached.expires_s }, hash));
+        }
+        let keys = self.keys.load();
+        let verified = match verify_with_details(token, &keys.set) {
+            Ok(verified) if verified.claims.audience == Audience::Edge => verified,
+            Ok(_) => return Err(Verdict::Malformed(TokenError::Audience)),
+            Err(TokenError::Key) => return Err(self.unknown_key()),
+            Err(problem) => return Err(Verdict::Malformed(problem)),
+        };
+        let (session, expires_s) = (verified.claims.session, verified.claims.expires_s);
+        // A token with its claims in a nonstandard order hashes to the wrong bucket, so it is not cached.
+        let own_hash = session_hash(&session);
+        if let (Some(signer), Some(subject)) = (keys.number(&verified.kid), verified.subject)
+            && own_hash == hash
+        {
+            self.tokens.put(
+                cache_key,
+                &CachedToken { session, expires_s, signer, subject },
+                self.wall_s(self.now_ms()),
+            );
+        }
+        Ok((Session { account: verified.claims.account, id: session, expires_s }, own_hash))
+    }
+
+    /// An unknown key is STALE only if the key set was just refreshed. Otherwise this requests a refresh.
+    fn unknown_key(&self) -> Verdict {
+        let age_ms = self.now_ms().saturating_sub(self.keys_fetched_ms.load(Ordering::Relaxed));
+        if self.has_latest_keys()
+            && u128::try_from(age_ms).is_ok_and(|age_ms| age_ms <= KEY_REFRESH_COOLDOWN.as_millis())
+        {
+            return Verdict::Stale(TokenError::Key);
+        }
+        self.key_refresh.notify_one();
+        Verdict::Undetermined { retry_after_ms: RETRY_AFTER_MS }
+    }
+
+    fn verdict(&self, session: Session, hash: SessionHash) -> Verdict {
+        let window_start_ms = self.window_start_ms();
+        // Load these before the revocation lookup, so that they never cover revocations that the lookup missed.
+        let (last_contact_ms, complete_ms) =
+            (self.last_contact_ms.load(Ordering::Acquire), self.complete_ms.load(Ordering::Acquire));
+        if let Some(denied) = self.denied_at(hash, &session.id) {
+            return denied;
+        }
+        if last_contact_ms <= window_start_ms {
+            return Verdict::Undetermined { retry_after_ms: RETRY_AFTER_MS };
+        }
+        // A token is stale only if it had expired while its home shard could still renew it. The gateway does not know
+        // that shard, so it uses the least current one.
+        if self.wall_s(complete_ms.max(window_start_ms)) >= session.expires_s.saturating_add(LEEWAY_S) {
+            return Verdict::Stale(TokenError::Expired);
+        }
+        Verdict::Valid(session)
+    }
+
+    /// The verdict for a revoked or suspended session, regardless of its token.
+    pub(crate) fn denied(&self, session: &SessionId) -> Option<Verdict> {
+        self.denied_at(session_hash(session), session)
+    }
+
+    fn denied_at(&self, hash: SessionHash, session: &SessionId) -> Option<Verdict> {
+        let may_be_denied = self.filter.may_contain(hash);
+        #[cfg(kindred_mutants)]
+        let may_be_denied = may_be_denied || kindred_core::mutants::is("filter-unconfirmed");
+        if !may_be_denied {
+            return None;
+        }
+        let revoked = self.revoked();
+        let suspended = || {
+            revoked
+                .suspended(session, self.now_ms())
+                .map(|window_start_ms| Verdict::Suspended { since_ms: window_start_ms })
+        };
+        revoked.get(session).map(Verdict::SignedOut).or_else(suspended)
+    }
+
+    pub(crate) fn ended(&self, session: &SessionId) -> Option<SignedOut> {
+        match self.denied(session) {
+            Some(Verdict::SignedOut(ended)) => Some(ended),
+            _ => None,
+        }
+    }
+
+    /// Whether the revocations are recent enough for a verdict.
+    pub(crate) fn is_fresh(&self) -> bool {
+        self.last_contact_ms.load(Ordering::Acquire) > self.window_start_ms()
+    }
+
+    /// The start of the fail-static window. Older information is too stale for a verdict.
+    pub(crate) fn window_start_ms(&self) -> i64 {
+        self.now_ms().saturating_sub(self.failstatic_ms)
+    }
+
+    /// Converts a local monotonic time to the nodes' wall clock, in seconds.
+    fn wall_s(&self, at_ms: i64) -> u64 {
+        let wall_ms = at_ms.saturating_add(self.wall_offset_ms.load(Ordering::Relaxed));
+        u64::try_from(wall_ms.div_euclid(1_000)).unwrap_or_default()
+    }
+
+    /// Applies a `GetKeys` reply.
+    pub(crate) fn apply_keys(&self, reply: GetKeysReply) {
+        let current = self.keys.load();
+        let is_same = reply.version > 0 && (&reply.issuer, reply.version) == (&current.set.issuer, current.set.version);
+        if self.replace_keys(reply) || is_same {
+            self.keys_fetched_ms.store(self.now_ms(), Ordering::Relaxed);
+        }
+    }
+
+    /// False if a heartbeat has announced a newer key set.
+    pub(crate) fn has_latest_keys(&self) -> bool {
+        self.keys.load().set.version >= self.announced_key_version.load(Ordering::Relaxed)
+    }
+
+    /// Installs the keys if [`Keys::next`] accepts them, and returns whether it did.
+    pub(crate) fn replace_keys(&self, reply: GetKeysReply) -> bool {
+        let before = self.keys.load();
+        let Some(next) = before.next(reply) else { return false };
+        self.published_keys.replace(&next);
+        self.keys.store(Arc::new(next));
+        self.update_readiness();
+        true
+    }
+
+    /// Applies a feed event, with the feed's positions after it and the current list of shards.
+    pub(crate) fn apply_event(&self, event: FeedEvent, positions: &BTreeMap<u32, Position>, shards: &BTreeSet<u32>) {
+        if let FeedEvent::Alive { key_set_version, .. } = &event {
+            // A lagging node must not lower the announced version.
+            self.announced_key_version.fetch_max(*key_set_version, Ordering::Relaxed);
+            if !self.has_latest_keys() {
+                self.key_refresh.notify_one();
+            }
+        }
+        self.update_revocations(|revoked, now_ms| {
+            revoked.set_shards(shards);
+            revoked.apply(event, now_ms);
+            revoked.positions.clone_from(positions);
+        });
+    }
+
+    /// Records a sign-out that a node reported for one session.
+    pub(crate) fn record_sign_out(&self, ended: SignedOut, shard: u32, keep_ms: u64) {
+        self.update_revocations(|revoked, now_ms| revoked.end(ended, shard, now_ms.saturating_add_unsigned(keep_ms)));
+    }
+
+    pub(crate) fn update_revocations(&self, change: impl FnOnce(&mut RevocationSet, i64)) {
+        let mut revoked = self.revoked.write();
+        change(&mut revoked, self.now_ms());
+        let (complete_ms, last_contact_ms) = revoked.complete_ms().unwrap_or((NEVER_MS, NEVER_MS));
+        self.complete_ms.store(complete_ms, Ordering::Release);
+        self.last_contact_ms.store(last_contact_ms, Ordering::Release);
+        drop(revoked);
+        self.update_readiness();
+    }
+
+    pub(crate) fn revoked(&self) -> RwLockReadGuard<'_, RevocationSet> {
+        self.revoked.read()
+    }
+
+    pub(crate) fn keys(&self) -> Arc<Keys> {
+        self.keys.load_full()
+    }
+
+    /// Synchronizes with a node's current wall clock.
+    pub(crate) fn set_clock(&self, wall_ms: u64) {
+        let wall_ms = i64::try_from(wall_ms).unwrap_or(i64::MAX);
+        self.wall_offset_ms.store(wall_ms.saturating_sub(self.now_ms()), Ordering::Relaxed);
+    }
+
+    /// How far the local wall clock is ahead of the last node's.
+    pub(crate) fn clock_ahead_ms(&self) -> i64 {
+        let wall_ms = i64::try_from(self.env.clock.wall_ms()).unwrap_or(i64::MAX);
+        wall_ms.saturating_sub(self.now_ms()).saturating_sub(self.wall_offset_ms.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn now_ms(&self) -> i64 {
+        i64::try_from(self.env.clock.monotonic_ms()).unwrap_or(i64::MAX)
+    }
+
+    pub(crate) fn wall_ms(&self) -> u64 {
+        self.env.clock.wall_ms()
+    }
+
+    pub(crate) fn tokens(&self) -> usize {
+        self.tokens.len()
+    }
+
+    /// Time since the revocations were last complete; `None` if they never were.
+    pub(crate) fn age_ms(&self) -> Option<u64> {
+        let complete_ms = self.complete_ms.load(Ordering::Relaxed);
+        (complete_ms != NEVER_MS).then(|| u64::try_from(self.now_ms().saturating_sub(complete_ms)).unwrap_or_default())
+    }
+
+    /// Becomes true once there are keys and revocations.
+    pub(crate) fn is_ready(&self) -> watch::Receiver<bool> {
+        self.is_ready.subscribe()
+    }
+
+    fn update_readiness(&self) {
+        let is_ready = self.keys.load().set.version > 0 && self.complete_ms.load(Ordering::Relaxed) != NEVER_MS;
+        self.is_ready.send_if_modified(|was| std::mem::replace(was, is_ready) != is_ready);
+    }
+}
+
+/// Whether a verified token is bound to this device key.
+fn is_bound_to(token: &str, holder: &DeviceKey) -> bool {
+    claims(token).is_some_and(|claims| claims.holder == thumbprint(holder))
+}

@@ -1,0 +1,507 @@
+//! The revocation feed: the ended sessions of all shards on one stream, which fails over between nodes indefinitely.
+//!
+//! ```text
+//!   node a ─┐  each message continues from the previous one     Feed ─ next ────► the gateway's revocation set
+//!   node b ─┘  ◄─ applied positions, which Await counts         Feed ◄─ applied ─ "these are now enforced"
+//! ```
+//!
+//! **Invariant:** a position advances only together with the events that it covers. After a gap the feed reconnects
+//! from its current position. Duplicate messages are ignored.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, poll_fn};
+use futures::{Stream, stream};
+use kindred_core::id::SessionId;
+use kindred_wire::convert::session_id;
+use kindred_wire::pb::edge::v1 as pb;
+use kindred_wire::pb::edge::v1::revocations_client::RevocationsClient;
+use kindred_wire::pb::edge::v1::watch_reply::Event;
+use kindred_wire::pb::edge::v1::watch_request::Message;
+use kindred_wire::pb::session::v1::ShardPosition;
+use kindred_wire::reason::Reason;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tonic::{Status, Streaming};
+
+use crate::{Client, Error};
+
+pub use kindred_wire::pb::session::v1::{EndReason, Position};
+
+/// A stream that is idle for this long is abandoned. Nodes send a heartbeat every second.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The feed fails over if a node's data is older than this, but stays on each node at least this long. That minimum
+/// doubles whenever failing over does not help, because the shard itself is then at fault and the other shards' events
+/// are still needed.
+const AGE_MS_MAX: u64 = 5_000;
+/// Limits that doubling.
+const DOUBLINGS_MAX: u32 = 6;
+
+/// One event of the revocation feed.
+#[derive(Clone, Debug, PartialEq)]
+pub enum FeedEvent {
+    /// Sessions have ended.
+    Ended {
+        /// The shard that owns the sessions.
+        shard: u32,
+        /// The sessions, in log order.
+        sessions: Vec<EndedSession>,
+        /// The feed's position after this event.
+        position: Position,
+    },
+    /// Part of a snapshot of the shard's retained revocations. It only adds: keep known revocations that it omits.
+    Snapshot {
+        /// The shard that owns the sessions.
+        shard: u32,
+        /// The sessions, in log order.
+        sessions: Vec<EndedSession>,
+        /// The feed's position after the snapshot. Set only on the last part.
+        position: Option<Position>,
+    },
+    /// Suspensions were added or lifted. No session has ended.
+    Suspended {
+        /// The shard that holds the suspensions.
+        shard: u32,
+        /// The suspensions, in log order.
+        sessions: Vec<SuspendedSession>,
+    },
+    /// A heartbeat, sent every second: no other session has ended. While heartbeats are missing, revocations may be
+    /// too.
+    Alive {
+        /// The shard that the heartbeat covers.
+        shard: u32,
+        /// The age of this information, in ms. More recent revocations may be missing.
+        age_ms: u64,
+        /// Version of the token-signing key set; 0 if the node does not know it.
+        key_set_version: u64,
+    },
+}
+
+#[doc(hidden)]
+pub use FeedEvent as News;
+
+/// The revocation of one session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EndedSession {
+    /// The session id.
+    pub session: SessionId,
+    /// The session's sequence number within its account.
+    pub seq: u64,
+    /// Why it ended. Unspecified if the reason is newer than this crate.
+    pub reason: EndReason,
+    /// Log index at which it ended.
+    pub log_index: u64,
+    /// How long to retain the revocation, in ms from now.
+    pub keep_ms: u64,
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `EndedSession`")]
+pub type Ended = EndedSession;
+
+/// A session that was unlinked while its home region was unreachable. It is denied until the home region decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SuspendedSession {
+    /// The session id.
+    pub session: SessionId,
+    /// How long the session has been suspended, in ms.
+    pub since_ms: u64,
+    /// How long the suspension lasts unless renewed, in ms from now. 0 lifts this shard's suspension; another shard may
+    /// still hold one.
+    pub keep_ms: u64,
+}
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `SuspendedSession`")]
+pub type Suspended = SuspendedSession;
+
+type Positions = BTreeMap<u32, Position>;
+
+/// Follows the revocations of all shards.
+pub struct Feed {
+    client: Client,
+    /// The positions of the events that [`Self::next`] has returned.
+    positions: Positions,
+    shards: BTreeSet<u32>,
+    /// The positions that the gateway enforces.
+    applied: watch::Sender<Positions>,
+    /// An id assigned by the first node. It keeps a node that has not noticed a dead stream from counting this gateway
+    /// twice.
+    gateway: Bytes,
+    stream: Option<Streaming<pb::WatchReply>>,
+    /// The remainder of a message whose suspensions were already returned. The position advances with the remainder.
+    remainder: Option<pb::WatchReply>,
+    /// Sequence number of the last message on this stream.
+    number: u64,
+    /// The stream being opened. Stored here so that cancelling [`Self::next`] does not restart it.
+    opening: Option<BoxFuture<'static, Result<Streaming<pb::WatchReply>, Status>>>,
+    /// The node being followed, independent of the client's preferred node.
+    node: usize,
+    opened_at: Instant,
+    received_at: Instant,
+    /// When the stream was last seen empty. No message read since then can have arrived earlier.
+    empty_at: Instant,
+    /// The shard whose staleness caused the last failover, and the number of such failovers in a row.
+    stale_shard: Option<(u32, u32)>,
+    failures: u32,
+    /// End of the current backoff.
+    resumes_at: Instant,
+    last_error: Option<Status>,
+}
+
+impl Feed {
+    /// Follows all shards from the positions in `after`. A shard without a position starts with a snapshot.
+    pub fn follow(client: &Client, after: BTreeMap<u32, Position>) -> Self {
+        let now = Instant::now();
+        Self {
+            client: client.clone(),
+            positions: after,
+            shards: BTreeSet::new(),
+            applied: watch::Sender::default(),
+            gateway: Bytes::new(),
+            stream: None,
+            remainder: None,
+            number: 0,
+            opening: None,
+            node: client.channel().0,
+            opened_at: now,
+            received_at: now,
+            empty_at: now,
+            stale_shard: None,
+            failures: 0,
+            resumes_at: now,
+            last_error: None,
+        }
+    }
+
+    /// Waits for the next event, reconnecting and resuming as needed. Cancel-safe.
+    pub async fn next(&mut self) -> FeedEvent {
+        loop {
+            sleep_until(self.resumes_at).await;
+            let received = match self.remainder.take() {
+                Some(remainder) => Ok(remainder),
+                None => self.next_message().await,
+            };
+            let status = match received {
+                Ok(reply) => match self.process(reply) {
+                    Ok(Some(feed_event)) => return feed_event,
+                    Ok(None) => continue,
+                    Err(status) => status,
+                },
+                Err(status) => status,
+            };
+            self.fail_over(status);
+        }
+    }
+
+    /// Acknowledges that the gateway enforces all events returned so far.
+    pub fn applied(&mut self) {
+        self.applied.send_if_modified(|applied| {
+            let has_changed = *applied != self.positions;
+            applied.clone_from(&self.positions);
+            has_changed
+        });
+    }
+
+    /// The current positions. Persist them with the revocation set and pass them to [`Self::follow`] after a restart.
+    pub fn positions(&self) -> &BTreeMap<u32, Position> {
+        &self.positions
+    }
+
+    /// The shards that the feed covers; empty before the first event.
+    pub fn shards(&self) -> &BTreeSet<u32> {
+        &self.shards
+    }
+
+    /// The last connection error; `None` while the feed is connected.
+    pub fn last_error(&self) -> Option<&Status> {
+        self.last_error.as_ref()
+    }
+
+    #[doc(hidden)]
+    #[deprecated(note = "renamed to `last_error`")]
+    pub fn trouble(&self) -> Option<&Status> {
+        self.last_error()
+    }
+
+    /// Reads the next message, opening a stream first if there is none.
+    async fn next_message(&mut self) -> Result<pb::WatchReply, Status> {
+        let timed_out = |_| Status::deadline_exceeded("the revocation feed timed out waiting for the node");
+        let stream = match &mut self.stream {
+            Some(stream) => stream,
+            None => {
+                let opening = match &mut self.opening {
+                    Some(opening) => opening,
+                    None => {
+                        self.opened_at = Instant::now();
+                        let follow = pb::Follow {
+                            shards: Vec::new(),
+                            after: self.positions.iter().map(shard_position).collect(),
+                            gateway: self.gateway.clone(),
+                        };
+                        let requests = requests(follow, self.applied.subscribe());
+                        let mut revocations = RevocationsClient::new(self.client.nth(self.node));
+                        let watch = async move { Ok(revocations.watch(requests).await?.into_inner()) };
+                        self.opening.insert(Box::pin(watch))
+                    }
+                };
+                let opened = timeout_at(self.opened_at + IDLE_TIMEOUT, opening).await.map_err(timed_out)??;
+                (self.received_at, self.empty_at, self.number) = (Instant::now(), Instant::now(), 0);
+                self.stream.insert(opened)
+            }
+        };
+        let (mut message, empty_at) = (pin!(stream.message()), &mut self.empty_at);
+        let next = poll_fn(|context| {
+            let polled = message.as_mut().poll(context);
+            if polled.is_pending() {
+                *empty_at = Instant::now();
+            }
+            polled
+        });
+        let message = timeout_at(self.received_at + IDLE_TIMEOUT, next).await.map_err(timed_out)??;
+        self.received_at = Instant::now();
+        message.ok_or_else(|| Status::unavailable("the node closed the revocation feed"))
+    }
+
+    /// Converts a message to an event; `None` for a duplicate.
+    fn process(&mut self, reply: pb::WatchReply) -> Result<Option<FeedEvent>, Status> {
+        if reply.number > 0 {
+            if reply.number <= self.number {
+                return Ok(None);
+            }
+            self.number += 1;
+            if reply.number != self.number {
+                return Err(invalid_message("number"));
+            }
+        }
+        let (shard, at) = (reply.shard, self.positions.get(&reply.shard).copied());
+        if !reply.gateway.is_empty() {
+            (self.gateway, self.shards) = (reply.gateway, reply.shards.into_iter().collect());
+        }
+        let feed_event = match reply.event.ok_or_else(|| invalid_message("event"))? {
+            Event::Ended(mut ended) => {
+                let follows = |at: &Position| order(&ended.previous.unwrap_or_default()) <= order(at);
+                let at = at.filter(follows).ok_or_else(|| invalid_message("previous"))?;
+                let position = reply.position.ok_or_else(|| invalid_message("position"))?;
+                if order(&position) <= order(&at) {
+                    return Ok(None);
+                }
+                let reported = std::mem::take(&mut ended.suspensions);
+                if !reported.is_empty() {
+                    return self.split_suspensions(reported, (shard, reply.position, Event::Ended(ended))).map(Some);
+                }
+                let sessions = sessions(ended.revocations)?;
+                self.positions.insert(shard, position);
+                FeedEvent::Ended { shard, sessions, position }
+            }
+            Event::Snapshot(mut part) => {
+                let reported = std::mem::take(&mut part.suspensions);
+                if !reported.is_empty() {
+                    return self.split_suspensions(reported, (shard, reply.position, Event::Snapshot(part))).map(Some);
+                }
+                let sessions = sessions(part.revocations)?;
+                let position = reply.position.filter(|_| part.last);
+                if let Some(position) = position {
+                    self.positions.insert(shard, position);
+                }
+                FeedEvent::Snapshot { shard, sessions, position }
+            }
+            Event::Alive(alive) => {
+                self.advance(shard, at.ok_or_else(|| invalid_message("alive"))?, reply.position);
+                // The heartbeat may have waited in the buffer while the gateway was slow or paused.
+                let buffered_ms = u64::try_from(self.empty_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+                let age_ms = alive.age_ms.saturating_add(buffered_ms);
+                self.check_staleness(shard, age_ms);
+                FeedEvent::Alive { shard, age_ms, key_set_version: alive.key_set_version }
+            }
+        };
+        if self.stream.is_some() {
+            (self.failures, self.last_error) = (0, None);
+        }
+        Ok(Some(feed_event))
+    }
+
+    /// Returns a message's suspensions as an event, and queues its remainder.
+    fn split_suspensions(
+        &mut self,
+        reported: Vec<pb::SuspensionNotice>,
+        (shard, position, event): (u32, Option<Position>, Event),
+    ) -> Result<FeedEvent, Status> {
+        let of = |reported: pb::SuspensionNotice| {
+            let session = session_id(&reported.session, "session").map_err(|_| invalid_message("session"))?;
+            Ok(SuspendedSession { session, since_ms: reported.since_ms, keep_ms: reported.keep_ms })
+        };
+        let sessions = reported.into_iter().map(of).collect::<Result<_, Status>>()?;
+        self.remainder = Some(pb::WatchReply { shard, position, event: Some(event), ..pb::WatchReply::default() });
+        Ok(FeedEvent::Suspended { shard, sessions })
+    }
+
+    /// Fails over if the node's data for the shard is stale.
+    fn check_staleness(&mut self, shard: u32, age_ms: u64) {
+        let (worst, times) = self.stale_shard.unwrap_or((shard, 0));
+        if age_ms <= AGE_MS_MAX {
+            self.stale_shard = self.stale_shard.filter(|_| worst != shard);
+        } else if self.opened_at.elapsed() > Duration::from_millis(AGE_MS_MAX << times.min(DOUBLINGS_MAX)) {
+            self.stale_shard = Some((shard, times + 1));
+            self.fail_over(Status::unavailable(
+                "the node's revocations are stale; it may be partitioned from the cluster",
+            ));
+        }
+    }
+
+    /// Advances over a range without revocations. If the gateway had applied everything before it, the range counts as
+    /// applied too.
+    fn advance(&mut self, shard: u32, at: Position, position: Option<Position>) {
+        let Some(position) = position.filter(|position| order(position) > order(&at)) else { return };
+        self.positions.insert(shard, position);
+        self.applied.send_if_modified(|applied| match applied.get_mut(&shard) {
+            Some(applied) if *applied == at => {
+                *applied = position;
+                true
+            }
+            _ => false,
+        });
+    }
+
+    /// Closes the stream and schedules a connection to the next node.
+    fn fail_over(&mut self, status: Status) {
+        self.failures = self.failures.saturating_add(1);
+        (self.stream, self.opening, self.remainder) = (None, None, None);
+        if Reason::of(&status) == Some(Reason::InvalidRequest) {
+            // The positions may be from another cluster. Without them the node sends snapshots, which only add.
+            self.positions.clear();
+        }
+        self.node += 1;
+        // Back off fully only once per pass over the nodes, so that the first node to recover is found within one
+        // backoff.
+        let is_round_over = (self.failures as usize).is_multiple_of(self.client.channels.len());
+        self.resumes_at = Instant::now() + self.client.backoff(&status, if is_round_over { self.failures } else { 1 });
+        self.last_error = Some(status);
+    }
+}
+
+impl Client {
+    /// Waits until `gateways` gateways (0 for all), on any node, have applied `position`, which `Unlink` and similar
+    /// calls return. Returns after `wait_ms` in any case, and after 10 s at most.
+    pub async fn await_applied(
+        &self,
+        position: ShardPosition,
+        gateways: u32,
+        wait_ms: u64,
+    ) -> Result<pb::AwaitReply, Error> {
+        let message = pb::AwaitRequest { position: Some(position), gateways, wait_ms };
+        self.call(message, async |c, r| RevocationsClient::new(c).r#await(r).await).await
+    }
+}
+
+/// The request stream: `Follow`, then the applied positions whenever they change. Changes made while a message is in
+/// flight are coalesced.
+fn requests(follow: pb::Follow, applied: watch::Receiver<Positions>) -> impl Stream<Item = pb::WatchRequest> {
+    let message = |message| pb::WatchRequest { message: Some(message) };
+    stream::unfold((Some(follow), applied, Positions::new()), move |(follow, mut applied, mut reported)| async move {
+        if let Some(follow) = follow {
+            return Some((message(Message::Follow(follow)), (None, applied, reported)));
+        }
+        loop {
+            let now = applied.borrow_and_update().clone();
+            let positions: Vec<_> =
+                now.iter().filter(|(shard, at)| reported.get(shard) != Some(at)).map(shard_position).collect();
+            if !positions.is_empty() {
+                reported = now;
+                return Some((message(Message::Applied(pb::Applied { positions })), (None, applied, reported)));
+            }
+            applied.changed().await.ok()?;
+        }
+    })
+}
+
+fn shard_position((shard, position): (&u32, &Position)) -> ShardPosition {
+    ShardPosition { shard: *shard, position: Some(*position) }
+}
+
+fn order(position: &Position) -> (u64, u64, u32) {
+    (position.incarnation, position.log_index, position.offset)
+}
+
+fn sessions(revocations: Vec<pb::Revocation>) -> Result<Vec<EndedSession>, Status> {
+    let ended = |revocation: pb::Revocation| {
+        Ok(EndedSession {
+            session: session_id(&revocation.session, "session").map_err(|_| invalid_message("session"))?,
+            seq: revocation.seq,
+            reason: revocation.reason(),
+            log_index: revocation.log_index,
+            keep_ms: revocation.keep_ms,
+        })
+    };
+    revocations.into_iter().map(ended).collect()
+}
+
+fn invalid_message(what: &str) -> Status {
+    Status::data_loss(format!("revocation feed message has an invalid or out-of-sequence `{what}`"))
+}
+
+#[cfg(test)]
+mod tests;
+
+#[cfg(test)]
+mod ordering_tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    fn ended(number: u64, previous: u64, log_index: u64) -> pb::WatchReply {
+        let position_at = |log_index| Some(Position { log_index, ..Position::default() });
+        let revocation = pb::Revocation { session: vec![7; 16].into(), log_index, ..pb::Revocation::default() };
+        let reported =
+            pb::Ended { previous: position_at(previous), revocations: vec![revocation], ..pb::Ended::default() };
+        let (position, event) = (position_at(log_index), Some(Event::Ended(reported)));
+        pb::WatchReply { shard: 100, position, event, number, ..pb::WatchReply::default() }
+    }
+
+    fn alive(number: u64, log_index: u64) -> pb::WatchReply {
+        pb::WatchReply { event: Some(Event::Alive(pb::Alive::default())), ..ended(number, 0, log_index) }
+    }
+
+    /// A feed at index 5 of shard 100, at the start of a stream.
+    fn feed() -> Feed {
+        let net = std::sync::Arc::new(kindred_wire::net::Tcp);
+        let client = Client::connect(net, &["127.0.0.1:1".to_owned()]).unwrap();
+        Feed::follow(&client, [(100, Position { log_index: 5, ..Position::default() })].into())
+    }
+
+    #[tokio::test]
+    async fn duplicate_message_is_ignored() {
+        let mut feed = feed();
+        assert!(matches!(feed.process(ended(1, 5, 8)), Ok(Some(FeedEvent::Ended { .. }))));
+        assert!(matches!(feed.process(alive(2, 9)), Ok(Some(FeedEvent::Alive { .. }))));
+        for replayed in [ended(1, 5, 8), alive(2, 9)] {
+            assert_eq!(feed.process(replayed).unwrap(), None);
+        }
+        assert_eq!(feed.positions()[&100].log_index, 9);
+    }
+
+    #[tokio::test]
+    async fn suspensions_are_delivered_before_the_position_advances() {
+        let mut feed = feed();
+        let mut message = ended(1, 5, 8);
+        let notice = pb::SuspensionNotice { session: vec![9; 16].into(), since_ms: 1, keep_ms: 2 };
+        if let Some(Event::Ended(ended)) = &mut message.event {
+            ended.suspensions.push(notice);
+        }
+        let sessions = vec![SuspendedSession { session: SessionId([9; 16]), since_ms: 1, keep_ms: 2 }];
+        assert_eq!(feed.process(message).unwrap(), Some(FeedEvent::Suspended { shard: 100, sessions }));
+        assert_eq!(feed.positions()[&100].log_index, 5, "a gateway that stops here must receive the message again");
+        assert!(matches!(feed.next().await, FeedEvent::Ended { .. }));
+        assert_eq!(feed.positions()[&100].log_index, 8);
+    }
+
+    #[tokio::test]
+    async fn out_of_order_message_is_rejected() {
+        let mut feed = feed();
+        // Without its sequence number, this heartbeat would claim that nothing ended up to index 9.
+        assert!(feed.process(alive(2, 9)).is_err());
+        assert_eq!(feed.positions()[&100].log_index, 5);
+    }
+}

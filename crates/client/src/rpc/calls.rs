@@ -1,0 +1,299 @@
+//! The main account, pairing and session calls. The caller supplies the request id and reuses it until it has a reply.
+
+use kindred_core::code::MatchNumber;
+use kindred_core::crypto::canonical::sha256;
+use kindred_core::crypto::request_hash;
+use kindred_core::id::{AccountId, ClusterId, DeviceKey, RequestId, SessionId, Signature, TicketId};
+use kindred_core::limits::QR_TICKET_TTL_MS;
+use kindred_core::model::{Approval, ApprovalKind, Device as About, Receipt, Requester};
+use kindred_wire::convert::{self, Invalid, raw};
+use kindred_wire::pb::account::v1::account_client::AccountClient;
+use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;
+use kindred_wire::pb::session::v1::session_client::SessionClient;
+use kindred_wire::pb::session::v1::why_signed_out_request::Which;
+use kindred_wire::pb::{account::v1 as account, pairing::v1 as pairing, session::v1 as session};
+use kindred_wire::reason::Reason;
+
+use crate::device::ticket_of;
+use crate::transport::nonces::Topic;
+use crate::{Client, Device, Error, LinkedDevice, signed};
+
+/// The link that the account's owner approves.
+#[derive(Clone, Debug)]
+pub struct Approve {
+    /// The scanned ticket.
+    pub ticket: TicketId,
+    /// The companion's key as read from the QR code.
+    pub device_key: DeviceKey,
+    /// The session that the link replaces, if any.
+    pub replaces: Option<SessionId>,
+    /// Opaque bytes for the companion.
+    pub envelope: Vec<u8>,
+}
+
+impl Client {
+    /// Fetches the cluster id, which every signature covers. A device should fetch it once and then pin it.
+    pub async fn cluster(&self) -> Result<(ClusterId, account::GetClusterReply), Error> {
+        let request = account::GetClusterRequest {};
+        let reply = self.call(request, async |c, r| AccountClient::new(c).get_cluster(r).await).await?;
+        let cluster = ClusterId::from_slice(&reply.cluster).ok_or(Invalid("cluster"))?;
+        Ok((cluster, reply))
+    }
+
+    /// Registers `account` with `device` as its primary.
+    pub async fn register(
+        &self,
+        device: &Device,
+        id: &AccountId,
+        about: &About,
+        home_region: &str,
+        request: RequestId,
+    ) -> Result<(LinkedDevice, account::RegisterReply), Error> {
+        let message = || account::RegisterRequest {
+            proof: Some(device.sign_register(request, id, about)),
+            account: raw(id.as_bytes()),
+            device_key: raw(device.key().as_bytes()),
+            device: Some(convert::device(about)),
+            home_region: home_region.to_owned(),
+        };
+        let signers = [device.signing(Topic::Account(id.clone()))];
+        let reply = self.signed(&signers, message, async |c, r| AccountClient::new(c).register(r).await).await?;
+        let member = LinkedDevice {
+            device: device.clone(),
+            account: id.clone(),
+            session: convert::session_id(&reply.session, "session")?,
+            auth_epoch: reply.auth_epoch,
+            home_region: reply.home_region.clone(),
+        };
+        Ok((member, reply))
+    }
+
+    /// Reads an account linearizably.
+    pub async fn account(&self, id: &AccountId, home_region: &str) -> Result<account::GetAccountReply, Error> {
+        let message = account::GetAccountRequest { account: raw(id.as_bytes()), home_region: home_region.to_owned() };
+        self.call(message, async |c, r| AccountClient::new(c).get_account(r).await).await
+    }
+
+    /// Opens a ticket for `device`.
+    pub async fn open(
+        &self,
+        device: &Device,
+        requester: &Requester,
+        request: RequestId,
+    ) -> Result<pairing::OpenTicketReply, Error> {
+        let message = || pairing::OpenTicketRequest {
+            proof: Some(device.sign_open(request, requester)),
+            device_key: raw(device.key().as_bytes()),
+            requester: Some(convert::requester(requester)),
+            ..pairing::OpenTicketRequest::default()
+        };
+        let signers = [device.signing(Topic::NewTicket)];
+        let reply = self.signed(&signers, message, async |c, r| PairingClient::new(c).open_ticket(r).await).await?;
+        if let Some(ticket) = TicketId::from_slice(&reply.ticket) {
+            device.copy_nonce_to_ticket(&Topic::NewTicket, &ticket);
+        }
+        Ok(reply)
+    }
+
+    /// Scans a ticket reference and stores the current `auth_epoch` in `member`. If the stored epoch was stale, signs
+    /// again and retries once.
+    pub async fn scan(
+        &self,
+        member: &mut LinkedDevice,
+        reference: &[u8],
+        request: RequestId,
+    ) -> Result<pairing::ScanTicketReply, Error> {
+        let attempt = async |member: &LinkedDevice| {
+            let message = || pairing::ScanTicketRequest {
+                proof: Some(member.sign_scan(request, reference)),
+                reference: raw(reference),
+                home_region: member.home_region.clone(),
+                code: String::new(),
+            };
+            let signers = [member.device.signing(Topic::Ticket(ticket_of(reference)))];
+            self.signed(&signers, message, async |c, r| PairingClient::new(c).scan_ticket(r).await).await
+        };
+        let reply = match attempt(member).await {
+            Err(error) if error.reason() == Some(Reason::EpochChanged) => {
+                member.auth_epoch = error.number("auth_epoch").ok_or(error)?;
+                attempt(member).await?
+            }
+            other => other?,
+        };
+        member.auth_epoch = reply.auth_epoch;
+        Ok(reply)
+    }
+
+    /// Builds a signed approval for a scanned ticket. It can be sent any number of times.
+    pub fn approval(&self, member: &LinkedDevice, what: &Approve, request: RequestId) -> pairing::ApproveTicketRequest {
+        approval_request(member, what, None, request)
+    }
+
+    /// Sends a signed approval. Every retry returns the same receipt. Fails with NONCE_STALE if the nonce has expired,
+    /// because this method cannot sign again.
+    pub async fn send_approval(&self, message: pairing::ApproveTicketRequest) -> Result<Receipt, Error> {
+        let reply = self.send_batched(message).await?.into_inner();
+        Ok(convert::decode_receipt(reply.receipt)?)
+    }
+
+    /// Sends the approval, batched with any concurrent ones.
+    async fn send_batched(
+        &self,
+        message: pairing::ApproveTicketRequest,
+    ) -> Result<tonic::Response<pairing::ApproveTicketReply>, Error> {
+        self.call_with_retries(|at, channel| self.batchers[at].approve(channel, message.clone())).await
+    }
+
+    /// Approves a scanned ticket. Concurrent approvals share one stream, even across accounts.
+    pub async fn approve(&self, member: &LinkedDevice, what: &Approve, request: RequestId) -> Result<Receipt, Error> {
+        self.approve_as(member, what, None, request).await
+    }
+
+    pub(crate) async fn approve_as(
+        &self,
+        member: &LinkedDevice,
+        what: &Approve,
+        number: Option<MatchNumber>,
+        request: RequestId,
+    ) -> Result<Receipt, Error> {
+        let signers = [member.device.signing(Topic::Ticket(what.ticket))];
+        let reply = signed(&signers, || self.send_batched(approval_request(member, what, number, request))).await?;
+        Ok(convert::decode_receipt(reply.receipt)?)
+    }
+
+    /// Denies a scanned ticket.
+    pub async fn deny(
+        &self,
+        member: &LinkedDevice,
+        ticket: &TicketId,
+        request: RequestId,
+    ) -> Result<pairing::DenyTicketReply, Error> {
+        let message = || pairing::DenyTicketRequest {
+            proof: Some(member.sign_deny(request, ticket)),
+            ticket: raw(ticket.as_bytes()),
+        };
+        let signers = [member.device.signing(Topic::Ticket(*ticket))];
+        self.signed(&signers, message, async |c, r| PairingClient::new(c).deny_ticket(r).await).await
+    }
+
+    /// Cancels a ticket that `device` opened.
+    pub async fn cancel(
+        &self,
+        device: &Device,
+        ticket: &TicketId,
+        request: RequestId,
+    ) -> Result<pairing::CancelTicketReply, Error> {
+        let message = || pairing::CancelTicketRequest {
+            proof: Some(device.sign_cancel(request, ticket)),
+            ticket: raw(ticket.as_bytes()),
+        };
+        let signers = [device.signing(Topic::Ticket(*ticket))];
+        self.signed(&signers, message, async |c, r| PairingClient::new(c).cancel_ticket(r).await).await
+    }
+
+    /// Validates a session or token at a node.
+    pub async fn validate(&self, message: session::ValidateRequest) -> Result<session::ValidateReply, Error> {
+        self.call(message, async |c, r| SessionClient::new(c).validate(r).await).await
+    }
+
+    /// Validates up to 512 sessions at once. The verdicts omit the session records.
+    pub async fn validate_many(
+        &self,
+        message: session::ValidateStreamRequest,
+    ) -> Result<session::ValidateStreamReply, Error> {
+        let call = async |channel, message| {
+            let mut answers = SessionClient::new(channel).validate_stream(tokio_stream::iter([message])).await?;
+            let answer = answers.get_mut().message().await?;
+            answer.map(tonic::Response::new).ok_or_else(|| tonic::Status::unavailable("the stream ended"))
+        };
+        self.call(message, call).await
+    }
+
+    /// Lists the account's live sessions.
+    pub async fn sessions(&self, id: &AccountId, home_region: &str) -> Result<session::ListSessionsReply, Error> {
+        let message = session::ListSessionsRequest { account: raw(id.as_bytes()), home_region: home_region.to_owned() };
+        self.call(message, async |c, r| SessionClient::new(c).list_sessions(r).await).await
+    }
+
+    /// Ends the session `target`.
+    pub async fn unlink(
+        &self,
+        member: &LinkedDevice,
+        target: &SessionId,
+        request: RequestId,
+    ) -> Result<session::UnlinkReply, Error> {
+        let hash = request_hash::unlink(&member.account, target);
+        let message = || session::UnlinkRequest {
+            proof: Some(member.sign(request_hash::METHOD_UNLINK, request, &hash)),
+            session: raw(target.as_bytes()),
+            home_region: member.home_region.clone(),
+            ..session::UnlinkRequest::default()
+        };
+        self.signed(&[member.signing()], message, async |c, r| SessionClient::new(c).unlink(r).await).await
+    }
+
+    /// Ends the token's session. Fails with PROOF_INVALID if the token is invalid.
+    pub async fn unlink_by_token(&self, token: &str) -> Result<session::UnlinkReply, Error> {
+        let message = session::UnlinkRequest { token: token.to_owned(), ..session::UnlinkRequest::default() };
+        self.call(message, async |c, r| SessionClient::new(c).unlink(r).await).await
+    }
+
+    /// Ends all companions except `member`, and stores the new `auth_epoch` in it. If `member` is a companion, pinned
+    /// companions also stay.
+    pub async fn unlink_others(
+        &self,
+        member: &mut LinkedDevice,
+        request: RequestId,
+    ) -> Result<session::UnlinkOthersReply, Error> {
+        let hash = request_hash::unlink_others(&member.account, &member.session);
+        let message = || session::UnlinkOthersRequest {
+            proof: Some(member.sign(request_hash::METHOD_UNLINK_OTHERS, request, &hash)),
+            home_region: member.home_region.clone(),
+            ..session::UnlinkOthersRequest::default()
+        };
+        let signers = [member.signing()];
+        let reply = self.signed(&signers, message, async |c, r| SessionClient::new(c).unlink_others(r).await).await?;
+        member.auth_epoch = reply.auth_epoch;
+        Ok(reply)
+    }
+
+    /// Returns why a session ended, or that it is still live.
+    pub async fn why(
+        &self,
+        id: &AccountId,
+        which: Which,
+        home_region: &str,
+    ) -> Result<session::WhySignedOutReply, Error> {
+        // A token contains its account.
+        let account = if matches!(which, Which::Token(_)) { bytes::Bytes::new() } else { raw(id.as_bytes()) };
+        let home_region = home_region.to_owned();
+        let message = session::WhySignedOutRequest { account, which: Some(which), home_region };
+        self.call(message, async |c, r| SessionClient::new(c).why_signed_out(r).await).await
+    }
+}
+
+/// Builds the signed approval, including the match number if the owner compared one.
+pub(crate) fn approval_request(
+    member: &LinkedDevice,
+    what: &Approve,
+    number: Option<MatchNumber>,
+    request: RequestId,
+) -> pairing::ApproveTicketRequest {
+    let approval = member.sign_approval(Approval {
+        kind: what.replaces.map_or(ApprovalKind::Link, ApprovalKind::LinkReplacing),
+        account: member.account.clone(),
+        auth_epoch: member.auth_epoch,
+        ticket: what.ticket,
+        device_key_hash: sha256(&[what.device_key.as_bytes()]),
+        approver: member.session,
+        envelope_hash: sha256(&[&what.envelope]),
+        lifetime_ms: QR_TICKET_TTL_MS,
+        signature: Signature([0; 64]),
+    });
+    pairing::ApproveTicketRequest {
+        proof: Some(member.sign_approve_with(request, &approval, number)),
+        approval: Some(convert::approval(&approval)),
+        envelope: what.envelope.clone().into(),
+        number: number.map(|number| number.to_string()).unwrap_or_default(),
+    }
+}

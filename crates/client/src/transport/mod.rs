@@ -1,0 +1,5 @@
+//! Retries, nonces and batching beneath the RPCs.
+
+pub(crate) mod approval_batcher;
+pub(crate) mod nonces;
+pub(crate) mod retries;

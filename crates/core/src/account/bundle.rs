@@ -1,0 +1,250 @@
+//! Export and import of whole accounts between clusters.
+//!
+//! A bundle holds the minimum that preserves the invariants: the account with its live sessions, all tombstones and
+//! stubs, the key index of the stubs, and link receipts. It omits membership changes (a watch gets a snapshot instead),
+//! and stored replies and refused tickets (Install voids all earlier proofs and approvals).
+
+use std::collections::BTreeSet;
+
+use crate::crypto::canonical::Canonical;
+use crate::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
+use crate::limits::{
+    BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_MAX, COMPANION_LIMIT_MIN, COUNTER_MAX, EXPORT_ACCOUNTS_MAX,
+    INCARNATION_NUMBERS, QUARANTINE_MS,
+};
+use crate::migration::time_rebase::TimeRebase;
+use crate::model::{Account, Receipt, Role, Session, Stub, TicketOutcome, Tombstone};
+use crate::recovery::incarnation::is_complete_sequence;
+use crate::state_machine::apply::oversized_field;
+use crate::state_machine::invariants::check_account;
+use crate::state_machine::state::{Key, ReadError, Record, View};
+
+/// A snapshot of one account.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bundle {
+    pub account: Account,
+    /// Ordered by seq.
+    pub tombstones: Vec<Tombstone>,
+    /// Ordered by seq.
+    pub stubs: Vec<Stub>,
+    /// Sorted key index entries ([`crate::state_machine::state::key_hash`]) that point to stubs. Those that point to
+    /// tombstones can be derived.
+    pub key_hashes: Vec<(Digest, SessionId)>,
+    /// Retained receipts of linked tickets, ordered by ticket id.
+    pub linked: Vec<(TicketId, Receipt)>,
+    /// The shard time that the bundle's timestamps are relative to.
+    pub time_ms: u64,
+    /// The idle clock ([`crate::account::activity`]) at the same instant.
+    pub idle_ms: u64,
+}
+
+/// One page of a shard's accounts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExportPage {
+    /// In order of account id.
+    pub bundles: Vec<Bundle>,
+    /// Accounts that are too large for a bundle.
+    pub too_large: Vec<AccountId>,
+    /// Cursor for the next page; `None` if no accounts remain.
+    pub last: Option<AccountId>,
+}
+
+/// Exports the accounts after `after`: at most [`EXPORT_ACCOUNTS_MAX`] and [`BUNDLE_BYTES_MAX`], but at least one.
+pub(crate) fn export_page(view: &dyn View, after: Option<&AccountId>, now_ms: u64) -> Result<ExportPage, ReadError> {
+    let (mut page, mut bytes) = (ExportPage::default(), 0);
+    let idle_ms = match view.get(&Key::Shard)? {
+        Some(Record::Shard(shard)) => shard.idle_ms,
+        _ => 0,
+    };
+    for account in view.accounts(after, EXPORT_ACCOUNTS_MAX)? {
+        let id = account.id.clone();
+        match read(view, account, (now_ms, idle_ms))? {
+            Some(bundle) => {
+                bytes += bundle.size_estimate();
+                if bytes > BUNDLE_BYTES_MAX && !page.bundles.is_empty() {
+                    return Ok(page);
+                }
+                page.bundles.push(bundle);
+            }
+            None => page.too_large.push(id.clone()),
+        }
+        page.last = Some(id);
+    }
+    Ok(page)
+}
+
+/// `None` if it is too large.
+fn read(view: &dyn View, account: Account, (time_ms, idle_ms): (u64, u64)) -> Result<Option<Bundle>, ReadError> {
+    let mut tombstones = view.tombstones(&account.id, BUNDLE_RECORDS_MAX + 1)?;
+    let mut stubs = view.stubs(&account.id, BUNDLE_RECORDS_MAX + 1)?;
+    let outcomes = view.outcomes(&account.id, BUNDLE_RECORDS_MAX + 1)?;
+    // At most one per ended session.
+    let key_hashes_max = if stubs.is_empty() { 0 } else { 2 * BUNDLE_RECORDS_MAX };
+    let mut key_hashes = view.key_hashes(&account.id, key_hashes_max)?;
+    if tombstones.len().max(stubs.len()).max(outcomes.len()) > BUNDLE_RECORDS_MAX {
+        return Ok(None);
+    }
+    let stubbed: BTreeSet<_> = stubs.iter().map(|stub| stub.session).collect();
+    key_hashes.retain(|(_, session)| stubbed.contains(session));
+    tombstones.sort_by_key(|tombstone| tombstone.session.seq);
+    stubs.sort_by_key(|stub| stub.seq);
+    let linked = outcomes.into_iter().filter_map(|(ticket, outcome)| match outcome {
+        TicketOutcome::Linked(receipt) => Some((ticket, receipt)),
+        _ => None,
+    });
+    // The audit trail refers to this cluster's commands and log positions, so it is not exported.
+    let account = Account { audit_trail: Vec::new(), ..account };
+    let bundle = Bundle { account, tombstones, stubs, key_hashes, linked: linked.collect(), time_ms, idle_ms };
+    Ok((bundle.size_estimate() <= BUNDLE_BYTES_MAX).then_some(bundle))
+}
+
+impl Bundle {
+    /// Derives the directory claim of an import. Retries with the same request id and bundle get the same claim.
+    pub fn claim(&self, request: &RequestId, home: RegionIndex) -> ClaimId {
+        let digest = Canonical::new("kindred/import/v1")
+            .bytes(request.as_bytes())
+            .bytes(self.account.id.as_bytes())
+            .u64(home.0.into())
+            .u64(self.account.set_version)
+            .bytes(self.account.set_digest.as_bytes())
+            .digest();
+        let mut claim = [0; ClaimId::LEN];
+        claim.copy_from_slice(&digest.0[..ClaimId::LEN]);
+        ClaimId(claim)
+    }
+
+    /// Upper bound on the encoded size, in bytes.
+    pub fn size_estimate(&self) -> usize {
+        const BASE: usize = 512;
+        let session = |s: &Session| BASE + s.device.platform.len() + s.device.display_name.len();
+        let receipt = |r: &Receipt| 128 + 20 * (r.sessions_before.len() + r.sessions_after.len());
+        BASE + self.account.sessions.iter().map(session).sum::<usize>()
+            + self.tombstones.iter().map(|t| 256 + session(&t.session)).sum::<usize>()
+            + 64 * (self.stubs.len() + self.key_hashes.len())
+            + self.linked.iter().map(|(_, r)| receipt(r)).sum::<usize>()
+    }
+
+    /// Validates the bundle for import, returning the name of the invalid field. An exported bundle always passes.
+    ///
+    /// The digest cannot be checked without the change history. A client that has a view of the account can check it
+    /// with Reconcile.
+    pub fn check(&self) -> Result<(), &'static str> {
+        let most = self.tombstones.len().max(self.stubs.len()).max(self.key_hashes.len()).max(self.linked.len());
+        if self.size_estimate() > BUNDLE_BYTES_MAX || most > BUNDLE_RECORDS_MAX {
+            return Err("size");
+        }
+        self.check_set()?;
+        self.check_ended()?;
+        self.check_times()?;
+        self.check_linked()
+    }
+
+    fn check_set(&self) -> Result<(), &'static str> {
+        let account = &self.account;
+        if !(COMPANION_LIMIT_MIN..=COMPANION_LIMIT_MAX).contains(&account.companion_limit) {
+            return Err("companion_limit");
+        }
+        // An epoch that overflowed would violate an invariant and stop every replica.
+        let epochs = 1..=COUNTER_MAX;
+        if !epochs.contains(&account.auth_epoch) || !epochs.contains(&account.home_epoch) {
+            return Err("epoch");
+        }
+        let versions = account.sessions.iter().flat_map(|s| [s.record_version, s.key_generation]);
+        if versions.chain([account.record_version]).any(|version| version > COUNTER_MAX) {
+            return Err("record_version");
+        }
+        let primaries = account.sessions.iter().filter(|s| s.role == Role::Primary).count();
+        // The current limit may have been lowered, so check against the highest possible one.
+        let companions = u32::try_from(account.sessions.len() - primaries).unwrap_or(u32::MAX);
+        if primaries > 1 || companions > COMPANION_LIMIT_MAX || check_account(account).is_err() {
+            return Err("sessions");
+        }
+        if account.sessions.iter().any(|s| oversized_field(&s.device).is_some()) {
+            return Err("sessions.device");
+        }
+        Ok(())
+    }
+
+    /// Every issued `seq` must have exactly one live session, tombstone or stub (I3, I4).
+    fn check_ended(&self) -> Result<(), &'static str> {
+        let account = &self.account;
+        let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
+        let (mut numbers, mut ids) = (BTreeSet::new(), BTreeSet::new());
+        for session in account.sessions.iter().chain(ended) {
+            let known = session.seq >= 1 && session.seq < account.next_session_seq;
+            if !known || !numbers.insert(session.seq) || !ids.insert(session.id) {
+                return Err("session.seq");
+            }
+            if oversized_field(&session.device).is_some() {
+                return Err("tombstones.device");
+            }
+        }
+        for stub in &self.stubs {
+            let known = stub.seq >= 1 && stub.seq < account.next_session_seq;
+            if !known || !numbers.insert(stub.seq) || !ids.insert(stub.session) {
+                return Err("session.seq");
+            }
+        }
+        let issued = u64::try_from(numbers.len()).unwrap_or(u64::MAX);
+        // A larger value could overflow in the next recovery.
+        let is_bounded = account.next_session_seq <= COUNTER_MAX;
+        if issued == 0 || !is_bounded || !is_complete_sequence(&numbers, account.next_session_seq) {
+            return Err("next_session_seq");
+        }
+        // Each change adds at most one session, and ends at least one if it adds none (I5).
+        let ended = u64::try_from(self.tombstones.len() + self.stubs.len()).unwrap_or(u64::MAX);
+        let changes = account.set_version % INCARNATION_NUMBERS;
+        if changes < issued || changes > issued + ended || account.set_version > COUNTER_MAX {
+            return Err("set_version");
+        }
+        let stubbed: BTreeSet<_> = self.stubs.iter().map(|stub| stub.session).collect();
+        let in_order = self.key_hashes.windows(2).all(|two| two[0].0 < two[1].0);
+        if !in_order || !self.key_hashes.iter().all(|(_, session)| stubbed.contains(session)) {
+            return Err("key_marks");
+        }
+        if self.tombstones.iter().any(|t| t.set_version < 2 || t.set_version > account.set_version) {
+            return Err("tombstones.set_version");
+        }
+        let in_order = self.tombstones.windows(2).all(|two| two[0].session.seq < two[1].session.seq);
+        if !in_order || !self.stubs.windows(2).all(|two| two[0].seq < two[1].seq) {
+            return Err("tombstones");
+        }
+        Ok(())
+    }
+
+    fn check_times(&self) -> Result<(), &'static str> {
+        let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
+        let is_past = |s: &Session| {
+            s.linked_at_ms <= self.time_ms && s.quarantine_until_ms <= self.time_ms.saturating_add(QUARANTINE_MS)
+        };
+        let all = self.account.sessions.iter().chain(ended).all(is_past)
+            && self.tombstones.iter().all(|tombstone| tombstone.at_ms <= self.time_ms)
+            && self.account.registered_at_ms <= self.time_ms
+            && self.account.locked_at_ms.is_none_or(|at_ms| at_ms <= self.time_ms);
+        if all { Ok(()) } else { Err("time_ms") }
+    }
+
+    /// Each receipt must match a session linked by that ticket. A stub has no ticket id, so any ticket matches it.
+    fn check_linked(&self) -> Result<(), &'static str> {
+        let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
+        let linked_sessions: BTreeSet<_> =
+            self.account.sessions.iter().chain(ended).map(|s| (s.ticket, s.id, s.seq)).collect();
+        let stubbed: BTreeSet<_> = self.stubs.iter().map(|stub| (stub.session, stub.seq)).collect();
+        let is_valid = |(ticket, receipt): &(TicketId, Receipt)| {
+            (linked_sessions.contains(&(Some(*ticket), receipt.session, receipt.seq))
+                || stubbed.contains(&(receipt.session, receipt.seq)))
+                && receipt.version_after <= self.account.set_version
+        };
+        let in_order = self.linked.windows(2).all(|two| two[0].0 < two[1].0);
+        if in_order && self.linked.iter().all(is_valid) { Ok(()) } else { Err("linked") }
+    }
+
+    /// Converts timestamps to a clock that reads `now_ms`, preserving ages and remaining quarantine.
+    pub(crate) fn rebased(mut self, now_ms: u64) -> Self {
+        let rebase = TimeRebase { from_ms: self.time_ms, now_ms, idle: None };
+        rebase.account(&mut self.account);
+        self.tombstones.iter_mut().for_each(|tombstone| rebase.tombstone(tombstone));
+        self.time_ms = now_ms;
+        self
+    }
+}

@@ -1,0 +1,80 @@
+//! Provisional suspensions (I23). While an account's home region is unreachable, a shard in another region stores the
+//! primary's signed unlink and denies the session. The session has not ended; the home region decides once it is back.
+//!
+//! ```text
+//!   primary ─ Unlink ─► frontend ─ home unreachable ─► other region: Suspend ─► SUSPENDED there and at gateways
+//!                                                        │ its leader retries
+//!                                                        └─► home region: the signed Unlink ─► Lift
+//! ```
+//!
+//! **Invariant:** a suspension requires a signature by the account's primary and affects only the session it names.
+
+use crate::account::permissions::{self, Action};
+use crate::crypto::canonical::DeviceProof;
+use crate::id::{AccountId, RequestId, SessionId, Signature};
+use crate::model::Account;
+use crate::state_machine::command::Command;
+
+/// The parts of a signed unlink that a [`Suspension`] needs in order to submit it to the home region later.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SignedUnlink {
+    /// The requesting session.
+    pub signer: SessionId,
+    pub request: RequestId,
+    /// The `auth_epoch` that the primary signed.
+    pub auth_epoch: u64,
+    /// Issued by the shard that stores the suspension.
+    pub nonce: Vec<u8>,
+    /// Over [`crate::crypto::canonical::proof_bytes`].
+    pub signature: Signature,
+}
+
+impl SignedUnlink {
+    /// `None` if the proof names no session.
+    pub fn new(proof: &DeviceProof) -> Option<Self> {
+        let DeviceProof { session, request, auth_epoch, nonce, signature, .. } = proof.clone();
+        Some(Self { signer: session?, request, auth_epoch, nonce, signature })
+    }
+
+    /// Rebuilds the original proof.
+    pub fn proof(&self, account: &AccountId) -> DeviceProof {
+        let Self { signer, request, auth_epoch, nonce, signature } = self.clone();
+        DeviceProof { account: Some(account.clone()), session: Some(signer), request, auth_epoch, nonce, signature }
+    }
+}
+
+/// A session that is denied until its home region decides.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Suspension {
+    pub session: SessionId,
+    /// In the time of the shard that stores the suspension.
+    pub since_ms: u64,
+    /// When its [`crate::state_machine::state::Timer::Suspension`] fires next.
+    pub due_ms: u64,
+    /// `None` once the home region has ended the session.
+    pub unlink: Option<SignedUnlink>,
+}
+
+/// A suspension as published to gateways.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SuspensionNotice {
+    pub session: SessionId,
+    /// Shard time.
+    pub since_ms: u64,
+    /// Shard time at which the notice expires unless renewed; 0 if the suspension is lifted.
+    pub until_ms: u64,
+}
+
+/// Builds the Suspend command if, in the last known state of `account`, the signer is the primary and may end the
+/// session. The home region later checks the unlink against the current state.
+pub fn suspend_command(account: &Account, session: &SessionId, proof: &DeviceProof, now_ms: u64) -> Option<Command> {
+    let unlink = SignedUnlink::new(proof)?;
+    let live = |id: &SessionId| account.sessions.iter().find(|session| session.id == *id);
+    let (actor, target) = (live(&unlink.signer)?, live(session)?);
+    // The home region would reject an older epoch too. A newer one may be current.
+    if proof.account.as_ref() != Some(&account.id) || unlink.auth_epoch < account.auth_epoch {
+        return None;
+    }
+    permissions::authorize(account, Action::Suspend, Some(actor), Some(target), now_ms).ok()?;
+    Some(Command::Suspend { account: account.id.clone(), session: *session, key: actor.device_key, unlink })
+}

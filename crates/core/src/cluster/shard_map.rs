@@ -1,0 +1,270 @@
+//! The assignment of slots to shards. The initial map comes from the configuration. Each later map is derived from its
+//! predecessor by a function in this module; see [`crate::migration::slots`].
+
+use crate::cluster::slots::Slots;
+use crate::id::{AccountId, RegionIndex, ShardId, Slot, TicketId};
+use crate::limits::SHARDS_PER_REGION_MAX;
+use crate::migration::slots::{SlotMigration, Stage};
+
+/// Epoch of the initial map.
+pub const FIRST_EPOCH: u64 = 1;
+/// Lowest id of a shard created by a split, unless the initial shards reach this far.
+const FIRST_SPLIT_ID: u32 = 10_000;
+
+/// The shards of every region, and the directory shards.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardMap {
+    /// Incremented by every change.
+    pub epoch: u64,
+    /// Directory shards, by slot range.
+    pub directory: Vec<ShardId>,
+    /// Regions by index.
+    pub regions: Vec<RegionShards>,
+    /// Shards per region in the initial map.
+    pub initial_per_region: u32,
+    /// Id of the next new shard. Ids are never reused.
+    pub next_shard: ShardId,
+    /// The slot migration in progress. Only one runs at a time.
+    pub transfer: Option<SlotMigration>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RegionShards {
+    pub name: String,
+    /// Shards in id order; each slot belongs to exactly one. The first shard generates the region's keys and is never
+    /// removed. A shard without slots stays while gateways may still need its revocations.
+    pub shards: Vec<(ShardId, Slots)>,
+}
+
+/// Why a split or merge is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the error messages describe the variants")]
+pub enum ReshardError {
+    #[error("slots are migrating from shard {0} to shard {1}; wait for that to finish")]
+    Busy(ShardId, ShardId),
+    #[error("shard {0} does not exist or owns no slots")]
+    Empty(ShardId),
+    #[error("a shard with one slot cannot be split")]
+    OneSlot,
+    #[error("a region can have at most {SHARDS_PER_REGION_MAX} shards")]
+    TooMany,
+    #[error("a shard can only be merged into another shard of the same region")]
+    InvalidTarget,
+    #[error("the first shard of a region cannot be removed; merge the other shard into it")]
+    FirstShard,
+}
+
+impl ShardMap {
+    /// The initial map: `shards_per_region` shards in each region and one directory shard (id 1). The ids of region `r`
+    /// start at `max(100, shards_per_region) * (r + 1)`.
+    pub fn initial(regions: &[String], shards_per_region: u32) -> Self {
+        let first = |region, slot| initial_owner(shards_per_region, RegionIndex(region), slot);
+        let of_region = |(region, name): (u16, &String)| {
+            let ids = (first(region, Slot(0)).0..).take(shards_per_region as usize).map(ShardId);
+            let slots = |id| (0..Slot::COUNT).map(Slot).filter(|slot| first(region, *slot) == id).collect();
+            RegionShards { name: name.clone(), shards: ids.map(|id| (id, slots(id))).collect() }
+        };
+        let regions: Vec<_> = (0..).zip(regions).map(of_region).collect();
+        let next_ids = regions.iter().flat_map(|region| &region.shards).map(|(id, _)| id.0 + 1);
+        Self {
+            epoch: FIRST_EPOCH,
+            directory: vec![ShardId(1)],
+            initial_per_region: shards_per_region,
+            next_shard: ShardId(next_ids.fold(FIRST_SPLIT_ID, u32::max)),
+            regions,
+            transfer: None,
+        }
+    }
+
+    /// Owner of `slot` in `region`; `None` for an unknown region or a slot out of range.
+    pub fn slot(&self, region: RegionIndex, slot: Slot) -> Option<ShardId> {
+        let shards = &self.regions.get(usize::from(region.0))?.shards;
+        shards.iter().find(|(_, slots)| slots.contains(slot)).map(|(id, _)| *id)
+    }
+
+    /// Owner of the account in region `home`.
+    pub fn account(&self, home: RegionIndex, account: &AccountId) -> Option<ShardId> {
+        match self.regions.get(usize::from(home.0))?.shards.as_slice() {
+            // Avoids the hash, which costs more than the rest of the lookup.
+            [(only, _)] => Some(*only),
+            _ => self.slot(home, account.slot()),
+        }
+    }
+
+    /// Owner of the account under the initial map.
+    pub fn initial_account_owner(&self, home: RegionIndex, account: &AccountId) -> ShardId {
+        initial_owner(self.initial_per_region, home, account.slot())
+    }
+
+    /// False for a shard created by a split.
+    pub fn is_initial(&self, shard: ShardId) -> bool {
+        let last = RegionIndex(u16::try_from(self.regions.len().saturating_sub(1)).unwrap_or(u16::MAX));
+        shard <= initial_owner(self.initial_per_region, last, Slot(Slot::COUNT - 1))
+    }
+
+    /// Owner of the ticket.
+    pub fn ticket(&self, ticket: &TicketId) -> Option<ShardId> {
+        self.slot(ticket.region(), ticket.slot())
+    }
+
+    /// Owner of the account's directory entry.
+    pub fn directory(&self, account: &AccountId) -> Option<ShardId> {
+        match self.directory.as_slice() {
+            [only] => Some(*only),
+            all => all.get(usize::from(account.slot().0) * all.len() / usize::from(Slot::COUNT)).copied(),
+        }
+    }
+
+    pub fn region(&self, name: &str) -> Option<RegionIndex> {
+        let index = self.regions.iter().position(|r| r.name == name)?;
+        u16::try_from(index).ok().map(RegionIndex)
+    }
+
+    fn owners(&self) -> impl Iterator<Item = (ShardId, RegionIndex, &Slots)> {
+        let regions = (0..).map(RegionIndex).zip(&self.regions);
+        regions.flat_map(|(home, region)| region.shards.iter().map(move |(id, slots)| (*id, home, slots)))
+    }
+
+    /// The shard's region; `None` for a directory shard or an unknown one.
+    pub fn home(&self, shard: ShardId) -> Option<RegionIndex> {
+        self.owners().find(|(id, ..)| *id == shard).map(|(_, home, _)| home)
+    }
+
+    /// The shard's slots; empty for a directory shard.
+    pub fn slots(&self, shard: ShardId) -> Slots {
+        self.owners().find(|(id, ..)| *id == shard).map(|(.., slots)| *slots).unwrap_or_default()
+    }
+
+    /// All serving shards in id order, with their regions (`None` for directory shards).
+    pub fn shards(&self) -> Vec<(ShardId, Option<RegionIndex>)> {
+        let directory = self.directory.iter().map(|id| (*id, None));
+        let mut all: Vec<_> = directory.chain(self.owners().map(|(id, home, _)| (id, Some(home)))).collect();
+        all.sort();
+        all
+    }
+
+    /// The shards that every node hosts: [`Self::shards`] plus one that is being bootstrapped.
+    pub fn hosted(&self) -> Vec<(ShardId, Option<RegionIndex>)> {
+        let mut all = self.shards();
+        all.extend(self.bootstrapping().map(|transfer| (transfer.to, self.home(transfer.from))));
+        all
+    }
+
+    /// The shards, in all regions, that may have held an account of this shard; empty for a directory shard.
+    pub fn overlapping(&self, shard: ShardId) -> Vec<ShardId> {
+        let own = self.slots(shard);
+        let overlaps = |slots: &Slots| self.home(shard).is_some() && (self.epoch > FIRST_EPOCH || *slots == own);
+        self.owners().filter(|(.., slots)| overlaps(slots)).map(|(id, ..)| id).collect()
+    }
+
+    /// The migration, while its destination shard is being bootstrapped.
+    pub fn bootstrapping(&self) -> Option<SlotMigration> {
+        self.transfer.filter(|transfer| transfer.stage != Stage::Moving)
+    }
+
+    /// The migration, while its source shard is the writer of the map.
+    pub fn moving(&self) -> Option<SlotMigration> {
+        self.transfer.filter(|transfer| transfer.stage == Stage::Moving)
+    }
+
+    /// The slots that have not migrated yet.
+    pub fn remaining_slots(&self) -> Slots {
+        self.transfer.map(|transfer| transfer.slots.without(&self.slots(transfer.to))).unwrap_or_default()
+    }
+}
+
+/// Transitions to the next map.
+impl ShardMap {
+    /// Starts migrating the upper half of the shard's slots to a new shard.
+    pub fn split(&self, from: ShardId) -> Result<Self, ReshardError> {
+        let (home, owned) = self.idle_shard(from)?;
+        let slots: Slots = owned.iter().rev().take(owned.count() as usize / 2).collect();
+        if slots.is_empty() {
+            return Err(ReshardError::OneSlot);
+        }
+        if self.owners().filter(|(_, of, _)| *of == home).count() >= SHARDS_PER_REGION_MAX as usize {
+            return Err(ReshardError::TooMany);
+        }
+        Ok(self.with_new_shard(from, slots))
+    }
+
+    /// Starts migrating all slots of `from` to `to`. If `from` is still being bootstrapped by a split of `to`, cancels
+    /// that split.
+    pub fn merge(&self, from: ShardId, to: ShardId) -> Result<Self, ReshardError> {
+        if self.bootstrapping().is_some_and(|split| (split.to, split.from) == (from, to)) {
+            return Ok(self.finished());
+        }
+        let ((home, slots), (other, _)) = (self.idle_shard(from)?, self.idle_shard(to)?);
+        if home != other || from == to {
+            return Err(ReshardError::InvalidTarget);
+        }
+        if from == initial_owner(self.initial_per_region, home, Slot(0)) {
+            return Err(ReshardError::FirstShard);
+        }
+        Ok(self.next(Some(SlotMigration { from, to, slots, start_epoch: self.epoch + 1, stage: Stage::Moving })))
+    }
+
+    /// Starts migrating `slots` to a shard with a new id. Also used to replace a shard whose bootstrap replica is dead.
+    #[must_use]
+    pub fn with_new_shard(&self, from: ShardId, slots: Slots) -> Self {
+        let transfer =
+            SlotMigration { from, to: self.next_shard, slots, start_epoch: self.epoch + 1, stage: Stage::Requested };
+        Self { next_shard: ShardId(self.next_shard.0 + 1), ..self.next(Some(transfer)) }
+    }
+
+    /// Advances the new shard's bootstrap to `stage`. The shard serves from [`Stage::Moving`] on.
+    #[must_use]
+    pub fn with_stage(&self, stage: Stage) -> Self {
+        let mut next = self.next(self.transfer.map(|transfer| SlotMigration { stage, ..transfer }));
+        if let Some(split) = self.bootstrapping().filter(|_| stage == Stage::Moving)
+            && let Some(region) = self.home(split.from).and_then(|home| next.regions.get_mut(usize::from(home.0)))
+        {
+            region.shards.push((split.to, Slots::default()));
+        }
+        next
+    }
+
+    /// Reassigns `moved` from the source to the destination.
+    pub(crate) fn with_slots_moved(&self, transfer: &SlotMigration, moved: &Slots) -> Self {
+        let mut next = self.next(self.transfer);
+        for (id, slots) in next.regions.iter_mut().flat_map(|region| &mut region.shards) {
+            if *id == transfer.from {
+                *slots = slots.without(moved);
+            } else if *id == transfer.to {
+                *slots = slots.with(moved);
+            }
+        }
+        next
+    }
+
+    /// Ends the migration.
+    pub(crate) fn finished(&self) -> Self {
+        self.next(None)
+    }
+
+    /// Removes an empty shard. `None` if it owns slots, is its region's first shard, or a migration is in progress.
+    pub fn without(&self, shard: ShardId) -> Option<Self> {
+        let mut next = self.next(None);
+        let shards = &mut next.regions.get_mut(usize::from(self.home(shard)?.0))?.shards;
+        let at = shards.iter().position(|(id, slots)| *id == shard && slots.is_empty())?;
+        shards.remove(at);
+        (at > 0 && self.transfer.is_none()).then_some(next)
+    }
+
+    fn idle_shard(&self, shard: ShardId) -> Result<(RegionIndex, Slots), ReshardError> {
+        if let Some(SlotMigration { from, to, .. }) = self.transfer {
+            return Err(ReshardError::Busy(from, to));
+        }
+        let found = self.owners().find(|(id, _, slots)| *id == shard && !slots.is_empty());
+        found.map(|(_, home, slots)| (home, *slots)).ok_or(ReshardError::Empty(shard))
+    }
+
+    fn next(&self, transfer: Option<SlotMigration>) -> Self {
+        Self { epoch: self.epoch + 1, transfer, ..self.clone() }
+    }
+}
+
+fn initial_owner(per_region: u32, region: RegionIndex, slot: Slot) -> ShardId {
+    let within = u32::from(slot.0) * per_region / u32::from(Slot::COUNT);
+    ShardId(per_region.max(100) * (u32::from(region.0) + 1) + within)
+}

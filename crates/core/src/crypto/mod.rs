@@ -1,0 +1,8 @@
+//! Canonical encodings, signatures, nonces and keys.
+
+pub mod canonical;
+pub mod nonce;
+pub mod region_keys;
+pub mod request_hash;
+pub mod signatures;
+pub mod ticket_keys;

@@ -1,0 +1,242 @@
+//! The method name and argument hash that a device proof covers.
+//!
+//! ```text
+//!   device:  arguments ─► hash ─► proof_bytes ─► signature
+//!   leader:  command   ─► hash ─► proof_bytes ─► verify      (of_command)
+//! ```
+//!
+//! Both sides use these functions, so a frontend cannot alter an argument without breaking the proof. The encodings are
+//! frozen; `docs/reference/encoding.md` specifies each, with a test vector.
+
+use crate::code::{Code, MatchNumber};
+use crate::crypto::canonical::Canonical;
+use crate::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
+use crate::model::{Approval, ApprovalKind, Device, Method, Requester};
+use crate::reconcile::{ClientView, Set};
+use crate::state_machine::command::Command;
+
+/// Domain tag of argument hashes.
+pub const TAG_ARGUMENTS: &str = "kindred/arguments/v1";
+
+pub const METHOD_REGISTER: &str = "kindred.account.v1.Account/Register";
+pub const METHOD_SET_LIMIT: &str = "kindred.account.v1.Account/SetLimit";
+pub const METHOD_OPEN: &str = "kindred.pairing.v1.Pairing/OpenTicket";
+/// A signed watch also receives the envelope.
+pub const METHOD_WATCH: &str = "kindred.pairing.v1.Pairing/WatchTicket";
+pub const METHOD_SCAN: &str = "kindred.pairing.v1.Pairing/ScanTicket";
+pub const METHOD_APPROVE: &str = "kindred.pairing.v1.Pairing/ApproveTicket";
+pub const METHOD_DENY: &str = "kindred.pairing.v1.Pairing/DenyTicket";
+pub const METHOD_CANCEL: &str = "kindred.pairing.v1.Pairing/CancelTicket";
+pub const METHOD_UNLINK: &str = "kindred.session.v1.Session/Unlink";
+pub const METHOD_RECONCILE: &str = "kindred.session.v1.Session/Reconcile";
+pub const METHOD_RENEW: &str = "kindred.session.v1.Session/RenewToken";
+pub const METHOD_UNLINK_OTHERS: &str = "kindred.session.v1.Session/UnlinkOthers";
+
+pub const METHOD_REPLACE_PRIMARY: &str = "kindred.account.v1.Account/ReplacePrimary";
+pub const METHOD_DELETE: &str = "kindred.account.v1.Account/Delete";
+pub const METHOD_PIN: &str = "kindred.session.v1.Session/Pin";
+pub const METHOD_ROTATE: &str = "kindred.session.v1.Session/RotateDeviceKey";
+
+/// The method and argument hash that a proof for `command` must cover; `None` for cluster and operator commands. Scan
+/// and ScanCode also need `reference`, the ref or the typed letters, and return `None` without it.
+pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'static str, Digest)> {
+    Some(match command {
+        Command::Register { account, device_key, device, .. } => {
+            (METHOD_REGISTER, register(account, device_key, device))
+        }
+        Command::SetLimit { account, limit } => (METHOD_SET_LIMIT, set_limit(account, *limit)),
+        Command::Open { device_key, requester, method: Method::Qr, .. } => (METHOD_OPEN, open(device_key, requester)),
+        Command::Open { device_key, requester, method: Method::Code { account, .. }, .. } => {
+            (METHOD_OPEN, open_code(device_key, requester, account))
+        }
+        Command::Scan { .. } => (METHOD_SCAN, scan(reference?)),
+        Command::ScanCode { .. } => (METHOD_SCAN, scan_code(&Code::from_letters(reference?)?)),
+        Command::Approve { approval, number, .. } => (METHOD_APPROVE, approve_with(approval, *number)),
+        Command::Deny { ticket } => (METHOD_DENY, deny(ticket)),
+        Command::Cancel { ticket } => (METHOD_CANCEL, cancel(ticket)),
+        Command::Unlink { account, session } | Command::Suspend { account, session, .. } => {
+            (METHOD_UNLINK, unlink(account, session))
+        }
+        Command::UnlinkOthers { account, keep, .. } => (METHOD_UNLINK_OTHERS, unlink_others(account, keep)),
+        Command::ReplacePrimary { account, device_key, device, keep_companions, .. } => {
+            (METHOD_REPLACE_PRIMARY, replace_primary(account, device_key, device, *keep_companions))
+        }
+        Command::Delete { account, .. } => (METHOD_DELETE, delete(account)),
+        Command::Pin { account, session, pinned } => (METHOD_PIN, pin(account, session, *pinned)),
+        Command::RotateDeviceKey { account, session, device_key } => {
+            (METHOD_ROTATE, rotate(account, session, device_key))
+        }
+        Command::Revoke { .. }
+        | Command::Lock { .. }
+        | Command::Claim { .. }
+        | Command::ConfirmClaim { .. }
+        | Command::MarkDeleted { .. }
+        | Command::Expire { .. }
+        | Command::Settle { .. }
+        | Command::Link { .. }
+        | Command::DecideTicket { .. }
+        | Command::Tick
+        | Command::AckEffects { .. }
+        | Command::AttachCode { .. }
+        | Command::HoldCode { .. }
+        | Command::DetachCode { .. }
+        | Command::Install { .. }
+        | Command::RegionKeys(_)
+        | Command::Registry(_)
+        | Command::Recall(_)
+        | Command::Touch { .. }
+        | Command::Sweep { .. }
+        | Command::Connect { .. }
+        | Command::MoveHome { .. }
+        | Command::Move(_)
+        | Command::Transfer(_)
+        | Command::Lift { .. } => return None,
+    })
+}
+
+/// Register: account, device key, platform, app version, display name. The home region is not covered, because the
+/// operator chooses it.
+pub fn register(account: &AccountId, device_key: &DeviceKey, device: &Device) -> Digest {
+    with_device(Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(device_key.as_bytes()), device).digest()
+}
+
+/// SetLimit: account, limit.
+pub fn set_limit(account: &AccountId, limit: u32) -> Digest {
+    Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).u64(u64::from(limit)).digest()
+}
+
+/// OpenTicket: device key, platform, app version, display name, location.
+pub fn open(device_key: &DeviceKey, requester: &Requester) -> Digest {
+    open_fields(device_key, requester).digest()
+}
+
+/// OpenTicket for a code: as [`open`], then `code`, account.
+pub fn open_code(device_key: &DeviceKey, requester: &Requester, account: &AccountId) -> Digest {
+    open_fields(device_key, requester).bytes(b"code").bytes(account.as_bytes()).digest()
+}
+
+fn open_fields(device_key: &DeviceKey, requester: &Requester) -> Canonical {
+    with_device(Canonical::new(TAG_ARGUMENTS).bytes(device_key.as_bytes()), &requester.device)
+        .bytes(requester.location.as_bytes())
+}
+
+/// ScanTicket: the ref from the QR code.
+pub fn scan(reference: &[u8]) -> Digest {
+    Canonical::new(TAG_ARGUMENTS).bytes(reference).digest()
+}
+
+/// ScanTicket by code: an empty ref, then [`Code::letters`].
+pub fn scan_code(code: &Code) -> Digest {
+    Canonical::new(TAG_ARGUMENTS).option(None).bytes(code.letters()).digest()
+}
+
+/// ApproveTicket: ticket id, operation, account, auth_epoch, hash of the companion's key, replaced session (optional),
+/// approver, hash of the envelope, lifetime, the approval's signature.
+pub fn approve(approval: &Approval) -> Digest {
+    approve_with(approval, None)
+}
+
+/// ApproveTicket: as [`approve`], then the confirmed match number, if any, as four digits.
+pub fn approve_with(approval: &Approval, number: Option<MatchNumber>) -> Digest {
+    let bytes = approval_fields(approval);
+    match number {
+        Some(number) => bytes.bytes(number.to_string().as_bytes()).digest(),
+        None => bytes.digest(),
+    }
+}
+
+fn approval_fields(approval: &Approval) -> Canonical {
+    let (operation, victim): (&str, Option<&[u8]>) = match &approval.kind {
+        ApprovalKind::Link => ("link", None),
+        ApprovalKind::LinkReplacing(victim) => ("link-replacing", Some(victim.as_bytes())),
+    };
+    Canonical::new(TAG_ARGUMENTS)
+        .bytes(approval.ticket.as_bytes())
+        .bytes(operation.as_bytes())
+        .bytes(approval.account.as_bytes())
+        .u64(approval.auth_epoch)
+        .bytes(approval.device_key_hash.as_bytes())
+        .option(victim)
+        .bytes(approval.approver.as_bytes())
+        .bytes(approval.envelope_hash.as_bytes())
+        .u64(approval.lifetime_ms)
+        .bytes(approval.signature.as_bytes())
+}
+
+/// DenyTicket: ticket id.
+pub fn deny(ticket: &TicketId) -> Digest {
+    of_ticket(ticket)
+}
+
+/// CancelTicket: ticket id.
+pub fn cancel(ticket: &TicketId) -> Digest {
+    of_ticket(ticket)
+}
+
+/// WatchTicket: ticket id.
+pub fn watch(ticket: &TicketId) -> Digest {
+    of_ticket(ticket)
+}
+
+/// Unlink: account, session to end.
+pub fn unlink(account: &AccountId, session: &SessionId) -> Digest {
+    Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(session.as_bytes()).digest()
+}
+
+/// UnlinkOthers: account, session to keep. `set_version` is not covered, because the frontend supplies it.
+pub fn unlink_others(account: &AccountId, keep: &SessionId) -> Digest {
+    Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(keep.as_bytes()).digest()
+}
+
+/// Reconcile: account, set_version, then `digest` and the digest, or `list` and for each session, in the order of the
+/// request, its id and its seq.
+pub fn reconcile(account: &AccountId, view: &ClientView) -> Digest {
+    let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).u64(view.set_version);
+    match &view.set {
+        Set::Digest(digest) => bytes.bytes(b"digest").bytes(digest.as_bytes()).digest(),
+        Set::Sessions(sessions) => {
+            let each = |bytes: Canonical, (id, seq): &(SessionId, u64)| bytes.bytes(id.as_bytes()).u64(*seq);
+            sessions.iter().fold(bytes.bytes(b"list"), each).digest()
+        }
+    }
+}
+
+/// RenewToken: account, session (the caller's), audience as the token will name it.
+pub fn renew(account: &AccountId, session: &SessionId, audience: &str) -> Digest {
+    let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(session.as_bytes());
+    bytes.bytes(audience.as_bytes()).digest()
+}
+
+/// ReplacePrimary: account, new device key, platform, app version, display name, keep_companions (0 or 1). Both proofs
+/// cover this hash.
+pub fn replace_primary(account: &AccountId, device_key: &DeviceKey, device: &Device, keep_companions: bool) -> Digest {
+    with_device(Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(device_key.as_bytes()), device)
+        .u64(u64::from(keep_companions))
+        .digest()
+}
+
+/// Delete: account.
+pub fn delete(account: &AccountId) -> Digest {
+    Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).digest()
+}
+
+/// Pin: account, session, pinned (0 or 1).
+pub fn pin(account: &AccountId, session: &SessionId, pinned: bool) -> Digest {
+    let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(session.as_bytes());
+    bytes.u64(u64::from(pinned)).digest()
+}
+
+/// RotateDeviceKey: account, session, new device key. Both proofs cover this hash.
+pub fn rotate(account: &AccountId, session: &SessionId, device_key: &DeviceKey) -> Digest {
+    let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(session.as_bytes());
+    bytes.bytes(device_key.as_bytes()).digest()
+}
+
+// Shared by Deny, Cancel and Watch; the method in the proof distinguishes them.
+fn of_ticket(ticket: &TicketId) -> Digest {
+    Canonical::new(TAG_ARGUMENTS).bytes(ticket.as_bytes()).digest()
+}
+
+fn with_device(bytes: Canonical, device: &Device) -> Canonical {
+    bytes.bytes(device.platform.as_bytes()).bytes(device.app_version.as_bytes()).bytes(&device.display_name)
+}

@@ -1,0 +1,358 @@
+//! Migration of an account to another home region. See `docs/design/sharding.md`.
+//!
+//! ```text
+//!   source       MoveHome: read-only ──► Fence: no reads ──────────────► Release: forwarding record
+//!                  │                        │                               ▲
+//!   directory      │                        └─► Commit: home, home_epoch    │
+//!   destination    └─► Stage: invisible copy ──────► Activate: serves ──────┘
+//! ```
+//!
+//! **Invariant:** the source serves the account until Fence and the destination from Activate on. In between, no shard
+//! serves it.
+
+use crate::id::{AccountId, RegionIndex, SessionId, ShardId};
+use crate::limits::{ACCOUNT_PAYLOAD_BYTES_MAX, ACCOUNT_PAYLOAD_RECORDS_MAX};
+use crate::migration::time_rebase::TimeRebase;
+use crate::model::{Account, DirectoryEntry, DirectoryState, Ticket, TicketOutcome, TicketState};
+use crate::recovery::repair::Repair;
+use crate::state_machine::command::{Answer, Command, Outcome, Query};
+use crate::state_machine::state::{Key, ReadError, Record, Shard, View};
+
+/// An account's migration state.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct MigrationState {
+    /// The migration in progress. While it is set, the account is read-only.
+    pub outbound: Option<OutboundMove>,
+    /// The last completed migration. Informational only.
+    pub last_move: Option<CompletedMove>,
+    /// Status-list indexes in former home regions that unexpired tokens may still name, oldest first.
+    pub former_indexes: Vec<FormerStatusIndex>,
+}
+
+/// A session's status-list index in a former home region. Tokens signed there refer to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FormerStatusIndex {
+    pub home: RegionIndex,
+    /// The shard in that region; `None` means the owner under the initial shard map.
+    pub shard: Option<ShardId>,
+    pub session: SessionId,
+    pub status_index: u64,
+    /// Shard time at which the last such token expires.
+    pub until_ms: u64,
+}
+
+/// A migration in progress, as recorded at the source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OutboundMove {
+    pub to: RegionIndex,
+    /// The account's `home_epoch` at the destination. Unique to this attempt.
+    pub home_epoch: u64,
+    /// Shard time.
+    pub since_ms: u64,
+    /// Once fenced, only the directory shard can say which region owns the account.
+    pub is_fenced: bool,
+    /// The operator who requested it.
+    pub operator: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CompletedMove {
+    pub from: RegionIndex,
+    /// `set_version` on arrival.
+    pub set_version: u64,
+    /// The leader's wall clock.
+    pub wall_ms: u64,
+    /// The operator who requested it.
+    pub operator: String,
+}
+
+/// What a former home region keeps, permanently, of a migrated account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ForwardingRecord {
+    /// The destination. The account may have migrated again since.
+    pub home: RegionIndex,
+    pub home_epoch: u64,
+}
+
+/// Why a shard does not serve an account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Redirect {
+    /// A migration is in progress; retry shortly.
+    Moving,
+    Moved(ForwardingRecord),
+}
+
+/// All records of a migrating account, with timestamps in one shard's time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccountPayload {
+    pub account: AccountId,
+    pub from: RegionIndex,
+    /// The source shard, as in [`FormerStatusIndex`]. Set by the sender.
+    pub shard: Option<ShardId>,
+    /// The account's `home_epoch` at the destination.
+    pub home_epoch: u64,
+    /// The shard time that the records' timestamps are relative to.
+    pub time_ms: u64,
+    /// The idle clock ([`crate::account::activity`]) at the same instant.
+    pub idle_ms: u64,
+    /// Every record that [`Key::belongs_to`] the account. The oldest membership changes may be omitted.
+    pub records: Vec<(Key, Record)>,
+}
+
+/// One step of a migration, issued by the cluster. Any step may be repeated, delayed or lost.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "fields are named after domain terms")]
+pub enum MoveStep {
+    /// Destination: stores the payload without serving it.
+    Stage(Box<AccountPayload>),
+    /// Source: stops serving the account.
+    Fence { account: AccountId, home_epoch: u64 },
+    /// Source: cancels the migration. No effect after Fence.
+    Abort { account: AccountId, home_epoch: u64 },
+    /// Directory shard: sets the home region to `to` if it is `from` under a lower `home_epoch`. Returns the current
+    /// entry.
+    Commit { account: AccountId, from: RegionIndex, to: RegionIndex, home_epoch: u64 },
+    /// Destination: starts serving the account, once the directory shard has committed.
+    Activate { account: AccountId, home_epoch: u64 },
+    /// Source: replaces the account with a forwarding record.
+    Release { account: AccountId, home_epoch: u64 },
+    /// Destination: drops the payload of an aborted migration.
+    DiscardStaged { account: AccountId, home_epoch: u64 },
+    /// Former home region: marks these status-list indexes as revoked.
+    RevokeStatusIndexes { account: AccountId, status_indexes: Vec<u64> },
+}
+
+/// The shard that executes a step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StepTarget {
+    /// The source shard itself.
+    Source,
+    /// The account's directory shard.
+    Directory,
+    /// The account's shard in this region.
+    Home(RegionIndex),
+}
+
+/// The next steps that the source, in `region`, must run in order. Empty once the migration has completed or been
+/// aborted.
+pub fn pending_steps(
+    view: &dyn View,
+    region: RegionIndex,
+    id: &AccountId,
+    home_epoch: u64,
+) -> Result<Vec<(StepTarget, MoveStep)>, ReadError> {
+    let mut outbound = None;
+    view.with_account(id, &mut |account| outbound.clone_from(&account.migration.outbound))?;
+    let Some(OutboundMove { to, is_fenced, .. }) = outbound.filter(|outbound| outbound.home_epoch == home_epoch) else {
+        return Ok(Vec::new());
+    };
+    let account = || id.clone();
+    if is_fenced {
+        return Ok(vec![
+            (StepTarget::Directory, MoveStep::Commit { account: account(), from: region, to, home_epoch }),
+            (StepTarget::Home(to), MoveStep::Activate { account: account(), home_epoch }),
+            (StepTarget::Source, MoveStep::Release { account: account(), home_epoch }),
+        ]);
+    }
+    let Some(payload) = AccountPayload::collect(view, id)? else { return Ok(Vec::new()) };
+    Ok(vec![
+        (StepTarget::Home(to), MoveStep::Stage(Box::new(payload))),
+        (StepTarget::Source, MoveStep::Fence { account: account(), home_epoch }),
+    ])
+}
+
+/// The step that resolves a payload staged in `region`, given the directory entry; `None` while the migration is
+/// undecided. A stale entry is safe, because the decision on an attempt is final.
+pub fn resolve_staged(
+    id: &AccountId,
+    home_epoch: u64,
+    region: RegionIndex,
+    entry: &DirectoryEntry,
+) -> Option<MoveStep> {
+    let account = id.clone();
+    match entry.state {
+        DirectoryState::Home { home_epoch: at } if at == home_epoch && entry.home == region => {
+            Some(MoveStep::Activate { account, home_epoch })
+        }
+        DirectoryState::Home { home_epoch: at } if at < home_epoch => None,
+        DirectoryState::Home { .. } | DirectoryState::Deleted => Some(MoveStep::DiscardStaged { account, home_epoch }),
+        DirectoryState::Claimed => None,
+    }
+}
+
+/// Whether the source's `answer` proves that the attempt with this `home_epoch` was aborted. A redirect proves nothing:
+/// the source may be fenced and about to commit.
+pub fn is_aborted(answer: &Answer, home_epoch: u64) -> bool {
+    match answer {
+        Answer::Account(Some(account)) => {
+            let outbound = account.migration.outbound.as_ref();
+            account.home_epoch >= home_epoch && outbound.is_none_or(|outbound| outbound.home_epoch != home_epoch)
+        }
+        Answer::Deleted(_) => true,
+        _ => false,
+    }
+}
+
+/// The redirect for an account that this shard does not serve. With `is_write`, a read-only account also gets one.
+pub(crate) fn redirect_for(view: &dyn View, id: &AccountId, is_write: bool) -> Result<Option<Redirect>, ReadError> {
+    let mut found = None;
+    view.with_account(id, &mut |account| found = Some(is_blocked(account, is_write)))?;
+    match found {
+        Some(blocked) => Ok(blocked.then_some(Redirect::Moving)),
+        None => redirect_for_absent(id, |key| view.get(key)),
+    }
+}
+
+/// Whether a migration blocks this read or write.
+pub(crate) fn is_blocked(account: &Account, is_write: bool) -> bool {
+    let outbound = account.migration.outbound.as_ref();
+    #[cfg(kindred_mutants)]
+    let outbound = outbound.filter(|outbound| outbound.is_fenced || !crate::mutants::is("move-copies-before-freeze"));
+    outbound.is_some_and(|outbound| is_write || outbound.is_fenced)
+}
+
+/// The redirect for an absent account that has left or is staged here. A forwarding record takes precedence, because it
+/// leads to the current owner.
+pub(crate) fn redirect_for_absent(
+    id: &AccountId,
+    get: impl Fn(&Key) -> Result<Option<Record>, ReadError>,
+) -> Result<Option<Redirect>, ReadError> {
+    if let Some(Record::Moved(moved)) = get(&Key::Moved(id.clone()))? {
+        return Ok(Some(Redirect::Moved(moved)));
+    }
+    Ok(get(&Key::Luggage(id.clone()))?.map(|_| Redirect::Moving))
+}
+
+impl Command {
+    /// The account whose home region must decide this command. Excludes MoveHome, which handles redirects itself.
+    pub fn home_account(&self) -> Option<&AccountId> {
+        match self {
+            Self::Register { account, .. }
+            | Self::SetLimit { account, .. }
+            | Self::DecideTicket { account, .. }
+            | Self::Unlink { account, .. }
+            | Self::UnlinkOthers { account, .. }
+            | Self::Revoke { account, .. }
+            | Self::Lock { account, .. }
+            | Self::Pin { account, .. }
+            | Self::RotateDeviceKey { account, .. }
+            | Self::ReplacePrimary { account, .. }
+            | Self::Delete { account, .. }
+            | Self::AttachCode { account, .. }
+            | Self::HoldCode { account, .. }
+            | Self::DetachCode { account, .. }
+            | Self::Connect { account, .. } => Some(account),
+            Self::Link { approval, .. } => Some(&approval.account),
+            Self::Install { bundle, .. } => Some(&bundle.account.id),
+            Self::Recall(Repair::Readmit(lost)) => Some(&lost.account),
+            _ => None,
+        }
+    }
+}
+
+impl Query {
+    /// The account that the query reads, if it reads exactly one.
+    pub fn account(&self) -> Option<&AccountId> {
+        match self {
+            Self::Account(account)
+            | Self::Session(account, _)
+            | Self::SessionByKey(account, _)
+            | Self::Changes(account, _)
+            | Self::Outcome(account, _)
+            | Self::Code(account)
+            | Self::Reconcile(account, _) => Some(account),
+            _ => None,
+        }
+    }
+}
+
+impl AccountPayload {
+    /// Collects the account's current records; `None` if it is not migrating.
+    pub fn collect(view: &dyn View, id: &AccountId) -> Result<Option<Self>, ReadError> {
+        let Some(Record::Account(Account { home, migration, .. })) = view.get(&Key::Account(id.clone()))? else {
+            return Ok(None);
+        };
+        let Some(OutboundMove { home_epoch, .. }) = migration.outbound else { return Ok(None) };
+        let Shard { time_ms, idle_ms, .. } = Shard::of(view)?;
+        let records = trim_to_fit(view.account_records(id, usize::MAX)?);
+        #[cfg(kindred_mutants)]
+        let records = mutant_drop_tombstones(records);
+        Ok(Some(Self { account: id.clone(), from: home, shard: None, home_epoch, time_ms, idle_ms, records }))
+    }
+
+    /// Whether the account is small enough to migrate.
+    pub(crate) fn fits(view: &dyn View, id: &AccountId) -> Result<bool, ReadError> {
+        let all = view.account_records(id, ACCOUNT_PAYLOAD_RECORDS_MAX + 1)?;
+        let needed: usize =
+            all.iter().filter(|(key, _)| !is_change(key)).map(|(_, record)| record.size_estimate()).sum();
+        Ok(all.len() <= ACCOUNT_PAYLOAD_RECORDS_MAX && needed <= ACCOUNT_PAYLOAD_BYTES_MAX)
+    }
+
+    /// Upper bound on the encoded size, in bytes.
+    pub fn size_estimate(&self) -> usize {
+        self.records.iter().map(|(_, record)| record.size_estimate()).sum()
+    }
+
+    /// Converts all timestamps to another shard's clocks.
+    pub(crate) fn rebased(self, now_ms: u64, idle_ms: u64) -> Self {
+        let rebase = TimeRebase { from_ms: self.time_ms, now_ms, idle: Some((self.idle_ms, idle_ms)) };
+        let mut records = self.records;
+        records.iter_mut().for_each(|(_, record)| rebase.record(record));
+        Self { records, time_ms: now_ms, idle_ms, ..self }
+    }
+}
+
+fn is_change(key: &Key) -> bool {
+    matches!(key, Key::Change(..))
+}
+
+/// Drops the oldest membership changes until the payload fits. A watch that asks for them gets a snapshot.
+fn trim_to_fit(all: Vec<(Key, Record)>) -> Vec<(Key, Record)> {
+    let (changes, mut kept): (Vec<_>, Vec<_>) = all.into_iter().partition(|(key, _)| is_change(key));
+    let needed: usize = kept.iter().map(|(_, record)| record.size_estimate()).sum();
+    let mut room = ACCOUNT_PAYLOAD_BYTES_MAX.saturating_sub(needed);
+    for (key, record) in changes.into_iter().rev() {
+        let Some(left) = room.checked_sub(record.size_estimate()) else { break };
+        room = left;
+        kept.push((key, record));
+    }
+    kept
+}
+
+#[cfg(kindred_mutants)]
+fn mutant_drop_tombstones(mut records: Vec<(Key, Record)>) -> Vec<(Key, Record)> {
+    if crate::mutants::is("move-forgets-tombstones") {
+        records.retain(|(key, _)| !matches!(key, Key::Tombstone(..) | Key::Stub(..) | Key::KeyIndex(..)));
+    }
+    records
+}
+
+impl Record {
+    /// Upper bound on the encoded size of the record and its key, in bytes.
+    pub fn size_estimate(&self) -> usize {
+        const SMALL: usize = 256;
+        const SESSION: usize = 1_024;
+        let sessions = match self {
+            Record::Luggage(payload) => return payload.size_estimate(),
+            Record::Ticket(Ticket {
+                state: TicketState::Approved { envelope, .. } | TicketState::Linked { envelope, .. },
+                ..
+            }) => 4 + envelope.len() / SESSION,
+            Record::Suspensions(all) => all.len() / 4,
+            Record::Stub(_) | Record::KeyIndex(_) => return SMALL,
+            Record::Outcome(TicketOutcome::Linked(receipt)) => {
+                return SMALL + 20 * (receipt.sessions_before.len() + receipt.sessions_after.len());
+            }
+            Record::Account(account) => {
+                account.sessions.len() + account.audit_trail.len() / 4 + account.migration.former_indexes.len() / 16
+            }
+            Record::Change(change) => change.added.len() + change.ended.len(),
+            Record::Reply(kept) => match &kept.reply {
+                Ok(Outcome::EndedOthers { tombstones, .. } | Outcome::Replaced { tombstones, .. }) => tombstones.len(),
+                _ => 1,
+            },
+            _ => 1,
+        };
+        SESSION * (1 + sessions)
+    }
+}

@@ -1,0 +1,5 @@
+//! Moving an account to another home region, and slots to another shard.
+
+pub mod account;
+pub mod slots;
+pub(crate) mod time_rebase;

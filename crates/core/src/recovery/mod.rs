@@ -1,0 +1,4 @@
+//! State changes made by disaster recovery, and repairs after it.
+
+pub mod incarnation;
+pub mod repair;

@@ -1,0 +1,383 @@
+//! Admission, the leader's check before it proposes: answers retries, verifies signatures and checks nonces.
+//!
+//! `admit` rejects on the leader's applied state, which may be stale. Before returning a rejection, the leader must
+//! confirm with ReadIndex and run `admit` again. A stored reply can be returned immediately. So can NonceStale, which
+//! decides nothing, except for an Unlink: without a confirmed leader, another region turns that into a suspension.
+
+use crate::account::permissions::{self, Action};
+use crate::code::Code;
+use crate::crypto::canonical::{DeviceProof, approval_bytes, proof_bytes};
+use crate::crypto::request_hash;
+use crate::crypto::signatures::{SignedMessage, verify_all};
+use crate::crypto::ticket_keys::TicketKeys;
+use crate::id::{AccountId, ClusterId, DeviceKey, Digest, ShardId, Signature, TicketId};
+use crate::migration::account::redirect_for;
+use crate::model::{Method, Rejection, Ticket, TicketState};
+use crate::state_machine::apply::{fingerprint, rejection_for, reply_key, stored_reply};
+use crate::state_machine::command::{Command, CommitResult, Envelope, Outcome, Principal, Submission};
+use crate::state_machine::query::window;
+use crate::state_machine::state::{Key, ReadError, Record, Shard, View};
+
+/// Leader state that admission needs besides the shard's records.
+#[derive(Clone, Copy)]
+pub struct AdmissionContext<'a> {
+    pub cluster: &'a ClusterId,
+    pub shard: ShardId,
+    /// The region's ticket keys. No proof is admitted without an active key. Directory shards have none and take no
+    /// proofs.
+    pub keys: &'a TicketKeys,
+    /// The leader's estimate of shard time.
+    pub now_ms: u64,
+}
+
+impl AdmissionContext<'_> {
+    /// The nonce for the caller's next proof; empty if the submission has no proof or there is no key.
+    pub fn next_nonce(&self, submission: &Submission) -> Vec<u8> {
+        let has_proof = submission.proof.is_some() || submission.possession.is_some();
+        if has_proof { self.keys.nonce(self.shard, self.now_ms) } else { Vec::new() }
+    }
+
+    /// An Unlink forwarded from a suspension ([`crate::account::suspension`]) is exempt: the suspending shard checked
+    /// its nonce, under a key that this region may not have.
+    fn check_nonce(&self, submission: &Submission, proof: &DeviceProof) -> Result<(), Rejection> {
+        let Envelope { principal, command, .. } = &submission.envelope;
+        let is_from_suspension = *principal == Principal::Cluster && matches!(command, Command::Unlink { .. });
+        let is_fresh = is_from_suspension || self.keys.accepts_nonce(&proof.nonce, self.shard, self.now_ms);
+        if is_fresh { Ok(()) } else { Err(Rejection::NonceStale { nonce: self.next_nonce(submission) }) }
+    }
+}
+
+/// Returns `Ok(Ok(envelope))` to propose, with the verified principal, or `Ok(Err(result))` to reply without proposing.
+/// In the latter, `log_index` is 0 for a rejection and nonzero for a stored reply.
+///
+/// Combines [`examine`] and [`PendingAdmission::decide`], for callers that do not batch signatures across submissions.
+pub fn admit(
+    view: &dyn View,
+    context: &AdmissionContext<'_>,
+    submission: &Submission,
+) -> Result<Result<Envelope, CommitResult>, ReadError> {
+    Ok(match examine(view, context, submission)? {
+        Ok(pending) => {
+            let valid = verify_all(pending.signatures());
+            pending.decide(&valid).map_err(|rejected| *rejected)
+        }
+        Err(stored) => Err(stored),
+    })
+}
+
+/// A submission that only awaits signature verification. It does not borrow the state, so verification blocks nothing.
+pub struct PendingAdmission {
+    envelope: Envelope,
+    signatures: Vec<SignedMessage>,
+    /// The rejection for each signature, should it be invalid.
+    rejections: Vec<Rejection>,
+    /// The result if all signatures are valid.
+    result: Result<Principal, Rejection>,
+    /// Template for a rejection.
+    answer: CommitResult,
+}
+
+impl PendingAdmission {
+    pub fn signatures(&self) -> &[SignedMessage] {
+        &self.signatures
+    }
+
+    /// Completes admission, given the validity of each of [`Self::signatures`].
+    pub fn decide(self, valid: &[bool]) -> Result<Envelope, Box<CommitResult>> {
+        let invalid = (0..self.signatures.len()).find(|at| valid.get(*at) != Some(&true));
+        let principal = match invalid.and_then(|at| self.rejections.get(at)) {
+            Some(rejection) => Err(rejection.clone()),
+            None => self.result,
+        };
+        match principal {
+            Ok(principal) => Ok(Envelope { principal, ..self.envelope }),
+            Err(rejection) => Err(Box::new(CommitResult { reply: Err(rejection), ..self.answer })),
+        }
+    }
+}
+
+/// Runs every check of [`admit`] except signature verification.
+///
+/// The submitted `principal` is only a claim. For account commands, Approve and Deny, the key is taken from the state.
+/// For Scan and ScanCode, it is the key that the frontend read in the account's home region. The code check of a
+/// ScanCode and the ticket key of an Open are computed here, overriding the submitted values. Operator and token
+/// principals are trusted, because the frontend verified the certificate or token.
+pub fn examine(
+    view: &dyn View,
+    context: &AdmissionContext<'_>,
+    submission: &Submission,
+) -> Result<Result<PendingAdmission, CommitResult>, ReadError> {
+    let nonce = context.next_nonce(submission);
+    let answer =
+        |reply, log_index| CommitResult { reply, log_index, shard_time_ms: context.now_ms, nonce, shard: None };
+    if !Shard::of(view)?.accepts_writes(|| submission.envelope.command.slot()) {
+        return Ok(Err(answer(Err(Rejection::WrongShard), 0)));
+    }
+    let completed = match fill_leader_fields(view, context, submission)? {
+        Ok(completed) => completed,
+        Err(rejection) => return Ok(Err(answer(Err(rejection), 0))),
+    };
+    let submission = completed.as_ref().unwrap_or(submission);
+    let envelope = &submission.envelope;
+    if let Some((key, _)) = reply_key(envelope)
+        && let Some(Record::Reply(stored)) = view.get(&key)?
+    {
+        let (reply, log_index) =
+            stored_reply(&stored, &fingerprint(&envelope.command), &envelope.command, |k| view.get(k))?;
+        return Ok(Err(CommitResult { shard: stored.shard, ..answer(reply, log_index) }));
+    }
+    if let Some(account) = envelope.command.home_account()
+        && let Some(redirect) = redirect_for(view, account, true)?
+    {
+        return Ok(Err(answer(Err(Rejection::AccountElsewhere(redirect)), 0)));
+    }
+    let mut checks = SignatureChecks::default();
+    let result = authenticate(view, context, submission, &mut checks)?;
+    Ok(Ok(PendingAdmission {
+        envelope: envelope.clone(),
+        signatures: checks.signatures,
+        rejections: checks.rejections,
+        result,
+        answer: answer(Ok(Outcome::Done), 0),
+    }))
+}
+
+/// Signatures in order of precedence: a later rejection is revealed only if all earlier signatures are valid.
+#[derive(Default)]
+struct SignatureChecks {
+    signatures: Vec<SignedMessage>,
+    rejections: Vec<Rejection>,
+}
+
+impl SignatureChecks {
+    fn push(&mut self, key: &DeviceKey, message: Vec<u8>, signature: &Signature, rejection: Rejection) {
+        self.signatures.push(SignedMessage { key: *key, message, signature: *signature });
+        self.rejections.push(rejection);
+    }
+}
+
+/// Fills in the fields that only a leader can compute: the ticket key of an Open and the code check of a ScanCode.
+/// `None` for other commands, and for a ScanCode without a code, which is rejected later.
+fn fill_leader_fields(
+    view: &dyn View,
+    context: &AdmissionContext<'_>,
+    submission: &Submission,
+) -> Result<Result<Option<Submission>, Rejection>, ReadError> {
+    let command = match &submission.envelope.command {
+        Command::Open { ticket, device_key, method, requester, .. } => Command::Open {
+            ticket: *ticket,
+            device_key: *device_key,
+            method: method.clone(),
+            requester: requester.clone(),
+            key: context.keys.active(),
+        },
+        Command::ScanCode { ticket: id, scan, .. } => {
+            let Some(typed) = submission.reference.as_deref().and_then(Code::from_letters) else { return Ok(Ok(None)) };
+            let ticket = ticket(view, id)?;
+            // Without the key, the code can be neither checked nor recognized as a retry.
+            let Some(key) = ticket.as_ref().and_then(|ticket| context.keys.of(ticket)) else {
+                return Ok(Err(Rejection::TicketNotFound));
+            };
+            let (attempt_digest, is_correct) = (key.attempt_digest(id, &typed), key.code(id).matches(&typed));
+            Command::ScanCode { ticket: *id, scan: scan.clone(), attempt_digest, is_correct }
+        }
+        _ => return Ok(Ok(None)),
+    };
+    let envelope = Envelope { command, ..submission.envelope.clone() };
+    Ok(Ok(Some(Submission { envelope, ..submission.clone() })))
+}
+
+/// The command's principal, provided that every signature added to `checks` is valid.
+fn authenticate(
+    view: &dyn View,
+    context: &AdmissionContext<'_>,
+    submission: &Submission,
+    checks: &mut SignatureChecks,
+) -> Result<Result<Principal, Rejection>, ReadError> {
+    let Envelope { command, principal, .. } = &submission.envelope;
+    let action = Action::of(command);
+    if action == Action::Bookkeeping {
+        // Only cluster nodes may submit these.
+        let is_cluster = *principal == Principal::Cluster;
+        return Ok(if is_cluster { Ok(Principal::Cluster) } else { Err(Rejection::CallerNotAllowed) });
+    }
+    if let Principal::Token(presented) = principal {
+        let is_own_session = matches!(
+            command,
+            Command::Unlink { session, .. } | Command::Connect { session, .. } if session == presented
+        );
+        return Ok(if is_own_session { Ok(Principal::Token(*presented)) } else { Err(Rejection::CallerNotAllowed) });
+    }
+    let signed = request_hash::of_command(command, submission.reference.as_deref());
+    if let Principal::Operator(name) = principal {
+        if !permissions::is_for_operators(action) {
+            return Ok(Err(Rejection::CallerNotAllowed));
+        }
+        let possessed =
+            signed.map_or(Ok(()), |(method, hash)| check_possession(context, submission, (method, &hash), checks));
+        return Ok(possessed.map(|()| Principal::Operator(name.clone())));
+    }
+    let Some((method, hash)) = signed else {
+        return Ok(Err(match command {
+            Command::Scan { .. } => Rejection::InvalidRequest("ref"),
+            Command::ScanCode { .. } => Rejection::InvalidRequest("code"),
+            _ => Rejection::CallerNotAllowed,
+        }));
+    };
+    let Some(proof) = &submission.proof else { return Ok(Err(Rejection::ProofInvalid)) };
+    let key = match signing_key(view, context, submission)? {
+        Ok(key) => key,
+        Err(rejection) => return Ok(Err(rejection)),
+    };
+    let request = (method, &hash);
+    Ok(check_proof(context, submission, request, (proof, &key), checks)
+        .and_then(|()| check_possession(context, submission, request, checks))
+        .and_then(|()| principal_of(command, proof, key)))
+}
+
+/// Checks the proof, then any approval, then the nonce. Only the key's holder learns that a nonce is stale.
+fn check_proof(
+    context: &AdmissionContext<'_>,
+    submission: &Submission,
+    (method, hash): (&str, &Digest),
+    (proof, key): (&DeviceProof, &DeviceKey),
+    checks: &mut SignatureChecks,
+) -> Result<(), Rejection> {
+    let envelope = &submission.envelope;
+    if proof.request != envelope.request {
+        return Err(Rejection::ProofInvalid);
+    }
+    checks.push(key, proof_bytes(context.cluster, method, proof, hash), &proof.signature, Rejection::ProofInvalid);
+    if let Command::Approve { approval, .. } = &envelope.command {
+        let bytes = approval_bytes(context.cluster, approval);
+        checks.push(key, bytes, &approval.signature, Rejection::ApprovalInvalid);
+    }
+    context.check_nonce(submission, proof)
+}
+
+/// A command that introduces a device key needs a second proof, by that key, over the same arguments.
+fn check_possession(
+    context: &AdmissionContext<'_>,
+    submission: &Submission,
+    request: (&str, &Digest),
+    checks: &mut SignatureChecks,
+) -> Result<(), Rejection> {
+    let (account, key): (&AccountId, &DeviceKey) = match &submission.envelope.command {
+        Command::ReplacePrimary { account, device_key, .. } | Command::RotateDeviceKey { account, device_key, .. } => {
+            (account, device_key)
+        }
+        _ => return Ok(()),
+    };
+    let Some(proof) = &submission.possession else { return Err(Rejection::ProofInvalid) };
+    if proof.account.as_ref() != Some(account) || proof.session.is_some() {
+        return Err(Rejection::ProofInvalid);
+    }
+    check_proof(context, submission, request, (proof, key), checks)
+}
+
+/// The principal that a verified proof establishes.
+fn principal_of(command: &Command, proof: &DeviceProof, key: DeviceKey) -> Result<Principal, Rejection> {
+    match command {
+        Command::Open { .. } | Command::Register { .. } | Command::Cancel { .. } => Ok(Principal::Key(key)),
+        _ => {
+            let session = proof.session.ok_or(Rejection::ProofInvalid)?;
+            Ok(Principal::Session { session, key, auth_epoch: proof.auth_epoch })
+        }
+    }
+}
+
+/// The key that must have signed.
+fn signing_key(
+    view: &dyn View,
+    context: &AdmissionContext<'_>,
+    submission: &Submission,
+) -> Result<Result<DeviceKey, Rejection>, ReadError> {
+    let proof_account = submission.proof.as_ref().and_then(|p| p.account.as_ref());
+    Ok(match &submission.envelope.command {
+        Command::Open { device_key, .. } | Command::Register { device_key, .. } => Ok(*device_key),
+        // The stored unlink must be the proof that is verified.
+        Command::Suspend { account, key, unlink, .. } if submission.proof == Some(unlink.proof(account)) => Ok(*key),
+        Command::Suspend { .. } => Err(Rejection::ProofInvalid),
+        Command::ScanCode { ticket, scan, .. } if !is_code_ticket_of(view, ticket, &scan.account)? => {
+            Err(Rejection::TicketNotFound)
+        }
+        Command::ScanCode { scan, .. } if proof_account != Some(&scan.account) => Err(Rejection::ProofInvalid),
+        Command::ScanCode { scan, .. } => Ok(scan.approver_key),
+        Command::Scan { ticket: id, scan } => {
+            let Some(ticket) = ticket(view, id)?.filter(|ticket| ticket.method == Method::Qr) else {
+                return Ok(Err(Rejection::TicketNotFound));
+            };
+            let reference = submission.reference.as_deref().unwrap_or_default();
+            let key = context.keys.of(&ticket);
+            let presented = key.is_some_and(|key| key.accepts(id, reference, window(&ticket, context.now_ms).0));
+            if !presented {
+                // The ref has expired or was never valid.
+                Err(if context.now_ms >= ticket.deadline_ms {
+                    Rejection::TicketExpired
+                } else {
+                    Rejection::TicketNotFound
+                })
+            } else if proof_account != Some(&scan.account) {
+                Err(Rejection::ProofInvalid)
+            } else {
+                Ok(scan.approver_key)
+            }
+        }
+        Command::Approve { ticket: id, .. } | Command::Deny { ticket: id } => {
+            let Some(ticket) = ticket(view, id)? else { return Ok(Err(Rejection::TicketNotFound)) };
+            match &ticket.state {
+                TicketState::Scanned(scan) | TicketState::Approved { scan, .. } => {
+                    if proof_account == Some(&scan.account) {
+                        Ok(scan.approver_key)
+                    } else {
+                        Err(Rejection::ProofInvalid)
+                    }
+                }
+                other => Err(rejection_for(other)),
+            }
+        }
+        Command::Cancel { ticket: id } => {
+            ticket(view, id)?.map(|ticket| ticket.device_key).ok_or(Rejection::TicketNotFound)
+        }
+        Command::Unlink { account, .. }
+        | Command::UnlinkOthers { account, .. }
+        | Command::SetLimit { account, .. }
+        | Command::ReplacePrimary { account, .. }
+        | Command::Delete { account, .. }
+        | Command::Pin { account, .. }
+        | Command::RotateDeviceKey { account, .. } => {
+            if proof_account != Some(account) {
+                return Ok(Err(Rejection::ProofInvalid));
+            }
+            let session = submission.proof.as_ref().and_then(|p| p.session);
+            match (view.get(&Key::Account(account.clone()))?, session) {
+                (Some(Record::Account(found)), Some(session)) => {
+                    match found.sessions.iter().find(|s| s.id == session) {
+                        Some(actor) => Ok(actor.device_key),
+                        // An ended session may still authenticate, to learn why it ended.
+                        None => match view.get(&Key::Tombstone(account.clone(), session))? {
+                            Some(Record::Tombstone(tombstone)) => Ok(tombstone.session.device_key),
+                            _ => Err(Rejection::ProofInvalid),
+                        },
+                    }
+                }
+                (Some(_), None) => Err(Rejection::ProofInvalid),
+                _ => Err(Rejection::AccountNotFound),
+            }
+        }
+        _ => Err(Rejection::CallerNotAllowed),
+    })
+}
+
+/// Whether this is a CODE ticket of the account.
+fn is_code_ticket_of(view: &dyn View, id: &TicketId, scanning: &AccountId) -> Result<bool, ReadError> {
+    let of_account = |t: Ticket| matches!(t.method, Method::Code { account, .. } if account == *scanning);
+    Ok(ticket(view, id)?.is_some_and(of_account))
+}
+
+fn ticket(view: &dyn View, id: &TicketId) -> Result<Option<Ticket>, ReadError> {
+    Ok(match view.get(&Key::Ticket(*id))? {
+        Some(Record::Ticket(ticket)) => Some(ticket),
+        _ => None,
+    })
+}

@@ -1,0 +1,163 @@
+//! Pairing by typed code. The ticket counts attempts, and the account's shard tracks which code is current.
+//!
+//! ```text
+//!   ticket's shard   Open ──► ScanCode wrong (counted; the last locks) ──► ScanCode correct ──► approved or closed
+//!                     │ outbox                                                │ outbox            │ outbox
+//!   account's shard  AttachCode                                             HoldCode           DetachCode
+//! ```
+//!
+//! These notifications may arrive late, twice or out of order. Regardless, at most one code is attached and a closed
+//! code stays closed.
+
+use super::ticket::rejection_for;
+use super::{StepResult, Tx};
+use crate::code::{AttachedCode, CodeState, Codes};
+use crate::id::{AccountId, TicketId};
+use crate::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, CODES_KEPT_MS, CODES_OVER_MAX};
+use crate::model::{Method, Rejection, Requester, Scan, Ticket, TicketState};
+use crate::state_machine::command::{Aggregate, Effect, Envelope, Outcome, Principal};
+use crate::state_machine::state::{Key, ReadError, Record, Timer};
+
+impl Tx<'_> {
+    /// Trusts the leader's `is_correct`, as it does for signatures: checking the code needs the ticket key.
+    pub(super) fn scan_code(
+        &mut self,
+        envelope: &Envelope,
+        id: &TicketId,
+        scan: &Scan,
+        is_correct: bool,
+    ) -> StepResult {
+        let principal =
+            Principal::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
+        if envelope.principal != principal {
+            return Ok(Err(Rejection::ProofInvalid));
+        }
+        let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
+        if !matches!(&ticket.method, Method::Code { account, .. } if *account == scan.account) {
+            return Ok(Err(Rejection::TicketNotFound));
+        }
+        match &ticket.state {
+            TicketState::Open | TicketState::Scanned(_) if self.now() >= ticket.deadline_ms => {
+                Ok(Err(Rejection::TicketExpired))
+            }
+            TicketState::Open | TicketState::Scanned(_) if is_correct => {
+                let scan = Scan { scanned_at_ms: self.now(), ..scan.clone() };
+                self.advance(ticket, TicketState::Scanned(scan))
+            }
+            TicketState::Open | TicketState::Scanned(_) => self.count_failed_attempt(ticket),
+            _ => Ok(Err(rejection_for(&ticket.state))),
+        }
+    }
+
+    /// Counts a failed attempt, even after a correct one: the limit is per ticket.
+    fn count_failed_attempt(&mut self, mut ticket: Ticket) -> StepResult {
+        let Method::Code { wrong_tries, .. } = &mut ticket.method else { return Ok(Err(Rejection::TicketNotFound)) };
+        *wrong_tries = wrong_tries.saturating_add(1);
+        let left = CODE_TRIES_MAX.saturating_sub(*wrong_tries);
+        let state = if left == 0 { TicketState::Locked } else { ticket.state.clone() };
+        let _ = self.advance(ticket, state)?;
+        Ok(Err(Rejection::CodeMismatch { left }))
+    }
+
+    /// Notifies the account's shard when a CODE ticket opens, is scanned, or stops accepting codes.
+    pub(super) fn notify_home(&mut self, before: &TicketState, ticket: &Ticket) {
+        let Method::Code { account, .. } = &ticket.method else { return };
+        let (account, id) = (account.clone(), ticket.id);
+        match (before, &ticket.state) {
+            (_, TicketState::Open) if ticket.version == 1 => {
+                self.emit(Effect::AttachCode { account, ticket: id, requester: ticket.requester.clone() });
+            }
+            (TicketState::Open, TicketState::Scanned(_)) => self.emit(Effect::HoldCode { account, ticket: id }),
+            (_, TicketState::Open | TicketState::Scanned(_)) => {}
+            (TicketState::Open | TicketState::Scanned(_), _) => {
+                self.emit(Effect::DetachCode { account, ticket: id });
+            }
+            _ => {}
+        }
+    }
+
+    /// The new code replaces the current one, unless that has already been typed.
+    pub(super) fn attach_code(&mut self, account: &AccountId, ticket: &TicketId, requester: &Requester) -> StepResult {
+        if self.account(account)?.is_none() {
+            return Ok(Err(Rejection::AccountNotFound));
+        }
+        let mut codes = self.codes(account)?.unwrap_or_default();
+        let known = codes.over.contains(ticket) || codes.attached.as_ref().is_some_and(|code| code.ticket == *ticket);
+        if known {
+            return Ok(Ok(Outcome::Done));
+        }
+        let now_ms = self.now();
+        let is_held =
+            |code: &AttachedCode| code.standing == CodeState::Held && now_ms < code.attached_at_ms + CODE_TICKET_TTL_MS;
+        if codes.attached.as_ref().is_some_and(is_held) {
+            mark_closed(&mut codes, *ticket);
+        } else {
+            let (ticket, requester) = (*ticket, requester.clone());
+            let code = AttachedCode { ticket, requester, attached_at_ms: now_ms, standing: CodeState::Waiting };
+            if let Some(older) = codes.attached.replace(code) {
+                mark_closed(&mut codes, older.ticket);
+            }
+        }
+        self.put_codes(account, codes);
+        Ok(Ok(Outcome::Done))
+    }
+
+    pub(super) fn hold_code(&mut self, account: &AccountId, ticket: &TicketId) -> StepResult {
+        let Some(mut codes) = self.codes(account)? else { return Ok(Ok(Outcome::Done)) };
+        let waiting = |code: &&mut AttachedCode| code.ticket == *ticket && code.standing == CodeState::Waiting;
+        if let Some(code) = codes.attached.as_mut().filter(waiting) {
+            code.standing = CodeState::Held;
+            self.put_codes(account, codes);
+        }
+        Ok(Ok(Outcome::Done))
+    }
+
+    /// Records the ticket as closed even if it is not attached, because AttachCode may still be in flight.
+    pub(super) fn detach_code(&mut self, account: &AccountId, ticket: &TicketId) -> StepResult {
+        if self.account(account)?.is_none() {
+            return Ok(Err(Rejection::AccountNotFound));
+        }
+        let mut codes = self.codes(account)?.unwrap_or_default();
+        match &mut codes.attached {
+            Some(code) if code.ticket == *ticket && code.standing == CodeState::Over => return Ok(Ok(Outcome::Done)),
+            Some(code) if code.ticket == *ticket => code.standing = CodeState::Over,
+            _ if codes.over.contains(ticket) => return Ok(Ok(Outcome::Done)),
+            _ => mark_closed(&mut codes, *ticket),
+        }
+        self.put_codes(account, codes);
+        Ok(Ok(Outcome::Done))
+    }
+
+    /// Removes a deleted or migrated account's codes, which contain requester details.
+    pub(super) fn delete_codes(&mut self, account: &AccountId) -> Result<(), ReadError> {
+        if let Some(codes) = self.codes(account)? {
+            self.delete(Key::Timer(codes.until_ms, Timer::CodesRemoval(account.clone())));
+            self.delete(Key::Codes(account.clone()));
+        }
+        Ok(())
+    }
+
+    fn codes(&self, account: &AccountId) -> Result<Option<Codes>, ReadError> {
+        Ok(match self.get(&Key::Codes(account.clone()))? {
+            Some(Record::Codes(codes)) => Some(codes),
+            _ => None,
+        })
+    }
+
+    /// Stores the record for longer than any of its tickets can be open.
+    fn put_codes(&mut self, account: &AccountId, mut codes: Codes) {
+        if codes.until_ms > 0 {
+            self.delete(Key::Timer(codes.until_ms, Timer::CodesRemoval(account.clone())));
+        }
+        codes.until_ms = self.now() + CODES_KEPT_MS;
+        self.set_timer(codes.until_ms, Timer::CodesRemoval(account.clone()));
+        self.put(Key::Codes(account.clone()), Record::Codes(codes));
+        self.touched.push(Aggregate::Account(account.clone()));
+    }
+}
+
+fn mark_closed(codes: &mut Codes, ticket: TicketId) {
+    codes.over.push(ticket);
+    let surplus = codes.over.len().saturating_sub(CODES_OVER_MAX);
+    codes.over.drain(..surplus);
+}

@@ -1,0 +1,73 @@
+//! Directory shard commands, which map accounts to home regions.
+
+use super::{StepResult, Tx};
+use crate::id::{AccountId, ClaimId, RegionIndex};
+use crate::model::{DirectoryEntry, DirectoryState, Rejection};
+use crate::state_machine::command::Outcome;
+use crate::state_machine::state::{Key, ReadError, Record};
+
+impl Tx<'_> {
+    fn directory(&self, account: &AccountId) -> Result<Option<DirectoryEntry>, ReadError> {
+        Ok(match self.get(&Key::Directory(account.clone()))? {
+            Some(Record::Directory(entry)) => Some(entry),
+            _ => None,
+        })
+    }
+
+    /// The first claim wins. Repeating it returns the same reply.
+    pub(super) fn claim(&mut self, account: &AccountId, claim: &ClaimId, home: RegionIndex) -> StepResult {
+        if let Some(entry) = self.directory(account)? {
+            // A deleted account's id is never reused, even under the same claim.
+            let same = entry.claim == *claim && entry.state != DirectoryState::Deleted;
+            return Ok(if same { Ok(Outcome::Claimed(entry)) } else { Err(Rejection::AccountExists) });
+        }
+        let entry = DirectoryEntry { account: account.clone(), claim: *claim, home, state: DirectoryState::Claimed };
+        self.put(Key::Directory(account.clone()), Record::Directory(entry.clone()));
+        Ok(Ok(Outcome::Claimed(entry)))
+    }
+
+    /// Marks the claim as confirmed. A claim that did not win changes nothing.
+    pub(super) fn confirm_claim(&mut self, account: &AccountId, claim: &ClaimId, home_epoch: u64) -> StepResult {
+        let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
+        if entry.claim != *claim {
+            return Ok(Err(Rejection::AccountExists));
+        }
+        if entry.state == DirectoryState::Claimed {
+            entry.state = DirectoryState::Home { home_epoch };
+            self.put(Key::Directory(account.clone()), Record::Directory(entry));
+        }
+        Ok(Ok(Outcome::Done))
+    }
+
+    /// The commit point of an account migration (I16).
+    pub(super) fn commit_home(
+        &mut self,
+        account: &AccountId,
+        (from, to): (RegionIndex, RegionIndex),
+        home_epoch: u64,
+    ) -> StepResult {
+        let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
+        let is_next = match entry.state {
+            // The source has the account, so ConfirmClaim is merely late.
+            DirectoryState::Claimed => true,
+            DirectoryState::Home { home_epoch: before } => before < home_epoch,
+            DirectoryState::Deleted => false,
+        };
+        if is_next && entry.home == from {
+            (entry.home, entry.state) = (to, DirectoryState::Home { home_epoch });
+            self.put(Key::Directory(account.clone()), Record::Directory(entry.clone()));
+        }
+        Ok(Ok(Outcome::Claimed(entry)))
+    }
+
+    /// Marks the account as deleted, whether or not its claim was confirmed.
+    pub(super) fn mark_deleted(&mut self, account: &AccountId, claim: &ClaimId) -> StepResult {
+        let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
+        if entry.claim != *claim {
+            return Ok(Err(Rejection::AccountExists));
+        }
+        entry.state = DirectoryState::Deleted;
+        self.put(Key::Directory(account.clone()), Record::Directory(entry));
+        Ok(Ok(Outcome::Done))
+    }
+}

@@ -1,0 +1,34 @@
+//! Reduces tombstones to stubs: after 90 days, or one batch per Tick once the account is deleted.
+
+use super::Tx;
+use crate::id::{AccountId, SessionId};
+use crate::limits::TICK_ERASES_MAX;
+use crate::model::Tombstone;
+use crate::state_machine::state::{Key, ReadError, Record};
+
+impl Tx<'_> {
+    /// Reduces the tombstone, if it still exists. The key index keeps pointing to the session.
+    pub(super) fn age_tombstone(&mut self, account: &AccountId, session: &SessionId) -> Result<bool, ReadError> {
+        if let Some(tombstone) = self.tombstone(account, session)? {
+            self.reduce_to_stub(account, &tombstone);
+        }
+        Ok(true)
+    }
+
+    /// Reduces one batch of a deleted account's tombstones. Returns the count and whether it was the last batch.
+    /// Reading the view suffices, because a deleted account gains no tombstones.
+    pub(super) fn erase_batch(&mut self, account: &AccountId) -> Result<(usize, bool), ReadError> {
+        let tombstones = self.view.tombstones(account, TICK_ERASES_MAX)?;
+        let erased = tombstones.len();
+        for tombstone in tombstones {
+            self.reduce_to_stub(account, &tombstone);
+        }
+        Ok((erased, erased < TICK_ERASES_MAX))
+    }
+
+    fn reduce_to_stub(&mut self, account: &AccountId, tombstone: &Tombstone) {
+        let session = tombstone.session.id;
+        self.delete(Key::Tombstone(account.clone(), session));
+        self.put(Key::Stub(account.clone(), session), Record::Stub(tombstone.into()));
+    }
+}

@@ -1,0 +1,100 @@
+//! Account import. As in a registration, the id is first claimed in the directory shard, and an existing account is
+//! never overwritten.
+
+use super::{StepResult, Tx};
+use crate::account::activity::Activity;
+use crate::account::audit::{AuditEvent, AuditKind};
+use crate::account::bundle::Bundle;
+use crate::id::ClaimId;
+use crate::limits::{INCARNATION_NUMBERS, OUTCOME_TTL_MS, TOMBSTONE_TTL_MS};
+use crate::model::{Account, Rejection, Stub, TicketOutcome};
+use crate::recovery::incarnation::initial;
+use crate::state_machine::command::{Aggregate, Command, Effect, Envelope, Outcome, Principal};
+use crate::state_machine::invariants;
+use crate::state_machine::state::{Key, Record, Timer};
+
+impl Tx<'_> {
+    /// Idempotent by its claim, which is derived from the request id and the bundle.
+    pub(super) fn install(&mut self, envelope: &Envelope) -> StepResult {
+        let Command::Install { bundle, claim, home } = &envelope.command else {
+            return Ok(Err(Rejection::InvalidRequest("command")));
+        };
+        if !matches!(envelope.principal, Principal::Operator(_)) {
+            return Ok(Err(Rejection::CallerNotAllowed));
+        }
+        if *home != self.region {
+            return Ok(Err(Rejection::InvalidRequest("home")));
+        }
+        if let Err(field) = bundle.check() {
+            return Ok(Err(Rejection::InvalidRequest(field)));
+        }
+        if let Some(found) = self.account(&bundle.account.id)? {
+            // A device may have registered under the claim of an interrupted import; that account has `home_epoch` 1.
+            let same = found.claim == *claim && found.home_epoch % INCARNATION_NUMBERS > 1;
+            return Ok(if same { Ok(installed(&found, true)) } else { Err(Rejection::AccountExists) });
+        }
+        if self.get(&Key::Deleted(bundle.account.id.clone()))?.is_some() {
+            return Ok(Err(Rejection::AccountExists));
+        }
+        let account = self.write_bundle(envelope, bundle, claim);
+        Ok(Ok(installed(&account, false)))
+    }
+
+    /// Ids, sequence numbers, version and digest are kept, so the chain continues. After a recovery, counters move to
+    /// the current incarnation, because the lost writes may include this same import. Both epochs rise, which voids
+    /// every approval, proof and command from before the import (I16, I22).
+    fn write_bundle(&mut self, envelope: &Envelope, bundle: &Bundle, claim: &ClaimId) -> Account {
+        let Bundle { mut account, tombstones, stubs, key_hashes, linked, .. } = bundle.clone().rebased(self.now());
+        // Idle clocks, gateway connections and tokens do not carry over from the other cluster, so reset them.
+        for session in &mut account.sessions {
+            let seen_wall_ms = session.activity.seen_wall_ms;
+            session.activity = Activity { seen_wall_ms, ..self.seen_now() };
+            (session.status_index, session.connection) = (self.next_status_index(), None);
+        }
+        let record_version = initial(account.record_version, self.log_index);
+        let imported = AuditEvent {
+            version: record_version,
+            ..self.audit_event(&account, envelope, (AuditKind::Imported, 0), None)
+        };
+        let account = Account {
+            audit_trail: vec![imported],
+            home: self.region,
+            home_epoch: account.home_epoch + 1,
+            auth_epoch: initial(account.auth_epoch + 1, self.log_index),
+            set_version: initial(account.set_version, self.log_index),
+            next_session_seq: initial(account.next_session_seq, self.log_index),
+            record_version,
+            claim: *claim,
+            migration: Default::default(),
+            ..account
+        };
+        if let Err(violation) = invariants::check_account(&account) {
+            panic!("session-set invariant violated, stopping this replica: {violation}");
+        }
+        let id = &account.id;
+        for mut tombstone in tombstones {
+            tombstone.session.status_index = 0;
+            let ageing = Timer::TombstoneAgeing(id.clone(), tombstone.session.id);
+            self.set_timer(tombstone.at_ms.saturating_add(TOMBSTONE_TTL_MS), ageing);
+            self.put(Key::Tombstone(id.clone(), tombstone.session.id), Record::Tombstone(tombstone));
+        }
+        for stub in stubs {
+            self.put(Key::Stub(id.clone(), stub.session), Record::Stub(Stub { status_index: 0, ..stub }));
+        }
+        for (hash, session) in key_hashes {
+            self.put(Key::KeyIndex(id.clone(), hash), Record::KeyIndex(session));
+        }
+        for (ticket, receipt) in linked {
+            self.put(Key::Outcome(id.clone(), ticket), Record::Outcome(TicketOutcome::Linked(receipt)));
+            self.set_timer(self.now() + OUTCOME_TTL_MS, Timer::OutcomeRemoval(id.clone(), ticket));
+        }
+        self.put(Key::Account(id.clone()), Record::Account(account.clone()));
+        self.emit(Effect::ConfirmClaim { account: id.clone(), claim: *claim, home_epoch: account.home_epoch });
+        self.touched.push(Aggregate::Account(id.clone()));
+        account
+    }
+}
+
+fn installed(account: &Account, again: bool) -> Outcome {
+    Outcome::Installed { set_version: account.set_version, auth_epoch: account.auth_epoch, again }
+}

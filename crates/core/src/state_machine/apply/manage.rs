@@ -1,0 +1,225 @@
+//! Account management: set limit, lock, pin, rotate a device key, replace the primary, delete.
+
+use super::account::actor_of;
+use super::ticket::oversized_field;
+use super::{StepResult, Tx};
+use crate::account::audit::{AuditEvent, AuditKind};
+use crate::account::permissions::{self, Action, Permission};
+use crate::id::{AccountId, DeviceKey, SessionId};
+use crate::limits;
+use crate::model::{Account, Deletion, Rejection, Role, Session, Stub, Tombstone};
+use crate::state_machine::command::{Aggregate, Command, Effect, Envelope, Outcome};
+use crate::state_machine::state::{Key, Record, Timer, key_hash};
+
+impl Tx<'_> {
+    /// Lowering the limit ends no session.
+    pub(super) fn set_limit(&mut self, envelope: &Envelope, id: &AccountId, limit: u32) -> StepResult {
+        let (before, _) = match self.authorize(envelope, id, None)? {
+            Ok(authorized) => authorized,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        if !(limits::COMPANION_LIMIT_MIN..=limits::COMPANION_LIMIT_MAX).contains(&limit) {
+            return Ok(Err(Rejection::InvalidRequest("limit")));
+        }
+        let mut account = Account { companion_limit: limit, ..before.clone() };
+        if limit != before.companion_limit {
+            account.push_audit_event(self.audit_event(&before, envelope, (AuditKind::Limit, limit.into()), None));
+        }
+        self.commit_records(&before, account, None);
+        Ok(Ok(Outcome::Done))
+    }
+
+    /// Ends no session, but voids earlier approvals and proofs. No effect if the account is already in that state.
+    pub(super) fn lock(&mut self, envelope: &Envelope, id: &AccountId, locked: bool) -> StepResult {
+        let (before, _) = match self.authorize(envelope, id, None)? {
+            Ok(authorized) => authorized,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        let mut auth_epoch = before.auth_epoch;
+        if before.locked_at_ms.is_some() != locked {
+            auth_epoch += 1;
+            let mut account = Account { auth_epoch, locked_at_ms: locked.then(|| self.now()), ..before.clone() };
+            let kind = if locked { AuditKind::Locked } else { AuditKind::Unlocked };
+            account.push_audit_event(self.audit_event(&before, envelope, (kind, 0), None));
+            self.commit_records(&before, account, None);
+        }
+        Ok(Ok(Outcome::Locked { locked, auth_epoch, set_version: before.set_version }))
+    }
+
+    pub(super) fn pin(&mut self, envelope: &Envelope, id: &AccountId, session: &SessionId, pinned: bool) -> StepResult {
+        self.change_session(envelope, id, session, |session, _| {
+            if session.pinned == pinned {
+                return Ok(None);
+            }
+            session.pinned = pinned;
+            Ok(Some((if pinned { AuditKind::Pinned } else { AuditKind::Unpinned }, 0)))
+        })
+    }
+
+    /// Invalidates the old key, including approvals that it has already signed (see `check_link`).
+    pub(super) fn rotate(
+        &mut self,
+        envelope: &Envelope,
+        id: &AccountId,
+        session: &SessionId,
+        device_key: &DeviceKey,
+    ) -> StepResult {
+        self.change_session(envelope, id, session, |session, siblings| {
+            if let Some(same) = siblings.iter().find(|s| s.device_key == *device_key) {
+                return Err(Rejection::DeviceKeyAlreadyLinked { session: same.id });
+            }
+            session.device_key = *device_key;
+            session.key_generation += 1;
+            #[cfg(kindred_mutants)]
+            if crate::mutants::is("rotate-reissues-session") {
+                session.id.0.copy_from_slice(&device_key.0[..SessionId::LEN]);
+            }
+            Ok(Some((AuditKind::KeyRotated, session.key_generation)))
+        })
+    }
+
+    /// Updates one session's record and returns it. `change` also receives all live sessions, and returns what to
+    /// audit, or `None` if it changed nothing.
+    fn change_session(
+        &mut self,
+        envelope: &Envelope,
+        id: &AccountId,
+        target: &SessionId,
+        change: impl FnOnce(&mut Session, &[Session]) -> Result<Option<(AuditKind, u64)>, Rejection>,
+    ) -> StepResult {
+        let (before, _) = match self.authorize(envelope, id, Some(target))? {
+            Ok(authorized) => authorized,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        let mut account = before.clone();
+        let Some(session) = account.sessions.iter_mut().find(|s| s.id == *target) else {
+            return Ok(Err(Rejection::SessionUnknown));
+        };
+        let changed = match change(session, &before.sessions) {
+            Ok(changed) => changed,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        session.record_version += u64::from(changed.is_some());
+        let (session, set_version) = (Box::new(session.clone()), before.set_version);
+        if let Some(changed) = changed {
+            account.push_audit_event(self.audit_event(&before, envelope, changed, Some(*target)));
+            self.commit_records(&before, account, Some(target));
+        }
+        Ok(Ok(Outcome::Changed { session, set_version }))
+    }
+
+    /// Builds the audit event for the account's next `record_version`.
+    pub(super) fn audit_event(
+        &self,
+        before: &Account,
+        envelope: &Envelope,
+        (kind, value): (AuditKind, u64),
+        session: Option<SessionId>,
+    ) -> AuditEvent {
+        AuditEvent {
+            version: before.record_version + 1,
+            kind,
+            session,
+            value,
+            actor: actor_of(&envelope.principal),
+            command: envelope.request,
+            log_index: self.log_index,
+            wall_ms: self.wall_ms,
+            policy_version: envelope.policy_version,
+        }
+    }
+
+    /// Ends the old primary, and either all companions or none.
+    pub(super) fn replace_primary(&mut self, envelope: &Envelope) -> StepResult {
+        let Command::ReplacePrimary { account: id, device_key, device, keep_companions, ends } = &envelope.command
+        else {
+            return Ok(Err(Rejection::InvalidRequest("command")));
+        };
+        let (before, actor) = match self.authorize(envelope, id, None)? {
+            Ok(authorized) => authorized,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        if let Some(field) = oversized_field(device) {
+            return Ok(Err(Rejection::InvalidRequest(field)));
+        }
+        if let Some(same) = before.sessions.iter().find(|s| s.device_key == *device_key) {
+            return Ok(Err(Rejection::DeviceKeyAlreadyLinked { session: same.id }));
+        }
+        let should_end = |s: &&Session| s.role == Role::Primary || !keep_companions;
+        let is_named = before.sessions.iter().filter(should_end).map(|s| &s.id).eq(ends);
+        #[cfg(kindred_mutants)]
+        let is_named = is_named || crate::mutants::is("replace-primary-unversioned");
+        if !is_named {
+            return Ok(Err(Rejection::SetVersionConflict { current: before.set_version }));
+        }
+        let mut account = before.clone();
+        account.auth_epoch += 1;
+        account.sessions.retain(|s| !should_end(&s));
+        let tombstones = match self.tombstones_for(envelope, &before, actor.as_ref(), should_end) {
+            Ok(tombstones) => tombstones,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        let session = self.new_session(&mut account, envelope, Role::Primary, *device_key);
+        let session = Session { device: device.clone(), ..session };
+        account.sessions.push(session.clone());
+        let new = session.id;
+        let account = self.commit_set(&before, account, vec![session], tombstones.clone(), envelope.request);
+        let (set_version, auth_epoch) = (account.set_version, account.auth_epoch);
+        Ok(Ok(Outcome::Replaced { session: new, tombstones, set_version, auth_epoch }))
+    }
+
+    /// Ends all sessions of `set_version`, leaving stubs and a deletion record. Older tombstones are reduced later, by
+    /// [`Timer::Erasure`].
+    pub(super) fn delete_account(&mut self, envelope: &Envelope, id: &AccountId, set_version: u64) -> StepResult {
+        let (before, actor) = match self.authorize(envelope, id, None)? {
+            Ok(authorized) => authorized,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        if set_version != before.set_version {
+            return Ok(Err(Rejection::SetVersionConflict { current: before.set_version }));
+        }
+        let ended = match self.tombstones_for(envelope, &before, actor.as_ref(), |_| true) {
+            Ok(tombstones) => tombstones,
+            Err(rejection) => return Ok(Err(rejection)),
+        };
+        let stubs: Vec<Stub> = ended.iter().map(Stub::from).collect();
+        let empty = Account { sessions: Vec::new(), ..before.clone() };
+        let (account, _) = self.checked_change(&before, empty, Vec::new(), ended, envelope.request);
+        for (stub, session) in stubs.iter().zip(&before.sessions) {
+            let hash = key_hash(id, &session.device_key);
+            self.put(Key::Stub(id.clone(), stub.session), Record::Stub(*stub));
+            self.put(Key::KeyIndex(id.clone(), hash), Record::KeyIndex(stub.session));
+        }
+        for version in before.set_version.saturating_sub(limits::CHANGES_KEPT - 1)..=before.set_version {
+            self.delete(Key::Change(id.clone(), version));
+        }
+        let set_version = account.set_version;
+        let deletion = Deletion { set_version, log_index: self.log_index, at_ms: self.now() };
+        self.put(Key::Deleted(id.clone()), Record::Deleted(deletion));
+        self.delete(Key::Account(id.clone()));
+        self.delete_codes(id)?;
+        self.set_timer(self.now(), Timer::Erasure(id.clone()));
+        self.emit(Effect::MarkDeleted { account: id.clone(), claim: account.claim });
+        self.touched.push(Aggregate::Account(id.clone()));
+        Ok(Ok(Outcome::Deleted { stubs, set_version }))
+    }
+
+    /// Builds a tombstone for each selected session, with the reason from the permission table.
+    fn tombstones_for(
+        &self,
+        envelope: &Envelope,
+        before: &Account,
+        actor: Option<&Session>,
+        should_end: impl Fn(&&Session) -> bool,
+    ) -> Result<Vec<Tombstone>, Rejection> {
+        let action = Action::of(&envelope.command);
+        let tombstone_for =
+            |session: &Session| match permissions::authorize(before, action, actor, Some(session), self.now())? {
+                Permission::Ends(reason) => {
+                    Ok(self.new_tombstone(before, session.clone(), reason, actor_of(&envelope.principal), envelope))
+                }
+                Permission::Allow | Permission::Skip => Err(Rejection::CallerNotAllowed),
+            };
+        before.sessions.iter().filter(should_end).map(tombstone_for).collect()
+    }
+}

@@ -1,0 +1,32 @@
+//! Applies region key steps. The logic is in [`crate::crypto::region_keys`].
+
+use super::{StepResult, Tx};
+use crate::crypto::region_keys::{KeyStep, RegionKeys};
+use crate::limits::SEALED_KEY_BYTES_MAX;
+use crate::model::Rejection;
+use crate::state_machine::command::{Outcome, Principal};
+use crate::state_machine::state::{Key, Record};
+
+impl Tx<'_> {
+    pub(super) fn update_region_keys(&mut self, principal: &Principal, step: &KeyStep) -> StepResult {
+        let is_allowed = match step {
+            KeyStep::Publish { .. } | KeyStep::Advance => *principal == Principal::Cluster,
+            KeyStep::Rotate { .. } | KeyStep::Retire(_) => matches!(principal, Principal::Operator(_)),
+        };
+        if !is_allowed {
+            return Ok(Err(Rejection::CallerNotAllowed));
+        }
+        if matches!(step, KeyStep::Publish { encrypted, .. } if encrypted.len() > SEALED_KEY_BYTES_MAX) {
+            return Ok(Err(Rejection::InvalidRequest("sealed")));
+        }
+        let before = match self.get(&Key::RegionKeys)? {
+            Some(Record::RegionKeys(keys)) => keys,
+            _ => RegionKeys::default(),
+        };
+        let after = before.after(step, self.now());
+        if after != before {
+            self.put(Key::RegionKeys, Record::RegionKeys(after));
+        }
+        Ok(Ok(Outcome::Done))
+    }
+}

@@ -1,0 +1,32 @@
+//! Applies registry steps. The logic is in [`crate::cluster::registry`].
+
+use super::{StepResult, Tx};
+use crate::cluster::registry::{Registry, RegistryStep};
+use crate::model::Rejection;
+use crate::state_machine::command::{Outcome, Principal};
+use crate::state_machine::state::{Key, Record};
+
+impl Tx<'_> {
+    pub(super) fn registry(&mut self, principal: &Principal, step: &RegistryStep) -> StepResult {
+        let is_allowed = match step {
+            RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. } => *principal == Principal::Cluster,
+            _ => matches!(principal, Principal::Operator(_)),
+        };
+        if !is_allowed {
+            return Ok(Err(Rejection::CallerNotAllowed));
+        }
+        let before = match self.get(&Key::Registry)? {
+            Some(Record::Registry(registry)) => registry,
+            _ => Registry::default(),
+        };
+        Ok(match before.after(step) {
+            Ok(after) => {
+                if after != before {
+                    self.put(Key::Registry, Record::Registry(after));
+                }
+                Ok(Outcome::Done)
+            }
+            Err(rejection) => Err(rejection),
+        })
+    }
+}

@@ -1,0 +1,299 @@
+//! The ticket state machine: OPEN → SCANNED → APPROVED → settled.
+
+use super::{StepResult, Tx};
+use crate::code::MatchNumber;
+use crate::crypto::canonical::sha256;
+use crate::id::TicketId;
+use crate::limits;
+use crate::model::{Device, Method, Rejection, Scan, Ticket, TicketOutcome, TicketState};
+use crate::state_machine::command::{Aggregate, Command, Envelope, Outcome, Principal};
+use crate::state_machine::invariants;
+use crate::state_machine::state::{Key, ReadError, Record, Timer};
+
+impl Tx<'_> {
+    pub(super) fn ticket(&self, id: &TicketId) -> Result<Option<Ticket>, ReadError> {
+        Ok(match self.get(&Key::Ticket(*id))? {
+            Some(Record::Ticket(ticket)) => Some(ticket),
+            _ => None,
+        })
+    }
+
+    /// Moves the ticket to state `to`, updates its timers and returns it.
+    pub(super) fn advance(&mut self, mut ticket: Ticket, to: TicketState) -> StepResult {
+        let before = std::mem::replace(&mut ticket.state, to);
+        ticket.version += 1;
+        let checked =
+            invariants::check_transition(&before, &ticket.state).and_then(|()| invariants::check_ticket(&ticket));
+        if let Err(violation) = checked {
+            panic!("ticket invariant violated, stopping this replica: {violation}");
+        }
+        self.notify_home(&before, &ticket);
+        match &before {
+            TicketState::Open | TicketState::Scanned(_) => {
+                self.delete(Key::Timer(ticket.deadline_ms, Timer::TicketDeadline(ticket.id)));
+            }
+            TicketState::Approved { approved_at_ms, .. } => {
+                self.delete(Key::Timer(approved_at_ms + limits::SAGA_TAKEOVER_MS, Timer::Saga(ticket.id)));
+            }
+            _ => {}
+        }
+        let (due_ms, timer) = self.ticket_timer(&ticket);
+        self.set_timer(due_ms, timer);
+        self.touched.push(Aggregate::Ticket(ticket.id));
+        self.put(Key::Ticket(ticket.id), Record::Ticket(ticket.clone()));
+        Ok(Ok(Outcome::Ticket(Box::new(ticket))))
+    }
+
+    /// The timer for a ticket that has just entered its state.
+    pub(super) fn ticket_timer(&self, ticket: &Ticket) -> (u64, Timer) {
+        match &ticket.state {
+            TicketState::Open | TicketState::Scanned(_) => (ticket.deadline_ms, Timer::TicketDeadline(ticket.id)),
+            TicketState::Approved { approved_at_ms, .. } => {
+                (approved_at_ms + limits::SAGA_TAKEOVER_MS, Timer::Saga(ticket.id))
+            }
+            _ => (self.now() + limits::TICKET_KEPT_MS, Timer::TicketRemoval(ticket.id)),
+        }
+    }
+
+    pub(super) fn open(&mut self, envelope: &Envelope) -> StepResult {
+        let Command::Open { ticket: id, device_key, method, requester, key } = &envelope.command else {
+            return Ok(Err(Rejection::InvalidRequest("command")));
+        };
+        if envelope.principal != Principal::Key(*device_key) {
+            return Ok(Err(Rejection::ProofInvalid));
+        }
+        if *id != TicketId::compose(id.region(), id.slot(), device_key, &envelope.request) {
+            return Ok(Err(Rejection::InvalidRequest("ticket")));
+        }
+        if let Some(field) = oversized_field(&requester.device) {
+            return Ok(Err(Rejection::InvalidRequest(field)));
+        }
+        if requester.location.len() > limits::LABEL_BYTES_MAX {
+            return Ok(Err(Rejection::InvalidRequest("location")));
+        }
+        if let Some(ticket) = self.ticket(id)? {
+            return Ok(Ok(Outcome::Ticket(Box::new(ticket))));
+        }
+        let (method, ttl_ms) = match method {
+            Method::Qr => (Method::Qr, limits::QR_TICKET_TTL_MS),
+            Method::Code { account, .. } => {
+                (Method::Code { account: account.clone(), wrong_tries: 0 }, limits::CODE_TICKET_TTL_MS)
+            }
+        };
+        let ticket = Ticket {
+            id: *id,
+            device_key: *device_key,
+            method,
+            contested: false,
+            opened_by: envelope.request,
+            requester: requester.clone(),
+            key: *key,
+            opened_at_ms: self.now(),
+            deadline_ms: self.now() + ttl_ms,
+            version: 0,
+            state: TicketState::Open,
+        };
+        self.advance(ticket, TicketState::Open)
+    }
+
+    pub(super) fn scan(&mut self, envelope: &Envelope, id: &TicketId, scan: &Scan) -> StepResult {
+        let principal =
+            Principal::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
+        if envelope.principal != principal {
+            return Ok(Err(Rejection::ProofInvalid));
+        }
+        let Some(ticket) = self.ticket(id)?.filter(|ticket| ticket.method == Method::Qr) else {
+            return Ok(Err(Rejection::TicketNotFound));
+        };
+        match &ticket.state {
+            // The ticket stays bound to the first account, and the companion is warned that it is contested.
+            TicketState::Scanned(earlier) if earlier.account != scan.account => {
+                let state = ticket.state.clone();
+                if !ticket.contested {
+                    let _ = self.advance(Ticket { contested: true, ..ticket }, state)?;
+                }
+                Ok(Err(Rejection::TicketAlreadyUsed))
+            }
+            TicketState::Open | TicketState::Scanned(_) if self.now() >= ticket.deadline_ms => {
+                Ok(Err(Rejection::TicketExpired))
+            }
+            // A second scan by the same account renews the epoch that the approval will be checked against.
+            TicketState::Open | TicketState::Scanned(_) => {
+                let scan = Scan { scanned_at_ms: self.now(), ..scan.clone() };
+                self.advance(ticket, TicketState::Scanned(scan))
+            }
+            _ => Ok(Err(rejection_for(&ticket.state))),
+        }
+    }
+
+    pub(super) fn approve(&mut self, envelope: &Envelope) -> StepResult {
+        let Command::Approve { ticket: id, approval, envelope: bytes, number } = &envelope.command else {
+            return Ok(Err(Rejection::InvalidRequest("command")));
+        };
+        let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
+        let scan = match &ticket.state {
+            TicketState::Scanned(scan) => scan.clone(),
+            TicketState::Open => return Ok(Err(Rejection::TicketNotReady)),
+            // The same approval under a new request id. A different approval (another replaced session or envelope) is
+            // too late and must not be reported as accepted.
+            TicketState::Approved { approval: existing, .. } if existing == approval => {
+                return Ok(Ok(Outcome::Ticket(Box::new(ticket))));
+            }
+            other => return Ok(Err(rejection_for(other))),
+        };
+        if approval.auth_epoch != scan.auth_epoch {
+            return Ok(Err(Rejection::EpochChanged { auth_epoch: scan.auth_epoch }));
+        }
+        let principal =
+            Principal::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
+        if envelope.principal != principal {
+            return Ok(Err(Rejection::ProofInvalid));
+        }
+        if self.now() >= ticket.deadline_ms || self.now() > scan.scanned_at_ms.saturating_add(approval.lifetime_ms) {
+            return Ok(Err(Rejection::TicketExpired));
+        }
+        if bytes.len() > limits::ENVELOPE_BYTES_MAX {
+            return Ok(Err(Rejection::InvalidRequest("envelope")));
+        }
+        let is_for_key = approval.device_key_hash == sha256(&[ticket.device_key.as_bytes()]);
+        #[cfg(kindred_mutants)]
+        let is_for_key = is_for_key || crate::mutants::is("approval-key-unchecked");
+        let covers = approval.account == scan.account
+            && approval.ticket == ticket.id
+            && approval.approver == scan.approver
+            && is_for_key
+            && approval.envelope_hash == sha256(&[bytes]);
+        if !covers {
+            return Ok(Err(Rejection::ApprovalInvalid));
+        }
+        // Without a QR code to carry the companion's key, the owner must confirm the number derived from it.
+        let must_match = number.is_some() || ticket.method != Method::Qr;
+        if must_match && *number != Some(MatchNumber::of(&ticket.device_key, &ticket.id)) {
+            return Ok(Err(Rejection::StepUpRequired));
+        }
+        let approved = TicketState::Approved {
+            scan,
+            approval: approval.clone(),
+            envelope: bytes.clone(),
+            approved_at_ms: self.now(),
+            approved_by: envelope.request,
+        };
+        let approved = Ticket { state: approved, ..ticket.clone() };
+        match self.settle_locally(&approved)? {
+            Some(settled) => self.advance(ticket, settled),
+            None => self.advance(ticket, approved.state),
+        }
+    }
+
+    /// If the ticket and its account are in the same shard, links and settles the ticket in the entry that approves it.
+    /// Otherwise returns `None`.
+    fn settle_locally(&mut self, ticket: &Ticket) -> Result<Option<TicketState>, ReadError> {
+        let (TicketState::Approved { scan, .. }, Some(link)) = (&ticket.state, super::link_command(ticket)) else {
+            return Ok(None);
+        };
+        if ticket.id.region() != self.region || scan.home != self.region {
+            return Ok(None);
+        }
+        let Some(account) = self.account(&scan.account)?.filter(|account| self.is_writable(account)) else {
+            return Ok(None);
+        };
+        let outcome = match self.ticket_outcome(&scan.account, &ticket.id)? {
+            Some(outcome) => outcome,
+            None => self.link_undecided(&link, &ticket.id, Some(account)),
+        };
+        Ok(settled_state(&ticket.state, &outcome))
+    }
+
+    pub(super) fn deny(&mut self, envelope: &Envelope, id: &TicketId) -> StepResult {
+        let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
+        match &ticket.state {
+            TicketState::Scanned(scan) => {
+                let by_approver = matches!(&envelope.principal, Principal::Session { session, key, .. }
+                    if *session == scan.approver && *key == scan.approver_key);
+                if !by_approver {
+                    return Ok(Err(Rejection::ProofInvalid));
+                }
+                self.advance(ticket, TicketState::Denied)
+            }
+            TicketState::Denied => Ok(Ok(Outcome::Ticket(Box::new(ticket)))),
+            TicketState::Open => Ok(Err(Rejection::TicketNotReady)),
+            other => Ok(Err(rejection_for(other))),
+        }
+    }
+
+    /// An APPROVED ticket is returned unchanged: the caller must cancel it at the account's shard.
+    pub(super) fn cancel(&mut self, envelope: &Envelope, id: &TicketId) -> StepResult {
+        let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
+        if envelope.principal != Principal::Key(ticket.device_key) {
+            return Ok(Err(Rejection::ProofInvalid));
+        }
+        match &ticket.state {
+            TicketState::Open | TicketState::Scanned(_) => self.advance(ticket, TicketState::Cancelled),
+            #[cfg(kindred_mutants)]
+            TicketState::Approved { .. } if crate::mutants::is("cancel-beats-link") => {
+                self.advance(ticket, TicketState::Cancelled)
+            }
+            _ => Ok(Ok(Outcome::Ticket(Box::new(ticket)))),
+        }
+    }
+
+    pub(super) fn expire(&mut self, tickets: &[TicketId]) -> StepResult {
+        for id in tickets.iter().take(limits::EXPIRE_TICKETS_MAX) {
+            let Some(ticket) = self.ticket(id)? else { continue };
+            let waiting = matches!(ticket.state, TicketState::Open | TicketState::Scanned(_));
+            if waiting && ticket.deadline_ms <= self.now() && self.shard.accepts_writes(|| Some(id.slot())) {
+                let _ = self.advance(ticket, TicketState::Expired)?;
+            }
+        }
+        Ok(Ok(Outcome::Done))
+    }
+
+    /// Records the account's decision. An already settled ticket is returned unchanged.
+    pub(super) fn settle(&mut self, id: &TicketId, outcome: &TicketOutcome) -> StepResult {
+        let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
+        match settled_state(&ticket.state, outcome) {
+            Some(settled) => self.advance(ticket, settled),
+            None => Ok(Ok(Outcome::Ticket(Box::new(ticket)))),
+        }
+    }
+}
+
+/// The state of an APPROVED ticket after `outcome`; `None` in any other state.
+fn settled_state(state: &TicketState, outcome: &TicketOutcome) -> Option<TicketState> {
+    let TicketState::Approved { scan, envelope, .. } = state else { return None };
+    let account = scan.account.clone();
+    Some(match outcome {
+        TicketOutcome::Linked(receipt) => {
+            TicketState::Linked { account, receipt: receipt.clone(), envelope: envelope.clone() }
+        }
+        TicketOutcome::Refused(reason) => TicketState::Refused { account, reason: reason.clone() },
+        TicketOutcome::Cancelled => TicketState::Cancelled,
+        TicketOutcome::Expired => TicketState::Expired,
+    })
+}
+
+/// The rejection for a step that the ticket's state does not allow.
+pub(crate) fn rejection_for(state: &TicketState) -> Rejection {
+    match state {
+        TicketState::Locked => Rejection::TicketLocked,
+        TicketState::Expired => Rejection::TicketExpired,
+        TicketState::Denied => Rejection::TicketDenied,
+        TicketState::Cancelled => Rejection::TicketCancelled,
+        TicketState::Refused { reason, .. } => reason.clone(),
+        TicketState::Open | TicketState::Scanned(_) => Rejection::TicketNotReady,
+        TicketState::Approved { .. } | TicketState::Linked { .. } => Rejection::TicketAlreadyUsed,
+    }
+}
+
+/// The name of the first field of `device` that exceeds its limit.
+pub(crate) fn oversized_field(device: &Device) -> Option<&'static str> {
+    if device.platform.len() > limits::LABEL_BYTES_MAX {
+        Some("platform")
+    } else if device.app_version.len() > limits::LABEL_BYTES_MAX {
+        Some("app_version")
+    } else if device.display_name.len() > limits::DISPLAY_NAME_BYTES_MAX {
+        Some("display_name")
+    } else {
+        None
+    }
+}

@@ -1,0 +1,9 @@
+//! A shard's replicated state machine: commands are admitted, then applied; queries read the result.
+
+pub mod admit;
+pub mod apply;
+pub mod command;
+pub mod invariants;
+pub mod memory;
+pub mod query;
+pub mod state;

@@ -1,0 +1,345 @@
+//! The records of a shard and the view through which `apply` reads them.
+
+use crate::account::suspension::Suspension;
+use crate::cluster::registry::Registry;
+use crate::cluster::shard_map::ShardMap;
+use crate::code::Codes;
+use crate::crypto::canonical::Canonical;
+use crate::crypto::region_keys::RegionKeys;
+use crate::id::{AccountId, DeviceKey, Digest, RequestId, SessionId, TicketId};
+use crate::limits::TIMERS_PASSED_MAX;
+use crate::migration::account::{AccountPayload, ForwardingRecord, is_blocked};
+use crate::migration::slots::SlotOwnership;
+use crate::model::{
+    Account, Deletion, DirectoryEntry, RevocationBatch, Session, SetChange, Stub, Ticket, TicketOutcome, Tombstone,
+};
+use crate::state_machine::command::{IdempotencyRecord, OutboxItem};
+
+/// Key of a record within a shard. The order of the variants is the order on disk.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Key {
+    /// The shard's clock and counters; one per shard.
+    Shard,
+    /// One per account id claimed in this directory shard.
+    Directory(AccountId),
+    Account(AccountId),
+    /// One per ended session.
+    Tombstone(AccountId, SessionId),
+    /// The latest `CHANGES_KEPT` membership changes, by `set_version`.
+    Change(AccountId, u64),
+    /// One per ticket decided at this account.
+    Outcome(AccountId, TicketId),
+    Ticket(TicketId),
+    /// The stored reply for a request id of an account.
+    AccountReply(AccountId, RequestId),
+    /// The stored reply for a request id of a ticket.
+    TicketReply(TicketId, RequestId),
+    /// One per deadline, ordered by the shard time at which it is due.
+    Timer(u64, Timer),
+    /// One per pending effect, by sequence number.
+    Outbox(u64),
+    /// Permanent index from a device key's [`key_hash`] to the latest session that ended with that key. The view
+    /// derives it from tombstones; `apply` writes it only for sessions that have none.
+    KeyIndex(AccountId, Digest),
+    /// One per ended session whose tombstone was removed.
+    Stub(AccountId, SessionId),
+    /// One per deleted account.
+    Deleted(AccountId),
+    /// The account's pairing codes, until they expire.
+    Codes(AccountId),
+    /// First directory shard only: the keys of all regions.
+    RegionKeys,
+    /// One per log entry that ended or suspended a session, by log index; kept for `REVOCATION_TTL_MS`.
+    Revoked(u64),
+    /// First directory shard only: the node registry.
+    Registry,
+    /// One per revocation that a recovery lost and a gateway replayed; kept for `REVOCATION_TTL_MS`.
+    Forgotten(SessionId),
+    /// The staged payload of an account that is migrating here.
+    Luggage(AccountId),
+    /// The permanent forwarding record of an account that migrated away.
+    Moved(AccountId),
+    /// The suspensions of an account whose home region was unreachable.
+    Suspensions(AccountId),
+    /// The latest known shard map, in the first directory shard and in every shard that has gained or lost slots.
+    Map,
+}
+
+impl Key {
+    /// The account that the record migrates with; `None` for records that an account migration leaves behind.
+    pub fn belongs_to(&self) -> Option<&AccountId> {
+        match self {
+            Self::Account(account)
+            | Self::Tombstone(account, _)
+            | Self::Change(account, _)
+            | Self::Outcome(account, _)
+            | Self::AccountReply(account, _)
+            | Self::KeyIndex(account, _)
+            | Self::Stub(account, _)
+            | Self::Codes(account) => Some(account),
+            Self::Shard
+            | Self::Directory(_)
+            | Self::Ticket(_)
+            | Self::TicketReply(..)
+            | Self::Timer(..)
+            | Self::Outbox(_)
+            | Self::Deleted(_)
+            | Self::RegionKeys
+            | Self::Revoked(_)
+            | Self::Registry
+            | Self::Forgotten(_)
+            | Self::Luggage(_)
+            | Self::Moved(_)
+            | Self::Suspensions(_)
+            | Self::Map => None,
+        }
+    }
+}
+
+/// What a timer triggers. The leader handles `TicketDeadline` and `Saga`; Tick handles all others.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Timer {
+    /// An OPEN or SCANNED ticket expires: the leader proposes Expire.
+    TicketDeadline(TicketId),
+    /// An APPROVED ticket is still unsettled: the leader submits Link to the account's shard (or, past `deadline_ms`,
+    /// DecideTicket EXPIRED), whose outbox then settles the ticket. Approve sets the timer and only Settle removes it,
+    /// so the leader must track which due timers it is already working on.
+    Saga(TicketId),
+    /// Removes a settled ticket.
+    TicketRemoval(TicketId),
+    AccountReplyRemoval(AccountId, RequestId),
+    TicketReplyRemoval(TicketId, RequestId),
+    OutcomeRemoval(AccountId, TicketId),
+    /// All removals that the entry with this log index scheduled for the same time. They share one record because a
+    /// busy shard would otherwise write as many timers as all other records combined.
+    Removals(u64),
+    /// Reduces a tombstone to a stub.
+    TombstoneAgeing(AccountId, SessionId),
+    /// Reduces a deleted account's tombstones to stubs, one batch per Tick.
+    Erasure(AccountId),
+    CodesRemoval(AccountId),
+    /// Removes the revocation batch of this log index.
+    RevokedRemoval(u64),
+    /// Removes a replayed revocation once no token of the session can be valid.
+    ForgottenRemoval(SessionId),
+    /// Expires a suspension or renews its notice to gateways.
+    Suspension(AccountId, SessionId),
+}
+
+impl Timer {
+    /// Whether Tick handles this timer, rather than the leader.
+    pub fn is_removal(&self) -> bool {
+        let is_more =
+            matches!(self, Self::Removals(_) | Self::TombstoneAgeing(..) | Self::Erasure(_) | Self::Suspension(..));
+        is_more || self.removes().is_some()
+    }
+
+    /// Whether the timer can be batched into [`Self::Removals`]. `CodesRemoval` cannot: it is rescheduled when the
+    /// codes change, so it needs its own key.
+    pub fn is_batchable(&self) -> bool {
+        self.removes().is_some() && !matches!(self, Self::CodesRemoval(_))
+    }
+
+    /// The record that this timer deletes. `None` if the timer does anything other than delete one record.
+    pub fn removes(&self) -> Option<Key> {
+        match self {
+            Self::TicketDeadline(_)
+            | Self::Saga(_)
+            | Self::Removals(_)
+            | Self::TombstoneAgeing(..)
+            | Self::Erasure(_)
+            | Self::Suspension(..) => None,
+            Self::TicketRemoval(ticket) => Some(Key::Ticket(*ticket)),
+            Self::AccountReplyRemoval(account, request) => Some(Key::AccountReply(account.clone(), *request)),
+            Self::TicketReplyRemoval(ticket, request) => Some(Key::TicketReply(*ticket, *request)),
+            Self::OutcomeRemoval(account, ticket) => Some(Key::Outcome(account.clone(), *ticket)),
+            Self::CodesRemoval(account) => Some(Key::Codes(account.clone())),
+            Self::RevokedRemoval(log_index) => Some(Key::Revoked(*log_index)),
+            Self::ForgottenRemoval(session) => Some(Key::Forgotten(*session)),
+        }
+    }
+}
+
+/// The shard's clock and counters.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct Shard {
+    /// Shard time since the shard was created.
+    pub time_ms: u64,
+    /// Next outbox sequence number.
+    pub next_effect: u64,
+    /// Log index of the last entry that ended or suspended any session; 0 before the first.
+    pub last_revoked: u64,
+    /// The idle clock: shard time, excluding periods in which no session was seen ([`crate::account::activity`]).
+    pub idle_ms: u64,
+    /// Shard time at which any session was last seen.
+    pub last_activity_ms: u64,
+    /// Highest status-list index assigned so far.
+    pub last_status_index: u64,
+    /// Shard time at which the current incarnation began; 0 before the first recovery.
+    pub recovered_ms: u64,
+    /// Number of accounts with suspensions stored here.
+    pub suspended_accounts: u64,
+    /// `None` until a split or merge has involved this shard.
+    pub ownership: Option<SlotOwnership>,
+}
+
+/// A record's value. Unless noted, it belongs to the [`Key`] variant of the same name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant)] // short-lived: decoded, changed, encoded
+pub enum Record {
+    Shard(Shard),
+    Directory(DirectoryEntry),
+    Account(Account),
+    Tombstone(Tombstone),
+    Change(SetChange),
+    Outcome(TicketOutcome),
+    Ticket(Ticket),
+    /// For [`Key::AccountReply`] and [`Key::TicketReply`].
+    Reply(IdempotencyRecord),
+    /// The key holds all the data.
+    Timer,
+    /// For [`Timer::Removals`]; each timer removes one record.
+    Removals(Vec<Timer>),
+    Outbox(OutboxItem),
+    KeyIndex(SessionId),
+    /// For [`Key::Stub`] and [`Key::Forgotten`].
+    Stub(Stub),
+    Deleted(Deletion),
+    Codes(Codes),
+    RegionKeys(RegionKeys),
+    Revoked(RevocationBatch),
+    Registry(Registry),
+    Luggage(Box<AccountPayload>),
+    Moved(ForwardingRecord),
+    /// Never empty.
+    Suspensions(Vec<Suspension>),
+    Map(Box<ShardMap>),
+}
+
+/// Represents a device key in [`Key::KeyIndex`]. The key's holder can find its session even after account deletion, but
+/// the key cannot be recovered or correlated across accounts.
+pub fn key_hash(account: &AccountId, key: &DeviceKey) -> Digest {
+    Canonical::new("kindred/key-mark/v1").bytes(account.as_bytes()).bytes(key.as_bytes()).digest()
+}
+
+/// A failed read of the state. The replica cannot continue.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("cannot read shard state: {what}")]
+pub struct ReadError {
+    pub what: String,
+    /// The stored bytes are corrupt. False if another release, or more memory, might be able to read them.
+    pub is_corrupt: bool,
+}
+
+/// The account fields needed to validate one session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ValidationView {
+    pub set_version: u64,
+    /// Shard time at which the account was locked.
+    pub locked_at_ms: Option<u64>,
+    /// The session's connection number; `None` if the session is not live.
+    pub connection: Option<u64>,
+}
+
+impl ValidationView {
+    /// `None` while the account is fenced for a migration.
+    pub fn of(account: &Account, session: SessionId) -> Option<Self> {
+        let Account { set_version, locked_at_ms, .. } = *account;
+        let connection = account.sessions.iter().find(|live| live.id == session).map(Session::connection_number);
+        (!is_blocked(account, false)).then_some(Self { set_version, locked_at_ms, connection })
+    }
+}
+
+/// Read access to one shard's state at one point of its log.
+pub trait View {
+    fn get(&self, key: &Key) -> Result<Option<Record>, ReadError>;
+
+    /// Calls `visit` with the account, if it exists. Implementations can override this to avoid a copy.
+    fn with_account(&self, id: &AccountId, visit: &mut dyn FnMut(&Account)) -> Result<(), ReadError> {
+        if let Some(Record::Account(account)) = self.get(&Key::Account(id.clone()))? {
+            visit(&account);
+        }
+        Ok(())
+    }
+
+    /// `None` if this shard does not serve the account. Implementations can override this to use a faster index.
+    fn validation_view(&self, id: &AccountId, session: SessionId) -> Result<Option<ValidationView>, ReadError> {
+        let mut found = None;
+        self.with_account(id, &mut |account| found = ValidationView::of(account, session))?;
+        Ok(found)
+    }
+
+    /// Timers due at or before `until_ms`, earliest first, at most `limit`.
+    fn timers(&self, until_ms: u64, limit: usize) -> Result<Vec<(u64, Timer)>, ReadError>;
+
+    /// Up to `limit` outbox items, in order, starting at `from`.
+    fn outbox(&self, from: u64, limit: usize) -> Result<Vec<OutboxItem>, ReadError>;
+
+    /// Up to `limit` accounts in id order, starting after `after`.
+    fn accounts(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<Account>, ReadError>;
+    /// The latest ended session of `account` with this device key. It has a tombstone or a stub.
+    fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError>;
+
+    /// Up to `limit` [`Key::KeyIndex`] entries of `account`, in order.
+    fn key_hashes(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError>;
+
+    /// Tombstones of `account` in order of session id, at most `limit`.
+    fn tombstones(&self, account: &AccountId, limit: usize) -> Result<Vec<Tombstone>, ReadError>;
+
+    /// Stubs of `account` in order of session id, at most `limit`.
+    fn stubs(&self, account: &AccountId, limit: usize) -> Result<Vec<Stub>, ReadError>;
+
+    /// Up to `limit` ticket outcomes of `account`, in order of ticket id.
+    fn outcomes(&self, account: &AccountId, limit: usize) -> Result<Vec<(TicketId, TicketOutcome)>, ReadError>;
+
+    /// Up to `limit` records that [`Key::belongs_to`] assigns to `account`, in key order.
+    fn account_records(&self, account: &AccountId, limit: usize) -> Result<Vec<(Key, Record)>, ReadError>;
+
+    /// Up to `limit` revocation batches after log index `after`, in order.
+    fn revoked(&self, after: u64, limit: usize) -> Result<Vec<(u64, RevocationBatch)>, ReadError>;
+
+    /// The suspensions of up to `limit` accounts in id order, starting after `after`.
+    fn suspensions(
+        &self,
+        after: Option<&AccountId>,
+        limit: usize,
+    ) -> Result<Vec<(AccountId, Vec<Suspension>)>, ReadError>;
+}
+
+/// The first `limit` due timers that match `wanted`. Other timers are skipped, because Saga timers stay due while a
+/// region is down and must not block removals or other tickets. Scans at most [`TIMERS_PASSED_MAX`] timers.
+pub fn due_timers(
+    view: &dyn View,
+    until_ms: u64,
+    limit: usize,
+    wanted: impl Fn(u64, &Timer) -> bool,
+) -> Result<Vec<(u64, Timer)>, ReadError> {
+    let mut visit = limit.clamp(1, TIMERS_PASSED_MAX);
+    loop {
+        let seen = view.timers(until_ms, visit)?;
+        let all = seen.len() < visit || visit == TIMERS_PASSED_MAX;
+        let found: Vec<_> = seen.into_iter().filter(|(due_ms, timer)| wanted(*due_ms, timer)).take(limit).collect();
+        if all || found.len() == limit {
+            return Ok(found);
+        }
+        visit = visit.saturating_mul(4).min(TIMERS_PASSED_MAX);
+    }
+}
+
+/// One write of an apply; `None` deletes.
+pub type Change = (Key, Option<Record>);
+
+/// Result of applying one entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApplyResult {
+    /// Writes in key order, one per key. Must be committed atomically with the applied index.
+    pub changes: Vec<Change>,
+    /// One reply per command, in order, with the log index that produced it (an earlier one for a retry).
+    pub replies: Vec<(crate::state_machine::command::Reply, u64)>,
+    /// Aggregates whose watchers must be notified.
+    pub touched: Vec<crate::state_machine::command::Aggregate>,
+    /// Shard time after the entry.
+    pub time_ms: u64,
+    /// True if the outbox gained items.
+    pub effects: bool,
+}

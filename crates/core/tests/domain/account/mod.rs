@@ -1,0 +1,12 @@
+//! Tests of accounts and session sets.
+
+mod activity;
+mod audit;
+mod connections;
+mod import;
+mod manage;
+mod permissions;
+mod reconcile;
+mod revocations;
+mod session_set;
+mod suspensions;

@@ -1,0 +1,347 @@
+//! Checks every cell of the permission table against `apply`, on both unlocked and locked accounts.
+
+use std::collections::BTreeSet;
+
+use crate::support::*;
+use kindred_core::account::permissions::{
+    Action, ActorKind, Rule, TABLE, Target, is_allowed_while_locked, is_for_operators, rule,
+};
+use kindred_core::id::{AccountId, SessionId};
+use kindred_core::model::{Actor, ApprovalKind, Device, EndReason, Rejection, Role, Session, TicketOutcome};
+use kindred_core::state_machine::command::{Command, Outcome, Principal, Reply};
+
+/// An account with a primary and two companions of each kind (established, pinned, quarantined), so that actor and
+/// target can differ.
+struct Fixture {
+    shard: Shard,
+    id: AccountId,
+    primary: Session,
+    established: [Session; 2],
+    pinned: [Session; 2],
+    quarantined: [Session; 2],
+}
+
+fn fixture() -> Fixture {
+    let mut shard = Shard::default();
+    let (id, primary) = shard.registered(1);
+    let ops = || Principal::Operator("ops".into());
+    shard.submit(ops(), Command::SetLimit { account: id.clone(), limit: 9 }).unwrap();
+    let established = [10, 11].map(|n| shard.linked(&id, &primary, n));
+    let pinned = [12, 13].map(|n| {
+        let session = shard.linked(&id, &primary, n).id;
+        match shard.submit(ops(), Command::Pin { account: id.clone(), session, pinned: true }) {
+            Ok(Outcome::Changed { session, .. }) => *session,
+            other => panic!("{other:?}"),
+        }
+    });
+    shard.pass_quarantine();
+    let quarantined = [14, 15].map(|n| shard.linked(&id, &primary, n));
+    Fixture { shard, id, primary, established, pinned, quarantined }
+}
+
+impl Fixture {
+    fn target(&self, target: Target) -> Option<Session> {
+        match target {
+            Target::Whole => None,
+            Target::Primary => Some(self.primary.clone()),
+            Target::Companion => Some(self.established[0].clone()),
+            Target::Pinned => Some(self.pinned[0].clone()),
+        }
+    }
+
+    /// The session that represents this actor; `None` for actors without one.
+    fn session(&self, actor_kind: ActorKind, target: Target) -> Option<Session> {
+        match actor_kind {
+            ActorKind::Itself => self.target(target),
+            ActorKind::Quarantined => Some(self.quarantined[0].clone()),
+            ActorKind::Companion => Some(self.established[1].clone()),
+            ActorKind::Primary => Some(self.primary.clone()),
+            ActorKind::Operator | ActorKind::Key | ActorKind::Cluster => None,
+        }
+    }
+
+    fn principal(&self, actor_kind: ActorKind, target: Target) -> Principal {
+        match (actor_kind, self.session(actor_kind, target)) {
+            (_, Some(session)) => session_principal(&self.shard.account(&self.id), &session),
+            (ActorKind::Operator, None) => Principal::Operator("ops".into()),
+            (ActorKind::Key, None) => Principal::Key(key(99)),
+            (_, None) => Principal::Cluster,
+        }
+    }
+
+    /// The command for the action; `None` for actions that are tested elsewhere.
+    fn command(&self, action: Action, target: Target, by: Option<&Session>) -> Option<Command> {
+        let account = self.shard.account(&self.id);
+        let (id, set_version) = (self.id.clone(), account.set_version);
+        let session = self.target(target).map(|s| s.id);
+        Some(match action {
+            Action::Unlink => Command::Unlink { account: id, session: session? },
+            Action::Revoke => Command::Revoke { account: id, session: session? },
+            Action::Pin => Command::Pin { account: id, session: session?, pinned: target != Target::Pinned },
+            Action::RotateDeviceKey => Command::RotateDeviceKey { account: id, session: session?, device_key: key(77) },
+            Action::SetLimit => Command::SetLimit { account: id, limit: 8 },
+            Action::Lock => Command::Lock { account: id, locked: account.locked_at_ms.is_none() },
+            Action::MoveHome => Command::MoveHome { account: id, to: OTHER_REGION },
+            Action::Delete => Command::Delete { account: id, set_version },
+            Action::UnlinkOthers => {
+                Command::UnlinkOthers { account: id, keep: by.map_or(self.primary.id, |s| s.id), set_version }
+            }
+            Action::ReplacePrimary => {
+                let (device, ends) = (Device::default(), account.sessions.iter().map(|s| s.id).collect());
+                Command::ReplacePrimary { account: id, device_key: key(77), device, keep_companions: false, ends }
+            }
+            // These need other fixtures: see the `import`, `region_keys`, `registry`, `activity`, `connections` and
+            // `suspensions` tests.
+            Action::Install
+            | Action::RotateKeys
+            | Action::PlaceNodes
+            | Action::Sweep
+            | Action::Connect
+            | Action::Suspend => return None,
+            Action::Link | Action::LinkReplacing | Action::Decide | Action::Begin | Action::Bookkeeping => return None,
+        })
+    }
+
+    fn live(&self) -> BTreeSet<SessionId> {
+        match self.shard.memory.records.get(&kindred_core::state_machine::state::Key::Account(self.id.clone())) {
+            Some(_) => self.shard.account(&self.id).sessions.iter().map(|s| s.id).collect(),
+            None => BTreeSet::new(),
+        }
+    }
+
+    fn reason_of(&self, session: &SessionId) -> EndReason {
+        let tombstone = self.shard.tombstone(&self.id, session).map(|t| t.reason);
+        tombstone.or(self.shard.stub(&self.id, session).map(|s| s.reason)).expect("the session has ended")
+    }
+}
+
+fn expected_rejection(cell: Rule) -> &'static str {
+    match cell {
+        Rule::Deny => "CallerNotAllowed",
+        Rule::Quarantine => "QuarantinedActor",
+        Rule::IsPinned => "SessionPinned",
+        Rule::NoProof => "ProofInvalid",
+        Rule::Allow | Rule::Ends(_) | Rule::Skip => "",
+    }
+}
+
+fn name_of(reply: &Reply) -> String {
+    match reply {
+        Ok(Outcome::Decided(TicketOutcome::Refused(rejection))) | Err(rejection) => rejection_name(rejection),
+        Ok(_) => String::new(),
+    }
+}
+
+/// Actions on one session or on the whole account, which end at most their target.
+#[test]
+fn single_target_actions_follow_the_table() {
+    let whole = [Action::SetLimit, Action::Lock, Action::MoveHome];
+    let single = [Action::Unlink, Action::Revoke, Action::Pin, Action::RotateDeviceKey].into_iter().chain(whole);
+    let single: Vec<_> = single.collect();
+    let mut cells = 0;
+    for (action, target, locked, actor_kind) in combinations(&single) {
+        let mut family = fixture();
+        let by = family.session(actor_kind, target);
+        // Skip impossible cells: an account is not a session, and some actions apply only to accounts.
+        let is_whole = target == Target::Whole;
+        if (actor_kind == ActorKind::Itself && is_whole) || (whole.contains(&action) && !is_whole) {
+            continue;
+        }
+        // The primary acting on itself uses the `Itself` column.
+        let actor_kind =
+            if actor_kind == ActorKind::Primary && target == Target::Primary { ActorKind::Itself } else { actor_kind };
+        if locked {
+            family.lock();
+        }
+        let Some(command) = family.command(action, target, by.as_ref()) else { continue };
+        let (principal, before) = (family.principal(actor_kind, target), family.live());
+        let reply = family.shard.submit(principal, command);
+        let gone: Vec<_> = before.difference(&family.live()).copied().collect();
+        let cell = rule(action, target, actor_kind);
+        let context = format!("{actor_kind:?} {action:?} {target:?}, locked {locked}: {reply:?}");
+        let refused = match expected_rejection(cell) {
+            "" if locked && !is_allowed_while_locked(action, actor_kind) => "AccountLocked",
+            refused => refused,
+        };
+        assert_eq!(name_of(&reply), refused, "{context}");
+        match cell {
+            Rule::Ends(reason) if refused.is_empty() => {
+                let named = family.target(target).unwrap().id;
+                assert_eq!(gone, [named], "{context}");
+                assert_eq!(family.reason_of(&named), reason, "{context}");
+                let actor = family.shard.tombstone(&family.id, &named).unwrap().actor;
+                assert_eq!(actor, by.map_or(Actor::Operator("ops".into()), |s| Actor::Session(s.id)), "{context}");
+            }
+            _ => assert!(gone.is_empty(), "{context}"),
+        }
+        cells += 1;
+    }
+    assert!(cells > 150, "{cells}");
+}
+
+/// Actions that end several sessions: whether they are allowed, which sessions end, and with what reason.
+#[test]
+fn multi_target_actions_follow_the_table() {
+    for (action, _, locked, actor_kind) in combinations(&[Action::UnlinkOthers, Action::ReplacePrimary, Action::Delete])
+    {
+        if actor_kind == ActorKind::Itself {
+            continue;
+        }
+        let mut family = fixture();
+        let by = family.session(actor_kind, Target::Whole);
+        if locked {
+            family.lock();
+        }
+        let command = family.command(action, Target::Whole, by.as_ref()).unwrap();
+        let (principal, before) = (family.principal(actor_kind, Target::Whole), family.shard.account(&family.id));
+        let reply = family.shard.submit(principal, command);
+        let context = format!("{actor_kind:?} {action:?}, locked {locked}: {reply:?}");
+        let refused = match expected_rejection(rule(action, Target::Whole, actor_kind)) {
+            "" if locked && !is_allowed_while_locked(action, actor_kind) => "AccountLocked",
+            refused => refused,
+        };
+        assert_eq!(name_of(&reply), refused, "{context}");
+        let live = family.live();
+        for session in &before.sessions {
+            let column = if by.as_ref().is_some_and(|s| s.id == session.id) { ActorKind::Itself } else { actor_kind };
+            let cell = rule(action, Target::of(Some(session)), column);
+            match cell {
+                Rule::Ends(reason) if refused.is_empty() => {
+                    assert!(!live.contains(&session.id), "{context}: {cell:?}");
+                    assert_eq!(family.reason_of(&session.id), reason, "{context}");
+                }
+                _ => assert!(live.contains(&session.id), "{context}: {cell:?}"),
+            }
+        }
+    }
+}
+
+/// For links, the actor is the approver.
+#[test]
+fn links_follow_the_table() {
+    for (action, target, locked, actor_kind) in combinations(&[Action::Link, Action::LinkReplacing]) {
+        let mut family = fixture();
+        let Some(approver) = family.session(actor_kind, target) else { continue };
+        let kind = match (action, family.target(target)) {
+            (Action::Link, None) => ApprovalKind::Link,
+            (Action::LinkReplacing, Some(victim)) => ApprovalKind::LinkReplacing(victim.id),
+            _ => continue,
+        };
+        let actor_kind =
+            if actor_kind == ActorKind::Primary && target == Target::Primary { ActorKind::Itself } else { actor_kind };
+        if locked {
+            family.lock();
+        }
+        let (id, before) = (family.id.clone(), family.live());
+        let reply = family.shard.link(&id, &approver, 50, kind);
+        let cell = rule(action, target, actor_kind);
+        let context = format!("{actor_kind:?} {action:?} {target:?}, locked {locked}: {reply:?}");
+        let refused = match expected_rejection(cell) {
+            // Permission to link is checked first.
+            _ if locked => "AccountLocked",
+            refused => refused,
+        };
+        assert_eq!(name_of(&reply), refused, "{context}");
+        let gone: Vec<_> = before.difference(&family.live()).copied().collect();
+        match (kind, cell) {
+            (ApprovalKind::LinkReplacing(victim), Rule::Ends(reason)) if refused.is_empty() => {
+                assert_eq!((gone, family.reason_of(&victim)), (vec![victim], reason), "{context}");
+            }
+            _ => assert!(gone.is_empty(), "{context}"),
+        }
+    }
+}
+
+#[test]
+fn table_is_complete() {
+    let mut rows = BTreeSet::new();
+    for (action, target, cells) in TABLE {
+        assert!(rows.insert((*action, *target)), "two rows for {action:?} {target:?}");
+        for (actor_kind, cell) in ActorKind::ALL.iter().zip(cells) {
+            assert_eq!(rule(*action, *target, *actor_kind), *cell);
+        }
+    }
+    for action in Action::ALL {
+        assert!(rows.iter().any(|(of, _)| *of == action), "{action:?} has no row");
+    }
+}
+
+#[test]
+fn table_covers_all_reasons_and_upholds_invariants() {
+    let ends = |action, target, actor_kind| match rule(action, target, actor_kind) {
+        Rule::Ends(reason) => Some(reason),
+        _ => None,
+    };
+    let mut reasons = BTreeSet::new();
+    for action in Action::ALL {
+        for target in Target::ALL {
+            for actor_kind in ActorKind::ALL {
+                let Some(reason) = ends(action, target, actor_kind) else { continue };
+                reasons.insert(reason);
+                assert_ne!(target, Target::Whole);
+                // I20: a quarantined session ends only itself.
+                assert_ne!(actor_kind, ActorKind::Quarantined, "{action:?}");
+                // Ending a session needs a proof or an operator.
+                assert!(!matches!(actor_kind, ActorKind::Key | ActorKind::Cluster), "{action:?}");
+                if target == Target::Primary && actor_kind != ActorKind::Operator {
+                    // Only the primary can end itself, and only by replacement or account deletion.
+                    assert!(
+                        actor_kind == ActorKind::Itself && matches!(action, Action::ReplacePrimary | Action::Delete),
+                        "{action:?} {actor_kind:?}"
+                    );
+                }
+                if target == Target::Pinned {
+                    assert_ne!(actor_kind, ActorKind::Companion, "{action:?}: a sibling ends a pinned session");
+                }
+            }
+        }
+    }
+    assert_eq!(reasons.into_iter().collect::<Vec<_>>(), {
+        let mut all = EndReason::ALL.to_vec();
+        all.sort();
+        all
+    });
+    assert!(
+        !is_for_operators(Action::Decide) && !is_for_operators(Action::Bookkeeping) && is_for_operators(Action::Lock)
+    );
+}
+
+#[test]
+fn target_is_derived_from_the_session() {
+    let family = fixture();
+    assert_eq!(Target::of(Some(&family.primary)), Target::Primary);
+    assert_eq!(Target::of(Some(&family.established[0])), Target::Companion);
+    assert_eq!(Target::of(Some(&family.pinned[0])), Target::Pinned);
+    assert_eq!(Target::of(None), Target::Whole);
+    let pinned_primary = Session { role: Role::Primary, pinned: true, ..family.pinned[0].clone() };
+    assert_eq!(Target::of(Some(&pinned_primary)), Target::Primary);
+}
+
+impl Fixture {
+    /// Locks the account. Later principals use the new epoch, so only the lock can reject them.
+    fn lock(&mut self) {
+        let lock = Command::Lock { account: self.id.clone(), locked: true };
+        self.shard.submit(Principal::Operator("ops".into()), lock).unwrap();
+        assert!(self.shard.account(&self.id).locked_at_ms.is_some());
+    }
+}
+
+fn combinations(actions: &[Action]) -> Vec<(Action, Target, bool, ActorKind)> {
+    let mut all = Vec::new();
+    for action in actions {
+        for target in Target::ALL {
+            for locked in [false, true] {
+                all.extend(ActorKind::ALL.into_iter().map(|actor_kind| (*action, target, locked, actor_kind)));
+            }
+        }
+    }
+    all
+}
+
+#[test]
+fn rejection_names_the_pinned_session() {
+    let mut family = fixture();
+    let (by, session) = (family.principal(ActorKind::Companion, Target::Whole), family.pinned[0].id);
+    let reply = family.shard.submit(by, Command::Unlink { account: family.id.clone(), session });
+    assert_eq!(reply, Err(Rejection::SessionPinned { session }));
+}

@@ -1,0 +1,5 @@
+//! Tests of cluster metadata.
+
+mod region_keys;
+mod registry;
+mod shard_map;

@@ -1,0 +1,606 @@
+//! Account migration: at most one region serves the account, even if steps are delayed, repeated or lost.
+
+use std::collections::BTreeSet;
+
+use crate::support::{
+    HOUR_MS, TICKET_KEYS, account, approval, claim, envelope, key, link, receipt, request, session_principal, ticket_id,
+};
+use kindred_core::account::suspension::SignedUnlink;
+use kindred_core::id::{AccountId, Digest, RegionIndex, RequestId, SessionId, Signature};
+use kindred_core::limits::{ACCOUNT_PAYLOAD_RECORDS_MAX, MOVE_TAKEOVER_MS};
+use kindred_core::migration::account::{
+    ForwardingRecord, MoveStep, Redirect, StepTarget, is_aborted, pending_steps, resolve_staged,
+};
+use kindred_core::model::{
+    Account, Device, DirectoryEntry, DirectoryState, EndReason, Rejection, Session, Stub, TicketOutcome,
+};
+use kindred_core::state_machine::apply::apply;
+use kindred_core::state_machine::command::{
+    Answer, Command, Decision, Effect, Entry, Envelope, IdempotencyRecord, Outcome, Principal, Query, Reply,
+};
+use kindred_core::state_machine::memory::Memory;
+use kindred_core::state_machine::query::answer;
+use kindred_core::state_machine::state::{Key, Record, View as _};
+use proptest::prelude::*;
+
+/// Shards 0 to 2 are the regions; this one is the directory shard.
+const DIRECTORY: usize = 3;
+const OLD: usize = 0;
+const NEW: usize = 1;
+
+const MOVING: Rejection = Rejection::AccountElsewhere(Redirect::Moving);
+
+struct World {
+    shards: [(Memory, u64); 4],
+    /// Every step sent, with its target shard, for redelivery.
+    sent: Vec<(usize, MoveStep)>,
+    counter: u64,
+    ann: AccountId,
+}
+
+impl World {
+    /// Registers ann in the first region.
+    fn new() -> Self {
+        let mut world = Self { shards: Default::default(), sent: Vec::new(), counter: 1 << 40, ann: account(1) };
+        let (ann, home) = (world.ann.clone(), RegionIndex(0));
+        world
+            .submit(DIRECTORY, Principal::Cluster, Command::Claim { account: ann.clone(), claim: claim(1), home })
+            .unwrap();
+        let device = Device::default();
+        let register = Command::Register { account: ann, claim: claim(1), home, device_key: key(1), device };
+        world.submit(OLD, Principal::Key(key(1)), register).unwrap();
+        world
+    }
+
+    fn entry(&mut self, at: usize, elapsed_ms: u64, envelope: Envelope) -> Reply {
+        let (memory, index) = &mut self.shards[at];
+        *index += 1;
+        let mut entropy = [u8::try_from(at).unwrap(); 32];
+        entropy[..8].copy_from_slice(&index.to_be_bytes());
+        let entry =
+            Entry { elapsed_ms, wall_ms: *index, entropy, assigns_status_indexes: true, commands: vec![envelope] };
+        let region = RegionIndex(u16::try_from(at).unwrap());
+        let applied = apply(memory, &entry, *index, region).unwrap();
+        assert_eq!(applied, apply(memory, &entry, *index, region).unwrap(), "I14");
+        memory.write(&applied.changes);
+        applied.replies.into_iter().next().unwrap().0
+    }
+
+    fn submit(&mut self, at: usize, by: Principal, command: Command) -> Reply {
+        self.counter += 1;
+        self.entry(at, 1, envelope(request(self.counter), by, command))
+    }
+
+    /// This shard's answer to a query for ann.
+    fn query(&self, at: usize) -> Answer {
+        answer(&self.shards[at].0, &TICKET_KEYS, 0, &Query::Account(self.ann.clone())).unwrap()
+    }
+
+    fn served(&self, at: usize) -> Option<Account> {
+        match self.query(at) {
+            Answer::Account(Some(account)) => Some(*account),
+            _ => None,
+        }
+    }
+
+    /// The stored account, whether or not the shard serves it.
+    fn stored(&self, at: usize) -> Option<Account> {
+        match self.shards[at].0.get(&Key::Account(self.ann.clone())).unwrap() {
+            Some(Record::Account(account)) => Some(account),
+            _ => None,
+        }
+    }
+
+    fn directory_entry(&self) -> DirectoryEntry {
+        match self.shards[DIRECTORY].0.get(&Key::Directory(self.ann.clone())).unwrap() {
+            Some(Record::Directory(entry)) => entry,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn move_to(&mut self, at: usize, to: usize) -> Reply {
+        let to = RegionIndex(u16::try_from(to).unwrap());
+        self.submit(at, Principal::Operator("ops".into()), Command::MoveHome { account: self.ann.clone(), to })
+    }
+
+    fn send(&mut self, to: usize, step: MoveStep) -> Reply {
+        self.sent.push((to, step.clone()));
+        self.submit(to, Principal::Cluster, Command::Move(step))
+    }
+
+    /// Runs up to `most` pending steps, as this shard's leader would.
+    fn drive(&mut self, at: usize, most: usize) {
+        let region = RegionIndex(u16::try_from(at).unwrap());
+        let Some(outbound) = self.stored(at).and_then(|account| account.migration.outbound) else { return };
+        let left = pending_steps(&self.shards[at].0, region, &self.ann, outbound.home_epoch).unwrap();
+        for (target, step) in left.into_iter().take(most) {
+            let to = match target {
+                StepTarget::Source => at,
+                StepTarget::Directory => DIRECTORY,
+                StepTarget::Home(home) => usize::from(home.0),
+            };
+            let is_done = match self.send(to, step) {
+                Ok(Outcome::Claimed(entry)) => entry.home != region,
+                result => result.is_ok(),
+            };
+            if !is_done {
+                return;
+            }
+        }
+    }
+
+    /// Resolves a staged payload from the directory entry, as the destination's leader would.
+    fn take_over(&mut self, at: usize) {
+        let payload = match self.shards[at].0.get(&Key::Luggage(self.ann.clone())).unwrap() {
+            Some(Record::Luggage(payload)) => payload,
+            _ => return,
+        };
+        let region = RegionIndex(u16::try_from(at).unwrap());
+        if let Some(step) = resolve_staged(&self.ann, payload.home_epoch, region, &self.directory_entry()) {
+            self.send(at, step).unwrap();
+        }
+    }
+
+    /// Runs a complete migration.
+    fn migrate(&mut self, from: usize, to: usize) {
+        self.move_to(from, to).unwrap();
+        self.drive(from, usize::MAX);
+        self.drive(from, usize::MAX);
+        assert_eq!(self.stored(from), None);
+    }
+
+    fn primary(&self, at: usize) -> (Account, Session) {
+        let account = self.stored(at).unwrap();
+        let primary = account.sessions[0].clone();
+        (account, primary)
+    }
+
+    /// A Link for the device with `key(n)`, approved by the primary against the state in shard `at`.
+    fn link_command(&mut self, at: usize, n: u8) -> Command {
+        let (account, primary) = self.primary(at);
+        self.counter += 1;
+        let ticket = ticket_id(n, self.counter);
+        link(ticket, n, approval(&account, &primary, &ticket, n))
+    }
+
+    fn linked(&mut self, at: usize, n: u8) -> SessionId {
+        let link = self.link_command(at, n);
+        receipt(&self.submit(at, Principal::Cluster, link)).session
+    }
+
+    fn unlink(&self, at: usize, session: SessionId) -> (Principal, Command) {
+        let (account, primary) = self.primary(at);
+        (session_principal(&account, &primary), Command::Unlink { account: self.ann.clone(), session })
+    }
+}
+
+fn redirect_to(home: usize, home_epoch: u64) -> Redirect {
+    Redirect::Moved(ForwardingRecord { home: RegionIndex(u16::try_from(home).unwrap()), home_epoch })
+}
+
+#[test]
+fn every_account_record_migrates() {
+    let mut world = World::new();
+    let (first, _) = (world.linked(OLD, 2), world.linked(OLD, 3));
+    let (by, unlink) = world.unlink(OLD, first);
+    world.submit(OLD, by, unlink).unwrap();
+    let ticket = ticket_id(4, 9);
+    let ann = world.ann.clone();
+    let cancelled = Command::DecideTicket { account: ann.clone(), ticket, decision: Decision::Cancelled };
+    world.submit(OLD, Principal::Cluster, cancelled).unwrap();
+    let code = Command::AttachCode { account: ann.clone(), ticket, requester: Default::default() };
+    world.submit(OLD, Principal::Cluster, code).unwrap();
+    // Add an audit event.
+    world.submit(OLD, Principal::Operator("ops".into()), Command::SetLimit { account: ann.clone(), limit: 7 }).unwrap();
+    assert_eq!(world.stored(OLD).unwrap().audit_trail.len(), 1);
+    // Add a session of which only a stub and a key hash remain.
+    let stub =
+        Stub { session: SessionId([7; 16]), seq: 9, reason: EndReason::SelfLogout, log_index: 3, status_index: 0 };
+    let old = [
+        (Key::KeyIndex(ann.clone(), Digest([8; 32])), Some(Record::KeyIndex(stub.session))),
+        (Key::Stub(ann.clone(), stub.session), Some(Record::Stub(stub))),
+    ];
+    world.shards[OLD].0.write(&old);
+
+    let before = world.shards[OLD].0.account_records(&ann, usize::MAX).unwrap();
+    let kinds: BTreeSet<_> =
+        before.iter().map(|(key, _)| format!("{key:?}").split('(').next().unwrap().to_owned()).collect();
+    let all = ["Account", "AccountReply", "Change", "Codes", "KeyIndex", "Outcome", "Stub", "Tombstone"];
+    assert!(kinds.iter().eq(all), "{kinds:?}");
+    // Align the clocks, so that the records can be compared directly.
+    let clock = world.shards[OLD].0.records[&Key::Shard].clone();
+    world.move_to(OLD, NEW).unwrap();
+    world.shards[NEW].0.records.insert(Key::Shard, clock);
+    world.drive(OLD, usize::MAX);
+    world.drive(OLD, usize::MAX);
+
+    assert_eq!(world.shards[OLD].0.account_records(&ann, usize::MAX).unwrap(), []);
+    let after = world.shards[NEW].0.account_records(&ann, usize::MAX).unwrap();
+    let plain = |all: Vec<(Key, Record)>| -> Vec<(Key, Record)> {
+        let is_kept = |(key, record): &(Key, Record)| {
+            // Ignore the reply to MoveHome itself.
+            !matches!(
+                (key, record),
+                (Key::AccountReply(..), Record::Reply(IdempotencyRecord { reply: Ok(Outcome::Done), .. }))
+            )
+        };
+        let mut all: Vec<_> = all.into_iter().filter(is_kept).collect();
+        for (_, record) in &mut all {
+            match record {
+                Record::Account(account) => {
+                    (account.home, account.home_epoch, account.record_version) = (RegionIndex(0), 0, 0);
+                    account.migration = Default::default();
+                    account.sessions.iter_mut().for_each(|session| session.status_index = 0);
+                }
+                // A few milliseconds pass between writing and copying.
+                Record::Codes(codes) => codes.until_ms = 0,
+                _ => {}
+            }
+        }
+        all
+    };
+    let (before, after) = (plain(before), plain(after));
+    assert_eq!(before.len(), after.len());
+    for ((key, was), (other, is)) in before.iter().zip(&after) {
+        assert_eq!((key, without_times(was)), (other, without_times(is)));
+    }
+    let last_move = world.stored(NEW).unwrap().migration.last_move.unwrap();
+    assert_eq!((last_move.from, last_move.operator.as_str()), (RegionIndex(0), "ops"));
+}
+
+/// The record's `Debug` text without timestamps, which shift slightly.
+fn without_times(record: &Record) -> String {
+    let text = format!("{record:?}");
+    let words = text.split(' ').collect::<Vec<_>>();
+    let is_time = |at: usize| at > 0 && words[at - 1].ends_with("_ms:");
+    words.iter().enumerate().filter(|(at, _)| !is_time(*at)).map(|(_, word)| *word).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn reads_stop_only_between_fence_and_activate() {
+    let mut world = World::new();
+    let companion = world.linked(OLD, 2);
+    world.move_to(OLD, NEW).unwrap();
+    let (by, unlink) = world.unlink(OLD, companion);
+    let mut result = Vec::new();
+    for steps in [0, 1, 2, 1, 2, 3] {
+        world.drive(OLD, steps);
+        let change = world.submit(OLD, by.clone(), unlink.clone());
+        assert!(matches!(change, Err(Rejection::AccountElsewhere(_))), "{change:?}");
+        result.push((world.served(OLD).is_some(), world.served(NEW).is_some()));
+    }
+    // After MoveHome, Stage, Fence, Commit, Activate and Release.
+    assert_eq!(result, [(true, false), (true, false), (false, false), (false, false), (false, true), (false, true)]);
+    assert_eq!(world.query(OLD), Answer::Redirect(redirect_to(NEW, 2)));
+    assert_eq!(world.directory_entry().state, DirectoryState::Home { home_epoch: 2 });
+    // The redirect was not stored, so the request succeeds at the destination.
+    let (proven, _) = world.unlink(NEW, companion);
+    assert_eq!(proven, by, "auth_epoch is unchanged, so earlier proofs stay valid");
+    assert!(matches!(world.submit(NEW, by, unlink), Ok(Outcome::Ended(_))));
+}
+
+#[test]
+fn links_stay_exactly_once_across_migration() {
+    let mut world = World::new();
+    let before = world.link_command(OLD, 2);
+    let linked = world.submit(OLD, Principal::Cluster, before.clone());
+    let in_flight = world.link_command(OLD, 3);
+    world.move_to(OLD, NEW).unwrap();
+    assert_eq!(world.submit(OLD, Principal::Cluster, in_flight.clone()), Err(MOVING));
+    world.drive(OLD, usize::MAX);
+    world.drive(OLD, usize::MAX);
+    assert_eq!(
+        world.submit(OLD, Principal::Cluster, in_flight.clone()),
+        Err(Rejection::AccountElsewhere(redirect_to(NEW, 2)))
+    );
+    let completed = world.submit(NEW, Principal::Cluster, in_flight.clone());
+    assert_eq!(receipt(&completed).version_before, receipt(&linked).version_after);
+    assert_eq!(world.submit(NEW, Principal::Cluster, in_flight), completed);
+    assert_eq!(world.submit(NEW, Principal::Cluster, before), linked);
+    assert_eq!(world.served(NEW).unwrap().sessions.len(), 3);
+}
+
+#[test]
+fn stored_reply_survives_migration() {
+    let mut world = World::new();
+    let (first, second) = (world.linked(OLD, 2), world.linked(OLD, 3));
+    let (by, _) = world.unlink(OLD, first);
+    let keep = world.primary(OLD).1.id;
+    let others = Command::UnlinkOthers { account: world.ann.clone(), keep, set_version: 3 };
+    let original = envelope(RequestId([5; 16]), by, others);
+    let result = world.entry(OLD, 1, original.clone());
+    assert!(matches!(&result, Ok(Outcome::EndedOthers { tombstones, .. }) if tombstones.len() == 2), "{result:?}");
+    world.migrate(OLD, NEW);
+    let after = world.linked(NEW, 4);
+    let again = world.entry(NEW, 1, original);
+    let ids = |reply: &Reply| match reply {
+        Ok(Outcome::EndedOthers { tombstones, .. }) => tombstones.iter().map(|t| t.session.id).collect::<Vec<_>>(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!((ids(&again), ids(&result)), (vec![first, second], vec![first, second]));
+    assert!(
+        world.served(NEW).unwrap().sessions.iter().any(|session| session.id == after),
+        "the request must not run again"
+    );
+}
+
+#[test]
+fn aborted_payload_cannot_replace_a_newer_one() {
+    let mut world = World::new();
+    world.move_to(OLD, NEW).unwrap();
+    world.drive(OLD, 1);
+    let late = world.sent[0].clone();
+    world.send(OLD, MoveStep::Abort { account: world.ann.clone(), home_epoch: 2 }).unwrap();
+    let companion = world.linked(OLD, 2);
+    // The second attempt stages newer state; then the first attempt's payload is redelivered.
+    world.move_to(OLD, NEW).unwrap();
+    world.drive(OLD, 2);
+    world.submit(late.0, Principal::Cluster, Command::Move(late.1)).unwrap();
+    world.drive(OLD, usize::MAX);
+    assert_eq!(world.served(NEW).unwrap().sessions[1].id, companion);
+    assert_eq!(world.directory_entry().state, DirectoryState::Home { home_epoch: 3 });
+}
+
+#[test]
+fn migration_can_be_aborted_only_before_fence() {
+    let mut world = World::new();
+    world.move_to(OLD, NEW).unwrap();
+    assert_eq!(world.move_to(OLD, NEW), Ok(Outcome::Done), "a repeat succeeds");
+    assert_eq!(world.move_to(OLD, 2), Err(MOVING), "one migration at a time");
+    world.move_to(OLD, OLD).unwrap();
+    world.linked(OLD, 2);
+    world.move_to(OLD, NEW).unwrap();
+    world.drive(OLD, 2);
+    assert_eq!(world.move_to(OLD, OLD), Err(MOVING));
+    world.send(OLD, MoveStep::Abort { account: world.ann.clone(), home_epoch: 3 }).unwrap();
+    assert_eq!(world.served(OLD), None, "Abort has no effect after Fence");
+}
+
+#[test]
+fn destination_completes_when_source_is_unreachable() {
+    let mut world = World::new();
+    world.move_to(OLD, NEW).unwrap();
+    world.drive(OLD, 2);
+    world.take_over(NEW);
+    assert_eq!(world.query(NEW), Answer::Redirect(Redirect::Moving), "the directory shard has not committed yet");
+    world.drive(OLD, 1);
+    // The source is unreachable from here on.
+    let due: Vec<_> =
+        world.shards[NEW].0.outbox(0, 10).unwrap().into_iter().map(|item| (item.due_ms, item.effect)).collect();
+    let reminder = Effect::MoveHome { account: world.ann.clone(), home_epoch: 2 };
+    assert!(matches!(&due[..], [(due_ms, effect)] if *due_ms >= MOVE_TAKEOVER_MS && *effect == reminder), "{due:?}");
+    world.take_over(NEW);
+    assert!(world.served(NEW).is_some());
+}
+
+#[test]
+fn payload_is_kept_while_source_may_be_fenced() {
+    let mut world = World::new();
+    world.move_to(OLD, NEW).unwrap();
+    world.drive(OLD, 1);
+    assert!(!is_aborted(&world.query(OLD), 2), "the source may still fence");
+    world.move_to(OLD, OLD).unwrap();
+    assert!(is_aborted(&world.query(OLD), 2));
+    world.move_to(OLD, NEW).unwrap();
+    assert!(is_aborted(&world.query(OLD), 2) && !is_aborted(&world.query(OLD), 3), "attempts are independent");
+    world.drive(OLD, 2);
+    assert!(!is_aborted(&world.query(OLD), 3), "after Fence only the directory shard decides");
+    assert_eq!(resolve_staged(&world.ann, 3, RegionIndex(1), &world.directory_entry()), None);
+}
+
+#[test]
+fn register_retry_after_migration_gets_same_reply() {
+    let mut world = World::new();
+    let (ann, device) = (world.ann.clone(), Device::default());
+    // Register was the second request. A retry carries the new home region, read from the directory shard.
+    let (original, home) = (request((1 << 40) + 2), RegionIndex(1));
+    let register = Command::Register { account: ann, claim: claim(1), home, device_key: key(1), device };
+    let primary = world.primary(OLD).1.id;
+    world.migrate(OLD, NEW);
+    let again = world.entry(NEW, 1, envelope(original, Principal::Key(key(1)), register));
+    assert!(matches!(again, Ok(Outcome::Registered { session, .. }) if session == primary), "{again:?}");
+}
+
+#[test]
+fn former_home_status_list_is_updated() {
+    let mut world = World::new();
+    let (first, second) = (world.linked(OLD, 2), world.linked(OLD, 3));
+    let sessions = world.stored(OLD).unwrap().sessions;
+    let target = sessions.iter().find(|session| session.id == first).unwrap().status_index;
+    assert_ne!(target, 0);
+    world.migrate(OLD, NEW);
+    let ended = |world: &World| -> Vec<(RegionIndex, Vec<u64>)> {
+        let items = world.shards[NEW].0.outbox(0, 100).unwrap().into_iter();
+        let result = items.filter_map(|item| match item.effect {
+            Effect::RevokeStatusIndexes { home, status_indexes: indexes, .. } => Some((home, indexes)),
+            _ => None,
+        });
+        result.collect()
+    };
+    let (by, unlink) = world.unlink(NEW, first);
+    world.submit(NEW, by, unlink).unwrap();
+    assert_eq!(ended(&world), [(RegionIndex(0), vec![target])]);
+
+    let step = MoveStep::RevokeStatusIndexes { account: world.ann.clone(), status_indexes: vec![target] };
+    world.send(OLD, step).unwrap();
+    let Answer::Revoked { entries, .. } = answer(&world.shards[OLD].0, &TICKET_KEYS, 0, &Query::Revoked(0)).unwrap()
+    else {
+        panic!("no revocations")
+    };
+    let (_, last) = entries.last().unwrap();
+    assert!(last.sessions.is_empty());
+    assert_eq!(last.status_indexes, [target]);
+
+    // Once the old region's tokens have expired, its status list is no longer updated.
+    let mut account = world.stored(NEW).unwrap();
+    account.migration.former_indexes.iter_mut().for_each(|former| former.until_ms = 0);
+    world.shards[NEW].0.write(&[(Key::Account(world.ann.clone()), Some(Record::Account(account)))]);
+    let (by, unlink) = world.unlink(NEW, second);
+    world.submit(NEW, by, unlink).unwrap();
+    assert_eq!(ended(&world).len(), 1);
+}
+
+#[test]
+fn suspensions_do_not_migrate_with_the_account() {
+    let mut world = World::new();
+    let companion = world.linked(OLD, 2);
+    let hold = |world: &mut World, at: usize, known: (Account, Session)| {
+        let (account, primary) = known;
+        let (signer, request, auth_epoch) = (primary.id, request(900), account.auth_epoch);
+        let unlink = SignedUnlink { signer, request, auth_epoch, nonce: vec![1], signature: Signature([0; 64]) };
+        let key = primary.device_key;
+        let suspend = Command::Suspend { account: account.id.clone(), session: companion, key, unlink };
+        world.submit(at, session_principal(&account, &primary), suspend)
+    };
+    let held = |world: &World, at: usize| {
+        let query = Query::Suspensions(world.ann.clone());
+        match answer(&world.shards[at].0, &TICKET_KEYS, 0, &query).unwrap() {
+            Answer::Suspensions(all) => all.len(),
+            other => panic!("{other:?}"),
+        }
+    };
+    let known = world.primary(OLD);
+    // The destination stores a suspension while the payload is staged.
+    world.move_to(OLD, NEW).unwrap();
+    world.drive(OLD, 1);
+    let suspended = hold(&mut world, NEW, known);
+    assert!(matches!(suspended, Ok(Outcome::Suspended { .. })), "{suspended:?}");
+    world.drive(OLD, usize::MAX);
+    world.drive(OLD, usize::MAX);
+    assert_eq!((world.served(NEW).unwrap().sessions.len(), held(&world, NEW)), (2, 1), "no session has ended");
+    // The former home region can store a suspension; the current one cannot.
+    let known = world.primary(NEW);
+    let suspended = hold(&mut world, OLD, known.clone());
+    assert!(matches!(suspended, Ok(Outcome::Suspended { .. })), "{suspended:?}");
+    assert_eq!(held(&world, OLD), 1);
+    assert_eq!(hold(&mut world, NEW, known), Err(Rejection::InvalidRequest("home")));
+}
+
+#[test]
+fn migration_preserves_remaining_quarantine() {
+    let mut world = World::new();
+    let companion = world.linked(OLD, 2);
+    let sleep = |world: &mut World, at: usize, hours: u64| {
+        for _ in 0..hours * HOUR_MS / 5_000 {
+            let _ = world.entry(at, 5_000, envelope(request(0), Principal::Cluster, Command::Tick));
+        }
+    };
+    sleep(&mut world, OLD, 20);
+    sleep(&mut world, NEW, 2);
+    world.migrate(OLD, NEW);
+    let Some(Record::Shard(clock)) = world.shards[NEW].0.get(&Key::Shard).unwrap() else { panic!("no shard record") };
+    let quarantined = world.stored(NEW).unwrap().sessions.into_iter().find(|session| session.id == companion).unwrap();
+    let left_ms = quarantined.quarantine_until_ms - clock.time_ms;
+    assert!((4 * HOUR_MS - 60_000..=4 * HOUR_MS).contains(&left_ms), "{left_ms}");
+    assert_eq!(quarantined.linked_at_ms, 0, "clamped to the destination's time 0");
+}
+
+#[test]
+fn oversized_account_cannot_migrate() {
+    let mut world = World::new();
+    let ann = world.ann.clone();
+    let stubs = (0..ACCOUNT_PAYLOAD_RECORDS_MAX as u64).map(|n| {
+        let mut session = SessionId([0xEE; 16]);
+        session.0[..8].copy_from_slice(&n.to_be_bytes());
+        let stub = Stub { session, seq: n + 2, reason: EndReason::SelfLogout, log_index: 1, status_index: 0 };
+        (Key::Stub(ann.clone(), session), Some(Record::Stub(stub)))
+    });
+    world.shards[OLD].0.write(&stubs.collect::<Vec<_>>());
+    assert_eq!(world.move_to(OLD, NEW), Err(Rejection::InvalidRequest("size")));
+    assert!(world.stored(OLD).unwrap().migration.outbound.is_none());
+}
+
+/// The expected state of ann.
+#[derive(Default)]
+struct Expected {
+    set_version: u64,
+    live: BTreeSet<SessionId>,
+    ended: BTreeSet<SessionId>,
+}
+
+impl Expected {
+    fn update(&mut self, account: &Account) {
+        let live: BTreeSet<_> = account.sessions.iter().map(|session| session.id).collect();
+        self.ended.extend(self.live.difference(&live));
+        (self.set_version, self.live) = (account.set_version, live);
+    }
+
+    /// At most one shard serves ann, and its state is current. No former owner reports the account as missing.
+    fn check(&self, world: &World, owners: &BTreeSet<usize>) {
+        let answering: Vec<_> = (0..DIRECTORY).filter(|at| world.served(*at).is_some()).collect();
+        assert!(answering.len() <= 1, "served by several shards: {answering:?}");
+        for at in answering {
+            let account = world.served(at).unwrap();
+            let live: BTreeSet<_> = account.sessions.iter().map(|session| session.id).collect();
+            assert_eq!((account.set_version, &live), (self.set_version, &self.live), "at {at}");
+            let memory = &world.shards[at].0;
+            let gone =
+                |session: &&SessionId| memory.get(&Key::Tombstone(world.ann.clone(), **session)).unwrap().is_none();
+            assert_eq!(self.ended.iter().find(gone), None, "shard {at} lacks a tombstone");
+        }
+        for at in owners {
+            assert_ne!(world.query(*at), Answer::Account(None), "former owner {at} must redirect");
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(300))]
+
+    /// Leaders stop at random steps, steps are redelivered at random times, and requests go to random shards.
+    #[test]
+    fn account_has_one_owner_under_any_delivery_order(choices in prop::collection::vec(any::<u32>(), 1..160)) {
+        let mut world = World::new();
+        let (mut expected, mut owners, mut n) = (Expected::default(), BTreeSet::from([OLD]), 1);
+        expected.update(&world.served(OLD).unwrap());
+        for choice in choices {
+            let (what, at, other) = (choice % 16, (choice / 16 % 3) as usize, (choice / 64) as usize);
+            match what {
+                0..=3 => {
+                    // The client builds its request from the latest state.
+                    let holder = (0..DIRECTORY).find(|at| world.stored(*at).is_some());
+                    if let (Some(holder), true) = (holder, n < 200) {
+                        n += 1;
+                        let known = world.stored(holder).unwrap();
+                        let companion = known.sessions.get(1 + other % 4).map(|session| session.id);
+                        let (by, command) = match companion {
+                            Some(session) => world.unlink(holder, session),
+                            None => (Principal::Cluster, world.link_command(holder, n)),
+                        };
+                        let result = world.submit(at, by, command);
+                        let is_done = matches!(result, Ok(Outcome::Ended(_) | Outcome::Decided(TicketOutcome::Linked(_))));
+                        if is_done && world.stored(at).is_some_and(|account| account.set_version > expected.set_version) {
+                            expected.update(&world.stored(at).unwrap());
+                        }
+                    }
+                }
+                4 | 5 => drop(world.move_to(at, other % 3)),
+                6..=9 => world.drive(at, 1 + other % 3),
+                10..=12 if !world.sent.is_empty() => {
+                    let (to, step) = world.sent[other % world.sent.len()].clone();
+                    let _ = world.submit(to, Principal::Cluster, Command::Move(step));
+                }
+                13 => world.take_over(at),
+                _ => {
+                    if let Some(outbound) = world.stored(at).and_then(|account| account.migration.outbound) {
+                        let account = world.ann.clone();
+                        world.send(at, MoveStep::Abort { account, home_epoch: outbound.home_epoch }).unwrap();
+                    }
+                }
+            }
+            owners.extend((0..DIRECTORY).filter(|at| world.stored(*at).is_some()));
+            expected.check(&world, &owners);
+        }
+        // Once all steps can complete, exactly one region has the account.
+        for _ in 0..4 {
+            for at in 0..DIRECTORY {
+                world.drive(at, usize::MAX);
+                world.take_over(at);
+            }
+        }
+        expected.check(&world, &owners);
+        let homes: Vec<_> = (0..DIRECTORY).filter(|at| world.stored(*at).is_some()).collect();
+        prop_assert_eq!(homes, [usize::from(world.directory_entry().home.0)]);
+        prop_assert!(world.served(usize::from(world.directory_entry().home.0)).is_some());
+    }
+}

@@ -1,0 +1,5 @@
+//! Tests of account and slot migration.
+
+mod account;
+mod slots;
+mod time_rebase;

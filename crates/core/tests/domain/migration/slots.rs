@@ -1,0 +1,255 @@
+//! Slot migration: each slot has at most one owner and no record is lost, even if steps are delayed or repeated.
+
+use kindred_core::cluster::shard_map::{ReshardError, ShardMap};
+use kindred_core::cluster::slots::Slots;
+use kindred_core::id::{AccountId, RegionIndex, ShardId, Slot};
+use kindred_core::limits::{QR_TICKET_TTL_MS, SHARDS_PER_REGION_MAX};
+use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep, Stage};
+use kindred_core::model::{Rejection, Session, TicketState};
+use kindred_core::state_machine::command::{
+    Answer, Command, Effect, Outcome, Principal, Query, Reply, SessionStatusSummary,
+};
+use kindred_core::state_machine::state::{Key, Record, Timer, View as _};
+
+use crate::support::{HOUR_MS, REGION, Shard, ended, envelope, open, request, session_principal, ticket_id};
+
+const SOURCE: ShardId = ShardId(100);
+const DESTINATION: ShardId = ShardId(10_000);
+const DONE: Reply = Ok(Outcome::Done);
+const WRONG_SHARD: Reply = Err(Rejection::WrongShard);
+
+fn initial_map() -> ShardMap {
+    ShardMap::initial(&["north".to_owned(), "east".to_owned()], 1)
+}
+
+fn all_slots() -> Slots {
+    Slots::range(0..Slot::COUNT)
+}
+
+fn run_step(shard: &mut Shard, step: SlotMigrationStep) -> Reply {
+    shard.by_cluster(Command::Transfer(step))
+}
+
+/// A migration of all slots to a new shard, from an hour-old shard that has ann, her primary and her laptop.
+struct World {
+    source: Shard,
+    destination: Shard,
+    epoch: u64,
+    ann: AccountId,
+    primary: Session,
+    laptop: Session,
+}
+
+impl World {
+    fn new() -> Self {
+        let (mut source, mut destination) = (Shard::default(), Shard::default());
+        let (ann, primary) = source.registered(1);
+        let laptop = source.linked(&ann, &primary, 2);
+        source.sleep(HOUR_MS);
+        let map = Box::new(initial_map().with_new_shard(SOURCE, all_slots()).with_stage(Stage::Moving));
+        for (shard, id) in [(&mut source, SOURCE), (&mut destination, DESTINATION)] {
+            // The invariant checker assumes that accounts never leave a shard.
+            shard.skip_checks();
+            assert_eq!(run_step(shard, SlotMigrationStep::Learn { shard: id, map: map.clone() }), DONE);
+        }
+        Self { source, destination, epoch: map.epoch, ann, primary, laptop }
+    }
+
+    /// Freezes and copies all slots. Returns the Stage step.
+    fn copy(&mut self) -> SlotMigrationStep {
+        assert_eq!(
+            run_step(&mut self.source, SlotMigrationStep::Freeze { epoch: self.epoch, slots: all_slots() }),
+            DONE
+        );
+        let records = self.source.memory.records.clone().into_iter().filter(|(key, _)| key.slot().is_some()).collect();
+        let (time_ms, idle_ms) = (self.source.now(), self.source.clock().idle_ms);
+        let stage_step = SlotMigrationStep::Stage(Box::new(SlotBatch { epoch: self.epoch, time_ms, idle_ms, records }));
+        assert_eq!(run_step(&mut self.destination, stage_step.clone()), DONE);
+        stage_step
+    }
+
+    fn fence(&mut self) {
+        assert_eq!(run_step(&mut self.source, SlotMigrationStep::Fence { epoch: self.epoch }), DONE);
+    }
+
+    fn send_map(&mut self) {
+        let map = Box::new(ShardMap::of(&self.source.memory).unwrap().unwrap());
+        assert_eq!(run_step(&mut self.destination, SlotMigrationStep::Learn { shard: DESTINATION, map }), DONE);
+    }
+
+    fn migrate(&mut self) -> SlotMigrationStep {
+        let stage_step = self.copy();
+        self.fence();
+        self.send_map();
+        stage_step
+    }
+
+    /// Always uses the same request id.
+    fn unlink(&mut self, at: ShardId) -> Reply {
+        let by = session_principal(&self.source.account(&self.ann), &self.primary);
+        let command = Command::Unlink { account: self.ann.clone(), session: self.laptop.id };
+        if at == SOURCE { &mut self.source } else { &mut self.destination }.run(envelope(request(7), by, command))
+    }
+
+    /// Whether the source and the destination serve ann. A shard that does not must answer WrongShard.
+    fn serves_ann(&self) -> [bool; 2] {
+        [&self.source, &self.destination].map(|shard| {
+            let many = shard.query(&Query::Sessions(vec![(self.ann.clone(), self.primary.id)]));
+            let is_unknown = many == Answer::Sessions(vec![(SessionStatusSummary::Unknown, None)]);
+            match shard.query(&Query::Account(self.ann.clone())) {
+                Answer::Account(Some(_)) if !is_unknown => true,
+                Answer::WrongShard if is_unknown => false,
+                other => panic!("{other:?}, {many:?}"),
+            }
+        })
+    }
+
+    fn destination_effects(&self) -> Vec<Effect> {
+        self.destination.memory.outbox(0, 10).unwrap().into_iter().map(|item| item.effect).collect()
+    }
+}
+
+#[test]
+fn source_reads_until_fence_and_writes_wait() {
+    let mut world = World::new();
+    world.copy();
+    assert_eq!(world.serves_ann(), [true, false]);
+    assert_eq!([world.unlink(SOURCE), world.unlink(DESTINATION)], [WRONG_SHARD, WRONG_SHARD]);
+    world.fence();
+    assert_eq!(world.serves_ann(), [false, false]);
+    world.send_map();
+    assert_eq!(world.serves_ann(), [false, true]);
+    assert_eq!(world.unlink(SOURCE), WRONG_SHARD);
+    assert_eq!(ended(&world.unlink(DESTINATION)).session.id, world.laptop.id, "WrongShard replies must not be stored");
+}
+
+#[test]
+fn tombstones_and_replies_migrate_with_their_age() {
+    let mut world = World::new();
+    let reply = world.unlink(SOURCE);
+    world.source.sleep(HOUR_MS);
+    world.migrate();
+    assert_eq!(world.unlink(DESTINATION), reply);
+    let stored = world.destination.memory.get(&Key::AccountReply(world.ann.clone(), request(7))).unwrap();
+    assert!(
+        matches!(stored, Some(Record::Reply(stored)) if stored.shard == Some(SOURCE)),
+        "the log index refers to the source shard"
+    );
+    assert_eq!(
+        world.destination.tombstone(&world.ann, &world.laptop.id).unwrap().at_ms + HOUR_MS,
+        world.destination.now()
+    );
+}
+
+#[test]
+fn late_steps_change_nothing() {
+    let mut world = World::new();
+    let (stage_step, epoch) = (world.migrate(), world.epoch);
+    world.unlink(DESTINATION).unwrap();
+    let keys = vec![Key::Account(world.ann.clone())];
+    let late = [
+        stage_step,
+        SlotMigrationStep::Freeze { epoch, slots: all_slots() },
+        SlotMigrationStep::Fence { epoch },
+        SlotMigrationStep::Finish { epoch },
+    ];
+    for shard in [&mut world.source, &mut world.destination] {
+        let before = shard.memory.records.clone();
+        late.iter().for_each(|step| assert_eq!(run_step(shard, step.clone()), WRONG_SHARD));
+        assert_eq!(run_step(shard, SlotMigrationStep::Clear { epoch, keys: keys.clone() }), WRONG_SHARD);
+        assert_eq!(run_step(shard, SlotMigrationStep::Learn { shard: SOURCE, map: Box::new(initial_map()) }), DONE);
+        assert_eq!(shard.memory.records, before);
+    }
+    run_step(&mut world.destination, SlotMigrationStep::Clear { epoch: epoch + 1, keys }).unwrap();
+    assert_eq!(world.serves_ann(), [false, true], "Clear must not delete owned records");
+}
+
+#[test]
+fn migrated_ticket_has_one_deadline_and_expires_at_its_owner() {
+    let mut world = World::new();
+    world.source.run(open(3, 9)).unwrap();
+    let (id, stage_step) = (ticket_id(3, 9), world.copy());
+    world.destination.sleep(1_000);
+    run_step(&mut world.destination, stage_step).unwrap();
+    world.fence();
+    world.send_map();
+    let deadlines = |shard: &Shard| shard.count(|key| matches!(key, Key::Timer(_, Timer::TicketDeadline(_))));
+    for (shard, state) in [(&mut world.source, TicketState::Open), (&mut world.destination, TicketState::Expired)] {
+        assert_eq!(deadlines(shard), 1);
+        shard.sleep(QR_TICKET_TTL_MS);
+        shard.by_cluster(Command::Expire { tickets: vec![id] }).unwrap();
+        assert_eq!(shard.ticket(&id).state, state);
+    }
+    let (epoch, keys) = (world.epoch + 1, world.source.memory.records.keys().cloned().collect());
+    run_step(&mut world.source, SlotMigrationStep::Clear { epoch, keys }).unwrap();
+    assert_eq!((deadlines(&world.source), world.source.count(|key| key.slot().is_some())), (0, 0));
+    assert_eq!(run_step(&mut world.source, SlotMigrationStep::Finish { epoch }), DONE);
+}
+
+#[test]
+fn source_status_list_is_updated() {
+    let mut world = World::new();
+    world.migrate();
+    world.unlink(DESTINATION).unwrap();
+    let (account, indexes) = (world.ann.clone(), vec![world.laptop.status_index]);
+    assert_eq!(
+        world.destination_effects(),
+        [Effect::RevokeStatusIndexes { account, home: REGION, shard: Some(SOURCE), status_indexes: indexes }]
+    );
+}
+
+#[test]
+fn destination_resumes_account_migration() {
+    let mut world = World::new();
+    let account = world.ann.clone();
+    world
+        .source
+        .submit(Principal::Operator("ops".into()), Command::MoveHome { account: account.clone(), to: RegionIndex(1) })
+        .unwrap();
+    world.migrate();
+    let home_epoch = world.destination.account(&account).migration.outbound.unwrap().home_epoch;
+    assert_eq!(world.destination_effects(), [Effect::MoveHome { account, home_epoch }]);
+}
+
+#[test]
+fn directory_commits_one_map_per_epoch() {
+    let mut directory = Shard::default();
+    let mut decide = |map: &ShardMap| run_step(&mut directory, SlotMigrationStep::Decide(Box::new(map.clone())));
+    let (split, rival) = (initial_map().split(SOURCE).unwrap(), initial_map().split(ShardId(200)).unwrap());
+    let moving = split.with_stage(Stage::Moving);
+    assert_eq!(
+        [&moving, &split, &split, &rival, &moving].map(&mut decide),
+        [WRONG_SHARD, DONE, DONE, WRONG_SHARD, DONE]
+    );
+    assert_eq!(decide(&moving.with_new_shard(SOURCE, all_slots())), WRONG_SHARD);
+}
+
+#[test]
+fn new_shard_serves_after_bootstrap_with_a_fresh_id() {
+    let split = initial_map().split(SOURCE).unwrap();
+    assert_eq!(split.remaining_slots(), Slots::range(512..1_024));
+    assert_eq!((split.shards().len(), split.hosted().last()), (3, Some(&(DESTINATION, Some(REGION)))));
+    assert_eq!(split.with_stage(Stage::Moving).shards(), split.hosted());
+    assert_eq!([SOURCE, ShardId(200), DESTINATION].map(|shard| split.is_initial(shard)), [true, true, false]);
+    let again = split.merge(DESTINATION, SOURCE).unwrap().split(SOURCE).unwrap();
+    assert_eq!(again.transfer.unwrap().to, ShardId(10_001));
+}
+
+#[test]
+fn invalid_reshard_reports_its_reason() {
+    let mut map = ShardMap::initial(&["north".to_owned(), "east".to_owned()], SHARDS_PER_REGION_MAX);
+    let (second, third) = (ShardId(101), ShardId(102));
+    assert_eq!(map.split(SOURCE), Err(ReshardError::TooMany));
+    assert_eq!(map.split(ShardId(1)), Err(ReshardError::Empty(ShardId(1))));
+    assert_eq!(map.merge(SOURCE, second), Err(ReshardError::FirstShard));
+    assert_eq!(
+        [map.merge(second, second), map.merge(second, ShardId(200))],
+        [Err(ReshardError::InvalidTarget), Err(ReshardError::InvalidTarget)]
+    );
+    assert_eq!(map.merge(second, SOURCE).unwrap().merge(third, SOURCE), Err(ReshardError::Busy(second, SOURCE)));
+    assert_eq!(map.without(second), None);
+    (map.regions[0].shards[1].1, map.regions[0].shards[2].1) = (Slots::default(), Slots::range(21..22));
+    assert_eq!(map.split(third), Err(ReshardError::OneSlot));
+    assert_eq!(map.without(second).unwrap().home(second), None);
+    assert_eq!(map.merge(third, SOURCE).unwrap().without(second), None);
+}

@@ -1,0 +1,6 @@
+//! Tests of tickets and typed codes.
+
+mod code_admission;
+mod codes;
+mod same_shard;
+mod tickets;

@@ -1,0 +1,815 @@
+//! Admission with real keys: a correct signature passes, and any tampering fails.
+
+use crate::support::{
+    ENVELOPE, REGION, Shard, TICKET_KEY, TICKET_KEYS, account, claim, envelope, request, unknown_session,
+};
+use ed25519_dalek::{Signer as _, SigningKey};
+use kindred_core::account::permissions::{self, Action};
+use kindred_core::cluster::registry::{DesiredState, RegistryStep};
+use kindred_core::crypto::canonical::{DeviceProof, TicketKey, approval_bytes, proof_bytes, sha256};
+use kindred_core::crypto::nonce::{NONCE_LEN, nonce};
+use kindred_core::crypto::request_hash;
+use kindred_core::crypto::ticket_keys::TicketKeys;
+use kindred_core::id::{
+    AccountId, ClusterId, DeviceKey, Digest, RequestId, SessionId, ShardId, Signature, Slot, TicketId,
+};
+use kindred_core::limits;
+use kindred_core::model::{
+    Approval, ApprovalKind, Device, Method, Rejection, Requester, Scan, Session, TicketOutcome, TicketState,
+};
+use kindred_core::state_machine::admit::{AdmissionContext, admit};
+use kindred_core::state_machine::command::{Command, CommitResult, Decision, Envelope, Outcome, Principal, Submission};
+use kindred_core::state_machine::query::window;
+use kindred_core::state_machine::state::Key;
+
+const CLUSTER: ClusterId = ClusterId([0xC1; 16]);
+const SHARD: ShardId = ShardId(100);
+const OPENED_BY: u64 = 1;
+
+fn context(now_ms: u64) -> AdmissionContext<'static> {
+    AdmissionContext { cluster: &CLUSTER, shard: SHARD, keys: &TICKET_KEYS, now_ms }
+}
+
+fn signing_key(n: u8) -> SigningKey {
+    SigningKey::from_bytes(&[n; 32])
+}
+
+fn public_key(n: u8) -> DeviceKey {
+    DeviceKey(signing_key(n).verifying_key().to_bytes())
+}
+
+/// An account (primary: key 1) and an open ticket (companion: key 2).
+struct Fixture {
+    shard: Shard,
+    id: AccountId,
+    primary: Session,
+    ticket: TicketId,
+}
+
+fn device() -> Device {
+    Device { platform: "web".into(), app_version: "1.2".into(), display_name: b"desk".to_vec() }
+}
+
+fn requester() -> Requester {
+    Requester { device: device(), location: "Lyon".into() }
+}
+
+fn register() -> Command {
+    Command::Register {
+        account: account(1),
+        claim: claim(1),
+        home: REGION,
+        device_key: public_key(1),
+        device: device(),
+    }
+}
+
+fn open_command() -> Command {
+    open_by(2, OPENED_BY)
+}
+
+fn open_by(companion: u8, opened_by: u64) -> Command {
+    let device_key = public_key(companion);
+    let ticket = TicketId::compose(
+        crate::support::OTHER_REGION,
+        Slot::of(device_key.as_bytes()),
+        &device_key,
+        &request(opened_by),
+    );
+    Command::Open { ticket, device_key, method: Method::Qr, requester: requester(), key: Some(TICKET_KEY.id()) }
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let mut shard = Shard::default();
+        shard.submit(Principal::Key(public_key(1)), register()).unwrap();
+        let primary = shard.account(&account(1)).sessions[0].clone();
+        shard.run(envelope(request(OPENED_BY), Principal::Key(public_key(2)), open_command())).unwrap();
+        let Command::Open { ticket, .. } = open_command() else { panic!() };
+        Self { shard, id: account(1), primary, ticket }
+    }
+
+    fn scanned() -> Self {
+        let mut fixture = Self::new();
+        let submission = fixture.scan();
+        fixture.submit(&submission);
+        assert!(matches!(fixture.shard.ticket(&fixture.ticket).state, TicketState::Scanned(_)));
+        fixture
+    }
+
+    fn admit(&self, submission: &Submission) -> Result<Envelope, Box<CommitResult>> {
+        admit(&self.shard.memory, &context(self.shard.now()), submission).unwrap().map_err(Box::new)
+    }
+
+    /// Admits and applies.
+    fn submit(&mut self, submission: &Submission) {
+        let envelope = self.admit(submission).unwrap();
+        self.shard.run(envelope).unwrap();
+    }
+
+    fn rejection(&self, submission: &Submission) -> Rejection {
+        let committed = self.admit(submission).unwrap_err();
+        assert_eq!(committed.log_index, 0, "expected a rejection at admission, not from the log");
+        committed.reply.unwrap_err()
+    }
+
+    fn by_primary(&self, number: u64, command: Command) -> Submission {
+        signed(1, Some((&self.id, self.primary.id)), request(number), command, None)
+    }
+
+    fn by_companion(&self, number: u64, command: Command) -> Submission {
+        signed(2, None, request(number), command, None)
+    }
+
+    fn scan(&self) -> Submission {
+        let window = window(&self.shard.ticket(&self.ticket), self.shard.now()).0;
+        self.scan_with(TICKET_KEY.reference(&self.ticket, window))
+    }
+
+    fn scan_with(&self, reference: Vec<u8>) -> Submission {
+        let scan = Scan {
+            account: self.id.clone(),
+            home: REGION,
+            approver: self.primary.id,
+            approver_key: self.primary.device_key,
+            auth_epoch: 1,
+            scanned_at_ms: 0,
+        };
+        let command = Command::Scan { ticket: self.ticket, scan };
+        signed(1, Some((&self.id, self.primary.id)), request(10), command, Some(reference))
+    }
+
+    fn approval(&self, kind: ApprovalKind) -> Approval {
+        let approval = Approval {
+            kind,
+            account: self.id.clone(),
+            auth_epoch: 1,
+            ticket: self.ticket,
+            device_key_hash: sha256(&[public_key(2).as_bytes()]),
+            approver: self.primary.id,
+            envelope_hash: sha256(&[ENVELOPE]),
+            lifetime_ms: 160_000,
+            signature: Signature([0; 64]),
+        };
+        sign(approval, &CLUSTER, 1)
+    }
+
+    fn approve(&self, approval: Approval) -> Submission {
+        self.by_primary(20, crate::support::approve(self.ticket, approval))
+    }
+
+    fn unlink(&self) -> Submission {
+        self.by_primary(30, Command::Unlink { account: self.id.clone(), session: unknown_session(5) })
+    }
+}
+
+fn sign(mut approval: Approval, cluster: &ClusterId, by: u8) -> Approval {
+    approval.signature = Signature(signing_key(by).sign(&approval_bytes(cluster, &approval)).to_bytes());
+    approval
+}
+
+fn signed(
+    by: u8,
+    session: Option<(&AccountId, SessionId)>,
+    request: RequestId,
+    command: Command,
+    reference: Option<Vec<u8>>,
+) -> Submission {
+    let (method, hash) = request_hash::of_command(&command, reference.as_deref()).unwrap();
+    let (account, session) = session.map_or((None, None), |(account, id)| (Some(account.clone()), Some(id)));
+    let auth_epoch = u64::from(session.is_some());
+    let nonce = nonce(&TICKET_KEY, SHARD, 0).to_vec();
+    let proof = DeviceProof { account, session, request, auth_epoch, nonce, signature: Signature([0; 64]) };
+    let proof = resigned(by, &CLUSTER, method, proof, &hash);
+    // Admission must ignore the claimed principal, so claim a wrong one.
+    let envelope = envelope(request, Principal::Key(DeviceKey([0xAB; 32])), command);
+    Submission { envelope, proof: Some(proof), possession: None, reference, propose_within_ms: 5_000 }
+}
+
+/// Adds the proof of possession for the command's new key.
+fn with_possession(mut submission: Submission, by: u8) -> Submission {
+    let (method, hash) = request_hash::of_command(&submission.envelope.command, None).unwrap();
+    let proof = DeviceProof { session: None, auth_epoch: 0, ..submission.proof.clone().unwrap() };
+    submission.possession = Some(resigned(by, &CLUSTER, method, proof, &hash));
+    submission
+}
+
+fn resigned(by: u8, cluster: &ClusterId, method: &str, proof: DeviceProof, hash: &Digest) -> DeviceProof {
+    let signature = Signature(signing_key(by).sign(&proof_bytes(cluster, method, &proof, hash)).to_bytes());
+    DeviceProof { signature, ..proof }
+}
+
+/// Every command that a device can submit, correctly signed, with a fixture that admits it.
+fn valid_submissions() -> Vec<(&'static str, Fixture, Submission)> {
+    let mut all = Vec::new();
+    let fixture = Fixture::new();
+    let mut register = signed(1, None, request(40), register(), None);
+    let proof = DeviceProof { account: Some(account(1)), ..register.proof.clone().unwrap() };
+    let hash = request_hash::register(&account(1), &public_key(1), &device());
+    register.proof = Some(resigned(1, &CLUSTER, request_hash::METHOD_REGISTER, proof, &hash));
+    let fresh = Fixture { shard: Shard::default(), ..fixture };
+    all.push(("register", fresh, register));
+    let fixture = Fixture { shard: Shard::default(), ..Fixture::new() };
+    let open = fixture.by_companion(OPENED_BY, open_command());
+    all.push(("open", fixture, open));
+    let fixture = Fixture::new();
+    let scan = fixture.scan();
+    all.push(("scan", fixture, scan));
+    let fixture = Fixture::scanned();
+    let approve = fixture.approve(fixture.approval(ApprovalKind::Link));
+    all.push(("approve", fixture, approve));
+    let fixture = Fixture::scanned();
+    let replace = fixture.approve(fixture.approval(ApprovalKind::LinkReplacing(unknown_session(5))));
+    all.push(("approve replacing", fixture, replace));
+    let fixture = Fixture::scanned();
+    let deny = fixture.by_primary(21, Command::Deny { ticket: fixture.ticket });
+    all.push(("deny", fixture, deny));
+    let fixture = Fixture::scanned();
+    let cancel = fixture.by_companion(22, Command::Cancel { ticket: fixture.ticket });
+    all.push(("cancel", fixture, cancel));
+    let fixture = Fixture::new();
+    let unlink = fixture.unlink();
+    all.push(("unlink", fixture, unlink));
+    let fixture = Fixture::new();
+    let others = Command::UnlinkOthers { account: fixture.id.clone(), keep: fixture.primary.id, set_version: 1 };
+    let others = fixture.by_primary(31, others);
+    all.push(("unlink others", fixture, others));
+    let fixture = Fixture::new();
+    let limit = fixture.by_primary(32, Command::SetLimit { account: fixture.id.clone(), limit: 5 });
+    all.push(("set limit", fixture, limit));
+    all.extend(valid_manage_submissions());
+    all
+}
+
+fn valid_manage_submissions() -> Vec<(&'static str, Fixture, Submission)> {
+    let (fixture, id) = (Fixture::new(), account(1));
+    let pin = fixture.by_primary(33, Command::Pin { account: id.clone(), session: unknown_session(5), pinned: true });
+    let delete = Fixture::new().by_primary(34, Command::Delete { account: id.clone(), set_version: 1 });
+    let session = fixture.primary.id;
+    let rotate = Command::RotateDeviceKey { account: id.clone(), session, device_key: public_key(4) };
+    let rotate = with_possession(fixture.by_primary(35, rotate), 4);
+    let (device, ends) = (device(), vec![session]);
+    let replace =
+        Command::ReplacePrimary { account: id, device_key: public_key(4), device, keep_companions: true, ends };
+    let replace = with_possession(fixture.by_primary(36, replace), 4);
+    vec![
+        ("pin", fixture, pin),
+        ("delete", Fixture::new(), delete),
+        ("rotate", Fixture::new(), rotate),
+        ("replace primary", Fixture::new(), replace),
+    ]
+}
+
+#[test]
+fn valid_proof_is_admitted_as_its_signer() {
+    for (name, fixture, submission) in valid_submissions() {
+        let admitted = fixture.admit(&submission).unwrap_or_else(|rejected| panic!("{name}: {rejected:?}"));
+        let expected = match name {
+            "register" => Principal::Key(public_key(1)),
+            "open" | "cancel" => Principal::Key(public_key(2)),
+            _ => Principal::Session { session: fixture.primary.id, key: public_key(1), auth_epoch: 1 },
+        };
+        assert_eq!(admitted.principal, expected, "{name}");
+        assert_eq!(admitted.command, submission.envelope.command, "{name}");
+    }
+}
+
+#[test]
+fn tampered_proof_is_rejected() {
+    type Tamper = fn(&mut Submission);
+    let tampers: [(&str, Tamper); 9] = [
+        ("account", |s| proof(s).account = Some(account(7))),
+        ("session", |s| proof(s).session = Some(unknown_session(7))),
+        ("request", |s| proof(s).request = request(99)),
+        ("request, everywhere", |s| {
+            proof(s).request = request(99);
+            s.envelope.request = request(99);
+        }),
+        ("epoch", |s| proof(s).auth_epoch += 1),
+        ("nonce", |s| proof(s).nonce = vec![1]),
+        ("signature", |s| proof(s).signature.0[3] ^= 1),
+        ("no signature", |s| proof(s).signature = Signature([0; 64])),
+        ("no proof", |s| s.proof = None),
+    ];
+    for (field, tamper) in tampers {
+        for (name, fixture, mut submission) in valid_submissions() {
+            tamper(&mut submission);
+            assert_eq!(fixture.rejection(&submission), Rejection::ProofInvalid, "{name}, {field}");
+        }
+    }
+}
+
+fn proof(submission: &mut Submission) -> &mut DeviceProof {
+    submission.proof.as_mut().unwrap()
+}
+
+#[test]
+fn proof_for_other_key_cluster_or_method_is_rejected() {
+    for (name, fixture, submission) in valid_submissions() {
+        let (method, hash) =
+            request_hash::of_command(&submission.envelope.command, submission.reference.as_deref()).unwrap();
+        let proof = submission.proof.clone().unwrap();
+        let own = if matches!(name, "open" | "cancel") { 2 } else { 1 };
+        for (what, proof) in [
+            ("key", resigned(3, &CLUSTER, method, proof.clone(), &hash)),
+            ("cluster", resigned(own, &ClusterId([1; 16]), method, proof.clone(), &hash)),
+            ("method", resigned(own, &CLUSTER, request_hash::METHOD_WATCH, proof.clone(), &hash)),
+            ("arguments", resigned(own, &CLUSTER, method, proof.clone(), &Digest([0; 32]))),
+        ] {
+            let submission = Submission { proof: Some(proof), ..submission.clone() };
+            assert_eq!(fixture.rejection(&submission), Rejection::ProofInvalid, "{name}, {what}");
+        }
+    }
+}
+
+#[test]
+fn tampered_argument_is_rejected() {
+    for (name, fixture, submission) in valid_submissions() {
+        for command in tampered_commands(&submission.envelope.command) {
+            let mut submission = submission.clone();
+            submission.envelope.command = command.clone();
+            assert_eq!(fixture.rejection(&submission), Rejection::ProofInvalid, "{name}: {command:?}");
+        }
+    }
+}
+
+/// Copies of the command, each with one signed argument changed.
+fn tampered_commands(command: &Command) -> Vec<Command> {
+    let other_device = |device: &Device| {
+        let (platform, app_version, display_name) = ("x".to_owned(), "x".to_owned(), b"x".to_vec());
+        [
+            Device { platform, ..device.clone() },
+            Device { app_version, ..device.clone() },
+            Device { display_name, ..device.clone() },
+        ]
+    };
+    match command.clone() {
+        Command::Register { account, claim, home, device_key, device } => other_device(&device)
+            .map(|device| Command::Register { account: account.clone(), claim, home, device_key, device })
+            .into(),
+        Command::Open { ticket, device_key, method, requester, key } => {
+            let devices = other_device(&requester.device).map(|device| Requester { device, ..requester.clone() });
+            let moved = Requester { location: "Nice".into(), ..requester };
+            let open = |requester| Command::Open { ticket, device_key, method: method.clone(), requester, key };
+            devices.into_iter().chain([moved]).map(open).collect()
+        }
+        Command::Unlink { account, .. } => vec![Command::Unlink { account, session: unknown_session(6) }],
+        Command::UnlinkOthers { account, set_version, .. } => {
+            vec![Command::UnlinkOthers { account, keep: unknown_session(6), set_version }]
+        }
+        Command::SetLimit { account, .. } => vec![Command::SetLimit { account, limit: 6 }],
+        Command::Pin { account, session, pinned } => vec![
+            Command::Pin { account: account.clone(), session, pinned: !pinned },
+            Command::Pin { account, session: unknown_session(6), pinned },
+        ],
+        Command::RotateDeviceKey { account, device_key, session } => vec![
+            Command::RotateDeviceKey { account: account.clone(), session: unknown_session(6), device_key },
+            Command::RotateDeviceKey { account, session, device_key: public_key(5) },
+        ],
+        Command::ReplacePrimary { account, device_key, device, keep_companions, ends } => {
+            let replace = |device_key, device, keep_companions| {
+                let (account, ends) = (account.clone(), ends.clone());
+                Command::ReplacePrimary { account, device_key, device, keep_companions, ends }
+            };
+            let named = other_device(&device).map(|other| replace(device_key, other, keep_companions));
+            let rest = [replace(device_key, device.clone(), false), replace(public_key(5), device, keep_companions)];
+            named.into_iter().chain(rest).collect()
+        }
+        Command::Approve { ticket, approval, envelope, number } => tampered_approvals(&approval)
+            .into_iter()
+            .map(|(_, approval)| Command::Approve { ticket, approval, envelope: envelope.clone(), number })
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Copies of the approval, each with one field changed.
+fn tampered_approvals(approval: &Approval) -> Vec<(&'static str, Approval)> {
+    let a = || approval.clone();
+    let kind = match approval.kind {
+        ApprovalKind::Link => ApprovalKind::LinkReplacing(unknown_session(6)),
+        ApprovalKind::LinkReplacing(_) => ApprovalKind::Link,
+    };
+    let mut signature = approval.signature;
+    signature.0[5] ^= 1;
+    vec![
+        ("operation", Approval { kind, ..a() }),
+        ("victim", Approval { kind: ApprovalKind::LinkReplacing(unknown_session(9)), ..a() }),
+        ("account", Approval { account: account(7), ..a() }),
+        ("epoch", Approval { auth_epoch: 2, ..a() }),
+        ("ticket", Approval { ticket: TicketId([7; 16]), ..a() }),
+        ("key", Approval { device_key_hash: Digest([7; 32]), ..a() }),
+        ("approver", Approval { approver: unknown_session(7), ..a() }),
+        ("envelope", Approval { envelope_hash: Digest([7; 32]), ..a() }),
+        ("lifetime", Approval { lifetime_ms: 1, ..a() }),
+        ("signature", Approval { signature, ..a() }),
+    ]
+}
+
+#[test]
+fn tampered_approval_is_rejected() {
+    for kind in [ApprovalKind::Link, ApprovalKind::LinkReplacing(unknown_session(5))] {
+        let fixture = Fixture::scanned();
+        for (field, approval) in tampered_approvals(&fixture.approval(kind)) {
+            assert_eq!(fixture.rejection(&fixture.approve(approval)), Rejection::ApprovalInvalid, "{field}");
+        }
+        let other_cluster = sign(fixture.approval(kind), &ClusterId([1; 16]), 1);
+        assert_eq!(fixture.rejection(&fixture.approve(other_cluster)), Rejection::ApprovalInvalid);
+        let other_key = sign(fixture.approval(kind), &CLUSTER, 2);
+        assert_eq!(fixture.rejection(&fixture.approve(other_key)), Rejection::ApprovalInvalid);
+    }
+}
+
+#[test]
+fn ref_is_valid_for_two_windows() {
+    let fixture = Fixture::new();
+    let shown = |window| fixture.scan_with(TICKET_KEY.reference(&fixture.ticket, window));
+    for (age_ms, accepted) in [
+        (0, [true, false, false, false]),
+        (59_999, [true, false, false, false]),
+        (60_000, [true, true, false, false]),
+        (79_999, [true, true, false, false]),
+        (80_000, [false, true, true, false]),
+        (100_000, [false, false, true, true]),
+    ] {
+        let mut fixture = Fixture::new();
+        fixture.shard.sleep(age_ms);
+        for (window, accepted) in (0u16..).zip(accepted) {
+            let result = fixture.admit(&shown(window)).map_err(|rejected| rejected.reply.unwrap_err());
+            assert_eq!(result.is_ok(), accepted, "window {window} after {age_ms} ms");
+            assert!(accepted || result == Err(Rejection::TicketNotFound));
+        }
+    }
+}
+
+#[test]
+fn ticket_keeps_its_key_across_rotation() {
+    let mut fixture = Fixture::new();
+    let next = TicketKey([1; 32]);
+    let rotated = TicketKeys::new(Some(next.id()), [TICKET_KEY, next.clone()]);
+    let retired = TicketKeys::new(Some(next.id()), [next.clone()]);
+    let admit_with = |keys: &TicketKeys, fixture: &Fixture, submission: &Submission| {
+        let ctx = AdmissionContext { keys, ..context(fixture.shard.now()) };
+        admit(&fixture.shard.memory, &ctx, submission).unwrap().map_err(|rejected| rejected.reply)
+    };
+    let scan = fixture.scan();
+    assert!(admit_with(&rotated, &fixture, &scan).is_ok());
+    assert_eq!(admit_with(&retired, &fixture, &scan), Err(Err(Rejection::TicketNotFound)));
+
+    // The leader picks the key, overriding the submitted one.
+    let opened = signed(3, None, request(9), open_by(3, 9), None);
+    let envelope = admit_with(&rotated, &fixture, &opened).unwrap();
+    let Ok(Outcome::Ticket(ticket)) = fixture.shard.run(envelope) else { panic!("expected an open ticket") };
+    assert_eq!(ticket.key, Some(next.id()));
+    let Err(Ok(Outcome::Ticket(again))) = admit_with(&TICKET_KEYS, &fixture, &opened) else {
+        panic!("expected the stored reply")
+    };
+    assert_eq!(again, ticket);
+}
+
+#[test]
+fn forged_ref_is_rejected() {
+    let fixture = Fixture::new();
+    let real = TICKET_KEY.reference(&fixture.ticket, 0);
+    let mut forged = real.clone();
+    forged[33] ^= 1;
+    let other_region = TicketKey([1; 32]).reference(&fixture.ticket, 0);
+    let other_ticket = TICKET_KEY.reference(&TicketId([9; 16]), 0);
+    for reference in [forged, other_region, other_ticket, real[..33].to_vec(), Vec::new()] {
+        assert_eq!(fixture.rejection(&fixture.scan_with(reference)), Rejection::TicketNotFound);
+    }
+    let without = Submission { reference: None, ..fixture.scan() };
+    assert_eq!(fixture.rejection(&without), Rejection::InvalidRequest("ref"));
+    // A replica without the region's key cannot check the ref and must reject it.
+    let keyless =
+        admit(&fixture.shard.memory, &AdmissionContext { keys: &TicketKeys::default(), ..context(0) }, &fixture.scan())
+            .unwrap();
+    assert!(keyless.is_err());
+}
+
+#[test]
+fn ref_of_expired_ticket_reports_expiry() {
+    let mut fixture = Fixture::new();
+    let early = fixture.scan();
+    fixture.shard.sleep(limits::QR_TICKET_TTL_MS);
+    assert_eq!(fixture.rejection(&early), Rejection::TicketExpired);
+}
+
+#[test]
+fn stored_reply_precedes_proof_and_epoch_checks() {
+    let mut fixture = Fixture::new();
+    let limit = fixture.by_primary(32, Command::SetLimit { account: fixture.id.clone(), limit: 5 });
+    fixture.submit(&limit);
+    let decided_at = fixture.shard.index;
+    let others = Command::UnlinkOthers { account: fixture.id.clone(), keep: fixture.primary.id, set_version: 1 };
+    let others = fixture.by_primary(33, others);
+    fixture.submit(&others);
+
+    let again = fixture.admit(&limit).unwrap_err();
+    assert_eq!((again.reply, again.log_index), (Ok(Outcome::Done), decided_at), "stored reply despite the old epoch");
+    let mut garbled = limit.clone();
+    proof(&mut garbled).signature = Signature([0; 64]);
+    assert_eq!(fixture.admit(&garbled).unwrap_err().reply, Ok(Outcome::Done), "stored reply despite an invalid proof");
+    let other = fixture.by_primary(32, Command::SetLimit { account: fixture.id.clone(), limit: 6 });
+    let reused = fixture.admit(&other).unwrap_err();
+    assert_eq!((reused.reply, reused.log_index), (Err(Rejection::RequestIdReused), decided_at));
+
+    // A new request under the old epoch is admitted, then rejected by apply.
+    let fresh = fixture.by_primary(34, Command::SetLimit { account: fixture.id.clone(), limit: 7 });
+    let envelope = fixture.admit(&fresh).unwrap();
+    assert_eq!(fixture.shard.run(envelope), Err(Rejection::EpochChanged { auth_epoch: 2 }));
+    assert!(matches!(fixture.admit(&fresh).unwrap_err().reply, Err(Rejection::EpochChanged { .. })));
+}
+
+#[test]
+fn ended_session_needs_its_key_to_get_its_tombstone() {
+    let mut fixture = Fixture::new();
+    let (id, primary) = (fixture.id.clone(), fixture.primary.clone());
+    fixture
+        .shard
+        .submit(Principal::Operator("ops".into()), Command::Unlink { account: id, session: primary.id })
+        .unwrap();
+    let envelope = fixture.admit(&fixture.unlink()).unwrap();
+    assert!(matches!(fixture.shard.run(envelope), Err(Rejection::SessionEnded(_))));
+    let command = Command::Unlink { account: fixture.id.clone(), session: unknown_session(5) };
+    let forged = signed(3, Some((&fixture.id, primary.id)), request(50), command, None);
+    assert_eq!(fixture.rejection(&forged), Rejection::ProofInvalid);
+}
+
+#[test]
+fn cluster_commands_reject_other_principals() {
+    let fixture = Fixture::scanned();
+    let (ticket, account) = (fixture.ticket, fixture.id.clone());
+    let commands = [
+        Command::Claim { account: account.clone(), claim: claim(1), home: REGION },
+        Command::ConfirmClaim { account: account.clone(), claim: claim(1), home_epoch: 1 },
+        Command::Expire { tickets: vec![ticket] },
+        Command::Settle { ticket, outcome: TicketOutcome::Cancelled },
+        Command::Link {
+            ticket,
+            device_key: public_key(2),
+            device: device(),
+            approval: fixture.approval(ApprovalKind::Link),
+            approver_key: None,
+        },
+        Command::MarkDeleted { account: account.clone(), claim: claim(1) },
+        Command::DecideTicket { account, ticket, decision: Decision::Cancelled },
+        Command::Tick,
+        Command::AckEffects { effects: vec![0] },
+    ];
+    for command in commands {
+        let submission = |principal| Submission {
+            envelope: envelope(request(60), principal, command.clone()),
+            proof: fixture.unlink().proof,
+            possession: None,
+            reference: None,
+            propose_within_ms: 5_000,
+        };
+        let session = Principal::Session { session: fixture.primary.id, key: public_key(1), auth_epoch: 1 };
+        for principal in [Principal::Key(public_key(1)), session, Principal::Operator("ops".into())] {
+            assert_eq!(fixture.rejection(&submission(principal)), Rejection::CallerNotAllowed, "{command:?}");
+        }
+        assert_eq!(fixture.admit(&submission(Principal::Cluster)).unwrap().principal, Principal::Cluster);
+    }
+}
+
+#[test]
+fn cluster_principal_cannot_replace_a_proof() {
+    for (name, fixture, mut submission) in valid_submissions() {
+        submission.proof = None;
+        submission.envelope.principal = Principal::Cluster;
+        assert_eq!(fixture.rejection(&submission), Rejection::ProofInvalid, "{name}");
+    }
+}
+
+#[test]
+fn invalid_ticket_step_is_rejected_at_admission() {
+    let fixture = Fixture::new();
+    assert_eq!(fixture.rejection(&fixture.approve(fixture.approval(ApprovalKind::Link))), Rejection::TicketNotReady);
+    let unknown = TicketId([9; 16]);
+    let approval = sign(Approval { ticket: unknown, ..fixture.approval(ApprovalKind::Link) }, &CLUSTER, 1);
+    for submission in [
+        fixture.by_primary(20, crate::support::approve(unknown, approval)),
+        fixture.by_primary(21, Command::Deny { ticket: unknown }),
+        fixture.by_companion(22, Command::Cancel { ticket: unknown }),
+    ] {
+        assert_eq!(fixture.rejection(&submission), Rejection::TicketNotFound);
+    }
+    for (end, expected) in [
+        (TicketOutcome::Cancelled, Rejection::TicketCancelled),
+        (TicketOutcome::Expired, Rejection::TicketExpired),
+        (TicketOutcome::Refused(Rejection::CallerNotAllowed), Rejection::CallerNotAllowed),
+    ] {
+        let mut fixture = Fixture::scanned();
+        let approve = fixture.approve(fixture.approval(ApprovalKind::Link));
+        fixture.submit(&approve);
+        fixture.shard.by_cluster(Command::Settle { ticket: fixture.ticket, outcome: end }).unwrap();
+        let late = fixture.by_primary(25, Command::Deny { ticket: fixture.ticket });
+        assert_eq!(fixture.rejection(&late), expected);
+    }
+    let mut fixture = Fixture::scanned();
+    let deny = fixture.by_primary(21, Command::Deny { ticket: fixture.ticket });
+    fixture.submit(&deny);
+    assert_eq!(fixture.rejection(&fixture.approve(fixture.approval(ApprovalKind::Link))), Rejection::TicketDenied);
+}
+
+#[test]
+fn unknown_account_is_rejected() {
+    let fixture = Fixture::new();
+    let unknown = account(9);
+    let command = Command::Unlink { account: unknown.clone(), session: unknown_session(5) };
+    let submission = signed(1, Some((&unknown, fixture.primary.id)), request(30), command, None);
+    assert_eq!(fixture.rejection(&submission), Rejection::AccountNotFound);
+}
+
+/// Re-signs the submission with key `by` and this nonce.
+fn with_nonce(submission: &Submission, by: u8, nonce: &[u8]) -> Submission {
+    let mut again = submission.clone();
+    let (method, hash) = request_hash::of_command(&again.envelope.command, again.reference.as_deref()).unwrap();
+    let renewed = |proof: &mut DeviceProof, by| {
+        let bare = DeviceProof { nonce: nonce.to_vec(), ..proof.clone() };
+        *proof = resigned(by, &CLUSTER, method, bare, &hash);
+    };
+    again.proof.as_mut().into_iter().for_each(|proof| renewed(proof, by));
+    again.possession.as_mut().into_iter().for_each(|proof| renewed(proof, 4));
+    again
+}
+
+fn signer(name: &str) -> u8 {
+    if matches!(name, "open" | "cancel") { 2 } else { 1 }
+}
+
+#[test]
+fn stale_nonce_returns_a_fresh_one_for_the_retry() {
+    for (name, mut fixture, submission) in valid_submissions() {
+        let now_ms = fixture.shard.now();
+        let ahead = now_ms + limits::NONCE_AHEAD_MS_MAX + 1;
+        for bad in [
+            Vec::new(),
+            vec![7; 5],
+            vec![0; NONCE_LEN],
+            nonce(&TICKET_KEY, ShardId(101), now_ms).to_vec(),
+            nonce(&TicketKey([1; 32]), SHARD, now_ms).to_vec(),
+            nonce(&TICKET_KEY, SHARD, ahead).to_vec(),
+        ] {
+            let Rejection::NonceStale { nonce: fresh } =
+                fixture.rejection(&with_nonce(&submission, signer(name), &bad))
+            else {
+                panic!("{name}: nonce {bad:?} was accepted");
+            };
+            assert_eq!(fresh, nonce(&TICKET_KEY, SHARD, now_ms), "{name}");
+        }
+        // Nothing was proposed or stored, so the same request id succeeds with the returned nonce.
+        let again = with_nonce(&submission, signer(name), &nonce(&TICKET_KEY, SHARD, now_ms));
+        let envelope = fixture.admit(&again).unwrap_or_else(|rejected| panic!("{name}: {rejected:?}"));
+        assert_eq!(envelope.request, submission.envelope.request);
+        let _ = fixture.shard.run(envelope);
+        let answered = fixture.admit(&with_nonce(&submission, signer(name), b"")).unwrap_err();
+        assert!(answered.log_index > 0, "{name}: a retry gets the stored reply regardless of its nonce");
+        assert_eq!(answered.nonce, nonce(&TICKET_KEY, SHARD, now_ms), "the reply carries the next nonce");
+    }
+}
+
+#[test]
+fn replayed_request_never_runs_twice() {
+    for (name, mut fixture, submission) in valid_submissions() {
+        let envelope = fixture.admit(&submission).unwrap();
+        let first = fixture.shard.run(envelope);
+        let stored =
+            |fixture: &Fixture| fixture.shard.count(|key| matches!(key, Key::AccountReply(..) | Key::TicketReply(..)));
+        // Replay the request every minute, until after the stored reply has expired.
+        let mut left_ms = limits::RESULT_TTL_MS + crate::support::HOUR_MS;
+        while left_ms > 0 {
+            let result = fixture.admit(&submission).unwrap_err();
+            // It gets the stored reply or a rejection. The nonce is the last defence, not the only one.
+            assert!(result.log_index > 0 || result.reply.is_err(), "{name}: {result:?} after {first:?}");
+            fixture.shard.sleep(60_000);
+            fixture.shard.by_cluster(Command::Tick).unwrap();
+            left_ms = left_ms.saturating_sub(60_000);
+        }
+        assert_eq!(stored(&fixture), 0, "{name}: the stored reply should have expired");
+        let late = fixture.admit(&submission).unwrap_err();
+        assert_eq!(late.log_index, 0, "{name}");
+    }
+}
+
+#[test]
+fn new_key_needs_proof_of_possession() {
+    for (name, fixture, submission) in valid_manage_submissions().into_iter().filter(|(_, _, s)| s.possession.is_some())
+    {
+        let (method, hash) = request_hash::of_command(&submission.envelope.command, None).unwrap();
+        let good = submission.possession.clone().unwrap();
+        let other = |proof: DeviceProof| Some(resigned(4, &CLUSTER, method, proof, &hash));
+        for possession in [
+            None,
+            Some(resigned(1, &CLUSTER, method, good.clone(), &hash)),
+            Some(resigned(4, &CLUSTER, method, good.clone(), &Digest([1; 32]))),
+            Some(resigned(4, &ClusterId([1; 16]), method, good.clone(), &hash)),
+            Some(resigned(4, &CLUSTER, request_hash::METHOD_REGISTER, good.clone(), &hash)),
+            other(DeviceProof { account: Some(account(7)), ..good.clone() }),
+            other(DeviceProof { session: Some(fixture.primary.id), ..good.clone() }),
+            other(DeviceProof { request: request(99), ..good.clone() }),
+            submission.proof.clone(),
+        ] {
+            let forged = Submission { possession, ..submission.clone() };
+            assert_eq!(fixture.rejection(&forged), Rejection::ProofInvalid, "{name}");
+        }
+        let old = other(DeviceProof { nonce: Vec::new(), ..good.clone() });
+        let stale = Submission { possession: old, ..submission.clone() };
+        assert!(matches!(fixture.rejection(&stale), Rejection::NonceStale { .. }), "{name}");
+        // An operator's certificate replaces the old primary's proof, never the new key's.
+        let mut by_operator = Submission { proof: None, ..submission.clone() };
+        by_operator.envelope.principal = Principal::Operator("ops".into());
+        if name == "replace primary" {
+            assert_eq!(fixture.admit(&by_operator).unwrap().principal, Principal::Operator("ops".into()));
+            by_operator.possession = None;
+            assert_eq!(fixture.rejection(&by_operator), Rejection::ProofInvalid);
+        } else {
+            assert_eq!(fixture.rejection(&by_operator), Rejection::CallerNotAllowed);
+        }
+    }
+}
+
+#[test]
+fn operator_is_admitted_only_for_operator_actions() {
+    let lock = Command::Lock { account: account(1), locked: true };
+    let revoke = Command::Revoke { account: account(1), session: unknown_session(5) };
+    let mut all = valid_submissions();
+    all.push(("lock", Fixture::new(), signed(1, None, request(70), register(), None)));
+    all.last_mut().unwrap().2.envelope.command = lock;
+    all.push(("revoke", Fixture::new(), signed(1, None, request(71), register(), None)));
+    all.last_mut().unwrap().2.envelope.command = revoke;
+    for (name, fixture, submission) in all {
+        let action = Action::of(&submission.envelope.command);
+        let mut by_operator = Submission { proof: None, ..submission.clone() };
+        by_operator.envelope.principal = Principal::Operator("ops".into());
+        match permissions::is_for_operators(action) {
+            true => assert!(fixture.admit(&by_operator).is_ok(), "{name}"),
+            false => assert_eq!(fixture.rejection(&by_operator), Rejection::CallerNotAllowed, "{name}"),
+        }
+        // Devices cannot submit operator-only commands.
+        if matches!(name, "lock" | "revoke") {
+            assert_eq!(fixture.rejection(&submission), Rejection::CallerNotAllowed, "{name}");
+        }
+    }
+}
+
+/// Covers the rows of the permission table that admission enforces rather than `apply`.
+#[test]
+fn admission_follows_the_permission_table() {
+    use permissions::{ActorKind, Rule, Target};
+    let fixture = Fixture::new();
+    let bundle = kindred_core::account::bundle::Bundle {
+        account: fixture.shard.account(&fixture.id),
+        tombstones: Vec::new(),
+        stubs: Vec::new(),
+        key_hashes: Vec::new(),
+        linked: Vec::new(),
+        time_ms: 0,
+        idle_ms: 0,
+    };
+    let install = Command::Install { bundle: Box::new(bundle), claim: claim(1), home: REGION };
+    let retire = kindred_core::crypto::region_keys::KeyStep::Retire(kindred_core::id::RegionKeyId(public_key(3).0));
+    let drain = RegistryStep::SetState { name: "eu-0".into(), desired: DesiredState::Drain };
+    let rows = [
+        (Action::Begin, fixture.by_companion(OPENED_BY + 1, open_command())),
+        (Action::Decide, fixture.scan()),
+        (Action::Install, unsigned(Principal::Key(public_key(2)), install)),
+        (Action::RotateKeys, unsigned(Principal::Key(public_key(2)), Command::RegionKeys(retire))),
+        (Action::PlaceNodes, unsigned(Principal::Key(public_key(2)), Command::Registry(drain))),
+        (Action::Bookkeeping, unsigned(Principal::Key(public_key(2)), Command::Tick)),
+    ];
+    for (action, original) in rows {
+        assert_eq!(Action::of(&original.envelope.command), action);
+        for actor in [ActorKind::Primary, ActorKind::Key, ActorKind::Operator, ActorKind::Cluster] {
+            let claims = |principal| Submission {
+                reference: original.reference.clone(),
+                ..unsigned(principal, original.envelope.command.clone())
+            };
+            let submission = match actor {
+                ActorKind::Operator => claims(Principal::Operator("ops".into())),
+                ActorKind::Cluster => claims(Principal::Cluster),
+                // Sign if the command can be signed: as the primary's session, or with the companion's bare key.
+                _ if original.proof.is_some() => {
+                    let (key, session) =
+                        if actor == ActorKind::Key { (2, None) } else { (1, Some((&fixture.id, fixture.primary.id))) };
+                    let Envelope { request, command, .. } = original.envelope.clone();
+                    signed(key, session, request, command, original.reference.clone())
+                }
+                _ => claims(Principal::Key(public_key(if actor == ActorKind::Key { 2 } else { 1 }))),
+            };
+            let rejection = fixture.admit(&submission).err().map(|rejected| rejected.reply.unwrap_err());
+            let expected = match permissions::rule(action, Target::Whole, actor) {
+                Rule::Allow => None,
+                Rule::NoProof => Some(Rejection::ProofInvalid),
+                _ => Some(Rejection::CallerNotAllowed),
+            };
+            assert_eq!(rejection, expected, "{action:?} by {actor:?}");
+        }
+    }
+}
+
+fn unsigned(principal: Principal, command: Command) -> Submission {
+    let envelope = envelope(request(80), principal, command);
+    Submission { envelope, proof: None, possession: None, reference: None, propose_within_ms: 5_000 }
+}

@@ -1,0 +1,46 @@
+//! `MoveAccount` and account migration status. The request is committed in the account's home region, whose leader then
+//! runs the migration.
+
+use kindred_core::model::Account;
+use kindred_core::state_machine::command::{Command, Outcome};
+use kindred_wire::convert;
+use kindred_wire::pb::account::v1 as account;
+use kindred_wire::pb::admin::v1 as pb;
+use kindred_wire::shards::ReadResult;
+use kindred_wire::status::Failure;
+
+use crate::admin::operator_submission;
+use crate::context::{ServiceContext, invalid, unexpected};
+
+impl ServiceContext {
+    pub(crate) async fn start_account_migration(
+        &self,
+        operator: &str,
+        request: pb::MoveAccountRequest,
+    ) -> Result<(), Failure> {
+        let account = convert::account_id(&request.account, "account")?;
+        let id = convert::request_id(&request.request_id, "request_id")?;
+        let to = self.shards().map().region(&request.region).ok_or_else(|| invalid("region"))?;
+        let submission = operator_submission(id, operator, Command::MoveHome { account: account.clone(), to });
+        match self.submit_account(&account, "", submission).await?.0 {
+            Outcome::Done => Ok(()),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Reports the migration in progress and the last completed one.
+    pub(crate) fn migration_status(&self, found: &Account, read: &ReadResult) -> account::Moves {
+        let in_progress = found.migration.outbound.as_ref().map(|outbound| account::MoveUnderWay {
+            to_region: self.region_name(outbound.to),
+            for_ms: read.shard_time_ms.saturating_sub(outbound.since_ms),
+            operator: outbound.operator.clone(),
+        });
+        let latest = found.migration.last_move.as_ref().map(|completed| account::MoveDone {
+            from_region: self.region_name(completed.from),
+            set_version: completed.set_version,
+            wall_ms: completed.wall_ms,
+            operator: completed.operator.clone(),
+        });
+        account::Moves { under_way: in_progress, latest }
+    }
+}

@@ -1,0 +1,266 @@
+//! Operator RPCs for nodes and shard placement (see [`kindred_core::cluster::registry`]). The desired state is
+//! committed to the directory shard, and each shard's leader converges on it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use kindred_core::cluster::membership::{LEADER_LAG_MAX, ShardStatus};
+use kindred_core::cluster::registry::{DesiredState, NodeState, Policy, Registry, RegistryStep, Survival};
+use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::id::{RegionIndex, RequestId, ShardId};
+use kindred_core::limits::{NODE_NAME_BYTES_MAX, VOTERS_MAX};
+use kindred_core::migration::slots::{SlotMigration, SlotMigrationStep};
+use kindred_core::model::Rejection;
+use kindred_core::state_machine::command::{Answer, Command, Envelope, Principal, Query};
+use kindred_wire::pb::admin::v1 as pb;
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::Consistency;
+use kindred_wire::status::Failure;
+
+use crate::admin::operator_submission;
+use crate::context::{POLICY_VERSION, ServiceContext, invalid, trusted_submission, unexpected};
+
+/// Shard leaders that are queried concurrently.
+const STATUS_CONCURRENCY: usize = 64;
+
+impl ServiceContext {
+    pub(crate) async fn topology(&self) -> Result<pb::GetTopologyReply, Failure> {
+        let read = self.query(self.directory_shard()?, Query::Registry, Consistency::Linearizable).await?;
+        let Answer::Registry(registry) = read.answer else { return Err(unexpected()) };
+        let map = self.authoritative_map().await?;
+        let reports = map.hosted().into_iter().map(|(shard, home)| self.shard_report(shard, home));
+        let reports: Vec<_> = futures::stream::iter(reports).buffered(STATUS_CONCURRENCY).collect().await;
+        Ok(pb::GetTopologyReply {
+            nodes: self.nodes_to_proto(&registry, &reports),
+            shards: reports.iter().map(|status| self.shard_to_proto(&registry, &map, status)).collect(),
+            regions: self.regions_to_proto(&registry),
+            version: registry.version,
+            map_epoch: map.epoch,
+            transfer: map.transfer.map(|transfer| pb::SlotTransfer {
+                from: transfer.from.0,
+                to: transfer.to.0,
+                slots: transfer.slots.count(),
+                moved: transfer.slots.without(&map.remaining_slots()).count(),
+                is_founding: map.bootstrapping().is_some(),
+            }),
+        })
+    }
+
+    async fn shard_report(&self, shard: ShardId, home: Option<RegionIndex>) -> ShardReport {
+        (shard, home, self.shards().shard_status(shard).await)
+    }
+
+    pub(crate) async fn set_state(&self, operator: &str, request: pb::SetNodeStateRequest) -> Result<(), Failure> {
+        let desired = match request.state() {
+            pb::NodeState::Active => DesiredState::Active,
+            pb::NodeState::Draining => DesiredState::Drain,
+            pb::NodeState::Leaving => DesiredState::Decommission,
+            pb::NodeState::Unspecified | pb::NodeState::Gone => return Err(invalid("state")),
+        };
+        self.submit_registry_step(
+            operator,
+            RegistryStep::SetState { name: valid_node_name(request.node, "node")?, desired },
+        )
+        .await
+    }
+
+    pub(crate) async fn place_shard(&self, operator: &str, request: pb::MoveShardRequest) -> Result<(), Failure> {
+        let shard = self.known_shard(request.shard)?;
+        if request.voters.len() > usize::from(VOTERS_MAX) {
+            return Err(invalid("voters"));
+        }
+        let voters =
+            request.voters.into_iter().map(|name| valid_node_name(name, "voters")).collect::<Result<_, _>>()?;
+        self.submit_registry_step(operator, RegistryStep::Place { shard, voters }).await
+    }
+
+    pub(crate) async fn set_policy(&self, operator: &str, request: pb::SetRegionPolicyRequest) -> Result<(), Failure> {
+        let region = self.shards().map().region(&request.region).ok_or_else(|| invalid("region"))?;
+        let survives = match request.survives() {
+            pb::Survival::Region => Survival::Region,
+            pb::Survival::Zone => Survival::Zone,
+            pb::Survival::Unspecified => return Err(invalid("survives")),
+        };
+        let voters = u8::try_from(request.voters).map_err(|_| invalid("voters"))?;
+        self.submit_registry_step(operator, RegistryStep::Policy { region, policy: Policy { survives, voters } }).await
+    }
+
+    /// Transfers leadership, but only to an eligible node: any other leader would give it away again.
+    pub(crate) async fn request_leader_transfer(&self, request: pb::TransferLeaderRequest) -> Result<(), Failure> {
+        let (shard, node) = (self.known_shard(request.shard)?, valid_node_name(request.node, "node")?);
+        let unavailable = || Failure::new(Reason::ShardUnavailable);
+        let status = self.shards().shard_status(shard).await.ok_or_else(unavailable)?;
+        if status.leader == node {
+            return Ok(());
+        }
+        if !status.may_lead.contains(&node) {
+            return Err(invalid("node").with("why", ineligibility_reason(&status, &node)));
+        }
+        if self.shards().transfer_leader(shard, node).await { Ok(()) } else { Err(unavailable()) }
+    }
+
+    pub(crate) async fn start_slot_migration(
+        &self,
+        operator: &str,
+        request: pb::MoveSlotsRequest,
+    ) -> Result<(), Failure> {
+        let (map, from, into) = (self.authoritative_map().await?, ShardId(request.shard), ShardId(request.into));
+        let changed = || invalid("map_epoch").with("why", "the shard map has changed; read the topology again");
+        if request.map_epoch != map.epoch {
+            let is_same_request = |transfer: SlotMigration| {
+                let is_split = transfer.slots != transfer.slots.with(&map.slots(from));
+                transfer.start_epoch > request.map_epoch
+                    && transfer.from == from
+                    && if is_split { into.0 == 0 } else { into == transfer.to }
+            };
+            return if map.transfer.is_some_and(is_same_request) { Ok(()) } else { Err(changed()) };
+        }
+        let next = if into.0 == 0 { map.split(from) } else { map.merge(from, into) };
+        let next = next.map_err(|error| invalid("shard").with("why", error.to_string()))?;
+        tracing::info!(operator, shard = from.0, into = into.0, "starting slot migration");
+        let command = Command::Transfer(SlotMigrationStep::Decide(Box::new(next)));
+        let envelope = Envelope {
+            request: RequestId([0; 16]),
+            policy_version: POLICY_VERSION,
+            principal: Principal::Cluster,
+            command,
+        };
+        match self.submit(self.directory_shard()?, trusted_submission(envelope)).await?.reply {
+            Ok(_) => Ok(()),
+            Err(Rejection::WrongShard) => Err(changed()),
+            Err(rejection) => {
+                Err(Failure::from(&rejection).with("why", "slots cannot migrate within 49 h of a recovery"))
+            }
+        }
+    }
+
+    /// The directory shard's map, which is authoritative.
+    async fn authoritative_map(&self) -> Result<Arc<ShardMap>, Failure> {
+        Ok(self.map_at(self.directory_shard()?).await?.map_or_else(|| self.shards().map(), Arc::from))
+    }
+
+    /// The latest shard map in a shard's log.
+    pub(crate) async fn map_at(&self, shard: ShardId) -> Result<Option<Box<ShardMap>>, Failure> {
+        match self.query(shard, Query::Map, Consistency::Linearizable).await?.answer {
+            Answer::Map(map) => Ok(map),
+            _ => Err(unexpected()),
+        }
+    }
+
+    fn directory_shard(&self) -> Result<ShardId, Failure> {
+        self.shards().map().directory.first().copied().ok_or_else(|| Failure::new(Reason::ShardUnavailable))
+    }
+
+    fn known_shard(&self, shard: u32) -> Result<ShardId, Failure> {
+        let all = self.shards().map().shards();
+        all.into_iter().map(|(id, _)| id).find(|id| id.0 == shard).ok_or_else(|| invalid("shard"))
+    }
+
+    /// Each step states the desired result, so it is idempotent without a request id.
+    async fn submit_registry_step(&self, operator: &str, step: RegistryStep) -> Result<(), Failure> {
+        let submission = operator_submission(RequestId([0; 16]), operator, Command::Registry(step));
+        let committed = self.submit(self.directory_shard()?, submission).await?;
+        committed.reply.map(drop).map_err(|rejection| Failure::from(&rejection))
+    }
+
+    fn nodes_to_proto(&self, registry: &Registry, reports: &[ShardReport]) -> Vec<pb::NodeStanding> {
+        let mut counts = BTreeMap::<&str, (u32, u32, u32, bool)>::new();
+        for status in reports.iter().filter_map(|(_, _, status)| status.as_ref()) {
+            for member in &status.members {
+                let (replicas, votes, leads, is_reachable) = counts.entry(&member.node).or_default();
+                *replicas += 1;
+                *votes += u32::from(member.is_voter);
+                *leads += u32::from(status.leader == member.node);
+                *is_reachable |= member.is_reachable;
+            }
+        }
+        let encoded = registry.nodes.iter().map(|(name, entry)| {
+            let (replicas, votes, leads, is_reachable) = counts.get(name.as_str()).copied().unwrap_or_default();
+            let state = match entry.state {
+                NodeState::Active => pb::NodeState::Active,
+                NodeState::Draining => pb::NodeState::Draining,
+                NodeState::Leaving => pb::NodeState::Leaving,
+                NodeState::Gone => pb::NodeState::Gone,
+            };
+            pb::NodeStanding {
+                name: name.clone(),
+                address: entry.node.address.clone(),
+                region: self.region_name(entry.node.site.region),
+                zone: entry.node.site.zone.clone(),
+                state: state.into(),
+                replicas,
+                votes,
+                leads,
+                is_heard: is_reachable,
+            }
+        });
+        encoded.collect()
+    }
+
+    fn shard_to_proto(
+        &self,
+        registry: &Registry,
+        map: &ShardMap,
+        (shard, home, status): &ShardReport,
+    ) -> pb::ShardStanding {
+        let placed = registry.placed.get(shard).cloned().unwrap_or_default();
+        let region = home.map(|home| self.region_name(home)).unwrap_or_default();
+        let encoded = pb::ShardStanding {
+            shard: shard.0,
+            region,
+            placed,
+            slots: map.slots(*shard).count(),
+            ..pb::ShardStanding::default()
+        };
+        let Some(status) = status else { return encoded };
+        let members = status.members.iter().map(|member| pb::MemberStanding {
+            node: member.node.clone(),
+            votes: member.is_voter,
+            is_heard: member.is_reachable,
+            behind: member.lag,
+            lacks_keys: member.lacks_keys,
+        });
+        pb::ShardStanding {
+            leader: status.leader.clone(),
+            members: members.collect(),
+            wanted: status.desired_voters.clone(),
+            waits: status.blocked_reason.clone(),
+            version: status.version,
+            ..encoded
+        }
+    }
+
+    fn regions_to_proto(&self, registry: &Registry) -> Vec<pb::RegionStanding> {
+        let all = (0..).map(RegionIndex).zip(self.shards().map().regions.clone());
+        let encoded = all.map(|(index, region)| {
+            let Policy { survives, voters } = registry.policy(Some(index));
+            let survives = match survives {
+                Survival::Region => pb::Survival::Region,
+                Survival::Zone => pb::Survival::Zone,
+            };
+            pb::RegionStanding { region: region.name, survives: survives.into(), voters: voters.into() }
+        });
+        encoded.collect()
+    }
+}
+
+/// Explains in one line why `node` cannot become or stay the shard's leader.
+fn ineligibility_reason(status: &ShardStatus, node: &str) -> String {
+    match status.members.iter().find(|member| member.node == node && member.is_voter) {
+        None => "the node is not a voter in this shard".to_owned(),
+        Some(member) if member.lacks_keys => "the node lacks the keys of the shard's region".to_owned(),
+        Some(member) if !member.is_reachable => "the node is unreachable".to_owned(),
+        Some(member) if member.lag > LEADER_LAG_MAX => format!("the node lags by {} log entries", member.lag),
+        Some(_) if status.may_lead.is_empty() => "no node is currently eligible to lead this shard".to_owned(),
+        Some(_) => format!("the node would immediately transfer leadership to one of: {}", status.may_lead.join(" ")),
+    }
+}
+
+/// A shard, its region, and the status from its leader.
+type ShardReport = (ShardId, Option<RegionIndex>, Option<ShardStatus>);
+
+/// Checks the length of a node name.
+fn valid_node_name(name: String, field: &'static str) -> Result<String, Failure> {
+    if (1..=NODE_NAME_BYTES_MAX).contains(&name.len()) { Ok(name) } else { Err(invalid(field)) }
+}

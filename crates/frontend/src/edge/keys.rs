@@ -1,0 +1,185 @@
+//! The `kindred.edge.v1.Keys` service, its HTTP equivalents, and the operator RPCs for region keys.
+
+use std::sync::Arc;
+
+use kindred_core::crypto::region_keys::{KeyStage, KeyStep, Purpose, RegionKey};
+use kindred_core::id::RequestId;
+use kindred_core::limits::REGION_KEY_PASSIVE_MS;
+use kindred_core::state_machine::command::Command;
+use kindred_wire::convert;
+use kindred_wire::pb::{admin::v1 as admin, edge::v1 as pb};
+use kindred_wire::reason::Reason;
+use kindred_wire::status::Failure;
+use kindred_wire::token::signing::key_name;
+use kindred_wire::token::status_list;
+use tonic::{Request, Response, Status};
+
+use crate::admin::operator_submission;
+use crate::context::{ServiceContext, invalid};
+use crate::edge::signing::{KeyRing, TokenSigner};
+
+/// Maximum length of a key name.
+const NAME_BYTES_MAX: usize = 128;
+
+pub const JWKS_PATH: &str = "/.well-known/jwks.json";
+/// The authorization server metadata (RFC 8414 §3).
+pub const METADATA_PATH: &str = "/.well-known/oauth-authorization-server";
+
+#[tonic::async_trait]
+impl pb::keys_server::Keys for ServiceContext {
+    async fn get_keys(&self, request: Request<pb::GetKeysRequest>) -> Result<Response<pb::GetKeysReply>, Status> {
+        let ring = self.signing().ring().await?;
+        let encoded = self.keys_reply(&ring);
+        let is_known = ring.set.version == request.into_inner().version;
+        Ok(Response::new(if is_known { pb::GetKeysReply { keys: Vec::new(), ..encoded } } else { encoded }))
+    }
+}
+
+impl ServiceContext {
+    fn keys_reply(&self, ring: &KeyRing) -> pb::GetKeysReply {
+        let now_ms = self.signing().shard_time_ms();
+        let token_keys = ring.keys.keys.iter().filter(|key| key.purpose == Purpose::Token);
+        let mut keys: Vec<_> = token_keys.map(|key| self.key_to_proto(key, now_ms)).collect();
+        keys.sort_by(|a, b| a.kid.cmp(&b.kid));
+        pb::GetKeysReply { version: ring.set.version, keys, issuer: ring.set.issuer.clone() }
+    }
+
+    fn key_to_proto(&self, key: &RegionKey, now_ms: u64) -> pb::SigningKey {
+        let (state, changes_after_ms) = key_state(key, now_ms);
+        pb::SigningKey {
+            kid: self.region_key_name(key),
+            region: self.region_name(key.region),
+            public_key: convert::raw(key.id.as_bytes()),
+            state: state.into(),
+            changes_after_ms,
+        }
+    }
+
+    fn region_key_name(&self, key: &RegionKey) -> String {
+        key_name(key.purpose, &self.region_name(key.region), &key.id)
+    }
+
+    /// Lists the keys of all regions, including every change committed before this call.
+    pub(crate) async fn region_keys(&self) -> Result<Vec<admin::RegionKey>, Failure> {
+        let ring = self.signing().latest_ring().await?;
+        let now_ms = self.signing().shard_time_ms();
+        let encoded = |key: &RegionKey| {
+            let (state, changes_after_ms) = key_state(key, now_ms);
+            let purpose = match key.purpose {
+                Purpose::Token => admin::KeyPurpose::Tokens,
+                Purpose::Ticket => admin::KeyPurpose::Tickets,
+            };
+            admin::RegionKey {
+                name: self.region_key_name(key),
+                region: self.region_name(key.region),
+                purpose: purpose.into(),
+                state: state.into(),
+                changes_after_ms,
+            }
+        };
+        let mut keys: Vec<_> = ring.keys.keys.iter().map(encoded).collect();
+        keys.sort_by(|a, b| (a.purpose, &a.name).cmp(&(b.purpose, &b.name)));
+        Ok(keys)
+    }
+
+    pub(crate) async fn start_key_rotation(
+        &self,
+        operator: &str,
+        request: admin::RotateRegionKeyRequest,
+    ) -> Result<Vec<admin::RegionKey>, Failure> {
+        let ring = self.signing().latest_ring().await?;
+        if let Some(active) = self.find_key(&ring, &request.name)?.filter(|key| key.stage == KeyStage::Active) {
+            let is_published = |key: &RegionKey| matches!(key.stage, KeyStage::Published { .. });
+            if !ring.keys.of(active.purpose, active.region).any(is_published) {
+                // The region's leader publishes the next key within a second or two, unless the key limit is reached.
+                return Err(Failure::new(Reason::ShardUnavailable));
+            }
+            self.submit_key_step(operator, KeyStep::Rotate { from: active.id, at_once: request.at_once }).await?;
+        }
+        self.region_keys().await
+    }
+
+    pub(crate) async fn retire_key(&self, operator: &str, name: &str) -> Result<Vec<admin::RegionKey>, Failure> {
+        let ring = self.signing().latest_ring().await?;
+        if let Some(key) = self.find_key(&ring, name)? {
+            self.submit_key_step(operator, KeyStep::Retire(key.id)).await?;
+        }
+        self.region_keys().await
+    }
+
+    /// Each step names its key, so it is idempotent without a request id.
+    async fn submit_key_step(&self, operator: &str, step: KeyStep) -> Result<(), Failure> {
+        let map = self.shards().map();
+        let shard = *map.directory.first().ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
+        let submission = operator_submission(RequestId([0; 16]), operator, Command::RegionKeys(step));
+        let committed = self.submit(shard, submission).await?;
+        committed.reply.map(drop).map_err(|rejection| Failure::from(&rejection))
+    }
+
+    fn find_key<'a>(&self, ring: &'a KeyRing, name: &str) -> Result<Option<&'a RegionKey>, Failure> {
+        if name.is_empty() || name.len() > NAME_BYTES_MAX {
+            return Err(invalid("name"));
+        }
+        Ok(ring.keys.keys.iter().find(|key| self.region_key_name(key) == name))
+    }
+}
+
+/// Returns a key's state and the milliseconds until that state changes.
+fn key_state(key: &RegionKey, now_ms: u64) -> (pb::KeyState, u64) {
+    let (state, until_ms) = match key.stage {
+        KeyStage::Published { signs_from_ms, .. } => (pb::KeyState::Published, signs_from_ms),
+        KeyStage::Active => (pb::KeyState::Active, 0),
+        KeyStage::Passive { since_ms } => (pb::KeyState::Passive, since_ms + REGION_KEY_PASSIVE_MS),
+    };
+    (state, until_ms.saturating_sub(now_ms))
+}
+
+/// Keys are published at least an hour before use, so five minutes of caching is safe. It also bounds how long a
+/// retired key is still accepted. A gateway that cannot reach a node keeps its cached copy.
+const KEYS_CACHE_CONTROL: &str = "public, max-age=300, stale-if-error=86400";
+
+/// A public HTTP document for token verifiers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Document {
+    pub body: String,
+    pub media_type: &'static str,
+    /// The `Cache-Control` value (RFC 9111).
+    pub cache_control: &'static str,
+    /// The entity tag, a hash of the body.
+    pub etag: String,
+}
+
+impl Document {
+    pub(crate) fn new(body: String, media_type: &'static str, cache_control: &'static str) -> Self {
+        let digest = kindred_core::crypto::canonical::sha256(&[body.as_bytes()]);
+        Self { etag: kindred_core::id::hex(&digest.0[..16]), body, media_type, cache_control }
+    }
+}
+
+impl TokenSigner {
+    /// Returns the document at `path`, or `None` if there is none. The error is a one-line message and means
+    /// temporarily unavailable.
+    pub async fn document(self: &Arc<Self>, path: &str) -> Result<Option<Document>, String> {
+        let to_message = |failure: Failure| failure.reason.advice().to_owned();
+        if let Some((shard, list)) = status_list::parse_path(path) {
+            return self.status_list(shard, list).await.map_err(to_message);
+        }
+        if ![JWKS_PATH, METADATA_PATH].contains(&path) {
+            return Ok(None);
+        }
+        let ring = self.ring().await.map_err(to_message)?;
+        let body = if path == JWKS_PATH { ring.set.jwks() } else { metadata(&ring.set.issuer) };
+        Ok(Some(Document::new(body, "application/json", KEYS_CACHE_CONTROL)))
+    }
+}
+
+/// Lists no token endpoint: devices obtain tokens over gRPC, by proving their keys.
+fn metadata(issuer: &str) -> String {
+    let metadata = serde_json::json!({
+        "issuer": issuer,
+        "jwks_uri": format!("{issuer}{JWKS_PATH}"),
+        "response_types_supported": [],
+        "grant_types_supported": [],
+    });
+    metadata.to_string()
+}

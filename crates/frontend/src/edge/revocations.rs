@@ -1,0 +1,421 @@
+//! `Revocations/Watch`: the feed of ended sessions, for gateways that verify tokens themselves.
+//!
+//! A stream polls each shard for entries after its cursor whenever a session ends, and at least once a second.
+//!
+//! The stream buffers the result of only one poll and reads no further until the client has taken it. A slow client
+//! gets larger batches and costs no extra memory.
+//!
+//! **Invariant:** a cursor advances only together with the revocations up to it. A gap in the shard's chain of
+//! revocations starts a snapshot.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::{self, BoxStream, Fuse, FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _};
+use kindred_core::id::ShardId;
+use kindred_core::limits::{
+    COMPANION_LIMIT_MAX, ENTRY_COMMANDS_MAX, REVOCATION_TTL_MS, REVOCATIONS_SEEN_MAX, SHARD_TIME_STEP_MS_MAX,
+};
+use kindred_core::model::RevocationBatch;
+use kindred_core::recovery::incarnation::of;
+use kindred_core::state_machine::command::{Aggregate, Answer, Query};
+use kindred_wire::caller::Caller;
+use kindred_wire::convert;
+use kindred_wire::pb::edge::v1 as pb;
+use kindred_wire::pb::edge::v1::watch_reply::Event;
+use kindred_wire::pb::edge::v1::watch_request::Message;
+use kindred_wire::pb::session::v1::{Position, ShardPosition};
+use kindred_wire::reason::Reason;
+use kindred_wire::routing::subscribers::{GatewayId, LogPosition, Subscription};
+use kindred_wire::shards::{Consistency, ReadResult, ShardError};
+use kindred_wire::status::Failure;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::context::{ServiceContext, invalid};
+
+/// Heartbeat interval per shard.
+const HEARTBEAT_MS: u64 = 1_000;
+/// Retry delay suggested when the node is at its subscriber limit.
+const FULL_RETRY_MS: u64 = 1_000;
+/// Maximum transit time of a Raft append, which a replica's age does not include.
+const APPEND_TRANSIT_MS: u64 = 2_000;
+/// How long a refresh of the token keys may delay a poll that found no revocations.
+const KEY_REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
+/// Maximum encoded size of one revocation.
+const REVOCATION_BYTES: usize = 56;
+/// The default receive limit of gRPC clients.
+const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+// A message holds whole log entries: at most one poll's limit plus the largest entry.
+const _: () = assert!(
+    (REVOCATIONS_SEEN_MAX + ENTRY_COMMANDS_MAX * (COMPANION_LIMIT_MAX as usize + 1)) * REVOCATION_BYTES
+        < MESSAGE_BYTES_MAX
+);
+// A replica without a leader estimates shard time up to one step ahead, so revocations are kept that much longer.
+const _: () = assert!(SHARD_TIME_STEP_MS_MAX < REVOCATION_TTL_MS);
+
+type FeedStream = BoxStream<'static, Result<pb::WatchReply, Status>>;
+
+#[tonic::async_trait]
+impl pb::revocations_server::Revocations for ServiceContext {
+    type WatchStream = FeedStream;
+
+    async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Result<Response<FeedStream>, Status> {
+        let mut messages = request.into_inner();
+        let Some(pb::WatchRequest { message: Some(Message::Follow(follow)) }) = messages.message().await? else {
+            return Err(invalid("follow").into());
+        };
+        Ok(Response::new(FeedState::new(self.clone(), &follow, messages)?.into_stream()))
+    }
+
+    async fn r#await(&self, request: Request<pb::AwaitRequest>) -> Result<Response<pb::AwaitReply>, Status> {
+        Ok(Response::new(self.await_acks(request.into_inner()).await?))
+    }
+
+    async fn remind(&self, request: Request<pb::RemindRequest>) -> Result<Response<pb::RemindReply>, Status> {
+        let gateway = request.extensions().get::<Caller>().map(|caller| caller.name.clone()).unwrap_or_default();
+        Ok(Response::new(self.replay_revocations(&gateway, request.into_inner()).await?))
+    }
+}
+
+/// The state of one feed stream.
+struct FeedState {
+    ctx: ServiceContext,
+    messages: Fuse<Streaming<pb::WatchRequest>>,
+    subscription: Subscription,
+    /// For a subscription to all shards: the shard map epoch and the shards at that epoch.
+    all_shards: Option<(u64, BTreeSet<ShardId>)>,
+    /// The gateway id and shard list, sent with the first message.
+    greeting: Option<(Bytes, Vec<u32>)>,
+    polls: FuturesUnordered<BoxFuture<'static, PollResult>>,
+    /// Unsent messages from the last poll; at most two.
+    outbox: VecDeque<pb::WatchReply>,
+    /// Messages sent so far.
+    number: u64,
+    /// Monotonic time at the start of the last poll.
+    polled_ms: u64,
+}
+
+/// The stream's progress in one shard.
+struct ShardCursor {
+    shard: ShardId,
+    /// Everything up to this log index has been sent.
+    log_index: u64,
+    /// Monotonic time when the cursor last advanced.
+    since_ms: u64,
+    /// Monotonic time when the stream was last known to be up to date. `None` before the first successful poll.
+    fresh_ms: Option<u64>,
+    /// Earlier entries are missing, so a snapshot is being sent.
+    is_snapshot: bool,
+    /// The cursor seems to be past the end of this log, so the next poll is linearizable.
+    needs_confirmation: bool,
+    heartbeat_due_ms: u64,
+}
+
+/// The result of polling one shard.
+struct PollResult {
+    cursor: ShardCursor,
+    /// Completes when the shard should be polled again.
+    changed: BoxFuture<'static, ()>,
+    read: Result<ReadResult, ShardError>,
+    /// Monotonic time at the start of the poll.
+    polled_ms: u64,
+}
+
+/// The revocations from one read.
+struct RevocationPage {
+    last: u64,
+    entries: Vec<(u64, RevocationBatch)>,
+    age_ms: u64,
+    shard_time_ms: u64,
+    applied_index: u64,
+}
+
+impl FeedState {
+    fn new(ctx: ServiceContext, follow: &pb::Follow, messages: Streaming<pb::WatchRequest>) -> Result<Self, Failure> {
+        let epoch = ctx.shards().map().epoch;
+        let shards = subscribed_shards(&ctx, &follow.shards)?;
+        // A subscriber to all shards may name a shard that no longer exists or that this node does not know yet.
+        let wants_all = follow.shards.is_empty();
+        let positions =
+            || follow.after.iter().filter(|requested| !wants_all || shards.contains(&ShardId(requested.shard)));
+        if positions().count() > shards.len() {
+            return Err(invalid("after"));
+        }
+        let mut after = BTreeMap::new();
+        for requested in positions() {
+            let (shard, log_position) = decode_position(requested)
+                .filter(|(shard, _)| shards.contains(shard))
+                .ok_or_else(|| invalid("after"))?;
+            after.insert(shard, log_position);
+        }
+        let gateway: GatewayId = match follow.gateway.is_empty() {
+            true => ctx.env().random(),
+            false => follow.gateway[..].try_into().map_err(|_| invalid("gateway"))?,
+        };
+        let all_shards: Vec<_> = shards.iter().copied().collect();
+        let full = || Failure::new(Reason::Overloaded).after(FULL_RETRY_MS);
+        let subscription = ctx.shards().subscribers().subscribe(gateway, &all_shards, wants_all).ok_or_else(full)?;
+        let started_ms = ctx.env().clock.monotonic_ms();
+        let start_polling = |shard: ShardId| {
+            let log_index = after
+                .get(&shard)
+                .filter(|log_position| log_position.incarnation == of(log_position.log_index))
+                .map(|log_position| log_position.log_index);
+            let (log_index, is_snapshot) = (log_index.unwrap_or_default(), log_index.is_none());
+            let (since_ms, heartbeat_due_ms) = (started_ms, started_ms);
+            let cursor = ShardCursor {
+                shard,
+                log_index,
+                since_ms,
+                fresh_ms: None,
+                is_snapshot,
+                needs_confirmation: false,
+                heartbeat_due_ms,
+            };
+            poll_shard(ctx.clone(), cursor, None).boxed()
+        };
+        let greeting = Some((convert::raw(&gateway), all_shards.iter().map(|shard| shard.0).collect()));
+        let (polls, messages) = (all_shards.into_iter().map(start_polling).collect(), messages.fuse());
+        let (outbox, number, polled_ms) = (VecDeque::new(), 0, started_ms);
+        let all_shards = wants_all.then_some((epoch, shards));
+        Ok(Self { ctx, messages, subscription, all_shards, greeting, polls, outbox, number, polled_ms })
+    }
+
+    fn into_stream(self) -> FeedStream {
+        let replies = stream::unfold(Some(self), |watch| async {
+            let mut watch = watch?;
+            match watch.next().await {
+                Ok(reply) => Some((Ok(reply), Some(watch))),
+                Err(status) => Some((Err(status), None)),
+            }
+        });
+        replies.boxed()
+    }
+
+    async fn next(&mut self) -> Result<pb::WatchReply, Status> {
+        loop {
+            if let Some(mut reply) = self.outbox.pop_front() {
+                (reply.gateway, reply.shards) = self.greeting.take().unwrap_or_default();
+                self.number += 1;
+                reply.number = self.number;
+                if let Some(Event::Alive(alive)) = &mut reply.event {
+                    // Add the time that the message waited for the client.
+                    alive.age_ms += self.ctx.env().clock.monotonic_ms().saturating_sub(self.polled_ms);
+                }
+                return Ok(reply);
+            }
+            tokio::select! {
+                biased;
+                Some(message) = self.messages.next() => self.handle_ack(&message?)?,
+                Some(poll) = self.polls.next() => {
+                    self.check_shard_set()?;
+                    self.handle_poll(poll);
+                }
+                else => return Err(Failure::new(Reason::ShardUnavailable).into()),
+            }
+        }
+    }
+
+    /// Ends the stream when a shard is added or removed, so that the client resubscribes. Checked after each poll: a
+    /// source shard learns of a new shard before any session can end there, so no heartbeat hides a missing revocation.
+    fn check_shard_set(&mut self) -> Result<(), Failure> {
+        let latest = self.ctx.shards().map().epoch;
+        let Some((epoch, shards)) = self.all_shards.as_mut().filter(|(epoch, _)| *epoch != latest) else {
+            return Ok(());
+        };
+        *epoch = latest;
+        if *shards == subscribed_shards(&self.ctx, &[])? { Ok(()) } else { Err(Failure::new(Reason::ShardUnavailable)) }
+    }
+
+    fn handle_ack(&self, message: &pb::WatchRequest) -> Result<(), Failure> {
+        let Some(Message::Applied(applied)) = &message.message else { return Err(invalid("applied")) };
+        let accept = |requested: &ShardPosition| {
+            decode_position(requested).is_some_and(|(shard, log_position)| {
+                self.subscription.acknowledge(shard, log_position) || self.all_shards.is_some()
+            })
+        };
+        if applied.positions.iter().all(accept) { Ok(()) } else { Err(invalid("positions")) }
+    }
+
+    /// Queues the messages for a poll result and schedules the next poll.
+    fn handle_poll(&mut self, PollResult { mut cursor, changed, read: page, polled_ms }: PollResult) {
+        let (mut changed, now_ms) = (Some(changed), self.ctx.env().clock.monotonic_ms());
+        self.polled_ms = polled_ms;
+        let is_confirmed = std::mem::take(&mut cursor.needs_confirmation);
+        let page = page.ok().and_then(RevocationPage::from_read);
+        #[cfg(kindred_mutants)]
+        let page = page.map(|page| page.mutant_skip_entries(&cursor));
+        if let Some(page) = page {
+            let is_later = page.age_ms + APPEND_TRANSIT_MS < polled_ms.saturating_sub(cursor.since_ms);
+            #[cfg(kindred_mutants)]
+            let is_confirmed = is_confirmed || (is_later && kindred_core::mutants::is("feed-set-back-by-clock"));
+            // A recovery has truncated the log at an unknown point since the cursor's incarnation.
+            let is_truncated = !cursor.is_snapshot && of(cursor.log_index) < of(page.applied_index);
+            if is_truncated || (cursor.log_index > page.applied_index && is_confirmed) {
+                // Or a linearizable read ended before the cursor, so this log never contained it. Start over with a
+                // snapshot.
+                (cursor.log_index, cursor.is_snapshot, changed) = (0, true, None);
+            } else if cursor.log_index > page.applied_index && is_later {
+                // Ages depend on clocks and transit times, so confirm with a quorum before resetting the cursor.
+                (cursor.needs_confirmation, changed) = (true, None);
+            } else if !cursor.advance(&page, now_ms, &mut self.outbox) {
+                changed = None;
+                if self.outbox.is_empty() {
+                    // These entries held only sessions that another shard publishes. Send a heartbeat so that the
+                    // client's position still advances.
+                    let fresh_ms = cursor.fresh_ms.unwrap_or_default();
+                    self.outbox.push_back(cursor.heartbeat(polled_ms.saturating_sub(fresh_ms), &self.ctx));
+                }
+            } else if self.outbox.is_empty() || now_ms >= cursor.heartbeat_due_ms {
+                cursor.heartbeat_due_ms = now_ms + HEARTBEAT_MS;
+                self.outbox.push_back(cursor.heartbeat(page.age_ms, &self.ctx));
+            }
+            cursor.fresh_ms = cursor.fresh_ms.max(Some(polled_ms.saturating_sub(page.age_ms)));
+        } else if let Some(fresh_ms) = cursor.fresh_ms.filter(|_| !cursor.is_snapshot) {
+            // The shard did not answer. Send a heartbeat with the growing age.
+            self.outbox.push_back(cursor.heartbeat(polled_ms.saturating_sub(fresh_ms), &self.ctx));
+        }
+        self.polls.push(poll_shard(self.ctx.clone(), cursor, changed).boxed());
+    }
+}
+
+impl ShardCursor {
+    /// Queues the revocations in `page` and advances the cursor. Returns false if there is more to read.
+    fn advance(&mut self, page: &RevocationPage, now_ms: u64, outbox: &mut VecDeque<pb::WatchReply>) -> bool {
+        let previous = page.entries.first().map_or(page.last, |(_, first)| first.previous);
+        self.is_snapshot |= previous > self.log_index;
+        let end = page.entries.last().map(|(log_index, _)| *log_index);
+        let is_complete = end.is_none_or(|end| end >= page.last);
+        let at = if is_complete { page.applied_index } else { end.unwrap_or_default() };
+        if at > self.log_index {
+            (self.log_index, self.since_ms) = (at, now_ms);
+        }
+        let (revocations, suspensions) = (page.revocations(), page.suspensions());
+        if self.is_snapshot {
+            self.is_snapshot = !is_complete;
+            let part = pb::SnapshotPart { revocations, last: is_complete, suspensions };
+            let mut reply = self.reply(Event::Snapshot(part));
+            reply.position = reply.position.filter(|_| is_complete);
+            outbox.push_back(reply);
+        } else if !(revocations.is_empty() && suspensions.is_empty()) {
+            let previous = Some(position_to_proto(previous));
+            outbox.push_back(self.reply(Event::Ended(pb::Ended { previous, revocations, suspensions })));
+        }
+        is_complete
+    }
+
+    fn heartbeat(&self, age_ms: u64, ctx: &ServiceContext) -> pb::WatchReply {
+        let key_set_version = ctx.signing().known_version();
+        self.reply(Event::Alive(pb::Alive { age_ms, key_set_version }))
+    }
+
+    fn reply(&self, event: Event) -> pb::WatchReply {
+        let position = Some(position_to_proto(self.log_index));
+        pb::WatchReply { shard: self.shard.0, position, event: Some(event), ..pb::WatchReply::default() }
+    }
+}
+
+impl RevocationPage {
+    fn from_read(read: ReadResult) -> Option<Self> {
+        let ReadResult { answer: Answer::Revoked { last, entries, .. }, age_ms, shard_time_ms, applied_index, .. } =
+            read
+        else {
+            return None;
+        };
+        Some(Self { last, entries, age_ms, shard_time_ms, applied_index })
+    }
+
+    fn revocations(&self) -> Vec<pb::Revocation> {
+        let entry_to_proto = |(log_index, revoked): &(u64, RevocationBatch)| {
+            let (log_index, until_ms) = (*log_index, revoked.at_ms.saturating_add(REVOCATION_TTL_MS));
+            let keep_ms = until_ms.saturating_sub(self.shard_time_ms);
+            let stub_to_proto = move |stub: &kindred_core::model::Stub| pb::Revocation {
+                session: convert::raw(stub.session.as_bytes()),
+                seq: stub.seq,
+                reason: convert::end_reason(stub.reason).into(),
+                log_index,
+                keep_ms,
+            };
+            revoked.sessions.iter().map(stub_to_proto).collect::<Vec<_>>()
+        };
+        let revocations = self.entries.iter().flat_map(entry_to_proto).collect();
+        #[cfg(kindred_mutants)]
+        let revocations = mutant_reorder(revocations);
+        revocations
+    }
+
+    fn suspensions(&self) -> Vec<pb::SuspensionNotice> {
+        let notices = self.entries.iter().flat_map(|(_, revoked)| &revoked.notices);
+        let outbox = notices.map(|notice| pb::SuspensionNotice {
+            session: convert::raw(notice.session.as_bytes()),
+            since_ms: self.shard_time_ms.saturating_sub(notice.since_ms),
+            keep_ms: notice.until_ms.saturating_sub(self.shard_time_ms),
+        });
+        outbox.collect()
+    }
+
+    #[cfg(kindred_mutants)]
+    fn mutant_skip_entries(mut self, cursor: &ShardCursor) -> Self {
+        if kindred_core::mutants::is("feed-skips") && self.entries.len() > 1 {
+            self.entries.remove(0);
+        }
+        let is_resumed = !cursor.is_snapshot && cursor.since_ms == cursor.heartbeat_due_ms;
+        if kindred_core::mutants::is("feed-resumes-from-latest") && is_resumed {
+            (self.last, self.entries) = (0, Vec::new());
+        }
+        self
+    }
+}
+
+#[cfg(kindred_mutants)]
+fn mutant_reorder(mut revocations: Vec<pb::Revocation>) -> Vec<pb::Revocation> {
+    if kindred_core::mutants::is("feed-reorders") {
+        revocations.reverse();
+    }
+    revocations
+}
+
+/// Waits for `changed`, then reads the entries after the cursor. Uses the nearest replica unless the cursor needs
+/// confirmation.
+async fn poll_shard(ctx: ServiceContext, cursor: ShardCursor, changed: Option<BoxFuture<'static, ()>>) -> PollResult {
+    if let Some(changed) = changed {
+        changed.await;
+    }
+    // Subscribe before reading, or a change in between would be delivered late.
+    let changed = ctx.shards().changed(cursor.shard, Aggregate::Revoked, HEARTBEAT_MS);
+    let polled_ms = ctx.env().clock.monotonic_ms();
+    let consistency = if cursor.needs_confirmation { Consistency::Linearizable } else { Consistency::Local };
+    let page = ctx.query(cursor.shard, Query::Revoked(cursor.log_index), consistency).await;
+    if let Ok(ReadResult { answer: Answer::Revoked { entries, .. }, .. }) = &page
+        && entries.is_empty()
+    {
+        // There are no revocations to delay, so refresh the keys. A node that verifies no tokens would otherwise never
+        // see new ones.
+        let _ = tokio::time::timeout(KEY_REFRESH_TIMEOUT, ctx.signing().ring()).await;
+    }
+    PollResult { cursor, changed, read: page, polled_ms }
+}
+
+/// Validates the requested shards. An empty list means all shards that hold sessions.
+pub(crate) fn subscribed_shards(ctx: &ServiceContext, requested: &[u32]) -> Result<BTreeSet<ShardId>, Failure> {
+    let map = ctx.shards().map();
+    let all: BTreeSet<_> = map.shards().into_iter().filter(|(_, region)| region.is_some()).map(|(id, _)| id).collect();
+    if requested.is_empty() {
+        return Ok(all);
+    }
+    let requested: BTreeSet<_> = requested.iter().copied().map(ShardId).collect();
+    if requested.is_subset(&all) { Ok(requested) } else { Err(invalid("shards")) }
+}
+
+pub(crate) fn decode_position(requested: &ShardPosition) -> Option<(ShardId, LogPosition)> {
+    let Position { incarnation, log_index, .. } = requested.position?;
+    Some((ShardId(requested.shard), LogPosition { incarnation, log_index }))
+}
+
+pub(crate) fn position_to_proto(log_index: u64) -> Position {
+    Position { incarnation: of(log_index), log_index, ..Position::default() }
+}

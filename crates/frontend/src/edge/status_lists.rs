@@ -1,0 +1,121 @@
+//! Serves `GET /statuslists/SHARD/LIST`.
+//!
+//! On a request, the node applies the shard's new revocations to a bitmap, signs it and caches the result for a second.
+//!
+//! **Invariant:** only a revocation of the session sets its bit, and the bit stays set while any of its tokens may be
+//! valid. After a restart the bitmap is rebuilt from revocations, which outlive tokens.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use kindred_core::id::ShardId;
+use kindred_core::limits::REVOCATION_TTL_MS;
+use kindred_core::state_machine::command::{Answer, Query};
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::{Consistency, ReadResult};
+use kindred_wire::status::Failure;
+use kindred_wire::token::signing::kid;
+use kindred_wire::token::status_list::{LIST_SESSIONS, MEDIA_TYPE, StatusList};
+
+use crate::edge::keys::Document;
+use crate::edge::signing::TokenSigner;
+
+/// How long a signed list is reused.
+const SIGNED_CACHE_MS: u64 = 1_000;
+/// A replica staler than this serves no lists. Gateways keep using the copy they have.
+const AGE_MS_MAX: u64 = 5_000;
+/// No `stale-if-error`: if this node fails, another has a fresh list.
+const CACHE_CONTROL: &str = "public, max-age=10";
+
+/// The status lists of one shard.
+#[derive(Default)]
+pub(crate) struct ShardLists {
+    /// Revocations up to this log index are applied.
+    applied_index: u64,
+    /// The lists that have ended sessions or were requested recently.
+    lists: BTreeMap<u64, CachedList>,
+}
+
+#[derive(Default)]
+struct CachedList {
+    ended: StatusList,
+    /// Shard time of the latest revocation.
+    ended_ms: u64,
+    /// The cached document and the monotonic time when it was signed.
+    signed: Option<(u64, Document)>,
+}
+
+impl TokenSigner {
+    /// Returns `None` if the shard or list does not exist, or the shard holds no sessions.
+    pub(crate) async fn status_list(&self, shard: u32, list: u64) -> Result<Option<Document>, Failure> {
+        let (map, id) = (self.shards().map(), ShardId(shard));
+        let Some(region) = map.shards().into_iter().find(|(known, _)| *known == id).and_then(|(_, region)| region)
+        else {
+            return Ok(None);
+        };
+        // Before taking the lock: this takes seconds if the directory shard is down, and waiters would add up those
+        // delays.
+        let (ring, key) = self.active_key(region).await?;
+        let shard_lists = self.lists().lock().entry(id).or_default().clone();
+        let mut lists = shard_lists.lock().await;
+        let now_ms = self.now_ms();
+        let is_fresh = |(signed_ms, _): &(u64, Document)| now_ms.saturating_sub(*signed_ms) < SIGNED_CACHE_MS;
+        if let Some((_, signed)) = lists.lists.get(&list).and_then(|list| list.signed.as_ref()).filter(|s| is_fresh(s))
+        {
+            return Ok(Some(signed.clone()));
+        }
+        let Some(age_ms) = self.refresh_lists((id, list), &mut lists).await? else { return Ok(None) };
+        let name = map.regions.get(usize::from(region.0)).map(|region| region.name.as_str()).unwrap_or_default();
+        let (kid, issued_s) = (kid(name, &key), self.wall_ms().saturating_sub(age_ms) / 1_000);
+        let entry = lists.lists.entry(list).or_default();
+        let unsigned = entry.ended.unsigned(&ring.set.issuer, (shard, list), &kid, issued_s);
+        let unsigned = unsigned.ok_or_else(|| Failure::new(Reason::Overloaded))?;
+        let document = Document::new(self.sign(&ring, (region, id), unsigned).await?, MEDIA_TYPE, CACHE_CONTROL);
+        entry.signed = Some((now_ms, document.clone()));
+        Ok(Some(document))
+    }
+
+    /// Applies new revocations and returns the replica's staleness. Returns `None` if no session can be in this list
+    /// yet.
+    async fn refresh_lists(
+        &self,
+        (shard, list): (ShardId, u64),
+        lists: &mut ShardLists,
+    ) -> Result<Option<u64>, Failure> {
+        loop {
+            let read = self.query(shard, Query::Revoked(lists.applied_index), Consistency::Local).await?;
+            let ReadResult {
+                answer: Answer::Revoked { last, last_status_index: assigned, entries },
+                age_ms,
+                shard_time_ms,
+                ..
+            } = read
+            else {
+                return Err(Failure::new(Reason::ShardUnavailable));
+            };
+            if age_ms > AGE_MS_MAX {
+                return Err(Failure::new(Reason::ShardUnavailable));
+            }
+            // Expired revocations can be skipped.
+            let at = entries.last().map_or(last, |(log_index, _)| *log_index);
+            for (_, revoked) in entries {
+                let ended = revoked.sessions.iter().map(|stub| stub.status_index).chain(revoked.status_indexes);
+                for status_index in ended.filter(|status_index| *status_index != 0) {
+                    let entry = lists.lists.entry(status_index / LIST_SESSIONS).or_default();
+                    entry.ended.insert(status_index);
+                    (entry.ended_ms, entry.signed) = (revoked.at_ms, None);
+                }
+            }
+            lists.applied_index = lists.applied_index.max(at);
+            if lists.applied_index >= last {
+                lists.lists.retain(|_, list| shard_time_ms < list.ended_ms + REVOCATION_TTL_MS);
+                // The leader may already have started the next list and issued tokens for it, so serve that one too,
+                // empty.
+                return Ok((list <= assigned / LIST_SESSIONS + 1).then_some(age_ms));
+            }
+        }
+    }
+}
+
+/// One lock per shard, so that shards do not block each other.
+pub(crate) type StatusListCache = parking_lot::Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<ShardLists>>>>;

@@ -1,0 +1,187 @@
+//! Role-based authorization: a table of RPC methods and allowed roles, and the layer that enforces it before any
+//! handler runs.
+//!
+//! **Invariant:** access is denied by default. A method that is missing from the table returns UNIMPLEMENTED.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use http::{Request, Response};
+use kindred_core::env::Env;
+use kindred_wire::caller::{Caller, Role};
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{Failure, with_reason};
+use tonic::service::Routes;
+use tonic::{Code, Status};
+use tower::{Layer, Service};
+
+use crate::log_limiter::LogLimiter;
+use crate::metrics;
+
+const NODES: &[Role] = &[Role::Node];
+/// Methods that devices call through gateways. Operators may call them too.
+const DEVICES: &[Role] = &[Role::Gateway, Role::Operator];
+const OPERATORS: &[Role] = &[Role::Operator];
+/// Any authenticated caller.
+const ALL: &[Role] = &Role::ALL;
+
+/// A method and the roles that may call it.
+#[derive(Clone, Copy, Debug)]
+pub struct MethodRule(pub &'static str, pub &'static [Role]);
+
+/// Every public and internal method. Must be sorted by name, for binary search.
+pub const METHODS: &[MethodRule] = &[
+    MethodRule("grpc.health.v1.Health/Check", ALL),
+    MethodRule("grpc.health.v1.Health/List", ALL),
+    MethodRule("grpc.health.v1.Health/Watch", ALL),
+    MethodRule("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", DEVICES),
+    MethodRule("kindred.account.v1.Account/Delete", DEVICES),
+    MethodRule("kindred.account.v1.Account/GetAccount", DEVICES),
+    MethodRule("kindred.account.v1.Account/GetCluster", DEVICES),
+    MethodRule("kindred.account.v1.Account/Lock", OPERATORS),
+    MethodRule("kindred.account.v1.Account/Register", DEVICES),
+    MethodRule("kindred.account.v1.Account/ReplacePrimary", DEVICES),
+    MethodRule("kindred.account.v1.Account/SetLimit", DEVICES),
+    MethodRule("kindred.account.v1.Account/Unlock", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/ExportAccounts", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/GetTopology", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/ImportAccounts", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/ListRegionKeys", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/MoveAccount", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/MoveShard", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/MoveSlots", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/RetireRegionKey", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/RotateRegionKey", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/SetNodeState", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/SetRegionPolicy", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/SweepSessions", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/TransferLeader", OPERATORS),
+    MethodRule("kindred.edge.v1.Keys/GetKeys", DEVICES),
+    MethodRule("kindred.edge.v1.Revocations/Await", DEVICES),
+    MethodRule("kindred.edge.v1.Revocations/Remind", DEVICES),
+    MethodRule("kindred.edge.v1.Revocations/Watch", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/ApproveStream", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/ApproveTicket", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/CancelTicket", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/DenyTicket", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/OpenTicket", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/ScanTicket", DEVICES),
+    MethodRule("kindred.pairing.v1.Pairing/WatchTicket", DEVICES),
+    MethodRule("kindred.raft.v1.Peer/Exchange", NODES),
+    MethodRule("kindred.session.v1.Session/AcquireConnection", DEVICES),
+    MethodRule("kindred.session.v1.Session/ListSessions", DEVICES),
+    MethodRule("kindred.session.v1.Session/Pin", DEVICES),
+    MethodRule("kindred.session.v1.Session/Reconcile", DEVICES),
+    MethodRule("kindred.session.v1.Session/RenewToken", DEVICES),
+    MethodRule("kindred.session.v1.Session/RotateDeviceKey", DEVICES),
+    MethodRule("kindred.session.v1.Session/Unlink", DEVICES),
+    MethodRule("kindred.session.v1.Session/UnlinkOthers", DEVICES),
+    MethodRule("kindred.session.v1.Session/Validate", DEVICES),
+    MethodRule("kindred.session.v1.Session/ValidateStream", DEVICES),
+    MethodRule("kindred.session.v1.Session/WatchAccount", DEVICES),
+    MethodRule("kindred.session.v1.Session/WhySignedOut", DEVICES),
+    MethodRule("kindred.testing.v1.Points/Hold", DEVICES),
+    MethodRule("kindred.testing.v1.Points/Status", DEVICES),
+];
+
+/// Looks up the rule for `package.Service/Method`.
+pub fn rule_for(method: &str) -> Option<&'static MethodRule> {
+    METHODS.binary_search_by(|rule| rule.0.cmp(method)).ok().and_then(|at| METHODS.get(at))
+}
+
+/// Wraps `routes` in the authorization layer. Every request must carry a [`Caller`] in its extensions.
+pub fn with_authz(routes: Routes, env: Env) -> Routes {
+    let log_limiter = Arc::new(LogLimiter::new(env.clone()));
+    Routes::from(routes.into_axum_router().layer(AuthzLayer { env, log_limiter }))
+}
+
+#[derive(Clone)]
+pub struct AuthzLayer {
+    env: Env,
+    log_limiter: Arc<LogLimiter>,
+}
+
+impl<S> Layer<S> for AuthzLayer {
+    type Service = AuthzService<S>;
+
+    fn layer(&self, inner: S) -> Self::Service {
+        AuthzService { inner, layer: self.clone() }
+    }
+}
+
+/// Authorizes each request and records its latency.
+#[derive(Clone)]
+pub struct AuthzService<S> {
+    inner: S,
+    layer: AuthzLayer,
+}
+
+impl<S, Req, Res> Service<Request<Req>> for AuthzService<S>
+where
+    S: Service<Request<Req>, Response = Response<Res>>,
+    S::Future: Send + 'static,
+    S::Error: Send + 'static,
+    Res: Default + Send + 'static,
+{
+    type Response = Response<Res>;
+    type Error = S::Error;
+    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<Req>) -> Self::Future {
+        let method = request.uri().path().strip_prefix('/').unwrap_or_default();
+        let (rule, caller) = match self.layer.authorize(method, request.extensions().get::<Caller>()) {
+            Ok(allowed) => allowed,
+            Err(status) => return Box::pin(std::future::ready(Ok(status.into_http()))),
+        };
+        let (clock, started_ms) = (self.layer.env.clock.clone(), self.layer.env.clock.monotonic_ms());
+        let future = self.inner.call(request);
+        Box::pin(async move {
+            let response = future.await;
+            let elapsed = metrics::seconds(clock.monotonic_ms().saturating_sub(started_ms));
+            ::metrics::histogram!(metrics::CALL_SECONDS, "method" => rule.0, "role" => caller.name()).record(elapsed);
+            response
+        })
+    }
+}
+
+impl AuthzLayer {
+    fn authorize(&self, method: &str, caller: Option<&Caller>) -> Result<(&'static MethodRule, Role), Box<Status>> {
+        let role = caller.map(|caller| caller.role);
+        let refuse = |status| {
+            let reason = Reason::of(&status).map_or("none", Reason::name);
+            ::metrics::counter!(metrics::REFUSALS, "reason" => reason).increment(1);
+            Box::new(status)
+        };
+        let forbidden = || {
+            let role = role.map_or("none", Role::name);
+            Status::from(Failure::new(Reason::CallerNotAllowed).with("role", role))
+        };
+        match (rule_for(method), role) {
+            (_, None) => Err(refuse(forbidden())),
+            // Tools that probe for methods expect UNIMPLEMENTED.
+            (None, Some(_)) => {
+                let status = Status::unimplemented("no such method");
+                Err(refuse(with_reason(&status, Code::Unimplemented, Reason::InvalidRequest)))
+            }
+            (Some(rule), Some(role)) if rule.1.contains(&role) => Ok((rule, role)),
+            (Some(rule), Some(role)) => {
+                let name = caller.map(|caller| &*caller.name).unwrap_or_default();
+                if self.log_limiter.allow() {
+                    tracing::warn!(
+                        method = rule.0,
+                        role = role.name(),
+                        name,
+                        "denied a call that the caller's role does not allow"
+                    );
+                }
+                Err(refuse(forbidden()))
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The pairing saga: `Approve` on the ticket's shard, then `Link` on the account's shard. The account's shard decides
+//! the outcome once, and its outbox settles the ticket. If this frontend dies, the leader of the ticket's shard
+//! completes the saga, so no state here needs to be durable.
+
+use std::time::Duration;
+
+use kindred_core::id::{AccountId, SessionId};
+use kindred_core::limits::ENVELOPE_BYTES_MAX;
+use kindred_core::model::{Receipt, Ticket, TicketOutcome, TicketState};
+use kindred_core::state_machine::apply::link_command;
+use kindred_core::state_machine::command::{Command, Outcome};
+use kindred_wire::convert;
+use kindred_wire::pb::pairing::v1 as pb;
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::ShardError;
+use kindred_wire::status::Failure;
+
+use crate::context::{NonceResult, ServiceContext, SignedRequest, invalid, unexpected};
+use crate::metrics;
+
+/// Failpoint: the ticket is approved, but the link is not committed.
+pub(crate) const FAILPOINT_APPROVED: &str = "ticket.approved";
+/// Failpoint: the link is committed, but the ticket is not settled.
+pub(crate) const FAILPOINT_LINKED: &str = "link.committed";
+/// Failpoint: the ticket is settled, but the companion is not notified.
+pub(crate) const FAILPOINT_SETTLED: &str = "ticket.settled";
+
+/// How long `Link` is retried. This bounds only the caller's wait; the cluster completes the link regardless.
+const LINK_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl ServiceContext {
+    pub(crate) async fn approve(&self, request: pb::ApproveTicketRequest) -> NonceResult<pb::ApproveTicketReply> {
+        let started_ms = self.env().clock.monotonic_ms();
+        let (proof, key) = convert::decode_proof(request.proof)?;
+        let approval = convert::decode_approval(request.approval)?;
+        if request.envelope.len() > ENVELOPE_BYTES_MAX {
+            return Err(invalid("envelope"));
+        }
+        let signed = SignedRequest { proof, key };
+        let (account, caller, id) = (signed.account()?, signed.session()?, approval.ticket);
+        if account != approval.account || caller != approval.approver {
+            return Err(Failure::new(Reason::ApprovalInvalid));
+        }
+        let number = convert::decode_match_number(&request.number)?;
+        let command = Command::Approve { ticket: id, approval, envelope: request.envelope.to_vec(), number };
+        let (ticket, committed) = self.submit_ticket(&id, signed.submission(command)).await?;
+
+        let receipt = match &ticket.state {
+            TicketState::Approved { .. } => {
+                self.failpoint(FAILPOINT_APPROVED, &account, committed.log_index).await;
+                let (receipt, log_index) = match self.link(&ticket, &caller).await {
+                    Ok(linked) => linked,
+                    Err(failure) => return Err(self.or_signed_out(failure, &account, Some(&caller)).await),
+                };
+                self.failpoint(FAILPOINT_LINKED, &account, log_index).await;
+                receipt
+            }
+            // This is a retry, or the leader completed the saga first.
+            TicketState::Linked { receipt, .. } => {
+                self.failpoint(FAILPOINT_SETTLED, &account, committed.log_index).await;
+                receipt.clone()
+            }
+            TicketState::Refused { reason, .. } => {
+                let failure = Failure::rejected(reason, Some(&caller));
+                return Err(self.or_signed_out(failure, &account, Some(&caller)).await);
+            }
+            TicketState::Expired => return Err(Failure::new(Reason::TicketExpired)),
+            TicketState::Denied => return Err(Failure::new(Reason::TicketDenied)),
+            TicketState::Cancelled => return Err(Failure::new(Reason::TicketCancelled)),
+            TicketState::Locked => return Err(Failure::new(Reason::TicketLocked)),
+            TicketState::Open | TicketState::Scanned(_) => return Err(Failure::new(Reason::TicketNotReady)),
+        };
+        let elapsed_ms = self.env().clock.monotonic_ms().saturating_sub(started_ms);
+        ::metrics::histogram!(metrics::LINK_SECONDS).record(metrics::seconds(elapsed_ms));
+        Ok((pb::ApproveTicketReply { receipt: Some(convert::receipt(&receipt)) }, committed.nonce))
+    }
+
+    /// Links an approved ticket. `Link` is idempotent per ticket, so it is retried until the timeout. After that the
+    /// outcome is unknown, because the cluster continues the saga.
+    async fn link(&self, ticket: &Ticket, caller: &SessionId) -> Result<(Receipt, u64), Failure> {
+        let TicketState::Approved { scan, .. } = &ticket.state else { return Err(unexpected()) };
+        let envelope = link_command(ticket).ok_or_else(unexpected)?;
+        let attempts = tokio::time::timeout(LINK_TIMEOUT, async {
+            loop {
+                let backoff_ms = match self.submit_home(&scan.account, scan.home, envelope.clone()).await {
+                    Ok(committed) => return committed,
+                    Err(ShardError::Unavailable { retry_after_ms } | ShardError::Overloaded { retry_after_ms }) => {
+                        retry_after_ms
+                    }
+                    Err(ShardError::OutcomeUnknown) => 50,
+                    Err(ShardError::DiskFull) => 1_000,
+                };
+                tokio::time::sleep(Duration::from_millis(backoff_ms.clamp(20, 1_000))).await;
+            }
+        });
+        let Ok(committed) = attempts.await else { return Err(Failure::new(Reason::OutcomeUnknown)) };
+        match committed.reply {
+            Ok(Outcome::Decided(outcome)) => {
+                outcome_to_result(&outcome, Some(caller)).map(|receipt| (receipt, committed.log_index))
+            }
+            Ok(_) => Err(unexpected()),
+            Err(rejection) => Err(Failure::rejected(&rejection, Some(caller))),
+        }
+    }
+}
+
+/// Converts the account shard's decision into a result for `caller`.
+pub(crate) fn outcome_to_result(outcome: &TicketOutcome, caller: Option<&SessionId>) -> Result<Receipt, Failure> {
+    match outcome {
+        TicketOutcome::Linked(receipt) => Ok(receipt.clone()),
+        TicketOutcome::Refused(reason) => Err(Failure::rejected(reason, caller)),
+        TicketOutcome::Cancelled => Err(Failure::new(Reason::TicketCancelled)),
+        TicketOutcome::Expired => Err(Failure::new(Reason::TicketExpired)),
+    }
+}
+
+/// Builds the LINKED message. Pass `envelope` only for a caller that has proved possession of the device key.
+pub(crate) fn linked_message(account: &AccountId, receipt: &Receipt, envelope: Option<&[u8]>) -> pb::Linked {
+    pb::Linked {
+        account: convert::raw(account.as_bytes()),
+        session: convert::raw(receipt.session.as_bytes()),
+        receipt: Some(convert::receipt(receipt)),
+        envelope: convert::raw(envelope.unwrap_or_default()),
+        token: None,
+    }
+}

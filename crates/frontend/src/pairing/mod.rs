@@ -1,0 +1,233 @@
+//! The `kindred.pairing.v1.Pairing` service. The approval saga and the ticket watch have their own modules.
+
+pub(crate) mod approve;
+pub(crate) mod approve_stream;
+pub(crate) mod region_outage;
+pub(crate) mod scan_input;
+pub(crate) mod watch_ticket;
+
+use kindred_core::crypto::request_hash::METHOD_SCAN;
+use kindred_core::id::{RequestId, Slot, TicketId};
+use kindred_core::model::{Method, Rejection, Role, Scan, TicketState};
+use kindred_core::state_machine::command::{
+    Answer, Command, Decision, Envelope, Outcome, Principal, Query, TicketAnswer,
+};
+use kindred_wire::convert;
+use kindred_wire::pb::pairing::v1 as pb;
+use kindred_wire::pb::pairing::v1::cancel_ticket_reply::Outcome as CancelOutcome;
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::Consistency;
+use kindred_wire::status::Failure;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::account::saturating_u32;
+use crate::context::{NonceResult, ServiceContext, SignedRequest, reply, unexpected};
+use crate::pairing::approve::{linked_message, outcome_to_result};
+use crate::pairing::scan_input::ScanInput;
+
+#[tonic::async_trait]
+impl pb::pairing_server::Pairing for ServiceContext {
+    type ApproveStreamStream = approve_stream::ReplyStream;
+    type WatchTicketStream = watch_ticket::EventStream;
+
+    async fn open_ticket(
+        &self,
+        request: Request<pb::OpenTicketRequest>,
+    ) -> Result<Response<pb::OpenTicketReply>, Status> {
+        reply(self.open(request.into_inner()).await)
+    }
+
+    async fn watch_ticket(
+        &self,
+        request: Request<pb::WatchTicketRequest>,
+    ) -> Result<Response<Self::WatchTicketStream>, Status> {
+        reply(watch_ticket::watch(self.clone(), request.into_inner()).await)
+    }
+
+    async fn scan_ticket(
+        &self,
+        request: Request<pb::ScanTicketRequest>,
+    ) -> Result<Response<pb::ScanTicketReply>, Status> {
+        reply(self.scan(request.into_inner()).await)
+    }
+
+    async fn approve_ticket(
+        &self,
+        request: Request<pb::ApproveTicketRequest>,
+    ) -> Result<Response<pb::ApproveTicketReply>, Status> {
+        reply(self.approve(request.into_inner()).await)
+    }
+
+    async fn approve_stream(
+        &self,
+        request: Request<Streaming<pb::ApproveStreamRequest>>,
+    ) -> Result<Response<Self::ApproveStreamStream>, Status> {
+        Ok(Response::new(approve_stream::replies(self.clone(), request.into_inner())))
+    }
+
+    async fn deny_ticket(
+        &self,
+        request: Request<pb::DenyTicketRequest>,
+    ) -> Result<Response<pb::DenyTicketReply>, Status> {
+        reply(self.deny(request.into_inner()).await)
+    }
+
+    async fn cancel_ticket(
+        &self,
+        request: Request<pb::CancelTicketRequest>,
+    ) -> Result<Response<pb::CancelTicketReply>, Status> {
+        reply(self.cancel(request.into_inner()).await)
+    }
+}
+
+impl ServiceContext {
+    async fn open(&self, request: pb::OpenTicketRequest) -> NonceResult<pb::OpenTicketReply> {
+        let (proof, key) = convert::decode_proof(request.proof)?;
+        let device_key = convert::device_key(&request.device_key, "device_key")?;
+        let requester = convert::decode_requester(request.requester)?;
+        if proof.account.is_some() || proof.session.is_some() || key != device_key {
+            return Err(Failure::new(Reason::ProofInvalid));
+        }
+        // The slot is derived from the device key, so a retry through any frontend in the region finds the same ticket.
+        let slot = Slot::of(device_key.as_bytes());
+        let id = TicketId::compose(self.shards().region(), slot, &device_key, &proof.request);
+        let method = convert::decode_method(request.method, &request.account)?;
+        // The leader fills in the region's ticket key.
+        let command = Command::Open { ticket: id, device_key, method, requester, key: None };
+        let (_, committed) = self.submit_ticket(&id, SignedRequest { proof, key }.submission(command)).await?;
+
+        // The ticket is committed, so a failed read is an unknown outcome. A retry finds the ticket.
+        let read = self.read_ticket(&id).await;
+        let (answer, _) = read.map_err(|_| Failure::new(Reason::OutcomeUnknown))?;
+        if answer.is_keyless {
+            return Err(Failure::new(Reason::NewTicket));
+        }
+        let offered = self.ticket_offer(&answer);
+        let reply = pb::OpenTicketReply {
+            ticket: convert::raw(id.as_bytes()),
+            watch_secret: convert::raw(answer.watch_secret.as_bytes()),
+            qr_payload: offered.qr_payload,
+            reference_ttl_ms: offered.reference_ttl_ms,
+            ticket_ttl_ms: answer.ticket_ttl_ms,
+            reference: offered.reference,
+            code: offered.code,
+        };
+        Ok((reply, committed.nonce))
+    }
+
+    /// Reads a ticket and the applied log index. The answer includes the secrets derived from the ticket key, if that
+    /// key still exists.
+    pub(crate) async fn read_ticket(&self, id: &TicketId) -> Result<(TicketAnswer, u64), Failure> {
+        let shard = self.ticket_shard(id)?;
+        let read = self.query(shard, Query::Ticket(*id), Consistency::Linearizable).await?;
+        match read.answer {
+            // A replica without the region keys cannot derive references or secrets. A retry may reach one that can.
+            Answer::Ticket(Some(answer)) if answer.reference.is_empty() && !answer.is_keyless => {
+                Err(Failure::new(Reason::ShardUnavailable))
+            }
+            Answer::Ticket(Some(answer)) => Ok((*answer, read.applied_index)),
+            Answer::Ticket(None) => Err(Failure::new(Reason::TicketNotFound)),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn scan(&self, request: pb::ScanTicketRequest) -> NonceResult<pb::ScanTicketReply> {
+        let (proof, key) = convert::decode_proof(request.proof)?;
+        let signed = SignedRequest { proof, key };
+        let (account, approver) = (signed.account()?, signed.session()?);
+        let input = ScanInput::parse(&request.reference, &request.code)?;
+        if let ScanInput::Reference(id, _) = &input {
+            self.ticket_shard(id)?;
+        }
+        // Do not reveal whether the account exists to a caller that has no session in it.
+        let found = self.account_for_caller(Some(&approver), &account, &request.home_region).await;
+        let (home, found, _) = found.map_err(|failure| match failure.reason {
+            Reason::AccountNotFound => Failure::new(Reason::ProofInvalid),
+            _ => failure,
+        })?;
+        let Some(session) = found.sessions.iter().find(|s| s.id == approver) else {
+            return Err(self.not_live_failure(home, &signed, METHOD_SCAN, &input.arguments()).await);
+        };
+        if signed.proof.auth_epoch != found.auth_epoch {
+            return Err(Failure::from(&Rejection::EpochChanged { auth_epoch: found.auth_epoch }));
+        }
+        // The link would be refused, so fail before the owner is asked to approve.
+        if found.locked_at_ms.is_some() {
+            return Err(Failure::new(Reason::AccountLocked));
+        }
+        let scan = Scan {
+            account,
+            home,
+            approver,
+            approver_key: session.device_key,
+            auth_epoch: found.auth_epoch,
+            scanned_at_ms: 0,
+        };
+        let (id, submission) = self.scan_submission(&signed, scan, &input).await?;
+        let (ticket, committed) = self.submit_ticket(&id, submission).await?;
+
+        let companions = found.sessions.iter().filter(|s| s.role == Role::Companion).count();
+        let reply = pb::ScanTicketReply {
+            ticket: convert::raw(id.as_bytes()),
+            device_key: convert::raw(ticket.device_key.as_bytes()),
+            requester: Some(convert::requester(&ticket.requester)),
+            ticket_ttl_ms: ticket.deadline_ms.saturating_sub(committed.shard_time_ms),
+            ticket_age_ms: committed.shard_time_ms.saturating_sub(ticket.opened_at_ms),
+            auth_epoch: found.auth_epoch,
+            companions: saturating_u32(companions),
+            companion_limit: found.companion_limit,
+            log_index: committed.log_index,
+            number_match: ticket.method != Method::Qr,
+        };
+        Ok((reply, committed.nonce))
+    }
+
+    async fn deny(&self, request: pb::DenyTicketRequest) -> NonceResult<pb::DenyTicketReply> {
+        let (proof, key) = convert::decode_proof(request.proof)?;
+        let signed = SignedRequest { proof, key };
+        signed.account()?;
+        signed.session()?;
+        let ticket = convert::ticket_id(&request.ticket, "ticket")?;
+        let (_, committed) = self.submit_ticket(&ticket, signed.submission(Command::Deny { ticket })).await?;
+        Ok((pb::DenyTicketReply { log_index: committed.log_index }, committed.nonce))
+    }
+
+    async fn cancel(&self, request: pb::CancelTicketRequest) -> NonceResult<pb::CancelTicketReply> {
+        let (proof, key) = convert::decode_proof(request.proof)?;
+        let id = convert::ticket_id(&request.ticket, "ticket")?;
+        if proof.account.is_some() || proof.session.is_some() {
+            return Err(Failure::new(Reason::ProofInvalid));
+        }
+        let signed = SignedRequest { proof, key };
+        let (ticket, committed) = self.submit_ticket(&id, signed.submission(Command::Cancel { ticket: id })).await?;
+        let outcome = match &ticket.state {
+            TicketState::Cancelled => CancelOutcome::Cancelled(pb::Cancelled {}),
+            TicketState::Approved { scan, .. } => self.cancel_approved(&id, scan, signed.proof.request).await?,
+            TicketState::Linked { account, receipt, .. } => {
+                CancelOutcome::Linked(linked_message(account, receipt, None))
+            }
+            TicketState::Refused { reason, .. } => CancelOutcome::Refused(Failure::from(reason).refusal()),
+            TicketState::Expired => CancelOutcome::Refused(Failure::new(Reason::TicketExpired).refusal()),
+            TicketState::Denied => CancelOutcome::Refused(Failure::new(Reason::TicketDenied).refusal()),
+            TicketState::Locked => CancelOutcome::Refused(Failure::new(Reason::TicketLocked).refusal()),
+            TicketState::Open | TicketState::Scanned(_) => return Err(unexpected()),
+        };
+        Ok((pb::CancelTicketReply { outcome: Some(outcome) }, committed.nonce))
+    }
+
+    /// Cancels an approved ticket on the account's shard, where it races with the link. The first to commit wins.
+    async fn cancel_approved(&self, id: &TicketId, scan: &Scan, request: RequestId) -> Result<CancelOutcome, Failure> {
+        let command =
+            Command::DecideTicket { account: scan.account.clone(), ticket: *id, decision: Decision::Cancelled };
+        let envelope = Envelope { request, policy_version: 0, principal: Principal::Cluster, command };
+        match self.submit_home(&scan.account, scan.home, envelope).await?.reply {
+            Ok(Outcome::Decided(outcome)) => Ok(match outcome_to_result(&outcome, None) {
+                Ok(receipt) => CancelOutcome::Linked(linked_message(&scan.account, &receipt, None)),
+                Err(failure) if failure.reason == Reason::TicketCancelled => CancelOutcome::Cancelled(pb::Cancelled {}),
+                Err(failure) => CancelOutcome::Refused(failure.refusal()),
+            }),
+            Ok(_) => Err(unexpected()),
+            Err(rejection) => Err(Failure::from(&rejection)),
+        }
+    }
+}

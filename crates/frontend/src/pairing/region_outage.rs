@@ -1,0 +1,56 @@
+//! Handles tickets whose region is unreachable. The companion gets NEW_TICKET instead of waiting for the region.
+//!
+//! NEW_TICKET does not decide the old ticket: if it was approved, it may have linked or may still. The companion keeps
+//! its device key, and a key links only once, so the next ticket is then refused with DEVICE_KEY_ALREADY_LINKED, which
+//! names the session.
+
+use futures::FutureExt as _;
+use kindred_core::id::{ShardId, TicketId};
+use kindred_core::model::{TicketOutcome, TicketState};
+use kindred_core::state_machine::command::{Answer, Query, TicketAnswer};
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::{Consistency, ReadResult};
+use kindred_wire::status::{Failure, LOST_REGION};
+
+use crate::context::ServiceContext;
+
+/// A shard without a leader for this long counts as unreachable. A cross-region election takes up to 5 s.
+const UNREACHABLE_AFTER_MS: u64 = 8_000;
+/// A shard with leader contact within this time could accept a new ticket.
+const HEALTHY_WITHIN_MS: u64 = 2_000;
+
+impl ServiceContext {
+    /// Like `read_ticket`, but fails with NEW_TICKET if the ticket's shard is unreachable. The local region's shard
+    /// must be healthy, which shows that this node is not the one cut off.
+    pub(crate) async fn read_ticket_unless_outage(&self, id: &TicketId) -> Result<(TicketAnswer, u64), Failure> {
+        let age_ms = |shard: Option<ShardId>| Some(self.query_local_now(shard?, Query::Map)?.age_ms);
+        let (map, here) = (self.shards().map(), self.shards().region());
+        if id.region() != here
+            && age_ms(map.ticket(id)).is_some_and(|age_ms| age_ms >= UNREACHABLE_AFTER_MS)
+            && age_ms(map.slot(here, id.slot())).is_some_and(|age_ms| age_ms < HEALTHY_WITHIN_MS)
+        {
+            return Err(Failure::new(Reason::NewTicket).with(LOST_REGION, self.region_name(id.region())));
+        }
+        self.read_ticket(id).await
+    }
+
+    /// Returns the ticket as LINKED if the local replica shows it linked, or shows it approved and the account's home
+    /// region has committed the link.
+    pub(crate) async fn linked_despite_outage(&self, id: &TicketId) -> Option<(TicketAnswer, u64)> {
+        let local = self.query_local_now(self.ticket_shard(id).ok()?, Query::Ticket(*id))?;
+        let Answer::Ticket(Some(mut answer)) = local.answer else { return None };
+        if let TicketState::Approved { scan, envelope, .. } = answer.ticket.state {
+            let query = Query::Outcome(scan.account.clone(), *id);
+            let (_, home) = self.query_account(&scan.account, "", query, Consistency::Linearizable).await.ok()?;
+            let Answer::Outcome(Some(TicketOutcome::Linked(receipt))) = home.answer else { return None };
+            answer.ticket.state = TicketState::Linked { account: scan.account, receipt, envelope };
+            answer.ticket.version += 1;
+        }
+        matches!(answer.ticket.state, TicketState::Linked { .. }).then_some((*answer, local.applied_index))
+    }
+
+    /// Queries the local replica. Returns `None` unless the answer is immediately available.
+    fn query_local_now(&self, shard: ShardId, query: Query) -> Option<ReadResult> {
+        self.shards().query(shard, query, Consistency::Local).now_or_never()?.ok()
+    }
+}

@@ -1,0 +1,164 @@
+//! Repairs state lost in a disaster recovery from what gateways and devices still hold. See
+//! `docs/how-to/disaster-recovery.md`.
+//!
+//! **Invariant:** a reported revocation is published to other gateways only when no live session matches it. It is
+//! first recorded, which blocks readmission, then applied to every account that could hold the session, and published
+//! last.
+
+use kindred_core::id::{AccountId, Digest, RegionIndex, RequestId, ShardId};
+use kindred_core::limits::{REMINDERS_MAX, REVOCATION_TTL_MS, SESSIONS_PER_QUERY_MAX};
+use kindred_core::model::{EndReason, Rejection, Stub};
+use kindred_core::recovery::incarnation::of;
+use kindred_core::recovery::repair::{LostSession, Repair};
+use kindred_core::state_machine::command::{Answer, Command, CommitResult, Envelope, Outcome, Principal, Query};
+use kindred_wire::convert;
+use kindred_wire::convert::bundle::decode_end_reason;
+use kindred_wire::pb::edge::v1 as pb;
+use kindred_wire::shards::Consistency;
+use kindred_wire::status::Failure;
+use kindred_wire::token::signing::thumbprint;
+
+use crate::context::{POLICY_VERSION, ServiceContext, SignedRequest, invalid, trusted_submission, unexpected};
+use crate::edge::revocations::subscribed_shards;
+
+/// Account pages scanned per call, each of up to `HOLDERS_SEEN_MAX` accounts.
+const PAGES_MAX: usize = 8;
+
+impl ServiceContext {
+    /// Reapplies the revocations that a gateway reports. Scans a bounded range of accounts and returns a cursor for the
+    /// rest.
+    pub(crate) async fn replay_revocations(
+        &self,
+        gateway: &str,
+        request: pb::RemindRequest,
+    ) -> Result<pb::RemindReply, Failure> {
+        let shard = ShardId(request.shard);
+        if !subscribed_shards(self, &[])?.contains(&shard) {
+            return Err(invalid("shard"));
+        }
+        if request.revocations.len() > SESSIONS_PER_QUERY_MAX {
+            return Err(invalid("revocations"));
+        }
+        let mut after = match request.after.is_empty() {
+            true => None,
+            false => Some(convert::account_id(&request.after, "after")?),
+        };
+        let ended = request.revocations.iter().map(decode_revocation).collect::<Result<Vec<_>, _>>()?;
+        let sessions: Vec<_> = ended.iter().map(|stub| stub.session).collect();
+        // The recovery may also have lost an account's migration to this shard, so include the shards it could have
+        // come from.
+        let shards = self.shards().map().overlapping(shard);
+        if after.is_none() {
+            let mut log_index = 0;
+            for shard in &shards {
+                log_index = self.repair_in_chunks(*shard, &ended, |chunk| Repair::Record(chunk.to_vec())).await?;
+            }
+            // The scan below finds any session that was readmitted before this point.
+            if of(log_index) == 0 {
+                // The request is empty, or this shard has never lost writes.
+                return Ok(pb::RemindReply::default());
+            }
+        }
+        for _ in 0..PAGES_MAX {
+            let mut scanned_to: Option<AccountId> = None;
+            for shard in &shards {
+                let query = Query::FindSessions(after.clone(), sessions.clone());
+                let Answer::FindSessions { found: holders, last } =
+                    self.query(*shard, query, Consistency::Linearizable).await?.answer
+                else {
+                    return Err(unexpected());
+                };
+                let end = |chunk: &[_]| Repair::Revoke { gateway: gateway.to_owned(), sessions: chunk.to_vec() };
+                self.repair_in_chunks(*shard, &holders, end).await?;
+                // Advance only as far as the slowest shard. Scanning an account twice is harmless.
+                scanned_to = match (scanned_to, last) {
+                    (Some(scanned_to), Some(last)) => Some(scanned_to.min(last)),
+                    (scanned_to, last) => scanned_to.or(last),
+                };
+            }
+            if scanned_to.is_none() {
+                self.repair_in_chunks(shard, &sessions, |chunk| Repair::Publish(chunk.to_vec())).await?;
+                return Ok(pb::RemindReply::default());
+            }
+            after = scanned_to;
+        }
+        Ok(pb::RemindReply { next: after.map(|id| convert::raw(id.as_bytes())).unwrap_or_default() })
+    }
+
+    /// Submits `all` in chunks. Returns the log index of the last command, or 0 if there was none.
+    async fn repair_in_chunks<T>(
+        &self,
+        shard: ShardId,
+        all: &[T],
+        repair: impl Fn(&[T]) -> Repair,
+    ) -> Result<u64, Failure> {
+        let mut log_index = 0;
+        for chunk in all.chunks(REMINDERS_MAX) {
+            let committed = self.submit_repair(shard, repair(chunk)).await?;
+            log_index = committed.log_index;
+            committed.reply.map_err(|rejection| Failure::from(&rejection))?;
+        }
+        Ok(log_index)
+    }
+
+    async fn submit_repair(&self, shard: ShardId, repair: Repair) -> Result<CommitResult, Failure> {
+        let (request, principal) = (RequestId(self.env().random()), Principal::Cluster);
+        let envelope =
+            Envelope { request, policy_version: POLICY_VERSION, principal, command: Command::Recall(repair) };
+        Ok(self.submit(shard, trusted_submission(envelope)).await?)
+    }
+
+    /// Restores a session, or its latest key, that a recovery may have lost. Requires a token for the session and a
+    /// proof by the key in that token. `set_version` is the account's. Returns false if the session does not qualify.
+    pub(crate) async fn readmit(
+        &self,
+        home: RegionIndex,
+        signed: &SignedRequest,
+        (token, set_version): (&str, u64),
+        (method, arguments): (&str, &Digest),
+    ) -> Result<bool, Failure> {
+        let (account, session) = (signed.account()?, signed.session()?);
+        let Ok(claims) = self.verify_token(token).await? else { return Ok(false) };
+        // No recovery happened since the token was issued. Stop here, so that retries with an old token or key write no
+        // log entries.
+        if of(claims.set_version) >= of(set_version) {
+            return Ok(false);
+        }
+        let matches_token =
+            (&claims.account, claims.session, claims.holder) == (&account, session, thumbprint(&signed.key));
+        // With an older token, the session could have ended and gateways could already have dropped the revocation.
+        let is_recent = self.env().clock.wall_ms() / 1_000 < claims.issued_s.saturating_add(REVOCATION_TTL_MS / 1_000);
+        if !matches_token || !is_recent || !self.is_valid_proof(&signed.key, method, &signed.proof, arguments) {
+            return Ok(false);
+        }
+        let shard = self.account_shard(home, &account)?;
+        self.check_nonce(shard, &signed.proof.nonce).await?;
+        let lost = LostSession {
+            account,
+            session,
+            device_key: signed.key,
+            key_generation: claims.key_generation,
+            platform: claims.client,
+            set_version: claims.set_version,
+        };
+        match self.submit_repair(shard, Repair::Readmit(Box::new(lost))).await?.reply {
+            Ok(Outcome::Session(_)) => Ok(true),
+            Ok(Outcome::Ended(tombstone)) => Err(Failure::signed_out(convert::tombstone(&tombstone))),
+            Ok(Outcome::EndedBefore(stub)) => Err(Failure::signed_out(convert::stub(&stub))),
+            Ok(_) => Err(unexpected()),
+            Err(Rejection::AccountNotFound | Rejection::SessionUnknown | Rejection::ProofInvalid) => Ok(false),
+            Err(rejection) => Err(Failure::from(&rejection)),
+        }
+    }
+}
+
+fn decode_revocation(revocation: &pb::Revocation) -> Result<Stub, Failure> {
+    Ok(Stub {
+        session: convert::session_id(&revocation.session, "revocations.session")?,
+        seq: revocation.seq,
+        // The gateway may not know a newer reason.
+        reason: decode_end_reason(revocation.reason()).unwrap_or(EndReason::AdminRevoked),
+        log_index: revocation.log_index,
+        status_index: 0,
+    })
+}

@@ -1,0 +1,281 @@
+//! The `kindred.session.v1.Session` service.
+
+pub(crate) mod activity;
+pub(crate) mod link_requests;
+pub(crate) mod reconcile;
+pub(crate) mod renew;
+pub(crate) mod suspensions;
+pub(crate) mod validate;
+pub(crate) mod validate_token;
+pub(crate) mod watch_account;
+
+use http::Extensions;
+use kindred_core::crypto::canonical::Canonical;
+use kindred_core::id::RequestId;
+use kindred_core::limits::LABEL_BYTES_MAX;
+use kindred_core::state_machine::command::{Answer, Command, Outcome, Query, SessionStatus};
+use kindred_wire::convert;
+use kindred_wire::pb::session::v1 as pb;
+use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
+use kindred_wire::pb::session::v1::why_signed_out_request::Which;
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::Consistency;
+use kindred_wire::status::Failure;
+use kindred_wire::token::unverified_ids;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::context::{NonceResult, ServiceContext, feed_position, invalid, reply, unexpected};
+use crate::principal::RequestPrincipal;
+use crate::session::suspensions::{UnlinkResult, without_request};
+
+/// Advice for the user of a suspended session.
+const SUSPENDED_ADVICE: &str = "keep the credentials and wait: the owner unlinked this device \
+    while the account's home region was unreachable";
+
+#[tonic::async_trait]
+impl pb::session_server::Session for ServiceContext {
+    type ValidateStreamStream = validate::ReplyStream;
+    type WatchAccountStream = watch_account::EventStream;
+
+    async fn validate(&self, request: Request<pb::ValidateRequest>) -> Result<Response<pb::ValidateReply>, Status> {
+        Ok(Response::new(self.verdict(request.into_inner()).await?))
+    }
+
+    async fn validate_stream(
+        &self,
+        request: Request<Streaming<pb::ValidateStreamRequest>>,
+    ) -> Result<Response<Self::ValidateStreamStream>, Status> {
+        Ok(Response::new(validate::replies(self.clone(), request.into_inner())))
+    }
+
+    async fn renew_token(
+        &self,
+        request: Request<pb::RenewTokenRequest>,
+    ) -> Result<Response<pb::RenewTokenReply>, Status> {
+        reply(self.renew(request.into_inner()).await)
+    }
+
+    async fn acquire_connection(
+        &self,
+        request: Request<pb::AcquireConnectionRequest>,
+    ) -> Result<Response<pb::AcquireConnectionReply>, Status> {
+        Ok(Response::new(self.acquire(request.into_inner()).await?))
+    }
+
+    async fn list_sessions(
+        &self,
+        request: Request<pb::ListSessionsRequest>,
+    ) -> Result<Response<pb::ListSessionsReply>, Status> {
+        Ok(Response::new(self.list(request.into_inner()).await?))
+    }
+
+    async fn unlink(&self, request: Request<pb::UnlinkRequest>) -> Result<Response<pb::UnlinkReply>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        reply(self.unlink_one(&extensions, request).await)
+    }
+
+    async fn unlink_others(
+        &self,
+        request: Request<pb::UnlinkOthersRequest>,
+    ) -> Result<Response<pb::UnlinkOthersReply>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        reply(self.unlink_all_others(&extensions, request).await)
+    }
+
+    async fn pin(&self, request: Request<pb::PinRequest>) -> Result<Response<pb::PinReply>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        reply(self.pin_session(&extensions, request).await)
+    }
+
+    async fn rotate_device_key(
+        &self,
+        request: Request<pb::RotateDeviceKeyRequest>,
+    ) -> Result<Response<pb::RotateDeviceKeyReply>, Status> {
+        reply(self.change_device_key(request.into_inner()).await)
+    }
+
+    async fn why_signed_out(
+        &self,
+        request: Request<pb::WhySignedOutRequest>,
+    ) -> Result<Response<pb::WhySignedOutReply>, Status> {
+        Ok(Response::new(self.explain_sign_out(request.into_inner()).await?))
+    }
+
+    async fn reconcile(&self, request: Request<pb::ReconcileRequest>) -> Result<Response<pb::ReconcileReply>, Status> {
+        Ok(Response::new(self.reconcile_view(request.into_inner()).await?))
+    }
+
+    async fn watch_account(
+        &self,
+        request: Request<pb::WatchAccountRequest>,
+    ) -> Result<Response<Self::WatchAccountStream>, Status> {
+        Ok(Response::new(watch_account::watch(self.clone(), request.into_inner()).await?))
+    }
+}
+
+impl ServiceContext {
+    async fn list(&self, request: pb::ListSessionsRequest) -> Result<pb::ListSessionsReply, Failure> {
+        let id = convert::account_id(&request.account, "account")?;
+        let (home, account, _) = self.account(&id, &request.home_region).await?;
+        Ok(pb::ListSessionsReply {
+            sessions: account.sessions.iter().map(convert::session).collect(),
+            set_version: account.set_version,
+            set_digest: convert::raw(account.set_digest.as_bytes()),
+            auth_epoch: account.auth_epoch,
+            home_region: self.region_name(home),
+            companion_limit: account.companion_limit,
+            locked: account.locked_at_ms.is_some(),
+            record_version: account.record_version,
+        })
+    }
+
+    /// A valid token is the only evidence required that the gateway is connected to the session's device.
+    async fn acquire(&self, request: pb::AcquireConnectionRequest) -> Result<pb::AcquireConnectionReply, Failure> {
+        let pb::AcquireConnectionRequest { token, gateway, continues, request_id } = request;
+        let request = convert::request_id(&request_id, "request_id")?;
+        if gateway.is_empty() || gateway.len() > LABEL_BYTES_MAX {
+            return Err(invalid("gateway"));
+        }
+        let (principal, session) = self.token_principal(&token).await?;
+        let account = principal.account().clone();
+        let command = Command::Connect { account: account.clone(), session, gateway, continues };
+        let mut submission = principal.submission(command);
+        // Use a separate request id namespace: anyone with the token can compute the id of a logout by token.
+        let id = Canonical::new("kindred/connect/v1").bytes(session.as_bytes()).bytes(request.as_bytes()).digest();
+        submission.envelope.request.0.copy_from_slice(&id.0[..RequestId::LEN]);
+        match self.submit_account(&account, "", submission).await?.0 {
+            Outcome::Session(record) => {
+                Ok(pb::AcquireConnectionReply { connection: record.connection.as_ref().map(convert::connection) })
+            }
+            Outcome::Ended(tombstone) => Err(Failure::signed_out(convert::tombstone(&tombstone))),
+            Outcome::EndedBefore(stub) => Err(Failure::signed_out(convert::stub(&stub))),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn unlink_one(&self, extensions: &Extensions, request: pb::UnlinkRequest) -> NonceResult<pb::UnlinkReply> {
+        // A device's signature does not cover `compromised`, so only operators may set it.
+        if request.proof.is_some() && request.compromised {
+            return Err(invalid("compromised"));
+        }
+        let (principal, session) = if request.token.is_empty() {
+            let principal =
+                RequestPrincipal::from_request(extensions, request.proof, &request.account, &request.request_id)?;
+            (principal, convert::session_id(&request.session, "session")?)
+        } else {
+            if request.proof.is_some()
+                || request.compromised
+                || !request.account.is_empty()
+                || !request.session.is_empty()
+            {
+                return Err(invalid("token"));
+            }
+            self.token_principal(&request.token).await?
+        };
+        let account = principal.account().clone();
+        let command = match request.compromised {
+            true => Command::Revoke { account, session },
+            false => Command::Unlink { account, session },
+        };
+        let (outcome, committed) = match self.unlink_or_suspend(&principal, &request.home_region, command).await? {
+            UnlinkResult::Decided(outcome, committed) => (outcome, committed),
+            UnlinkResult::Suspended(reply, nonce) => return Ok((reply, nonce)),
+        };
+        let (tombstone, already_ended) = match outcome {
+            Outcome::Ended(tombstone) => (convert::tombstone(&tombstone), tombstone.command != principal.request()),
+            Outcome::EndedBefore(stub) => (convert::stub(&stub), true),
+            _ => return Err(unexpected()),
+        };
+        let set_version = tombstone.set_version;
+        // Not the tombstone's log index: for an imported account, that refers to another log.
+        let log_index = committed.log_index;
+        let position = feed_position(&committed);
+        let tombstone = Some(tombstone);
+        let reply =
+            pb::UnlinkReply { already_ended, tombstone, log_index, position, set_version, ..Default::default() };
+        Ok((reply, committed.nonce))
+    }
+
+    /// The command names the `set_version` read here (I2), and ends nothing if the set has changed.
+    async fn unlink_all_others(
+        &self,
+        extensions: &Extensions,
+        request: pb::UnlinkOthersRequest,
+    ) -> NonceResult<pb::UnlinkOthersReply> {
+        let principal =
+            RequestPrincipal::from_request(extensions, request.proof, &request.account, &request.request_id)?;
+        let keep = match principal.session() {
+            Some(session) => session,
+            None => convert::session_id(&request.keep, "keep")?,
+        };
+        let caller = principal.session();
+        let (home, found, _) =
+            self.account_for_caller(caller.as_ref(), principal.account(), &request.home_region).await?;
+        let command =
+            Command::UnlinkOthers { account: principal.account().clone(), keep, set_version: found.set_version };
+        match self.submit_account(principal.account(), &self.region_name(home), principal.submission(command)).await? {
+            (Outcome::EndedOthers { tombstones, set_version, auth_epoch }, committed) => {
+                let log_index = committed.log_index;
+                let position = feed_position(&committed);
+                let tombstones = tombstones.iter().map(convert::tombstone).collect();
+                Ok((
+                    pb::UnlinkOthersReply { tombstones, set_version, auth_epoch, log_index, position },
+                    committed.nonce,
+                ))
+            }
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn explain_sign_out(&self, request: pb::WhySignedOutRequest) -> Result<pb::WhySignedOutReply, Failure> {
+        let (account, query) = match request.which {
+            Some(Which::Token(token)) => {
+                let subject = unverified_ids(&token).filter(|_| request.account.is_empty());
+                let (account, session) = subject.ok_or_else(|| invalid("token"))?;
+                (account.clone(), Query::Session(account, session))
+            }
+            which => {
+                let account = convert::account_id(&request.account, "account")?;
+                let query = match which {
+                    Some(Which::Session(id)) => Query::Session(account.clone(), convert::session_id(&id, "session")?),
+                    Some(Which::DeviceKey(key)) => {
+                        Query::SessionByKey(account.clone(), convert::device_key(&key, "device_key")?)
+                    }
+                    Some(Which::Token(_)) | None => return Err(invalid("which")),
+                };
+                (account, query)
+            }
+        };
+        let subject = match &query {
+            Query::Session(_, session) => Some(*session),
+            _ => None,
+        };
+        let read = self.query_account(&account, &request.home_region, query, Consistency::Linearizable);
+        let observed = match self.read_or_suspension((&account, subject.as_ref()), read).await? {
+            Ok((_, observed)) => observed,
+            Err(suspension) => {
+                let (answer, advice) = (Some(Why::Suspended(without_request(suspension))), SUSPENDED_ADVICE.to_owned());
+                return Ok(pb::WhySignedOutReply { answer, advice, set_version: 0 });
+            }
+        };
+        let Answer::Session { status, set_version } = observed.answer else { return Err(unexpected()) };
+        let set_version = set_version.ok_or_else(|| Failure::new(Reason::AccountNotFound))?;
+        let answer = match status {
+            SessionStatus::Ended(tombstone) => Why::Ended(convert::tombstone(&tombstone)),
+            SessionStatus::Stub(stub) => Why::Ended(convert::stub(&stub)),
+            SessionStatus::Active(session) | SessionStatus::Suspended { session, .. } => {
+                match self.suspension(&account, &session.id).await {
+                    Some(suspension) => Why::Suspended(without_request(suspension)),
+                    None => Why::Active(convert::session(&session)),
+                }
+            }
+            SessionStatus::Unknown => return Err(Failure::new(Reason::SessionUnknown)),
+        };
+        let advice = match &answer {
+            Why::Ended(tombstone) => convert::end_reason_advice(tombstone.reason()),
+            Why::Active(_) => "this session is live; if an app reports otherwise, renew its token",
+            Why::Suspended(_) => SUSPENDED_ADVICE,
+        };
+        Ok(pb::WhySignedOutReply { answer: Some(answer), advice: advice.to_owned(), set_version })
+    }
+}

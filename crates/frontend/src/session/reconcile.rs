@@ -1,0 +1,106 @@
+//! `Session/Reconcile`: compares a client's view with the session set in the account's home region. It never writes.
+
+use kindred_core::crypto::request_hash::{self, METHOD_RECONCILE};
+use kindred_core::id::{AccountId, RegionIndex};
+use kindred_core::model::Role;
+use kindred_core::reconcile::{ClientView, Set, omitted};
+use kindred_core::state_machine::command::{Answer, Comparison, Query};
+use kindred_wire::convert;
+use kindred_wire::convert::bundle::join_session_ids;
+use kindred_wire::convert::reconcile::{decode_client_view, reconcile_reply};
+use kindred_wire::pb::session::v1 as pb;
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::Consistency;
+use kindred_wire::status::Failure;
+
+use crate::context::{ServiceContext, SignedRequest, unexpected};
+
+impl ServiceContext {
+    pub(crate) async fn reconcile_view(&self, request: pb::ReconcileRequest) -> Result<pb::ReconcileReply, Failure> {
+        let account = convert::account_id(&request.account, "account")?;
+        let view = decode_client_view(request.set_version, request.view)?;
+        let signed = match request.proof {
+            Some(proof) => {
+                let (proof, key) = convert::decode_proof(Some(proof))?;
+                Some(SignedRequest { proof, key })
+            }
+            None => None,
+        };
+        let query = Query::Reconcile(account.clone(), view.clone());
+        let (home, read) = self.query_account(&account, &request.home_region, query, Consistency::Linearizable).await?;
+        let answer = match read.answer {
+            Answer::Reconcile(Some(answer)) => answer,
+            Answer::Reconcile(None) => {
+                let caller = signed.and_then(|signed| signed.proof.session);
+                let not_found = Failure::new(Reason::AccountNotFound);
+                return Err(self.or_signed_out(not_found, &account, caller.as_ref()).await);
+            }
+            _ => return Err(unexpected()),
+        };
+        if let Some(signed) = signed {
+            self.check_reconcile_proof(home, &account, &signed, &view, &answer).await?;
+        }
+        Ok(reconcile_reply(&answer))
+    }
+
+    /// Verifies that the proof is from a live session of the account. Only the primary may sign a session list, and the
+    /// list must include every live session.
+    async fn check_reconcile_proof(
+        &self,
+        home: RegionIndex,
+        account: &AccountId,
+        signed: &SignedRequest,
+        view: &ClientView,
+        answer: &Comparison,
+    ) -> Result<(), Failure> {
+        let session = signed.session()?;
+        if signed.account()? != *account {
+            return Err(Failure::new(Reason::ProofInvalid));
+        }
+        let arguments = request_hash::reconcile(account, view);
+        let Some(actor) = answer.account.sessions.iter().find(|s| s.id == session) else {
+            return Err(self.not_live_failure(home, signed, METHOD_RECONCILE, &arguments).await);
+        };
+        if !self.is_valid_proof(&actor.device_key, METHOD_RECONCILE, &signed.proof, &arguments) {
+            return Err(Failure::new(Reason::ProofInvalid));
+        }
+        if signed.proof.auth_epoch != answer.account.auth_epoch {
+            return Err(Failure::new(Reason::EpochChanged).with("auth_epoch", answer.account.auth_epoch));
+        }
+        let Set::Sessions(sessions) = &view.set else { return Ok(()) };
+        if actor.role != Role::Primary {
+            return Err(Failure::new(Reason::CallerNotAllowed));
+        }
+        match omitted(&answer.account, sessions) {
+            missing if missing.is_empty() => Ok(()),
+            #[cfg(kindred_mutants)]
+            missing if kindred_core::mutants::is("reconcile-drops-missing") => {
+                self.mutant_drop_sessions(home, account, missing.iter().map(|s| s.id)).await
+            }
+            missing => Err(Failure::new(Reason::WouldDropSiblings)
+                .with("sessions", join_session_ids(missing.into_iter().map(|s| &s.id)))
+                .with("set_version", answer.account.set_version)),
+        }
+    }
+
+    /// Mutant: ends the sessions that the list omits.
+    #[cfg(kindred_mutants)]
+    async fn mutant_drop_sessions(
+        &self,
+        home: RegionIndex,
+        account: &AccountId,
+        sessions: impl Iterator<Item = kindred_core::id::SessionId>,
+    ) -> Result<(), Failure> {
+        use kindred_core::state_machine::command::{Command, Envelope, Principal};
+        for session in sessions {
+            let envelope = Envelope {
+                request: kindred_core::id::RequestId(self.env().random()),
+                policy_version: 0,
+                principal: Principal::Operator("reconcile".into()),
+                command: Command::Unlink { account: account.clone(), session },
+            };
+            self.submit(self.account_shard(home, account)?, crate::context::trusted_submission(envelope)).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,329 @@
+//! Suspends a session when its primary unlinks it while the home region is unreachable (I23,
+//! [`kindred_core::account::suspension`]).
+//!
+//! Another region stores the signed unlink. Every node whose replica has it then reports the session as SUSPENDED.
+//!
+//! **Invariant:** a suspension affects only the session that it names and is never reported as a sign-out. SIGNED_OUT
+//! takes precedence over it.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kindred_core::account::suspension::{Suspension, suspend_command};
+use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
+use kindred_core::limits::SUSPENSION_NOTICE_TTL_MS;
+use kindred_core::model::{Account, Rejection};
+use kindred_core::state_machine::command::{Answer, Command, CommitResult, Outcome, Query};
+use kindred_wire::convert::raw;
+use kindred_wire::pb::session::v1 as pb;
+use kindred_wire::pb::session::v1::validate_reply::Verdict;
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::{Consistency, ReadResult};
+use kindred_wire::status::Failure;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+
+use crate::context::{ServiceContext, SignedRequest, feed_position};
+use crate::metrics;
+use crate::principal::RequestPrincipal;
+use crate::session::validate::undetermined;
+
+/// How long to wait for the home region before checking whether it is unreachable. It may still answer afterwards.
+const HOME_TIMEOUT: Duration = Duration::from_millis(700);
+/// A home region without contact for this long counts as unreachable. This allows for several elections.
+const UNREACHABLE_AFTER_MS: u64 = 5_000;
+/// A shard's failure record is reset after this long without another failure.
+const FAILURE_RESET_MS: u64 = 60_000;
+/// Timeout for a read from the nearest replica.
+const READ_TIMEOUT: Duration = Duration::from_millis(300);
+/// Timeout for committing a suspension.
+const SUSPEND_TIMEOUT: Duration = Duration::from_secs(3);
+/// Suggested delay before the caller retries an unlink that became a suspension.
+const RETRY_AFTER_MS: u64 = 5_000;
+
+/// The result of an `Unlink`.
+#[allow(clippy::large_enum_variant)] // short-lived
+pub(crate) enum UnlinkResult {
+    /// The home region decided.
+    Decided(Outcome, CommitResult),
+    /// The home region is unreachable and the session is suspended. Includes the nonce for the next proof.
+    Suspended(pb::UnlinkReply, Vec<u8>),
+}
+
+/// An account as read from a local replica, and its staleness.
+struct LocalAccount {
+    home: RegionIndex,
+    shard: ShardId,
+    record: Box<Account>,
+    age_ms: u64,
+    shard_time_ms: u64,
+}
+
+/// For each shard that is not answering, the monotonic times of its first and latest failure. Replica age is not
+/// enough: in an asymmetric partition a replica still receives from a leader that this node cannot reach.
+#[derive(Default)]
+pub(crate) struct UnreachableShards(Mutex<BTreeMap<ShardId, (u64, u64)>>);
+
+impl UnreachableShards {
+    /// Records a failure and returns how long the shard has been failing.
+    fn record_failure(&self, shard: ShardId, now_ms: u64) -> u64 {
+        let mut shards = self.0.lock();
+        let (since_ms, last_ms) = shards.entry(shard).or_insert((now_ms, now_ms));
+        if now_ms.saturating_sub(*last_ms) > FAILURE_RESET_MS {
+            *since_ms = now_ms;
+        }
+        *last_ms = now_ms;
+        now_ms.saturating_sub(*since_ms)
+    }
+
+    fn clear(&self, shard: ShardId) {
+        self.0.lock().remove(&shard);
+    }
+}
+
+impl ServiceContext {
+    /// Ends a session in the account's home region. If that is unreachable and the primary signed the unlink, suspends
+    /// the session instead.
+    pub(crate) async fn unlink_or_suspend(
+        &self,
+        principal: &RequestPrincipal,
+        hint: &str,
+        command: Command,
+    ) -> Result<UnlinkResult, Failure> {
+        let submission = principal.submission(command.clone());
+        let mut home = pin!(self.submit_account(principal.account(), hint, submission));
+        let first = timeout(HOME_TIMEOUT, &mut home).await;
+        if let (RequestPrincipal::Device { signed, account }, Command::Unlink { session, .. }) = (principal, &command)
+            && first.as_ref().map_or(true, is_unanswered)
+            && let Some(suspended) = self.try_suspend(signed, (account, session)).await
+        {
+            return suspended;
+        }
+        let answer = match first {
+            Ok(answer) => answer,
+            Err(_) => home.await,
+        };
+        // Prefer the cached home region, since the caller's hint may be stale.
+        let home =
+            || self.likely_shard(principal.account(), "").or_else(|| self.likely_shard(principal.account(), hint));
+        if !is_unanswered(&answer)
+            && let Some(shard) = home()
+        {
+            self.unreachable_shards().clear(shard);
+        }
+        answer.map(|(outcome, committed)| UnlinkResult::Decided(outcome, committed))
+    }
+
+    /// Tries to suspend the session. Returns `None` if the home region was recently reachable, the requester is not the
+    /// last known primary, or the suspension fails.
+    async fn try_suspend(
+        &self,
+        signed: &SignedRequest,
+        (account, session): (&AccountId, &SessionId),
+    ) -> Option<Result<UnlinkResult, Failure>> {
+        let LocalAccount { home, shard, record: known, age_ms, shard_time_ms } = self.local_account(account).await?;
+        let failing_ms = self.unreachable_shards().record_failure(shard, self.env().clock.monotonic_ms());
+        if failing_ms.max(age_ms) < UNREACHABLE_AFTER_MS {
+            return None;
+        }
+        let command = suspend_command(&known, session, &signed.proof, shard_time_ms)?;
+        let region = self.suspension_region(home)?;
+        let shard = self.account_shard(region, account).ok()?;
+        let submitted = timeout(SUSPEND_TIMEOUT, self.submit(shard, signed.submission(command))).await;
+        let committed = submitted.ok()?.ok()?;
+        match &committed.reply {
+            Ok(Outcome::Suspended { since_ms }) => {
+                ::metrics::counter!(metrics::UNLINKS_HELD).increment(1);
+                let suspension = pb::Suspension {
+                    session: raw(session.as_bytes()),
+                    since_ms: committed.shard_time_ms.saturating_sub(*since_ms),
+                    region: self.region_name(region),
+                    request_id: raw(signed.proof.request.as_bytes()),
+                };
+                let reply = pb::UnlinkReply {
+                    suspension: Some(suspension),
+                    retry_after_ms: RETRY_AFTER_MS,
+                    position: feed_position(&committed),
+                    ..pb::UnlinkReply::default()
+                };
+                Some(Ok(UnlinkResult::Suspended(reply, committed.nonce)))
+            }
+            // The device signs again with this region's nonce. The home region may be back by then.
+            Err(stale @ Rejection::NonceStale { .. }) => Some(Err(Failure::rejected(stale, None))),
+            _ => None,
+        }
+    }
+
+    /// Reads the account from local replicas, since the directory shard may be unreachable too. A replica of a former
+    /// home region may still have a record, so the highest `home_epoch` wins.
+    async fn local_account(&self, account: &AccountId) -> Option<LocalAccount> {
+        let map = self.shards().map();
+        let mut latest: Option<LocalAccount> = None;
+        for home in (0..).map(RegionIndex).take(map.regions.len()) {
+            let Some(shard) = map.account(home, account) else { continue };
+            let read = self.query(shard, Query::Account(account.clone()), Consistency::Local);
+            if let Ok(Ok(ReadResult { answer: Answer::Account(Some(record)), age_ms, shard_time_ms, .. })) =
+                timeout(READ_TIMEOUT, read).await
+                && latest.as_ref().is_none_or(|known| known.record.home_epoch < record.home_epoch)
+            {
+                latest = Some(LocalAccount { home, shard, record, age_ms, shard_time_ms });
+            }
+        }
+        latest
+    }
+
+    /// The region that stores the suspension: this one, or the next one if this is the home region.
+    fn suspension_region(&self, home: RegionIndex) -> Option<RegionIndex> {
+        let (here, regions) = (self.shards().region(), self.shards().map().regions.len());
+        let next = (usize::from(home.0) + 1).checked_rem(regions).and_then(|next| u16::try_from(next).ok())?;
+        let holder = if here == home { RegionIndex(next) } else { here };
+        (holder != home).then_some(holder)
+    }
+
+    /// Returns the home region's verdict. A suspended session is SUSPENDED unless the home region promptly reports that
+    /// it has ended.
+    pub(crate) async fn verdict_or_suspended(
+        &self,
+        (account, session): (&AccountId, &SessionId),
+        home: impl Future<Output = Result<pb::ValidateReply, Failure>> + Send,
+    ) -> Result<pb::ValidateReply, Failure> {
+        let Some(suspension) = self.suspension(account, session).await else { return home.await };
+        let reply =
+            timeout(HOME_TIMEOUT, home).await.unwrap_or_else(|_| Ok(undetermined(Reason::ShardUnavailable, None)));
+        reply.map(|reply| suspended_reply(&suspension, reply))
+    }
+
+    /// Applies any suspension to a verdict that the home region has already given.
+    pub(crate) async fn apply_suspension(
+        &self,
+        (account, session): (&AccountId, &SessionId),
+        reply: pb::ValidateReply,
+    ) -> pb::ValidateReply {
+        match self.suspension(account, session).await {
+            Some(suspension) => suspended_reply(&suspension, reply),
+            None => reply,
+        }
+    }
+
+    /// Returns the result of `read`, or the session's suspension if it has one and the home region does not answer.
+    pub(crate) async fn read_or_suspension<T>(
+        &self,
+        (account, session): (&AccountId, Option<&SessionId>),
+        read: impl Future<Output = Result<T, Failure>> + Send,
+    ) -> Result<Result<T, pb::Suspension>, Failure> {
+        let suspension = match session {
+            Some(session) => self.suspension(account, session).await,
+            None => None,
+        };
+        let Some(suspension) = suspension else { return read.await.map(Ok) };
+        match timeout(HOME_TIMEOUT, read).await {
+            Ok(answer) if !is_unanswered(&answer) => answer.map(Ok),
+            _ => Ok(Err(suspension)),
+        }
+    }
+
+    /// The session's suspension, according to the local replicas.
+    pub(crate) async fn suspension(&self, account: &AccountId, session: &SessionId) -> Option<pb::Suspension> {
+        let is_match = |suspension: &pb::Suspension| suspension.session == session.as_bytes();
+        #[cfg(kindred_mutants)]
+        let is_match =
+            |suspension: &pb::Suspension| is_match(suspension) || kindred_core::mutants::is("suspension-over-reaches");
+        self.suspensions(account).await.into_iter().find(is_match)
+    }
+
+    /// The suspensions that the home region has not decided yet.
+    pub(crate) async fn pending_suspensions(&self, account: &AccountId) -> Vec<pb::Suspension> {
+        let mut all = self.suspensions(account).await;
+        all.retain(|suspension| !suspension.request_id.is_empty());
+        all
+    }
+
+    /// The account's suspensions from all regions. Ignores a replica that is staler than a gateway would accept: its
+    /// region may be gone, and then the suspension would never be lifted.
+    pub(crate) async fn suspensions(&self, account: &AccountId) -> Vec<pb::Suspension> {
+        let (suspending, map) = (self.shards().shards_with_suspensions(), self.shards().map());
+        let mut all = Vec::new();
+        if suspending.is_empty() {
+            return all;
+        }
+        for (region, region_info) in (0..).map(RegionIndex).zip(&map.regions) {
+            let Some(shard) = map.account(region, account).filter(|shard| suspending.contains(shard)) else { continue };
+            let read = self.query(shard, Query::Suspensions(account.clone()), Consistency::Local);
+            if let Ok(Ok(ReadResult { answer: Answer::Suspensions(suspended), shard_time_ms, age_ms, .. })) =
+                timeout(READ_TIMEOUT, read).await
+                && age_ms < SUSPENSION_NOTICE_TTL_MS
+            {
+                all.extend(
+                    suspended.iter().map(|suspended| suspension_to_proto(suspended, shard_time_ms, &region_info.name)),
+                );
+            }
+        }
+        all
+    }
+}
+
+/// Removes the request id, for callers other than the owner. Anyone who knew it could spend it on a rejected command in
+/// the home region before the unlink arrives.
+pub(crate) fn without_request(suspension: pb::Suspension) -> pb::Suspension {
+    pb::Suspension { request_id: Bytes::new(), ..suspension }
+}
+
+fn suspension_to_proto(suspended: &Suspension, now_ms: u64, region: &str) -> pb::Suspension {
+    pb::Suspension {
+        session: raw(suspended.session.as_bytes()),
+        since_ms: now_ms.saturating_sub(suspended.since_ms),
+        region: region.to_owned(),
+        request_id: suspended.unlink.as_ref().map(|unlink| raw(unlink.request.as_bytes())).unwrap_or_default(),
+    }
+}
+
+/// Replaces VALID and UNDETERMINED with SUSPENDED. Other verdicts are unchanged.
+fn suspended_reply(suspension: &pb::Suspension, reply: pb::ValidateReply) -> pb::ValidateReply {
+    let session = match reply.verdict {
+        Some(Verdict::Valid(valid)) => valid.session,
+        Some(Verdict::Undetermined(_)) => None,
+        _ => return reply,
+    };
+    #[cfg(kindred_mutants)]
+    if kindred_core::mutants::is("suspension-is-signed-out") {
+        return mutant_signed_out(suspension);
+    }
+    let verdict = Verdict::Suspended(pb::Suspended { since_ms: suspension.since_ms, session, unlinked: true });
+    pb::ValidateReply { verdict: Some(verdict), ..reply }
+}
+
+/// Returns true if the shard was unavailable or the outcome is unknown.
+fn is_unanswered<T>(answer: &Result<T, Failure>) -> bool {
+    answer.as_ref().is_err_and(|failure| matches!(failure.reason, Reason::ShardUnavailable | Reason::OutcomeUnknown))
+}
+
+#[cfg(kindred_mutants)]
+fn mutant_signed_out(suspension: &pb::Suspension) -> pb::ValidateReply {
+    let record = pb::SessionRecord { session: suspension.session.clone(), ..pb::SessionRecord::default() };
+    let tombstone = pb::Tombstone {
+        session: Some(record),
+        reason: pb::EndReason::UserUnlinkedFromPrimary.into(),
+        command: suspension.request_id.clone(),
+        set_version: 1,
+        ..pb::Tombstone::default()
+    };
+    let verdict = Some(Verdict::SignedOut(pb::SignedOut { tombstone: Some(tombstone) }.into()));
+    pb::ValidateReply { verdict, ..pb::ValidateReply::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failure_duration_resets_on_success_or_inactivity() {
+        let (shards, shard) = (UnreachableShards::default(), ShardId(100));
+        assert_eq!([0, 3_000, 50_000].map(|now_ms| shards.record_failure(shard, now_ms)), [0, 3_000, 50_000]);
+        assert_eq!(shards.record_failure(ShardId(200), 50_000), 0, "shards are tracked separately");
+        assert_eq!(shards.record_failure(shard, 50_001 + FAILURE_RESET_MS), 0);
+        shards.clear(shard);
+        assert_eq!(shards.record_failure(shard, 51_000 + FAILURE_RESET_MS), 0);
+    }
+}

@@ -1,0 +1,192 @@
+//! `WatchAccount`: streams every membership change after a version, in order and without gaps. It also sends the
+//! current state after any other change, and requests to link by code.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::time::Duration;
+
+use futures::Stream;
+use kindred_core::id::{AccountId, ShardId};
+use kindred_core::model::{Account, Deletion, SetChange};
+use kindred_core::state_machine::command::{Aggregate, Answer, Query};
+use kindred_wire::convert;
+use kindred_wire::convert::reconcile as convert_view;
+use kindred_wire::pb::session::v1 as pb;
+use kindred_wire::pb::session::v1::watch_account_reply::Event;
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::Consistency;
+use kindred_wire::status::Failure;
+use tonic::Status;
+
+use crate::context::{ServiceContext, unexpected};
+use crate::session::link_requests::LinkRequests;
+
+pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchAccountReply, Status>> + Send>>;
+
+pub(crate) const HEARTBEAT_MS: u64 = 30_000;
+/// Fallback poll interval, since a notification can be missed during a leader change.
+const POLL_INTERVAL_MS: u64 = 5_000;
+/// Consecutive read failures before the stream ends and the caller must resume elsewhere.
+const FAILURES_MAX: u32 = 60;
+
+struct AccountWatch {
+    ctx: ServiceContext,
+    account: AccountId,
+    shard: ShardId,
+    // The last `set_version` sent.
+    version: u64,
+    // The last `record_version` sent.
+    record_version: u64,
+    // Changes read but not yet sent; at most `CHANGES_KEPT`.
+    pending: VecDeque<SetChange>,
+    heartbeat_due_ms: u64,
+    requests: LinkRequests,
+    done: bool,
+}
+
+enum AccountRead {
+    Account(Box<Account>, Vec<SetChange>),
+    Deleted(Deletion),
+}
+
+pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchAccountRequest) -> Result<EventStream, Failure> {
+    let account = convert::account_id(&request.account, "account")?;
+    let query = Query::Account(account.clone());
+    let (home, result) = ctx.query_account(&account, &request.home_region, query, Consistency::Linearizable).await?;
+    let current = match result.answer {
+        Answer::Account(Some(found)) => found.set_version,
+        Answer::Deleted(deletion) => deletion.set_version,
+        Answer::Account(None) => return Err(Failure::new(Reason::AccountNotFound)),
+        _ => return Err(unexpected()),
+    };
+    // The version is from another cluster or was lost in a recovery. Resuming would confuse it with a different change.
+    if request.from_set_version > current {
+        return Err(Failure::new(Reason::SetVersionConflict).with("current", current));
+    }
+    let shard = ctx.account_shard(home, &account)?;
+    let heartbeat_due_ms = ctx.env().clock.monotonic_ms() + HEARTBEAT_MS;
+    let (version, record_version) = (request.from_set_version, request.from_record_version);
+    #[cfg(kindred_mutants)]
+    let version = if kindred_core::mutants::is("watch-resumes-from-latest") { current } else { version };
+    let requests = LinkRequests::new(ctx.clone(), account.clone(), shard);
+    let pending = VecDeque::new();
+    let watch =
+        AccountWatch { ctx, account, shard, version, record_version, pending, heartbeat_due_ms, requests, done: false };
+    Ok(Box::pin(futures::stream::unfold(watch, |mut watch| async move {
+        if watch.done {
+            return None;
+        }
+        let event = watch.next().await;
+        watch.done = matches!(event, Err(_) | Ok(Event::Deleted(_)));
+        let reply = event.map(|event| pb::WatchAccountReply { event: Some(event) }).map_err(Status::from);
+        Some((reply, watch))
+    })))
+}
+
+impl AccountWatch {
+    async fn next(&mut self) -> Result<Event, Failure> {
+        loop {
+            let next = self.pending.pop_front();
+            #[cfg(kindred_mutants)]
+            let next = match (kindred_core::mutants::is("watch-out-of-order"), self.pending.pop_back(), next) {
+                (true, Some(last), Some(first)) => {
+                    self.pending.push_front(first);
+                    Some(last)
+                }
+                (_, last, first) => {
+                    self.pending.extend(last);
+                    first
+                }
+            };
+            if let Some(change) = next {
+                self.version = change.version;
+                return Ok(Event::Change(convert::change(&change)));
+            }
+            // Subscribe before reading, or a change in between would be missed.
+            let aggregate = Aggregate::Account(self.account.clone());
+            let changed = self.ctx.shards().changed(self.shard, aggregate, POLL_INTERVAL_MS);
+            let before = self.shard;
+            let (account, changes) = match self.read().await? {
+                AccountRead::Account(account, changes) => (account, changes),
+                AccountRead::Deleted(Deletion { set_version, log_index, .. }) => {
+                    return Ok(Event::Deleted(pb::AccountDeleted { set_version, log_index }));
+                }
+            };
+            // The account has migrated. Subscribe to its new shard.
+            if self.shard != before {
+                continue;
+            }
+            if account.set_version < self.version {
+                return Err(Failure::new(Reason::SetVersionConflict).with("current", account.set_version));
+            }
+            if account.set_version > self.version {
+                let gapless = (self.version + 1..).zip(&changes).all(|(version, change)| version == change.version);
+                if changes.is_empty() || !gapless {
+                    self.version = account.set_version;
+                    return Ok(Event::Snapshot(convert_view::snapshot(&account)));
+                }
+                self.pending = changes.into();
+                continue;
+            }
+            if account.record_version > self.record_version {
+                self.record_version = account.record_version;
+                return Ok(Event::Records(records(&account)));
+            }
+            if let Some(event) = self.requests.next_event().await {
+                return Ok(event);
+            }
+            let now_ms = self.ctx.env().clock.monotonic_ms();
+            if now_ms >= self.heartbeat_due_ms {
+                self.heartbeat_due_ms = now_ms + HEARTBEAT_MS;
+                let set_digest = convert::raw(account.set_digest.as_bytes());
+                return Ok(Event::Heartbeat(pb::Heartbeat { set_version: account.set_version, set_digest }));
+            }
+            let until_heartbeat = Duration::from_millis(self.heartbeat_due_ms - now_ms);
+            tokio::select! {
+                () = changed => {}
+                () = tokio::time::sleep(until_heartbeat) => {}
+            }
+        }
+    }
+
+    /// Reads the account's changes, retrying transient failures and following migrations.
+    async fn read(&mut self) -> Result<AccountRead, Failure> {
+        let mut failures = 0;
+        loop {
+            let query = Query::Changes(self.account.clone(), self.version);
+            let failure = match self.ctx.query_account(&self.account, "", query, Consistency::Linearizable).await {
+                Ok((_, result)) => {
+                    self.shard = result.shard;
+                    self.requests.set_shard(self.shard);
+                    match result.answer {
+                        Answer::Changes { account: Some(account), changes } => {
+                            return Ok(AccountRead::Account(account, changes));
+                        }
+                        Answer::Deleted(deletion) => return Ok(AccountRead::Deleted(deletion)),
+                        Answer::Changes { account: None, .. } => return Err(Failure::new(Reason::AccountNotFound)),
+                        _ => return Err(unexpected()),
+                    }
+                }
+                Err(failure) if failure.retry_after_ms.is_none() => return Err(failure),
+                Err(failure) => failure,
+            };
+            failures += 1;
+            if failures > FAILURES_MAX {
+                return Err(failure);
+            }
+            let backoff_ms = failure.retry_after_ms.unwrap_or_default().clamp(50, 1_000);
+            tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
+        }
+    }
+}
+
+fn records(account: &Account) -> pb::Records {
+    pb::Records {
+        record_version: account.record_version,
+        sessions: account.sessions.iter().map(convert::session).collect(),
+        set_version: account.set_version,
+        auth_epoch: account.auth_epoch,
+        locked: account.locked_at_ms.is_some(),
+        companion_limit: account.companion_limit,
+    }
+}

@@ -1,0 +1,207 @@
+//! Export from one cluster and import into another.
+
+use crate::support::{Cluster, FailAt};
+use kindred_client::{Client, View};
+use kindred_wire::convert::bundle::import_request_id;
+use kindred_wire::convert::raw;
+use kindred_wire::pb::admin::v1 as pb;
+use kindred_wire::pb::admin::v1::import_result::Result as Told;
+use kindred_wire::pb::session::v1::validate_reply::Verdict;
+use kindred_wire::pb::session::v1::{Level, ValidateRequest};
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::ShardError;
+
+async fn export_pages(client: &Client, after: Option<pb::Cursor>) -> Vec<pb::ExportAccountsReply> {
+    let mut export = client.export_accounts(after);
+    let mut pages = Vec::new();
+    while let Some(page) = export.next().await.unwrap() {
+        pages.push(page);
+    }
+    pages
+}
+
+fn accounts(pages: Vec<pb::ExportAccountsReply>) -> Vec<pb::AccountBundle> {
+    pages.into_iter().flat_map(|page| page.accounts).collect()
+}
+
+fn item(account: &pb::AccountBundle) -> pb::ImportItem {
+    let request_id = raw(import_request_id(b"export", &account.account).as_bytes());
+    pb::ImportItem { request_id, account: Some(account.clone()), home_region: String::new() }
+}
+
+async fn import(client: &Client, accounts: &[pb::AccountBundle]) -> Vec<Told> {
+    let reply = client.import_accounts(accounts.iter().map(item).collect()).await.unwrap();
+    reply.results.into_iter().map(|result| result.result.unwrap()).collect()
+}
+
+fn describe(got: &Told) -> String {
+    match got {
+        Told::Refused(refusal) => {
+            let field = refusal.metadata.get("field").cloned().unwrap_or_default();
+            format!("{} {field}", refusal.reason().as_str_name()).trim().to_owned()
+        }
+        Told::Installed(_) => "installed".into(),
+    }
+}
+
+#[tokio::test]
+async fn import_preserves_sessions_tombstones_and_digest() {
+    let (from, to) = (Cluster::start().await, Cluster::start().await);
+    // Both clusters have the same entropy. Skip ahead, so that their device keys differ.
+    (0..100).for_each(|_| _ = to.device());
+    let mut members = Vec::new();
+    for (n, home) in ["north", "east", "west", "east"].into_iter().enumerate() {
+        let mut phone = from.register(&format!("account-{n}"), home).await;
+        let (unlinked, _) = from.link("north", &mut phone).await;
+        let (companion, _) = from.link("west", &mut phone).await;
+        from.client(&["north"]).unlink(&phone, &unlinked.session, from.request()).await.unwrap();
+        members.push((phone, companion, unlinked));
+    }
+    let moved = accounts(export_pages(&from.client(&["north"]), None).await);
+    assert_eq!(moved.len(), 4);
+    let got = import(&to.client(&["west"]), &moved).await;
+    for (got, account) in got.iter().zip(&moved) {
+        let Told::Installed(installed) = got else { panic!("{got:?}") };
+        assert_eq!((installed.set_version, installed.again), (account.set_version, false));
+        assert_eq!(installed.auth_epoch, account.auth_epoch + 1);
+    }
+    let client = to.client(&["north"]);
+    for (phone, companion, unlinked) in &mut members {
+        for (member, is_live) in [(&*phone, true), (&*companion, true), (&*unlinked, false)] {
+            let request = ValidateRequest {
+                account: raw(member.account.as_bytes()),
+                session: raw(member.session.as_bytes()),
+                level: Level::Linearizable.into(),
+                ..ValidateRequest::default()
+            };
+            match client.validate(request).await.unwrap().verdict.unwrap() {
+                Verdict::Valid(_) => assert!(is_live),
+                Verdict::SignedOut(out) => {
+                    assert!(!is_live && out.tombstone.unwrap().session.unwrap().session == member.session.as_bytes());
+                }
+                other => panic!("{other:?}"),
+            }
+        }
+        // A view built on the source cluster continues on the destination, with the same digest chain.
+        let mut view = View::empty(&phone.account);
+        let existing = from.client(&["east"]).reconcile(&phone.account, &view.by_digest(), "").await.unwrap();
+        view.apply_reconcile(&existing).unwrap();
+        let now = client.account(&phone.account, "").await.unwrap();
+        assert_eq!((now.set_version, &now.set_digest[..]), (view.version(), view.digest().as_bytes()));
+        phone.auth_epoch = now.auth_epoch;
+        let (_, receipt) = to.link("west", phone).await;
+        assert_eq!((receipt.version_before, receipt.seq), (view.version(), 4));
+        let change = client.reconcile(&phone.account, &view.by_digest(), "").await.unwrap();
+        view.apply_reconcile(&change).unwrap();
+        assert_eq!(view.version(), receipt.version_after);
+    }
+}
+
+#[tokio::test]
+async fn import_skips_existing_account() {
+    let (from, to) = (Cluster::start().await, Cluster::start().await);
+    from.register("ann", "east").await;
+    from.register("bob", "east").await;
+    let existing = to.register("ann", "north").await;
+    let moved = accounts(export_pages(&from.client(&["north"]), None).await);
+    let before = to.client(&["north"]).account(&existing.account, "").await.unwrap();
+    let mut got: Vec<_> = import(&to.client(&["north"]), &moved).await.iter().map(describe).collect();
+    got.sort();
+    assert_eq!(got, ["ACCOUNT_EXISTS", "installed"]);
+    let after = to.client(&["north"]).account(&existing.account, "").await.unwrap();
+    assert_eq!((after.set_digest, after.home_region, after.auth_epoch), (before.set_digest, before.home_region, 1));
+}
+
+#[tokio::test]
+async fn import_retry_is_idempotent() {
+    let (from, to) = (Cluster::start().await, Cluster::start().await);
+    let ann = from.register("ann", "east").await;
+    let moved = accounts(export_pages(&from.client(&["north"]), None).await);
+    let shard = to.groups.account_shard("east", &ann.account);
+    let errors =
+        [(FailAt::Before, ShardError::Unavailable { retry_after_ms: 1 }), (FailAt::After, ShardError::OutcomeUnknown)];
+    to.groups.fail_submits(shard, &errors);
+    let client = to.client(&["north"]);
+    let got = [import(&client, &moved).await, import(&client, &moved).await, import(&client, &moved).await];
+    let got: Vec<_> = got.iter().map(|got| describe(&got[0])).collect();
+    // The first attempt commits the claim, so even its outcome is unknown.
+    assert_eq!(got, ["OUTCOME_UNKNOWN", "OUTCOME_UNKNOWN", "installed"]);
+    let Told::Installed(installed) = import(&client, &moved).await.remove(0) else { panic!() };
+    assert!(installed.again);
+}
+
+#[tokio::test]
+async fn invalid_import_names_field_and_claims_nothing() {
+    let (from, to) = (Cluster::start().await, Cluster::start().await);
+    from.register("ann", "east").await;
+    let good = accounts(export_pages(&from.client(&["north"]), None).await).remove(0);
+    let state = to.groups.snapshot();
+    type Corruption = fn(&mut pb::ImportItem);
+    let corruptions: [(&str, Corruption); 7] = [
+        ("request_id", |i| i.request_id = raw(b"short")),
+        ("account", |i| i.account = None),
+        ("account", |i| i.account.as_mut().unwrap().account = raw(b"")),
+        ("home_region", |i| i.home_region = "atlantis".into()),
+        ("session.role", |i| i.account.as_mut().unwrap().sessions[0].role = 0),
+        ("set_version", |i| i.account.as_mut().unwrap().set_version = 7),
+        ("session.device_key", |i| i.account.as_mut().unwrap().sessions[0].device_key = raw(&[1; 31])),
+    ];
+    let client = to.client(&["north"]);
+    for (field, corrupt) in corruptions {
+        let mut bad = item(&good);
+        corrupt(&mut bad);
+        let reply = client.import_accounts(vec![bad]).await.unwrap();
+        assert_eq!(describe(reply.results[0].result.as_ref().unwrap()), format!("INVALID_REQUEST {field}"));
+    }
+    let many = vec![item(&good); 257];
+    assert_eq!(client.import_accounts(many).await.unwrap_err().reason(), Some(Reason::InvalidRequest));
+    assert_eq!(to.groups.snapshot(), state);
+    assert_eq!(import(&client, &[good]).await.iter().map(describe).collect::<Vec<_>>(), ["installed"]);
+}
+
+#[tokio::test]
+async fn export_resumes_from_any_cursor() {
+    let cluster = Cluster::start().await;
+    // More than one page per shard.
+    for n in 0..200 {
+        cluster.register(&format!("account-{n:03}"), "north").await;
+    }
+    let client = cluster.client(&["north"]);
+    let pages = export_pages(&client, None).await;
+    let all: Vec<_> = accounts(pages.clone()).into_iter().map(|a| a.account).collect();
+    assert!(all.len() == 200 && pages.len() >= 4, "{} in {}", all.len(), pages.len());
+    let mut got = 0;
+    for page in &pages {
+        got += page.accounts.len();
+        let rest = accounts(export_pages(&client, page.cursor.clone()).await);
+        assert_eq!(rest.iter().map(|a| a.account.clone()).collect::<Vec<_>>(), all[got..]);
+    }
+    // If a node dies mid-export, the stream resumes on another.
+    let two = cluster.client(&["east", "west"]);
+    let mut export = two.export_accounts(None);
+    let mut seen = accounts(vec![export.next().await.unwrap().unwrap()]);
+    cluster.stop("east");
+    while let Some(page) = export.next().await.unwrap() {
+        seen.extend(page.accounts);
+    }
+    assert_eq!(seen.into_iter().map(|a| a.account).collect::<Vec<_>>(), all);
+}
+
+#[tokio::test]
+async fn cursor_in_shard_without_accounts_skips_none() {
+    let cluster = Cluster::start().await;
+    for n in 0..8 {
+        cluster.register(&format!("account-{n}"), "north").await;
+    }
+    let client = cluster.client(&["north"]);
+    // For a cursor in a shard without accounts, or a nonexistent one, the next shard is read from its start.
+    for shard in [0, 1, 99] {
+        let cursor = pb::Cursor { map_epoch: 0, shard, account: raw(b"zzz") };
+        assert_eq!(accounts(export_pages(&client, Some(cursor)).await).len(), 8, "{shard}");
+    }
+    let past_end = pb::Cursor { map_epoch: 0, shard: u32::MAX, account: raw(b"") };
+    assert!(export_pages(&client, Some(past_end)).await.is_empty());
+    let malformed = pb::Cursor { map_epoch: 0, shard: 100, account: raw(&[1; 65]) };
+    let refused = client.export_accounts(Some(malformed)).next().await.unwrap_err();
+    assert_eq!(refused.reason(), Some(Reason::InvalidRequest));
+}

@@ -1,0 +1,5 @@
+//! Tests of the admin services.
+
+mod account_migration;
+mod export_import;
+mod topology;

@@ -1,0 +1,4 @@
+//! Tests of authorization and error details.
+
+mod authz;
+mod error_details;

@@ -1,0 +1,7 @@
+//! Tests of the session service.
+
+mod activity;
+mod reconcile;
+mod suspensions;
+mod tokens;
+mod validate_stream;

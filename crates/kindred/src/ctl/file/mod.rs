@@ -1,0 +1,253 @@
+//! Export files (docs/reference/file-formats.md): length-delimited `kindred.admin.v1.ExportFrame` messages, starting
+//! with a header and ending with a trailer of counts and a checksum. Files are streamed frame by frame.
+
+use std::fs::{File, OpenOptions};
+use std::io::{BufReader, BufWriter, Read as _, Seek as _, SeekFrom, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use kindred_wire::pb::admin::v1 as pb;
+use kindred_wire::pb::admin::v1::export_frame::Frame;
+use prost::Message as _;
+use ring::digest::{Context, SHA256};
+
+/// The format version that this build reads and writes.
+pub const FORMAT: u32 = 1;
+/// Far larger than a page of accounts.
+const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Maximum size of a frame's varint length prefix.
+const LENGTH_BYTES_MAX: usize = 4;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{path}: {error}")]
+    Io {
+        path: PathBuf,
+        #[source]
+        error: std::io::Error,
+    },
+    #[error("{path}: corrupt or not an export file: {problem} at byte {offset}")]
+    Corrupt {
+        path: PathBuf,
+        problem: &'static str,
+        /// Start of the frame.
+        offset: u64,
+    },
+    /// The file ends before its trailer.
+    #[error("{path}: incomplete export; finish it with `kindred ctl export --out FILE --resume`")]
+    Incomplete { path: PathBuf },
+}
+
+/// How much of a file has been read or written.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Extent {
+    pub accounts: u64,
+    /// Accounts skipped because of their size.
+    pub too_large: u64,
+    /// Where the export resumes.
+    pub cursor: Option<pb::Cursor>,
+    /// End of the last complete frame.
+    pub offset: u64,
+    /// Whether the trailer is present.
+    pub is_complete: bool,
+}
+
+impl Extent {
+    fn add(&mut self, reply: &pb::ExportAccountsReply) {
+        self.accounts += reply.accounts.len() as u64;
+        self.too_large += reply.too_large.len() as u64;
+        self.cursor.clone_from(&reply.cursor);
+    }
+}
+
+pub struct Reader {
+    path: PathBuf,
+    input: BufReader<File>,
+    hash: Context,
+    pub extent: Extent,
+    pub header: pb::ExportHeader,
+}
+
+/// Result of [`Reader::next`].
+pub enum Next {
+    Accounts(pb::ExportAccountsReply),
+    /// The end of a complete file.
+    End,
+    /// The file ends before its trailer.
+    Truncated,
+}
+
+impl Reader {
+    /// Opens a file and reads its header.
+    pub fn open(path: &Path) -> Result<Self, Error> {
+        let io = |error| Error::Io { path: path.to_owned(), error };
+        let input = BufReader::with_capacity(1 << 20, File::open(path).map_err(io)?);
+        let (extent, header) = (Extent::default(), pb::ExportHeader::default());
+        let mut reader = Self { path: path.to_owned(), input, hash: Context::new(&SHA256), extent, header };
+        match reader.frame()? {
+            Some((Frame::Header(header), bytes)) if header.format == FORMAT => {
+                reader.consume(&bytes);
+                reader.header = header;
+                Ok(reader)
+            }
+            Some((Frame::Header(_), _)) => Err(reader.corrupt("unsupported format version")),
+            _ => Err(reader.corrupt("missing header")),
+        }
+    }
+
+    /// Reads the next page of accounts.
+    pub fn next(&mut self) -> Result<Next, Error> {
+        if self.extent.is_complete {
+            return Ok(Next::End);
+        }
+        match self.frame()? {
+            None => Ok(Next::Truncated),
+            Some((Frame::Accounts(reply), bytes)) => {
+                self.consume(&bytes);
+                self.extent.add(&reply);
+                Ok(Next::Accounts(reply))
+            }
+            Some((Frame::Trailer(trailer), bytes)) => {
+                let sha256 = self.hash.clone().finish();
+                let expected = (trailer.accounts, trailer.too_large, &trailer.sha256[..]);
+                if expected != (self.extent.accounts, self.extent.too_large, sha256.as_ref()) {
+                    return Err(self.corrupt("checksum or count mismatch in the trailer"));
+                }
+                self.extent.offset += bytes.len() as u64;
+                self.extent.is_complete = true;
+                match self.frame()? {
+                    None if self.extent.offset == self.len()? => Ok(Next::End),
+                    _ => Err(self.corrupt("data after the trailer")),
+                }
+            }
+            Some((Frame::Header(_), _)) => Err(self.corrupt("duplicate header")),
+        }
+    }
+
+    pub fn read_all(mut self) -> Result<Extent, Error> {
+        while let Next::Accounts(_) = self.next()? {}
+        Ok(self.extent)
+    }
+
+    /// Size of the file in bytes.
+    pub fn len(&self) -> Result<u64, Error> {
+        let metadata = self.input.get_ref().metadata();
+        metadata.map(|m| m.len()).map_err(|error| Error::Io { path: self.path.clone(), error })
+    }
+
+    fn consume(&mut self, bytes: &[u8]) {
+        self.hash.update(bytes);
+        self.extent.offset += bytes.len() as u64;
+    }
+
+    fn corrupt(&self, problem: &'static str) -> Error {
+        Error::Corrupt { path: self.path.clone(), problem, offset: self.extent.offset }
+    }
+
+    /// Returns the next frame and its raw bytes including the length prefix, or `None` if the file ends first.
+    fn frame(&mut self) -> Result<Option<(Frame, Vec<u8>)>, Error> {
+        let mut bytes = Vec::new();
+        while bytes.last().is_none_or(|last| last & 0x80 != 0) {
+            if bytes.len() == LENGTH_BYTES_MAX {
+                return Err(self.corrupt("invalid frame length"));
+            }
+            let mut byte = [0];
+            if !self.fill(&mut byte)? {
+                return Ok(None);
+            }
+            bytes.push(byte[0]);
+        }
+        let head = bytes.len();
+        let length = prost::decode_length_delimiter(&bytes[..]).map_err(|_| self.corrupt("invalid frame length"))?;
+        if length > FRAME_BYTES_MAX {
+            return Err(self.corrupt("invalid frame length"));
+        }
+        bytes.resize(head + length, 0);
+        let (_, body) = bytes.split_at_mut(head);
+        if !self.fill(body)? {
+            return Ok(None);
+        }
+        let frame = pb::ExportFrame::decode(&bytes[head..]).ok().and_then(|frame| frame.frame);
+        frame.map(|frame| Some((frame, bytes))).ok_or_else(|| self.corrupt("invalid frame"))
+    }
+
+    /// Returns false if the file ends before `buffer` is full.
+    fn fill(&mut self, buffer: &mut [u8]) -> Result<bool, Error> {
+        match self.input.read_exact(buffer) {
+            Ok(()) => Ok(true),
+            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(false),
+            Err(error) => Err(Error::Io { path: self.path.clone(), error }),
+        }
+    }
+}
+
+pub struct Writer {
+    path: PathBuf,
+    output: BufWriter<File>,
+    hash: Context,
+    pub extent: Extent,
+}
+
+impl Writer {
+    /// Creates a file and writes its header. Fails if `path` exists.
+    pub fn create(path: &Path, header: pb::ExportHeader) -> Result<Self, Error> {
+        let options = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+        let file = options.map_err(|error| Error::Io { path: path.to_owned(), error })?;
+        let mut writer = Self {
+            path: path.to_owned(),
+            output: BufWriter::with_capacity(1 << 20, file),
+            hash: Context::new(&SHA256),
+            extent: Extent::default(),
+        };
+        writer.write(Frame::Header(header))?;
+        writer.flush()?;
+        Ok(writer)
+    }
+
+    /// Reopens a file and truncates it after the last complete frame.
+    pub fn resume(path: &Path) -> Result<Self, Error> {
+        let mut reader = Reader::open(path)?;
+        while let Next::Accounts(_) = reader.next()? {}
+        let Reader { hash, extent, .. } = reader;
+        let io = |error| Error::Io { path: path.to_owned(), error };
+        let mut file = OpenOptions::new().write(true).open(path).map_err(io)?;
+        file.set_len(extent.offset).map_err(io)?;
+        file.seek(SeekFrom::End(0)).map_err(io)?;
+        Ok(Self { path: path.to_owned(), output: BufWriter::with_capacity(1 << 20, file), hash, extent })
+    }
+
+    pub fn add(&mut self, reply: pb::ExportAccountsReply) -> Result<(), Error> {
+        self.extent.add(&reply);
+        self.write(Frame::Accounts(reply))
+    }
+
+    /// Writes the trailer and syncs.
+    pub fn finish(&mut self) -> Result<(), Error> {
+        let sha256 = self.hash.clone().finish().as_ref().to_vec().into();
+        let (accounts, too_large) = (self.extent.accounts, self.extent.too_large);
+        self.write(Frame::Trailer(pb::ExportTrailer { accounts, too_large, sha256 }))?;
+        self.extent.is_complete = true;
+        self.flush()?;
+        self.output.get_ref().sync_all().map_err(|error| self.io(error))
+    }
+
+    /// Flushes to the operating system without syncing.
+    pub fn flush(&mut self) -> Result<(), Error> {
+        self.output.flush().map_err(|error| Error::Io { path: self.path.clone(), error })
+    }
+
+    fn write(&mut self, frame: Frame) -> Result<(), Error> {
+        let bytes = pb::ExportFrame { frame: Some(frame) }.encode_length_delimited_to_vec();
+        self.output.write_all(&bytes).map_err(|error| self.io(error))?;
+        self.hash.update(&bytes);
+        self.extent.offset += bytes.len() as u64;
+        Ok(())
+    }
+
+    fn io(&self, error: std::io::Error) -> Error {
+        Error::Io { path: self.path.clone(), error }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,270 @@
+//! The accept loop of a gRPC listener. It limits the number of connections, their age and the handshake time.
+//!
+//! tonic's server has no connection limit, handshake timeout or age jitter, so only its routing is used.
+
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use hyper::server::conn::http2;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use kindred_core::env::Env;
+use kindred_frontend::log_limiter::LogLimiter;
+use kindred_wire::caller::{Caller, Role};
+use kindred_wire::calls::DirectServer;
+use kindred_wire::net::{Listener, Stream};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::Semaphore;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
+use tower::{Layer as _, ServiceExt as _};
+
+use crate::limits::Limits;
+use crate::listeners::date_header::{DateLayer, DateService};
+use crate::metrics::{CONNECTIONS, CONNECTIONS_AGED, CONNECTIONS_REFUSED};
+
+/// Length of the HTTP/2 connection preface (RFC 9113 §3.4).
+const PREFACE_BYTES: usize = 24;
+/// Delay after a failed accept, for example when file descriptors run out.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+
+/// The routes and limits of one listener.
+pub(crate) struct GrpcServer {
+    /// Metric label: `gateway` or `node`.
+    pub(crate) name: &'static str,
+    pub(crate) routes: DateService<Routes>,
+    pub(crate) limits: Limits,
+    pub(crate) connections_max: usize,
+    pub(crate) connection_age: Duration,
+    /// Role of unauthenticated connections. `None` refuses them.
+    pub(crate) plaintext_role: Option<Role>,
+    pub(crate) env: Env,
+    pub(crate) log_limiter: LogLimiter,
+}
+
+/// Serves until `stop` is cancelled, then drains the connections. Aborting the task cuts them.
+pub(crate) fn spawn(served: GrpcServer, listener: Box<dyn Listener>, stop: CancellationToken) -> JoinHandle<()> {
+    tokio::spawn(Arc::new(served).run(listener, stop))
+}
+
+impl GrpcServer {
+    /// Puts `routes` behind authorization, with the limits of the gateway listener.
+    pub(crate) fn new(
+        name: &'static str,
+        routes: Routes,
+        plaintext_role: Option<Role>,
+        limits: Limits,
+        env: &Env,
+    ) -> Self {
+        let guarded = kindred_frontend::middleware::authz::with_authz(routes, env.clone()).prepare();
+        Self {
+            name,
+            routes: DateLayer::new(env.clone()).layer(guarded),
+            limits,
+            connections_max: limits.connections_max,
+            connection_age: limits.connection_age,
+            plaintext_role,
+            env: env.clone(),
+            log_limiter: LogLimiter::new(env.clone()),
+        }
+    }
+
+    pub(crate) async fn run(self: Arc<Self>, mut listener: Box<dyn Listener>, stop: CancellationToken) {
+        if self.plaintext_role.is_some_and(|role| listener.serve_calls(self.calls(role))) {
+            // This transport has no connections. Dropping the listener cancels in-flight calls.
+            return stop.cancelled().await;
+        }
+        let permits = Arc::new(Semaphore::new(self.connections_max));
+        let mut connections = JoinSet::new();
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                () = stop.cancelled() => break,
+                Some(_) = connections.join_next(), if !connections.is_empty() => continue,
+                accepted = listener.accept() => accepted,
+            };
+            let Ok(stream) = accepted else {
+                sleep(ACCEPT_BACKOFF).await;
+                continue;
+            };
+            let Ok(permit) = permits.clone().try_acquire_owned() else {
+                self.refuse("full");
+                continue;
+            };
+            let secured = listener.secure(stream);
+            let (served, stop) = (self.clone(), stop.clone());
+            connections.spawn(async move {
+                if let Some((stream, caller)) = served.admit(secured).await {
+                    let _open = ConnectionGauge::new(served.name);
+                    served.serve(stream, caller, stop).await;
+                }
+                drop(permit);
+            });
+        }
+        drop(listener);
+        while connections.join_next().await.is_some() {}
+    }
+
+    /// The service for a simulated network that carries whole calls instead of bytes.
+    fn calls(&self, role: Role) -> DirectServer {
+        let caller = Caller::anonymous(role);
+        DirectServer::new(self.routes.clone().map_request(move |mut request: http::Request<tonic::body::Body>| {
+            request.extensions_mut().insert(caller.clone());
+            request
+        }))
+    }
+
+    fn refuse(&self, reason: &'static str) {
+        metrics::counter!(CONNECTIONS_REFUSED, "listener" => self.name, "why" => reason).increment(1);
+    }
+
+    /// Completes the handshake within its timeout and identifies the caller.
+    async fn admit(&self, secured: impl Future<Output = io::Result<Stream>>) -> Option<(Stream, Caller)> {
+        let stream = match timeout(self.limits.handshake_timeout, secured).await {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => {
+                if self.log_limiter.allow() {
+                    tracing::info!(listener = self.name, %error, "refused connection: handshake failed");
+                }
+                self.refuse("handshake");
+                return None;
+            }
+            Err(_) => {
+                self.refuse("late");
+                return None;
+            }
+        };
+        let Some(caller) = stream.caller().cloned().or_else(|| self.plaintext_role.map(Caller::anonymous)) else {
+            self.refuse("handshake");
+            return None;
+        };
+        Some((stream, caller))
+    }
+
+    async fn serve(&self, stream: Stream, caller: Caller, stop: CancellationToken) {
+        let limits = &self.limits;
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder
+            .timer(TokioTimer::new())
+            .max_concurrent_streams(limits.streams_per_connection_max)
+            .max_header_list_size(limits.header_bytes_max)
+            .initial_stream_window_size(4 << 20)
+            .initial_connection_window_size(16 << 20)
+            .keep_alive_interval(limits.keepalive_interval)
+            .keep_alive_timeout(limits.keepalive_timeout);
+        let routes = self.routes.clone();
+        let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
+            let mut request = request.map(tonic::body::Body::new);
+            request.extensions_mut().insert(caller.clone());
+            routes.clone().oneshot(request)
+        });
+        let stream = PrefaceDeadline::new(stream, limits.handshake_timeout);
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        let mut is_draining = false;
+        let mut timer = pin!(sleep(jittered(self.connection_age, &self.env)));
+        loop {
+            tokio::select! {
+                biased;
+                served = connection.as_mut() => {
+                    if let Err(error) = served {
+                        tracing::debug!(listener = self.name, %error, "connection failed");
+                    }
+                    return;
+                }
+                () = stop.cancelled(), if !is_draining => {}
+                () = timer.as_mut() => {
+                    if is_draining {
+                        return;
+                    }
+                    metrics::counter!(CONNECTIONS_AGED, "listener" => self.name).increment(1);
+                }
+            }
+            // GOAWAY: refuse new calls and let in-flight ones finish.
+            connection.as_mut().graceful_shutdown();
+            is_draining = true;
+            timer.as_mut().reset(Instant::now() + limits.connection_grace);
+        }
+    }
+}
+
+/// Adds ±10% jitter, so that connections opened together do not expire together.
+pub(crate) fn jittered(age: Duration, env: &Env) -> Duration {
+    let random = u32::from(u16::from_be_bytes(env.random()));
+    age.mul_f64(0.9 + 0.2 * f64::from(random) / f64::from(u16::MAX))
+}
+
+/// Counts a connection in the gauge until dropped.
+struct ConnectionGauge(&'static str);
+
+impl ConnectionGauge {
+    fn new(listener: &'static str) -> Self {
+        metrics::gauge!(CONNECTIONS, "listener" => listener).increment(1.0);
+        Self(listener)
+    }
+}
+
+impl Drop for ConnectionGauge {
+    fn drop(&mut self) {
+        metrics::gauge!(CONNECTIONS, "listener" => self.0).decrement(1.0);
+    }
+}
+
+/// Fails reads unless the HTTP/2 preface arrives in time, so that an idle client cannot hold a connection.
+struct PrefaceDeadline {
+    stream: Stream,
+    deadline: Option<Pin<Box<Sleep>>>,
+    read_bytes: usize,
+}
+
+impl PrefaceDeadline {
+    fn new(stream: Stream, timeout: Duration) -> Self {
+        Self { stream, deadline: Some(Box::pin(sleep_until(Instant::now() + timeout))), read_bytes: 0 }
+    }
+}
+
+impl AsyncRead for PrefaceDeadline {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
+        if let Some(deadline) = &mut self.deadline {
+            let late = deadline.as_mut().poll(cx).is_ready();
+            self.read_bytes += buf.filled().len() - before;
+            if self.read_bytes >= PREFACE_BYTES {
+                self.deadline = None;
+            } else if late {
+                return Poll::Ready(Err(io::Error::new(
+                    io::ErrorKind::TimedOut,
+                    "timed out waiting for the HTTP/2 preface",
+                )));
+            }
+        }
+        polled
+    }
+}
+
+impl AsyncWrite for PrefaceDeadline {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+    }
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}

@@ -1,0 +1,342 @@
+//! Bootstraps a new cluster or joins an existing one. An empty node joins the cluster that its peers belong to, whether
+//! or not they know the node.
+//!
+//! **Invariant:** only the node with the lowest name in `cluster.peers` bootstraps, and only after every configured
+//! peer has reported that it is empty. It persists the cluster id before sending it, so it can resume after a crash. If
+//! its data directory is lost midway, the peers belong to a cluster that never formed; they hold no data, and the
+//! operator wipes them.
+//!
+//! If every node in `cluster.peers` loses its data while other members survive, the empty nodes could bootstrap a
+//! second cluster. Waiting cannot rule that out, because the survivors may be partitioned or start later. Two rules
+//! guard against it.
+//!
+//! **Invariant:** bootstrap is allowed only for 24 hours after the key file is created or extended
+//! ([`BootstrapWindow`]; docs/how-to/manage-nodes.md).
+//!
+//! During that window, members probe silent peers more often than [`BOOTSTRAP_DELAY`], and an empty node joins the
+//! cluster that probes it. This second rule depends on the network.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use kindred_core::id::{ClusterId, ShardId};
+use kindred_wire::shards::Shards as _;
+use openraft::errors::{InitializeError, RaftError};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+
+use crate::cluster::identity::ClusterIdentity;
+use crate::cluster::membership::is_member;
+use crate::error::Error;
+use crate::host::Replicas;
+use crate::raft::codec::{Compact, Malformed};
+use crate::raft::types::Member;
+use crate::transport::client::{CallError, PROBE_AFTER, PROBE_TIMEOUT, PeerConnection};
+use crate::transport::frames::{Failure, Frame, Hello, Kind, PeerError};
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval between probes of silent peers.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// Minimum uptime before bootstrap, long enough for an existing cluster to probe this node.
+const BOOTSTRAP_DELAY: Duration = Duration::from_millis(1_500);
+const _: () = assert!(
+    PROBE_AFTER.as_millis() + PROBE_INTERVAL.as_millis() + PROBE_TIMEOUT.as_millis() < BOOTSTRAP_DELAY.as_millis()
+);
+const _: () = assert!(PROBE_INTERVAL.as_millis() + 2 * PROBE_TIMEOUT.as_millis() < BOOTSTRAP_DELAY.as_millis());
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+/// Joining includes catch-up, which grows with shard size. A request that times out is retried.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(35);
+/// How often a replica checks that it is still a member.
+const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The period in which this node may bootstrap a cluster, and the latest reason why it has none.
+pub(crate) struct BootstrapWindow {
+    started: Instant,
+    duration: Duration,
+    blocked_reason: Mutex<String>,
+}
+
+impl BootstrapWindow {
+    pub(crate) fn new(duration: Duration) -> Self {
+        Self { started: Instant::now(), duration, blocked_reason: Mutex::new("the node has just started".into()) }
+    }
+
+    fn is_open(&self) -> bool {
+        #[cfg(kindred_mutants)]
+        if kindred_core::mutants::is("founds-again") {
+            return true;
+        }
+        self.started.elapsed() < self.duration
+    }
+
+    /// Returns true if the reason changed.
+    fn set_blocked_reason(&self, reason: String) -> bool {
+        let mut current = self.blocked_reason.lock();
+        let changed = *current != reason;
+        *current = reason;
+        changed
+    }
+}
+
+/// Gets the node into a cluster, then keeps each of its replicas a member of its shard.
+pub async fn run(replicas: Arc<Replicas>) {
+    loop {
+        let identity = replicas.identity().cluster_identity();
+        let step = match identity {
+            ClusterIdentity { cluster: Some(_), bootstrapping: false } => break,
+            ClusterIdentity { cluster: Some(cluster), bootstrapping: true } => {
+                initialize_cluster(&replicas, cluster).await
+            }
+            ClusterIdentity { cluster: None, .. } => find_cluster(&replicas).await,
+        };
+        if let Err(error) = step {
+            let changed = replicas.bootstrap_window.set_blocked_reason(error.to_string());
+            match error {
+                BootstrapBlocked::WindowClosed if changed => {
+                    tracing::error!(%error, "cannot bootstrap or join a cluster")
+                }
+                _ => tracing::debug!(%error, "waiting for a cluster"),
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+    tokio::join!(replicas.sync_shards(), probe_silent_peers(&replicas));
+}
+
+/// Runs during the bootstrap window, so that a wiped peer rejoins instead of bootstrapping a second cluster.
+async fn probe_silent_peers(replicas: &Replicas) {
+    while replicas.bootstrap_window.is_open() {
+        sleep(PROBE_INTERVAL).await;
+        replicas.peer_pool.probe_silent_peers().await;
+    }
+}
+
+/// Why this node cannot bootstrap or join a cluster yet.
+#[derive(Debug, thiserror::Error)]
+enum BootstrapBlocked {
+    #[error("node {0}: {1}")]
+    Peer(String, CallError),
+    #[error("node {0} sent a malformed response")]
+    Malformed(String),
+    #[error("some empty peers are not listed in cluster.peers")]
+    UnlistedPeers,
+    #[error("waiting for {0} to bootstrap the cluster once all peers are up and empty; see its /readyz")]
+    NotBootstrapNode(String),
+    #[error("this node is not in cluster.peers, and no node in it belongs to a cluster yet")]
+    NotListed,
+    #[error("delaying bootstrap in case an existing cluster contacts this node")]
+    TooEarly,
+    #[error(
+        "all nodes in cluster.peers are empty, but the key file is more than a day old, so they may have lost an \
+         existing cluster and will not bootstrap. To rejoin, add a running member to cluster.peers. To create a new \
+         cluster, run `kindred keys extend --file` on this node's key file and restart"
+    )]
+    WindowClosed,
+    #[error(transparent)]
+    Replica(#[from] Error),
+}
+
+async fn call_peer(link: &Arc<PeerConnection>, kind: Kind, payload: Bytes) -> Result<Bytes, BootstrapBlocked> {
+    let response = link.call(Frame::to_node(kind, payload), RPC_TIMEOUT).await;
+    response.map_err(|error| BootstrapBlocked::Peer(link.name().to_owned(), error))
+}
+
+/// Joins a peer's cluster, or starts a new one if all peers are empty and this is the bootstrap node.
+async fn find_cluster(replicas: &Arc<Replicas>) -> Result<(), BootstrapBlocked> {
+    let writer = &replicas.log_writer;
+    let mut empty = 0;
+    let mut failed = None;
+    for link in replicas.peer_pool.all() {
+        // Ask again: the hello from connection time may be stale.
+        let hello = match call_peer(&link, Kind::Ping, Bytes::new()).await {
+            Ok(response) => Hello::decode(response).map_err(|_| BootstrapBlocked::Malformed(link.name().to_owned()))?,
+            Err(error) => {
+                failed = Some(error);
+                continue;
+            }
+        };
+        if hello.incarnations.is_fenced() {
+            failed = Some(Error::Fenced.into());
+            continue;
+        }
+        if hello.cluster.is_some() {
+            replicas.join_cluster_of(&hello).await?;
+            return Ok(());
+        }
+        empty += 1;
+    }
+    if let Some(error) = failed {
+        return Err(error);
+    }
+    let (name, peers) = (&replicas.identity().name, &replicas.seed_peers);
+    match peers.keys().next() {
+        Some(bootstrap_node) if bootstrap_node == name => {}
+        Some(bootstrap_node) if peers.contains_key(name) => {
+            return Err(BootstrapBlocked::NotBootstrapNode(bootstrap_node.clone()));
+        }
+        _ => return Err(BootstrapBlocked::NotListed),
+    }
+    if empty + 1 != peers.len() {
+        return Err(BootstrapBlocked::UnlistedPeers);
+    }
+    if replicas.bootstrap_window.started.elapsed() < BOOTSTRAP_DELAY {
+        return Err(BootstrapBlocked::TooEarly);
+    }
+    if !replicas.bootstrap_window.is_open() {
+        return Err(BootstrapBlocked::WindowClosed);
+    }
+    let cluster = ClusterId(replicas.env().random());
+    replicas.identity().set_cluster(writer, ClusterIdentity { cluster: Some(cluster), bootstrapping: true }).await?;
+    tracing::info!(%cluster, "bootstrapping a new cluster");
+    Ok(())
+}
+
+/// A node's replica ids by shard.
+pub(crate) struct ReplicaIds(pub(crate) BTreeMap<u32, u64>);
+
+impl Compact for ReplicaIds {
+    fn write_to(&self, out: &mut BytesMut) {
+        u32::try_from(self.0.len()).unwrap_or(u32::MAX).write_to(out);
+        for (shard, replica) in &self.0 {
+            shard.write_to(out);
+            replica.write_to(out);
+        }
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        (0..u32::read_from(input)?)
+            .map(|_| Ok((u32::read_from(input)?, u64::read_from(input)?)))
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+}
+
+/// Has every node create its replicas, then initializes each Raft group with them.
+async fn initialize_cluster(replicas: &Arc<Replicas>, cluster: ClusterId) -> Result<(), BootstrapBlocked> {
+    let mut members: BTreeMap<u32, BTreeMap<u64, Member>> = BTreeMap::new();
+    let mut add = |ids: ReplicaIds, member: Member| {
+        for (shard, replica) in ids.0 {
+            members.entry(shard).or_default().insert(replica, member.clone());
+        }
+    };
+    for link in replicas.peer_pool.all() {
+        let response = call_peer(&link, Kind::Form, cluster.encode()).await?;
+        let formed = FormResponse::decode(response).map_err(|_| BootstrapBlocked::Malformed(link.name().to_owned()))?;
+        add(formed.ids, formed.member);
+    }
+    add(open_all(replicas).await?, replicas.member());
+    for (shard, members) in members {
+        let replica = replicas.open(ShardId(shard)).await?;
+        match replica.raft.initialize(members).await {
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
+            Err(error) => return Err(Error::Raft(error.to_string()).into()),
+        }
+    }
+    replicas
+        .identity()
+        .set_cluster(&replicas.log_writer, ClusterIdentity { cluster: Some(cluster), bootstrapping: false })
+        .await?;
+    Ok(())
+}
+
+async fn open_all(replicas: &Arc<Replicas>) -> Result<ReplicaIds, Error> {
+    let mut ids = BTreeMap::new();
+    for (shard, _) in replicas.map().shards() {
+        ids.insert(shard.0, replicas.open(shard).await?.id);
+    }
+    Ok(ReplicaIds(ids))
+}
+
+/// The response to FORM.
+pub(crate) struct FormResponse {
+    pub(crate) member: Member,
+    pub(crate) ids: ReplicaIds,
+}
+
+impl Compact for FormResponse {
+    fn write_to(&self, out: &mut BytesMut) {
+        self.member.write_to(out);
+        self.ids.write_to(out);
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        Ok(Self { member: Member::read_from(input)?, ids: ReplicaIds::read_from(input)? })
+    }
+}
+
+impl Replicas {
+    /// Why this node has no cluster yet.
+    pub(crate) fn bootstrap_blocked_reason(&self) -> String {
+        self.bootstrap_window.blocked_reason.lock().clone()
+    }
+
+    /// If this node is empty and the peer has a cluster, joins it.
+    pub(crate) async fn join_cluster_of(&self, peer: &Hello) -> Result<(), Error> {
+        let Some(cluster) = peer.cluster.filter(|_| self.identity().cluster().is_none()) else { return Ok(()) };
+        self.identity().join(&self.log_writer, peer).await?;
+        tracing::info!(%cluster, "joining the cluster of node {}", peer.name);
+        Ok(())
+    }
+
+    /// Handles FORM: joins the cluster and creates a replica of every shard.
+    pub(crate) async fn serve_form(self: &Arc<Self>, payload: Bytes) -> Result<Bytes, PeerError> {
+        let cluster = ClusterId::decode(payload)?;
+        let to = ClusterIdentity { cluster: Some(cluster), bootstrapping: false };
+        self.identity().set_cluster(&self.log_writer, to).await.map_err(|_| PeerError::from(Failure::Refused))?;
+        match open_all(self).await {
+            Ok(ids) => Ok(FormResponse { member: self.member(), ids }.encode()),
+            Err(error) => {
+                tracing::error!(%error, "cannot open the replicas of the new cluster");
+                Err(Failure::Unavailable.into())
+            }
+        }
+    }
+}
+
+/// Keeps this node's replica a member of the shard. It never stops checking: an uncommitted membership can be rolled
+/// back, and a rebuilt replica has a new id.
+pub async fn maintain_membership(replicas: Arc<Replicas>, shard: ShardId) {
+    loop {
+        let delay = match try_join(&replicas, shard).await {
+            Ok(true) => MEMBERSHIP_CHECK_INTERVAL,
+            Ok(false) => RETRY_INTERVAL,
+            Err(Error::ShardRemoved) => return,
+            Err(error) => {
+                tracing::debug!(shard = shard.0, %error, "cannot open replica");
+                MEMBERSHIP_CHECK_INTERVAL
+            }
+        };
+        sleep(delay).await;
+    }
+}
+
+async fn try_join(replicas: &Arc<Replicas>, shard: ShardId) -> Result<bool, Error> {
+    // The supervisor reopens failed replicas. Only new ones are created here.
+    if replicas.is_failed(shard) {
+        return Ok(false);
+    }
+    let replica = replicas.open(shard).await?;
+    let name = &replicas.identity().name;
+    // A removed replica is not notified. Its last membership still lists it; it only loses contact with the leader.
+    let was_member = is_member(&replica, replica.id, name);
+    if was_member && replica.has_recent_leader_contact() {
+        return Ok(true);
+    }
+    // A decommissioned node is refused and gets no registry updates, so it polls slowly in case it is readmitted.
+    let poll_slowly = was_member || !replicas.registry().may_have_replicas(name);
+    let mut payload = BytesMut::new();
+    replica.id.write_to(&mut payload);
+    replicas.member().write_to(&mut payload);
+    let payload = payload.freeze();
+    if replica.is_leader() {
+        return Ok(replicas.serve_join(shard, name, payload).await.is_ok());
+    }
+    // The leader handles the request; other nodes refuse at once.
+    for link in replicas.peer_pool.all() {
+        let frame = Frame::request(shard.0, 0, Kind::Join, payload.clone());
+        if link.call(frame, JOIN_TIMEOUT).await.is_ok() {
+            return Ok(true);
+        }
+    }
+    Ok(poll_slowly)
+}

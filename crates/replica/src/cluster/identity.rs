@@ -1,0 +1,234 @@
+//! A node's identity: a random node id and the cluster id. Both are stored in the data directory, not derived from the
+//! name.
+//!
+//! **Invariant:** a wiped data directory gets a new node id; ids are never reused.
+
+use bytes::{Bytes, BytesMut};
+use kindred_core::env::Env;
+use kindred_core::id::ClusterId;
+use kindred_store::codec;
+use kindred_store::engine::{Batch, Column, Engine, Write};
+use kindred_store::keys;
+use kindred_store::log_writer::LogWriter;
+use tokio::sync::Mutex;
+use tokio::sync::watch;
+
+use crate::cluster::incarnation::{Incarnation, Incarnations};
+use crate::error::Error;
+use crate::raft::codec::{Compact, Malformed, read_option};
+use crate::transport::frames::{FORMAT, Hello};
+
+pub struct Identity {
+    /// Random, generated once per data directory.
+    pub node_id: u64,
+    pub name: String,
+    cluster_identity: watch::Sender<ClusterIdentity>,
+    incarnations: watch::Sender<Incarnations>,
+    /// Why the cluster rejects this node, if it does.
+    rejection: watch::Sender<Option<String>>,
+    /// Held until a change is durable.
+    write_lock: Mutex<()>,
+}
+
+/// The cluster that the data directory belongs to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClusterIdentity {
+    /// `None` while the node is empty.
+    pub cluster: Option<ClusterId>,
+    /// This node has started bootstrapping the cluster and not finished.
+    pub bootstrapping: bool,
+}
+
+pub(crate) struct StoredIdentity {
+    pub(crate) node_id: u64,
+    pub(crate) name: String,
+    pub(crate) cluster_identity: ClusterIdentity,
+    pub(crate) incarnations: Incarnations,
+}
+
+impl Compact for StoredIdentity {
+    fn write_to(&self, out: &mut BytesMut) {
+        self.node_id.write_to(out);
+        self.name.write_to(out);
+        self.cluster_identity.cluster.write_to(out);
+        self.cluster_identity.bootstrapping.write_to(out);
+        self.incarnations.write_to(out);
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (node_id, name) = (u64::read_from(input)?, String::read_from(input)?);
+        let cluster_identity = ClusterIdentity { cluster: read_option(input)?, bootstrapping: bool::read_from(input)? };
+        Ok(Self { node_id, name, cluster_identity, incarnations: Incarnations::read_from(input)? })
+    }
+}
+
+impl Identity {
+    /// Loads the stored identity, or creates one in an empty data directory.
+    pub async fn load((engine, writer): (&dyn Engine, &LogWriter), name: &str, env: &Env) -> Result<Self, Error> {
+        let stored = match StoredIdentity::read(engine)? {
+            Some(stored) => stored,
+            None => {
+                let cluster_identity = ClusterIdentity { cluster: None, bootstrapping: false };
+                let (node_id, incarnations) = (random_id(env), Incarnations::default());
+                let stored = StoredIdentity { node_id, name: name.to_owned(), cluster_identity, incarnations };
+                stored.save(writer, Batch::new()).await?;
+                stored
+            }
+        };
+        if stored.name != name {
+            return Err(Error::ForeignDirectory { directory: stored.name, name: name.to_owned() });
+        }
+        Ok(Self {
+            node_id: stored.node_id,
+            name: stored.name,
+            cluster_identity: watch::Sender::new(stored.cluster_identity),
+            incarnations: watch::Sender::new(stored.incarnations),
+            rejection: watch::Sender::default(),
+            write_lock: Mutex::default(),
+        })
+    }
+
+    pub fn cluster_identity(&self) -> ClusterIdentity {
+        *self.cluster_identity.borrow()
+    }
+
+    pub fn watch_cluster(&self) -> watch::Receiver<ClusterIdentity> {
+        self.cluster_identity.subscribe()
+    }
+
+    /// `None` while the node is empty.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.cluster_identity().cluster
+    }
+
+    /// The latest reason that a peer gave for rejecting this node, if any.
+    pub fn rejection(&self) -> Option<String> {
+        self.rejection.borrow().clone()
+    }
+
+    /// Records a rejection by a peer or the node registry. Logs it only when it changes.
+    pub(crate) fn set_rejection(&self, rejection: Option<String>) {
+        let changed = self.rejection.send_if_modified(|known| {
+            let changed = *known != rejection;
+            known.clone_from(&rejection);
+            changed
+        });
+        if let Some(reason) = rejection.filter(|_| changed) {
+            tracing::error!(node = self.name, reason, "the cluster rejects this node");
+        }
+    }
+
+    /// Persists the cluster identity. A data directory never changes its cluster.
+    pub async fn set_cluster(&self, writer: &LogWriter, to: ClusterIdentity) -> Result<(), Error> {
+        self.save_cluster(writer, to, self.incarnations()).await
+    }
+
+    /// Makes an empty node adopt the peer's cluster and incarnation.
+    pub(crate) async fn join(&self, writer: &LogWriter, peer: &Hello) -> Result<(), Error> {
+        if peer.incarnations.is_fenced() {
+            return Err(Error::Fenced);
+        }
+        let to = ClusterIdentity { cluster: peer.cluster, bootstrapping: false };
+        self.save_cluster(writer, to, Incarnations::new(peer.incarnations.own)).await
+    }
+
+    async fn save_cluster(
+        &self,
+        writer: &LogWriter,
+        to: ClusterIdentity,
+        incarnations: Incarnations,
+    ) -> Result<(), Error> {
+        let _guard = self.write_lock.lock().await;
+        let current = self.cluster_identity();
+        if current.cluster.is_some() && current.cluster != to.cluster {
+            return Err(Error::ForeignCluster);
+        }
+        if current != to {
+            self.to_stored(to, incarnations).save(writer, Batch::new()).await?;
+            // Publish the incarnation first: a task that sees the cluster id sends both to peers.
+            self.incarnations.send_replace(incarnations);
+            self.cluster_identity.send_replace(to);
+        }
+        Ok(())
+    }
+
+    fn to_stored(&self, cluster_identity: ClusterIdentity, incarnations: Incarnations) -> StoredIdentity {
+        StoredIdentity { node_id: self.node_id, name: self.name.clone(), cluster_identity, incarnations }
+    }
+
+    pub fn incarnations(&self) -> Incarnations {
+        *self.incarnations.borrow()
+    }
+
+    pub(crate) fn watch_incarnations(&self) -> watch::Receiver<Incarnations> {
+        self.incarnations.subscribe()
+    }
+
+    /// Records a later incarnation reported by a node of the same cluster.
+    pub(crate) fn observe_incarnation(&self, hello: &Hello) {
+        let latest = hello.incarnations.latest.max(hello.incarnations.own);
+        if hello.cluster.is_some() && hello.cluster == self.cluster() {
+            self.incarnations.send_if_modified(|incarnations| {
+                let is_later = latest.number > incarnations.latest.number;
+                incarnations.latest = if is_later { latest } else { incarnations.latest };
+                is_later
+            });
+        }
+    }
+
+    /// Persists the incarnations together with `batch`. With `to`, the data directory moves to that incarnation.
+    pub(crate) async fn save_incarnations(
+        &self,
+        writer: &LogWriter,
+        batch: Batch,
+        to: Option<Incarnation>,
+    ) -> Result<(), Error> {
+        let _guard = self.write_lock.lock().await;
+        let incarnations = to.map_or(self.incarnations(), Incarnations::new);
+        self.to_stored(self.cluster_identity(), incarnations).save(writer, batch).await?;
+        self.incarnations.send_replace(incarnations);
+        Ok(())
+    }
+
+    pub fn hello(&self) -> Hello {
+        let (cluster, incarnations) = (self.cluster(), self.incarnations());
+        Hello { format: FORMAT, cluster, node_id: self.node_id, name: self.name.clone(), incarnations }
+    }
+
+    /// Whether the peer has our format and, unless either node is empty, our cluster and incarnation.
+    pub fn is_compatible(&self, hello: &Hello) -> bool {
+        let same_cluster = match (self.cluster(), hello.cluster) {
+            (Some(own_cluster), Some(peer_cluster)) => {
+                own_cluster == peer_cluster && self.incarnations().own == hello.incarnations.own
+            }
+            _ => true,
+        };
+        same_cluster && hello.format == FORMAT
+    }
+}
+
+impl StoredIdentity {
+    /// `None` if the data directory is empty.
+    pub(crate) fn read(engine: &dyn Engine) -> Result<Option<Self>, Error> {
+        let Some(record) = engine.get(Column::Meta, &keys::node_identity())? else { return Ok(None) };
+        Ok(Some(Self::decode(codec::unwrap_record(codec::Kind::NodeIdentity, &record)?)?))
+    }
+
+    pub(crate) fn to_write(&self) -> Write {
+        Write::Put(Column::Meta, keys::node_identity(), codec::wrap_record(codec::Kind::NodeIdentity, &self.encode()))
+    }
+
+    async fn save(&self, writer: &LogWriter, mut batch: Batch) -> Result<(), Error> {
+        batch.push(self.to_write());
+        Ok(writer.write(batch).await?)
+    }
+}
+
+/// Never 0, which means "none" on the wire.
+pub fn random_id(env: &Env) -> u64 {
+    loop {
+        let id = u64::from_be_bytes(env.random());
+        if id != 0 {
+            return id;
+        }
+    }
+}

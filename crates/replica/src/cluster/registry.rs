@@ -1,0 +1,313 @@
+//! Registers this node and tracks peer addresses, from the configuration and the directory shard's node registry. Every
+//! node replicates that shard, so every node learns of a new one and connects to it.
+//!
+//! ```text
+//!   new node ─ ANNOUNCE ─► any node ─ Registry(Announce) ─► directory shard ─► every node's peer pool
+//!            ◄─ addresses ┘
+//! ```
+//!
+//! A node whose replica of the directory shard is stale or missing polls the leader instead. Otherwise it would not
+//! learn that it, or a member of a shard that it leads, is being decommissioned.
+//!
+//! **Invariant:** a name belongs to one data directory at a time. No other can take the name while that one responds,
+//! and one that has lost the name never gets it back.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use kindred_core::cluster::registry::{Node, NodeState, Registry, RegistryStep, Site};
+use kindred_core::id::RegionIndex;
+use kindred_core::limits::{ADDRESS_BYTES_MAX, NODES_MAX};
+use kindred_core::state_machine::command::{Answer, Command, Query};
+use kindred_core::state_machine::state::{Key, Record, View as _};
+use kindred_store::codec::{decode_query_result, encode_query};
+use kindred_wire::shards::Shards as _;
+use tokio::time::{sleep, timeout};
+
+use crate::host::Replicas;
+use crate::leader::{internal_envelope, propose, submission};
+use crate::raft::codec::{Compact, Malformed};
+use crate::replica::Replica;
+use crate::transport::client::{CallError, PeerConnection, rejection_reason};
+use crate::transport::frames::{Failure, Frame, Kind, PeerError};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Covers a probe of the name's previous owner and a forwarded write to the directory shard.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(6);
+/// The part of that time allowed for the write, so that the receiver can respond even without a leader.
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(3);
+const RPC_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for an announcement to appear in the local registry.
+const ANNOUNCE_COOLDOWN: Duration = Duration::from_secs(2);
+
+/// Encoded as name, id (8), address, region (2), zone.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Announcement(pub(crate) String, pub(crate) Node);
+
+impl Compact for Announcement {
+    fn write_to(&self, out: &mut BytesMut) {
+        let Self(name, Node { id, address, site }) = self;
+        name.write_to(out);
+        id.write_to(out);
+        address.write_to(out);
+        site.region.0.write_to(out);
+        site.zone.write_to(out);
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (name, id, address) = (String::read_from(input)?, u64::read_from(input)?, String::read_from(input)?);
+        let site = Site { region: RegionIndex(u16::read_from(input)?), zone: String::read_from(input)? };
+        Ok(Self(name, Node { id, address, site }))
+    }
+}
+
+/// Addresses by node name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct AddressBook(pub(crate) BTreeMap<String, String>);
+
+impl Compact for AddressBook {
+    fn write_to(&self, out: &mut BytesMut) {
+        u16::try_from(self.0.len()).unwrap_or(u16::MAX).write_to(out);
+        for (name, address) in self.0.iter().take(usize::from(u16::MAX)) {
+            name.write_to(out);
+            address.write_to(out);
+        }
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        (0..u16::read_from(input)?)
+            .map(|_| Ok((String::read_from(input)?, String::read_from(input)?)))
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+}
+
+/// Follows the registry and keeps this node's entry up to date.
+pub(crate) async fn run(replicas: Arc<Replicas>) {
+    loop {
+        if replicas.cluster().is_some() {
+            if load_local(&replicas) || fetch_from_leader(&replicas).await {
+                update_rejection(&replicas);
+            }
+            announce_to_wiped_peers(&replicas).await;
+        }
+        let is_announced = replicas.cluster().is_some() && !is_up_to_date(&replicas) && announce(&replicas).await;
+        sleep(if is_announced { ANNOUNCE_COOLDOWN } else { POLL_INTERVAL }).await;
+    }
+}
+
+/// Loads the registry from the local replica. Returns false if it is missing or may be stale.
+pub(crate) fn load_local(replicas: &Replicas) -> bool {
+    let directory = replicas.map().directory.first().and_then(|shard| replicas.replica(*shard));
+    let Some(directory) = directory else { return false };
+    let read = directory.state.read(|view, _| view.get(&Key::Registry));
+    let Some(Some(Record::Registry(registry))) = directory.ok_or_report(read) else { return false };
+    apply_registry(replicas, registry);
+    directory.has_recent_leader_contact()
+}
+
+/// Asks all peers for the registry; only the leader returns it. Returns false if none does.
+async fn fetch_from_leader(replicas: &Replicas) -> bool {
+    let Some(shard) = replicas.map().directory.first().copied() else { return false };
+    let frame = || Frame::request(shard.0, 0, Kind::Query, encode_query(&Query::Registry));
+    let peers = replicas.peer_pool.all();
+    let responses =
+        futures::future::join_all(peers.iter().map(|connection| connection.call(frame(), RPC_TIMEOUT))).await;
+    let mut received = false;
+    for observed in responses.into_iter().flatten().filter_map(|response| decode_query_result(&response).ok()) {
+        if let Answer::Registry(registry) = observed.answer {
+            apply_registry(replicas, registry);
+            received = true;
+        }
+    }
+    received
+}
+
+/// The registry overrides a peer's rejection, which may be based on older information.
+fn update_rejection(replicas: &Replicas) {
+    let (registry, identity) = (replicas.registry(), replicas.identity());
+    let barred = registry.ban_reason(&identity.name, identity.node_id);
+    // While the registry lists another owner of this name, only peers know whether that process is alive.
+    if barred.is_some() || !registry.is_name_taken(&identity.name, identity.node_id) {
+        identity.set_rejection(barred.map(|barred| barred.to_string()));
+    }
+}
+
+/// Sends this node's address to peers whose node id differs from the registered one. Such a peer has lost its data, and
+/// its configuration may list no running node.
+async fn announce_to_wiped_peers(replicas: &Replicas) {
+    let registry = replicas.registry();
+    let is_wiped = |connection: &Arc<PeerConnection>| {
+        let registered_node = registry.nodes.get(connection.name());
+        registered_node
+            .zip(connection.peer())
+            .is_some_and(|(registered_node, peer)| registered_node.node.id != peer.node_id)
+    };
+    let wiped: Vec<_> = replicas.peer_pool.all().into_iter().filter(is_wiped).collect();
+    let payload = Announcement(replicas.identity().name.clone(), replicas.node()).encode();
+    let told =
+        wiped.iter().map(|connection| connection.call(Frame::to_node(Kind::Announce, payload.clone()), RPC_TIMEOUT));
+    futures::future::join_all(told).await;
+}
+
+/// Adopts a newer registry and updates the peer connections.
+fn apply_registry(replicas: &Replicas, registry: Registry) {
+    let mut current = replicas.registry_mut();
+    // A rebuilt replica starts with an older version.
+    if registry.version <= current.version {
+        return;
+    }
+    for (name, registered_node) in &registry.nodes {
+        if registered_node.state == NodeState::Gone {
+            replicas.peer_pool.remove(name);
+        } else {
+            replicas.peer_pool.upsert(name, &addresses(replicas, name, &registered_node.node.address));
+        }
+    }
+    *current = Arc::new(registry);
+}
+
+/// The advertised address, then the configured one.
+fn addresses(replicas: &Replicas, name: &str, told: &str) -> Vec<String> {
+    let configured = replicas.seed_peers.get(name).filter(|configured| *configured != told);
+    std::iter::once(told.to_owned()).chain(configured.cloned()).collect()
+}
+
+/// Whether there is nothing to announce.
+fn is_up_to_date(replicas: &Replicas) -> bool {
+    let (registry, name) = (replicas.registry(), &replicas.identity().name);
+    registry.ban_reason(name, replicas.identity().node_id).is_some()
+        || registry.nodes.get(name).is_some_and(|registered_node| registered_node.node == replicas.node())
+}
+
+async fn announce(replicas: &Arc<Replicas>) -> bool {
+    let announcement = Announcement(replicas.identity().name.clone(), replicas.node());
+    // Register directly if the directory shard's leader is known.
+    let directory = replicas.map().directory.first().and_then(|shard| replicas.replica(*shard));
+    if directory.is_some_and(|directory| directory.leader().is_some())
+        && replicas.register(announcement.clone()).await.is_ok()
+    {
+        replicas.identity().set_rejection(None);
+        return true;
+    }
+    let payload = announcement.encode();
+    for connection in replicas.peer_pool.all() {
+        let frame = Frame::to_node(Kind::Announce, payload.clone());
+        let (response, is_registered) = match connection.call(frame, ANNOUNCE_TIMEOUT).await {
+            Ok(response) => (response, true),
+            Err(CallError::Peer(PeerError { failure: Failure::Unavailable, detail })) => (detail, false),
+            // Do not try other peers: they may just be unable to reach the name's owner.
+            Err(CallError::Peer(PeerError { failure: Failure::ShutOut, detail })) => {
+                replicas.identity().set_rejection(Some(rejection_reason(&detail)));
+                return false;
+            }
+            Err(_) => continue,
+        };
+        let Ok(AddressBook(book)) = AddressBook::decode(response) else { continue };
+        for (name, address) in &book {
+            replicas.peer_pool.upsert(name, &addresses(replicas, name, address));
+        }
+        if is_registered {
+            replicas.identity().set_rejection(None);
+            return true;
+        }
+    }
+    false
+}
+
+impl Replicas {
+    /// This node's registry entry.
+    pub(crate) fn node(&self) -> Node {
+        let site = Site { region: self.region(), zone: self.zone.clone() };
+        Node { id: self.identity().node_id, address: self.address.clone(), site }
+    }
+
+    async fn register(&self, Announcement(name, node): Announcement) -> Result<(), PeerError> {
+        let directory = self.map().directory.first().copied().ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        let command = Command::Registry(RegistryStep::Announce { name, node });
+        let committed = self.submit(directory, submission(internal_envelope(command))).await;
+        match committed.map_err(|_| PeerError::from(Failure::Unavailable))?.reply {
+            Ok(_) => Ok(()),
+            Err(_) => Err(Failure::Refused.into()),
+        }
+    }
+
+    /// Handles ANNOUNCE: registers the caller under its authenticated name. The address book is returned even if the
+    /// directory shard has no leader, because its voters may all have moved and need to find each other.
+    pub(crate) async fn serve_announce(&self, caller: &str, payload: Bytes) -> Result<Bytes, PeerError> {
+        let announcement = Announcement::decode(payload)?;
+        let Node { address, site, .. } = &announcement.1;
+        let is_valid =
+            (1..=ADDRESS_BYTES_MAX).contains(&address.len()) && usize::from(site.region.0) < self.map().regions.len();
+        if announcement.0 != caller || !is_valid {
+            return Err(Failure::Refused.into());
+        }
+        if let Some(address) = self.other_name_owner(caller, &announcement.1).await {
+            return Err(PeerError::shut_out(&format!(
+                "another process runs under this node's name, at {address}, with its own data directory; stop the \
+                 unintended one and give it another name and an empty data directory"
+            )));
+        }
+        if self.peer_pool.get(caller).is_some() || self.peer_pool.all().len() < NODES_MAX {
+            self.peer_pool.upsert(caller, &addresses(self, caller, address));
+        }
+        let registered = timeout(REGISTER_TIMEOUT, self.register(announcement)).await;
+        match registered.unwrap_or_else(|_| Err(Failure::Unavailable.into())) {
+            Ok(()) => Ok(self.address_book().encode()),
+            Err(PeerError { failure: Failure::Unavailable, .. }) => {
+                Err(PeerError { failure: Failure::Unavailable, detail: self.address_book().encode() })
+            }
+            Err(refused) => Err(refused),
+        }
+    }
+
+    /// The address of another live process that owns `name`. If the name is not in the local registry yet, any process
+    /// that responds under it counts as the owner.
+    async fn other_name_owner(&self, name: &str, announcing: &Node) -> Option<String> {
+        load_local(self);
+        let registered_node = self
+            .registry()
+            .nodes
+            .get(name)
+            .map(|registered_node| (registered_node.node.id, registered_node.node.address.clone()));
+        let (registered, address) = registered_node.unzip();
+        let connection = self.peer_pool.get(name).filter(|_| registered != Some(announcing.id))?;
+        let address = address.unwrap_or_else(|| connection.address(0));
+        let hello = match connection.peer() {
+            None if address != announcing.address => self.peer_pool.probe(&connection, &address, RPC_TIMEOUT).await,
+            connected => connected,
+        }?;
+        let is_owner = hello.node_id != announcing.id && registered.is_none_or(|id| id == hello.node_id);
+        is_owner.then_some(address)
+    }
+
+    /// The addresses of this node and its peers, excluding removed nodes.
+    fn address_book(&self) -> AddressBook {
+        let others =
+            self.peer_pool.all().into_iter().map(|connection| (connection.name().to_owned(), connection.address(0)));
+        AddressBook(others.chain([(self.identity().name.clone(), self.address.clone())]).collect())
+    }
+}
+
+/// On the directory shard's leader: marks a decommissioning node as removed once no shard has a replica on it.
+pub(crate) async fn finish_decommissions(replica: &Replica, replicas: &Replicas, registry: &Registry) {
+    for (name, registered_node) in
+        registry.nodes.iter().filter(|(_, registered_node)| registered_node.state == NodeState::Leaving)
+    {
+        let shards = replicas.map().hosted();
+        let statuses = shards.iter().map(|(shard, _)| replicas.shard_status(*shard));
+        let statuses = futures::future::join_all(statuses).await;
+        // A leader with an older registry might add the node again.
+        let is_removed = |status: &kindred_core::cluster::membership::ShardStatus| {
+            status.version >= registry.version && status.members.iter().all(|m| m.node != *name)
+        };
+        if statuses.iter().all(|status| status.as_ref().is_some_and(is_removed)) {
+            tracing::info!(node = name, "node decommissioned");
+            propose(
+                replica,
+                Command::Registry(RegistryStep::FinishDecommission { name: name.clone(), id: registered_node.node.id }),
+            )
+            .await;
+        }
+    }
+}

@@ -1,0 +1,526 @@
+//! Hosts all replicas of a node: starts, supervises and rebuilds them, and routes requests to any shard.
+
+pub(crate) mod batch_verifier;
+pub(crate) mod readiness;
+pub(crate) mod region_keys;
+mod routing;
+pub(crate) mod shard_map;
+pub(crate) mod shard_sync;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use kindred_core::cluster::registry::Registry;
+use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::env::Env;
+use kindred_core::id::{RegionIndex, ShardId};
+use kindred_store::engine::{Batch, Column, Engine, Write};
+use kindred_store::keys::{self, MetaKey};
+use kindred_store::log_writer::LogWriter;
+use kindred_wire::net::Net;
+use kindred_wire::routing::subscribers::Subscribers;
+use kindred_wire::shards::{BoxFuture, FailpointHook};
+use kindred_wire::token::signing::Vault;
+use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+use crate::cluster::bootstrap::BootstrapWindow;
+use crate::cluster::identity::{Identity, random_id};
+use crate::error::Error;
+use crate::failpoints::LinkFailpoints;
+use crate::host::batch_verifier::BatchVerifier;
+use crate::host::region_keys::Keyring;
+use crate::host::shard_map::SharedShardMap;
+use crate::raft::codec::Compact as _;
+use crate::raft::log_store::{LogStore, put_meta, read_meta};
+use crate::raft::network::Network;
+use crate::raft::types::Member;
+use crate::replica::{Replica, ReplicaParts};
+use crate::state::cache::RecordCache;
+use crate::state::health::Health;
+use crate::state::{State, StorageContext};
+use crate::transport::client::PeerPool;
+use crate::transport::frames::proto::peer_server::PeerServer;
+use crate::transport::frames::{Frame, Kind, MESSAGE_BYTES_MAX};
+use crate::transport::server::PeerService;
+
+const RPC_TIMEOUT: Duration = Duration::from_secs(3);
+/// Log entries kept behind a snapshot for slightly lagging followers.
+const LOG_RETAINED_ENTRIES: u64 = 1_024;
+/// Writes are refused below this much free space, which leaves room for votes and leadership transfers.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the supervisor checks replica health and free space.
+const SUPERVISE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Dependencies and configuration of [`Replicas`].
+pub struct Options {
+    pub engine: Arc<dyn Engine>,
+    /// Must write to `engine`.
+    pub log_writer: LogWriter,
+    pub env: Env,
+    pub net: Arc<dyn Net>,
+    /// Peer addresses by node name. The listed nodes bootstrap a new cluster; an unlisted node joins it.
+    pub seed_peers: BTreeMap<String, String>,
+    /// How long after start the node may bootstrap a cluster. After that, or if zero, it can only join one.
+    pub bootstrap_window: Duration,
+    pub name: String,
+    /// Advertised peer address.
+    pub address: String,
+    pub region: RegionIndex,
+    /// Empty if the node has no zone.
+    pub zone: String,
+    /// A voter that is unreachable for this long is replaced.
+    pub replace_after: Duration,
+    /// The initial shard map.
+    pub map: ShardMap,
+    pub timings: Timings,
+    /// Log entries between snapshots.
+    pub snapshot_every: u64,
+    pub failpoints: Arc<dyn FailpointHook>,
+    /// Generates and decrypts the secret keys of the regions whose shards this node may lead.
+    pub vault: Arc<dyn Vault>,
+}
+
+/// Heartbeat interval and election timeout range.
+#[derive(Debug, Clone, Copy)]
+pub struct Timings {
+    pub heartbeat_ms: u64,
+    pub election_min_ms: u64,
+    pub election_max_ms: u64,
+}
+
+/// Status of one replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplicaStatus {
+    pub shard: ShardId,
+    /// Name of the leader's node, if known.
+    pub leader: Option<String>,
+    pub term: u64,
+    pub applied_index: u64,
+    pub replica: u64,
+    /// Node names of the voters.
+    pub voters: Vec<String>,
+    /// Since the process started.
+    pub entries_applied: u64,
+}
+
+/// The replicas of one node.
+pub struct Replicas {
+    engine: Arc<dyn Engine>,
+    pub(crate) log_writer: LogWriter,
+    env: Env,
+    pub(crate) seed_peers: BTreeMap<String, String>,
+    pub(crate) bootstrap_window: BootstrapWindow,
+    pub(crate) address: String,
+    region: RegionIndex,
+    pub(crate) zone: String,
+    pub(crate) replace_after: Duration,
+    /// Latest copy from the local replica of the directory shard.
+    registry: RwLock<Arc<Registry>>,
+    pub(crate) shard_map: SharedShardMap,
+    keyring: Arc<Keyring>,
+    raft_config: Arc<openraft::Config>,
+    identity: Arc<Identity>,
+    pub(crate) peer_pool: Arc<PeerPool>,
+    hosted: RwLock<BTreeMap<ShardId, HostedReplica>>,
+    /// Serializes opening, so that a shard never gets two replica ids on this node.
+    open_lock: tokio::sync::Mutex<()>,
+    disk_full: Arc<AtomicBool>,
+    verifier: BatchVerifier,
+    records: Arc<RecordCache>,
+    failpoints: LinkFailpoints,
+    /// Shards whose replica is down. The value is true if its data is corrupt.
+    failed_shards: Mutex<BTreeMap<ShardId, bool>>,
+    pub(crate) gateways: Arc<Subscribers>,
+    stopping: watch::Sender<bool>,
+    /// Set permanently once the cluster was recovered without this data directory.
+    pub(crate) fenced: watch::Sender<bool>,
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+}
+
+struct HostedReplica {
+    replica: Arc<Replica>,
+    leader_tasks: JoinHandle<()>,
+}
+
+impl Replicas {
+    /// Opens the stored replicas. An empty node gets its replicas by bootstrapping or joining a cluster.
+    // Boxed because an `async fn` is compiled in the crate that polls it, which would recompile openraft there.
+    #[inline(never)]
+    pub fn start(options: Options) -> BoxFuture<'static, Result<Arc<Self>, Error>> {
+        Box::pin(Self::assemble(options))
+    }
+
+    async fn assemble(options: Options) -> Result<Arc<Self>, Error> {
+        crate::metrics::describe();
+        let config = raft_config(options.timings, options.snapshot_every)?;
+        let identity = Arc::new(
+            Identity::load((options.engine.as_ref(), &options.log_writer), &options.name, &options.env).await?,
+        );
+        let (verifier, verifier_task) = BatchVerifier::start();
+        let peers = Arc::new(PeerPool::start(&identity, &options.net, &options.seed_peers));
+        let shard_map = SharedShardMap::new(options.map);
+        let keyring = Keyring::new(options.vault, shard_map.latest());
+        let replicas = Arc::new(Self {
+            engine: options.engine,
+            log_writer: options.log_writer,
+            env: options.env,
+            seed_peers: options.seed_peers,
+            bootstrap_window: BootstrapWindow::new(options.bootstrap_window),
+            address: options.address,
+            region: options.region,
+            zone: options.zone,
+            replace_after: options.replace_after,
+            registry: RwLock::default(),
+            keyring: keyring.clone(),
+            shard_map,
+            raft_config: config,
+            identity,
+            peer_pool: peers,
+            hosted: RwLock::default(),
+            open_lock: tokio::sync::Mutex::default(),
+            disk_full: Arc::default(),
+            verifier,
+            records: Arc::default(),
+            failpoints: LinkFailpoints::new(options.failpoints),
+            failed_shards: Mutex::default(),
+            gateways: Arc::default(),
+            stopping: watch::Sender::new(false),
+            fenced: watch::Sender::new(false),
+            tasks: Mutex::new(vec![verifier_task]),
+        });
+        if !replicas.identity.incarnations().is_fenced() {
+            replicas.open_stored().await?;
+        }
+        replicas.spawn(crate::cluster::incarnation::run_fencing(replicas.clone()));
+        replicas.spawn(crate::cluster::registry::run(replicas.clone()));
+        replicas.spawn(crate::cluster::bootstrap::run(replicas.clone()));
+        replicas.spawn(crate::raft::election::run(replicas.clone(), options.timings));
+        replicas.spawn(supervise(replicas.clone()));
+        replicas.spawn(crate::host::region_keys::run(replicas.clone(), keyring));
+        Ok(replicas)
+    }
+
+    /// Opens stored replicas in shard order. Each may hold a newer shard map that lists more of them.
+    async fn open_stored(self: &Arc<Self>) -> Result<(), Error> {
+        let mut opened = None;
+        while let Some((shard, _)) =
+            self.shard_map.latest().hosted().into_iter().find(|(shard, _)| Some(*shard) > opened)
+        {
+            opened = Some(shard);
+            // One failed shard does not fail the node; the supervisor retries it.
+            if self.stored_id(shard)?.is_some()
+                && let Err(error) = self.open(shard).await
+            {
+                self.record_failure(shard, &error);
+            }
+        }
+        Ok(())
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().push(tokio::spawn(task));
+    }
+
+    /// The gRPC service to mount on the node listener.
+    pub fn peer_service(self: &Arc<Self>) -> PeerServer<PeerService> {
+        PeerServer::new(PeerService::new(self.clone()))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn engine(&self) -> &Arc<dyn Engine> {
+        &self.engine
+    }
+
+    pub(crate) fn env(&self) -> &Env {
+        &self.env
+    }
+
+    /// This node as it appears in a Raft membership.
+    pub(crate) fn member(&self) -> Member {
+        Member { node_id: self.identity.node_id, region: self.region.0, name: self.identity.name.clone() }
+    }
+
+    /// Becomes true at shutdown, to end long-lived streams.
+    pub(crate) fn stopping(&self) -> watch::Receiver<bool> {
+        self.stopping.subscribe()
+    }
+
+    /// Completes once the node learns that the cluster was recovered without it. No replica runs after that.
+    pub async fn fenced(&self) {
+        let mut classify = self.fenced.subscribe();
+        let _ = classify.wait_for(|fenced| *fenced).await;
+    }
+
+    pub fn identity(&self) -> &Arc<Identity> {
+        &self.identity
+    }
+
+    /// The latest known node registry.
+    pub(crate) fn registry(&self) -> Arc<Registry> {
+        self.registry.read().clone()
+    }
+
+    pub(crate) fn registry_mut(&self) -> RwLockWriteGuard<'_, Arc<Registry>> {
+        self.registry.write()
+    }
+
+    pub fn replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
+        let hosted = self.hosted.read();
+        hosted.get(&shard).map(|hosted| hosted.replica.clone())
+    }
+
+    /// Ordered by shard.
+    pub fn all(&self) -> Vec<Arc<Replica>> {
+        let hosted = self.hosted.read();
+        hosted.values().map(|hosted| hosted.replica.clone()).collect()
+    }
+
+    /// Shards whose local replica holds suspensions.
+    pub(crate) fn suspending_shards(&self) -> Vec<ShardId> {
+        let hosted = self.hosted.read();
+        hosted.iter().filter(|(_, hosted)| hosted.replica.state.has_suspensions()).map(|(shard, _)| *shard).collect()
+    }
+
+    #[cfg(kindred_mutants)]
+    fn mutant_reused_id(&self, shard: ShardId) -> Option<u64> {
+        let name = self.identity.name.as_bytes();
+        let hash = kindred_core::crypto::canonical::sha256(&[name, &shard.0.to_be_bytes()]);
+        let id = hash.0.first_chunk().map(|head| u64::from_be_bytes(*head));
+        id.filter(|_| kindred_core::mutants::is("replica-id-reused"))
+    }
+
+    fn stored_id(&self, shard: ShardId) -> Result<Option<u64>, Error> {
+        read_meta(self.engine.as_ref(), shard, MetaKey::Replica)
+    }
+
+    /// Returns the local replica of the shard, creating it with a new random id if needed.
+    pub(crate) async fn open(self: &Arc<Self>, shard: ShardId) -> Result<Arc<Replica>, Error> {
+        let _guard = self.open_lock.lock().await;
+        if let Some(replica) = self.replica(shard) {
+            return Ok(replica);
+        }
+        if self.identity.incarnations().is_fenced() {
+            return Err(Error::Fenced);
+        }
+        let Some(cluster) = self.identity.cluster() else {
+            return Err(Error::Raft("this node has no cluster yet".into()));
+        };
+        let (_, home) =
+            self.shard_map.latest().hosted().into_iter().find(|(id, _)| *id == shard).ok_or(Error::ShardRemoved)?;
+        let id = match self.stored_id(shard)? {
+            Some(id) => id,
+            None => {
+                let id = random_id(&self.env);
+                #[cfg(kindred_mutants)]
+                let id = self.mutant_reused_id(shard).unwrap_or(id);
+                self.log_writer.write(vec![put_meta(shard, MetaKey::Replica, &id)]).await?;
+                id
+            }
+        };
+        let region = home.unwrap_or(RegionIndex(0));
+        let health: Arc<Health> = Arc::default();
+        let context = || StorageContext {
+            engine: self.engine.clone(),
+            log_writer: self.log_writer.clone(),
+            env: self.env.clone(),
+            health: health.clone(),
+            records: self.records.clone(),
+            failpoints: self.failpoints.clone(),
+            shard_map: self.shard_map.clone(),
+        };
+        let state = Arc::new(State::open(context(), shard, region)?);
+        let parts = ReplicaParts {
+            id,
+            home,
+            cluster,
+            keyring: self.keyring.clone(),
+            env: self.env.clone(),
+            log: LogStore::open(context(), shard)?,
+            state,
+            disk_full: self.disk_full.clone(),
+            verifier: self.verifier.clone(),
+        };
+        let network = Network { peers: self.peer_pool.clone(), shard: shard.0, raft: Arc::default() };
+        let started = Replica::start(parts, self.raft_config.clone(), network).await;
+        // openraft reads the log at startup and reports corruption only as text.
+        let classify = |error: Error| if health.is_corrupt() { Error::Corrupt(error.to_string()) } else { error };
+        let replica = Arc::new(started.map_err(classify)?);
+        let leader_tasks = crate::leader::run(replica.clone(), self.clone());
+        let members = crate::cluster::membership::run(replica.clone(), self.clone());
+        let transfers = crate::leader::slot_migration::run(replica.clone(), self.clone());
+        let leader_tasks = tokio::spawn(async move {
+            tokio::join!(leader_tasks, members, transfers);
+        });
+        let hosted = HostedReplica { replica: replica.clone(), leader_tasks };
+        self.hosted.write().insert(shard, hosted);
+        tracing::info!(shard = shard.0, replica = id, "replica started");
+        Ok(replica)
+    }
+
+    pub(crate) fn is_failed(&self, shard: ShardId) -> bool {
+        self.failed_shards.lock().contains_key(&shard)
+    }
+
+    /// Records a replica that stopped or could not be opened.
+    fn record_failure(&self, shard: ShardId, error: &Error) {
+        tracing::error!(shard = shard.0, %error, "replica failed");
+        self.failed_shards.lock().insert(shard, error.is_corruption());
+    }
+
+    /// Stops a replica. Any of its tasks that still run can no longer write.
+    async fn close(&self, shard: ShardId) {
+        let hosted = self.hosted.write().remove(&shard);
+        if let Some(hosted) = hosted {
+            hosted.replica.state.retire();
+            hosted.leader_tasks.abort();
+            hosted.replica.stop().await;
+        }
+    }
+
+    /// Stops all replicas, including one that is being opened.
+    pub(crate) async fn close_all(&self) {
+        let _guard = self.open_lock.lock().await;
+        for replica in self.all() {
+            self.close(replica.shard()).await;
+        }
+    }
+
+    /// Deletes a replica's data and id.
+    async fn discard(&self, shard: ShardId) -> Result<(), Error> {
+        self.close(shard).await;
+        let (first, _) = keys::state_range(shard, 0);
+        let (_, last) = keys::state_range(shard, u32::MAX);
+        let mut batch: Batch = vec![
+            Write::DeleteRange(Column::State, first, last),
+            Write::DeleteRange(Column::Log, keys::log(shard, 0), keys::log_end(shard)),
+        ];
+        // Delete the id in the same batch, so that leftover data is never opened under any id.
+        batch.extend(MetaKey::ALL.map(|key| Write::Delete(Column::Meta, keys::meta(shard, key))));
+        // The log writer orders this after everything that the old replica queued.
+        self.log_writer.write(batch).await?;
+        Ok(())
+    }
+
+    pub fn status(&self) -> Vec<ReplicaStatus> {
+        self.all().iter().map(|replica| status(replica)).collect()
+    }
+
+    /// Stops campaigning, transfers leadership of every shard that this node leads, and ends peer streams.
+    pub async fn transfer_leadership(&self) {
+        let replicas = self.all();
+        futures::future::join_all(
+            replicas.iter().map(|replica| replica.step_down(&self.peer_pool, LEADER_TRANSFER_TIMEOUT)),
+        )
+        .await;
+        self.stopping.send_replace(true);
+    }
+
+    /// Stops all replicas and connections.
+    pub async fn shutdown(&self) {
+        self.stopping.send_replace(true);
+        for task in self.tasks.lock().drain(..) {
+            task.abort();
+        }
+        let hosted = std::mem::take(&mut *self.hosted.write());
+        for hosted in hosted.values() {
+            hosted.leader_tasks.abort();
+            hosted.replica.stop().await;
+        }
+        self.peer_pool.stop();
+    }
+}
+
+/// docs/design/replication.md explains each deviation from openraft's defaults.
+fn raft_config(timings: Timings, snapshot_every: u64) -> Result<Arc<openraft::Config>, Error> {
+    let config = openraft::Config {
+        cluster_name: "kindred".into(),
+        heartbeat_interval: timings.heartbeat_ms,
+        election_timeout_min: timings.election_min_ms,
+        election_timeout_max: timings.election_max_ms,
+        enable_pre_vote: Some(true),
+        // A restarted leader has no monotonic base for shard time, so it must be elected again.
+        enable_leader_restore: Some(false),
+        // A leader that can send but not receive must not block elections indefinitely.
+        quorum_loss_probe_interval: Some(2 * timings.election_max_ms),
+        snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(snapshot_every),
+        max_in_snapshot_log_to_keep: LOG_RETAINED_ENTRIES.min(snapshot_every),
+        purge_batch_size: 256.min(snapshot_every),
+        max_payload_entries: 64,
+        ..openraft::Config::default()
+    };
+    config.validate().map(Arc::new).map_err(|error| Error::Timings(error.to_string()))
+}
+
+fn status(replica: &Replica) -> ReplicaStatus {
+    let metrics = replica.raft.metrics();
+    let metrics = metrics.borrow_watched();
+    let membership = metrics.membership_config.membership();
+    ReplicaStatus {
+        shard: replica.shard(),
+        leader: replica.leader(),
+        term: metrics.current_term,
+        applied_index: replica.state.applied_index(),
+        replica: replica.id,
+        voters: membership.voter_ids().filter_map(|id| Some(membership.get_node(&id)?.name.clone())).collect(),
+        entries_applied: replica.state.entries_applied(),
+    }
+}
+
+/// Monitors free space, and reopens or rebuilds replicas that stopped or are corrupt.
+async fn supervise(replicas: Arc<Replicas>) {
+    loop {
+        tokio::time::sleep(SUPERVISE_INTERVAL).await;
+        let full = matches!(replicas.engine.free_bytes(), Ok(Some(bytes)) if bytes < FREE_BYTES_MIN);
+        if replicas.disk_full.swap(full, Ordering::Relaxed) != full {
+            tracing::warn!(full, "free disk space crossed the threshold below which writes are refused");
+        }
+        for replica in replicas.all() {
+            let corrupt = replica.state.health().is_corrupt();
+            let stopped = replica.fatal_error();
+            if corrupt || stopped.is_some() {
+                let shard = replica.shard();
+                tracing::error!(shard = shard.0, corrupt, stopped, "closing failed replica");
+                drop(replica);
+                replicas.failed_shards.lock().insert(shard, corrupt);
+                replicas.close(shard).await;
+            }
+        }
+        let failed = replicas.failed_shards.lock().clone();
+        for (shard, corrupt) in failed {
+            match reopen_or_rebuild(&replicas, shard, corrupt).await {
+                Ok(()) | Err(Error::ShardRemoved) => {
+                    replicas.failed_shards.lock().remove(&shard);
+                }
+                Err(error) => replicas.record_failure(shard, &error),
+            }
+        }
+    }
+}
+
+/// Reopens a replica. A corrupt one is discarded first, but only if the leader confirms a quorum without it.
+async fn reopen_or_rebuild(replicas: &Arc<Replicas>, shard: ShardId, corrupt: bool) -> Result<(), Error> {
+    if !corrupt || replicas.shard_map.latest().hosted().iter().all(|(id, _)| *id != shard) {
+        replicas.open(shard).await?;
+        return Ok(());
+    }
+    if let Some(id) = replicas.stored_id(shard)? {
+        let frame = || Frame::request(shard.0, 0, Kind::MayLeave, id.encode());
+        let peers = replicas.peer_pool.all();
+        let responses = peers.iter().map(|link| link.call(frame(), RPC_TIMEOUT));
+        if !futures::future::join_all(responses).await.iter().any(Result::is_ok) {
+            return Err(Error::Corrupt("keeping the replica: no leader confirmed a quorum without it".into()));
+        }
+    }
+    replicas.discard(shard).await?;
+    tracing::warn!(shard = shard.0, "discarded corrupt replica; rebuilding it from its peers under a new id");
+    metrics::counter!(crate::metrics::REPLICAS_REBUILT).increment(1);
+    replicas.open(shard).await?;
+    Ok(())
+}

@@ -1,0 +1,68 @@
+//! Readiness and startup checks.
+
+use kindred_wire::shards::Shards as _;
+
+use crate::host::Replicas;
+
+/// Shard counts for metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShardCounts {
+    pub hosted: usize,
+    pub led: usize,
+    pub unready: usize,
+}
+
+impl Replicas {
+    /// Empty if the node is ready. A shard is ready when the local replica is a committed member and has recent contact
+    /// with a leader that has a quorum.
+    pub fn unready_reasons(&self) -> Vec<String> {
+        let mut reasons = self.unstarted_reasons();
+        reasons.extend(self.identity().rejection());
+        if reasons.is_empty() {
+            let name = &self.identity().name;
+            let is_decommissioning = !self.registry().may_have_replicas(name);
+            reasons.extend(self.map().shards().into_iter().filter_map(|(shard, _)| {
+                let reason = match self.replica(shard) {
+                    None => "no replica is running on this node",
+                    Some(replica) if replica.leader().is_none() => "no leader is known",
+                    Some(replica) if !replica.has_recent_leader_contact() => {
+                        "no recent contact with a leader that has a quorum"
+                    }
+                    Some(_) if is_decommissioning => "this node is being decommissioned",
+                    Some(replica) if !crate::cluster::membership::is_member(&replica, replica.id, name) => {
+                        "this node is not a committed member yet"
+                    }
+                    Some(replica) if !replica.has_keys() => "this node lacks the region's keys",
+                    Some(_) => return None,
+                };
+                Some(format!("shard {shard}: {reason}"))
+            }));
+        }
+        reasons
+    }
+
+    /// Empty once the node belongs to a cluster and runs a replica of every shard.
+    pub fn unstarted_reasons(&self) -> Vec<String> {
+        if self.cluster().is_none() {
+            return vec![format!("this node belongs to no cluster yet: {}", self.bootstrap_blocked_reason())];
+        }
+        if self.identity().incarnations().is_fenced() {
+            return vec!["the cluster was recovered without this data directory".to_owned()];
+        }
+        let missing = self.map().shards().into_iter().filter(|(shard, _)| self.replica(*shard).is_none());
+        missing.map(|(shard, _)| format!("shard {shard}: no replica is running on this node")).collect()
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.unready_reasons().is_empty()
+    }
+
+    pub fn shard_counts(&self) -> ShardCounts {
+        let all = self.all();
+        ShardCounts {
+            hosted: all.len(),
+            led: all.iter().filter(|replica| replica.is_leader()).count(),
+            unready: self.unready_reasons().len(),
+        }
+    }
+}

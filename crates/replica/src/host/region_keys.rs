@@ -1,0 +1,210 @@
+//! Loads, generates and rotates region keys, which the directory shard stores encrypted.
+//!
+//! - The leader of a region's first shard generates missing keys and publishes them to the directory shard.
+//! - The directory shard's leader advances rotations.
+//! - Every node decrypts the ticket keys of the regions that it may lead into its [`Keyring`]. Replicas derive nonces,
+//!   QR references and codes from them.
+//!
+//! **Invariant:** loaded keys stay usable during a directory shard outage; they take days to go stale.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use kindred_core::cluster::shard_map::{RegionShards, ShardMap};
+use kindred_core::crypto::region_keys::{KeyStep, Purpose, RegionKeys};
+use kindred_core::crypto::ticket_keys::TicketKeys;
+use kindred_core::id::{RegionIndex, RegionKeyId, Signature};
+use kindred_core::limits::TICK_INTERVAL_MS;
+use kindred_core::state_machine::command::{Answer, Command, Query};
+use kindred_core::state_machine::state::{Key, Record, View as _};
+use kindred_wire::shards::{Consistency, Shards as _};
+use kindred_wire::token::signing::Vault;
+use parking_lot::RwLock;
+use tokio::time::{sleep, timeout};
+
+use crate::host::Replicas;
+use crate::leader::{STEP_TIMEOUT, internal_envelope, submission};
+use crate::replica::Replica;
+
+/// Poll interval while a region has no active key and therefore cannot verify proofs.
+const MISSING_KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The region keys that this node can decrypt.
+pub(crate) struct Keyring {
+    vault: Arc<dyn Vault>,
+    map: Arc<ShardMap>,
+    cache: RwLock<KeyCache>,
+    /// Set after startup. Used to query the directory shard.
+    replicas: OnceLock<Weak<Replicas>>,
+}
+
+#[derive(Default)]
+struct KeyCache {
+    /// Version of the `RegionKeys` record.
+    version: u64,
+    /// Only regions that have an active ticket key.
+    tickets: BTreeMap<RegionIndex, Arc<TicketKeys>>,
+}
+
+impl Keyring {
+    pub(crate) fn new(vault: Arc<dyn Vault>, map: Arc<ShardMap>) -> Arc<Self> {
+        Arc::new(Self { vault, map, cache: RwLock::default(), replicas: OnceLock::new() })
+    }
+
+    /// Empty if this node cannot decrypt the region's keys or has not loaded them yet.
+    pub(crate) fn tickets(&self, home: Option<RegionIndex>) -> Arc<TicketKeys> {
+        let cache = self.cache.read();
+        home.and_then(|region| cache.tickets.get(&region).cloned()).unwrap_or_default()
+    }
+
+    /// Whether this node may lead the region's shards, which requires decrypting its active key.
+    pub(crate) fn may_lead(&self, home: Option<RegionIndex>) -> bool {
+        let Some(region) = home else { return true };
+        let cache = self.cache.read();
+        let decrypts = cache.tickets.get(&region).is_none_or(|keys| keys.active().is_some());
+        decrypts && self.region(region).is_some_and(|region_shards| self.vault.has_region(&region_shards.name))
+    }
+
+    /// Signs with one of the region's token keys. `None` if this node cannot decrypt it.
+    pub(crate) fn sign(
+        &self,
+        home: Option<RegionIndex>,
+        (key, sealed): (&RegionKeyId, &[u8]),
+        message: &[u8],
+    ) -> Option<Signature> {
+        let region = &self.region(home?)?.name;
+        Some(self.vault.decrypt(Purpose::Token, region, key, sealed)?.signer().sign(message))
+    }
+
+    /// Reloads the keys from the directory shard's leader, in case an unknown key is new. False if it is unreachable.
+    pub(crate) async fn refresh(&self) -> bool {
+        let Some(replicas) = self.replicas.get().and_then(Weak::upgrade) else { return false };
+        let keys = fetch_from_leader(&replicas).await;
+        keys.iter().for_each(|keys| self.load(keys));
+        keys.is_some()
+    }
+
+    fn region(&self, region: RegionIndex) -> Option<&RegionShards> {
+        self.map.regions.get(usize::from(region.0))
+    }
+
+    fn regions(&self) -> impl Iterator<Item = (RegionIndex, &RegionShards)> {
+        (0u16..).map(RegionIndex).zip(&self.map.regions)
+    }
+
+    /// Decrypts and caches the ticket keys, unless the record is not newer than the cached one.
+    fn load(&self, keys: &RegionKeys) {
+        let mut cache = self.cache.write();
+        if keys.version <= cache.version {
+            return;
+        }
+        cache.version = keys.version;
+        for (region, RegionShards { name, .. }) in self.regions() {
+            let Some(active) = keys.active(Purpose::Ticket, region) else {
+                // All keys were retired. Any leader can generate new ones, even if it could not decrypt the old.
+                cache.tickets.remove(&region);
+                continue;
+            };
+            let opened = keys.of(Purpose::Ticket, region).filter_map(|key| {
+                let secret = self.vault.decrypt(Purpose::Ticket, name, &key.id, &key.encrypted)?;
+                Some(secret.ticket_key())
+            });
+            let tickets = TicketKeys::new(Some(active.id), opened);
+            if tickets.active().is_none() && self.vault.has_region(name) {
+                tracing::error!(region = name, "cannot decrypt the region's keys with this node's key-encryption key");
+            }
+            cache.tickets.insert(region, Arc::new(tickets));
+        }
+    }
+
+    /// Whether a region whose key-encryption key this node has lacks an active key.
+    fn lacks_active_key(&self, keys: &RegionKeys) -> bool {
+        let lacks_key = |region| Purpose::ALL.iter().any(|purpose| keys.active(*purpose, region).is_none());
+        self.regions().any(|(region, region_shards)| self.vault.has_region(&region_shards.name) && lacks_key(region))
+    }
+
+    /// Generates the keys that the regions led by this node need. A key that is never committed is discarded.
+    fn generate_missing(&self, keys: &RegionKeys, leads: impl Fn(&RegionShards) -> bool) -> Vec<KeyStep> {
+        let led = self.regions().filter(|(region, region_shards)| leads(region_shards) && self.may_lead(Some(*region)));
+        let candidates =
+            led.flat_map(|(region, region_shards)| Purpose::ALL.map(|purpose| (purpose, region, &region_shards.name)));
+        let generated = candidates.filter(|(purpose, region, _)| keys.needs_key(*purpose, *region)).filter_map(
+            |(purpose, region, name)| {
+                let (id, encrypted) = self.vault.generate(purpose, name)?;
+                Some(KeyStep::Publish { purpose, region, id, encrypted })
+            },
+        );
+        generated.collect()
+    }
+}
+
+/// Follows the directory shard, and proposes new keys and rotations where this node leads.
+pub(crate) async fn run(replicas: Arc<Replicas>, keyring: Arc<Keyring>) {
+    let _ = keyring.replicas.set(Arc::downgrade(&replicas));
+    loop {
+        let keys = read(&replicas).await;
+        keyring.load(&keys);
+        let leads = |region_shards: &RegionShards| {
+            region_shards
+                .shards
+                .first()
+                .and_then(|(shard, _)| replicas.replica(*shard))
+                .is_some_and(|replica| replica.is_leader())
+        };
+        let steps = keyring.generate_missing(&keys, leads).into_iter().chain(due_rotation(&replicas));
+        let done = futures::future::join_all(steps.map(|step| propose(&replicas, step)));
+        // A failed step is retried in the next iteration.
+        let _ = timeout(STEP_TIMEOUT, done).await;
+        sleep(if keyring.lacks_active_key(&keys) {
+            MISSING_KEY_POLL_INTERVAL
+        } else {
+            Duration::from_millis(TICK_INTERVAL_MS)
+        })
+        .await;
+    }
+}
+
+/// Reads the local replica of the directory shard, however stale, so that keys are available before any election. Asks
+/// the leader if that replica is missing or empty.
+async fn read(replicas: &Replicas) -> RegionKeys {
+    match directory_replica(replicas).and_then(|replica| read_local(&replica)) {
+        Some((keys, _)) if keys.version > 0 => keys,
+        _ => fetch_from_leader(replicas).await.unwrap_or_default(),
+    }
+}
+
+/// Reads the keys from the directory shard's leader.
+async fn fetch_from_leader(replicas: &Replicas) -> Option<RegionKeys> {
+    let shard = *replicas.map().directory.first()?;
+    let query = replicas.query(shard, Query::RegionKeys, Consistency::Linearizable);
+    match timeout(STEP_TIMEOUT, query).await.ok()?.ok()?.answer {
+        Answer::RegionKeys(keys) => Some(keys),
+        _ => None,
+    }
+}
+
+fn directory_replica(replicas: &Replicas) -> Option<Arc<Replica>> {
+    replicas.replica(*replicas.map().directory.first()?)
+}
+
+/// Also returns the shard time of the read.
+fn read_local(replica: &Replica) -> Option<(RegionKeys, u64)> {
+    let read = replica.state.read(|view, live| Ok((view.get(&Key::RegionKeys)?, live.time_ms)));
+    match replica.ok_or_report(read)? {
+        (Some(Record::RegionKeys(keys)), now_ms) => Some((keys, now_ms)),
+        (_, now_ms) => Some((RegionKeys::default(), now_ms)),
+    }
+}
+
+/// The rotation step, if this node leads the directory shard and one is due.
+fn due_rotation(replicas: &Replicas) -> Option<KeyStep> {
+    let (keys, now_ms) =
+        directory_replica(replicas).filter(|replica| replica.is_leader()).and_then(|replica| read_local(&replica))?;
+    (keys.after(&KeyStep::Advance, now_ms) != keys).then_some(KeyStep::Advance)
+}
+
+async fn propose(replicas: &Replicas, step: KeyStep) {
+    let Some(shard) = replicas.map().directory.first().copied() else { return };
+    let _ = replicas.submit(shard, submission(internal_envelope(Command::RegionKeys(step)))).await;
+}

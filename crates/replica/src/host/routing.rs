@@ -1,0 +1,302 @@
+//! Implements [`Shards`]: handles a request locally if this node is the leader, otherwise forwards it once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use kindred_core::cluster::membership::ShardStatus;
+use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::id::{ClusterId, RegionIndex, ShardId, Slot};
+use kindred_core::model::Rejection;
+use kindred_core::state_machine::command::{Aggregate, Answer, CommitResult, Query, Submission};
+use kindred_store::codec::{
+    self, decode_committed, decode_query, decode_query_result, decode_submission, encode_committed, encode_query,
+    encode_query_result, encode_submission,
+};
+use kindred_wire::routing::subscribers::{AckQuery, AckReport, Subscribers};
+use kindred_wire::shards::{BoxFuture, Consistency, ReadResult, ShardError, Shards};
+use tokio::time::{Instant, sleep};
+
+use crate::host::Replicas;
+use crate::raft::codec::{Compact as _, read_list, write_list};
+use crate::replica::{NO_LEADER_RETRY_MS, RequestError};
+use crate::transport::client::CallError;
+use crate::transport::frames::{Failure, Frame, Kind, PeerError};
+
+/// Includes queueing and commit at the leader.
+const FORWARD_SUBMIT_TIMEOUT: Duration = Duration::from_secs(12);
+const FORWARD_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long a request waits for a slot that is migrating.
+const SLOT_MIGRATION_TIMEOUT: Duration = Duration::from_secs(2);
+const SLOT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How long an acknowledgement query may wait at a peer. The caller retries after that.
+const ACK_WAIT_MAX_MS: u64 = 2_000;
+/// Allowance for the network round trip.
+const ACK_ROUND_TRIP: Duration = Duration::from_millis(500);
+
+impl Replicas {
+    pub(crate) async fn serve_submit(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
+        let submission = decode_submission(&payload).map_err(|_| PeerError::from(Failure::Refused))?;
+        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        Ok(encode_committed(&replica.submit(&submission).await?))
+    }
+
+    pub(crate) async fn serve_query(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
+        let query = decode_query(&payload).map_err(|_| PeerError::from(Failure::Refused))?;
+        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        let ReadResult { answer, age_ms, shard_time_ms, applied_index, .. } =
+            replica.query_linearizable(&query).await?;
+        Ok(encode_query_result(&codec::QueryResult { answer, age_ms, shard_time_ms, applied_index }))
+    }
+
+    /// Handles MAY_LEAVE on the leader: succeeds if the shard has a quorum without that replica.
+    pub(crate) async fn serve_may_leave(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
+        let id = u64::decode(payload)?;
+        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        replica.read_index().await?;
+        if replica.has_quorum_without(id) { Ok(Bytes::new()) } else { Err(Failure::Unavailable.into()) }
+    }
+
+    pub(crate) async fn serve_ack_query(&self, payload: Bytes) -> Result<Bytes, PeerError> {
+        let query = AckQuery::decode(payload)?;
+        if self.gateways.is_starting() {
+            return Err(Failure::Unavailable.into());
+        }
+        let acks = self.gateways.acks(AckQuery { timeout_ms: query.timeout_ms.min(ACK_WAIT_MAX_MS), ..query }).await;
+        let mut out = BytesMut::new();
+        write_list(acks.into_iter(), &mut out);
+        Ok(out.freeze())
+    }
+
+    async fn query_peer_acks(&self, peer: &str, query: AckQuery) -> Option<AckReport> {
+        let timeout_ms = query.timeout_ms.min(ACK_WAIT_MAX_MS);
+        let frame = Frame::to_node(Kind::Heard, AckQuery { timeout_ms, ..query }.encode());
+        let mut answer =
+            self.peer_pool.get(peer)?.call(frame, Duration::from_millis(timeout_ms) + ACK_ROUND_TRIP).await.ok()?;
+        read_list(&mut answer).ok()
+    }
+
+    async fn submit_at_owner(&self, mut shard: ShardId, submission: Submission) -> Result<CommitResult, ShardError> {
+        let mut deadline = None;
+        loop {
+            let committed = self.submit_to_leader(shard, &submission).await?;
+            let is_wrong = matches!(committed.reply, Err(Rejection::WrongShard));
+            let Some(slot) = is_wrong.then(|| submission.envelope.command.slot()).flatten() else {
+                return Ok(CommitResult { shard: committed.shard.or(Some(shard)), ..committed });
+            };
+            shard = Box::pin(self.resolve_owner(shard, slot, &mut deadline)).await?;
+        }
+    }
+
+    async fn query_at_owner(
+        &self,
+        mut shard: ShardId,
+        query: Query,
+        level: Consistency,
+    ) -> Result<ReadResult, ShardError> {
+        let mut deadline = None;
+        loop {
+            let local = (level == Consistency::Local).then(|| self.replica(shard)?.query_local(&query).ok()).flatten();
+            // A local replica that does not know its new slots yet is lagging, so ask the leader.
+            let is_lagging = |seen: &ReadResult| matches!(seen.answer, Answer::WrongShard) && deadline.is_some();
+            let observed = match local.filter(|seen| !is_lagging(seen)) {
+                Some(observed) => observed,
+                None => {
+                    let observed = self.query_leader(shard, &query).await?;
+                    // A reader of the revocation feed must also learn which shards took slots from this one.
+                    if matches!(query, Query::Revoked(_)) {
+                        Box::pin(self.refresh_map_from(shard)).await?;
+                    }
+                    observed
+                }
+            };
+            let is_wrong = matches!(observed.answer, Answer::WrongShard);
+            let Some(slot) = is_wrong.then(|| query.slot()).flatten() else { return Ok(observed) };
+            shard = Box::pin(self.resolve_owner(shard, slot, &mut deadline)).await?;
+        }
+    }
+
+    /// Finds the shard to try after `WrongShard`. Either this node's map is stale or the slot is migrating.
+    async fn resolve_owner(
+        &self,
+        wrong: ShardId,
+        slot: Slot,
+        deadline: &mut Option<Instant>,
+    ) -> Result<ShardId, ShardError> {
+        let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
+        if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + SLOT_MIGRATION_TIMEOUT) {
+            return Err(unavailable);
+        }
+        let owner = || {
+            let map = self.shard_map.latest();
+            map.slot(map.home(wrong)?, slot)
+        };
+        if owner() == Some(wrong) {
+            sleep(SLOT_POLL_INTERVAL).await;
+        }
+        if owner() == Some(wrong) {
+            self.refresh_map_from(wrong).await?;
+        }
+        owner().ok_or(unavailable)
+    }
+
+    async fn refresh_map_from(&self, shard: ShardId) -> Result<(), ShardError> {
+        if let Answer::Map(Some(map)) = self.query_leader(shard, &Query::Map).await?.answer {
+            self.shard_map.observe(&map);
+        }
+        Ok(())
+    }
+
+    async fn submit_to_leader(&self, shard: ShardId, submission: &Submission) -> Result<CommitResult, ShardError> {
+        let local = match self.replica(shard) {
+            Some(replica) if replica.is_leader() => replica.submit(submission).await,
+            Some(replica) => Err(RequestError::NotLeader(replica.leader())),
+            None => Err(RequestError::NotLeader(None)),
+        };
+        let leader = match local {
+            Ok(committed) => return Ok(committed),
+            Err(RequestError::Shard(error)) => return Err(error),
+            Err(RequestError::NotLeader(leader)) => leader,
+        };
+        let payload = self.forward(shard, leader, Kind::Submit, encode_submission(submission)).await?;
+        // The command was committed. If the response is malformed, the client retries with the same request id.
+        decode_committed(&payload).map_err(|_| ShardError::OutcomeUnknown)
+    }
+
+    async fn query_leader(&self, shard: ShardId, query: &Query) -> Result<ReadResult, ShardError> {
+        let local = match self.replica(shard) {
+            Some(replica) => replica.query_linearizable(query).await,
+            None => Err(RequestError::NotLeader(None)),
+        };
+        let leader = match local {
+            Ok(observed) => return Ok(observed),
+            Err(RequestError::Shard(error)) => return Err(error),
+            Err(RequestError::NotLeader(leader)) => leader,
+        };
+        let forwarded = self.forward(shard, leader, Kind::Query, encode_query(query)).await;
+        #[cfg(kindred_mutants)]
+        if let (Err(_), true, Some(replica)) =
+            (&forwarded, kindred_core::mutants::is("read-falls-back-to-local"), self.replica(shard))
+            && let Ok(seen) = replica.query_local(query)
+        {
+            return Ok(seen);
+        }
+        let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
+        // A lost read is safe to retry.
+        let payload = forwarded.map_err(|error| match error {
+            ShardError::OutcomeUnknown => unavailable,
+            error => error,
+        })?;
+        let codec::QueryResult { answer, age_ms, shard_time_ms, applied_index } =
+            decode_query_result(&payload).map_err(|_| unavailable)?;
+        #[cfg(kindred_mutants)]
+        if let Some(replica) = self.replica(shard) {
+            replica.state.mutant_cache_answer(&answer);
+        }
+        Ok(ReadResult { shard, answer, age_ms, shard_time_ms, applied_index })
+    }
+
+    /// Forwards to the known leader once, without following redirects.
+    async fn forward(
+        &self,
+        shard: ShardId,
+        leader: Option<String>,
+        kind: Kind,
+        payload: Bytes,
+    ) -> Result<Bytes, ShardError> {
+        let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
+        let peer_link = leader.and_then(|name| self.peer_pool.get(&name)).ok_or(unavailable)?;
+        let timeout = if kind == Kind::Submit { FORWARD_SUBMIT_TIMEOUT } else { FORWARD_QUERY_TIMEOUT };
+        let response = peer_link.call(Frame::request(shard.0, 0, kind, payload), timeout).await;
+        response.map_err(|error| match error {
+            CallError::NotSent => unavailable,
+            CallError::ConnectionLost | CallError::Timeout => ShardError::OutcomeUnknown,
+            CallError::Peer(failed) => match failed.failure {
+                Failure::Unknown => ShardError::OutcomeUnknown,
+                Failure::Overloaded => ShardError::Overloaded { retry_after_ms: 100 },
+                Failure::DiskFull => ShardError::DiskFull,
+                _ => unavailable,
+            },
+        })
+    }
+}
+impl From<RequestError> for PeerError {
+    fn from(refusal: RequestError) -> Self {
+        match refusal {
+            RequestError::NotLeader(leader) => {
+                let detail = leader.map(|name| name.encode()).unwrap_or_default();
+                Self { failure: Failure::NotLeader, detail }
+            }
+            RequestError::Shard(ShardError::Unavailable { .. }) => Failure::Unavailable.into(),
+            RequestError::Shard(ShardError::Overloaded { .. }) => Failure::Overloaded.into(),
+            RequestError::Shard(ShardError::OutcomeUnknown) => Failure::Unknown.into(),
+            RequestError::Shard(ShardError::DiskFull) => Failure::DiskFull.into(),
+        }
+    }
+}
+
+impl Shards for Replicas {
+    fn cluster(&self) -> Option<ClusterId> {
+        self.identity.cluster()
+    }
+
+    fn map(&self) -> Arc<ShardMap> {
+        self.shard_map.latest()
+    }
+
+    fn region(&self) -> RegionIndex {
+        self.region
+    }
+
+    fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
+        Box::pin(self.submit_at_owner(shard, submission))
+    }
+
+    fn query(
+        &self,
+        shard: ShardId,
+        query: Query,
+        consistency: Consistency,
+    ) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
+        Box::pin(self.query_at_owner(shard, query, consistency))
+    }
+
+    fn changed(&self, shard: ShardId, aggregate: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()> {
+        let watcher = self.replica(shard).map(|replica| replica.state.watch(aggregate));
+        Box::pin(async move {
+            let changed = async {
+                match watcher {
+                    Some(mut watcher) => watcher.changed().await,
+                    None => std::future::pending().await,
+                }
+            };
+            let _ = tokio::time::timeout(Duration::from_millis(timeout_ms), changed).await;
+        })
+    }
+
+    fn subscribers(&self) -> &Arc<Subscribers> {
+        &self.gateways
+    }
+
+    fn peers(&self) -> Vec<String> {
+        self.peer_pool.all().iter().map(|peer_link| peer_link.name().to_owned()).collect()
+    }
+
+    fn peer_acks(&self, peer: String, query: AckQuery) -> BoxFuture<'_, Option<AckReport>> {
+        Box::pin(async move { self.query_peer_acks(&peer, query).await })
+    }
+
+    fn shards_with_suspensions(&self) -> Vec<ShardId> {
+        self.suspending_shards()
+    }
+
+    fn shard_status(&self, shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
+        Box::pin(self.fetch_shard_status(shard))
+    }
+
+    fn transfer_leader(&self, shard: ShardId, to: String) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.request_leadership_transfer(shard, &to).await })
+    }
+}

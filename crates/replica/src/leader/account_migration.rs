@@ -1,0 +1,294 @@
+//! Drives account migrations on the leader (docs/design/sharding.md). It pushes outgoing accounts to their new home
+//! region, and resolves staged incoming accounts whose source region has stopped responding.
+//!
+//! **Invariant:** every step is idempotent and logged by the shard it affects, so the driver needs no durable state.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kindred_core::id::{AccountId, RegionIndex, ShardId};
+use kindred_core::limits::{ACCOUNT_PAYLOAD_KEPT_MS, MOVE_TIMEOUT_MS};
+use kindred_core::migration::account::{
+    AccountPayload, MoveStep, StepTarget, is_aborted, pending_steps, resolve_staged,
+};
+use kindred_core::model::{DirectoryEntry, DirectoryState};
+use kindred_core::state_machine::command::{Aggregate, Command, Effect, OutboxItem, Outcome, Query, Reply};
+use kindred_core::state_machine::state::{Key, ReadError, Record, Shard, View};
+use kindred_wire::routing::account_routing;
+use kindred_wire::shards::{Consistency, Shards};
+use tokio::task::JoinSet;
+use tokio::time::{MissedTickBehavior, timeout};
+
+use crate::leader::{STEP_TIMEOUT, internal_envelope, propose, scan_outbox, submission};
+use crate::replica::Replica;
+
+/// Concurrent migrations per shard.
+const MIGRATIONS_MAX: usize = 16;
+/// Poll interval, and delay before retrying a stalled migration.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs for one replica, whenever it leads, until aborted.
+pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
+    let mut poll = tokio::time::interval(RETRY_INTERVAL);
+    poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut changes = replica.state.watch(Aggregate::Moves);
+    let (mut first, mut latest) = (0, 0);
+    let (mut active, mut migrations) = (BTreeSet::<u64>::new(), JoinSet::<u64>::new());
+    loop {
+        tokio::select! {
+            biased;
+            () = changes.changed() => {}
+            // Frees capacity for the next migration.
+            Some(ended) = migrations.join_next() => {
+                if let Ok(id) = ended {
+                    active.remove(&id);
+                }
+            }
+            _ = poll.tick() => {}
+        }
+        if !replica.is_leader() {
+            continue;
+        }
+        let waiting = replica.state.read(|view, live| due_migrations(view, live.time_ms, &mut first));
+        for (id, account, home_epoch) in round_robin(replica.ok_or_report(waiting).unwrap_or_default(), latest) {
+            if migrations.len() >= MIGRATIONS_MAX {
+                break;
+            }
+            if !active.insert(id) {
+                continue;
+            }
+            latest = id;
+            let (replica, shards) = (replica.clone(), shards.clone());
+            migrations.spawn(async move {
+                let driver =
+                    MigrationDriver { replica: &replica, shards: shards.as_ref(), account: &account, home_epoch };
+                let should_end = driver.advance().await;
+                if !should_end || !propose(&replica, Command::AckEffects { effects: vec![id] }).await {
+                    tokio::time::sleep(RETRY_INTERVAL).await;
+                }
+                id
+            });
+        }
+    }
+}
+
+/// Outbox id, account and home epoch.
+type DueMigration = (u64, AccountId, u64);
+
+fn due_migrations(view: &dyn View, now_ms: u64, first: &mut u64) -> Result<Vec<DueMigration>, ReadError> {
+    let is_due = |item: &OutboxItem| item.due_ms <= now_ms && matches!(item.effect, Effect::MoveHome { .. });
+    let migrations = scan_outbox(view, first, is_due)?.into_iter().filter_map(|item| match item.effect {
+        Effect::MoveHome { account, home_epoch } => Some((item.id, account, home_epoch)),
+        _ => None,
+    });
+    Ok(migrations.collect())
+}
+
+/// Rotates the list to start after the last migration tried. Migrating accounts reject writes, so those with an
+/// unreachable destination must not starve the others.
+fn round_robin(mut all: Vec<DueMigration>, latest: u64) -> Vec<DueMigration> {
+    let already_tried = all.partition_point(|(id, ..)| *id <= latest);
+    all.rotate_left(already_tried);
+    all
+}
+
+/// The failpoint that is reached just before `next`.
+fn failpoint_before(next: &MoveStep) -> &'static str {
+    match next {
+        MoveStep::Stage(_) => "move.begun",
+        MoveStep::Fence { .. } => "move.brought",
+        MoveStep::Commit { .. } => "move.fenced",
+        MoveStep::Activate { .. } => "move.committed",
+        _ => "move.entered",
+    }
+}
+
+/// Drives one migration attempt of one account.
+struct MigrationDriver<'a> {
+    replica: &'a Replica,
+    shards: &'a dyn Shards,
+    account: &'a AccountId,
+    home_epoch: u64,
+}
+
+impl MigrationDriver<'_> {
+    /// Runs steps until one fails. Returns true when none remain.
+    async fn advance(&self) -> bool {
+        let Some(here) = self.replica.home() else { return true };
+        loop {
+            if self.replica.ok_or_report(self.replica.state.read(|view, _| self.is_slot_migrating(view))) != Some(false)
+            {
+                return false;
+            }
+            let steps = self.replica.state.read(|view, _| pending_steps(view, here, self.account, self.home_epoch));
+            let Some(steps) = self.replica.ok_or_report(steps) else { return false };
+            if steps.is_empty() {
+                return self.resolve_staged(here).await;
+            }
+            for (target, step) in steps {
+                let at = std::slice::from_ref(self.account);
+                self.replica.state.failpoints().reach(failpoint_before(&step), at, 0).await;
+                if !self.run_step(here, target, step).await {
+                    self.abort_if_overdue().await;
+                    return false;
+                }
+            }
+        }
+    }
+
+    /// Whether the account has data here and its slot is migrating. The slot's next owner continues the migration.
+    fn is_slot_migrating(&self, view: &dyn View) -> Result<bool, ReadError> {
+        let has = |key: fn(AccountId) -> Key| Ok::<_, ReadError>(view.get(&key(self.account.clone()))?.is_some());
+        Ok(!Shard::of(view)?.accepts_writes(|| Some(self.account.slot())) && (has(Key::Account)? || has(Key::Luggage)?))
+    }
+
+    /// Returns false if the step must be retried.
+    async fn run_step(&self, here: RegionIndex, target: StepTarget, step: MoveStep) -> bool {
+        // After the fence, no region serves the account until the directory shard commits, so check that it is up.
+        if matches!(step, MoveStep::Fence { .. }) && !self.is_directory_reachable().await {
+            return false;
+        }
+        let map = self.shards.map();
+        let shard = match target {
+            StepTarget::Source => return propose(self.replica, Command::Move(step)).await,
+            StepTarget::Directory => map.directory(self.account),
+            StepTarget::Home(home) => map.account(home, self.account),
+        };
+        let Some(shard) = shard else { return false };
+        let is_activation = matches!(step, MoveStep::Activate { .. });
+        match self.submit_step(shard, step).await {
+            Some(Ok(Outcome::Claimed(entry))) => self.has_left(here, &entry),
+            Some(Ok(_)) => true,
+            // The destination has discarded the staged copy, so stage it again.
+            Some(Err(_)) if is_activation => {
+                let payload = self.replica.state.read(|view, _| AccountPayload::collect(view, self.account));
+                if let Some(payload) = self.replica.ok_or_report(payload).flatten() {
+                    self.submit_step(shard, MoveStep::Stage(Box::new(payload))).await;
+                }
+                false
+            }
+            Some(Err(refused)) => {
+                tracing::error!(shard = shard.0, ?refused, "destination refused an account migration step");
+                false
+            }
+            None => false,
+        }
+    }
+
+    async fn submit_step(&self, shard: ShardId, mut step: MoveStep) -> Option<Reply> {
+        if let MoveStep::Stage(payload) = &mut step {
+            payload.shard = Some(self.replica.shard());
+        }
+        let submitted = self.shards.submit(shard, submission(internal_envelope(Command::Move(step))));
+        Some(timeout(STEP_TIMEOUT, submitted).await.ok()?.ok()?.reply)
+    }
+
+    async fn is_directory_reachable(&self) -> bool {
+        let Some(shard) = self.shards.map().directory(self.account) else { return false };
+        let query = self.shards.query(shard, Query::Directory(self.account.clone()), Consistency::Linearizable);
+        timeout(STEP_TIMEOUT, query).await.is_ok_and(|response| response.is_ok())
+    }
+
+    /// Whether the directory entry shows that the account has left, through this attempt or a later one.
+    fn has_left(&self, here: RegionIndex, entry: &DirectoryEntry) -> bool {
+        let has_left = match entry.state {
+            DirectoryState::Home { home_epoch } => home_epoch >= self.home_epoch && entry.home != here,
+            // Deleted after it left: a migrating account cannot be deleted here.
+            DirectoryState::Deleted => true,
+            DirectoryState::Claimed => false,
+        };
+        if !has_left {
+            tracing::error!(shard = self.replica.shard().0, state = ?entry.state, "directory shard did not commit the account migration");
+        }
+        has_left
+    }
+
+    /// Aborts a migration that has timed out, so that the account accepts writes again. Not allowed after the fence.
+    async fn abort_if_overdue(&self) {
+        let outbound = self.replica.state.read(|view, live| {
+            let mut outbound = None;
+            view.with_account(self.account, &mut |account| outbound.clone_from(&account.migration.outbound))?;
+            Ok::<_, ReadError>(outbound.map(|outbound| (outbound, live.time_ms)))
+        });
+        let Some((outbound, now_ms)) = self.replica.ok_or_report(outbound).flatten() else { return };
+        let should_end = !outbound.is_fenced && now_ms >= outbound.since_ms + MOVE_TIMEOUT_MS;
+        #[cfg(kindred_mutants)]
+        let should_end =
+            should_end || (outbound.is_fenced && kindred_core::mutants::is("two-owners-after-a-partition"));
+        if should_end {
+            tracing::warn!(
+                shard = self.replica.shard().0,
+                "aborting account migration: destination region did not respond before the deadline"
+            );
+            let (account, home_epoch) = (self.account.clone(), self.home_epoch);
+            propose(self.replica, Command::Move(MoveStep::Abort { account, home_epoch })).await;
+        }
+    }
+
+    /// Activates or discards a staged account according to the directory shard, which works even if the source region
+    /// is down. Returns true once resolved.
+    async fn resolve_staged(&self, here: RegionIndex) -> bool {
+        let found = self.replica.state.read(|view, live| {
+            let found = view.get(&Key::Luggage(self.account.clone()))?;
+            Ok::<_, ReadError>(found.map(|record| (record, live.time_ms)))
+        });
+        let Some(found) = self.replica.ok_or_report(found) else { return false };
+        let Some((Record::Luggage(payload), now_ms)) = found else { return true };
+        if payload.home_epoch != self.home_epoch {
+            return true;
+        }
+        let Ok(Some(entry)) = account_routing::directory_entry(self.shards, self.account).await else { return false };
+        let is_old = now_ms >= payload.time_ms + ACCOUNT_PAYLOAD_KEPT_MS;
+        let mut step = resolve_staged(self.account, self.home_epoch, here, &entry);
+        // The source may have fenced the account and then gone down. It will commit the migration when it returns, so
+        // the staged copy must survive. Otherwise the account would vanish and its id could be registered again.
+        if step.is_none() && is_old && self.source_aborted(payload.from).await {
+            step = Some(MoveStep::DiscardStaged { account: self.account.clone(), home_epoch: self.home_epoch });
+        }
+        let Some(step) = step else { return false };
+        propose(self.replica, Command::Move(step)).await
+    }
+
+    /// Whether the source region confirms that it aborted this attempt.
+    async fn source_aborted(&self, from: RegionIndex) -> bool {
+        let Some(shard) = self.shards.map().account(from, self.account) else { return false };
+        let query = self.shards.query(shard, Query::Account(self.account.clone()), Consistency::Linearizable);
+        let response = timeout(STEP_TIMEOUT, query).await;
+        response.is_ok_and(|response| response.is_ok_and(|observed| is_aborted(&observed.answer, self.home_epoch)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used, clippy::expect_used)]
+    use kindred_core::state_machine::memory::Memory;
+    use kindred_core::state_machine::state::Change;
+
+    use super::*;
+
+    fn outbox_item(id: u64, effect: Effect) -> Change {
+        (Key::Outbox(id), Some(Record::Outbox(OutboxItem { id, due_ms: 5, effect })))
+    }
+
+    #[test]
+    fn stalled_effects_do_not_starve_migrations() {
+        let (ann, mut memory) = (AccountId::new(b"ann").unwrap(), Memory::default());
+        let home = RegionIndex(1);
+        let stalled =
+            || Effect::RevokeStatusIndexes { shard: None, account: ann.clone(), home, status_indexes: vec![1] };
+        let mut changes: Vec<_> = (10..3_000).map(|id| outbox_item(id, stalled())).collect();
+        changes.extend(
+            (3_000..3_004).map(|id| outbox_item(id, Effect::MoveHome { account: ann.clone(), home_epoch: id })),
+        );
+        memory.write(&changes);
+        let mut first = 0;
+        assert!(due_migrations(&memory, 4, &mut first).unwrap().is_empty(), "too early");
+        assert_eq!(first, 10);
+        let all = due_migrations(&memory, 5, &mut first).unwrap();
+        let order = |latest| round_robin(all.clone(), latest).into_iter().map(|(id, ..)| id).collect::<Vec<_>>();
+        assert_eq!(order(0), [3_000, 3_001, 3_002, 3_003]);
+        assert_eq!(order(3_001), [3_002, 3_003, 3_000, 3_001]);
+        assert_eq!(order(3_003), order(0));
+    }
+}

@@ -1,0 +1,255 @@
+//! Drives shard splits and merges ([`kindred_core::migration::slots`]). The directory shard's leader bootstraps the new
+//! shard, the source shard's leader copies the slots, and the leader of an emptied shard requests its removal.
+//!
+//! **Invariant:** every step is idempotent and logged by the shard it affects, so the driver needs no durable state.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap};
+use kindred_core::cluster::slots::Slots;
+use kindred_core::id::ShardId;
+use kindred_core::limits::{REVOCATION_TTL_MS, SLOT_BATCH_BYTES_MAX, SLOT_BATCH_RECORDS_MAX};
+use kindred_core::migration::slots::{SlotBatch, SlotMigration, SlotMigrationStep, Stage};
+use kindred_core::state_machine::command::{Command, Query};
+use kindred_core::state_machine::state::{Key, ReadError, Shard, View};
+use kindred_wire::shards::{Consistency, Shards as _};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::cluster::membership::MEMBERSHIP_POLL_INTERVAL;
+use crate::host::Replicas;
+use crate::leader::slot_scan::SlotScan;
+use crate::leader::{STEP_TIMEOUT, internal_envelope, submission};
+use crate::replica::Replica;
+
+/// Retry delay, and leadership poll interval during a migration.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How often an emptied shard checks whether it can be removed.
+const EMPTY_SHARD_POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// A new shard that has no leader for this long is abandoned and replaced.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
+/// Limit on records frozen together. Writes to them wait until all are copied.
+const FROZEN_RECORDS_MAX: usize = 4 * SLOT_BATCH_RECORDS_MAX;
+const FROZEN_SLOTS_MAX: usize = 128;
+
+/// Runs until aborted. Idle unless the replica is the leader.
+pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
+    let mut maps = replicas.shard_map.watch();
+    let mut driver = MigrationDriver { replica, replicas, leaderless_since: None };
+    loop {
+        let map = maps.borrow_and_update().clone();
+        match driver.step(&map).await {
+            Some(delay) => _ = timeout(delay, maps.changed()).await,
+            None => _ = maps.changed().await,
+        }
+    }
+}
+
+struct MigrationDriver {
+    replica: Arc<Replica>,
+    replicas: Arc<Replicas>,
+    /// The shard being bootstrapped, and since when it has had no leader.
+    leaderless_since: Option<(ShardId, Instant)>,
+}
+
+impl MigrationDriver {
+    /// Does this shard's part of the migration. Returns when to poll again; `None` waits for a new map.
+    async fn step(&mut self, map: &ShardMap) -> Option<Duration> {
+        let shard = self.replica.shard();
+        let is_directory = map.directory.first() == Some(&shard);
+        let is_participant = map.moving().is_some_and(|transfer| [transfer.from, transfer.to].contains(&shard));
+        if !is_directory && !is_participant {
+            let without = map.without(shard)?;
+            self.retire(without).await;
+            return Some(EMPTY_SHARD_POLL_INTERVAL);
+        }
+        let Some(own) = self.read(ShardMap::of) else { return Some(RETRY_INTERVAL) };
+        let is_behind = own.map_or(FIRST_EPOCH, |own| own.epoch) < map.epoch;
+        if !self.replica.is_leader() {
+            self.leaderless_since = None;
+        } else if is_behind {
+            self.send_map(shard, map).await;
+        } else if let Some(split) = map.bootstrapping() {
+            self.bootstrap_destination(map, split).await;
+        } else if let Some(transfer) = map.moving().filter(|transfer| transfer.from == shard) {
+            self.migrate_slots(transfer).await;
+        }
+        (is_behind || map.transfer.is_some()).then_some(RETRY_INTERVAL)
+    }
+
+    /// On the directory leader: starts the new shard as one local replica. Slots move once it has as many reachable
+    /// voters as the source has voters.
+    async fn bootstrap_destination(&mut self, map: &ShardMap, split: SlotMigration) -> Option<()> {
+        let new = self.replicas.replica(split.to)?;
+        let leaderless =
+            self.leaderless_since.filter(|(shard, _)| *shard == split.to && !new.has_recent_leader_contact());
+        let (_, since) = *self.leaderless_since.insert(leaderless.unwrap_or((split.to, Instant::now())));
+        let next = if split.stage == Stage::Requested {
+            map.with_stage(Stage::Bootstrapping(new.id))
+        } else if since.elapsed() >= BOOTSTRAP_TIMEOUT {
+            tracing::warn!(shard = split.to.0, "new shard has no leader; bootstrapping a replacement");
+            map.with_new_shard(split.from, split.slots)
+        } else {
+            let (old, new) =
+                (self.replicas.shard_status(split.from).await?, self.replicas.shard_status(split.to).await?);
+            let votes = new.members.iter().filter(|member| member.is_voter && member.is_reachable).count();
+            (votes >= old.members.iter().filter(|member| member.is_voter).count())
+                .then(|| map.with_stage(Stage::Moving))?
+        };
+        self.submit_step(self.replica.shard(), SlotMigrationStep::Decide(Box::new(next))).await
+    }
+
+    /// On the source leader: moves slots in batches while it stays leader and the scan covers them.
+    async fn migrate_slots(&self, transfer: SlotMigration) -> Option<()> {
+        let mut scan = None;
+        loop {
+            let (map, shard) = self.read(|view| Ok((ShardMap::of(view)?, Shard::of(view)?)))?;
+            let map = map.filter(|map| map.moving() == Some(transfer))?;
+            // Hands over the slots fenced so far, and ensures that nothing is frozen for an unreachable destination.
+            self.submit_with_retries(
+                transfer.to,
+                SlotMigrationStep::Learn { shard: transfer.to, map: Box::new(map.clone()) },
+            )
+            .await?;
+            let (epoch, remaining, frozen) = (map.epoch, map.remaining_slots(), shard.ownership?.frozen);
+            if remaining.is_empty() {
+                drop(scan);
+                return self.finish(epoch, transfer).await;
+            }
+            let Some(scan) = &scan else {
+                scan = Some(self.replica.ok_or_report(SlotScan::run(&self.replica.state, remaining).await)?);
+                continue;
+            };
+            let slots =
+                if frozen.is_empty() { scan.lowest(&remaining, FROZEN_RECORDS_MAX, FROZEN_SLOTS_MAX) } else { frozen };
+            self.submit_step(transfer.from, SlotMigrationStep::Freeze { epoch, slots }).await?;
+            // A previous leader's proposal may have committed first.
+            let frozen = self
+                .read(Shard::of)?
+                .ownership
+                .map(|ownership| ownership.frozen)
+                .filter(|frozen| !frozen.is_empty())?;
+            self.copy_slots(scan, &frozen, epoch, transfer.to).await?;
+            self.submit_step(transfer.from, SlotMigrationStep::Fence { epoch }).await?;
+        }
+    }
+
+    /// Repeats until no keys remain, because timers still turn tombstones into stubs in frozen slots.
+    async fn copy_slots(&self, scan: &SlotScan, frozen: &Slots, epoch: u64, to: ShardId) -> Option<()> {
+        loop {
+            let mut keys = scan.take(frozen)?.into_iter();
+            if keys.len() == 0 {
+                return Some(());
+            }
+            while keys.len() > 0 {
+                let batch = self.read(|view| read_batch(view, epoch, &mut keys))?;
+                self.submit_with_retries(to, SlotMigrationStep::Stage(Box::new(batch))).await?;
+            }
+        }
+    }
+
+    /// Deletes the migrated records, but only once every node has the destination's copy. A recovery may have only one
+    /// node's data directory.
+    async fn finish(&self, epoch: u64, transfer: SlotMigration) -> Option<()> {
+        let copied_at = self.applied_index_of(transfer.to).await?;
+        while self.is_replicated(transfer.to, copied_at).await != Some(true) {
+            self.backoff().await?;
+        }
+        let mut remaining = transfer.slots;
+        while !remaining.is_empty() {
+            let scan = self.replica.ok_or_report(SlotScan::run(&self.replica.state, remaining).await)?;
+            let slots = scan.lowest(&remaining, usize::MAX, usize::MAX);
+            while let keys = scan.take(&slots)?
+                && !keys.is_empty()
+            {
+                for keys in keys.rchunks(SLOT_BATCH_RECORDS_MAX) {
+                    self.submit_step(transfer.from, SlotMigrationStep::Clear { epoch, keys: keys.to_vec() }).await?;
+                }
+            }
+            remaining = remaining.without(&slots);
+        }
+        tracing::info!(
+            from = transfer.from.0,
+            to = transfer.to.0,
+            slots = transfer.slots.count(),
+            "slot migration finished"
+        );
+        self.submit_step(transfer.from, SlotMigrationStep::Finish { epoch }).await
+    }
+
+    async fn applied_index_of(&self, shard: ShardId) -> Option<u64> {
+        Some(self.replicas.query(shard, Query::Map, Consistency::Linearizable).await.ok()?.applied_index)
+    }
+
+    /// Whether every member of the shard that is not dead has the entry at `log_index`.
+    async fn is_replicated(&self, shard: ShardId, log_index: u64) -> Option<bool> {
+        let latest = self.applied_index_of(shard).await?;
+        // Wait for a new status, so that lag is measured from `latest` or a later entry.
+        sleep(MEMBERSHIP_POLL_INTERVAL + RETRY_INTERVAL).await;
+        let members = self.replicas.shard_status(shard).await?.members;
+        Some(members.iter().all(|member| member.is_dead || latest.saturating_sub(member.lag) >= log_index))
+    }
+
+    /// Removes an emptied shard once its revocations have expired and its outbox is empty.
+    async fn retire(&self, without: ShardMap) -> Option<()> {
+        let (shard, effects) = self.read(|view| Ok((Shard::of(view)?, view.outbox(0, 1)?)))?;
+        let empty = shard.ownership.filter(|ownership| ownership.owned.is_empty())?;
+        let is_removable = effects.is_empty() && shard.time_ms > empty.since_ms + REVOCATION_TTL_MS;
+        let directory = without.directory.first().copied().filter(|_| is_removable)?;
+        self.submit_step(directory, SlotMigrationStep::Decide(Box::new(without))).await
+    }
+
+    fn read<T>(&self, read: impl FnOnce(&dyn View) -> Result<T, ReadError>) -> Option<T> {
+        self.replica.ok_or_report(self.replica.state.read(|view, _| read(view)))
+    }
+
+    async fn send_map(&self, shard: ShardId, map: &ShardMap) -> Option<()> {
+        self.submit_step(shard, SlotMigrationStep::Learn { shard, map: Box::new(map.clone()) }).await
+    }
+
+    /// Submits a step once. `None` unless it succeeded.
+    async fn submit_step(&self, shard: ShardId, step: SlotMigrationStep) -> Option<()> {
+        self.try_step(shard, step).await?.then_some(())
+    }
+
+    /// Retries a step until the shard responds or this replica loses leadership.
+    async fn submit_with_retries(&self, shard: ShardId, step: SlotMigrationStep) -> Option<()> {
+        loop {
+            match self.try_step(shard, step.clone()).await {
+                Some(is_done) => return is_done.then_some(()),
+                None => self.backoff().await?,
+            }
+        }
+    }
+
+    /// `None` if there is no response. Steps for this shard are never forwarded, so success means applied locally.
+    async fn try_step(&self, shard: ShardId, step: SlotMigrationStep) -> Option<bool> {
+        let envelope = self.replica.is_leader().then(|| internal_envelope(Command::Transfer(step)))?;
+        let committed = match shard == self.replica.shard() {
+            true => self.replica.propose(envelope, Instant::now() + STEP_TIMEOUT).await.ok()?,
+            false => timeout(STEP_TIMEOUT, self.replicas.submit(shard, submission(envelope))).await.ok()?.ok()?,
+        };
+        Some(committed.reply.is_ok())
+    }
+
+    /// Sleeps. `None` if this replica is no longer the leader.
+    async fn backoff(&self) -> Option<()> {
+        sleep(RETRY_INTERVAL).await;
+        self.replica.is_leader().then_some(())
+    }
+}
+
+/// Reads the records for the next keys, up to the limits of one batch.
+fn read_batch(view: &dyn View, epoch: u64, keys: &mut impl Iterator<Item = Key>) -> Result<SlotBatch, ReadError> {
+    let Shard { time_ms, idle_ms, .. } = Shard::of(view)?;
+    let (mut records, mut bytes) = (Vec::new(), 0);
+    for key in keys.take(SLOT_BATCH_RECORDS_MAX) {
+        let Some(record) = view.get(&key)? else { continue };
+        bytes += record.size_estimate();
+        records.push((key, record));
+        if bytes >= SLOT_BATCH_BYTES_MAX {
+            break;
+        }
+    }
+    Ok(SlotBatch { epoch, time_ms, idle_ms, records })
+}

@@ -1,0 +1,12 @@
+//! The openraft integration: elections, log storage, state machine, network and snapshots.
+
+pub mod codec;
+pub(crate) mod election;
+pub(crate) mod freshness;
+pub mod log_store;
+pub(crate) mod network;
+pub(crate) mod proposer;
+pub mod runtime;
+pub(crate) mod snapshot;
+pub mod state_machine;
+pub mod types;

@@ -1,0 +1,172 @@
+//! The leader's write path. Queued commands are batched into one entry and encoded once. Each shard has one entry in
+//! flight, so batches grow with load.
+
+use std::sync::Arc;
+
+use kindred_core::env::Env;
+use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX};
+use kindred_core::migration::account::MoveStep;
+use kindred_core::migration::slots::SlotMigrationStep;
+use kindred_core::state_machine::command::{Command, CommitResult, Entry, Envelope};
+use kindred_store::codec::encode_entry;
+use kindred_wire::shards::ShardError;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+use crate::failpoints::{ANSWERED, PROPOSED};
+use crate::raft::types::{Data, Raft};
+use crate::replica::{NO_LEADER_RETRY_MS, RequestError, from_write_error};
+use crate::state::State;
+
+/// A verified command in the proposal queue.
+pub struct Proposal {
+    pub envelope: Envelope,
+    /// The command is refused if it is still queued at this time.
+    pub deadline: Instant,
+    pub reply: oneshot::Sender<Result<CommitResult, RequestError>>,
+}
+
+pub struct Proposer {
+    raft: Raft,
+    state: Arc<State>,
+    env: Env,
+    /// Term and monotonic time of this replica's latest proposal.
+    previous: Option<(u64, u64)>,
+    #[cfg(kindred_mutants)]
+    previous_wall_ms: Option<u64>,
+}
+
+impl Proposer {
+    pub fn new(raft: Raft, state: Arc<State>, env: Env) -> Self {
+        Self {
+            raft,
+            state,
+            env,
+            previous: None,
+            #[cfg(kindred_mutants)]
+            previous_wall_ms: None,
+        }
+    }
+
+    /// Runs until the queue is closed.
+    pub async fn run(mut self, mut queue: mpsc::Receiver<Proposal>) {
+        let mut waiting = None;
+        loop {
+            let first = match waiting.take() {
+                Some(first) => first,
+                None => match queue.recv().await {
+                    Some(first) => first,
+                    None => return,
+                },
+            };
+            let (batch, left_over) = collect_batch(first, &mut queue);
+            waiting = left_over;
+            self.propose(batch).await;
+        }
+    }
+
+    async fn propose(&mut self, batch: Vec<Proposal>) {
+        let now = Instant::now();
+        let (mut envelopes, mut waiting) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
+        for Proposal { envelope, deadline, reply } in batch {
+            if deadline < now {
+                let late = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
+                let _ = reply.send(Err(late.into()));
+            } else if !reply.is_closed() {
+                envelopes.push(envelope);
+                waiting.push(reply);
+            }
+        }
+        if envelopes.is_empty() {
+            return;
+        }
+        metrics::histogram!(crate::metrics::ENTRY_COMMANDS)
+            .record(f64::from(u32::try_from(envelopes.len()).unwrap_or(u32::MAX)));
+        let linked_accounts = self.state.failpoints().linked_accounts(&envelopes);
+        self.state.failpoints().reach(PROPOSED, &linked_accounts, 0).await;
+        let Some(entry) = self.stamp(envelopes) else {
+            waiting.into_iter().for_each(|reply| {
+                let _ = reply.send(Err(RequestError::NotLeader(None)));
+            });
+            return;
+        };
+        let started_ms = self.env.clock.monotonic_ms();
+        let written = self.raft.client_write(Data(encode_entry(&entry))).await;
+        let took_ms = self.env.clock.monotonic_ms().saturating_sub(started_ms);
+        metrics::histogram!(crate::metrics::PROPOSAL_SECONDS)
+            .record(f64::from(u32::try_from(took_ms).unwrap_or(u32::MAX)) / 1_000.0);
+        match written {
+            Ok(response) => {
+                let shard_time_ms = response.data.time_ms;
+                for (reply, (outcome, log_index)) in waiting.into_iter().zip(response.data.replies) {
+                    let committed =
+                        CommitResult { reply: outcome, log_index, shard_time_ms, nonce: Vec::new(), shard: None };
+                    let _ = reply.send(Ok(committed));
+                }
+                self.state.failpoints().reach(ANSWERED, &linked_accounts, response.log_id.index).await;
+            }
+            Err(error) => {
+                tracing::debug!(shard = self.state.shard.0, %error, "proposal failed");
+                let refusal = from_write_error(&error);
+                waiting.into_iter().for_each(|reply| {
+                    let _ = reply.send(Err(refusal.clone()));
+                });
+            }
+        }
+    }
+
+    /// Builds an entry with the leader's time and entropy; `None` on a non-leader. Elapsed time is measured from the
+    /// previous entry of the same term, so time without a leader does not count (I18).
+    fn stamp(&mut self, commands: Vec<Envelope>) -> Option<Entry> {
+        let term = self.raft.as_leader().ok()?.term();
+        let now_ms = self.env.clock.monotonic_ms();
+        let elapsed_ms = match self.previous {
+            Some((before, at_ms)) if before == term => now_ms.saturating_sub(at_ms),
+            _ => 0,
+        };
+        #[cfg(kindred_mutants)]
+        let elapsed_ms = match self.previous_wall_ms.replace(self.env.clock.wall_ms()) {
+            Some(before_ms) if kindred_core::mutants::is("apply-uncapped-wall") => {
+                self.env.clock.wall_ms().saturating_sub(before_ms)
+            }
+            _ => elapsed_ms,
+        };
+        self.previous = Some((term, now_ms));
+        Some(Entry {
+            elapsed_ms,
+            wall_ms: self.env.clock.wall_ms(),
+            entropy: self.env.random(),
+            assigns_status_indexes: true,
+            commands,
+        })
+    }
+}
+
+/// Collects queued proposals up to the limits of one entry. Also returns the first one that did not fit.
+fn collect_batch(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Option<Proposal>) {
+    let mut bytes = weight(&first.envelope);
+    let mut batch = vec![first];
+    while batch.len() < ENTRY_COMMANDS_MAX {
+        let Ok(next) = queue.try_recv() else { break };
+        bytes += weight(&next.envelope);
+        if bytes > ENTRY_BYTES_MAX {
+            return (batch, Some(next));
+        }
+        batch.push(next);
+    }
+    (batch, None)
+}
+
+/// An upper bound on the encoded size.
+fn weight(envelope: &Envelope) -> usize {
+    const BASE: usize = 4 * 1024;
+    match &envelope.command {
+        Command::Approve { envelope, .. } => BASE + envelope.len(),
+        Command::Expire { tickets } => BASE + 20 * tickets.len(),
+        Command::Install { bundle, .. } => bundle.size_estimate(),
+        Command::Move(MoveStep::Stage(payload)) => payload.size_estimate(),
+        Command::Transfer(SlotMigrationStep::Stage(batch)) => batch.size_estimate(),
+        Command::Transfer(SlotMigrationStep::Clear { keys, .. }) => BASE + 200 * keys.len(),
+        _ => BASE,
+    }
+}

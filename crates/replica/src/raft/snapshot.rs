@@ -1,0 +1,323 @@
+//! Snapshot transfer. The shard's key range is sent in checksummed, acknowledged chunks, so a broken connection costs
+//! only one chunk. The receiver stages them beside its live state and switches over in one write.
+//!
+//! ```text
+//! chunk    = vote ‖ meta (4 + n) ‖ snapshot (8) ‖ sequence (4) ‖ last (1) ‖ pairs (4) × pair
+//! pair     = key (4 + n) ‖ value (4 + n)
+//! response = 0 ‖ next sequence (4), or 1 ‖ vote
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use kindred_core::id::ShardId;
+use kindred_store::codec;
+use kindred_store::engine::{Column, Read};
+use kindred_store::keys;
+use openraft::AsyncRuntime as _;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::{NetworkError, StreamingError};
+use parking_lot::Mutex;
+use rand::Rng as _;
+use tokio::time::sleep;
+
+use crate::error::Error;
+use crate::raft::codec::{Compact, Malformed};
+use crate::raft::network::unreachable;
+use crate::raft::types::{Raft, SnapshotMeta, Types, Vote};
+use crate::state::State;
+use crate::state::health::Health;
+use crate::transport::client::{CallError, ERROR_DELAY, PeerConnection};
+use crate::transport::frames::{Failure, Frame, Kind, PeerError};
+
+const CHUNK_PAIRS_MAX: usize = 1_024;
+/// A chunk is sent once it reaches this size. A single record is much smaller.
+const CHUNK_BYTES: usize = 1 << 20;
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Attempts per chunk before the error is reported to openraft.
+const CHUNK_ATTEMPTS_MAX: u32 = 5;
+
+type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotData>;
+
+/// A shard's state: an engine snapshot on the sender, a staged generation on the receiver.
+pub struct SnapshotData(Data);
+
+enum Data {
+    Frozen { read: Box<dyn Read>, shard: ShardId, generation: u32, health: Arc<Health> },
+    Staged { generation: u32 },
+}
+
+impl SnapshotData {
+    pub fn frozen(read: Box<dyn Read>, (shard, generation): (ShardId, u32), health: Arc<Health>) -> Self {
+        Self(Data::Frozen { read, shard, generation, health })
+    }
+
+    /// The generation that it was received into; `None` for a local snapshot.
+    pub fn staged(&self) -> Option<u32> {
+        match self.0 {
+            Data::Staged { generation } => Some(generation),
+            Data::Frozen { .. } => None,
+        }
+    }
+
+    /// Copies a local snapshot into a new generation of `state`.
+    pub fn copy_into(&self, state: &State) -> Result<u32, Error> {
+        let generation = state.stage();
+        let mut cursor = Cursor::default();
+        while let Some(pairs) = self.chunk(&mut cursor)? {
+            state.stage_pairs(generation, pairs)?;
+        }
+        Ok(generation)
+    }
+
+    /// The next key-value pairs, without the key prefix; `None` after the last.
+    fn chunk(&self, cursor: &mut Cursor) -> Result<Option<Vec<(Bytes, Bytes)>>, Error> {
+        let Data::Frozen { read, shard, generation, health } = &self.0 else { return Ok(None) };
+        if cursor.done {
+            return Ok(None);
+        }
+        let (prefix, end) = keys::state_range(*shard, *generation);
+        let from = if cursor.from.is_empty() { prefix.clone() } else { cursor.from.clone() };
+        let mut found = read.scan(Column::State, &from, &end, CHUNK_PAIRS_MAX)?;
+        cursor.done = found.len() < CHUNK_PAIRS_MAX;
+        let mut bytes = 0;
+        let fits = found.iter().take_while(|(key, value)| {
+            let fits = bytes < CHUNK_BYTES;
+            bytes += key.len() + value.len();
+            fits
+        });
+        let fits = fits.count();
+        if fits < found.len() {
+            found.truncate(fits);
+            cursor.done = false;
+        }
+        if let Some((last, _)) = found.last() {
+            // The smallest key greater than the last one.
+            cursor.from = [last.as_slice(), &[0]].concat();
+        }
+        // Verify checksums, so that undetected corruption does not spread to a healthy replica.
+        if let Some(Err(corrupt)) = found.iter().map(|(_, value)| codec::verify_checksum(value)).find(Result::is_err) {
+            let error = Error::from(corrupt);
+            health.record_error(&error);
+            return Err(error);
+        }
+        #[cfg(kindred_mutants)]
+        found.retain(|(key, _)| !mutant_omits_key(key));
+        let without_prefix = |(key, value): (Vec<u8>, Bytes)| (Bytes::from(key).slice(prefix.len()..), value);
+        Ok(Some(found.into_iter().map(without_prefix).collect()))
+    }
+}
+
+#[cfg(kindred_mutants)]
+fn mutant_omits_key(key: &[u8]) -> bool {
+    use kindred_core::state_machine::state::Key;
+    match keys::parse_state(key) {
+        Ok((_, _, Key::Tombstone(..) | Key::KeyIndex(..))) => kindred_core::mutants::is("snapshot-without-tombstones"),
+        Ok((_, _, Key::AccountReply(..) | Key::TicketReply(..))) => {
+            kindred_core::mutants::is("snapshot-without-replies")
+        }
+        _ => false,
+    }
+}
+
+#[derive(Default)]
+struct Cursor {
+    from: Vec<u8>,
+    done: bool,
+}
+
+pub(crate) struct Chunk {
+    pub(crate) vote: Vote,
+    pub(crate) meta: SnapshotMeta,
+    pub(crate) snapshot: u64,
+    pub(crate) sequence: u32,
+    pub(crate) last: bool,
+    pub(crate) pairs: Vec<(Bytes, Bytes)>,
+}
+
+impl Compact for Chunk {
+    fn write_to(&self, out: &mut BytesMut) {
+        self.vote.write_to(out);
+        self.meta.encode().write_to(out);
+        self.snapshot.write_to(out);
+        self.sequence.write_to(out);
+        self.last.write_to(out);
+        u32::try_from(self.pairs.len()).unwrap_or(u32::MAX).write_to(out);
+        for (key, value) in &self.pairs {
+            key.write_to(out);
+            value.write_to(out);
+        }
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        Ok(Self {
+            vote: Vote::read_from(input)?,
+            meta: SnapshotMeta::decode(Bytes::read_from(input)?)?,
+            snapshot: u64::read_from(input)?,
+            sequence: u32::read_from(input)?,
+            last: bool::read_from(input)?,
+            pairs: (0..u32::read_from(input)?)
+                .map(|_| Ok((Bytes::read_from(input)?, Bytes::read_from(input)?)))
+                .collect::<Result<_, Malformed>>()?,
+        })
+    }
+}
+
+pub(crate) enum ChunkResponse {
+    /// The sequence number to send next.
+    Next(u32),
+    /// The transfer is over: the snapshot was installed, or the receiver has a higher vote.
+    Vote(Vote),
+}
+
+impl Compact for ChunkResponse {
+    fn write_to(&self, out: &mut BytesMut) {
+        match self {
+            Self::Next(sequence) => {
+                0u8.write_to(out);
+                sequence.write_to(out);
+            }
+            Self::Vote(vote) => {
+                1u8.write_to(out);
+                vote.write_to(out);
+            }
+        }
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        match u8::read_from(input)? {
+            0 => Ok(Self::Next(u32::read_from(input)?)),
+            1 => Ok(Self::Vote(Vote::read_from(input)?)),
+            _ => Err(Malformed("snapshot response")),
+        }
+    }
+}
+
+fn to_streaming_error(error: &CallError) -> StreamingError<Types> {
+    match error {
+        CallError::NotSent | CallError::Peer(_) => StreamingError::Unreachable(unreachable(error)),
+        CallError::ConnectionLost | CallError::Timeout => StreamingError::Network(NetworkError::new(error)),
+    }
+}
+
+/// Sends a snapshot to `to` (shard, replica id) and returns the receiver's vote.
+pub async fn send_snapshot(
+    connection: Arc<PeerConnection>,
+    to: (u32, u64),
+    vote: Vote,
+    snapshot: Snapshot,
+) -> Result<Vote, StreamingError<Types>> {
+    let id = crate::raft::runtime::Runtime::thread_rng().next_u64();
+    let mut cursor = Cursor::default();
+    let mut sequence = 0;
+    loop {
+        let read = snapshot.snapshot.chunk(&mut cursor);
+        let pairs = read.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?.unwrap_or_default();
+        let chunk = Chunk { vote, meta: snapshot.meta.clone(), snapshot: id, sequence, last: cursor.done, pairs };
+        let payload = codec::wrap_record(codec::Kind::Chunk, &chunk.encode());
+        match send_chunk(&connection, to, payload).await? {
+            ChunkResponse::Vote(vote) => return Ok(vote),
+            ChunkResponse::Next(next) if next == sequence + 1 && !chunk.last => sequence = next,
+            ChunkResponse::Next(_) => {
+                // The receiver lost its staged chunks. openraft restarts with a new snapshot.
+                sleep(ERROR_DELAY).await;
+                return Err(StreamingError::Network(NetworkError::new(&Malformed(
+                    "snapshot sequence: the receiver restarted",
+                ))));
+            }
+        }
+    }
+}
+
+async fn send_chunk(
+    connection: &Arc<PeerConnection>,
+    (shard, replica): (u32, u64),
+    payload: Bytes,
+) -> Result<ChunkResponse, StreamingError<Types>> {
+    let mut attempts = 0;
+    loop {
+        let frame = Frame::request(shard, replica, Kind::Snapshot, payload.clone());
+        match connection.call(frame, CHUNK_TIMEOUT).await {
+            Ok(response) => {
+                return ChunkResponse::decode(response)
+                    .map_err(|error| StreamingError::Network(NetworkError::new(&error)));
+            }
+            Err(error) => {
+                attempts += 1;
+                if attempts >= CHUNK_ATTEMPTS_MAX || matches!(error, CallError::Peer(_)) {
+                    sleep(ERROR_DELAY).await;
+                    return Err(to_streaming_error(&error));
+                }
+                sleep(ERROR_DELAY * attempts).await;
+            }
+        }
+    }
+}
+
+/// Receives one snapshot at a time. A new transfer replaces the current one.
+#[derive(Default)]
+pub struct SnapshotReceiver(Mutex<Option<Staging>>);
+
+struct Staging {
+    snapshot: u64,
+    next: u32,
+    generation: u32,
+}
+
+impl SnapshotReceiver {
+    /// Stages one chunk, and installs the snapshot after the last.
+    pub async fn receive(&self, payload: Bytes, state: &State, raft: &Raft) -> Result<Bytes, PeerError> {
+        let body = codec::unwrap_record(codec::Kind::Chunk, &payload).map_err(|_| PeerError::from(Failure::Refused))?;
+        let chunk = Chunk::decode(body)?;
+        let own_vote = raft.metrics().borrow_watched().vote;
+        if chunk.vote < own_vote {
+            return Ok(ChunkResponse::Vote(own_vote).encode());
+        }
+        let Some(generation) = self.stage(&chunk, state)? else {
+            let next = self.0.lock().as_ref().map_or(0, |s| s.next);
+            return Ok(ChunkResponse::Next(next).encode());
+        };
+        if !chunk.last {
+            return Ok(ChunkResponse::Next(chunk.sequence + 1).encode());
+        }
+        let snapshot = Snapshot { meta: chunk.meta, snapshot: SnapshotData(Data::Staged { generation }) };
+        match raft.install_full_snapshot(chunk.vote, snapshot).await {
+            Ok(response) => Ok(ChunkResponse::Vote(response.vote).encode()),
+            Err(error) => {
+                tracing::error!(shard = state.shard.0, %error, "cannot install snapshot");
+                Err(Failure::Unavailable.into())
+            }
+        }
+    }
+
+    /// Writes the chunk if it is the next in sequence. Returns its generation, or `None` if it is out of order.
+    fn stage(&self, chunk: &Chunk, state: &State) -> Result<Option<u32>, PeerError> {
+        let mut staging = self.0.lock();
+        if chunk.sequence == 0 && staging.as_ref().is_none_or(|s| s.snapshot != chunk.snapshot) {
+            let fresh = Staging { snapshot: chunk.snapshot, next: 0, generation: state.stage() };
+            if let Some(replaced) = staging.replace(fresh)
+                && let Err(error) = state.unstage(replaced.generation)
+            {
+                tracing::warn!(shard = state.shard.0, %error, "cannot delete abandoned snapshot");
+            }
+        }
+        let Some(current) = staging.as_mut().filter(|s| s.snapshot == chunk.snapshot) else { return Ok(None) };
+        // Acknowledge a retry of the previous chunk, whose response was lost.
+        if chunk.sequence + 1 == current.next && !chunk.last {
+            return Ok(Some(current.generation));
+        }
+        if chunk.sequence != current.next {
+            return Ok(None);
+        }
+        let written = state.stage_pairs(current.generation, chunk.pairs.clone());
+        written.map_err(|error| {
+            tracing::error!(shard = state.shard.0, %error, "cannot write snapshot chunk");
+            PeerError::from(Failure::Unavailable)
+        })?;
+        current.next += 1;
+        let generation = current.generation;
+        if chunk.last {
+            *staging = None;
+        }
+        Ok(Some(generation))
+    }
+}

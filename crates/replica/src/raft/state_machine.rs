@@ -1,0 +1,144 @@
+//! The Raft state machine: decodes entries, applies them with `kindred_core` and commits the changes.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt as _};
+use kindred_core::state_machine::apply::apply;
+use kindred_core::state_machine::state::ApplyResult;
+use kindred_store::codec::decode_entry;
+use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
+use openraft::{EntryPayload, OptionalSend};
+
+use crate::error::{Error, to_io_error};
+use crate::failpoints::APPLIED;
+use crate::raft::snapshot::SnapshotData;
+use crate::raft::types::{LogEntry, LogId, Replies, SnapshotMeta, StoredMembership, Types};
+use crate::state::{EntryChanges, State};
+
+type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotData>;
+
+/// Clones share the same state.
+#[derive(Clone)]
+pub struct StateMachine(Arc<State>);
+
+impl StateMachine {
+    pub fn new(state: Arc<State>) -> Self {
+        Self(state)
+    }
+
+    fn apply_one(&self, entry: LogEntry) -> Result<Replies, Error> {
+        let log_id = entry.log_id;
+        let mut change = EntryChanges {
+            log_id,
+            changes: Vec::new(),
+            membership: None,
+            time_ms: None,
+            touched: Vec::new(),
+            effects: false,
+        };
+        let mut replies = Replies::default();
+        match entry.payload {
+            EntryPayload::Blank => {}
+            EntryPayload::Membership(membership) => {
+                change.membership = Some(StoredMembership::new(Some(log_id), membership));
+            }
+            EntryPayload::Normal(data) => {
+                let applied = self.apply_commands(&data.0, log_id.index)?;
+                replies = Replies { replies: applied.replies, time_ms: applied.time_ms };
+                change.changes = applied.changes;
+                change.time_ms = Some(applied.time_ms);
+                change.touched = applied.touched;
+                change.effects = applied.effects;
+            }
+        }
+        self.0.commit(change)?;
+        Ok(replies)
+    }
+
+    /// Catches panics, so that an invariant violation stops only this replica.
+    fn apply_commands(&self, data: &bytes::Bytes, log_index: u64) -> Result<ApplyResult, Error> {
+        let entry = decode_entry(data)?;
+        #[cfg(kindred_mutants)]
+        let entry = self.0.mutant_restamp(entry);
+        let applied =
+            self.0.read(|view, _| catch_unwind(AssertUnwindSafe(|| apply(view, &entry, log_index, self.0.region))));
+        match applied {
+            Ok(applied) => applied.map_err(Error::from),
+            Err(_) => {
+                tracing::error!(shard = self.0.shard.0, log_index, "an invariant was broken; stopping this replica");
+                Err(Error::Raft(format!("an invariant was broken at log index {log_index}")))
+            }
+        }
+    }
+
+    fn record_error(&self, error: Error) -> io::Error {
+        self.0.health().record_error(&error);
+        to_io_error(error)
+    }
+
+    fn take_snapshot(&self) -> Result<Snapshot, Error> {
+        let frozen = self.0.freeze()?;
+        let meta = SnapshotMeta { last_log_id: frozen.applied, last_membership: frozen.membership };
+        Ok(Snapshot {
+            meta,
+            snapshot: SnapshotData::frozen(frozen.read, (self.0.shard, frozen.generation), self.0.health().clone()),
+        })
+    }
+}
+
+impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotData = SnapshotData;
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        Ok(self.0.read(|_, live| (live.applied, live.membership.clone())))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    where
+        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+    {
+        while let Some(item) = entries.next().await {
+            let (entry, responder) = item?;
+            let (linked_accounts, index) = (self.0.failpoints().linked_accounts_in(&entry), entry.log_id.index);
+            let replies = self.apply_one(entry).map_err(|error| self.record_error(error))?;
+            self.0.failpoints().reach(APPLIED, &linked_accounts, index).await;
+            if let Some(responder) = responder {
+                responder.send(replies);
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> Result<(), io::Error> {
+        let generation = match snapshot.staged() {
+            Some(generation) => generation,
+            None => snapshot.copy_into(&self.0).map_err(|error| self.record_error(error))?,
+        };
+        let installed = self.0.install(generation, meta.last_log_id, meta.last_membership.clone()).await;
+        installed.map_err(|error| self.record_error(error))?;
+        tracing::info!(shard = self.0.shard.0, index = meta.last_log_id.map(|id| id.index), "snapshot installed");
+        metrics::counter!(crate::metrics::SNAPSHOTS_INSTALLED).increment(1);
+        Ok(())
+    }
+
+    /// Snapshots the current state, which is as cheap as an older snapshot and at least as recent.
+    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+        let snapshot = self.take_snapshot().map_err(|error| self.record_error(error))?;
+        Ok(snapshot.meta.last_log_id.is_some().then_some(snapshot))
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for StateMachine {
+    type SnapshotData = SnapshotData;
+
+    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+        self.take_snapshot().map_err(|error| self.record_error(error))
+    }
+}

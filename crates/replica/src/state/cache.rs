@@ -1,0 +1,247 @@
+//! Cache of decoded records, shared by all replicas of a node. Consecutive calls and the log entries they propose tend
+//! to read the same account and ticket.
+//!
+//! Accounts that are validated over streams also get a compact session index. It is contiguous and a tenth of the
+//! record's size, which matters because validation is bound by memory latency.
+//!
+//! **Invariant:** the cache is never stale. Every commit replaces or evicts the entries for its keys.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use kindred_core::account::suspension::Suspension;
+use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
+use kindred_core::model::{Account, RevocationBatch, Stub, Ticket, TicketOutcome, TicketState, Tombstone};
+use kindred_core::state_machine::command::OutboxItem;
+use kindred_core::state_machine::state::{Change, Key, ReadError, Record, Timer, ValidationView, View};
+use kindred_store::state::StateView;
+use quick_cache::Weighter;
+use quick_cache::sync::{Cache, DefaultLifecycle};
+use smallvec::SmallVec;
+
+/// Memory budget for records, as estimated by [`Weight`].
+const BYTES_MAX: u64 = 256 << 20;
+/// Memory budget for session indexes: about 260,000 accounts.
+const INDEX_BYTES_MAX: u64 = 64 << 20;
+/// Initial capacity; the cache can grow beyond it.
+const EXPECTED_RECORDS: usize = 64 * 1024;
+
+/// Fixed seed, for deterministic simulation. Collisions only cost speed.
+type Hasher = foldhash::quality::FixedState;
+type CacheKey = (Namespace, Key);
+
+/// Identifies one generation of one replica's state. Never reused within a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Namespace(u64);
+
+/// An account's live sessions with their connection numbers.
+#[derive(Clone)]
+struct SessionIndex {
+    set_version: u64,
+    locked_at_ms: Option<u64>,
+    /// A primary and four companions fit inline.
+    live: SmallVec<[(SessionId, u64); 5]>,
+}
+
+impl SessionIndex {
+    fn of(account: &Account) -> Self {
+        let live = account.sessions.iter().map(|session| (session.id, session.connection_number())).collect();
+        Self { set_version: account.set_version, locked_at_ms: account.locked_at_ms, live }
+    }
+
+    fn validation_view(&self, session: SessionId) -> ValidationView {
+        let connection = self.live.iter().find(|(id, _)| *id == session).map(|(_, connection)| *connection);
+        ValidationView { set_version: self.set_version, locked_at_ms: self.locked_at_ms, connection }
+    }
+}
+
+pub struct RecordCache {
+    cache: Cache<CacheKey, Arc<Record>, Weight, Hasher>,
+    indexes: Cache<(Namespace, AccountId), SessionIndex, Weight, Hasher>,
+    next_namespace: AtomicU64,
+}
+
+impl Default for RecordCache {
+    fn default() -> Self {
+        let cache = Cache::with(EXPECTED_RECORDS, BYTES_MAX, Weight, Hasher::default(), DefaultLifecycle::default());
+        let indexes =
+            Cache::with(EXPECTED_RECORDS, INDEX_BYTES_MAX, Weight, Hasher::default(), DefaultLifecycle::default());
+        Self { cache, indexes, next_namespace: AtomicU64::new(0) }
+    }
+}
+
+impl RecordCache {
+    /// Allocates an empty namespace.
+    pub fn new_namespace(&self) -> Namespace {
+        Namespace(self.next_namespace.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Applies committed changes. The caller must exclude readers of the namespace meanwhile.
+    pub fn apply_changes(&self, namespace: Namespace, changes: Vec<Change>) {
+        for (key, record) in changes {
+            if let Key::Account(id) = &key {
+                self.evict_index(namespace, id);
+            }
+            match record {
+                Some(record) if is_cacheable(&key) => self.cache.insert((namespace, key), Arc::new(record)),
+                None if is_cacheable(&key) => {
+                    self.cache.remove(&(namespace, key));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn evict_index(&self, namespace: Namespace, id: &AccountId) {
+        #[cfg(kindred_mutants)]
+        if kindred_core::mutants::is("roll-outlives-a-change") {
+            return;
+        }
+        self.indexes.remove(&(namespace, id.clone()));
+    }
+}
+
+/// Only keys that are likely to be read again soon are cached.
+fn is_cacheable(key: &Key) -> bool {
+    matches!(key, Key::Shard | Key::RegionKeys | Key::Directory(_) | Key::Account(_) | Key::Ticket(_))
+}
+
+/// Estimates the memory of a record, with its key.
+#[derive(Clone)]
+struct Weight;
+
+impl Weighter<CacheKey, Arc<Record>> for Weight {
+    fn weight(&self, _: &CacheKey, record: &Arc<Record>) -> u64 {
+        const BASE: usize = 1024;
+        const SESSION: usize = 512;
+        const AUDIT_EVENT: usize = 160;
+        let bytes = match record.as_ref() {
+            Record::Account(account) => {
+                BASE + SESSION * account.sessions.len() + AUDIT_EVENT * account.audit_trail.len()
+            }
+            Record::Ticket(Ticket {
+                state: TicketState::Approved { envelope, .. } | TicketState::Linked { envelope, .. },
+                ..
+            }) => BASE + envelope.len(),
+            _ => BASE,
+        };
+        bytes as u64
+    }
+}
+
+impl Weighter<(Namespace, AccountId), SessionIndex> for Weight {
+    fn weight(&self, _: &(Namespace, AccountId), index: &SessionIndex) -> u64 {
+        const BASE: usize = 256;
+        let heap_bytes = if index.live.spilled() { size_of_val(index.live.as_slice()) } else { 0 };
+        (BASE + heap_bytes) as u64
+    }
+}
+
+/// A read-through view of stored state.
+pub struct CachedView<'a> {
+    stored: StateView<'a>,
+    records: &'a RecordCache,
+    namespace: Namespace,
+}
+
+impl<'a> CachedView<'a> {
+    /// `space` must be the namespace of `stored`.
+    pub fn new(stored: StateView<'a>, records: &'a RecordCache, namespace: Namespace) -> Self {
+        Self { stored, records, namespace }
+    }
+
+    /// The underlying view, bypassing the cache.
+    pub fn stored(&self) -> StateView<'a> {
+        self.stored
+    }
+
+    /// Reads a cacheable key, filling the cache on a miss.
+    fn get_cached(&self, key: &Key) -> Result<Option<Arc<Record>>, ReadError> {
+        let cache_key = (self.namespace, key.clone());
+        if let Some(record) = self.records.cache.get(&cache_key) {
+            return Ok(Some(record));
+        }
+        let found = self.stored.get(key)?.map(Arc::new);
+        if let Some(record) = &found {
+            self.records.cache.insert(cache_key, record.clone());
+        }
+        Ok(found)
+    }
+}
+
+impl View for CachedView<'_> {
+    fn get(&self, key: &Key) -> Result<Option<Record>, ReadError> {
+        if !is_cacheable(key) {
+            return self.stored.get(key);
+        }
+        Ok(self.get_cached(key)?.map(Arc::unwrap_or_clone))
+    }
+
+    fn with_account(&self, id: &AccountId, visit: &mut dyn FnMut(&Account)) -> Result<(), ReadError> {
+        if let Some(Record::Account(account)) = self.get_cached(&Key::Account(id.clone()))?.as_deref() {
+            visit(account);
+        }
+        Ok(())
+    }
+
+    fn validation_view(&self, id: &AccountId, session: SessionId) -> Result<Option<ValidationView>, ReadError> {
+        let cache_key = (self.namespace, id.clone());
+        if let Some(index) = self.records.indexes.get(&cache_key) {
+            return Ok(Some(index.validation_view(session)));
+        }
+        let mut found = None;
+        self.with_account(id, &mut |account| {
+            found = ValidationView::of(account, session)
+                .inspect(|_| self.records.indexes.insert(cache_key.clone(), SessionIndex::of(account)));
+        })?;
+        Ok(found)
+    }
+
+    fn timers(&self, until_ms: u64, limit: usize) -> Result<Vec<(u64, Timer)>, ReadError> {
+        self.stored.timers(until_ms, limit)
+    }
+
+    fn outbox(&self, from: u64, limit: usize) -> Result<Vec<OutboxItem>, ReadError> {
+        self.stored.outbox(from, limit)
+    }
+
+    fn accounts(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<Account>, ReadError> {
+        self.stored.accounts(after, limit)
+    }
+
+    fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError> {
+        self.stored.ended_by_key(account, key)
+    }
+
+    fn key_hashes(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError> {
+        self.stored.key_hashes(account, limit)
+    }
+
+    fn tombstones(&self, account: &AccountId, limit: usize) -> Result<Vec<Tombstone>, ReadError> {
+        self.stored.tombstones(account, limit)
+    }
+
+    fn stubs(&self, account: &AccountId, limit: usize) -> Result<Vec<Stub>, ReadError> {
+        self.stored.stubs(account, limit)
+    }
+
+    fn outcomes(&self, account: &AccountId, limit: usize) -> Result<Vec<(TicketId, TicketOutcome)>, ReadError> {
+        self.stored.outcomes(account, limit)
+    }
+
+    fn account_records(&self, account: &AccountId, limit: usize) -> Result<Vec<(Key, Record)>, ReadError> {
+        self.stored.account_records(account, limit)
+    }
+
+    fn revoked(&self, after: u64, limit: usize) -> Result<Vec<(u64, RevocationBatch)>, ReadError> {
+        self.stored.revoked(after, limit)
+    }
+
+    fn suspensions(
+        &self,
+        after: Option<&AccountId>,
+        limit: usize,
+    ) -> Result<Vec<(AccountId, Vec<Suspension>)>, ReadError> {
+        self.stored.suspensions(after, limit)
+    }
+}

@@ -1,0 +1,456 @@
+//! A replica's applied state: consistent reads, commits, snapshot staging and change notifications.
+
+pub mod cache;
+pub mod health;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use bytes::{Bytes, BytesMut};
+use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::env::Env;
+use kindred_core::id::{RegionIndex, ShardId};
+use kindred_core::limits::SHARD_TIME_STEP_MS_MAX;
+use kindred_core::state_machine::command::Aggregate;
+use kindred_core::state_machine::state::{Key, Record, Shard};
+use kindred_store::engine::{Batch, Column, Durability, Engine, Read, Write};
+use kindred_store::keys::{self, MetaKey};
+use kindred_store::log_writer::LogWriter;
+use kindred_store::state::{StateView, writes};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::watch;
+
+use crate::error::Error;
+use crate::failpoints::LinkFailpoints;
+use crate::host::shard_map::SharedShardMap;
+use crate::leader::slot_scan::WriteTap;
+use crate::raft::codec::{Compact, Malformed, read_option};
+use crate::raft::log_store::{put_meta, read_meta};
+use crate::raft::types::{LogId, StoredMembership};
+use crate::state::cache::{CachedView, Namespace, RecordCache};
+use crate::state::health::Health;
+
+/// The generation in use until a snapshot is installed.
+pub const FIRST_GENERATION: u32 = 1;
+
+/// The state of one shard on this node.
+pub struct State {
+    pub shard: ShardId,
+    /// The shard's home region.
+    pub region: RegionIndex,
+    engine: Arc<dyn Engine>,
+    env: Env,
+    live: RwLock<LiveState>,
+    watchers: Watchers,
+    effects: watch::Sender<u64>,
+    applied: watch::Sender<u64>,
+    entries_applied: AtomicU64,
+    /// Whether the shard holds any suspensions.
+    has_suspensions: AtomicBool,
+    health: Arc<Health>,
+    log_writer: LogWriter,
+    records: Arc<RecordCache>,
+    failpoints: LinkFailpoints,
+    shard_map: SharedShardMap,
+    /// Reports writes to a running slot scan.
+    pub(crate) write_tap: WriteTap,
+    /// The next generation for staging a snapshot. Never reused within a process.
+    next_generation: Mutex<u32>,
+    #[cfg(kindred_mutants)]
+    before_latest: Mutex<Option<Box<dyn Read>>>,
+}
+
+/// Dependencies of a replica's state and log store.
+pub struct StorageContext {
+    pub engine: Arc<dyn Engine>,
+    /// For writes that must be durable.
+    pub log_writer: LogWriter,
+    pub env: Env,
+    pub health: Arc<Health>,
+    pub records: Arc<RecordCache>,
+    pub failpoints: LinkFailpoints,
+    /// Updated with every applied shard map.
+    pub shard_map: SharedShardMap,
+}
+
+/// The position of the applied state.
+pub struct LiveState {
+    /// Key prefix of the live state. Installing a snapshot switches to a new generation.
+    pub generation: u32,
+    pub applied: Option<LogId>,
+    pub membership: StoredMembership,
+    /// Shard time.
+    pub time_ms: u64,
+    /// Local monotonic time at which `time_ms` was applied.
+    seen_at_ms: u64,
+    namespace: Namespace,
+}
+
+/// The persisted part of [`LiveState`].
+pub(crate) struct AppliedMeta {
+    pub(crate) generation: u32,
+    pub(crate) applied: Option<LogId>,
+    pub(crate) membership: StoredMembership,
+}
+
+impl Compact for AppliedMeta {
+    fn write_to(&self, out: &mut BytesMut) {
+        self.generation.write_to(out);
+        self.applied.write_to(out);
+        self.membership.write_to(out);
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        Ok(Self {
+            generation: u32::read_from(input)?,
+            applied: read_option(input)?,
+            membership: StoredMembership::read_from(input)?,
+        })
+    }
+}
+
+/// Decodes the generation and last applied log id from a [`MetaKey::Applied`] value, for offline inspection.
+pub fn decode_position(record: &Bytes) -> Option<(u32, Option<LogId>)> {
+    let mut stored = kindred_store::codec::unwrap_record(MetaKey::Applied.kind(), record).ok()?;
+    // Skip the membership that follows; it is large and not needed.
+    Some((u32::read_from(&mut stored).ok()?, read_option(&mut stored).ok()?))
+}
+
+/// Decodes the voter ids from a [`MetaKey::Applied`] value. A joint configuration has two sets, the new one last.
+pub fn decode_voters(record: &Bytes) -> Option<Vec<BTreeSet<u64>>> {
+    let stored = kindred_store::codec::unwrap_record(MetaKey::Applied.kind(), record).ok()?;
+    Some(AppliedMeta::decode(stored).ok()?.membership.membership().get_joint_config().clone())
+}
+
+impl State {
+    /// Opens the shard's state and deletes leftovers of interrupted snapshots.
+    pub fn open(context: StorageContext, shard: ShardId, region: RegionIndex) -> Result<Self, Error> {
+        let StorageContext { engine, log_writer, env, health, records, failpoints, shard_map } = context;
+        let stored = read_meta::<AppliedMeta>(engine.as_ref(), shard, MetaKey::Applied)?;
+        let (generation, applied, membership) = match stored {
+            Some(stored) => (stored.generation, stored.applied, stored.membership),
+            None => (FIRST_GENERATION, None, StoredMembership::default()),
+        };
+        engine.commit(delete_other_generations(shard, generation), Durability::Buffered)?;
+        let Shard { time_ms, suspended_accounts, .. } =
+            load_shard(StateView::new(engine.as_ref(), shard, generation), &shard_map)?;
+        let (seen_at_ms, namespace) = (env.clock.monotonic_ms(), records.new_namespace());
+        let live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace };
+        Ok(Self {
+            shard,
+            region,
+            engine,
+            env,
+            applied: watch::Sender::new(live.applied.map_or(0, |id| id.index)),
+            live: RwLock::new(live),
+            watchers: Watchers::default(),
+            effects: watch::Sender::new(0),
+            entries_applied: AtomicU64::new(0),
+            has_suspensions: AtomicBool::new(suspended_accounts > 0),
+            health,
+            log_writer,
+            records,
+            failpoints,
+            shard_map,
+            write_tap: WriteTap::default(),
+            next_generation: Mutex::new(generation + 1),
+            #[cfg(kindred_mutants)]
+            before_latest: Mutex::default(),
+        })
+    }
+
+    pub fn failpoints(&self) -> &LinkFailpoints {
+        &self.failpoints
+    }
+
+    /// Runs `read` on a consistent view. This blocks applying entries, so keep it short.
+    pub fn read<T>(&self, read: impl FnOnce(&CachedView<'_>, &LiveState) -> T) -> T {
+        let live = self.live.read();
+        let stored = StateView::new(self.engine.as_ref(), self.shard, live.generation);
+        read(&CachedView::new(stored, &self.records, live.namespace), &live)
+    }
+
+    /// The shard time that an entry proposed now would get.
+    pub fn now_ms(&self) -> u64 {
+        self.estimate_time_ms(&self.live.read())
+    }
+
+    /// [`Self::now_ms`] for callers inside [`Self::read`]. Capped, so that an isolated replica does not run ahead.
+    pub fn estimate_time_ms(&self, live: &LiveState) -> u64 {
+        let since_ms = self.env.clock.monotonic_ms().saturating_sub(live.seen_at_ms);
+        live.time_ms + since_ms.min(SHARD_TIME_STEP_MS_MAX)
+    }
+
+    /// 0 before the first entry.
+    pub fn applied_index(&self) -> u64 {
+        self.live.read().applied.map_or(0, |id| id.index)
+    }
+
+    pub fn watch_applied(&self) -> watch::Receiver<u64> {
+        self.applied.subscribe()
+    }
+
+    /// Signals new outbox items.
+    pub fn watch_effects(&self) -> watch::Receiver<u64> {
+        self.effects.subscribe()
+    }
+
+    /// Counted since the process started.
+    pub fn entries_applied(&self) -> u64 {
+        self.entries_applied.load(Ordering::Relaxed)
+    }
+
+    /// Whether the shard holds suspensions for accounts of other regions.
+    pub fn has_suspensions(&self) -> bool {
+        self.has_suspensions.load(Ordering::Relaxed)
+    }
+
+    /// See [`kindred_wire::shards::Shards::changed`].
+    pub fn watch(&self, aggregate: Aggregate) -> Watcher {
+        self.watchers.watch(aggregate)
+    }
+
+    /// Waits for any write in progress and blocks all further writes.
+    pub fn retire(&self) {
+        let _guard = self.live.write();
+        self.health.retire();
+    }
+
+    pub fn health(&self) -> &Arc<Health> {
+        &self.health
+    }
+
+    /// Atomically commits an entry's changes and the applied index.
+    pub fn commit(&self, change: EntryChanges) -> Result<(), Error> {
+        let mut live = self.live.write();
+        self.health.check()?;
+        let membership = change.membership.unwrap_or_else(|| live.membership.clone());
+        let mut batch = writes(self.shard, live.generation, &change.changes);
+        let record = AppliedMeta { generation: live.generation, applied: Some(change.log_id), membership };
+        batch.push(put_meta(self.shard, MetaKey::Applied, &record));
+        #[cfg(kindred_mutants)]
+        let batch = self.mutant_split_batch(batch)?;
+        self.write_tap.record_writes(&batch);
+        self.engine.commit(batch, Durability::Buffered)?;
+        // The shard record sorts first and changes in every entry that has commands.
+        if let Some((Key::Shard, Some(Record::Shard(shard)))) = change.changes.first() {
+            self.has_suspensions.store(shard.suspended_accounts > 0, Ordering::Relaxed);
+        }
+        // The map sorts last. Publish it now, so that a caller that gets `WrongShard` can find the new owner.
+        if let Some((Key::Map, Some(Record::Map(map)))) = change.changes.last() {
+            self.shard_map.observe(map);
+        }
+        self.records.apply_changes(live.namespace, change.changes);
+        live.membership = record.membership;
+        live.applied = Some(change.log_id);
+        if let Some(time_ms) = change.time_ms {
+            live.time_ms = time_ms;
+            live.seen_at_ms = self.env.clock.monotonic_ms();
+        }
+        drop(live);
+        self.entries_applied.fetch_add(1, Ordering::Relaxed);
+        self.applied.send_replace(change.log_id.index);
+        self.watchers.notify(&change.touched);
+        if change.effects {
+            self.effects.send_modify(|n| *n += 1);
+        }
+        Ok(())
+    }
+
+    /// Takes a point-in-time snapshot.
+    pub fn freeze(&self) -> Result<StateSnapshot, Error> {
+        let live = self.live.read();
+        let (applied, membership, generation) = (live.applied, live.membership.clone(), live.generation);
+        #[cfg(kindred_mutants)]
+        if let Some(read) = self.before_latest.lock().take() {
+            return Ok(StateSnapshot { read, applied, membership, generation });
+        }
+        Ok(StateSnapshot { read: self.engine.snapshot()?, applied, membership, generation })
+    }
+
+    /// Allocates a generation for staging a snapshot.
+    pub fn stage(&self) -> u32 {
+        let mut next = self.next_generation.lock();
+        let generation = *next;
+        *next += 1;
+        generation
+    }
+
+    /// Adds key-value pairs, without the key prefix, to a staged generation.
+    pub fn stage_pairs(&self, generation: u32, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Error> {
+        self.health.check()?;
+        let (prefix, _) = keys::state_range(self.shard, generation);
+        let batch = pairs
+            .into_iter()
+            .map(|(key, value)| Write::Put(Column::State, [&prefix[..], &key[..]].concat(), value))
+            .collect();
+        Ok(self.engine.commit(batch, Durability::Buffered)?)
+    }
+
+    /// Deletes an abandoned staged generation.
+    pub fn unstage(&self, generation: u32) -> Result<(), Error> {
+        let (first, last) = keys::state_range(self.shard, generation);
+        Ok(self.engine.commit(vec![Write::DeleteRange(Column::State, first, last)], Durability::Buffered)?)
+    }
+
+    /// Durably makes a staged generation live and deletes all others.
+    pub async fn install(
+        &self,
+        generation: u32,
+        applied: Option<LogId>,
+        membership: StoredMembership,
+    ) -> Result<(), Error> {
+        self.health.check()?;
+        let Shard { time_ms, suspended_accounts, .. } =
+            load_shard(StateView::new(self.engine.as_ref(), self.shard, generation), &self.shard_map)?;
+        let record = AppliedMeta { generation, applied, membership: membership.clone() };
+        // Use the log writer, which terminates the node if a sync fails. Readers see the old state until the switch.
+        self.log_writer.write(vec![put_meta(self.shard, MetaKey::Applied, &record)]).await?;
+        {
+            let mut live = self.live.write();
+            let (seen_at_ms, namespace) = (self.env.clock.monotonic_ms(), self.records.new_namespace());
+            #[cfg(kindred_mutants)]
+            let namespace =
+                if kindred_core::mutants::is("cache-outlives-install") { live.namespace } else { namespace };
+            *live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace };
+            self.write_tap.invalidate();
+            self.has_suspensions.store(suspended_accounts > 0, Ordering::Relaxed);
+            self.engine.commit(delete_other_generations(self.shard, generation), Durability::Buffered)?;
+        }
+        self.applied.send_replace(applied.map_or(0, |id| id.index));
+        self.watchers.notify_all();
+        self.effects.send_modify(|n| *n += 1);
+        Ok(())
+    }
+}
+
+/// Deliberate bugs for mutation testing.
+#[cfg(kindred_mutants)]
+impl State {
+    /// Restamps the entry with local time or entropy.
+    pub fn mutant_restamp(
+        &self,
+        entry: kindred_core::state_machine::command::Entry,
+    ) -> kindred_core::state_machine::command::Entry {
+        use kindred_core::state_machine::command::Entry;
+        if kindred_core::mutants::is("apply-local-clock") {
+            let live = self.live.read();
+            return Entry { elapsed_ms: self.estimate_time_ms(&live) - live.time_ms, ..entry };
+        }
+        if kindred_core::mutants::is("apply-local-entropy") {
+            return Entry { entropy: self.env.random(), ..entry };
+        }
+        entry
+    }
+
+    /// Returns the part of the batch that remains to be written.
+    fn mutant_split_batch(&self, mut batch: Batch) -> Result<Batch, Error> {
+        if kindred_core::mutants::is("snapshot-label-late") {
+            let before = self.engine.snapshot()?;
+            *self.before_latest.lock() = Some(before);
+        }
+        if kindred_core::mutants::is("applied-index-apart") {
+            let applied = batch.pop().into_iter().collect();
+            self.engine.commit(batch, Durability::Buffered)?;
+            return Ok(applied);
+        }
+        Ok(batch)
+    }
+
+    /// Caches a response from another replica.
+    pub fn mutant_cache_answer(&self, answer: &kindred_core::state_machine::command::Answer) {
+        if let (true, kindred_core::state_machine::command::Answer::Account(Some(account))) =
+            (kindred_core::mutants::is("forwarded-read-cached"), answer)
+        {
+            let record = Some(Record::Account(account.as_ref().clone()));
+            self.records.apply_changes(self.live.read().namespace, vec![(Key::Account(account.id.clone()), record)]);
+        }
+    }
+}
+
+/// Deletes every other generation.
+pub(crate) fn delete_other_generations(shard: ShardId, generation: u32) -> Batch {
+    let (first, _) = keys::state_range(shard, 0);
+    let (from, to) = keys::state_range(shard, generation);
+    let (_, last) = keys::state_range(shard, u32::MAX);
+    vec![Write::DeleteRange(Column::State, first, from), Write::DeleteRange(Column::State, to, last)]
+}
+
+/// A point-in-time snapshot of the state.
+pub struct StateSnapshot {
+    pub read: Box<dyn Read>,
+    pub applied: Option<LogId>,
+    pub membership: StoredMembership,
+    pub generation: u32,
+}
+
+/// The result of applying one entry.
+pub struct EntryChanges {
+    pub log_id: LogId,
+    pub changes: Vec<kindred_core::state_machine::state::Change>,
+    /// Set if the entry changed it.
+    pub membership: Option<StoredMembership>,
+    /// Shard time, if the entry advanced it.
+    pub time_ms: Option<u64>,
+    /// Aggregates whose watchers must be notified.
+    pub touched: Vec<Aggregate>,
+    /// Whether the outbox gained items.
+    pub effects: bool,
+}
+
+/// Loads the shard record and publishes the stored shard map to the node.
+fn load_shard(view: StateView<'_>, shard_map: &SharedShardMap) -> Result<Shard, Error> {
+    ShardMap::of(&view)?.iter().for_each(|map| shard_map.observe(map));
+    Ok(Shard::of(&view)?)
+}
+
+type Senders = Arc<Mutex<BTreeMap<Aggregate, watch::Sender<u64>>>>;
+
+/// Change notifications by aggregate. Holds entries only while a watch is open.
+#[derive(Default)]
+struct Watchers(Senders);
+
+impl Watchers {
+    fn watch(&self, aggregate: Aggregate) -> Watcher {
+        let mut senders = self.0.lock();
+        let sender = senders.entry(aggregate.clone()).or_insert_with(|| watch::Sender::new(0));
+        Watcher { changes: sender.subscribe(), senders: self.0.clone(), aggregate }
+    }
+
+    fn notify(&self, touched: &[Aggregate]) {
+        let senders = self.0.lock();
+        for sender in touched.iter().filter_map(|aggregate| senders.get(aggregate)) {
+            sender.send_modify(|n| *n += 1);
+        }
+    }
+
+    fn notify_all(&self) {
+        let senders = self.0.lock();
+        senders.values().for_each(|sender| sender.send_modify(|n| *n += 1));
+    }
+}
+
+/// A subscription to changes of one aggregate.
+pub struct Watcher {
+    changes: watch::Receiver<u64>,
+    senders: Senders,
+    aggregate: Aggregate,
+}
+
+impl Watcher {
+    /// Completes on the next change since subscribing.
+    pub async fn changed(&mut self) {
+        if self.changes.changed().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        let mut senders = self.senders.lock();
+        if senders.get(&self.aggregate).is_some_and(|sender| sender.receiver_count() <= 1) {
+            senders.remove(&self.aggregate);
+        }
+    }
+}

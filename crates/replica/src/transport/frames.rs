@@ -1,0 +1,181 @@
+//! Frames of the peer protocol. One gRPC message batches frames from many shards.
+
+use bytes::{Bytes, BytesMut};
+use futures::Stream;
+use kindred_core::id::{ClusterId, ShardId};
+use kindred_wire::routing::subscribers::{AckQuery, GatewayId, LogPosition};
+use tokio::sync::mpsc;
+
+use crate::cluster::incarnation::Incarnations;
+use crate::raft::codec::{Compact, Malformed, read_bytes, read_option};
+
+/// Generated from `kindred/raft/v1/peer.proto`.
+#[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used)]
+pub mod proto {
+    tonic::include_proto!("kindred.raft.v1");
+}
+
+pub use proto::{Failure, Frame, Frames, Kind};
+
+/// Send queue length per stream.
+pub const FRAMES_QUEUED_MAX: usize = 4_096;
+/// Frames per message.
+const BATCH_FRAMES_MAX: usize = 256;
+/// A message is sent once its payloads reach this size.
+const BATCH_BYTES: usize = 1 << 20;
+/// Leaves room for a full batch plus one append of maximum-size entries.
+pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+
+impl Frame {
+    /// A request addressed to a replica of `shard`.
+    pub fn request(shard: u32, replica: u64, kind: Kind, payload: Bytes) -> Self {
+        Self { shard, replica, correlation: 0, kind: kind.into(), payload, failure: Failure::None.into() }
+    }
+
+    /// A request addressed to the node itself.
+    pub fn to_node(kind: Kind, payload: Bytes) -> Self {
+        Self::request(0, 0, kind, payload)
+    }
+
+    /// Builds the response to this request.
+    pub fn response(&self, result: Result<Bytes, PeerError>) -> Self {
+        let (payload, failure) = match result {
+            Ok(payload) => (payload, Failure::None),
+            Err(error) => (error.detail, error.failure),
+        };
+        Self { payload, failure: failure.into(), ..Self::header(self) }
+    }
+
+    /// The frame without its payload.
+    pub fn header(&self) -> Self {
+        Self {
+            shard: self.shard,
+            replica: self.replica,
+            correlation: self.correlation,
+            kind: self.kind,
+            payload: Bytes::new(),
+            failure: Failure::None.into(),
+        }
+    }
+
+    /// Converts a response into its payload or error.
+    pub fn result(self) -> Result<Bytes, PeerError> {
+        match self.failure() {
+            Failure::None => Ok(self.payload),
+            failure => Err(PeerError { failure, detail: self.payload }),
+        }
+    }
+}
+
+/// An error response from a peer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{}", .failure.as_str_name())]
+pub struct PeerError {
+    pub failure: Failure,
+    /// The leader's name, if known, for NOT_LEADER; the reason for SHUT_OUT.
+    pub detail: Bytes,
+}
+
+impl PeerError {
+    /// The caller is barred from the cluster.
+    pub(crate) fn shut_out(reason: &impl ToString) -> Self {
+        Self { failure: Failure::ShutOut, detail: reason.to_string().into() }
+    }
+}
+
+impl From<Failure> for PeerError {
+    fn from(failure: Failure) -> Self {
+        Self { failure, detail: Bytes::new() }
+    }
+}
+
+impl From<Malformed> for PeerError {
+    fn from(_: Malformed) -> Self {
+        Failure::Refused.into()
+    }
+}
+
+impl Compact for ClusterId {
+    fn write_to(&self, out: &mut BytesMut) {
+        out.extend_from_slice(self.as_bytes());
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        ClusterId::from_slice(&read_bytes(input, Self::LEN)?).ok_or(Malformed("cluster id"))
+    }
+}
+
+/// Version of the peer protocol, including the entries and snapshots it carries. Nodes with different versions refuse
+/// to connect, because one could not apply the other's entries.
+pub const FORMAT: u16 = 1;
+
+/// A node's identity, sent in the handshake and in pings.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hello {
+    /// The sender's [`FORMAT`]. Must remain the first field in every version.
+    pub format: u16,
+    /// `None` if the node is empty.
+    pub cluster: Option<ClusterId>,
+    pub node_id: u64,
+    pub name: String,
+    pub incarnations: Incarnations,
+}
+
+impl Compact for Hello {
+    fn write_to(&self, out: &mut BytesMut) {
+        self.format.write_to(out);
+        self.cluster.write_to(out);
+        self.node_id.write_to(out);
+        self.name.write_to(out);
+        self.incarnations.write_to(out);
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (format, cluster) = (u16::read_from(input)?, read_option(input)?);
+        let (node_id, name) = (u64::read_from(input)?, String::read_from(input)?);
+        Ok(Self { format, cluster, node_id, name, incarnations: Incarnations::read_from(input)? })
+    }
+}
+
+impl Compact for AckQuery {
+    fn write_to(&self, out: &mut BytesMut) {
+        self.shard.0.write_to(out);
+        self.position.incarnation.write_to(out);
+        self.position.log_index.write_to(out);
+        self.more_than.write_to(out);
+        self.timeout_ms.write_to(out);
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        Ok(Self {
+            shard: ShardId(u32::read_from(input)?),
+            position: LogPosition { incarnation: u64::read_from(input)?, log_index: u64::read_from(input)? },
+            more_than: read_option(input)?,
+            timeout_ms: u64::read_from(input)?,
+        })
+    }
+}
+
+/// A gateway and whether it has acknowledged the requested position.
+impl Compact for (GatewayId, bool) {
+    fn write_to(&self, out: &mut BytesMut) {
+        out.extend_from_slice(&self.0);
+        self.1.write_to(out);
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        let id = read_bytes(input, size_of::<GatewayId>())?;
+        Ok((id[..].try_into().map_err(|_| Malformed("gateway"))?, bool::read_from(input)?))
+    }
+}
+
+/// Batches queued frames into messages. Ends when all senders are dropped.
+pub fn batch_frames(queue: mpsc::Receiver<Frame>) -> impl Stream<Item = Frames> + Send + 'static {
+    futures::stream::unfold(queue, |mut queue| async move {
+        let first = queue.recv().await?;
+        let mut bytes = first.payload.len();
+        let mut frames = vec![first];
+        while frames.len() < BATCH_FRAMES_MAX && bytes < BATCH_BYTES {
+            let Ok(frame) = queue.try_recv() else { break };
+            bytes += frame.payload.len();
+            frames.push(frame);
+        }
+        Some((Frames { frames }, queue))
+    })
+}

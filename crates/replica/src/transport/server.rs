@@ -1,0 +1,351 @@
+//! Server side of the peer protocol: dispatches the frames of a stream and responds to each.
+//!
+//! Appends to one replica are processed in order; all other requests run concurrently. The response stream is returned
+//! before the first frame arrives, or a follower could get stuck (docs/design/replication.md).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _};
+use kindred_core::id::ShardId;
+use kindred_wire::caller::{Caller, Role};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest,
+};
+use parking_lot::Mutex;
+use tokio::sync::{Semaphore, mpsc, oneshot};
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::host::Replicas;
+use crate::raft::codec::{AppendResult, Compact, encode_append_result, encode_transfer_result};
+use crate::raft::network::decode_append;
+use crate::raft::types::{LogId, Types, log_id};
+use crate::replica::Replica;
+use crate::transport::frames::proto::peer_server;
+use crate::transport::frames::{FRAMES_QUEUED_MAX, Failure, Frame, Frames, Hello, Kind, PeerError, batch_frames};
+
+/// Concurrent requests per peer.
+const IN_FLIGHT_MAX: usize = 4_096;
+/// Per replica.
+const APPENDS_QUEUED_MAX: usize = 64;
+
+type Append = AppendEntriesRequest<Types>;
+
+pub struct PeerService(Arc<Replicas>);
+
+impl PeerService {
+    pub fn new(replicas: Arc<Replicas>) -> Self {
+        Self(replicas)
+    }
+}
+
+#[tonic::async_trait]
+impl peer_server::Peer for PeerService {
+    type ExchangeStream = Pin<Box<dyn Stream<Item = Result<Frames, Status>> + Send>>;
+
+    async fn exchange(&self, request: Request<Streaming<Frames>>) -> Result<Response<Self::ExchangeStream>, Status> {
+        let caller = request.extensions().get::<Caller>().filter(|caller| caller.role == Role::Node).cloned();
+        let caller = caller.ok_or_else(|| Status::permission_denied("only nodes may call the peer service"))?;
+        let (responses, queue) = mpsc::channel(FRAMES_QUEUED_MAX);
+        let exchange = PeerStream {
+            replicas: self.0.clone(),
+            authenticated: caller,
+            responses,
+            appends: BTreeMap::new(),
+            in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+        };
+        tokio::spawn(exchange.run(request.into_inner()));
+        Ok(Response::new(Box::pin(batch_frames(queue).map(Ok))))
+    }
+}
+
+/// The server's state for one peer stream.
+struct PeerStream {
+    replicas: Arc<Replicas>,
+    /// The authenticated identity of the connection.
+    authenticated: Caller,
+    responses: mpsc::Sender<Frame>,
+    appends: BTreeMap<(u32, u64), mpsc::Sender<QueuedAppend>>,
+    in_flight: Arc<Semaphore>,
+}
+
+impl PeerStream {
+    async fn run(mut self, mut incoming: Streaming<Frames>) {
+        let mut peer_hello: Option<Hello> = None;
+        let mut stopping = self.replicas.stopping();
+        loop {
+            let message = tokio::select! {
+                biased;
+                _ = stopping.wait_for(|stopping| *stopping) => return,
+                message = incoming.message() => message,
+            };
+            let Ok(Some(frames)) = message else { return };
+            for frame in frames.frames {
+                let Some(caller) = peer_hello.clone() else {
+                    peer_hello = self.handshake(&frame).await;
+                    if peer_hello.is_none() {
+                        return;
+                    }
+                    continue;
+                };
+                if frame.kind() == Kind::Ping
+                    && let Ok(hello) = Hello::decode(frame.payload.clone())
+                    && hello.name == caller.name
+                    && self.replicas.identity().is_compatible(&hello)
+                {
+                    if self.replicas.registry().ban_reason(&hello.name, hello.node_id).is_some() {
+                        return;
+                    }
+                    // The peer may have joined a cluster since it connected.
+                    peer_hello = Some(hello);
+                }
+                if self.is_allowed(&caller, &frame) {
+                    self.dispatch(&caller, frame).await;
+                } else {
+                    self.refuse(&frame, Failure::Refused).await;
+                }
+            }
+        }
+    }
+
+    /// Handles the first frame, which must be a hello. Refuses a node from another cluster or whose name differs from
+    /// its certificate. A node that was removed or superseded gets SHUT_OUT with the reason. Any other node certificate
+    /// is accepted.
+    async fn handshake(&self, frame: &Frame) -> Option<Hello> {
+        let identity = self.replicas.identity();
+        let hello = Hello::decode(frame.payload.clone()).ok();
+        let hello = hello.filter(|hello| frame.kind() == Kind::Hello && self.authenticated.may_act_as(&hello.name));
+        hello.iter().for_each(|hello| identity.observe_incarnation(hello));
+        // A refused node of the same cluster gets our hello, so that it learns our incarnation.
+        let same_cluster =
+            hello.as_ref().is_some_and(|hello| hello.cluster.is_some() && hello.cluster == identity.cluster());
+        // If the cluster rejects this node, its name may belong to another process, which is the one the caller wants.
+        let is_accepted = identity.rejection().is_none();
+        let accepted = hello.filter(|hello| is_accepted && identity.is_compatible(hello));
+        let barred =
+            accepted.as_ref().and_then(|hello| self.replicas.registry().ban_reason(&hello.name, hello.node_id));
+        if let Some(barred) = barred {
+            let _ = self.responses.send(frame.response(Err(PeerError::shut_out(&barred)))).await;
+            return None;
+        }
+        // Join the caller's cluster, so that a wiped node does not bootstrap a second one.
+        if let Some(hello) = &accepted
+            && let Err(error) = self.replicas.join_cluster_of(hello).await
+        {
+            tracing::warn!(%error, peer = hello.name, "cannot join the caller's cluster");
+        }
+        let own_hello = identity.hello().encode();
+        let response = match accepted {
+            Some(_) => Ok(own_hello),
+            None => Err(PeerError {
+                failure: Failure::Refused,
+                detail: if same_cluster { own_hello } else { Bytes::new() },
+            }),
+        };
+        self.responses.send(frame.response(response)).await.ok()?;
+        accepted
+    }
+
+    /// A node without a cluster may send only HELLO, PING and FORM.
+    fn is_allowed(&self, caller: &Hello, frame: &Frame) -> bool {
+        match frame.kind() {
+            Kind::Hello | Kind::Ping | Kind::Form => self.replicas.identity().is_compatible(caller),
+            _ => caller.cluster.is_some() && caller.cluster == self.replicas.identity().cluster(),
+        }
+    }
+
+    async fn refuse(&self, frame: &Frame, failure: Failure) {
+        let _ = self.responses.send(frame.response(Err(failure.into()))).await;
+    }
+
+    async fn dispatch(&mut self, caller: &Hello, frame: Frame) {
+        match frame.kind() {
+            Kind::Append => self.append(frame).await,
+            Kind::Ping | Kind::Hello => {
+                let hello = self.replicas.identity().hello().encode();
+                let _ = self.responses.send(frame.response(Ok(hello))).await;
+            }
+            _ => {
+                let Ok(permit) = self.in_flight.clone().try_acquire_owned() else {
+                    return self.refuse(&frame, Failure::Overloaded).await;
+                };
+                let (replicas, responses, name) = (self.replicas.clone(), self.responses.clone(), caller.name.clone());
+                tokio::spawn(async move {
+                    let result = handle_request(&replicas, &name, &frame).await;
+                    let _ = responses.send(frame.response(result)).await;
+                    drop(permit);
+                });
+            }
+        }
+    }
+
+    /// Passes an append to its replica's pipeline in arrival order.
+    async fn append(&mut self, frame: Frame) {
+        let Ok((request, leader_age_ms)) = decode_append(frame.payload.clone()) else {
+            return self.refuse(&frame, Failure::Refused).await;
+        };
+        let Some(replica) = replica_for(&self.replicas, &frame) else {
+            return self.refuse(&frame, Failure::NoReplica).await;
+        };
+        let key = (frame.shard, frame.replica);
+        let mut item = QueuedAppend {
+            frame: frame.header(),
+            contact: LeaderContact::now(&replica, &request, leader_age_ms),
+            request,
+        };
+        loop {
+            let queue = self.appends.entry(key).or_insert_with(|| pipeline(replica.clone(), self.responses.clone()));
+            match queue.try_send(item) {
+                Ok(()) => return,
+                // A stalled replica must not block the heartbeats and votes of the others.
+                Err(mpsc::error::TrySendError::Full(item)) => {
+                    return self.refuse(&item.frame, Failure::Overloaded).await;
+                }
+                // The pipeline ended with an error; start a new one.
+                Err(mpsc::error::TrySendError::Closed(returned)) => item = returned,
+            }
+            self.appends.remove(&key);
+        }
+    }
+}
+
+struct QueuedAppend {
+    frame: Frame,
+    contact: LeaderContact,
+    request: Append,
+}
+
+/// Freshness information captured when an append arrives.
+#[derive(Clone, Copy)]
+struct LeaderContact {
+    /// Local time at which a quorum last acknowledged the leader, if known.
+    at_ms: Option<u64>,
+    commit_index: u64,
+}
+
+impl LeaderContact {
+    fn now(replica: &Replica, request: &Append, leader_age_ms: Option<u64>) -> Self {
+        let now_ms = replica.freshness.now_ms();
+        let at_ms = leader_age_ms.and_then(|age_ms| now_ms.checked_sub(age_ms));
+        Self { at_ms, commit_index: request.leader_commit.map_or(0, |id| id.index) }
+    }
+
+    /// Only accepted appends count as contact with a leader.
+    fn record(self, replica: &Replica, appended: &AppendResult) {
+        if appended.is_err() {
+            return;
+        }
+        replica.election_timer.record_leader_contact();
+        if let Some(at_ms) = self.at_ms {
+            replica.freshness.record_append(at_ms, self.commit_index, replica.state.applied_index());
+        }
+    }
+}
+
+/// Streams appends into one replica until openraft ends the stream or the queue closes.
+fn pipeline(replica: Arc<Replica>, responses: mpsc::Sender<Frame>) -> mpsc::Sender<QueuedAppend> {
+    let (queue, mut requests) = mpsc::channel::<QueuedAppend>(APPENDS_QUEUED_MAX);
+    tokio::spawn(async move {
+        let waiting: Arc<Mutex<VecDeque<(Frame, LeaderContact)>>> = Arc::default();
+        let submitted = waiting.clone();
+        let input = futures::stream::poll_fn(move |cx| {
+            requests.poll_recv(cx).map(|item| {
+                let QueuedAppend { frame, contact, request } = item?;
+                submitted.lock().push_back((frame, contact));
+                Some(request)
+            })
+        });
+        // After an error, openraft keeps reading its input until it has another result. End the input explicitly, or
+        // the next append would be swallowed.
+        let (ended, end) = oneshot::channel::<()>();
+        let mut results = Box::pin(replica.raft.stream_append(input.take_until(end)));
+        while let Some(result) = results.next().await {
+            let next = waiting.lock().pop_front();
+            let Some((frame, contact)) = next else { break };
+            let is_final = !matches!(result, Ok(Ok(_)));
+            let result = match result {
+                Ok(appended) => {
+                    contact.record(&replica, &appended);
+                    Ok(encode_append_result(&appended))
+                }
+                Err(_) => Err(Failure::Unavailable.into()),
+            };
+            if responses.send(frame.response(result)).await.is_err() || is_final {
+                break;
+            }
+        }
+        drop(ended);
+    });
+    queue
+}
+
+/// Converts a unary append response to a stream result. `before` and `last` are the log ids bounding the request.
+fn to_append_result(
+    response: AppendEntriesResponse<Types>,
+    (before, last): (Option<LogId>, Option<LogId>),
+) -> AppendResult {
+    match response {
+        AppendEntriesResponse::Success => Ok(last),
+        AppendEntriesResponse::PartialSuccess(last) => Ok(last),
+        AppendEntriesResponse::Conflict => Err(StreamAppendError::Conflict(before.unwrap_or_else(|| log_id(0, 0)))),
+        AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
+    }
+}
+
+fn replica_for(replicas: &Replicas, frame: &Frame) -> Option<Arc<Replica>> {
+    replicas.replica(ShardId(frame.shard)).filter(|replica| frame.replica == replica.id)
+}
+
+/// Handles a request that needs no ordering.
+async fn handle_request(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -> Result<Bytes, PeerError> {
+    let payload = frame.payload.clone();
+    match frame.kind() {
+        Kind::Submit => return replicas.serve_submit(ShardId(frame.shard), payload).await,
+        Kind::Query => return replicas.serve_query(ShardId(frame.shard), payload).await,
+        Kind::Join => return replicas.serve_join(ShardId(frame.shard), caller, payload).await,
+        Kind::MayLeave => return replicas.serve_may_leave(ShardId(frame.shard), payload).await,
+        Kind::Form => return replicas.serve_form(payload).await,
+        Kind::Heard => return replicas.serve_ack_query(payload).await,
+        Kind::Announce => return replicas.serve_announce(caller, payload).await,
+        Kind::Standing => return replicas.serve_shard_status(ShardId(frame.shard)),
+        Kind::HandOver => return replicas.serve_transfer_leadership(ShardId(frame.shard), payload).await,
+        _ => {}
+    }
+    let replica = replica_for(replicas, frame).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+    let stopped = |_| PeerError::from(Failure::Unavailable);
+    match frame.kind() {
+        Kind::Heartbeat => {
+            let (request, leader_age_ms) = decode_append(payload)?;
+            let contact = LeaderContact::now(&replica, &request, leader_age_ms);
+            let ends = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id));
+            let appended = to_append_result(replica.raft.append_entries(request).await.map_err(stopped)?, ends);
+            contact.record(&replica, &appended);
+            Ok(encode_append_result(&appended))
+        }
+        #[cfg(kindred_mutants)]
+        Kind::Vote | Kind::PreVote if kindred_core::mutants::is("vote-ignores-log") => {
+            let mut request = VoteRequest::<Types>::decode(payload)?;
+            request.last_log_id = Some(log_id(u64::MAX, u64::MAX));
+            let voted = match frame.kind() {
+                Kind::Vote => replica.raft.vote(request).await,
+                _ => replica.raft.pre_vote(request).await,
+            };
+            Ok(voted.map_err(stopped)?.encode())
+        }
+        Kind::Vote => Ok(replica.raft.vote(VoteRequest::decode(payload)?).await.map_err(stopped)?.encode()),
+        Kind::PreVote => Ok(replica.raft.pre_vote(VoteRequest::decode(payload)?).await.map_err(stopped)?.encode()),
+        Kind::WouldLead if !replica.may_lead() => Err(Failure::NoKeys.into()),
+        Kind::WouldLead if replica.is_stepping_down() => Err(Failure::Unavailable.into()),
+        Kind::WouldLead => Ok(Bytes::new()),
+        Kind::TransferLeader if replica.is_stepping_down() => Err(Failure::Unavailable.into()),
+        Kind::TransferLeader => {
+            let request = TransferLeaderRequest::decode(payload)?;
+            let transferred = replica.raft.handle_transfer_leader(request).await;
+            Ok(encode_transfer_result(&transferred.map_err(|_| PeerError::from(Failure::Unavailable))?))
+        }
+        Kind::Snapshot => replica.snapshot_receiver.receive(payload, &replica.state, &replica.raft).await,
+        _ => Err(Failure::Refused.into()),
+    }
+}

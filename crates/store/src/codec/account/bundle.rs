@@ -1,0 +1,109 @@
+//! Account bundles for export and import.
+
+use kindred_core::account::bundle::{Bundle, ExportPage};
+use kindred_core::state_machine::command::Command;
+
+use crate::codec::Malformed;
+use crate::codec::convert::{account, decode_all, decode_required, encode_all, id, raw, raw_account, region};
+use crate::proto::shard::v1 as shard_pb;
+use crate::proto::storage::v1 as pb;
+
+impl From<&Bundle> for pb::Bundle {
+    fn from(bundle: &Bundle) -> Self {
+        let linked = bundle
+            .linked
+            .iter()
+            .map(|(ticket, receipt)| pb::LinkedTicket { ticket: raw(ticket), receipt: Some(receipt.into()) });
+        let key_marks =
+            bundle.key_hashes.iter().map(|(mark, session)| pb::KeyMark { mark: raw(mark), session: raw(session) });
+        Self {
+            account: Some((&bundle.account).into()),
+            tombstones: encode_all(&bundle.tombstones),
+            stubs: encode_all(&bundle.stubs),
+            key_marks: key_marks.collect(),
+            linked: linked.collect(),
+            time_ms: bundle.time_ms,
+            idle_ms: bundle.idle_ms,
+        }
+    }
+}
+
+impl TryFrom<pb::Bundle> for Bundle {
+    type Error = Malformed;
+    fn try_from(bundle: pb::Bundle) -> Result<Self, Malformed> {
+        let linked = bundle
+            .linked
+            .into_iter()
+            .map(|linked| Ok((id(&linked.ticket)?, decode_required(linked.receipt, "receipt of a linked ticket")?)));
+        let key_marks = bundle.key_marks.iter().map(|key| Ok((id(&key.mark)?, id(&key.session)?)));
+        Ok(Self {
+            account: decode_required(bundle.account, "account of a bundle")?,
+            tombstones: decode_all(bundle.tombstones)?,
+            stubs: decode_all(bundle.stubs)?,
+            key_hashes: key_marks.collect::<Result<_, Malformed>>()?,
+            linked: linked.collect::<Result<_, Malformed>>()?,
+            time_ms: bundle.time_ms,
+            idle_ms: bundle.idle_ms,
+        })
+    }
+}
+
+/// `None` for any command but Install.
+pub(crate) fn install_to_proto(command: &Command) -> Option<pb::command::Command> {
+    let Command::Install { bundle, claim, home } = command else { return None };
+    let install = pb::Install { bundle: Some(bundle.as_ref().into()), claim: raw(claim), home: home.0.into() };
+    Some(pb::command::Command::Install(install))
+}
+
+pub(crate) fn install_from_proto(install: pb::Install) -> Result<Command, Malformed> {
+    let bundle: Bundle = decode_required(install.bundle, "bundle of an Install")?;
+    Ok(Command::Install { bundle: Box::new(bundle), claim: id(&install.claim)?, home: region(install.home)? })
+}
+
+impl From<&ExportPage> for shard_pb::ExportAnswer {
+    fn from(page: &ExportPage) -> Self {
+        Self {
+            bundles: encode_all(&page.bundles),
+            too_large: page.too_large.iter().map(raw_account).collect(),
+            last: page.last.as_ref().map(raw_account),
+        }
+    }
+}
+
+impl TryFrom<shard_pb::ExportAnswer> for ExportPage {
+    type Error = Malformed;
+    fn try_from(page: shard_pb::ExportAnswer) -> Result<Self, Malformed> {
+        Ok(Self {
+            bundles: decode_all(page.bundles)?,
+            too_large: page.too_large.iter().map(account).collect::<Result<_, _>>()?,
+            last: page.last.as_ref().map(account).transpose()?,
+        })
+    }
+}
+
+pub(crate) fn export_to_proto(after: Option<&kindred_core::id::AccountId>) -> shard_pb::ExportQuery {
+    shard_pb::ExportQuery { after: after.map(raw_account) }
+}
+
+pub(crate) fn export_from_proto(
+    query: &shard_pb::ExportQuery,
+) -> Result<Option<kindred_core::id::AccountId>, Malformed> {
+    query.after.as_ref().map(account).transpose()
+}
+
+pub(crate) fn installed_from_proto(installed: pb::Installed) -> kindred_core::state_machine::command::Outcome {
+    let pb::Installed { set_version, auth_epoch, again } = installed;
+    kindred_core::state_machine::command::Outcome::Installed { set_version, auth_epoch, again }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn install_without_bundle_is_malformed() {
+        let install = pb::Install { bundle: None, claim: vec![1; 16].into(), home: 0 };
+        assert!(install_from_proto(install).is_err());
+        assert!(Bundle::try_from(pb::Bundle::default()).is_err());
+    }
+}

@@ -1,0 +1,10 @@
+//! Protobuf conversions for account records and commands.
+
+pub(crate) mod activity;
+pub(crate) mod audit;
+pub(crate) mod bundle;
+pub(crate) mod manage;
+pub(crate) mod model;
+pub(crate) mod reconcile;
+pub(crate) mod revocations;
+pub(crate) mod suspension;

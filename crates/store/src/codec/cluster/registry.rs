@@ -1,0 +1,157 @@
+//! The node registry and placement policies.
+
+use kindred_core::cluster::registry::{
+    DesiredState, Node, NodeRecord, NodeState, Policy, Registry, RegistryStep, Site, Survival,
+};
+use kindred_core::id::ShardId;
+
+use crate::codec::Malformed;
+use crate::codec::convert::{region, required};
+use crate::proto::storage::v1 as pb;
+
+impl From<&Registry> for pb::Registry {
+    fn from(registry: &Registry) -> Self {
+        let nodes = registry.nodes.iter().map(|(name, known)| pb::RegisteredNode {
+            node: Some(node_to_proto(name, &known.node)),
+            state: state_to_proto(known.state).into(),
+            former: known.former.clone(),
+        });
+        let policies = registry.policies.iter().map(|(region, policy)| policy_to_proto(region.0, policy));
+        let placed = registry.placed.iter().map(|(shard, voters)| placement_to_proto(*shard, voters));
+        Self {
+            version: registry.version,
+            nodes: nodes.collect(),
+            policies: policies.collect(),
+            placed: placed.collect(),
+        }
+    }
+}
+
+impl TryFrom<pb::Registry> for Registry {
+    type Error = Malformed;
+    fn try_from(registry: pb::Registry) -> Result<Self, Malformed> {
+        let registered = |known: pb::RegisteredNode| {
+            let (name, node) = node_from_proto(required(known.node, "node of the registry")?)?;
+            Ok((name, NodeRecord { node, state: state_from_proto(known.state)?, former: known.former }))
+        };
+        let policy = |policy: pb::RegionPolicy| Ok((region(policy.region)?, policy_from_proto(&policy)?));
+        Ok(Self {
+            version: registry.version,
+            nodes: registry.nodes.into_iter().map(registered).collect::<Result<_, Malformed>>()?,
+            policies: registry.policies.into_iter().map(policy).collect::<Result<_, Malformed>>()?,
+            placed: registry.placed.into_iter().map(|placed| (ShardId(placed.shard), placed.voters)).collect(),
+        })
+    }
+}
+
+impl From<&RegistryStep> for pb::RegistryStep {
+    fn from(step: &RegistryStep) -> Self {
+        use pb::registry_step::Step;
+        let step = match step {
+            RegistryStep::Announce { name, node } => Step::Announce(node_to_proto(name, node)),
+            RegistryStep::SetState { name, desired } => {
+                Step::Wish(pb::NodeWish { node: name.clone(), wish: desired_state_to_proto(*desired).into() })
+            }
+            RegistryStep::FinishDecommission { name, id } => {
+                Step::Close(pb::ClosedNode { node: name.clone(), id: *id })
+            }
+            RegistryStep::Policy { region, policy } => Step::Policy(policy_to_proto(region.0, policy)),
+            RegistryStep::Place { shard, voters } => Step::Place(placement_to_proto(*shard, voters)),
+        };
+        Self { step: Some(step) }
+    }
+}
+
+impl TryFrom<pb::RegistryStep> for RegistryStep {
+    type Error = Malformed;
+    fn try_from(step: pb::RegistryStep) -> Result<Self, Malformed> {
+        use pb::registry_step::Step;
+        Ok(match required(step.step, "variant of a registry step")? {
+            Step::Announce(node) => {
+                let (name, node) = node_from_proto(node)?;
+                Self::Announce { name, node }
+            }
+            Step::Wish(w) => Self::SetState { name: w.node, desired: desired_state_from_proto(w.wish)? },
+            Step::Close(closed) => Self::FinishDecommission { name: closed.node, id: closed.id },
+            Step::Policy(policy) => {
+                Self::Policy { region: region(policy.region)?, policy: policy_from_proto(&policy)? }
+            }
+            Step::Place(placed) => Self::Place { shard: ShardId(placed.shard), voters: placed.voters },
+        })
+    }
+}
+
+fn node_to_proto(name: &str, node: &Node) -> pb::ClusterNode {
+    pb::ClusterNode {
+        name: name.to_owned(),
+        id: node.id,
+        address: node.address.clone(),
+        region: node.site.region.0.into(),
+        zone: node.site.zone.clone(),
+    }
+}
+
+fn node_from_proto(node: pb::ClusterNode) -> Result<(String, Node), Malformed> {
+    let site = Site { region: region(node.region)?, zone: node.zone };
+    Ok((node.name, Node { id: node.id, address: node.address, site }))
+}
+
+fn policy_to_proto(region: u16, policy: &Policy) -> pb::RegionPolicy {
+    let survives = match policy.survives {
+        Survival::Region => pb::Survival::Region,
+        Survival::Zone => pb::Survival::Zone,
+    };
+    pb::RegionPolicy { region: region.into(), survives: survives.into(), voters: policy.voters.into() }
+}
+
+fn policy_from_proto(policy: &pb::RegionPolicy) -> Result<Policy, Malformed> {
+    let survives = match pb::Survival::try_from(policy.survives) {
+        Ok(pb::Survival::Region) => Survival::Region,
+        Ok(pb::Survival::Zone) => Survival::Zone,
+        Ok(pb::Survival::Unspecified) | Err(_) => return Err(Malformed("failure domain of a region policy")),
+    };
+    Ok(Policy {
+        survives,
+        voters: u8::try_from(policy.voters).map_err(|_| Malformed("voter count of a region policy"))?,
+    })
+}
+
+fn placement_to_proto(shard: ShardId, voters: &[String]) -> pb::PlacedShard {
+    pb::PlacedShard { shard: shard.0, voters: voters.to_vec() }
+}
+
+fn state_to_proto(state: NodeState) -> pb::NodeState {
+    match state {
+        NodeState::Active => pb::NodeState::Active,
+        NodeState::Draining => pb::NodeState::Draining,
+        NodeState::Leaving => pb::NodeState::Leaving,
+        NodeState::Gone => pb::NodeState::Gone,
+    }
+}
+
+fn state_from_proto(state: i32) -> Result<NodeState, Malformed> {
+    match pb::NodeState::try_from(state) {
+        Ok(pb::NodeState::Active) => Ok(NodeState::Active),
+        Ok(pb::NodeState::Draining) => Ok(NodeState::Draining),
+        Ok(pb::NodeState::Leaving) => Ok(NodeState::Leaving),
+        Ok(pb::NodeState::Gone) => Ok(NodeState::Gone),
+        Ok(pb::NodeState::Unspecified) | Err(_) => Err(Malformed("state of a node")),
+    }
+}
+
+fn desired_state_to_proto(desired: DesiredState) -> pb::Wish {
+    match desired {
+        DesiredState::Active => pb::Wish::Stay,
+        DesiredState::Drain => pb::Wish::Drain,
+        DesiredState::Decommission => pb::Wish::Leave,
+    }
+}
+
+fn desired_state_from_proto(desired: i32) -> Result<DesiredState, Malformed> {
+    match pb::Wish::try_from(desired) {
+        Ok(pb::Wish::Stay) => Ok(DesiredState::Active),
+        Ok(pb::Wish::Drain) => Ok(DesiredState::Drain),
+        Ok(pb::Wish::Leave) => Ok(DesiredState::Decommission),
+        Ok(pb::Wish::Unspecified) | Err(_) => Err(Malformed("desired state of a node")),
+    }
+}

@@ -1,0 +1,305 @@
+//! Encodes domain types: as checksummed records on disk, and as plain protobuf between nodes.
+//!
+//! ```text
+//!   record = format version (1) ‖ kind (1) ‖ payload ‖ crc32c of all preceding bytes (4, big-endian)
+//! ```
+//!
+//! The payload of a state record is a `kindred.storage.v1` message; `kindred-replica` defines those of log and meta
+//! records. An entry has no checksum of its own, because its log record has one. `kindred.shard.v1` messages travel in
+//! the peer protocol, which has its own framing.
+//!
+//! Decoding never panics: any input yields a value or [`Malformed`]. An unknown enum value, oneof variant or id width
+//! is an error, never a default. No message is recursive, so nesting depth is bounded.
+
+pub(crate) mod account;
+pub(crate) mod cluster;
+mod convert;
+mod entry;
+mod forwarding;
+pub(crate) mod pairing;
+mod reply;
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use kindred_core::id::SessionId;
+use kindred_core::state_machine::command::{Answer, CommitResult, Entry, Query, Submission};
+use kindred_core::state_machine::state::{Key, Record, Timer};
+use prost::Message;
+
+use crate::engine;
+use crate::proto::shard::v1 as shard_pb;
+use crate::proto::storage::v1 as pb;
+
+/// The record format that this version writes. Later versions must read all earlier formats.
+pub const FORMAT: u8 = 1;
+
+const HEADER_BYTES: usize = 2;
+const CHECKSUM_BYTES: usize = 4;
+
+/// A record's type, stored so that a value under the wrong key is detected. Never change or reuse a number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum Kind {
+    /// A Raft log record.
+    Entry = 1,
+    Replica = 2,
+    Vote = 3,
+    Purged = 4,
+    Committed = 5,
+    Applied = 6,
+    NodeIdentity = 10,
+    /// A snapshot chunk in transit.
+    Chunk = 11,
+    Stub = 40,
+    Deleted = 41,
+    Shard = 64,
+    Directory = 65,
+    Account = 66,
+    Tombstone = 67,
+    Change = 68,
+    Outcome = 69,
+    Ticket = 70,
+    Reply = 71,
+    Timer = 72,
+    Outbox = 73,
+    Codes = 76,
+    KeyIndex = 96,
+    Removals = 100,
+    RegionKeys = 130,
+    Revoked = 140,
+    Registry = 180,
+    Luggage = 200,
+    Moved = 201,
+    Suspensions = 230,
+    Map = 240,
+}
+
+/// A decoding error. Names the part that is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed: {0}")]
+pub struct Malformed(pub &'static str);
+
+impl Malformed {
+    const CHECKSUM: Self = Self("checksum of a record");
+    const TOO_SHORT: Self = Self("record too short");
+
+    /// Whether the bytes are corrupt. Otherwise they are intact but unknown, possibly from a newer version, and must
+    /// not be discarded.
+    pub fn is_corruption(&self) -> bool {
+        [Self::CHECKSUM, Self::TOO_SHORT].contains(self)
+    }
+}
+
+impl From<Malformed> for engine::Error {
+    fn from(malformed: Malformed) -> Self {
+        if malformed.is_corruption() { Self::Corrupt(malformed.0.into()) } else { Self::Io(malformed.to_string()) }
+    }
+}
+
+/// Wraps `payload` in a header and checksum.
+pub fn wrap_record(kind: Kind, payload: &[u8]) -> Bytes {
+    let mut out = begin_record(kind, payload.len());
+    out.extend_from_slice(payload);
+    finish_record(out)
+}
+
+/// Verifies a record and returns its payload without copying.
+pub fn unwrap_record(kind: Kind, record: &Bytes) -> Result<Bytes, Malformed> {
+    verify_checksum(record)?;
+    let (end, body) = (record.len() - CHECKSUM_BYTES, record);
+    if body[0] != FORMAT {
+        return Err(Malformed("format version of a record"));
+    }
+    if body[1] != kind as u8 {
+        return Err(Malformed("kind of a record"));
+    }
+    Ok(record.slice(HEADER_BYTES..end))
+}
+
+/// Verifies the checksum of a record of any kind.
+pub fn verify_checksum(record: &Bytes) -> Result<(), Malformed> {
+    let end =
+        record.len().checked_sub(CHECKSUM_BYTES).filter(|end| *end >= HEADER_BYTES).ok_or(Malformed::TOO_SHORT)?;
+    let (body, sum) = record.split_at(end);
+    if crc32c::crc32c(body).to_be_bytes() == sum { Ok(()) } else { Err(Malformed::CHECKSUM) }
+}
+
+pub fn encode_entry(entry: &Entry) -> Bytes {
+    encode_message(&pb::Entry::from(entry))
+}
+
+pub fn decode_entry(bytes: &Bytes) -> Result<Entry, Malformed> {
+    decode_message::<pb::Entry>(bytes, "entry")?.try_into()
+}
+
+pub fn encode_record(record: &Record) -> Bytes {
+    match record {
+        Record::Shard(shard) => wrap_message(Kind::Shard, &pb::Shard::from(shard)),
+        Record::Directory(entry) => wrap_message(Kind::Directory, &pb::DirectoryEntry::from(entry)),
+        Record::Account(account) => wrap_message(Kind::Account, &pb::Account::from(account)),
+        Record::Tombstone(tombstone) => wrap_message(Kind::Tombstone, &pb::Tombstone::from(tombstone)),
+        Record::Change(change) => wrap_message(Kind::Change, &pb::SetChange::from(change)),
+        Record::Outcome(outcome) => wrap_message(Kind::Outcome, &pb::TicketOutcome::from(outcome)),
+        Record::Ticket(ticket) => wrap_message(Kind::Ticket, &pb::Ticket::from(ticket)),
+        Record::Reply(stored) => wrap_message(Kind::Reply, &pb::KeptReply::from(stored)),
+        Record::Timer => wrap_message(Kind::Timer, &pb::Unit {}),
+        Record::Removals(timers) => wrap_message(Kind::Removals, &reply::removals_to_proto(timers)),
+        Record::Outbox(item) => wrap_message(Kind::Outbox, &pb::OutboxItem::from(item)),
+        Record::KeyIndex(session) => wrap_record(Kind::KeyIndex, session.as_bytes()),
+        Record::Stub(stub) => wrap_message(Kind::Stub, &pb::Stub::from(stub)),
+        Record::Deleted(deletion) => wrap_message(Kind::Deleted, &pb::Deletion::from(deletion)),
+        Record::Codes(codes) => wrap_message(Kind::Codes, &pb::Codes::from(codes)),
+        Record::RegionKeys(keys) => wrap_message(Kind::RegionKeys, &pb::RegionKeys::from(keys)),
+        Record::Revoked(revoked) => wrap_message(Kind::Revoked, &pb::Revoked::from(revoked)),
+        Record::Registry(registry) => wrap_message(Kind::Registry, &pb::Registry::from(registry)),
+        Record::Luggage(payload) => wrap_message(Kind::Luggage, &pb::Luggage::from(payload.as_ref())),
+        Record::Moved(moved) => wrap_message(Kind::Moved, &pb::Moved::from(moved)),
+        Record::Suspensions(all) => wrap_message(Kind::Suspensions, &account::suspension::list_to_proto(all)),
+        Record::Map(map) => wrap_message(Kind::Map, &pb::ShardMap::from(map.as_ref())),
+    }
+}
+
+/// Decodes the record stored under `key`. A record of another kind is malformed.
+pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
+    Ok(match key {
+        Key::Shard => Record::Shard(unwrap_message::<pb::Shard>(Kind::Shard, bytes, "shard")?.try_into()?),
+        Key::Map => Record::Map(unwrap_message::<pb::ShardMap>(Kind::Map, bytes, "shard map")?.try_into()?),
+        Key::Directory(_) => Record::Directory(
+            unwrap_message::<pb::DirectoryEntry>(Kind::Directory, bytes, "directory entry")?.try_into()?,
+        ),
+        Key::Account(_) => Record::Account(unwrap_message::<pb::Account>(Kind::Account, bytes, "account")?.try_into()?),
+        Key::Tombstone(..) => {
+            Record::Tombstone(unwrap_message::<pb::Tombstone>(Kind::Tombstone, bytes, "tombstone")?.try_into()?)
+        }
+        Key::Change(..) => Record::Change(unwrap_message::<pb::SetChange>(Kind::Change, bytes, "change")?.try_into()?),
+        Key::Outcome(..) => {
+            Record::Outcome(unwrap_message::<pb::TicketOutcome>(Kind::Outcome, bytes, "outcome")?.try_into()?)
+        }
+        Key::Ticket(_) => Record::Ticket(unwrap_message::<pb::Ticket>(Kind::Ticket, bytes, "ticket")?.try_into()?),
+        Key::AccountReply(..) | Key::TicketReply(..) => {
+            Record::Reply(unwrap_message::<pb::KeptReply>(Kind::Reply, bytes, "idempotency record")?.try_into()?)
+        }
+        Key::Timer(_, Timer::Removals(_)) => {
+            Record::Removals(reply::removals_from_proto(unwrap_message::<pb::Removals>(
+                Kind::Removals,
+                bytes,
+                "removals",
+            )?)?)
+        }
+        Key::Timer(..) => {
+            unwrap_message::<pb::Unit>(Kind::Timer, bytes, "timer")?;
+            Record::Timer
+        }
+        Key::Outbox(_) => {
+            Record::Outbox(unwrap_message::<pb::OutboxItem>(Kind::Outbox, bytes, "outbox item")?.try_into()?)
+        }
+        Key::Stub(..) | Key::Forgotten(_) => {
+            Record::Stub(unwrap_message::<pb::Stub>(Kind::Stub, bytes, "stub")?.try_into()?)
+        }
+        Key::Deleted(_) => Record::Deleted(unwrap_message::<pb::Deletion>(Kind::Deleted, bytes, "deletion")?.into()),
+        Key::KeyIndex(..) => {
+            let session = SessionId::from_slice(&unwrap_record(Kind::KeyIndex, bytes)?);
+            Record::KeyIndex(session.ok_or(Malformed("width of a session id"))?)
+        }
+        Key::Codes(_) => Record::Codes(unwrap_message::<pb::Codes>(Kind::Codes, bytes, "codes")?.try_into()?),
+        Key::RegionKeys => {
+            Record::RegionKeys(unwrap_message::<pb::RegionKeys>(Kind::RegionKeys, bytes, "region keys")?.try_into()?)
+        }
+        Key::Revoked(_) => {
+            Record::Revoked(unwrap_message::<pb::Revoked>(Kind::Revoked, bytes, "revoked sessions")?.try_into()?)
+        }
+        Key::Registry => Record::Registry(unwrap_message::<pb::Registry>(Kind::Registry, bytes, "nodes")?.try_into()?),
+        Key::Luggage(_) => {
+            Record::Luggage(Box::new(unwrap_message::<pb::Luggage>(Kind::Luggage, bytes, "luggage")?.try_into()?))
+        }
+        Key::Moved(_) => {
+            Record::Moved(unwrap_message::<pb::Moved>(Kind::Moved, bytes, "forwarding record")?.try_into()?)
+        }
+        Key::Suspensions(_) => {
+            let all = unwrap_message::<pb::Suspensions>(Kind::Suspensions, bytes, "suspended sessions")?;
+            Record::Suspensions(account::suspension::list_from_proto(all)?)
+        }
+    })
+}
+
+pub fn encode_submission(submission: &Submission) -> Bytes {
+    encode_message(&shard_pb::Submission::from(submission))
+}
+
+pub fn decode_submission(bytes: &Bytes) -> Result<Submission, Malformed> {
+    decode_message::<shard_pb::Submission>(bytes, "submission")?.try_into()
+}
+
+pub fn encode_committed(committed: &CommitResult) -> Bytes {
+    encode_message(&shard_pb::Committed::from(committed))
+}
+
+pub fn decode_committed(bytes: &Bytes) -> Result<CommitResult, Malformed> {
+    decode_message::<shard_pb::Committed>(bytes, "committed")?.try_into()
+}
+
+pub fn encode_query(query: &Query) -> Bytes {
+    encode_message(&shard_pb::Query::from(query))
+}
+
+pub fn decode_query(bytes: &Bytes) -> Result<Query, Malformed> {
+    decode_message::<shard_pb::Query>(bytes, "query")?.try_into()
+}
+
+pub fn encode_answer(answer: &Answer) -> Bytes {
+    encode_message(&shard_pb::Answer::from(answer))
+}
+
+pub fn decode_answer(bytes: &Bytes) -> Result<Answer, Malformed> {
+    decode_message::<shard_pb::Answer>(bytes, "answer")?.try_into()
+}
+
+/// A query result with its staleness.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueryResult {
+    pub answer: Answer,
+    /// Upper bound on staleness; 0 for a linearizable read.
+    pub age_ms: u64,
+    /// Shard time of the state that was read.
+    pub shard_time_ms: u64,
+    pub applied_index: u64,
+}
+
+pub fn encode_query_result(observed: &QueryResult) -> Bytes {
+    encode_message(&shard_pb::Observed::from(observed))
+}
+
+pub fn decode_query_result(bytes: &Bytes) -> Result<QueryResult, Malformed> {
+    decode_message::<shard_pb::Observed>(bytes, "observed answer")?.try_into()
+}
+
+fn begin_record(kind: Kind, payload: usize) -> BytesMut {
+    let mut out = BytesMut::with_capacity(HEADER_BYTES + payload + CHECKSUM_BYTES);
+    out.put_u8(FORMAT);
+    out.put_u8(kind as u8);
+    out
+}
+
+fn finish_record(mut out: BytesMut) -> Bytes {
+    let sum = crc32c::crc32c(&out);
+    out.put_u32(sum);
+    out.freeze()
+}
+
+/// Encodes directly into the record buffer.
+fn wrap_message(kind: Kind, message: &impl Message) -> Bytes {
+    let mut out = begin_record(kind, message.encoded_len());
+    message.encode_raw(&mut out);
+    finish_record(out)
+}
+
+fn unwrap_message<M: Message + Default>(kind: Kind, bytes: &Bytes, what: &'static str) -> Result<M, Malformed> {
+    decode_message(&unwrap_record(kind, bytes)?, what)
+}
+
+fn encode_message(message: &impl Message) -> Bytes {
+    message.encode_to_vec().into()
+}
+
+fn decode_message<M: Message + Default>(bytes: &Bytes, what: &'static str) -> Result<M, Malformed> {
+    M::decode(bytes.clone()).map_err(|_| Malformed(what))
+}

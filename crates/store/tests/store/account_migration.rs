@@ -1,0 +1,196 @@
+//! Round-trip and golden tests for account migration.
+
+use std::fmt::Write as _;
+
+use kindred_core::id::{AccountId, RegionIndex, SessionId, hex};
+use kindred_core::migration::account::{
+    AccountPayload, CompletedMove, FormerStatusIndex, ForwardingRecord, MigrationState, MoveStep, OutboundMove,
+    Redirect,
+};
+use kindred_core::model::{Account, Rejection, RevocationBatch};
+use kindred_core::state_machine::command::{Answer, Command, CommitResult, Effect, Entry, OutboxItem, Principal};
+use kindred_core::state_machine::memory::Memory;
+use kindred_core::state_machine::state::{Change, Key, Record, View as _};
+use kindred_store::engine::{Durability, Engine as _};
+use kindred_store::simulated::SimEngine;
+use kindred_store::state::{StateView, writes};
+use kindred_store::{codec, keys};
+
+use crate::samples;
+
+const GOLDEN: &str = include_str!("golden_moving.txt");
+const SHARD: kindred_core::id::ShardId = kindred_core::id::ShardId(300);
+
+fn migrating_account() -> Account {
+    let leaving =
+        OutboundMove { to: RegionIndex(1), home_epoch: 4, since_ms: 5, is_fenced: true, operator: "ops".into() };
+    let came = CompletedMove { from: RegionIndex(6), set_version: 7, wall_ms: 8, operator: "root".into() };
+    let listed = FormerStatusIndex {
+        shard: None,
+        home: RegionIndex(5),
+        session: SessionId([1; 16]),
+        status_index: 300,
+        until_ms: 9,
+    };
+    Account {
+        migration: MigrationState { outbound: Some(leaving), last_move: Some(came), former_indexes: vec![listed] },
+        ..samples::account()
+    }
+}
+
+/// One record of each kind that migrates with an account.
+fn payload() -> AccountPayload {
+    let mut records: Vec<(Key, Record)> = Vec::new();
+    for (key, record) in samples::records()
+        .into_iter()
+        .chain([(Key::Account(samples::account_id()), Record::Account(migrating_account()))])
+    {
+        let is_new = records.iter().all(|(known, _)| *known != key);
+        if is_new && key.belongs_to() == Some(&samples::account_id()) {
+            records.push((key, record));
+        }
+    }
+    let account = samples::account_id();
+    AccountPayload { shard: None, account, from: RegionIndex(2), home_epoch: 4, time_ms: 9, idle_ms: 10, records }
+}
+
+fn records() -> Vec<(Key, Record)> {
+    let (account, home_epoch) = (samples::account_id(), 4);
+    let effect = Effect::MoveHome { account: account.clone(), home_epoch };
+    let ended = Effect::RevokeStatusIndexes {
+        shard: None,
+        account: account.clone(),
+        home: RegionIndex(5),
+        status_indexes: vec![300, 7],
+    };
+    vec![
+        (Key::Account(account.clone()), Record::Account(migrating_account())),
+        (Key::Moved(account.clone()), Record::Moved(ForwardingRecord { home: RegionIndex(1), home_epoch })),
+        (Key::Outbox(7), Record::Outbox(OutboxItem { id: 7, due_ms: 8, effect })),
+        (Key::Outbox(8), Record::Outbox(OutboxItem { id: 8, due_ms: 8, effect: ended })),
+        (Key::Revoked(9), Record::Revoked(RevocationBatch { status_indexes: vec![300, 7], ..samples::revoked() })),
+        (Key::Luggage(account), Record::Luggage(Box::new(payload()))),
+    ]
+}
+
+fn entries() -> Vec<Entry> {
+    let (account, home_epoch) = (samples::account_id(), 4);
+    let of = || account.clone();
+    let steps = [
+        MoveStep::Stage(Box::new(AccountPayload {
+            records: payload().records.into_iter().take(2).collect(),
+            ..payload()
+        })),
+        MoveStep::Fence { account: of(), home_epoch },
+        MoveStep::Abort { account: of(), home_epoch },
+        MoveStep::Commit { account: of(), from: RegionIndex(2), to: RegionIndex(1), home_epoch },
+        MoveStep::Activate { account: of(), home_epoch },
+        MoveStep::Release { account: of(), home_epoch },
+        MoveStep::DiscardStaged { account: of(), home_epoch },
+        MoveStep::RevokeStatusIndexes { account: of(), status_indexes: vec![300, 7] },
+    ];
+    let begin = Command::MoveHome { account: of(), to: RegionIndex(1) };
+    let commands = [begin].into_iter().chain(steps.into_iter().map(Command::Move));
+    commands
+        .map(|command| samples::entry(vec![samples::envelope(Principal::Operator("ops".into()), command)]))
+        .collect()
+}
+
+fn redirects() -> [Redirect; 2] {
+    [Redirect::Moving, Redirect::Moved(ForwardingRecord { home: RegionIndex(1), home_epoch: 4 })]
+}
+
+fn refusals() -> Vec<CommitResult> {
+    let refused = |redirect| Err(Rejection::AccountElsewhere(redirect));
+    redirects()
+        .map(|redirect| CommitResult {
+            reply: refused(redirect),
+            log_index: 1,
+            shard_time_ms: 2,
+            nonce: Vec::new(),
+            shard: None,
+        })
+        .into()
+}
+
+#[test]
+fn round_trips() {
+    for (key, record) in records() {
+        assert_eq!(codec::decode_record(&key, &codec::encode_record(&record)), Ok(record));
+        assert_eq!(keys::parse_state(&keys::state(SHARD, 3, &key)), Ok((SHARD, 3, key)));
+    }
+    for entry in entries() {
+        assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
+    }
+    for refused in refusals() {
+        assert_eq!(codec::decode_committed(&codec::encode_committed(&refused)), Ok(refused));
+    }
+    for redirect in redirects() {
+        let answer = Answer::Redirect(redirect);
+        assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer));
+    }
+}
+
+#[test]
+fn payload_with_foreign_records_is_refused() {
+    let bert = AccountId::new(b"bert").unwrap();
+    let foreign_records = [
+        (Key::Account(bert.clone()), Record::Account(samples::account())),
+        (Key::Stub(bert, SessionId([1; 16])), Record::Stub(samples::stub())),
+        (Key::Deleted(samples::account_id()), Record::Deleted(samples::deletion())),
+        (Key::Luggage(samples::account_id()), Record::Luggage(Box::new(payload()))),
+        (Key::Shard, Record::Shard(Default::default())),
+    ];
+    for foreign in foreign_records {
+        let key = Key::Luggage(samples::account_id());
+        let mixed = AccountPayload { records: vec![foreign], ..payload() };
+        let bytes = codec::encode_record(&Record::Luggage(Box::new(mixed)));
+        assert!(codec::decode_record(&key, &bytes).is_err());
+    }
+}
+
+#[test]
+fn account_records_are_complete_and_exclusive() {
+    let (engine, mut memory) = (SimEngine::new(), Memory::default());
+    let changes: Vec<Change> = samples::records().into_iter().chain(records()).map(|(k, r)| (k, Some(r))).collect();
+    engine.commit(writes(SHARD, 0, &changes), Durability::Buffered).unwrap();
+    for neighbour in [299, 301] {
+        engine.commit(writes(kindred_core::id::ShardId(neighbour), 0, &changes), Durability::Buffered).unwrap();
+    }
+    memory.write(&changes);
+    let view = StateView::new(&*engine, SHARD, 0);
+    for name in ["anna", "ann", "anna\0", "bert"] {
+        let account = AccountId::new(name.as_bytes()).unwrap();
+        let mut stored = view.account_records(&account, usize::MAX).unwrap();
+        stored.sort_by(|a, b| a.0.cmp(&b.0));
+        assert_eq!(stored, memory.account_records(&account, usize::MAX).unwrap(), "{name}");
+        assert_eq!(stored.is_empty(), name != "anna");
+        assert_eq!(view.account_records(&account, 3).unwrap().len(), stored.len().min(3));
+        // A record kind missing from the scan would be left behind by a migration.
+        let expected = memory.records.keys().filter(|key| key.belongs_to() == Some(&account));
+        let of_sessions = stored.iter().map(|(key, _)| key).filter(|key| !matches!(key, Key::KeyIndex(..)));
+        assert!(of_sessions.eq(expected), "{name}");
+    }
+}
+
+#[test]
+fn matches_golden_file() {
+    let mut actual = String::new();
+    for (n, (key, record)) in records().into_iter().enumerate() {
+        writeln!(actual, "key.{n} {}", hex(&keys::state(SHARD, 1, &key))).unwrap();
+        // The payload's records are already covered by golden.txt.
+        if n < 5 {
+            writeln!(actual, "record.{n} {}", hex(&codec::encode_record(&record))).unwrap();
+        }
+    }
+    for (n, entry) in entries().into_iter().enumerate() {
+        writeln!(actual, "entry.{n} {}", hex(&codec::encode_entry(&entry))).unwrap();
+    }
+    for (n, refused) in refusals().into_iter().enumerate() {
+        writeln!(actual, "committed.{n} {}", hex(&codec::encode_committed(&refused))).unwrap();
+    }
+    for (n, redirect) in redirects().into_iter().enumerate() {
+        writeln!(actual, "answer.{n} {}", hex(&codec::encode_answer(&Answer::Redirect(redirect)))).unwrap();
+    }
+    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
+}

@@ -1,0 +1,77 @@
+//! Round-trip and golden tests for the shard map and slot migration.
+
+use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::slots::Slots;
+use kindred_core::id::{AccountId, RegionIndex, ShardId, hex};
+use kindred_core::migration::account::ForwardingRecord;
+use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep, SlotOwnership, Stage};
+use kindred_core::state_machine::command::{Answer, Command, Entry, Principal, Query};
+use kindred_core::state_machine::state::{Key, Record, Shard};
+use kindred_store::{codec, keys};
+
+use crate::samples;
+
+const GOLDEN: &str = include_str!("golden_transfer.txt");
+const SHARD: ShardId = ShardId(101);
+
+fn map(stage: Stage) -> Box<ShardMap> {
+    Box::new(ShardMap::initial(&["eu".to_owned()], 2).split(SHARD).unwrap().with_stage(stage))
+}
+
+fn entry(step: SlotMigrationStep) -> Entry {
+    samples::entry(vec![samples::envelope(Principal::Cluster, Command::Transfer(step))])
+}
+
+fn copy_step(record: (Key, Record)) -> SlotMigrationStep {
+    SlotMigrationStep::Stage(Box::new(SlotBatch { epoch: 4, time_ms: 5, idle_ms: 6, records: vec![record] }))
+}
+
+pub fn entries() -> Vec<Entry> {
+    let key = Key::Moved(AccountId::new(b"ann").unwrap());
+    let steps = [
+        SlotMigrationStep::Decide(map(Stage::Requested)),
+        SlotMigrationStep::Learn { shard: SHARD, map: map(Stage::Bootstrapping(7)) },
+        SlotMigrationStep::Freeze { epoch: 4, slots: Slots::range(0..3).with(&Slots::range(1_000..1_024)) },
+        copy_step((key.clone(), Record::Moved(ForwardingRecord { home: RegionIndex(1), home_epoch: 2 }))),
+        SlotMigrationStep::Fence { epoch: 4 },
+        SlotMigrationStep::Clear { epoch: 5, keys: vec![key] },
+        SlotMigrationStep::Finish { epoch: 5 },
+    ];
+    steps.map(entry).into()
+}
+
+#[test]
+fn round_trips_and_matches_golden_file() {
+    let ownership = Some(SlotOwnership {
+        shard: SHARD,
+        owned: Slots::range(512..1_024),
+        frozen: Slots::range(768..770),
+        since_ms: 9,
+    });
+    let mut actual = String::new();
+    for (key, record) in [
+        (Key::Map, Record::Map(map(Stage::Moving))),
+        (Key::Shard, Record::Shard(Shard { ownership, ..Shard::default() })),
+    ] {
+        let (at, bytes) = (keys::state(SHARD, 1, &key), codec::encode_record(&record));
+        assert_eq!(codec::decode_record(&key, &bytes), Ok(record));
+        assert_eq!(keys::parse_state(&at), Ok((SHARD, 1, key)));
+        actual += &format!("record {} {}\n", hex(&at), hex(&bytes));
+    }
+    for entry in entries() {
+        let bytes = codec::encode_entry(&entry);
+        assert_eq!(codec::decode_entry(&bytes), Ok(entry));
+        actual += &format!("entry {}\n", hex(&bytes));
+    }
+    for answer in [Answer::Map(None), Answer::Map(Some(map(Stage::Moving))), Answer::WrongShard] {
+        assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer));
+    }
+    assert_eq!(codec::decode_query(&codec::encode_query(&Query::Map)), Ok(Query::Map));
+    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
+}
+
+#[test]
+fn batch_with_shard_level_record_is_refused() {
+    let entry = entry(copy_step((Key::Shard, Record::Shard(Shard::default()))));
+    assert!(codec::decode_entry(&codec::encode_entry(&entry)).is_err());
+}

@@ -1,0 +1,168 @@
+//! Region keys outside the directory shard: key names, the published set of token keys, and the interface to the
+//! secrets.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
+use kindred_core::crypto::canonical::{TicketKey, sha256};
+use kindred_core::crypto::region_keys::Purpose;
+use kindred_core::id::{DeviceKey, Digest, RegionKeyId, Signature};
+
+/// Number of thumbprint characters in a key name.
+const THUMBPRINT_CHARS: usize = 16;
+
+/// Generates, encrypts and decrypts the regions' secret keys.
+pub trait Vault: Send + Sync {
+    /// Returns true if this node may hold the keys of `region`, and so may lead its shards.
+    fn has_region(&self, region: &str) -> bool;
+
+    /// Generates a key for `region` and returns its id and encrypted secret. `None` if this node may not hold it.
+    fn generate(&self, purpose: Purpose, region: &str) -> Option<(RegionKeyId, Vec<u8>)>;
+
+    /// Decrypts a key's secret. `None` if this node cannot.
+    fn decrypt(&self, purpose: Purpose, region: &str, id: &RegionKeyId, encrypted: &[u8]) -> Option<Secret>;
+}
+
+/// The secret of a region key. Deliberately not `Debug`.
+#[derive(Clone)]
+pub struct Secret([u8; 32]);
+
+impl Secret {
+    pub fn new(bytes: [u8; 32]) -> Self {
+        Self(bytes)
+    }
+
+    /// The id of the key that has this secret.
+    pub fn id(&self, purpose: Purpose) -> RegionKeyId {
+        match purpose {
+            Purpose::Token => self.signer().id(),
+            Purpose::Ticket => self.ticket_key().id(),
+        }
+    }
+
+    /// Uses the secret as a token signing key.
+    pub fn signer(&self) -> Signer {
+        Signer::new(&self.0)
+    }
+
+    /// Uses the secret as the key from which tickets are derived.
+    pub fn ticket_key(&self) -> TicketKey {
+        TicketKey(self.0)
+    }
+}
+
+/// An Ed25519 signing key. Deliberately not `Debug`.
+#[derive(Clone)]
+pub struct Signer(SigningKey);
+
+impl Signer {
+    pub fn new(secret: &[u8; 32]) -> Self {
+        Self(SigningKey::from_bytes(secret))
+    }
+
+    /// The public key.
+    pub fn id(&self) -> RegionKeyId {
+        RegionKeyId(self.0.verifying_key().to_bytes())
+    }
+
+    pub fn sign(&self, message: &[u8]) -> Signature {
+        Signature(self.0.sign(message).to_bytes())
+    }
+}
+
+/// The JWS `kid` of a key: `<region>.<thumbprint prefix>`.
+pub fn kid(region: &str, id: &RegionKeyId) -> String {
+    let thumbprint = URL_SAFE_NO_PAD.encode(thumbprint(&DeviceKey(id.0)).0);
+    format!("{region}.{}", &thumbprint[..THUMBPRINT_CHARS])
+}
+
+/// The name of a region key as shown to operators. For a token key it is the [`kid`].
+pub fn key_name(purpose: Purpose, region: &str, id: &RegionKeyId) -> String {
+    match purpose {
+        Purpose::Token => kid(region, id),
+        Purpose::Ticket => format!("{region}.ticket.{}", &URL_SAFE_NO_PAD.encode(id.0)[..THUMBPRINT_CHARS]),
+    }
+}
+
+/// Thumbprint of an Ed25519 key (RFC 7638, RFC 8037 appendix A.3).
+pub fn thumbprint(key: &DeviceKey) -> Digest {
+    let x = URL_SAFE_NO_PAD.encode(key.0);
+    sha256(&[format!(r#"{{"crv":"Ed25519","kty":"OKP","x":"{x}"}}"#).as_bytes()])
+}
+
+/// A public key that verifies tokens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PublicKey {
+    pub id: RegionKeyId,
+    /// The region for whose accounts this key signs.
+    pub region: String,
+    key: VerifyingKey,
+}
+
+impl PublicKey {
+    pub(crate) fn verifies(&self, message: &[u8], signature: &[u8; 64]) -> bool {
+        self.key.verify_strict(message, &ed25519_dalek::Signature::from_bytes(signature)).is_ok()
+    }
+}
+
+/// The published token keys, indexed by `kid`.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct KeySet {
+    /// The `iss` claim of tokens.
+    pub issuer: String,
+    /// Incremented whenever the set changes.
+    pub version: u64,
+    keys: BTreeMap<String, PublicKey>,
+}
+
+impl KeySet {
+    /// Builds a set from `(region, key)` pairs. Skips invalid Ed25519 keys, which cannot have signed a token.
+    pub fn new(issuer: String, version: u64, keys: impl IntoIterator<Item = (String, RegionKeyId)>) -> Self {
+        let keys = keys.into_iter().filter_map(|(region, id)| {
+            let key = VerifyingKey::from_bytes(&id.0).ok()?;
+            Some((kid(&region, &id), PublicKey { id, region, key }))
+        });
+        Self { issuer, version, keys: keys.collect() }
+    }
+
+    pub fn get(&self, kid: &str) -> Option<&PublicKey> {
+        self.keys.get(kid)
+    }
+
+    /// Serializes the set as a JWK Set (RFC 7517).
+    pub fn jwks(&self) -> String {
+        let keys = self.keys.iter().map(|(kid, key)| {
+            serde_json::json!({
+                "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key.id.0),
+                "kid": kid, "use": "sig", "alg": "EdDSA",
+            })
+        });
+        serde_json::json!({ "keys": keys.collect::<Vec<_>>() }).to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// RFC 8037, appendices A.2 and A.3.
+    #[test]
+    fn thumbprint_matches_rfc_8037() {
+        let x = URL_SAFE_NO_PAD.decode("11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo").unwrap();
+        let key = DeviceKey::from_slice(&x).unwrap();
+        assert_eq!(URL_SAFE_NO_PAD.encode(thumbprint(&key).0), "kPrK_qmxVWaYVA9wwBF6Iuo3vVzz7TxHCTwXBygrS4k");
+        assert_eq!(kid("eu.1", &RegionKeyId(key.0)), "eu.1.kPrK_qmxVWaYVA9w");
+    }
+
+    #[test]
+    fn key_set_indexes_keys_by_kid() {
+        let id = Signer::new(&[7; 32]).id();
+        let set = KeySet::new("https://x".into(), 3, [("eu".to_owned(), id), ("us".to_owned(), id)]);
+        assert_eq!(set.get(&kid("us", &id)).map(|key| key.region.as_str()), Some("us"));
+        let read: serde_json::Value = serde_json::from_str(&set.jwks()).unwrap();
+        assert_eq!(read["keys"].as_array().unwrap().len(), 2);
+        assert_eq!(read["keys"][0]["kid"], kid("eu", &id));
+    }
+}

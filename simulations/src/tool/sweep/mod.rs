@@ -1,0 +1,451 @@
+//! `sim sweep`: runs many seeds in parallel and aggregates the results.
+
+pub mod minimise;
+pub mod totals;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use serde::Serialize;
+use tokio::time::Instant;
+
+use crate::run::Network;
+
+use super::child::{self, Job, RunResult, RunStatus};
+use super::list;
+use super::output::{self, Exit, Output, duration, exit, print, thousands};
+use super::progress::Progress;
+use super::run::FaultArgs;
+use super::seeds::Seeds;
+use super::summary::Violation;
+use super::sweep::minimise::Reproducer;
+use super::sweep::totals::{Gate, Totals};
+use crate::scenarios::file::Scenario;
+
+/// Maximum number of violations reported per failing seed.
+const VIOLATIONS_SHOWN_MAX: usize = 5;
+/// The stop reason after Ctrl-C.
+const INTERRUPTED: &str = "interrupted";
+/// Name of the report in the `--out` directory.
+const REPORT_FILE: &str = "sweep.json";
+
+/// Arguments of `sim sweep`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Scenario name (see `sim scenarios`) or file; `default` is generated entirely from the seed.
+    #[arg(default_value = "default")]
+    scenario: String,
+    /// Inclusive range of seeds.
+    #[arg(long, value_name = "A..B", default_value = "1..100")]
+    seeds: Seeds,
+    /// Simulated network [default: messages, if the scenario supports it].
+    #[arg(long, value_enum)]
+    network: Option<Network>,
+    /// Parallel processes [default: one per core].
+    #[arg(long)]
+    jobs: Option<usize>,
+    /// Write the report to DIR/sweep.json and the output of failing seeds to DIR/failures/.
+    #[arg(long, value_name = "DIR")]
+    out: Option<PathBuf>,
+    /// Save the histories and summaries of failing seeds in this directory.
+    #[arg(long, value_name = "DIR")]
+    keep_failures: Option<PathBuf>,
+    /// Wall-clock limit per seed, in seconds.
+    #[arg(long, value_name = "S", default_value_t = 600)]
+    seed_limit: u64,
+    /// Start no new seed after this many seconds.
+    #[arg(long, value_name = "S")]
+    time_limit: Option<u64>,
+    /// Start no new seed after this many have failed.
+    #[arg(long, value_name = "N", default_value_t = 20)]
+    failures_max: u64,
+    /// Number of failing seeds to minimise.
+    #[arg(long, value_name = "N", default_value_t = 2)]
+    minimise: usize,
+    /// Maximum runs for minimising one seed.
+    #[arg(long, value_name = "N", default_value_t = 80)]
+    minimise_runs: usize,
+    /// Coverage gates that the sweep must pass: faults, points, operations, leaders, snapshots, or `none` [default: all
+    /// for a swarm scenario, none for a scripted or Rust scenario, otherwise operations].
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    gates: Option<Vec<String>>,
+    /// Activate a mutant (see `sim mutants --list`); needs a build with `--cfg kindred_mutants`.
+    #[arg(long, value_name = "NAME")]
+    mutant: Option<String>,
+    #[command(flatten)]
+    faults: FaultArgs,
+}
+
+/// The result of a sweep, as written to the JSON report.
+#[derive(Debug, Serialize)]
+pub struct Report {
+    pub command: String,
+    /// The checkout's commit, followed by `+` if it had local changes; `None` outside a checkout.
+    pub commit: Option<String>,
+    pub scenario: String,
+    pub network: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mutant: Option<String>,
+    /// The requested range.
+    pub seeds: String,
+    /// Whether every seed and every gate passed.
+    pub passed: bool,
+    /// Why the sweep stopped early, if it did.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stopped: Option<String>,
+    #[serde(flatten)]
+    pub totals: Totals,
+    /// Parallel processes.
+    pub jobs: usize,
+    pub wall_s: f64,
+    /// Simulated seconds per wall-clock second, over all processes.
+    pub simulated_s_per_s: f64,
+    /// Each failed gate with its reason.
+    pub gates_failed: Vec<String>,
+    /// Runs that had a violation or did not complete, sorted by seed.
+    pub failures: Vec<Failure>,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Failure {
+    pub seed: u64,
+    pub ended: RunStatus,
+    /// One-line description.
+    pub what: String,
+    /// The first few violations.
+    pub violations: Vec<Violation>,
+    /// The command that replays it.
+    pub replay: String,
+    /// Where its history and summary were saved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kept: Option<PathBuf>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub minimised: Option<Reproducer>,
+    #[serde(skip)]
+    job: Job,
+}
+
+/// Runs the sweep and prints its summary.
+pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
+    let gates = gates(args.gates.as_deref(), &args.scenario)?;
+    let program = child::current_exe()?;
+    let scratch = tempfile::tempdir()?;
+    let mut report = sweep(&args, &program, scratch.path()).await?;
+    report.gates_failed = report.totals.failed_gates(&gates);
+    let interrupted = report.stopped.as_deref() == Some(INTERRUPTED);
+    report.passed = report.failures.is_empty() && report.gates_failed.is_empty() && !interrupted;
+    let limit = Duration::from_secs(args.seed_limit);
+    let violated = report.failures.iter_mut().filter(|failure| failure.ended == RunStatus::Violated);
+    for failure in violated.take(args.minimise) {
+        let budget = minimise::Budget { runs: args.minimise_runs, limit, jobs: report.jobs };
+        let dir = scratch.path().join(format!("minimise-{}", failure.seed));
+        match minimise::minimise(&program, &failure.job, &dir, budget).await {
+            Ok(found) => {
+                eprintln!("seed {}: {}", failure.seed, found.text());
+                failure.minimised = Some(found);
+            }
+            Err(error) => eprintln!("seed {}: {error:#}", failure.seed),
+        }
+    }
+    if let Some(dir) = &args.out {
+        std::fs::create_dir_all(dir)?;
+        std::fs::write(dir.join(REPORT_FILE), format!("{}\n", serde_json::to_string_pretty(&report)?))?;
+    }
+    match output {
+        Output::Json => output::json(&report)?,
+        Output::Table => print(text(&report)),
+    }
+    Ok(exit_code(&report))
+}
+
+fn gates(requested: Option<&[String]>, scenario: &str) -> anyhow::Result<Vec<Gate>> {
+    use clap::ValueEnum as _;
+    let Some(requested) = requested else {
+        return Ok(match Scenario::find(scenario) {
+            _ if list::is_rust_scenario(scenario) => Vec::new(),
+            Ok(file) if file.is_swarm() => Gate::value_variants().to_vec(),
+            // Each step has its own expected result.
+            Ok(file) if file.is_scripted() => Vec::new(),
+            _ => vec![Gate::Operations],
+        });
+    };
+    let named = requested.iter().filter(|word| !word.is_empty() && *word != "none");
+    let gate = |word: &String| {
+        Gate::from_str(word, true).map_err(|_| {
+            Exit::usage(format!(
+                "unknown gate `{word}`: expected faults, points, operations, leaders, snapshots or none"
+            ))
+        })
+    };
+    named.map(gate).collect()
+}
+
+async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Report> {
+    let jobs = args.jobs.unwrap_or_else(child::cores).max(1);
+    let start = Instant::now();
+    let limit = Duration::from_secs(args.seed_limit);
+    let kinds = list::fault_kinds(network(args));
+    let (mut totals, mut failures) = (Totals::new(&kinds), Vec::new());
+    let mut progress = Progress::new(args.seeds.count(), "seeds");
+    let keep = args.keep_failures.clone().or_else(|| args.out.as_ref().map(|dir| dir.join("failures")));
+    let mut seeds = args.seeds.iter();
+    let mut running = futures::stream::FuturesUnordered::new();
+    let mut stopped = None;
+    let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
+    loop {
+        while stopped.is_none() && running.len() < jobs {
+            let Some(seed) = seeds.next() else { break };
+            running.push(child::run(program, job(args, seed), scratch.join(seed.to_string()), limit));
+        }
+        let result = tokio::select! {
+            biased;
+            _ = &mut interrupt => {
+                stopped = Some(INTERRUPTED.to_owned());
+                break;
+            }
+            result = running.next() => match result {
+                Some(result) => result?,
+                None => break,
+            },
+        };
+        if result.status == RunStatus::Refused {
+            return Err(Exit::usage(result.failure_message().trim_start_matches("sim: ").to_owned()));
+        }
+        totals.add(&result);
+        if !matches!(result.status, RunStatus::Ok) {
+            let failure = record_failure(&result, keep.as_deref())?;
+            progress.println(&format!(
+                "seed {} {}: {}\n  {}",
+                result.job.seed,
+                status_text(result.status),
+                failure.what,
+                failure.replay
+            ));
+            failures.push(failure);
+        }
+        progress.step(status(&totals, start.elapsed()));
+        std::fs::remove_dir_all(&result.dir)?;
+        if stopped.is_none() {
+            stopped = stop_reason(args, failures.len() as u64, start.elapsed());
+        }
+    }
+    progress.finish();
+    failures.sort_by_key(|failure| failure.seed);
+    let wall_s = start.elapsed().as_secs_f64();
+    Ok(Report {
+        command: output::command_line(),
+        commit: output::commit(),
+        scenario: args.scenario.clone(),
+        network: network(args).as_str().to_owned(),
+        mutant: args.mutant.clone(),
+        seeds: args.seeds.to_string(),
+        passed: false,
+        stopped: stopped.filter(|_| totals.runs < args.seeds.count()),
+        simulated_s_per_s: totals.simulated_ms as f64 / 1000.0 / wall_s.max(0.001),
+        totals,
+        jobs,
+        wall_s,
+        gates_failed: Vec::new(),
+        failures,
+    })
+}
+
+/// Returns the reason to start no more seeds, if there is one.
+fn stop_reason(args: &Args, failures: u64, elapsed: Duration) -> Option<String> {
+    if failures >= args.failures_max {
+        return Some(format!("{failures} seeds failed (--failures-max)"));
+    }
+    let limit = args.time_limit.filter(|limit| elapsed.as_secs() >= *limit)?;
+    Some(format!("reached the limit of {limit} s (--time-limit)"))
+}
+
+fn network(args: &Args) -> Network {
+    args.network.unwrap_or_else(|| list::default_network(&args.scenario))
+}
+
+fn job(args: &Args, seed: u64) -> Job {
+    Job {
+        scenario: args.scenario.clone(),
+        seed,
+        network: network(args).as_str().to_owned(),
+        mutant: args.mutant.clone(),
+        only_faults: args.faults.only(),
+        without_faults: args.faults.without_faults.clone(),
+        until_ms: args.faults.until_ms,
+        trace: None,
+    }
+}
+
+fn record_failure(result: &RunResult, keep: Option<&Path>) -> anyhow::Result<Failure> {
+    let kept = match keep {
+        Some(keep) => {
+            let to = keep.join(format!("seed-{}", result.job.seed));
+            copy_dir(&result.dir, &to)?;
+            Some(to)
+        }
+        None => None,
+    };
+    let violations = result.summary.iter().flat_map(|summary| &summary.violations);
+    Ok(Failure {
+        seed: result.job.seed,
+        ended: result.status,
+        what: result.failure_message(),
+        violations: violations.take(VIOLATIONS_SHOWN_MAX).cloned().collect(),
+        replay: result.job.command(),
+        kept,
+        minimised: None,
+        job: result.job.clone(),
+    })
+}
+
+/// Copies the files in a directory, skipping subdirectories.
+pub fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
+    std::fs::create_dir_all(to)?;
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            std::fs::copy(entry.path(), to.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
+}
+
+fn status(totals: &Totals, elapsed: Duration) -> String {
+    let rate = totals.simulated_ms as f64 / 1000.0 / elapsed.as_secs_f64().max(0.001);
+    let broken = if totals.broken > 0 { format!(", {} incomplete", totals.broken) } else { String::new() };
+    let (simulated, faults) = (duration(totals.simulated_ms), thousands(totals.faults_total()));
+    format!("{} failed{broken} · {simulated} simulated, {rate:.0} s/s · {faults} faults", totals.violated)
+}
+
+fn status_text(ended: RunStatus) -> &'static str {
+    match ended {
+        RunStatus::Ok => "passed",
+        RunStatus::Violated => "violated an invariant",
+        RunStatus::Refused => "was rejected",
+        RunStatus::Broken => "crashed",
+        RunStatus::TimedOut => "timed out",
+    }
+}
+
+fn text(report: &Report) -> String {
+    let mut text = format!("{} over {}, seeds {}", report.scenario, report.network, report.seeds);
+    if let Some(mutant) = &report.mutant {
+        text.push_str(&format!(", with mutant {mutant}"));
+    }
+    text.push_str(&format!("\n\n{}\n", report.totals.text(report.simulated_s_per_s)));
+    for failure in &report.failures {
+        text.push_str(&format!(
+            "seed {} {}: {}\n  {}\n",
+            failure.seed,
+            status_text(failure.ended),
+            failure.what,
+            failure.replay
+        ));
+        if let Some(found) = &failure.minimised {
+            text.push_str(&format!("  {}\n", found.text().replace('\n', "\n  ")));
+        }
+        if let Some(kept) = &failure.kept {
+            text.push_str(&format!(
+                "  saved in {}; inspect with: sim explain --dir {}\n",
+                kept.display(),
+                kept.display()
+            ));
+        }
+    }
+    if let Some(stopped) = &report.stopped {
+        text.push_str(&format!("stopped early: {stopped}\n"));
+    }
+    for gate in &report.gates_failed {
+        text.push_str(&format!("gate failed: {gate}\n"));
+    }
+    let wall = duration((report.wall_s * 1000.0) as u64);
+    text.push_str(&format!("{} in {wall}, {} processes\n", if report.passed { "ok" } else { "failed" }, report.jobs));
+    text
+}
+
+/// A violation takes precedence over an incomplete run, and that over a failed gate.
+fn exit_code(report: &Report) -> u8 {
+    if report.totals.violated > 0 {
+        exit::VIOLATION
+    } else if report.totals.broken > 0 || report.stopped.as_deref() == Some(INTERRUPTED) {
+        exit::BROKEN
+    } else if !report.gates_failed.is_empty() {
+        exit::VACUOUS
+    } else {
+        exit::OK
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::super::{block_on, fake};
+    use super::*;
+
+    fn sweep_fake(line: &str) -> Report {
+        let scratch = tempfile::tempdir().unwrap();
+        let args: Args = fake::parse(line);
+        let mut report = None;
+        block_on(async {
+            report = Some(sweep(&args, &fake::program(), scratch.path()).await?);
+            Ok(0)
+        })
+        .unwrap();
+        let mut report = report.unwrap();
+        report.gates_failed = report.totals.failed_gates(&gates(args.gates.as_deref(), &args.scenario).unwrap());
+        report
+    }
+
+    #[test]
+    fn violation_panic_and_timeout_are_distinguished() {
+        let report = sweep_fake("mixed --seeds 1..8 --jobs 2 --seed-limit 2");
+        let statuses: Vec<_> = report.failures.iter().map(|failure| (failure.seed, failure.ended)).collect();
+        assert_eq!(statuses, [(3, RunStatus::Violated), (5, RunStatus::Broken), (7, RunStatus::TimedOut)]);
+        assert!(report.failures[1].what.contains("broken on purpose"), "{}", report.failures[1].what);
+        assert_eq!((report.totals.runs, report.totals.ok, report.totals.faults["pause"]), (8, 5, 60));
+        assert_eq!(exit_code(&report), exit::VIOLATION);
+        assert_eq!(report.failures[0].replay, "sim run mixed --seed 3 --network messages");
+    }
+
+    #[test]
+    fn crashed_run_fails_the_sweep() {
+        assert_eq!(exit_code(&sweep_fake("mixed --seeds 4..6")), exit::BROKEN);
+        assert_eq!(exit_code(&sweep_fake("mixed --seeds 1..2")), exit::OK);
+    }
+
+    #[test]
+    fn unfired_fault_fails_the_gate() {
+        let report = sweep_fake("mixed --seeds 1..2 --gates operations,leaders,snapshots");
+        assert_eq!(exit_code(&report), exit::OK);
+        let mut report = sweep_fake("mixed --seeds 1..2 --gates faults");
+        report.totals.faults.insert("wipe".to_owned(), 0);
+        report.gates_failed = report.totals.failed_gates(&[Gate::Faults]);
+        assert_eq!(exit_code(&report), exit::VACUOUS);
+        assert!(text(&report).contains("gate failed: faults: these kinds never fired:"), "{}", text(&report));
+    }
+
+    #[test]
+    fn sweep_stops_at_failures_max() {
+        let report = sweep_fake("always --seeds 1..50 --jobs 1 --failures-max 4");
+        assert_eq!((report.totals.runs, report.failures.len()), (4, 4));
+        assert!(report.stopped.unwrap().contains("--failures-max"));
+    }
+
+    #[test]
+    fn output_of_failing_seeds_is_saved() {
+        let keep = tempfile::tempdir().unwrap();
+        let report = sweep_fake(&format!("mixed --seeds 2..3 --keep-failures {}", keep.path().display()));
+        let kept = report.failures[0].kept.clone().unwrap();
+        assert_eq!(super::super::summary::Summary::read(&kept).unwrap().seed, 3);
+        assert!(!keep.path().join("seed-2").exists());
+    }
+
+    #[test]
+    fn child_usage_error_aborts_the_sweep() {
+        let (scratch, args) = (tempfile::tempdir().unwrap(), fake::parse::<Args>("refused --seeds 1..3"));
+        let error = block_on(async { sweep(&args, &fake::program(), scratch.path()).await.map(|_| 0) }).unwrap_err();
+        assert_eq!(error.downcast_ref::<Exit>().map(|exit| exit.code), Some(exit::USAGE));
+        assert!(error.to_string().contains("no scenario of that name"), "{error}");
+    }
+}

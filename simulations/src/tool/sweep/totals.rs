@@ -1,0 +1,257 @@
+//! Totals over the runs of a sweep, and the coverage gates that they must pass.
+
+use std::collections::BTreeMap;
+
+use clap::ValueEnum;
+use kindred_check::Operation;
+use serde::Serialize;
+
+use crate::faults::FAILPOINTS;
+use crate::tool::child::{RunResult, RunStatus};
+use crate::tool::output::{duration, fields, lines, table, thousands};
+use crate::tool::summary::OutcomeCounts;
+
+/// Sums over runs. Incomplete and vacuous runs are counted but add nothing to the other figures.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Totals {
+    pub runs: u64,
+    /// Runs without a violation, excluding vacuous ones.
+    pub ok: u64,
+    pub violated: u64,
+    /// Runs that panicked, were killed or timed out.
+    pub broken: u64,
+    /// Runs without a violation in which fewer than half of the operations succeeded.
+    pub vacuous: u64,
+    pub simulated_ms: u64,
+    /// Faults by kind, including kinds that never fired.
+    pub faults: BTreeMap<String, u64>,
+    /// Crashes by failpoint, including failpoints that never fired.
+    pub points: BTreeMap<String, u64>,
+    /// Operations by name and outcome.
+    pub operations: BTreeMap<String, OutcomeCounts>,
+    pub leader_changes: u64,
+    pub snapshots_installed: u64,
+    pub restarts: u64,
+    /// Log entries applied, over all replicas.
+    pub entries_applied: u64,
+}
+
+/// A coverage condition that a sweep must meet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Gate {
+    /// Every fault kind fired.
+    Faults,
+    /// A node crashed at every failpoint.
+    Points,
+    /// At least half of the operations succeeded, both overall and in at least half of the runs.
+    Operations,
+    /// A shard changed leader.
+    Leaders,
+    /// A replica installed a snapshot.
+    Snapshots,
+}
+
+impl Totals {
+    /// Starts with a zero count for each of these fault kinds.
+    pub fn new(kinds: &[&str]) -> Self {
+        let none = |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), 0)).collect();
+        Self { faults: none(kinds), points: none(&FAILPOINTS), ..Self::default() }
+    }
+
+    pub fn add(&mut self, result: &RunResult) {
+        self.runs += 1;
+        match result.status {
+            RunStatus::Ok if result.summary.as_ref().is_some_and(|summary| summary.vacuous) => {
+                self.vacuous += 1;
+                return;
+            }
+            RunStatus::Ok => self.ok += 1,
+            RunStatus::Violated => self.violated += 1,
+            RunStatus::Broken | RunStatus::TimedOut | RunStatus::Refused => {
+                self.broken += 1;
+                return;
+            }
+        }
+        let Some(summary) = &result.summary else { return };
+        self.simulated_ms += summary.simulated_ms;
+        self.leader_changes += summary.leader_changes;
+        self.snapshots_installed += summary.snapshots_installed;
+        self.restarts += summary.restarts;
+        self.entries_applied += summary.entries_applied;
+        for (kind, times) in &summary.faults {
+            *self.faults.entry(kind.clone()).or_default() += times;
+        }
+        for (point, times) in &summary.points {
+            *self.points.entry(point.clone()).or_default() += times;
+        }
+        for (op, counts) in &summary.operations {
+            self.operations.entry(op.clone()).or_default().add(*counts);
+        }
+    }
+
+    pub fn faults_total(&self) -> u64 {
+        self.faults.values().sum()
+    }
+
+    /// Sums the operations sent to nodes. Gateway-local checks are excluded, because they succeed during any outage.
+    pub fn operations_total(&self) -> OutcomeCounts {
+        let mut total = OutcomeCounts::default();
+        let of_nodes = self.operations.iter().filter(|(op, _)| !Operation::GATEWAY_LOCAL.contains(&op.as_str()));
+        of_nodes.for_each(|(_, counts)| total.add(*counts));
+        total
+    }
+
+    /// Returns a message for each gate that failed.
+    pub fn failed_gates(&self, gates: &[Gate]) -> Vec<String> {
+        let mut failures = Vec::new();
+        let unfired = |all: &BTreeMap<String, u64>| -> String {
+            all.iter().filter(|(_, times)| **times == 0).map(|(name, _)| &**name).collect::<Vec<_>>().join(", ")
+        };
+        let (kinds, points) = (unfired(&self.faults), unfired(&self.points));
+        if gates.contains(&Gate::Faults) && !kinds.is_empty() {
+            failures.push(format!("faults: these kinds never fired: {kinds}"));
+        }
+        if gates.contains(&Gate::Points) && !points.is_empty() {
+            failures.push(format!("points: these failpoints never fired: {points}"));
+        }
+        let total = self.operations_total();
+        if gates.contains(&Gate::Operations) && total.ok * 2 < total.total().max(1) {
+            failures.push(format!("operations: only {} of {} succeeded, fewer than half", total.ok, total.total()));
+        }
+        if gates.contains(&Gate::Operations) && 2 * self.vacuous > self.runs {
+            failures.push(format!(
+                "operations: {} of {} runs were vacuous (fewer than half of their operations succeeded)",
+                self.vacuous, self.runs
+            ));
+        }
+        if gates.contains(&Gate::Leaders) && self.leader_changes == 0 {
+            failures.push("leaders: no shard changed leader".to_owned());
+        }
+        if gates.contains(&Gate::Snapshots) && self.snapshots_installed == 0 {
+            failures.push("snapshots: no replica installed a snapshot".to_owned());
+        }
+        failures
+    }
+
+    /// Formats the totals and the tables of operations and faults.
+    pub fn text(&self, rate: f64) -> String {
+        let mut text = fields(&[
+            (
+                "runs",
+                format!(
+                    "{} ({} ok, {} with violations, {} incomplete, {} vacuous)",
+                    thousands(self.runs),
+                    thousands(self.ok),
+                    thousands(self.violated),
+                    thousands(self.broken),
+                    thousands(self.vacuous)
+                ),
+            ),
+            ("simulated", format!("{}, {rate:.0} s per second", duration(self.simulated_ms))),
+            ("leader changes", thousands(self.leader_changes)),
+            ("snapshots installed", thousands(self.snapshots_installed)),
+            ("restarts", thousands(self.restarts)),
+            ("entries applied", thousands(self.entries_applied)),
+        ]);
+        let mut operations = table(&["operation", ">ok", ">refused", ">unknown"]);
+        let all = ("all sent to nodes".to_owned(), self.operations_total());
+        for (op, counts) in self.operations.iter().map(|(op, counts)| (op, *counts)).chain([(&all.0, all.1)]) {
+            operations.add_row([
+                op.clone(),
+                thousands(counts.ok),
+                thousands(counts.refused),
+                thousands(counts.unknown),
+            ]);
+        }
+        let mut faults = table(&["fault", ">times"]);
+        for (kind, times) in &self.faults {
+            faults.add_row([kind.clone(), thousands(*times)]);
+        }
+        faults.add_row(["all".to_owned(), thousands(self.faults_total())]);
+        for (point, times) in &self.points {
+            faults.add_row([format!("crash at {point}"), thousands(*times)]);
+        }
+        text.push_str(&format!("\n{}\n{}", lines(&operations), lines(&faults)));
+        text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::tool::child::Job;
+    use crate::tool::summary::Summary;
+
+    const ALL: [Gate; 5] = [Gate::Faults, Gate::Points, Gate::Operations, Gate::Leaders, Gate::Snapshots];
+
+    fn run_result(status: RunStatus, change: impl FnOnce(&mut Summary)) -> RunResult {
+        let mut summary =
+            Summary { simulated_ms: 1_000, leader_changes: 2, snapshots_installed: 1, ..Summary::default() };
+        summary.faults = [("pause".to_owned(), 3)].into();
+        summary.points = FAILPOINTS.iter().map(|point| ((*point).to_owned(), 1)).collect();
+        summary.operations = [("list".to_owned(), OutcomeCounts { ok: 5, refused: 3, unknown: 1 })].into();
+        change(&mut summary);
+        RunResult { job: Job::default(), status, summary: Some(summary), wall: Duration::ZERO, dir: "".into() }
+    }
+
+    fn fails(kinds: &[&str], change: impl FnOnce(&mut Summary)) -> Vec<String> {
+        let mut totals = Totals::new(kinds);
+        totals.add(&run_result(RunStatus::Ok, change));
+        totals.failed_gates(&ALL)
+    }
+
+    #[test]
+    fn full_coverage_passes_every_gate() {
+        assert_eq!(fails(&["pause"], |_| ()), [""; 0]);
+    }
+
+    #[test]
+    fn each_gate_fails_independently() {
+        let one = |failures: Vec<String>, word: &str| {
+            assert_eq!(failures.len(), 1, "{failures:?}");
+            assert!(failures[0].contains(word), "{failures:?}");
+        };
+        one(fails(&["pause", "wipe"], |_| ()), "wipe");
+        one(fails(&["pause"], |s| _ = s.points.remove("purge.mid")), "purge.mid");
+        one(fails(&["pause"], |s| s.leader_changes = 0), "leader");
+        one(fails(&["pause"], |s| s.snapshots_installed = 0), "snapshots");
+        one(
+            fails(&["pause"], |s| {
+                s.operations = [("list".to_owned(), OutcomeCounts { ok: 4, refused: 5, unknown: 0 })].into()
+            }),
+            "4 of 9",
+        );
+        one(fails(&["pause"], |s| s.operations.clear()), "0 of 0");
+    }
+
+    #[test]
+    fn gateway_local_checks_do_not_count() {
+        let failures = fails(&["pause"], |s| {
+            s.operations.insert("list".to_owned(), OutcomeCounts { ok: 1, refused: 2, unknown: 0 });
+            s.operations.insert("check".to_owned(), OutcomeCounts { ok: 9, refused: 0, unknown: 0 });
+        });
+        assert!(failures.len() == 1 && failures[0].contains("1 of 3"), "{failures:?}");
+    }
+
+    #[test]
+    fn mostly_vacuous_sweep_fails() {
+        let mut totals = Totals::new(&["pause"]);
+        totals.add(&run_result(RunStatus::Ok, |_| ()));
+        for vacuous in 1..=2 {
+            totals.add(&run_result(RunStatus::Ok, |summary| summary.vacuous = true));
+            assert_eq!(totals.failed_gates(&ALL).len(), usize::from(vacuous == 2), "{:?}", totals.failed_gates(&ALL));
+        }
+    }
+
+    #[test]
+    fn incomplete_and_vacuous_runs_are_only_counted() {
+        let mut totals = Totals::new(&["pause"]);
+        totals.add(&run_result(RunStatus::TimedOut, |_| ()));
+        totals.add(&run_result(RunStatus::Ok, |summary| summary.vacuous = true));
+        totals.add(&run_result(RunStatus::Violated, |_| ()));
+        let Totals { runs, ok, violated, broken, vacuous, simulated_ms, .. } = totals;
+        assert_eq!((runs, ok, violated, broken, vacuous, simulated_ms), (3, 0, 1, 1, 1, 1_000));
+    }
+}

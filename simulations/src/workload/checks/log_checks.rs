@@ -1,0 +1,122 @@
+//! Checks the session-set invariants on every applied entry, Raft's log invariants periodically, and the replicas'
+//! stored state at the end of a run.
+
+use std::time::Duration;
+
+use kindred_check::log::{AppliedState, LiveSession, LogCheck, ReplicaState};
+use kindred_check::{Tombstone, raft};
+
+use crate::summary::Violation;
+use crate::workload::run_state::RunState;
+use crate::workload::runner;
+use crate::world::{World, applied_state, final_state};
+
+/// How often Raft logs are compared, in simulated time.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
+
+pub struct LogObserver {
+    check: LogCheck,
+    /// Time of the next log comparison. `None` after a mismatch, which would otherwise be reported repeatedly.
+    next_comparison: Option<Duration>,
+}
+
+impl LogObserver {
+    /// Makes `world` record the entries that it applies from now on.
+    pub fn new(world: &mut World) -> Self {
+        world.record_applied();
+        Self { check: LogCheck::new(), next_comparison: Some(Duration::ZERO) }
+    }
+
+    /// Compares the replicas' final state and records the stored tickets in the history.
+    pub fn finish(mut self, world: &mut World, run_state: &RunState) {
+        runner::StepObserver::after_step(&mut self, world, run_state);
+        if self.next_comparison.is_some() {
+            self.compare(world, run_state);
+        }
+        for note in world.tickets() {
+            run_state.recorder.note("world", note);
+        }
+        let replicas: Vec<_> = {
+            let states = world.replica_states();
+            let intact = states.iter().filter(|state| !world.is_corrupt(state.node, state.shard));
+            intact.map(|state| to_replica_state(world, state)).collect()
+        };
+        for found in self.check.finish(&replicas) {
+            run_state.report_violation(to_violation(&found));
+        }
+    }
+
+    fn compare(&mut self, world: &World, run_state: &RunState) {
+        let logs = world.logs().into_iter();
+        let found: Vec<_> =
+            logs.flat_map(|logs| raft::check(logs.shard, logs.voters.as_deref(), &logs.replicas)).collect();
+        self.next_comparison = found.is_empty().then(|| world.elapsed() + COMPARE_INTERVAL);
+        found.iter().for_each(|found| run_state.report_violation(to_violation(found)));
+    }
+}
+
+impl runner::StepObserver for LogObserver {
+    fn after_step(&mut self, world: &mut World, run_state: &RunState) {
+        for entry in world.take_applied() {
+            // `LogCheck::finish` returns all violations at the end.
+            let _ = self.check.applied(&to_applied(entry));
+        }
+        if self.next_comparison.is_some_and(|at| at <= world.elapsed()) {
+            self.compare(world, run_state);
+        }
+    }
+
+    fn before_recovery(&mut self) {
+        self.check.recovered();
+    }
+}
+
+fn to_applied(entry: applied_state::AppliedAccount) -> AppliedState {
+    let live = entry.sessions.into_iter();
+    let ended = entry.ended.into_iter();
+    AppliedState {
+        node: entry.node,
+        replica: entry.replica,
+        shard: entry.shard,
+        log_index: entry.log_index,
+        term: entry.term,
+        at_us: entry.at_us,
+        account: entry.account,
+        set_version: entry.set_version,
+        home_epoch: entry.home_epoch,
+        is_moved_out: entry.is_away,
+        is_slot_import: entry.is_brought,
+        sessions: live.map(|s| LiveSession { id: s.id, seq: s.seq, digest: s.digest }).collect(),
+        tombstones: ended
+            .map(|ended| Tombstone {
+                session: ended.session,
+                reason: ended.reason,
+                command: ended.command.unwrap_or_default(),
+                log_index: ended.log_index,
+                set_version: ended.set_version.unwrap_or_default(),
+            })
+            .collect(),
+        digest: entry.digest,
+        linked: entry.linked,
+        named: entry.named,
+        touched: entry.touched,
+        has_unknown_commands: !entry.commands_known,
+        is_digest_only: entry.is_repeat,
+    }
+}
+
+fn to_replica_state(world: &World, state: &final_state::ReplicaState) -> ReplicaState {
+    ReplicaState {
+        node: world.setup().name(state.node),
+        replica: state.replica,
+        shard: state.shard.0,
+        log_index: state.log_index,
+        digest: state.digest.to_string(),
+        accounts: world.account_digests(state),
+    }
+}
+
+fn to_violation(found: &kindred_check::Violation) -> Violation {
+    let subject = Some(found.subject.clone()).filter(|subject| !subject.is_empty());
+    Violation { account: subject, ..Violation::new(&found.checker, found.text.clone()) }
+}

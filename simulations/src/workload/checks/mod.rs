@@ -1,0 +1,4 @@
+//! Checks of the replicas' logs during a run, and of the cluster after healing.
+
+pub mod final_checks;
+pub mod log_checks;

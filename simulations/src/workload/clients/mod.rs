@@ -1,0 +1,94 @@
+//! The clients of a simulated run: the shared workload driver, the accounts and the gateways.
+
+pub mod account;
+pub mod gateways;
+pub mod load;
+pub mod mix;
+pub mod revocations;
+pub mod watches;
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use kindred_client::Error;
+use kindred_core::env::Env;
+use kindred_recorder::driver::{Connections, Driver, NodeSelector, Timing};
+use kindred_recorder::refusal;
+use parking_lot::Mutex;
+
+use super::NodeClients;
+use super::clients::account::SimAccount;
+use super::clients::gateways::CurrentGateway;
+use super::clients::revocations::ReceivedRevocations;
+use super::run_state::RunState;
+use crate::faults::Fault;
+use crate::world::ClientConnector;
+
+/// The clients of a run.
+pub struct Clients {
+    pub driver: Arc<Driver>,
+    pub run_state: Arc<RunState>,
+    /// Number of revocation subscribers and of validators: one per initial node.
+    pub gateway_count: usize,
+    sim_accounts: Mutex<Vec<Arc<SimAccount>>>,
+    pub revocations: ReceivedRevocations,
+    /// The gateway that verifies tokens locally.
+    pub gateway: CurrentGateway,
+}
+
+impl Deref for Clients {
+    type Target = Driver;
+
+    fn deref(&self) -> &Driver {
+        &self.driver
+    }
+}
+
+impl NodeSelector for RunState {
+    /// Maps a node that is not part of the cluster to one that is.
+    fn select(&self, node: usize) -> usize {
+        let serving = self.members();
+        if serving.contains(&node) { node } else { serving.get(node % serving.len().max(1)).copied().unwrap_or(0) }
+    }
+
+    fn on_abandoned(&self) {
+        self.count_fault(Fault::ReplyLost);
+    }
+}
+
+impl Clients {
+    /// Connects to the nodes, retrying until the cluster has bootstrapped and returns its id.
+    pub async fn connect(run_state: Arc<RunState>, env: Env, node_clients: NodeClients) -> Result<Arc<Self>, Error> {
+        let any_node = node_clients.any_node.connect()?;
+        let nodes = node_clients.nodes.iter().map(ClientConnector::connect).collect::<Result<Vec<_>, _>>()?;
+        let (cluster, reply) = loop {
+            match any_node.cluster().await {
+                Ok(result) => break result,
+                Err(error) if refusal(&error).is_some() => return Err(error),
+                Err(_) => tokio::time::sleep(Timing::DEFAULT.backoff).await,
+            }
+        };
+        let connections = Connections { cluster, regions: reply.regions, nodes, any_node };
+        Ok(Arc::new(Self {
+            driver: Driver::new(run_state.recorder.clone(), env, connections, run_state.clone(), Timing::DEFAULT),
+            gateway_count: run_state.members().len(),
+            run_state,
+            sim_accounts: Mutex::default(),
+            revocations: ReceivedRevocations::default(),
+            gateway: CurrentGateway::default(),
+        }))
+    }
+
+    /// Number of nodes currently in the cluster.
+    pub fn node_count(&self) -> usize {
+        self.run_state.members().len()
+    }
+
+    pub fn add_account(&self, sim_account: &Arc<SimAccount>) {
+        self.sim_accounts.lock().push(sim_account.clone());
+    }
+
+    pub fn sim_accounts(&self) -> Vec<Arc<SimAccount>> {
+        self.sim_accounts.lock().clone()
+    }
+}

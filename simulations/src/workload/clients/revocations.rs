@@ -1,0 +1,77 @@
+//! Revocation feed subscribers, one per initial node. They disconnect, switch nodes and resume throughout the run.
+//! Their events are recorded in the history and checked there.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use kindred_client::revocations::FeedEvent;
+use kindred_core::id::SessionId;
+use kindred_recorder::FeedFollower;
+use kindred_recorder::driver::KnownSession;
+use parking_lot::Mutex;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::Clients;
+use crate::workload::spec::WorkloadSpec;
+
+const RNG_STREAM: u64 = 700;
+/// How long to wait for a revocation to reach every subscriber. Slightly above the allowed bound.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(12);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The revoked sessions that each subscriber has received.
+#[derive(Default)]
+pub struct ReceivedRevocations(Mutex<BTreeMap<usize, BTreeSet<SessionId>>>);
+
+impl ReceivedRevocations {
+    /// Number of subscribers that have received the session's revocation.
+    fn count(&self, session: &SessionId) -> usize {
+        let all = self.0.lock();
+        all.values().filter(|received| received.contains(session)).count()
+    }
+
+    fn record(&self, gateway: usize, event: &FeedEvent) {
+        if let FeedEvent::Ended { sessions, .. } | FeedEvent::Snapshot { sessions, .. } = event {
+            let mut all = self.0.lock();
+            all.entry(gateway).or_default().extend(sessions.iter().map(|ended| ended.session));
+        }
+    }
+}
+
+/// Runs all subscribers. Never returns.
+pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
+    let gateway = |gateway| run_subscriber(clients, gateway, spec.rng(RNG_STREAM + gateway as u64));
+    join_all((0..clients.gateway_count).map(gateway)).await;
+}
+
+async fn run_subscriber(clients: &Clients, gateway: usize, mut rng: StdRng) {
+    let actor = format!("follower {gateway}");
+    let mut follower = FeedFollower::new(&clients.run_state.recorder, &actor, clients.client(gateway));
+    let mut members = clients.run_state.watch_members();
+    loop {
+        let until = Instant::now() + Duration::from_millis(rng.random_range(500..20_000));
+        loop {
+            let event = tokio::select! {
+                biased;
+                event = timeout_at(until, follower.next()) => event,
+                // The subscriber may know only the node that has just left.
+                _ = members.changed() => break,
+            };
+            let Ok(event) = event else { break };
+            crate::trace::line(format_args!("{actor}: {event:?}"));
+            clients.revocations.record(gateway, &event);
+        }
+        follower.resume(if rng.random_bool(0.5) { &clients.any_node } else { clients.client(gateway) });
+    }
+}
+
+/// Waits until every subscriber has received the session's revocation, or until the timeout counted from `since`.
+pub async fn await_delivery(clients: &Clients, known: &KnownSession, since: Instant) {
+    let deadline = since + DELIVERY_TIMEOUT;
+    while clients.revocations.count(&known.session) < clients.gateway_count && Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+}

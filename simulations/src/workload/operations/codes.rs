@@ -1,0 +1,97 @@
+//! Pairing by typed code: the companion names the account, the user types the code on the primary, and both show a
+//! match number.
+
+use kindred_client::{Approve, Device, LinkedDevice, Qr, request_id};
+use kindred_core::code::{ALPHABET, CODE_LEN, Code, MatchNumber};
+use kindred_core::id::{DeviceKey, TicketId};
+use kindred_core::model::{Receipt, Requester};
+use kindred_recorder::driver::{Actor, LinkOptions, Reply, Route, SignedApproval, device_info};
+use kindred_recorder::{DisplayedTicket, PreparedApproval};
+
+use crate::workload::clients::account::SimAccount;
+
+/// A code displayed by a companion.
+pub struct DisplayedCode {
+    /// The companion's actor name in the history.
+    pub name: String,
+    pub device: Device,
+    pub ticket: TicketId,
+    pub code: Code,
+}
+
+impl SimAccount {
+    /// Links a companion by code after `wrong_tries` wrong codes. Five wrong codes lock the ticket.
+    pub async fn link_by_code(&self, actor: &Actor, wrong_tries: usize, options: &LinkOptions) -> Option<Receipt> {
+        let displayed = self.open_code(options.companion_at).await?;
+        for position in 0..wrong_tries {
+            let mistyped = wrong_code(&displayed.code, position % CODE_LEN);
+            self.type_code(actor, (&mistyped, true), options.primary_at).await;
+        }
+        let (signer, device_key) = self.type_code(actor, (&displayed.code, false), options.primary_at).await?;
+        let signed = self.sign_with_number(displayed, signer, (device_key, options));
+        self.finish(actor, &signed, options).await
+    }
+
+    /// Opens a code ticket for this account as a new companion.
+    pub async fn open_code(&self, node: usize) -> Option<DisplayedCode> {
+        let (clients, name, device) = (&self.clients, self.next_companion(), self.clients.device());
+        let requester = Requester { device: device_info("desktop", &name), location: "somewhere".into() };
+        let (request, actor) = (request_id(&clients.env), Actor::new(&name));
+        let result = clients.retry(&actor, Route::write(node), async |caller| {
+            caller.open_code(&device, (&self.account, &requester), request).await
+        });
+        let reply = result.await.ok()?;
+        let (ticket, code) = (TicketId::from_slice(&reply.ticket)?, Code::parse(&reply.code)?);
+        Some(DisplayedCode { name, device, ticket, code })
+    }
+
+    /// Submits a code as the primary. Returns the primary with its current epoch, and the companion's key as the
+    /// cluster stores it.
+    pub async fn type_code(
+        &self,
+        actor: &Actor,
+        (code, is_wrong): (&Code, bool),
+        first_node: usize,
+    ) -> Option<(LinkedDevice, DeviceKey)> {
+        let (phone, request) = (self.primary(), request_id(&self.clients.env));
+        let result = self.clients.retry(actor, Route::write(first_node), async |caller| {
+            caller.scan_code(&phone, (code, is_wrong), request).await
+        });
+        match result.await {
+            Reply::Ok((member, reply)) => {
+                self.observe_epoch(member.auth_epoch);
+                Some((member, DeviceKey::from_slice(&reply.device_key)?))
+            }
+            Reply::Refused(refused) => {
+                self.observe_refusal(&refused);
+                None
+            }
+            Reply::Unknown => None,
+        }
+    }
+
+    /// Signs an approval that includes the match number.
+    pub fn sign_with_number(
+        &self,
+        displayed: DisplayedCode,
+        signer: LinkedDevice,
+        (device_key, options): (DeviceKey, &LinkOptions),
+    ) -> SignedApproval {
+        let DisplayedCode { name, device, ticket, .. } = displayed;
+        let (request, replaces) = (request_id(&self.clients.env), options.replaces);
+        let approve = Approve { ticket, device_key, replaces, envelope: b"opaque to the cluster".to_vec() };
+        let number = MatchNumber::of(&device_key, &ticket);
+        let message = self.clients.client(options.primary_at).approval_with_number(&signer, &approve, number, request);
+        let approval =
+            PreparedApproval { account: self.account.clone(), ticket, device_key, request, replaces, message };
+        let qr = Qr { reference: Vec::new(), device_key, region: String::new() };
+        SignedApproval { displayed: DisplayedTicket { name, device, ticket, qr }, approval, approver: signer }
+    }
+}
+
+/// Returns `code` with one letter changed.
+pub fn wrong_code(code: &Code, position: usize) -> Code {
+    let mut letters: [u8; CODE_LEN] = *code.letters();
+    letters[position] = if letters[position] == ALPHABET[0] { ALPHABET[1] } else { ALPHABET[0] };
+    Code::from_letters(&letters).unwrap_or_else(|| code.clone())
+}

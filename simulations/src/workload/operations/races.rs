@@ -1,0 +1,44 @@
+//! Conflicting requests that the cluster must order.
+
+use std::time::Duration;
+
+use kindred_client::request_id;
+use kindred_recorder::DisplayedTicket;
+use kindred_recorder::driver::{Actor, LinkOptions, Route};
+
+use crate::workload::clients::account::SimAccount;
+
+impl SimAccount {
+    /// Cancels a ticket `after` its approval starts. The approval, the companion's watch and the cancellation must all
+    /// report the same outcome.
+    pub async fn cancel_late(&self, actor: &Actor, options: &LinkOptions, after: Duration) {
+        let Some(displayed) = self.open(options.companion_at).await else { return };
+        let (name, device, ticket) = (displayed.name.clone(), displayed.device.clone(), displayed.ticket);
+        let Some(signed) = self.sign(actor, displayed, options).await else { return };
+        let cancelling = async {
+            tokio::time::sleep(after).await;
+            let (companion, request) = (Actor::new(format!("{name} gives up")), request_id(&self.clients.env));
+            let route = Route::write(options.companion_at);
+            let result =
+                self.clients.retry(&companion, route, async |caller| caller.cancel(&device, &ticket, request).await);
+            result.await.ok();
+        };
+        tokio::join!(self.finish(actor, &signed, options), cancelling);
+    }
+
+    /// Signs an approval, unlinks all companions, then submits the approval, which the unlink has invalidated.
+    pub async fn approve_late(&self, actor: &Actor, options: &LinkOptions) {
+        let Some(displayed) = self.open(options.companion_at).await else { return };
+        let Some(signed) = self.sign(actor, displayed, options).await else { return };
+        self.unlink_others(actor, Route::write(options.primary_at)).await;
+        self.finish(actor, &signed, options).await;
+    }
+
+    /// Links a device again with the same key. This creates a new session if the old one has ended and is refused
+    /// otherwise.
+    pub async fn link_again(&self, actor: &Actor, previous: &DisplayedTicket, options: &LinkOptions) {
+        let Some(displayed) = self.open_as(previous.device.clone(), "web", options.companion_at).await else { return };
+        let Some(signed) = self.sign(actor, displayed, options).await else { return };
+        self.finish(actor, &signed, options).await;
+    }
+}

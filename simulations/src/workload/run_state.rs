@@ -1,0 +1,179 @@
+//! The state that the world and the clients share during a run.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
+
+use kindred_check::Recorder;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::sync::watch;
+
+use super::plan::ClientFault;
+use crate::faults::{Fault, FaultCounts, Injection};
+use crate::summary::Violation;
+
+/// The phases of a run, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(u8)]
+pub enum Phase {
+    /// Faults are injected under load.
+    Faults = 0,
+    /// Set by the world once all faults are healed. Clients finish and resolve their requests.
+    Heal = 1,
+    /// Set by the clients once they stop writing, so that replicas can be compared.
+    Quiet = 2,
+    /// Set by the world once the replicas have converged. Clients run the final checks.
+    Serve = 3,
+    /// Set by the clients after the final checks.
+    Done = 4,
+}
+
+impl Phase {
+    const ALL: [Self; 5] = [Self::Faults, Self::Heal, Self::Quiet, Self::Serve, Self::Done];
+}
+
+pub struct RunState {
+    phase: AtomicU8,
+    now_us: Arc<AtomicU64>,
+    /// Records the history.
+    pub recorder: Arc<Recorder>,
+    violations: Mutex<Vec<Violation>>,
+    faults: Mutex<FaultCounts>,
+    client_faults: Mutex<Vec<(usize, ClientFault)>>,
+    commands: Mutex<CommandQueue>,
+    members: watch::Sender<Vec<usize>>,
+}
+
+#[derive(Default)]
+struct CommandQueue {
+    pending: Vec<(WorldCommand, oneshot::Sender<bool>)>,
+    /// Whether the script has finished.
+    is_script_done: bool,
+}
+
+/// A request to the world from a script or a topology event.
+#[derive(Clone, Debug, PartialEq)]
+pub enum WorldCommand {
+    Inject(Injection),
+    /// Heals all faults.
+    Heal,
+    /// Starts the node so that it joins the cluster.
+    AddNode(usize),
+    /// Stops a node that has left the cluster.
+    RemoveNode(usize),
+    /// Destroys all other nodes and recovers the cluster from this one.
+    Recover(usize),
+    /// Like `Recover`, from any node that has every committed entry, if there is one.
+    RecoverUpToDate,
+}
+
+impl RunState {
+    /// Keeps the history in memory and, if `history` is set, also writes it to that file.
+    pub fn new(history: Option<&Path>) -> Result<Arc<Self>, kindred_check::Error> {
+        let now_us = Arc::new(AtomicU64::new(0));
+        let clock = now_us.clone();
+        let read = move || clock.load(Ordering::Relaxed);
+        let recorder = match history {
+            Some(path) => Recorder::to_file(path, read)?,
+            None => Recorder::in_memory(read),
+        };
+        Ok(Arc::new(Self {
+            phase: AtomicU8::new(0),
+            now_us,
+            recorder: Arc::new(recorder),
+            violations: Mutex::default(),
+            faults: Mutex::default(),
+            client_faults: Mutex::default(),
+            commands: Mutex::default(),
+            members: watch::Sender::default(),
+        }))
+    }
+
+    pub fn phase(&self) -> Phase {
+        Phase::ALL[usize::from(self.phase.load(Ordering::Relaxed)).min(Phase::ALL.len() - 1)]
+    }
+
+    /// Advances to `phase`. The phase never goes back.
+    pub fn advance_to(&self, phase: Phase) {
+        self.phase.fetch_max(phase as u8, Ordering::Relaxed);
+    }
+
+    /// Waits until the run reaches `phase`.
+    pub async fn wait(&self, phase: Phase) {
+        while self.phase() < phase {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    /// Records a violation, at the current time unless it has one.
+    pub fn report_violation(&self, mut violation: Violation) {
+        violation.at_us.get_or_insert(self.now_us.load(Ordering::Relaxed));
+        self.violations.lock().push(violation);
+    }
+
+    pub fn violations(&self) -> Vec<Violation> {
+        self.violations.lock().clone()
+    }
+
+    /// Counts a fault that clients injected.
+    pub fn count_fault(&self, fault: Fault) {
+        self.faults.lock().add(fault);
+    }
+
+    /// Counts of the faults that clients injected.
+    pub fn faults(&self) -> FaultCounts {
+        self.faults.lock().clone()
+    }
+
+    /// Queues a client fault with its plan index.
+    pub fn queue_client_fault(&self, index: usize, fault: ClientFault) {
+        self.client_faults.lock().push((index, fault));
+    }
+
+    /// Takes the next queued fault of an account.
+    pub fn take_client_fault(&self, account: usize) -> Option<(usize, ClientFault)> {
+        let mut queue = self.client_faults.lock();
+        let at = queue.iter().position(|(_, fault)| fault.account == account)?;
+        Some(queue.remove(at))
+    }
+
+    /// Indexes of the nodes in the cluster.
+    pub fn members(&self) -> Vec<usize> {
+        self.members.borrow().clone()
+    }
+
+    pub fn set_members(&self, nodes: Vec<usize>) {
+        self.members.send_if_modified(|members| std::mem::replace(members, nodes.clone()) != nodes);
+    }
+
+    pub fn watch_members(&self) -> watch::Receiver<Vec<usize>> {
+        self.members.subscribe()
+    }
+
+    /// Waits until the world has handled the command. Returns false if it was refused.
+    pub async fn send_command(&self, command: WorldCommand) -> bool {
+        let (done, is_done) = oneshot::channel();
+        self.commands.lock().pending.push((command, done));
+        is_done.await.unwrap_or(false)
+    }
+
+    /// Takes the queued commands, each with the channel for its result.
+    pub fn take_commands(&self) -> Vec<(WorldCommand, oneshot::Sender<bool>)> {
+        std::mem::take(&mut self.commands.lock().pending)
+    }
+
+    pub fn finish_script(&self) {
+        self.commands.lock().is_script_done = true;
+    }
+
+    pub fn is_script_done(&self) -> bool {
+        self.commands.lock().is_script_done
+    }
+
+    /// Sets the history's clock, which is constant within a step of the world.
+    pub fn set_now_us(&self, now_us: u64) {
+        self.now_us.store(now_us, Ordering::Relaxed);
+    }
+}

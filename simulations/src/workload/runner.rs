@@ -1,0 +1,182 @@
+//! Steps the world through a run: injects the planned faults, heals, and waits for the replicas to converge.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kindred_check::Note;
+
+use super::plan::Event;
+use super::run_state::{Phase, RunState, WorldCommand};
+use super::spec::WorkloadSpec;
+use crate::summary::Violation;
+use crate::world::SimError;
+use crate::world::{EventKind, World};
+
+/// Simulated time after healing in which clients must resolve their pending requests.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(240);
+/// Time after that in which the replicas of each shard must become equal.
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after that in which the final checks must finish.
+const FINAL_CHECKS_TIMEOUT: Duration = Duration::from_secs(600);
+/// How often replicas are compared while they converge.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Observes the entries that the world applies.
+pub trait StepObserver {
+    /// Called after each step.
+    fn after_step(&mut self, world: &mut World, run_state: &RunState);
+
+    /// Called before a disaster recovery, which may lose the most recently applied entries.
+    fn before_recovery(&mut self) {}
+}
+
+/// Executes a [`WorkloadSpec`] in a world.
+pub struct Runner<'a> {
+    pub world: &'a mut World,
+    pub run_state: &'a RunState,
+    pub observer: &'a mut dyn StepObserver,
+}
+
+impl Runner<'_> {
+    /// Runs all phases. An error means that the simulation itself failed; violations are reported to the [`RunState`].
+    pub fn run(&mut self, spec: &WorkloadSpec) -> Result<(), SimError> {
+        let mut plan = spec.plan.iter().peekable();
+        let fault_phase = Duration::from_millis(spec.fault_phase_ms);
+        while self.world.elapsed() < fault_phase && !(spec.ends_with_script && self.run_state.is_script_done()) {
+            while let Some(planned) = plan.next_if(|next| Duration::from_millis(next.at_ms) <= self.world.elapsed()) {
+                let mut event = planned.event.clone();
+                if let (Event::World(injection), false) = (&mut event, spec.topology_events.is_empty()) {
+                    injection.retarget(&self.world.members());
+                }
+                self.inject(planned.index, &event);
+            }
+            self.step()?;
+        }
+        self.world.heal()?;
+        self.run_state.advance_to(Phase::Heal);
+        self.run_until(Phase::Quiet, RESOLVE_TIMEOUT)?;
+        self.converge()?;
+        self.run_state.advance_to(Phase::Serve);
+        self.run_until(Phase::Done, FINAL_CHECKS_TIMEOUT)
+    }
+
+    /// Returns false if the world refuses the fault, for example because the node is already down or the network does
+    /// not support it.
+    fn inject(&mut self, index: usize, event: &Event) -> bool {
+        match event {
+            Event::Clients(fault) => self.run_state.queue_client_fault(index, *fault),
+            Event::World(injection) => match self.world.inject(injection) {
+                Ok(()) => crate::trace::line(format_args!("#{index}: {injection:?}")),
+                Err(error) => {
+                    crate::trace::line(format_args!("#{index}: {error}"));
+                    return false;
+                }
+            },
+        }
+        true
+    }
+
+    /// Returns false if the command cannot be executed. After the fault phase, nodes can only be added or removed.
+    fn execute(&mut self, command: WorldCommand) -> Result<bool, SimError> {
+        match command {
+            WorldCommand::AddNode(node) => self.world.add_node(node)?,
+            WorldCommand::RemoveNode(node) => self.world.remove_node(node)?,
+            _ if self.run_state.phase() != Phase::Faults => return Ok(false),
+            WorldCommand::Inject(injection) => return Ok(self.inject(usize::MAX, &Event::World(injection))),
+            WorldCommand::Heal => self.world.heal()?,
+            WorldCommand::Recover(node) => {
+                self.observer.after_step(self.world, self.run_state);
+                self.observer.before_recovery();
+                self.world.recover(node)?;
+            }
+            WorldCommand::RecoverUpToDate => {
+                return self
+                    .world
+                    .up_to_date_node()
+                    .map_or(Ok(false), |node| self.execute(WorldCommand::Recover(node)));
+            }
+        }
+        self.run_state.set_members(self.world.members());
+        Ok(true)
+    }
+
+    /// Steps the world once and records its events in the history.
+    fn step(&mut self) -> Result<(), SimError> {
+        for (command, done) in self.run_state.take_commands() {
+            _ = done.send(self.execute(command)?);
+        }
+        self.world.step()?;
+        self.run_state.set_now_us(u64::try_from(self.world.elapsed().as_micros()).unwrap_or(u64::MAX));
+        for event in self.world.take_events() {
+            let setup = self.world.setup();
+            if let EventKind::SecondCluster { node, cluster } = &event.kind {
+                let text = format!("{} belongs to a second cluster, {cluster}", setup.name(*node));
+                self.run_state.report_violation(Violation::new("one_cluster", text));
+            }
+            if let Some(note) = event.kind.to_note(|node| setup.name(node)) {
+                self.run_state.recorder.note("world", note);
+            }
+        }
+        self.observer.after_step(self.world, self.run_state);
+        Ok(())
+    }
+
+    fn run_until(&mut self, phase: Phase, timeout: Duration) -> Result<(), SimError> {
+        let deadline = self.world.elapsed() + timeout;
+        while self.run_state.phase() < phase {
+            if self.world.elapsed() > deadline {
+                return Err(format!("phase {phase:?} was not reached within {} simulated s", timeout.as_secs()).into());
+            }
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    /// Waits until every node is ready and has every shard, and all replicas of each shard are equal.
+    fn converge(&mut self) -> Result<(), SimError> {
+        let began = self.world.elapsed();
+        let mut next = began;
+        loop {
+            if self.world.elapsed() >= next {
+                next = self.world.elapsed() + COMPARE_INTERVAL;
+                if self.are_replicas_equal() && self.unready().is_none() {
+                    break;
+                }
+            }
+            if self.world.elapsed() > began + CONVERGENCE_TIMEOUT {
+                let problem = self.unready().unwrap_or_else(|| "replicas still differ".into());
+                let text = format!("{problem} {} s after healing", CONVERGENCE_TIMEOUT.as_secs());
+                self.run_state.report_violation(Violation::new("convergence", text));
+                break;
+            }
+            self.step()?;
+        }
+        let ms = u64::try_from((self.world.elapsed() - began).as_millis()).unwrap_or(u64::MAX);
+        self.run_state.recorder.note("world", Note::Step { name: "converged".into(), ms });
+        Ok(())
+    }
+
+    /// Describes the first node that is not ready.
+    fn unready(&self) -> Option<String> {
+        let node = self.world.members().into_iter().find(|node| !self.world.is_ready(*node))?;
+        let reason = self.world.replicas(node).map(|replicas| replicas.unready_reasons().join(", "));
+        let reason = reason.unwrap_or_else(|| "process is not running".into());
+        Some(format!("{} is still not ready ({reason})", self.world.setup().name(node)))
+    }
+
+    /// Skips replicas with undetected corruption: their disks differ from their peers' until they read the corrupt
+    /// record.
+    fn are_replicas_equal(&self) -> bool {
+        let (nodes, mut shards) = (self.world.members().len(), BTreeMap::<_, Vec<_>>::new());
+        for replica in self.world.replica_states() {
+            let digest = Some(replica.digest).filter(|_| !self.world.is_corrupt(replica.node, replica.shard));
+            shards.entry(replica.shard).or_default().push(digest);
+        }
+        let all_equal = |all: &Vec<Option<_>>| {
+            let mut intact = all.iter().flatten();
+            let first = intact.next();
+            all.len() == nodes && intact.all(|digest| Some(digest) == first)
+        };
+        !shards.is_empty() && shards.values().all(all_equal)
+    }
+}

@@ -1,0 +1,104 @@
+//! Steps that add, drain, remove and recover nodes.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kindred_core::limits::VOTERS_DEFAULT;
+use kindred_recorder::driver::{Actor, Reply, Route};
+use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, ShardStanding, Survival};
+use tokio::time::{Instant, sleep};
+
+use super::{ScriptRunner, outcome};
+use crate::workload::run_state::WorldCommand;
+use crate::workload::script::steps::{Step, Verb};
+
+/// Used if the step sets no timeout. Simulated time.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(180);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+impl ScriptRunner<'_> {
+    pub(super) async fn node_step(&self, step: &Step) -> String {
+        let run_state = &self.clients.run_state;
+        let state = match step.verb {
+            Verb::Start => {
+                run_state.send_command(WorldCommand::AddNode(step.at)).await;
+                return "ok".into();
+            }
+            Verb::Recover => {
+                run_state.send_command(WorldCommand::Recover(step.at)).await;
+                return "ok".into();
+            }
+            Verb::Settle => {
+                let nodes = run_state.members().len();
+                return self.wait_for_topology(step, |topology| is_settled(topology, nodes)).await;
+            }
+            Verb::Retire => {
+                let left = self.wait_for_topology(step, |topology| self.has_left(topology, step.at)).await;
+                if left == "ok" {
+                    run_state.send_command(WorldCommand::RemoveNode(step.at)).await;
+                }
+                return left;
+            }
+            Verb::VoteAtHome => {
+                let (actor, region) = (operator(), step.home.as_deref().unwrap_or_default());
+                let result = self.clients.retry(&actor, Route::read(step.through), async |caller| {
+                    caller.client.set_region_policy(region, Survival::Zone, VOTERS_DEFAULT.into()).await
+                });
+                return outcome(result.await, |_| "ok".into());
+            }
+            Verb::Drain => NodeState::Draining,
+            Verb::Decommission => NodeState::Leaving,
+            _ => NodeState::Active,
+        };
+        let (actor, name) = (operator(), self.name(step.at));
+        let result = self
+            .clients
+            .retry(&actor, Route::read(step.through), async |caller| caller.client.set_node_state(name, state).await);
+        outcome(result.await, |_| "ok".into())
+    }
+
+    fn name(&self, node: usize) -> &str {
+        self.nodes.get(node).map_or("", String::as_str)
+    }
+
+    fn has_left(&self, topology: &GetTopologyReply, node: usize) -> bool {
+        topology.nodes.iter().any(|known| known.name == self.name(node) && known.state() == NodeState::Gone)
+    }
+
+    /// Polls the topology. Returns `ok` once the condition holds, or `NOT_YET` on timeout.
+    async fn wait_for_topology(&self, step: &Step, condition: impl Fn(&GetTopologyReply) -> bool) -> String {
+        let timeout = if step.for_ms > 0 { Duration::from_millis(step.for_ms) } else { DEFAULT_TIMEOUT };
+        let (actor, deadline) = (operator(), Instant::now() + timeout);
+        while Instant::now() < deadline {
+            let result =
+                self.clients.retry(&actor, Route::read(step.through), async |caller| caller.client.topology().await);
+            if let Reply::Ok(topology) = result.await {
+                if condition(&topology) {
+                    return "ok".into();
+                }
+                let blocked = topology.shards.iter().filter(|shard| !shard.waits.is_empty());
+                let blocked: Vec<_> = blocked.map(|shard| format!("{}: {}", shard.shard, shard.waits)).collect();
+                crate::trace::line(format_args!("waiting for {:?}: {}", step.verb, blocked.join("; ")));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        "NOT_YET".into()
+    }
+}
+
+fn operator() -> Actor {
+    Actor::new("operator of nodes")
+}
+
+/// Whether every shard has a leader, a reachable replica on every node, and the voters that the placement wants.
+pub fn is_settled(topology: &GetTopologyReply, nodes: usize) -> bool {
+    let is_shard_settled = |shard: &ShardStanding| {
+        let wanted: BTreeSet<_> = shard.wanted.iter().collect();
+        let voters: BTreeSet<_> = shard.members.iter().filter(|m| m.votes).map(|m| &m.node).collect();
+        let reachable: BTreeSet<_> = shard.members.iter().filter(|m| m.is_heard).map(|m| &m.node).collect();
+        let is_current = !shard.leader.is_empty() && shard.version == topology.version && shard.waits.is_empty();
+        is_current && voters == wanted && reachable.len() == nodes && shard.members.len() == nodes
+    };
+    let is_registered = topology.nodes.iter().filter(|node| node.state() != NodeState::Gone).count() == nodes;
+    is_registered && topology.shards.iter().all(is_shard_settled)
+}

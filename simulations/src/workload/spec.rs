@@ -1,0 +1,92 @@
+//! The parameters of a run, drawn from its seed or read from a scenario file.
+
+use std::ops::Range;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::clients::mix::Mix;
+use super::plan::topology_events::TopologyEvent;
+use super::plan::{self, Filter, PlanBounds, PlannedFault};
+use super::script::steps::Step;
+
+/// Simulated time before the first fault of a drawn plan, by which the cluster has bootstrapped.
+pub const BOOTSTRAP_MS: u64 = 5_000;
+
+/// The range of account counts and the pace from which a swarm run draws.
+#[derive(Clone, Debug)]
+pub struct LoadProfile {
+    accounts: Range<usize>,
+    /// Multiplier for all think times.
+    slowdown: u64,
+}
+
+impl LoadProfile {
+    /// Operations mostly race with each other.
+    pub const BUSY: Self = Self { accounts: 3..10, slowdown: 1 };
+    /// Operations mostly race with faults. The `wrong_phone` fault needs at least two accounts.
+    pub const SPARSE: Self = Self { accounts: 2..4, slowdown: 3 };
+}
+
+/// The workload and fault plan of one run.
+#[derive(Clone, Debug)]
+pub struct WorkloadSpec {
+    pub seed: u64,
+    /// Number of accounts. Home regions are assigned round-robin.
+    pub accounts: usize,
+    pub mix: Mix,
+    /// Delay between two operations of a primary, in simulated ms.
+    pub think_time_ms: Range<u64>,
+    /// Delay between two validations by a gateway, in simulated ms.
+    pub validate_interval_ms: Range<u64>,
+    /// Share of mutations whose first attempt is abandoned before the reply.
+    pub abandon_ratio: f64,
+    /// End of the fault phase, in simulated ms since the start.
+    pub fault_phase_ms: u64,
+    /// Whether the run finally waits for every abandoned ticket to expire.
+    pub waits_for_tickets: bool,
+    pub plan: Vec<PlannedFault>,
+    /// Kinds of topology events to draw from.
+    pub topology_events: Vec<TopologyEvent>,
+    /// Scripted steps, run in order.
+    pub script: Vec<Step>,
+    /// Whether the fault phase ends when the script does.
+    pub ends_with_script: bool,
+    /// Node names, by index.
+    pub nodes: Vec<String>,
+}
+
+impl WorkloadSpec {
+    /// Draws a swarm run from `seed` and applies `filter` to its plan.
+    pub fn draw(seed: u64, (nodes, profile): (Vec<String>, LoadProfile), fault_phase_ms: u64, filter: &Filter) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed ^ 0x0DE5_1600);
+        let accounts = rng.random_range(profile.accounts);
+        let pace = profile.slowdown * [1, 1, 2, 4][rng.random_range(0..4_usize)];
+        let bounds = PlanBounds { nodes: nodes.len(), accounts, from_ms: BOOTSTRAP_MS, until_ms: fault_phase_ms };
+        Self {
+            seed,
+            accounts,
+            mix: Mix::draw(seed),
+            think_time_ms: 200 * pace..900 * pace,
+            validate_interval_ms: 60 * pace..300 * pace,
+            abandon_ratio: [0.0, 0.03, 0.1, 0.3][rng.random_range(0..4_usize)],
+            fault_phase_ms,
+            waits_for_tickets: rng.random_range(0..12_u32) == 0,
+            plan: filter.apply(plan::draw(seed, bounds)),
+            script: Vec::new(),
+            topology_events: Vec::new(),
+            ends_with_script: false,
+            nodes,
+        }
+    }
+
+    /// Returns the index of the named node.
+    pub fn node(&self, name: &str) -> Option<usize> {
+        self.nodes.iter().position(|node| node == name)
+    }
+
+    /// Returns an independent RNG for one part of the run.
+    pub fn rng(&self, stream: u64) -> StdRng {
+        StdRng::seed_from_u64(self.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) ^ stream)
+    }
+}

@@ -1,0 +1,116 @@
+//! Reads the state on the disks at the end of a run, for the final checks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kindred_check::{Note, StoredTicket, TicketState};
+use kindred_core::crypto::canonical::sha256;
+use kindred_core::id::{AccountId, Digest, ShardId};
+use kindred_core::model::{Ticket, TicketState as State};
+use kindred_core::state_machine::state::{Key, Record};
+use kindred_store::codec::decode_record;
+use kindred_store::engine::{Column, Pair, Read as _};
+use kindred_store::keys::{self, MetaKey};
+
+use crate::world::World;
+use crate::world::applied_state::digest;
+use crate::world::node::SimNode;
+
+/// A summary of one replica's stored state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaState {
+    pub node: usize,
+    pub replica: u64,
+    pub shard: ShardId,
+    /// The last applied index, or 0.
+    pub log_index: u64,
+    /// SHA-256 of all state records, without the generation prefix, so equal states have equal digests.
+    pub digest: Digest,
+}
+
+impl World {
+    /// Every replica stored on a cluster member, ordered by node and shard.
+    pub fn replica_states(&self) -> Vec<ReplicaState> {
+        let shards = self.map.shards();
+        let all = self.member_nodes().flat_map(|sim_node| shards.iter().map(move |(shard, _)| (sim_node, *shard)));
+        all.filter_map(|(sim_node, shard)| replica_state(sim_node, shard)).collect()
+    }
+
+    /// The digest of each account of a replica, as in [`crate::world::applied_state::Applied::digest`].
+    pub fn account_digests(&self, replica: &ReplicaState) -> BTreeMap<String, String> {
+        let Some((sim_node, ((generation, _), pairs))) =
+            self.nodes.get(replica.node).and_then(|sim_node| Some((sim_node, state(sim_node, replica.shard)?)))
+        else {
+            return BTreeMap::new();
+        };
+        let accounts: BTreeSet<AccountId> = pairs
+            .iter()
+            .filter_map(|(key, _)| match keys::parse_state(key).ok()? {
+                (_, _, Key::Account(id) | Key::Tombstone(id, _) | Key::Stub(id, _)) => Some(id),
+                _ => None,
+            })
+            .collect();
+        let disk = sim_node.disk();
+        let digests = accounts.iter().filter_map(|id| {
+            Some((id.to_string(), digest(disk.as_ref(), (replica.shard, generation), id)?.to_string()))
+        });
+        digests.collect()
+    }
+
+    /// Each replica's tickets, as history notes.
+    pub fn tickets(&self) -> Vec<Note> {
+        let mut notes = Vec::new();
+        for sim_node in self.member_nodes() {
+            for (shard, _) in self.map.shards() {
+                let Some((_, pairs)) = state(sim_node, shard) else { continue };
+                let tickets: Vec<StoredTicket> = pairs
+                    .iter()
+                    .filter_map(|(key, value)| match keys::parse_state(key).ok()? {
+                        (_, _, key @ Key::Ticket(_)) => match decode_record(&key, value).ok()? {
+                            Record::Ticket(ticket) => Some(stored_ticket(&ticket)),
+                            _ => None,
+                        },
+                        _ => None,
+                    })
+                    .collect();
+                if !tickets.is_empty() {
+                    notes.push(Note::Tickets { shard: shard.0, node: sim_node.name.clone(), tickets });
+                }
+            }
+        }
+        notes
+    }
+}
+
+/// The live generation, its last applied index and its records. `None` if there is no replica.
+pub(super) fn state(sim_node: &SimNode, shard: ShardId) -> Option<((u32, u64), Vec<Pair>)> {
+    let disk = sim_node.disk();
+    let applied = disk.get(Column::Meta, &keys::meta(shard, MetaKey::Applied)).ok()??;
+    let (generation, log_id) = kindred_replica::state::decode_position(&applied)?;
+    let (from, to) = keys::state_range(shard, generation);
+    let pairs = disk.scan(Column::State, &from, &to, usize::MAX).ok()?;
+    Some(((generation, log_id.map_or(0, |id| id.index)), pairs))
+}
+
+fn replica_state(sim_node: &SimNode, shard: ShardId) -> Option<ReplicaState> {
+    let ((generation, log_index), pairs) = state(sim_node, shard)?;
+    let prefix = keys::state_range(shard, generation).0.len();
+    let parts: Vec<&[u8]> =
+        pairs.iter().flat_map(|(key, value)| [&key[prefix.min(key.len())..], value.as_ref()]).collect();
+    let replica = super::observer::read_replica_id(sim_node.disk().as_ref(), shard)?;
+    Some(ReplicaState { node: sim_node.index, replica, shard, log_index, digest: sha256(&parts) })
+}
+
+fn stored_ticket(ticket: &Ticket) -> StoredTicket {
+    let (state, session) = match &ticket.state {
+        State::Open => (TicketState::Open, None),
+        State::Scanned(_) => (TicketState::Scanned, None),
+        State::Approved { .. } => (TicketState::Approved, None),
+        State::Linked { receipt, .. } => (TicketState::Linked, Some(receipt.session.to_string())),
+        State::Refused { .. } => (TicketState::Refused, None),
+        State::Expired => (TicketState::Expired, None),
+        State::Denied => (TicketState::Denied, None),
+        State::Cancelled => (TicketState::Cancelled, None),
+        State::Locked => (TicketState::Locked, None),
+    };
+    StoredTicket { ticket: ticket.id.to_string(), state, session }
+}

@@ -1,0 +1,498 @@
+//! A simulated cluster: production nodes and clients on a simulated network, disk, clock and entropy source.
+//!
+//! ```text
+//!   World ─┬─ network: turmoil ("tonic"), or lockstep runtimes that exchange whole messages ("messages")
+//!          ├─ node: disk, clock and kill switch, which outlive each process
+//!          ├─ fault_injection: inject, heal, and scheduled restarts
+//!          └─ observer: leaders, installed snapshots, applied entries
+//! ```
+//!
+//! The API is the same on both networks. Call [`World::new`], [`World::start_all`] and [`World::client`], then
+//! [`World::step`] until all clients are done, with [`World::inject`] between steps. Read [`setup`] first.
+
+pub mod applied_state;
+pub mod clock;
+mod disaster_recovery;
+mod dns_faults;
+pub mod event;
+mod fault_injection;
+pub mod final_state;
+mod network;
+mod node;
+mod observer;
+pub mod raft_logs;
+mod read_faults;
+pub mod setup;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::Future;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use kindred_client::Client;
+use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::env::Env;
+use kindred_core::id::ShardId;
+use kindred_replica::Replicas;
+use kindred_store::engine::{Column, Read as _};
+use kindred_store::simulated::SimEngine;
+use kindred_wire::net::Net;
+use rand::rngs::StdRng;
+
+pub use clock::{EPOCH_MS, env, now};
+pub use event::{Event, EventKind};
+pub use network::UNSUPPORTED_OVER_TONIC;
+pub use node::ExitCause;
+pub use setup::{Network, RaftSettings, Setup};
+
+use crate::faults::{Fault, FaultCounts, Injection};
+use crate::net::digest::TrafficDigest;
+use crate::world::fault_injection::ScheduledAction;
+use crate::world::network::SimNetwork;
+use crate::world::node::SimNode;
+use crate::world::observer::WorldObserver;
+
+/// Random stream for the backoff jitter of all clients.
+const JITTER_RNG_STREAM: u64 = 200;
+
+/// An error that ends a simulated client or a run early.
+pub type SimError = Box<dyn std::error::Error>;
+
+pub struct World {
+    setup: Setup,
+    /// The newest shard map seen on any node.
+    map: Arc<ShardMap>,
+    network: SimNetwork,
+    nodes: Vec<Arc<SimNode>>,
+    /// Cluster members, running or not.
+    members: BTreeSet<usize>,
+    paused: BTreeSet<usize>,
+    clients: Rc<RefCell<Clients>>,
+    traffic: Arc<TrafficDigest>,
+    fault_counts: FaultCounts,
+    rng: StdRng,
+    /// Faults in effect, by injection id.
+    active_faults: BTreeMap<u64, Injection>,
+    schedule: BTreeMap<(u64, u64), ScheduledAction>,
+    last_id: u64,
+    /// Nodes that lost or corrupted data and have not been repaired yet.
+    impaired: BTreeSet<usize>,
+    /// The node from which the cluster was last recovered.
+    survivor: Option<usize>,
+    /// Ids of the replicas with corrupt records, which they may not have read yet.
+    corrupt_replicas: BTreeMap<(usize, ShardId), u64>,
+    /// How long a node stays down after an armed fault kills it.
+    down_ms: BTreeMap<usize, u64>,
+    observer: WorldObserver,
+    restarts: u64,
+    /// Crashes per failpoint.
+    failpoint_crashes: BTreeMap<String, u64>,
+}
+
+#[derive(Default)]
+struct Clients {
+    any: bool,
+    running: usize,
+    first_error: Option<SimError>,
+}
+
+impl World {
+    /// Creates a world with empty disks and no running node.
+    pub fn new(setup: Setup) -> Result<Self, SimError> {
+        kindred_replica::raft::runtime::seed(setup.seed);
+        let traffic: Arc<TrafficDigest> = Arc::default();
+        let mut network = SimNetwork::new(&setup, &traffic);
+        let mut sim_nodes = Vec::new();
+        for node in 0..setup.nodes {
+            let name = setup.name(node);
+            let (wire, net) = network.add_node(&name);
+            sim_nodes.push(SimNode::new(
+                node,
+                name,
+                wire,
+                net,
+                clock::rng(setup.seed, setup::DISK_RNG_STREAM + node as u64),
+            ));
+        }
+        // The hosts of nodes that join later exist already and refuse connections.
+        sim_nodes.iter().skip(setup.bootstrap_nodes()).for_each(|sim_node| network.stop(sim_node, false));
+        let observer = WorldObserver::new(&sim_nodes);
+        Ok(Self {
+            network,
+            map: Arc::new(setup.map()),
+            members: (0..setup.bootstrap_nodes()).collect(),
+            paused: BTreeSet::new(),
+            clients: Rc::default(),
+            traffic,
+            fault_counts: FaultCounts::default(),
+            rng: clock::rng(setup.seed, setup::FAULT_RNG_STREAM),
+            active_faults: BTreeMap::new(),
+            schedule: BTreeMap::new(),
+            last_id: 0,
+            impaired: BTreeSet::new(),
+            survivor: None,
+            corrupt_replicas: BTreeMap::new(),
+            down_ms: BTreeMap::new(),
+            observer,
+            restarts: 0,
+            failpoint_crashes: BTreeMap::new(),
+            nodes: sim_nodes,
+            setup,
+        })
+    }
+
+    /// Crashes per failpoint.
+    pub fn failpoint_crashes(&self) -> &BTreeMap<String, u64> {
+        &self.failpoint_crashes
+    }
+
+    pub fn setup(&self) -> &Setup {
+        &self.setup
+    }
+
+    /// Simulated time since the start of the run.
+    pub fn elapsed(&self) -> Duration {
+        self.network.elapsed()
+    }
+
+    fn now_us(&self) -> u64 {
+        u64::try_from(self.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    /// Starts every cluster member.
+    pub fn start_all(&mut self) -> Result<(), SimError> {
+        self.members().into_iter().try_for_each(|node| self.start(node))
+    }
+
+    /// Cluster members, running or not.
+    pub fn members(&self) -> Vec<usize> {
+        self.members.iter().copied().collect()
+    }
+
+    fn member_nodes(&self) -> impl Iterator<Item = &Arc<SimNode>> {
+        self.nodes.iter().filter(|sim_node| self.members.contains(&sim_node.index))
+    }
+
+    /// Adds a node with an empty disk to the cluster and starts it.
+    pub fn add_node(&mut self, node: usize) -> Result<(), SimError> {
+        self.node(node)?;
+        self.members.insert(node);
+        self.start(node)
+    }
+
+    /// Permanently stops a node that has left the cluster.
+    pub fn remove_node(&mut self, node: usize) -> Result<(), SimError> {
+        self.kill(node, "crash", 0, false)?;
+        self.members.remove(&node);
+        self.impaired.remove(&node);
+        self.corrupt_replicas.retain(|(rotten, _), _| *rotten != node);
+        Ok(())
+    }
+
+    /// Starts or restarts a node. Does nothing if it is running or is not a member.
+    pub fn start(&mut self, node: usize) -> Result<(), SimError> {
+        let sim_node = self.node(node)?;
+        if !self.members.contains(&node) || sim_node.up.swap(true, Ordering::Relaxed) {
+            return Ok(());
+        }
+        // Bootstrap nodes list each other as peers; a later node lists one current member. After a recovery, every node
+        // also lists the survivor.
+        let bootstrap_nodes = self.setup.bootstrap_nodes();
+        let contact = self.members.iter().copied().find(|other| *other != node).unwrap_or(node);
+        let peers = if node < bootstrap_nodes { 0..bootstrap_nodes } else { contact..contact + 1 };
+        self.setup.peers = peers.chain(self.survivor).collect();
+        let is_restart = self.network.start(&sim_node, &self.setup)?;
+        self.restarts += u64::from(is_restart);
+        self.update_network();
+        self.emit(EventKind::Started { node, is_restart });
+        Ok(())
+    }
+
+    fn node(&self, node: usize) -> Result<Arc<SimNode>, SimError> {
+        Ok(self.nodes.get(node).ok_or_else(|| format!("node {node} does not exist"))?.clone())
+    }
+
+    /// Whether the node's process exists, paused or not.
+    pub fn is_up(&self, node: usize) -> bool {
+        self.nodes.get(node).is_some_and(|sim_node| sim_node.is_up())
+    }
+
+    pub fn is_paused(&self, node: usize) -> bool {
+        self.paused.contains(&node)
+    }
+
+    /// The node's readiness, read directly instead of through its health endpoint.
+    pub fn is_ready(&self, node: usize) -> bool {
+        self.is_up(node) && !self.is_paused(node) && self.replicas(node).is_some_and(|replicas| replicas.is_ready())
+    }
+
+    /// The replicas of the node's process. Drop the result before the next step.
+    pub fn replicas(&self, node: usize) -> Option<Arc<Replicas>> {
+        self.nodes.get(node)?.replicas()
+    }
+
+    pub fn disk(&self, node: usize) -> Option<Arc<SimEngine>> {
+        Some(self.nodes.get(node)?.disk())
+    }
+
+    /// The shard's replica id on a node's disk.
+    pub fn replica_id(&self, node: usize, shard: ShardId) -> Option<u64> {
+        observer::read_replica_id(self.disk(node)?.as_ref(), shard)
+    }
+
+    /// Kills the node's process. Its writes survive, synced or not.
+    pub fn crash(&mut self, node: usize) -> Result<(), SimError> {
+        self.kill(node, "crash", 0, false)
+    }
+
+    /// Cuts the node's power. It loses the last `lose_per_mille` of its unsynced writes.
+    pub fn power_loss(&mut self, node: usize, lose_per_mille: u32) -> Result<(), SimError> {
+        self.kill(node, "power_loss", lose_per_mille, true)
+    }
+
+    /// Stops the node and replaces its disk with an empty one.
+    pub fn wipe(&mut self, node: usize) -> Result<(), SimError> {
+        self.kill(node, "wipe", 1_000, true)?;
+        self.replace_disk(node, SimEngine::new())
+    }
+
+    /// Replaces the disk of a stopped node.
+    pub fn replace_disk(&mut self, node: usize, disk: Arc<SimEngine>) -> Result<(), SimError> {
+        let sim_node = self.node(node)?;
+        sim_node.replace_disk(disk);
+        self.observer.attach(&sim_node);
+        self.corrupt_replicas.retain(|(rotten, _), _| *rotten != node);
+        self.impaired.insert(node);
+        Ok(())
+    }
+
+    fn kill(
+        &mut self,
+        node: usize,
+        cause: &'static str,
+        lose_per_mille: u32,
+        is_machine_down: bool,
+    ) -> Result<(), SimError> {
+        let sim_node = self.node(node)?;
+        let was_up = sim_node.is_up();
+        self.paused.remove(&node);
+        self.network.stop(&sim_node, is_machine_down);
+        sim_node.clear_process();
+        let disk = sim_node.disk();
+        let unsynced = disk.unsynced() as u64;
+        let torn = u64::from(disk.is_torn());
+        let lose = (unsynced * u64::from(lose_per_mille)).div_ceil(1_000).max(torn);
+        let lost = if is_machine_down || lose > 0 {
+            disk.crash(usize::try_from(lose).unwrap_or(usize::MAX))
+        } else {
+            disk.reopen();
+            0
+        };
+        if lost > 0 && cause != "wipe" {
+            self.fault_counts.add(Fault::UnsyncedLost);
+        }
+        if was_up {
+            self.emit(EventKind::Killed { node, cause, lost });
+        }
+        Ok(())
+    }
+
+    /// Freezes the node's process and keeps its connections open. Fails on the tonic network.
+    pub fn pause(&mut self, node: usize) -> Result<(), SimError> {
+        let sim_node = self.node(node)?;
+        if !self.is_up(node) || !self.network.pause(&sim_node, true) {
+            return Err(format!("node {node} cannot be paused").into());
+        }
+        if self.paused.insert(node) {
+            self.emit(EventKind::Paused { node });
+        }
+        Ok(())
+    }
+
+    pub fn resume(&mut self, node: usize) -> Result<(), SimError> {
+        let sim_node = self.node(node)?;
+        if self.paused.remove(&node) {
+            self.network.pause(&sim_node, false);
+            self.emit(EventKind::Resumed { node });
+        }
+        Ok(())
+    }
+
+    /// Runs a client on a new host, whose name must be unique. The first client that fails ends the run.
+    pub fn client(&mut self, name: &str, future: impl Future<Output = Result<(), SimError>> + 'static) {
+        let clients = self.clients.clone();
+        clients.borrow_mut().any = true;
+        clients.borrow_mut().running += 1;
+        self.network.client(name, &self.setup, async move {
+            let result = future.await;
+            let mut clients = clients.borrow_mut();
+            clients.running -= 1;
+            if let Err(error) = result {
+                clients.first_error.get_or_insert(error);
+            }
+        });
+        self.update_network();
+    }
+
+    /// The network as the named client host sees it, for [`kindred_client::Client::connect`]. The client need not exist
+    /// yet.
+    pub fn net(&mut self, client: &str) -> Arc<dyn Net> {
+        self.network.net(client)
+    }
+
+    pub fn gateways(&self, nodes: &[usize]) -> Vec<String> {
+        nodes.iter().map(|node| self.setup.gateway(*node)).collect()
+    }
+
+    /// A connector from the named client host to `nodes`, in order of preference.
+    pub fn connector(&mut self, client: &str, nodes: &[usize]) -> ClientConnector {
+        ClientConnector { net: self.net(client), addresses: self.gateways(nodes), env: self.env(JITTER_RNG_STREAM) }
+    }
+
+    /// An environment for a client: an accurate clock and the random stream `number`. Nodes use 1,000 and above.
+    pub fn env(&self, number: u64) -> Env {
+        env(self.setup.seed, number)
+    }
+
+    /// Advances one tick: 10 ms (30 ms when idle), or 2 ms over tonic. Returns true once there has been a client and
+    /// all clients are done. Fails if a client has failed or the time limit is reached.
+    pub fn step(&mut self) -> Result<bool, SimError> {
+        self.run_due_actions()?;
+        kindred_machine::set_time(self.elapsed());
+        self.network.step()?;
+        self.reap_dead_processes()?;
+        self.observe();
+        let mut clients = self.clients.borrow_mut();
+        if let Some(error) = clients.first_error.take() {
+            return Err(error);
+        }
+        if self.elapsed() >= self.setup.time_limit {
+            return Err(format!("the run did not finish within {} simulated seconds", self.elapsed().as_secs()).into());
+        }
+        Ok(clients.any && clients.running == 0)
+    }
+
+    /// Steps for `time`, even if all clients are done.
+    pub fn run_for(&mut self, time: Duration) -> Result<(), SimError> {
+        let until = self.elapsed() + time;
+        while self.elapsed() < until {
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    /// Cleans up processes that died during this step and schedules their restart.
+    fn reap_dead_processes(&mut self) -> Result<(), SimError> {
+        // Runs at every step and is almost always empty.
+        let died: Vec<_> = self.nodes.iter().filter(|sim_node| sim_node.has_died()).cloned().collect();
+        for sim_node in died {
+            let node = sim_node.index;
+            let disk = sim_node.disk();
+            if disk.is_torn() {
+                self.fault_counts.add(Fault::TornWrite);
+                let lose_per_mille = rand::RngExt::random_range(&mut self.rng, 0..=1_000);
+                self.kill(node, "torn_write", lose_per_mille, true)?;
+            } else if let Some(death) = sim_node.kill_switch.take_death() {
+                match &death {
+                    ExitCause::Failpoint { point, .. } => {
+                        self.fault_counts.add(Fault::CrashAtPoint);
+                        *self.failpoint_crashes.entry(point.clone()).or_default() += 1;
+                    }
+                    ExitCause::Storage(_) => self.fault_counts.add(Fault::SyncError),
+                    ExitCause::Start(_) => {}
+                }
+                self.emit(EventKind::Died { node, death: death.clone() });
+                // After a failed sync the kernel may have dropped its dirty pages, so only synced data survives.
+                let lose = if matches!(death, ExitCause::Storage(_)) { 1_000 } else { 0 };
+                self.kill_without_event(node, lose)?;
+            } else {
+                continue;
+            }
+            self.schedule_restart(node);
+        }
+        Ok(())
+    }
+
+    fn kill_without_event(&mut self, node: usize, lose_per_mille: u32) -> Result<(), SimError> {
+        self.node(node)?.up.store(false, Ordering::Relaxed);
+        self.kill(node, "crash", lose_per_mille, false)
+    }
+
+    fn emit(&mut self, kind: EventKind) {
+        let at_us = self.now_us();
+        self.observer.events.push(Event { at_us, kind });
+    }
+
+    /// Takes the events since the last call, in order.
+    pub fn take_events(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.observer.events)
+    }
+
+    /// How often each fault has fired.
+    pub fn fault_counts(&self) -> FaultCounts {
+        let mut counts = self.fault_counts.clone();
+        for (fault, times) in self.network.fault_counts().iter() {
+            counts.add_many(fault, times);
+        }
+        counts.add_many(Fault::ReadError, self.nodes.iter().map(|sim_node| sim_node.read_faults.failed()).sum());
+        counts.add_many(Fault::NamesGone, self.nodes.iter().map(|sim_node| sim_node.resolver.failed_lookups()).sum());
+        counts
+    }
+
+    pub fn stats(&self) -> RunStats {
+        RunStats { restarts: self.restarts, messages: self.traffic.messages(), ..self.observer.stats() }
+    }
+
+    /// Hexadecimal SHA-256 of all network traffic and the current contents of all disks.
+    pub fn digest(&self) -> String {
+        let mut parts: Vec<Vec<u8>> = Vec::new();
+        for sim_node in &self.nodes {
+            for column in Column::ALL {
+                for (key, value) in sim_node.disk().scan(column, &[], &[0xFF; 64], usize::MAX).unwrap_or_default() {
+                    parts.push((key.len() as u64).to_be_bytes().to_vec());
+                    parts.push(key);
+                    parts.push(value.to_vec());
+                }
+            }
+        }
+        let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
+        self.traffic.hex_with(&parts)
+    }
+}
+
+/// Creates clients that connect from one host to a list of nodes.
+#[derive(Clone)]
+pub struct ClientConnector {
+    net: Arc<dyn Net>,
+    addresses: Vec<String>,
+    env: Env,
+}
+
+impl ClientConnector {
+    /// Creates a client. Call this on the client's host, because tonic spawns its tasks there.
+    pub fn connect(&self) -> Result<Client, kindred_client::Error> {
+        Ok(Client::connect(self.net.clone(), &self.addresses)?.with_env(&self.env))
+    }
+
+    /// Like [`Self::connect`], but uses only the addresses with these indexes, in this order.
+    pub fn connect_via(&self, indexes: &[usize]) -> Result<Client, kindred_client::Error> {
+        Self { addresses: indexes.iter().map(|index| self.addresses[*index].clone()).collect(), ..self.clone() }
+            .connect()
+    }
+}
+
+/// Counters for the run so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
+pub struct RunStats {
+    /// Observed changes of a shard's leader or of its term.
+    pub leader_changes: u64,
+    pub snapshots_installed: u64,
+    /// Summed over all replicas.
+    pub entries_applied: u64,
+    pub restarts: u64,
+    /// Messages sent or, over tonic, stream writes.
+    pub messages: u64,
+}

@@ -1,0 +1,273 @@
+//! One simulated node: the state that outlives its processes, and how a process starts and dies.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use kindred_core::id::AccountId;
+use kindred_node::{FailpointMode, Node, Options};
+use kindred_replica::Replicas;
+use kindred_store::engine::Error as StoreError;
+use kindred_store::log_writer::LogWriter;
+use kindred_store::simulated::SimEngine;
+use kindred_wire::net::Net;
+use kindred_wire::shards::{BoxFuture, FailpointHook};
+use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
+use rand::{RngExt as _, rngs::StdRng};
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use crate::net::fabric::Fabric;
+use crate::net::rules::Host;
+use crate::net::tonic::Streams;
+use crate::world::clock::{self, NodeClock, env_with};
+use crate::world::dns_faults::{Resolver, ResolvingNet};
+use crate::world::read_faults::{FaultyEngine, ReadFaults};
+use crate::world::setup::{GATEWAY_PORT, NODE_PORT, Setup};
+
+/// Why a process died during a step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ExitCause {
+    /// It reached an armed failpoint.
+    Failpoint { point: String, log_index: u64 },
+    /// The log writer failed.
+    Storage(String),
+    /// Startup failed.
+    Start(String),
+}
+
+/// A command from the simulator to a running process.
+pub(super) enum NodeCommand {
+    /// Transfers leadership of every shard that the node leads to the named node.
+    TransferLeadership(String),
+}
+
+/// Mutes a process on the network at the instant it dies.
+pub(super) enum NetworkHandle {
+    Messages(Arc<Fabric>, Host),
+    Tonic(Arc<Streams>, String),
+}
+
+/// Kills a process in the middle of a step by cutting it off from disk and network. The world stops its tasks after the
+/// step.
+pub(super) struct KillSwitch {
+    network: NetworkHandle,
+    disk: Mutex<Arc<SimEngine>>,
+    death: Mutex<Option<ExitCause>>,
+    /// The armed failpoint and the number of hits to skip.
+    armed: Mutex<Option<(String, u32)>>,
+}
+
+impl KillSwitch {
+    fn die(&self, death: ExitCause) {
+        let mut slot = self.death.lock();
+        if slot.is_none() {
+            *slot = Some(death);
+            self.disk.lock().power_off();
+            match &self.network {
+                NetworkHandle::Messages(fabric, host) => fabric.mute(*host),
+                NetworkHandle::Tonic(streams, host) => streams.set_muted(host, true),
+            }
+        }
+    }
+
+    /// Kills the process if this failpoint is armed and has no hits left to skip.
+    pub(super) fn hit_failpoint(&self, point: &str, log_index: u64) {
+        let mut armed = self.armed.lock();
+        match &mut *armed {
+            Some((name, skip)) if name == point && *skip == 0 => {
+                *armed = None;
+                drop(armed);
+                self.die(ExitCause::Failpoint { point: point.to_owned(), log_index });
+            }
+            Some((name, skip)) if name == point => *skip -= 1,
+            _ => {}
+        }
+    }
+
+    pub(super) fn arm(&self, point: &str, skip: u32) {
+        *self.armed.lock() = Some((point.to_owned(), skip));
+    }
+
+    pub(super) fn disarm(&self) {
+        *self.armed.lock() = None;
+    }
+
+    pub(super) fn take_death(&self) -> Option<ExitCause> {
+        self.death.lock().take()
+    }
+}
+
+impl FailpointHook for KillSwitch {
+    /// Never blocks. A killed process is already cut off, so it can safely keep running.
+    fn reach(&self, point: &'static str, _: &AccountId, log_index: u64) -> BoxFuture<'static, ()> {
+        self.hit_failpoint(point, log_index);
+        Box::pin(std::future::ready(()))
+    }
+
+    fn is_armed(&self) -> bool {
+        self.armed.lock().is_some()
+    }
+}
+
+pub(super) struct SimNode {
+    pub(super) index: usize,
+    pub(super) name: String,
+    pub(super) clock: Arc<NodeClock>,
+    pub(super) kill_switch: Arc<KillSwitch>,
+    pub(super) net: Arc<dyn Net>,
+    pub(super) read_faults: Arc<ReadFaults>,
+    pub(super) resolver: Arc<Resolver>,
+    /// Whether the next process starts with the wrong configuration.
+    pub(super) misconfigured: std::sync::atomic::AtomicBool,
+    pub(super) up: std::sync::atomic::AtomicBool,
+    starts: AtomicU64,
+    sync_ms_max: Arc<AtomicU64>,
+    rng: Arc<Mutex<StdRng>>,
+    replicas: Mutex<Weak<Replicas>>,
+    commands: Mutex<Option<UnboundedSender<NodeCommand>>>,
+}
+
+impl SimNode {
+    pub(super) fn new(index: usize, name: String, network: NetworkHandle, net: Arc<dyn Net>, rng: StdRng) -> Arc<Self> {
+        let kill_switch = KillSwitch {
+            network,
+            disk: Mutex::new(SimEngine::new()),
+            death: Mutex::default(),
+            armed: Mutex::default(),
+        };
+        let resolver: Arc<Resolver> = Arc::default();
+        Arc::new(Self {
+            index,
+            name,
+            clock: Arc::default(),
+            kill_switch: Arc::new(kill_switch),
+            net: Arc::new(ResolvingNet::new(net, resolver.clone())),
+            read_faults: Arc::default(),
+            resolver,
+            misconfigured: false.into(),
+            up: false.into(),
+            starts: AtomicU64::new(0),
+            sync_ms_max: Arc::default(),
+            rng: Arc::new(Mutex::new(rng)),
+            replicas: Mutex::default(),
+            commands: Mutex::default(),
+        })
+    }
+
+    pub(super) fn is_up(&self) -> bool {
+        self.up.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn disk(&self) -> Arc<SimEngine> {
+        self.kill_switch.disk.lock().clone()
+    }
+
+    pub(super) fn replace_disk(&self, disk: Arc<SimEngine>) {
+        *self.kill_switch.disk.lock() = disk;
+    }
+
+    /// Whether the process has died and the world has not cleaned it up yet.
+    pub(super) fn has_died(&self) -> bool {
+        self.kill_switch.disk.lock().is_torn() || self.kill_switch.death.lock().is_some()
+    }
+
+    /// Delays each sync by up to `sync_ms_max`.
+    pub(super) fn set_sync_delay(&self, sync_ms_max: u64) {
+        self.sync_ms_max.store(sync_ms_max, Ordering::Relaxed);
+    }
+
+    /// The replicas of the running process.
+    pub(super) fn replicas(&self) -> Option<Arc<Replicas>> {
+        self.replicas.lock().upgrade()
+    }
+
+    pub(super) fn send_command(&self, command: NodeCommand) -> bool {
+        self.commands.lock().as_ref().is_some_and(|commands| commands.send(command).is_ok())
+    }
+
+    /// Clears the state of a dead process. Call it before starting the next one.
+    pub(super) fn clear_process(&self) {
+        self.up.store(false, Ordering::Relaxed);
+        *self.replicas.lock() = Weak::new();
+        *self.commands.lock() = None;
+        self.kill_switch.disarm();
+        let _ = self.kill_switch.take_death();
+    }
+
+    /// Runs one process until its runtime is dropped.
+    pub(super) async fn run(self: Arc<Self>, setup: Setup) {
+        let (sender, mut commands) = unbounded_channel();
+        *self.commands.lock() = Some(sender);
+        let node = match Node::start(self.options(&setup)).await {
+            Ok(node) => node,
+            Err(error) => {
+                self.kill_switch.die(ExitCause::Start(error.to_string()));
+                return std::future::pending().await;
+            }
+        };
+        *self.replicas.lock() = Arc::downgrade(node.replicas());
+        self.handle_commands(node.replicas(), &mut commands).await;
+        std::future::pending().await
+    }
+
+    async fn handle_commands(&self, replicas: &Arc<Replicas>, commands: &mut UnboundedReceiver<NodeCommand>) {
+        while let Some(NodeCommand::TransferLeadership(to)) = commands.recv().await {
+            for replica in replicas.all().into_iter().filter(|replica| replica.is_leader()) {
+                let successor = {
+                    let metrics = replica.raft.metrics();
+                    let metrics = metrics.borrow_watched();
+                    let membership = metrics.membership_config.membership();
+                    membership.voter_ids().find(|id| membership.get_node(id).is_some_and(|member| member.name == to))
+                };
+                // Skip a transfer to self: openraft would wait for another leader, indefinitely if this is the only
+                // voter.
+                if let Some(successor) = successor.filter(|id| *id != replica.id) {
+                    let _ = replica.raft.trigger().transfer_leader(successor).await;
+                }
+            }
+        }
+    }
+
+    fn options(&self, setup: &Setup) -> Options {
+        let engine = self.disk();
+        let peers = setup.peers.iter().map(|node| (setup.name(*node), setup.address(*node)));
+        // Each start gets its own random stream.
+        let process = 1_000 + (self.starts.fetch_add(1, Ordering::Relaxed) << 8) + self.index as u64;
+        Options {
+            engine: Arc::new(FaultyEngine::new(engine.clone(), self.read_faults.clone())),
+            log_writer: self.log_writer(engine),
+            env: env_with(self.clock.clone(), setup.seed, process),
+            net: self.net.clone(),
+            name: self.name.clone(),
+            address: setup.address(self.index),
+            region: setup.region(self.index).to_owned(),
+            zone: setup.zone(self.index).to_owned(),
+            peers: peers.collect(),
+            bootstrap_window: setup.bootstrap_window.saturating_sub(clock::now()),
+            replace_after: setup.replace_after,
+            map: setup.map(),
+            keks: setup.keks(self.index, self.misconfigured.load(Ordering::Relaxed)),
+            listen_gateway: format!("0.0.0.0:{GATEWAY_PORT}"),
+            listen_node: format!("0.0.0.0:{NODE_PORT}"),
+            raft: setup.raft_settings(self.index).raft(),
+            failpoints: FailpointMode::Injected(self.kill_switch.clone()),
+            limits: kindred_node::Limits::default(),
+            plaintext: Some(kindred_node::Plaintext { gateway: setup.client_role }),
+            operations: None,
+            tokens: kindred_node::TokenOptions::default(),
+        }
+    }
+
+    /// As in `kindred serve`: a failed sync ends the process.
+    fn log_writer(&self, engine: Arc<SimEngine>) -> LogWriter {
+        let kill_switch = self.kill_switch.clone();
+        let on_failure = Box::new(move |error: StoreError| kill_switch.die(ExitCause::Storage(error.to_string())));
+        let (max_ms, rng) = (self.sync_ms_max.clone(), self.rng.clone());
+        let sync_delay = move || match max_ms.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            max_ms => Duration::from_millis(rng.lock().random_range(0..=max_ms)),
+        };
+        LogWriter::run_paced_task(engine, Some(on_failure), Arc::new(sync_delay))
+    }
+}

@@ -1,0 +1,369 @@
+//! Observes leaders, installed snapshots and applied entries, and detects the disk failpoints.
+//!
+//! Production code needs no hooks for this: a tap on each disk reads the write batches. The batch that advances a
+//! shard's applied index holds all changes of that entry, so the tap reads the affected accounts right then and pairs
+//! them with the entry's commands.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kindred_core::id::{AccountId, ClusterId, Digest, ShardId};
+use kindred_core::state_machine::state::Key;
+use kindred_replica::raft::codec::Compact as _;
+use kindred_replica::raft::types::LogEntry;
+use kindred_replica::state::{FIRST_GENERATION, decode_position};
+use kindred_store::codec::{self, Kind};
+use kindred_store::engine::{Column, Read, Write};
+use kindred_store::keys::{self, MetaKey};
+use kindred_store::simulated::Observer;
+use kindred_wire::shards::Shards as _;
+use openraft::EntryPayload;
+use openraft::async_runtime::WatchReceiver as _;
+use parking_lot::Mutex;
+
+use crate::world::applied_state::{AppliedAccount, SessionIds, digest, read_account};
+use crate::world::clock;
+use crate::world::event::{Event, EventKind};
+use crate::world::node::{KillSwitch, SimNode};
+use crate::world::{RunStats, World};
+
+/// How often leaders are polled.
+const POLL_INTERVAL_US: u64 = 50_000;
+/// How many entries behind the newest one stay cached, per shard.
+const ENTRIES_KEPT: u64 = 4_096;
+/// Session sets cached per account, for commands that name a set version.
+const VERSIONS_KEPT: usize = 16;
+
+pub(super) struct WorldObserver {
+    pub(super) events: Vec<Event>,
+    tap_state: Arc<Mutex<TapState>>,
+    leaders: BTreeMap<u32, (u64, usize)>,
+    clusters: BTreeSet<ClusterId>,
+    leader_changes: u64,
+    polled_at_us: u64,
+}
+
+#[derive(Default)]
+pub(super) struct TapState {
+    /// Whether applied entries are recorded, or only counted.
+    is_recording: bool,
+    /// Entries by shard and index, with their terms. An index can hold several entries before one commits.
+    entries: BTreeMap<(u32, u64), Vec<(u64, Bytes)>>,
+    versions: BTreeMap<(u32, AccountId), VecDeque<(u64, SessionIds)>>,
+    /// Account digests already reported, by shard, index and term.
+    reported: BTreeMap<(u32, u64, u64), Vec<(AccountId, Digest)>>,
+    generations: BTreeMap<(usize, u32), u32>,
+    applied: Vec<AppliedAccount>,
+    installed: Vec<Event>,
+    stats: RunStats,
+}
+
+impl WorldObserver {
+    pub(super) fn new(sim_nodes: &[Arc<SimNode>]) -> Self {
+        let observer = Self {
+            events: Vec::new(),
+            tap_state: Arc::default(),
+            leaders: BTreeMap::new(),
+            clusters: BTreeSet::new(),
+            leader_changes: 0,
+            polled_at_us: 0,
+        };
+        sim_nodes.iter().for_each(|sim_node| observer.attach(sim_node));
+        observer
+    }
+
+    /// Attaches a tap to the node's current disk.
+    pub(super) fn attach(&self, sim_node: &SimNode) {
+        self.tap_state.lock().generations.retain(|(node, _), _| *node != sim_node.index);
+        let tap = Tap {
+            node: sim_node.index,
+            name: sim_node.name.clone(),
+            kill_switch: sim_node.kill_switch.clone(),
+            tap_state: self.tap_state.clone(),
+        };
+        sim_node.disk().observe(Arc::new(tap));
+    }
+
+    pub(super) fn stats(&self) -> RunStats {
+        RunStats { leader_changes: self.leader_changes, ..self.tap_state.lock().stats }
+    }
+
+    /// Records a node's claim to lead, and returns whether it is new. Claims from older terms are ignored. Two leaders
+    /// of one term are both reported, because that is a violation.
+    fn observe_leader(&mut self, shard: u32, (term, node): (u64, usize)) -> bool {
+        let known = self.leaders.get(&shard);
+        if known.is_some_and(|known| known.0 > term || *known == (term, node)) {
+            return false;
+        }
+        self.leader_changes += u64::from(known.is_some());
+        self.leaders.insert(shard, (term, node));
+        true
+    }
+
+    /// Records a cluster id, and returns whether it is new and not the first.
+    fn observe_cluster(&mut self, cluster: ClusterId) -> bool {
+        self.clusters.insert(cluster) && self.clusters.len() > 1
+    }
+}
+
+impl World {
+    /// Starts recording applied entries for [`Self::applied`].
+    pub fn record_applied(&mut self) {
+        self.observer.tap_state.lock().is_recording = true;
+    }
+
+    /// Takes the records since the last call: one per replica, entry and affected account.
+    pub fn take_applied(&mut self) -> Vec<AppliedAccount> {
+        std::mem::take(&mut self.observer.tap_state.lock().applied)
+    }
+
+    /// Runs after each step. Collects the taps' events and periodically polls the leaders.
+    pub(super) fn observe(&mut self) {
+        let installed = std::mem::take(&mut self.observer.tap_state.lock().installed);
+        self.observer.events.extend(installed);
+        let now_us = self.now_us();
+        if now_us < self.observer.polled_at_us + POLL_INTERVAL_US {
+            return;
+        }
+        self.observer.polled_at_us = now_us;
+        for sim_node in &self.nodes {
+            let Some(replicas) =
+                sim_node.replicas().filter(|_| sim_node.is_up() && !self.paused.contains(&sim_node.index))
+            else {
+                continue;
+            };
+            if let Some(cluster) =
+                replicas.identity().cluster().filter(|cluster| self.observer.observe_cluster(*cluster))
+            {
+                let kind = EventKind::SecondCluster { node: sim_node.index, cluster: cluster.to_string() };
+                self.observer.events.push(Event { at_us: now_us, kind });
+            }
+            self.map = std::cmp::max_by_key(replicas.map(), self.map.clone(), |map| map.epoch);
+            for replica in replicas.all() {
+                let metrics = replica.raft.metrics();
+                let (is_leader, term) = {
+                    let metrics = metrics.borrow_watched();
+                    (metrics.state.is_leader(), metrics.current_term)
+                };
+                let shard = replica.shard().0;
+                if is_leader && self.observer.observe_leader(shard, (term, sim_node.index)) {
+                    let kind = EventKind::Leader { shard, node: sim_node.index, term };
+                    self.observer.events.push(Event { at_us: now_us, kind });
+                }
+            }
+        }
+        if !self.impaired.is_empty() {
+            self.clear_repaired_nodes();
+        }
+    }
+
+    /// The shard's last observed leader and its term.
+    pub fn leader(&self, shard: ShardId) -> Option<(usize, u64)> {
+        self.observer.leaders.get(&shard.0).map(|(term, node)| (*node, *term))
+    }
+}
+
+/// The shard's replica id on a disk.
+pub(super) fn read_replica_id(disk: &dyn Read, shard: ShardId) -> Option<u64> {
+    let record = disk.get(Column::Meta, &keys::meta(shard, MetaKey::Replica)).ok()??;
+    u64::decode(codec::unwrap_record(Kind::Replica, &record).ok()?).ok()
+}
+
+/// Observes the writes to one node's disk.
+struct Tap {
+    node: usize,
+    name: String,
+    kill_switch: Arc<KillSwitch>,
+    tap_state: Arc<Mutex<TapState>>,
+}
+
+impl Observer for Tap {
+    fn committing(&self, batch: &[Write]) {
+        if kindred_wire::shards::FailpointHook::is_armed(self.kill_switch.as_ref()) {
+            self.check_failpoints(batch);
+        }
+    }
+
+    fn committed(&self, batch: &[Write], visible: &dyn Read) {
+        let mut state = self.tap_state.lock();
+        for write in batch {
+            match write {
+                Write::Put(Column::Log, key, value) if state.is_recording => state.cache_entry(key, value),
+                Write::Put(Column::Meta, key, value) => self.meta(&mut state, key, value, batch, visible),
+                // The replica is being deleted. Its successor starts from the first generation.
+                Write::Delete(Column::Meta, key) => {
+                    if let Some(shard) = key.first_chunk().map(|shard| u32::from_be_bytes(*shard)) {
+                        state.generations.remove(&(self.node, shard));
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+impl Tap {
+    fn meta(&self, state: &mut TapState, key: &[u8], value: &Bytes, batch: &[Write], visible: &dyn Read) {
+        let Some(shard) = key.first_chunk().map(|shard| ShardId(u32::from_be_bytes(*shard))) else { return };
+        if *key != *keys::meta(shard, MetaKey::Applied) {
+            return;
+        }
+        let Some((generation, Some(log_id))) = decode_position(value) else { return };
+        let before = state.generations.insert((self.node, shard.0), generation);
+        if generation > before.unwrap_or(FIRST_GENERATION) {
+            state.stats.snapshots_installed += 1;
+            let kind = EventKind::Installed { shard: shard.0, node: self.node, log_index: log_id.index };
+            state.installed.push(Event { at_us: clock::now_us(), kind });
+            return;
+        }
+        state.stats.entries_applied += 1;
+        if !state.is_recording {
+            return;
+        }
+        for account in touched_accounts(batch, shard) {
+            let entry = (shard, log_id.index, log_id.leader_id.term);
+            if let Some(applied) = self.account(state, entry, (&account, generation), visible) {
+                state.applied.push(applied);
+            }
+        }
+        state.prune_reported(shard, log_id.index);
+    }
+
+    /// The account's state after the entry. Only the header, if another replica has reported the same state.
+    fn account(
+        &self,
+        state: &mut TapState,
+        (shard, log_index, term): (ShardId, u64, u64),
+        (account, generation): (&AccountId, u32),
+        visible: &dyn Read,
+    ) -> Option<AppliedAccount> {
+        let digest = digest(visible, (shard, generation), account)?;
+        let head = AppliedAccount {
+            node: self.name.clone(),
+            replica: read_replica_id(visible, shard).unwrap_or_default(),
+            shard: shard.0,
+            log_index,
+            term,
+            at_us: clock::now_us(),
+            account: account.to_string(),
+            digest: digest.to_string(),
+            ..AppliedAccount::default()
+        };
+        let account_digest = (account.clone(), digest);
+        if state.reported.get(&(shard.0, log_index, term)).is_some_and(|reported| reported.contains(&account_digest)) {
+            return Some(AppliedAccount { is_repeat: true, ..head });
+        }
+        let data = state.entry(shard, log_index, term);
+        let versions = state.versions.entry((shard.0, account.clone())).or_default();
+        let found = read_account(visible, (shard, generation), account, data.as_ref(), versions)?;
+        if versions.back().is_none_or(|(version, _)| *version < found.set_version) {
+            versions.push_back((found.set_version, found.ids()));
+        }
+        while versions.len() > VERSIONS_KEPT {
+            versions.pop_front();
+        }
+        state.reported.entry((shard.0, log_index, term)).or_default().push(account_digest);
+        Some(found.with_header(head))
+    }
+
+    /// Triggers the disk failpoints, each just before the matching batch is written.
+    fn check_failpoints(&self, batch: &[Write]) {
+        for write in batch {
+            match write {
+                Write::Put(Column::State, key, _) if self.is_staged(key) => {
+                    self.kill_switch.hit_failpoint("snapshot.mid", 0)
+                }
+                Write::Put(Column::Meta, key, value) => {
+                    let Some(shard) = key.first_chunk().map(|shard| ShardId(u32::from_be_bytes(*shard))) else {
+                        continue;
+                    };
+                    if *key == *keys::meta(shard, MetaKey::Purged) {
+                        self.kill_switch.hit_failpoint("purge.mid", 0);
+                    } else if *key == *keys::meta(shard, MetaKey::Applied) {
+                        let log_index = decode_position(value).and_then(|(_, log_id)| log_id).map_or(0, |id| id.index);
+                        self.kill_switch.hit_failpoint("apply.mid", log_index);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Whether the key belongs to a snapshot being received, that is, not to the live generation.
+    fn is_staged(&self, key: &[u8]) -> bool {
+        let (Some(shard), Some(generation)) = (key.first_chunk::<4>(), key.get(4..8)) else { return false };
+        let live = self.tap_state.lock().generations.get(&(self.node, u32::from_be_bytes(*shard))).copied();
+        live.unwrap_or(FIRST_GENERATION).to_be_bytes() != *generation
+    }
+}
+
+impl TapState {
+    /// Caches a log entry so that its commands are available when it is applied.
+    fn cache_entry(&mut self, key: &[u8], value: &Bytes) {
+        let Ok((shard, index)) = keys::parse_log(key) else { return };
+        let Ok(entry) = codec::unwrap_record(Kind::Entry, value).map(LogEntry::decode) else { return };
+        let Ok(LogEntry { log_id, payload: EntryPayload::Normal(data) }) = entry else { return };
+        let term = log_id.leader_id.term;
+        let cached = self.entries.entry((shard.0, index)).or_default();
+        if cached.iter().all(|(known, _)| *known != term) {
+            cached.push((term, data.0));
+        }
+        if index > ENTRIES_KEPT {
+            let old = (shard.0, 0)..(shard.0, index - ENTRIES_KEPT);
+            if let Some(first) = self.entries.range(old).next().map(|(at, _)| *at) {
+                self.entries.remove(&first);
+            }
+        }
+    }
+
+    /// Drops the reported digests of entries far behind `index`.
+    fn prune_reported(&mut self, shard: ShardId, index: u64) {
+        let old = (shard.0, 0, 0)..(shard.0, index.saturating_sub(ENTRIES_KEPT), 0);
+        while let Some(first) = self.reported.range(old.clone()).next().map(|(at, _)| *at) {
+            self.reported.remove(&first);
+        }
+    }
+
+    fn entry(&self, shard: ShardId, index: u64, term: u64) -> Option<Bytes> {
+        let cached = self.entries.get(&(shard.0, index))?;
+        cached.iter().find(|(known, _)| *known == term).map(|(_, data)| data.clone())
+    }
+}
+
+/// The accounts whose records, tombstones or stubs are in the batch.
+fn touched_accounts(batch: &[Write], shard: ShardId) -> Vec<AccountId> {
+    let mut accounts = Vec::new();
+    for write in batch {
+        let (Write::Put(Column::State, key, _) | Write::Delete(Column::State, key)) = write else { continue };
+        if key.first_chunk() != Some(&shard.0.to_be_bytes()) {
+            continue;
+        }
+        if let Ok((_, _, Key::Account(account) | Key::Tombstone(account, _) | Key::Stub(account, _))) =
+            keys::parse_state(key)
+            && !accounts.contains(&account)
+        {
+            accounts.push(account);
+        }
+    }
+    accounts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{ClusterId, WorldObserver};
+
+    #[test]
+    fn two_leaders_of_one_term_are_both_reported() {
+        let mut observer = WorldObserver::new(&[]);
+        let reported = [(1, 0), (1, 0), (1, 1), (3, 1), (2, 2)].map(|leader| observer.observe_leader(100, leader));
+        assert_eq!(reported, [true, false, true, true, false]);
+    }
+
+    #[test]
+    fn second_cluster_is_reported_once() {
+        let mut observer = WorldObserver::new(&[]);
+        let reported = [1, 1, 2, 1, 2, 3].map(|id| observer.observe_cluster(ClusterId([id; 16])));
+        assert_eq!(reported, [false, false, true, false, false, true]);
+    }
+}

@@ -1,0 +1,55 @@
+//! Counts the cross-region round trips of a link.
+
+use std::process::Command;
+
+/// A request between nodes, excluding Raft traffic.
+#[derive(Debug, PartialEq, Eq)]
+struct PeerRequest {
+    from: String,
+    to: String,
+}
+
+/// For each link of a run, the requests between the primary's approval and its receipt. Each region has one node.
+fn links(seed: u64) -> Vec<Vec<PeerRequest>> {
+    let (seed, filter) = (seed.to_string(), "off,kindred_replica::transport::client=trace");
+    let args = ["run", "abroad", "--seed", &seed, "--trace", filter];
+    let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(args).output().unwrap();
+    let (trace, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "sim run abroad --seed {seed}\n{error}");
+    let (mut links, mut link) = (Vec::new(), None);
+    for line in trace.lines() {
+        if line.ends_with("the phone approves") {
+            link = Some(Vec::new());
+        } else if line.ends_with("the phone has its receipt") {
+            links.extend(link.take());
+        } else if let Some(link) = &mut link
+            && ["KIND_SUBMIT", "KIND_QUERY"].iter().any(|kind| line.contains(kind))
+        {
+            let field = |name: &str| line.split_once(name).unwrap().1.split('"').next().unwrap().to_owned();
+            link.push(PeerRequest { from: field("from=\""), to: field("to=\"") });
+        }
+    }
+    links
+}
+
+#[test]
+fn link_across_three_regions_takes_two_round_trips() {
+    let request_to = |to: &str| PeerRequest { from: "amsterdam-0".into(), to: to.into() };
+    let mut both = 0;
+    for seed in 1..=3 {
+        let links = links(seed);
+        assert_eq!(links.len(), 3, "seed {seed}");
+        for requests in links {
+            let by_frontend = requests.iter().filter(|requests| requests.from == "amsterdam-0").count();
+            assert!(by_frontend <= 2, "seed {seed}: {requests:?}");
+            // No shard makes a nested request before it replies. The account's shard notifies the ticket's shard
+            // afterwards, off the critical path.
+            assert!(
+                requests.iter().take(by_frontend).all(|requests| requests.from == "amsterdam-0"),
+                "seed {seed}: {requests:?}"
+            );
+            both += usize::from(requests.starts_with(&[request_to("chennai-0"), request_to("boston-0")]));
+        }
+    }
+    assert!(both > 0, "no region led its own shard, so no round trip was measured");
+}

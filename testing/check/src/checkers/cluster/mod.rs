@@ -1,0 +1,4 @@
+//! Checkers for leader elections and liveness.
+
+pub mod elections;
+pub mod liveness;

@@ -1,0 +1,154 @@
+//! An issued token is accepted until it expires (I11).
+//!
+//! An issued token is never MALFORMED. It is STALE only if an earlier call retired its signing key or rotated its
+//! session's device key; neither a renewal nor a signing-key rotation invalidates it. It does not expire within minutes
+//! of being issued, unless a clock fault was injected. The same applies to a gateway's local checks, except that a
+//! gateway may not have a new key yet. [`super::failstatic`] covers the keys that it has.
+
+use std::collections::BTreeMap;
+
+use crate::history::{Note, Operation, Verdict};
+use crate::report::Violation;
+use crate::timeline::{Op, Timeline};
+
+pub const NAME: &str = "token_not_taken";
+
+/// The shortest token lifetime, five minutes, minus one minute for clock skew.
+const TOKEN_TTL_MIN_US: u64 = 4 * 60_000_000;
+
+pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
+    let renewals = timeline.operations.iter().filter(|op| matches!(op.op, Operation::Renew { .. }));
+    let issued: BTreeMap<&str, &Op<'_>> =
+        renewals.filter_map(|op| Some((op.answer()?.token.as_deref()?, op))).collect();
+    let mut found = Vec::new();
+    for op in &timeline.operations {
+        let (Operation::Validate { session, token: Some(token), .. } | Operation::Check { session, token, .. }) = op.op
+        else {
+            continue;
+        };
+        let Some(answer) = op.answer() else { continue };
+        let Some(renewal) = issued.get(token.as_str()) else { continue };
+        let problem = answer.problem.as_deref().unwrap_or("no reason");
+        let is_wrong = match answer.verdict {
+            Some(Verdict::Malformed) => true,
+            Some(Verdict::Stale) => !has_cause(timeline, problem, (renewal, op), session),
+            _ => false,
+        };
+        if is_wrong {
+            let text = format!("a token of session {session} was rejected ({problem}), but nothing had invalidated it");
+            found.push(Violation::new(NAME, session, text, [renewal.id, op.id]));
+        }
+    }
+    found
+}
+
+/// Whether something that may have happened before the reply justifies `problem`.
+fn has_cause(timeline: &Timeline<'_>, problem: &str, (renewal, presented): (&Op<'_>, &Op<'_>), session: &str) -> bool {
+    if problem == "TOKEN_KEY" && matches!(presented.op, Operation::Check { .. }) {
+        return true;
+    }
+    let key = renewal.answer().and_then(|answer| answer.key.as_deref());
+    let is_cause = |op: &Operation| match op {
+        Operation::TurnKey { key: retired, retires: true } => problem == "TOKEN_KEY" && Some(retired.as_str()) == key,
+        Operation::RotateKey { session: rotated, .. } => problem == "TOKEN_ROTATED" && rotated == session,
+        _ => false,
+    };
+    let before = |op: &&Op<'_>| !op.is_refused() && presented.done.is_some_and(|done| op.call < done);
+    if problem == "TOKEN_EXPIRED" {
+        let is_clock = |note: &Note| matches!(note, Note::Fault { fault, .. } if fault.starts_with("clock_"));
+        return presented.called_us >= renewal.done_us + TOKEN_TTL_MIN_US
+            || timeline.notes.iter().any(|(.., note)| is_clock(note));
+    }
+    timeline.operations.iter().filter(before).any(|op| is_cause(op.op))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::history::{Answer, Level};
+    use crate::tests::history_builder::HistoryBuilder;
+
+    /// Issues `token` to s2, signed by key `k`.
+    fn renew(history: &mut HistoryBuilder, token: &str) {
+        let answer = Answer { token: Some(token.into()), key: Some("k".into()), ..Answer::default() };
+        history.ok("web2", Operation::Renew { account: "a".into(), session: "s2".into() }, answer);
+    }
+
+    fn present(history: &mut HistoryBuilder, token: &str, verdict: Verdict, problem: &str) {
+        let (account, session, level) = ("a".into(), "s2".into(), Level::Linearizable);
+        let op = Operation::Validate { account, session, level, token: Some(token.into()) };
+        let problem = Some(problem.to_owned()).filter(|problem| !problem.is_empty());
+        history.ok("gateway", op, Answer { verdict: Some(verdict), problem, ..Answer::default() });
+    }
+
+    fn rotate_key(history: &mut HistoryBuilder, key: &str, retires: bool) {
+        history.ok("operator", Operation::TurnKey { key: key.into(), retires }, Answer::default());
+    }
+
+    #[test]
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
+    }
+
+    #[test]
+    fn token_survives_renewal_and_key_rotation() {
+        let mut history = HistoryBuilder::base();
+        renew(&mut history, "t1");
+        renew(&mut history, "t2");
+        rotate_key(&mut history, "k", false);
+        rotate_key(&mut history, "other", true);
+        present(&mut history, "t1", Verdict::Valid, "");
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        present(&mut history, "t1", Verdict::Stale, "TOKEN_KEY");
+        assert_eq!(findings(check, &history), ["token_not_taken s2"]);
+    }
+
+    #[test]
+    fn key_retirement_and_new_device_key_invalidate_token() {
+        let mut history = HistoryBuilder::base();
+        renew(&mut history, "t1");
+        rotate_key(&mut history, "k", true);
+        present(&mut history, "t1", Verdict::Stale, "TOKEN_KEY");
+        let (account, session, device_key) = ("a".into(), "s2".into(), "k9".into());
+        let rotate = Operation::RotateKey { account, session, device_key, request: "r9".into() };
+        history.ok("web2", rotate, Answer::default());
+        present(&mut history, "t1", Verdict::Stale, "TOKEN_ROTATED");
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+    }
+
+    #[test]
+    fn fresh_token_is_not_expired() {
+        let mut history = HistoryBuilder::base();
+        renew(&mut history, "t1");
+        let before = history.events.len();
+        present(&mut history, "t1", Verdict::Stale, "TOKEN_EXPIRED");
+        assert_eq!(findings(check, &history), ["token_not_taken s2"]);
+        let mut later = HistoryBuilder { events: history.events.clone() };
+        later.events[before..].iter_mut().for_each(|event| event.at_us += TOKEN_TTL_MIN_US);
+        assert_eq!(findings(check, &later), Vec::<String>::new());
+        let fault = Note::Fault { fault: "clock_jump".into(), node: None, peer: None, detail: None };
+        history.note(fault);
+        assert_eq!(findings(check, &history), Vec::<String>::new(), "a clock fault excuses any expiry");
+    }
+
+    #[test]
+    fn gateway_may_lack_a_new_key() {
+        let mut history = HistoryBuilder::base();
+        history.renew("s2");
+        history.check("s2", Verdict::Stale, "TOKEN_KEY");
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.check("s2", Verdict::Malformed, "TOKEN_SIGNATURE");
+        assert_eq!(findings(check, &history), ["token_not_taken s2"]);
+    }
+
+    #[test]
+    fn issued_token_is_never_malformed() {
+        let mut history = HistoryBuilder::base();
+        renew(&mut history, "t1");
+        present(&mut history, "never given", Verdict::Malformed, "TOKEN_SIGNATURE");
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        present(&mut history, "t1", Verdict::Malformed, "TOKEN_SIGNATURE");
+        assert_eq!(findings(check, &history), ["token_not_taken s2"]);
+    }
+}

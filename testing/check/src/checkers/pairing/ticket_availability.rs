@@ -1,0 +1,115 @@
+//! A ticket can be scanned for as long as the companion displays it (P3).
+//!
+//! A QR code is derived from a region key that outlives the ticket, even across rotations. So a scan within
+//! [`FIRST_REF_US`] of the first Open call must not get TICKET_NOT_FOUND, and no companion may get NEW_TICKET. The
+//! exception is an operator retiring a ticket key. A history does not show which key a ticket uses, so any retirement
+//! excuses the errors that follow it.
+
+use std::collections::BTreeMap;
+
+use crate::history::{Operation, Outcome};
+use crate::report::Violation;
+use crate::timeline::{Op, Timeline};
+
+pub const NAME: &str = "ticket_forgotten";
+
+/// A ticket's first ref is displayed for 60 s of shard time, which can gain some seconds when clocks jump.
+pub const FIRST_REF_US: u64 = 30_000_000;
+
+/// The part of a ticket key's name between its region and its thumbprint.
+const TICKET_KEY_INFIX: &str = ".ticket.";
+
+pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
+    let is_retirement = |op: &&Op<'_>| {
+        let retires = matches!(op.op, Operation::TurnKey { key, retires: true } if key.contains(TICKET_KEY_INFIX));
+        retires && !op.is_refused()
+    };
+    let retired = timeline.operations.iter().filter(is_retirement).map(|op| op.call).min();
+    // First Open call per device key: an unanswered attempt may have opened the ticket.
+    let mut first_calls: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut opened: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    let mut found = Vec::new();
+    for op in &timeline.operations {
+        if let Operation::Open { device_key } = op.op {
+            let first_us = *first_calls.entry(device_key).or_insert(op.called_us);
+            if let Some(ticket) = op.answer().and_then(|answer| answer.ticket.as_deref()) {
+                opened.entry(ticket).or_insert((op.id, first_us));
+            }
+            continue;
+        }
+        let (Operation::Scan { ticket, .. } | Operation::WatchLinked { ticket, .. }, Outcome::Refused(refusal)) =
+            (op.op, op.outcome)
+        else {
+            continue;
+        };
+        let Some((reported_by, first_us)) = opened.get(ticket.as_str()) else { continue };
+        let is_unavailable = match refusal.reason.as_str() {
+            "NEW_TICKET" => true,
+            "TICKET_NOT_FOUND" => op.done_us < first_us + FIRST_REF_US,
+            _ => false,
+        };
+        if is_unavailable && retired.is_none_or(|retired| op.done.is_some_and(|done| done < retired)) {
+            let text = format!(
+                "ticket {ticket} was opened and then refused with {}, although no key was retired",
+                refusal.reason
+            );
+            found.push(Violation::new(NAME, ticket, text, [*reported_by, op.id]));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::history::{Answer, Refusal};
+    use crate::tests::history_builder::HistoryBuilder;
+
+    fn rotate_key(history: &mut HistoryBuilder, key: &str, retires: bool) {
+        history.ok("operator", Operation::TurnKey { key: key.into(), retires }, Answer::default());
+    }
+
+    /// Opens a ticket, runs `between`, and refuses a scan with `reason` `after_us` later.
+    fn refuse_scan(reason: &str, after_us: u64, between: impl Fn(&mut HistoryBuilder)) -> Vec<String> {
+        let mut history = HistoryBuilder::base();
+        let answer = Answer { ticket: Some("t4".into()), ..Answer::default() };
+        history.ok("web4", Operation::Open { device_key: "k4".into() }, answer);
+        let opened_us = history.events.last().map_or(0, |event| event.at_us);
+        between(&mut history);
+        let scan = history.call("phone", Operation::Scan { account: "a".into(), ticket: "t4".into() });
+        history.ret(scan, Outcome::Refused(Refusal { reason: reason.into(), tombstone: None }));
+        if let Some(last) = history.events.last_mut() {
+            last.at_us = opened_us + after_us;
+        }
+        findings(check, &history)
+    }
+
+    #[test]
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
+    }
+
+    #[test]
+    fn displayed_ticket_survives_key_rotation() {
+        let rotations = |history: &mut HistoryBuilder| {
+            rotate_key(history, "eu.ticket.x", false);
+            rotate_key(history, "eu.x", true);
+        };
+        assert_eq!(refuse_scan("TICKET_NOT_FOUND", 1_000_000, rotations), ["ticket_forgotten t4"]);
+        assert_eq!(refuse_scan("NEW_TICKET", 2 * FIRST_REF_US, rotations), ["ticket_forgotten t4"]);
+        assert_eq!(
+            refuse_scan("TICKET_NOT_FOUND", 2 * FIRST_REF_US, rotations),
+            Vec::<String>::new(),
+            "the ref may have expired"
+        );
+        assert_eq!(refuse_scan("TICKET_ALREADY_USED", 1_000_000, rotations), Vec::<String>::new());
+    }
+
+    #[test]
+    fn key_retirement_may_drop_open_tickets() {
+        let retires = |history: &mut HistoryBuilder| rotate_key(history, "eu.ticket.x", true);
+        assert_eq!(refuse_scan("TICKET_NOT_FOUND", 1_000_000, retires), Vec::<String>::new());
+        assert_eq!(refuse_scan("NEW_TICKET", 1_000_000, retires), Vec::<String>::new());
+    }
+}

@@ -1,0 +1,203 @@
+//! No ticket is lost, and its stored state matches what clients saw (L1, I6).
+//!
+//! Uses the `tickets` notes, which list what each replica stores at the end. Every opened ticket is stored on some
+//! replica, and every stored ticket can be explained by an Open. A ticket acknowledged as linked, denied or cancelled
+//! is in a matching state. A recovery may lose the tickets that its note lists, and the outcome of tickets whose links
+//! it lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::history::{Note, Operation, StoredTicket, TicketState};
+use crate::report::Violation;
+use crate::timeline::Timeline;
+
+pub const NAME: &str = "tickets_lost";
+
+/// Finds nothing in a history without a `tickets` note.
+pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
+    let Some(stored) = stored_tickets(timeline) else { return Vec::new() };
+    let mut found = Vec::new();
+    let mut opened: BTreeMap<&str, u64> = BTreeMap::new();
+    // Each unanswered Open may have created one ticket.
+    let mut unanswered = 0;
+    for op in timeline.operations.iter().filter(|op| !op.is_refused()) {
+        match op.answer() {
+            // A scan also reveals a ticket whose Open reply was lost.
+            Some(answer) => {
+                if let Some(ticket) = answer.ticket.as_deref() {
+                    opened.entry(ticket).or_insert(op.id);
+                }
+            }
+            None if matches!(op.op, Operation::Open { .. } | Operation::OpenCode { .. }) => unanswered += 1,
+            None => {}
+        }
+    }
+    let lost = lost(timeline);
+    let gone = opened.iter().filter(|(ticket, _)| !stored.contains_key(*ticket) && !lost.contains(*ticket));
+    for (ticket, reported_by) in gone {
+        let text = format!("ticket {ticket} was opened, but no replica stores it at the end");
+        found.push(Violation::new(NAME, ticket, text, [*reported_by]));
+    }
+    let unexplained: Vec<_> = stored.keys().filter(|ticket| !opened.contains_key(*ticket)).collect();
+    for ticket in unexplained.into_iter().skip(unanswered) {
+        let text = format!("ticket {ticket} is stored, but no Open call explains it");
+        found.push(Violation::new(NAME, ticket, text, []));
+    }
+    states_match(timeline, &stored, &mut found);
+    found
+}
+
+/// Each ticket's copies on all replicas, from the latest note per replica. `None` if there are no notes.
+fn stored_tickets<'t>(timeline: &'t Timeline<'_>) -> Option<BTreeMap<&'t str, Vec<&'t StoredTicket>>> {
+    let mut latest: BTreeMap<(u32, &str), &[StoredTicket]> = BTreeMap::new();
+    for (_, _, note) in &timeline.notes {
+        if let Note::Tickets { shard, node, tickets } = note {
+            latest.insert((*shard, node.as_str()), tickets.as_slice());
+        }
+    }
+    if latest.is_empty() {
+        return None;
+    }
+    let mut stored: BTreeMap<&str, Vec<&StoredTicket>> = BTreeMap::new();
+    for ticket in latest.values().copied().flatten() {
+        stored.entry(&ticket.ticket).or_default().push(ticket);
+    }
+    Some(stored)
+}
+
+/// Tickets lost in a recovery.
+fn lost<'t>(timeline: &'t Timeline<'_>) -> BTreeSet<&'t str> {
+    let lost = timeline.notes.iter().filter_map(|(_, _, note)| match note {
+        Note::Recovered { tickets, .. } => Some(tickets),
+        _ => None,
+    });
+    lost.flatten().map(String::as_str).collect()
+}
+
+fn states_match(timeline: &Timeline<'_>, stored: &BTreeMap<&str, Vec<&StoredTicket>>, found: &mut Vec<Violation>) {
+    use TicketState::{Approved, Cancelled, Denied, Expired, Linked};
+    for op in &timeline.operations {
+        let Some(answer) = op.answer() else { continue };
+        let session = answer.session.as_deref();
+        if session.is_some_and(|session| timeline.losses.is_lost(session)) {
+            continue;
+        }
+        let (ticket, allowed): (&str, &[TicketState]) = match op.op {
+            // The account's shard decides first; the ticket is updated later.
+            Operation::Approve { ticket, .. } | Operation::WatchLinked { ticket, .. } if session.is_some() => {
+                (ticket, &[Approved, Linked])
+            }
+            Operation::Deny { ticket, .. } => (ticket, &[Denied]),
+            // A cancel may find the ticket already in any terminal state, but must not leave it open. An approved
+            // ticket is cancelled at the account first and updated later.
+            Operation::Cancel { ticket } => {
+                (ticket, &[Approved, Cancelled, Linked, Denied, Expired, TicketState::Refused, TicketState::Locked])
+            }
+            _ => continue,
+        };
+        let Some(copies) = stored.get(ticket) else { continue };
+        // A lagging replica has an earlier state, so one match is enough. The log check verifies that replicas agree.
+        let fits = |stored: &&StoredTicket| {
+            let is_same = session.is_none() || stored.session.is_none() || stored.session.as_deref() == session;
+            allowed.contains(&stored.state) && (stored.state != Linked || is_same)
+        };
+        if !copies.iter().any(fits) {
+            let states: Vec<_> = copies.iter().map(|stored| (stored.state, stored.session.as_deref())).collect();
+            let text =
+                format!("{} of ticket {ticket} was acknowledged, but its stored states are {states:?}", op.op.name());
+            found.push(Violation::new(NAME, ticket, text, [op.id]));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::history::Answer;
+    use crate::tests::history_builder::HistoryBuilder;
+
+    fn stored(ticket: &str, state: TicketState, session: Option<&str>) -> StoredTicket {
+        StoredTicket { ticket: ticket.into(), state, session: session.map(str::to_owned) }
+    }
+
+    fn opened(ticket: &str) -> HistoryBuilder {
+        let mut history = HistoryBuilder::base();
+        let answer = Answer { ticket: Some(ticket.into()), ..Answer::default() };
+        history.ok("web4", Operation::Open { device_key: "k4".into() }, answer);
+        history
+    }
+
+    fn listing(history: &mut HistoryBuilder, tickets: Vec<StoredTicket>) {
+        history.note(Note::Tickets { shard: 200, node: "n1".into(), tickets });
+    }
+
+    #[test]
+    fn valid_history_passes() {
+        assert_valid_history_passes(check);
+    }
+
+    #[test]
+    fn opened_ticket_must_be_stored() {
+        let mut history = opened("t4");
+        listing(&mut history, vec![stored("t4", TicketState::Expired, None)]);
+        assert_eq!(findings(check, &history), Vec::<String>::new());
+        listing(&mut history, Vec::new());
+        assert_eq!(findings(check, &history), ["tickets_lost t4"]);
+    }
+
+    #[test]
+    fn only_tickets_lost_in_recovery_may_be_missing() {
+        let mut history = opened("t4");
+        let answer = Answer { ticket: Some("t5".into()), ..Answer::default() };
+        history.ok("web5", Operation::Open { device_key: "k5".into() }, answer);
+        let (node, tickets) = ("n1".to_owned(), vec!["t5".to_owned()]);
+        history.note(Note::Recovered { shard: 200, node, log_index: 12, accounts: Vec::new(), tickets });
+        listing(&mut history, Vec::new());
+        assert_eq!(findings(check, &history), ["tickets_lost t4"]);
+    }
+
+    #[test]
+    fn stored_ticket_must_have_been_opened() {
+        let mut history = opened("t4");
+        let tickets = ["t4", "t5"].map(|ticket| stored(ticket, TicketState::Open, None));
+        listing(&mut history, tickets.to_vec());
+        assert_eq!(findings(check, &history), ["tickets_lost t5"]);
+        history.call("web5", Operation::Open { device_key: "k5".into() });
+        assert_eq!(findings(check, &history), Vec::<String>::new(), "the Open reply may have been lost");
+    }
+
+    #[test]
+    fn linked_ticket_keeps_its_session() {
+        let linked = |state, session| {
+            let mut history = opened("t4");
+            history.ok(
+                "phone",
+                HistoryBuilder::approve("t4", "k4"),
+                HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
+            );
+            listing(&mut history, vec![stored("t4", state, session)]);
+            findings(check, &history)
+        };
+        assert_eq!(linked(TicketState::Linked, Some("s4")), Vec::<String>::new());
+        assert_eq!(linked(TicketState::Approved, None), Vec::<String>::new());
+        assert_eq!(linked(TicketState::Linked, Some("s9")), ["tickets_lost t4"]);
+        assert_eq!(linked(TicketState::Cancelled, None), ["tickets_lost t4"]);
+    }
+
+    #[test]
+    fn cancelled_or_denied_ticket_stays_closed() {
+        let cancelled = |op, state| {
+            let mut history = opened("t4");
+            history.ok("web4", op, Answer::default());
+            listing(&mut history, vec![stored("t4", state, None)]);
+            findings(check, &history)
+        };
+        let cancel = || Operation::Cancel { ticket: "t4".into() };
+        let deny = || Operation::Deny { account: "a".into(), ticket: "t4".into() };
+        assert_eq!(cancelled(cancel(), TicketState::Cancelled), Vec::<String>::new());
+        assert_eq!(cancelled(cancel(), TicketState::Scanned), ["tickets_lost t4"]);
+        assert_eq!(cancelled(deny(), TicketState::Denied), Vec::<String>::new());
+        assert_eq!(cancelled(deny(), TicketState::Linked), ["tickets_lost t4"]);
+    }
+}

@@ -1,0 +1,9 @@
+//! Checkers for the contents and versions of an account's session set.
+
+pub mod duplicates;
+pub mod durability;
+pub mod linearizability;
+pub mod siblings;
+pub mod tombstones;
+pub mod versions;
+pub mod watches;

@@ -1,0 +1,282 @@
+//! The history format: one JSON object per line. See `docs/testing/history-format.md`.
+
+pub mod note;
+pub mod operation;
+pub mod reader;
+pub mod recorder;
+
+use serde::{Deserialize, Serialize};
+
+pub use crate::history::note::{Note, RecoveredAccount, StoredTicket, TicketState};
+pub use crate::history::operation::{Level, Operation};
+
+/// Maximum events per history. A recorder drops further events and reports that from [`crate::Recorder::finish`].
+pub const EVENTS_MAX: usize = 4_000_000;
+
+/// One line of a history.
+///
+/// Line order is event order: a `call` is written before the request is sent, a `return` after the reply is received.
+/// `at_us` is used only for display and durations. Events can share it, because simulated time stands still while code
+/// runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Event {
+    /// Shared by an operation's call and return. A note has its own.
+    pub id: u64,
+    /// A client has one operation in flight at a time. It may continue after an unknown outcome.
+    pub client: String,
+    /// Microseconds on the recorder's monotonic clock.
+    pub at_us: u64,
+    #[serde(flatten)]
+    pub body: Body,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "snake_case")]
+pub enum Body {
+    Call(Operation),
+    /// The operation completed, or the client gave up on it.
+    Return {
+        /// The operation's name, repeated for readability and `grep`.
+        op: String,
+        #[serde(flatten)]
+        outcome: Outcome,
+    },
+    Note(Note),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "outcome", rename_all = "snake_case")]
+pub enum Outcome {
+    Ok(Box<Answer>),
+    /// Definitely had no effect and never will. Anything that *may* have had one is [`Outcome::Unknown`].
+    Refused(Refusal),
+    /// No reply, or OUTCOME_UNKNOWN. The operation may take effect at any time after its call, or never.
+    Unknown,
+}
+
+/// A successful reply. Fields that it did not contain are absent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Answer {
+    /// Set if the call did not name the account (`watch_linked`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
+    /// The new session (`register`, `approve`, `watch_linked`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub session: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub seq: Option<u64>,
+    /// The full session set at `set_version` (`list`, and the receipt of `approve`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sessions: Option<Vec<SetMember>>,
+    /// The version that a mutation created or a read saw.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set_version: Option<u64>,
+    /// Set by `open`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ticket: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub device_key: Option<String>,
+    /// Set by `validate` and `check`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verdict: Option<Verdict>,
+    /// Another region holds an unlink because the home region is unreachable. For `unlink`, no session has ended yet.
+    /// For `validate` and `check`, SUSPENDED is due to that unlink and not to a lock.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
+    /// Why the token was rejected, named as in the public API (`validate`, `check`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub problem: Option<String>,
+    /// A unique label for the issued token (`renew`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    /// The key that signed the token (`renew`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// For `validate`, `check` and `why`, the session's tombstone. For `unlink` and `unlink_others`, all that the
+    /// command created. For `revocations`, those delivered, in log order.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub tombstones: Vec<Tombstone>,
+    /// Log index of the decision.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_index: Option<u64>,
+    /// The events of a `watch`, in order of delivery.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub told: Vec<WatchEvent>,
+    /// The shard in which these sessions ended (`revocations`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shard: Option<u32>,
+    /// The tombstones are part of a snapshot and not new revocations (`revocations`).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub snapshot: bool,
+}
+
+/// One event of an account watch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "what", rename_all = "snake_case")]
+pub enum WatchEvent {
+    /// The full set. Sent when a watch starts from 0 or the requested changes are no longer retained.
+    Snapshot { set_version: u64, sessions: Vec<SetMember> },
+    /// The next change; its version is one above the last.
+    Change {
+        set_version: u64,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        added: Vec<SetMember>,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        ended: Vec<Tombstone>,
+    },
+    /// The membership is unchanged since the last reported version.
+    Same { set_version: u64 },
+    /// The account was deleted. This is the last event.
+    Deleted { set_version: u64 },
+}
+
+impl WatchEvent {
+    pub fn set_version(&self) -> u64 {
+        match self {
+            Self::Snapshot { set_version, .. }
+            | Self::Change { set_version, .. }
+            | Self::Same { set_version }
+            | Self::Deleted { set_version } => *set_version,
+        }
+    }
+}
+
+/// A session in a set.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SetMember {
+    pub id: String,
+    /// Absent if the reply lists only ids, as a receipt does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seq: Option<u64>,
+}
+
+/// A verdict on a session, named as in the public API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+pub enum Verdict {
+    Valid,
+    /// Ended, with a tombstone.
+    SignedOut,
+    /// Provisionally denied; the device keeps its credentials.
+    Suspended,
+    /// The token must be renewed.
+    Stale,
+    /// Not a valid credential.
+    Malformed,
+    /// No verdict is possible right now.
+    Undetermined,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusal {
+    /// Named as in the public API.
+    pub reason: String,
+    /// Present with SIGNED_OUT (the caller's session ended) and SESSION_ENDED.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tombstone: Option<Tombstone>,
+}
+
+/// The record of an ended session.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Tombstone {
+    pub session: String,
+    /// Named as in the public API, such as `SELF_LOGOUT`.
+    pub reason: String,
+    /// Request id of the command that ended the session.
+    pub command: String,
+    /// Log index of that command.
+    pub log_index: u64,
+    /// The version that the command created; 0 if not reported.
+    pub set_version: u64,
+}
+
+impl Tombstone {
+    /// Whether this is the minimal form left after 90 days or account deletion, without command and version.
+    pub fn is_stub(&self) -> bool {
+        self.command.is_empty()
+    }
+
+    /// The first version without the session, if reported.
+    pub fn version(&self) -> Option<u64> {
+        Some(self.set_version).filter(|version| *version > 0)
+    }
+
+    /// Whether both can record the same end. A stub is compared only on the fields that it has.
+    pub fn agrees(&self, other: &Self) -> bool {
+        if self.is_stub() || other.is_stub() {
+            let of = |t: &Self| (t.session.clone(), t.reason.clone(), t.log_index);
+            return of(self) == of(other);
+        }
+        self == other
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[track_caller]
+    fn assert_round_trip(event: &Event, line: &str) {
+        assert_eq!(serde_json::to_string(event).unwrap(), line);
+        assert_eq!(&serde_json::from_str::<Event>(line).unwrap(), event);
+    }
+
+    fn event(body: Body) -> Event {
+        Event { id: 7, client: "phone".into(), at_us: 12, body }
+    }
+
+    #[test]
+    fn format_is_stable() {
+        let unlink = Operation::Unlink { account: "a".into(), session: "s".into(), request: "r".into() };
+        assert_round_trip(
+            &event(Body::Call(unlink)),
+            r#"{"id":7,"client":"phone","at_us":12,"kind":"call","op":"unlink","account":"a","session":"s","request":"r"}"#,
+        );
+        let answer = Answer { verdict: Some(Verdict::SignedOut), set_version: Some(3), ..Answer::default() };
+        assert_round_trip(
+            &event(Body::Return { op: "validate".into(), outcome: Outcome::Ok(Box::new(answer)) }),
+            r#"{"id":7,"client":"phone","at_us":12,"kind":"return","op":"validate","outcome":"ok","set_version":3,"verdict":"SIGNED_OUT"}"#,
+        );
+        assert_round_trip(
+            &event(Body::Return { op: "list".into(), outcome: Outcome::Unknown }),
+            r#"{"id":7,"client":"phone","at_us":12,"kind":"return","op":"list","outcome":"unknown"}"#,
+        );
+        let refusal = Refusal { reason: "TICKET_EXPIRED".into(), tombstone: None };
+        assert_round_trip(
+            &event(Body::Return { op: "approve".into(), outcome: Outcome::Refused(refusal) }),
+            r#"{"id":7,"client":"phone","at_us":12,"kind":"return","op":"approve","outcome":"refused","reason":"TICKET_EXPIRED"}"#,
+        );
+        let kill = Note::Kill { node: "n1".into(), shard: Some(2), point: "link.committed".into(), log_index: Some(9) };
+        assert_round_trip(
+            &event(Body::Note(kill)),
+            r#"{"id":7,"client":"phone","at_us":12,"kind":"note","note":"kill","node":"n1","shard":2,"point":"link.committed","log_index":9}"#,
+        );
+    }
+
+    #[test]
+    fn gateway_operations_round_trip() {
+        let (account, session, token) = ("a".into(), "s".into(), "t".into());
+        assert_round_trip(
+            &event(Body::Call(Operation::Check { account, session, token })),
+            r#"{"id":7,"client":"phone","at_us":12,"kind":"call","op":"check","account":"a","session":"s","token":"t"}"#,
+        );
+        assert_round_trip(
+            &event(Body::Call(Operation::Revocations)),
+            r#"{"id":7,"client":"phone","at_us":12,"kind":"call","op":"revocations"}"#,
+        );
+        let answer = Answer { shard: Some(100), snapshot: true, ..Answer::default() };
+        assert_round_trip(
+            &event(Body::Return { op: "revocations".into(), outcome: Outcome::Ok(Box::new(answer)) }),
+            r#"{"id":7,"client":"phone","at_us":12,"kind":"return","op":"revocations","outcome":"ok","shard":100,"snapshot":true}"#,
+        );
+    }
+
+    #[test]
+    fn reads_default_to_linearizable() {
+        let line = r#"{"id":1,"client":"c","at_us":0,"kind":"call","op":"list","account":"a"}"#;
+        let event: Event = serde_json::from_str(line).unwrap();
+        assert!(matches!(event.body, Body::Call(op) if op.is_linearizable_read()));
+    }
+}

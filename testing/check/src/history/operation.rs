@@ -1,0 +1,248 @@
+//! The client operations in a history. See `docs/testing/history-format.md`.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "op", rename_all = "snake_case")]
+pub enum Operation {
+    /// Creates an account with its primary session.
+    Register { account: String, device_key: String },
+    /// A companion opens a ticket.
+    Open { device_key: String },
+    /// The primary scans a ticket.
+    Scan { account: String, ticket: String },
+    /// The primary approves a ticket, which links the companion.
+    Approve {
+        account: String,
+        ticket: String,
+        /// The companion's key.
+        device_key: String,
+        request: String,
+        /// The session that the link replaces.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        replaces: Option<String>,
+    },
+    /// The primary denies a ticket.
+    Deny { account: String, ticket: String },
+    /// The companion cancels its ticket.
+    Cancel { ticket: String },
+    /// Reads the session set.
+    List {
+        account: String,
+        #[serde(default)]
+        level: Level,
+    },
+    /// Requests a node's verdict on a session.
+    Validate {
+        account: String,
+        session: String,
+        #[serde(default)]
+        level: Level,
+        /// The token presented in place of the ids: one that `renew` issued for this session, or a forged one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        token: Option<String>,
+    },
+    /// A gateway checks a token locally. This returns at once, whatever is down.
+    Check {
+        account: String,
+        session: String,
+        /// A token that `renew` issued for this session, or a forged one.
+        token: String,
+    },
+    /// A gateway waits for the next revocations on its feed, from any shard.
+    Revocations,
+    /// A device requests a new token. Changes no state.
+    Renew { account: String, session: String },
+    /// An operator rotates a region's token-signing key or ticket key.
+    TurnKey {
+        /// The key being replaced.
+        key: String,
+        /// The key is retired at once, which invalidates everything it signed.
+        retires: bool,
+    },
+    /// Ends one session.
+    Unlink {
+        account: String,
+        session: String,
+        /// The request id, which the tombstone will cite.
+        request: String,
+    },
+    /// Ends all sessions but one.
+    UnlinkOthers {
+        account: String,
+        /// The session to keep.
+        keep: String,
+        /// The request id, which the tombstones will cite.
+        request: String,
+        /// The version whose sessions it names; if absent, the current one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        set_version: Option<u64>,
+    },
+    /// Asks why a session was signed out.
+    Why { account: String, session: String },
+    /// The companion watches its ticket. Returns with the new session or the ticket's failure.
+    WatchLinked { ticket: String, device_key: String },
+    /// A companion opens a ticket for the given account, to be paired by a typed code.
+    OpenCode { device_key: String, account: String },
+    /// The primary submits a typed code.
+    ScanCode {
+        account: String,
+        /// The code differs from every code displayed for this account.
+        #[serde(default)]
+        wrong: bool,
+    },
+    /// Waits for the next events of an account watch.
+    Watch {
+        account: String,
+        /// The watcher's `set_version`; 0 if it has none.
+        from: u64,
+    },
+    /// Replaces the primary. Names the old primary, and the companions unless they are kept.
+    ReplacePrimary {
+        account: String,
+        /// The new primary's key.
+        device_key: String,
+        keep_companions: bool,
+        /// The request id, which the tombstones will cite.
+        request: String,
+        /// The sessions that the command names, if the caller knows them.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ends: Option<Vec<String>>,
+    },
+    /// Replaces a session's device key. Ends no session.
+    RotateKey {
+        account: String,
+        session: String,
+        /// The new key.
+        device_key: String,
+        request: String,
+    },
+    /// An operator locks the account, which suspends its sessions without ending them.
+    Lock { account: String, request: String },
+    /// An operator unlocks the account.
+    Unlock { account: String, request: String },
+    /// An operator migrates the account to another home region. Names no session.
+    MoveHome {
+        account: String,
+        /// The destination region.
+        to: String,
+        request: String,
+    },
+    /// Deletes the account. Names all its sessions.
+    Delete { account: String, request: String },
+}
+
+/// Read consistency.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Level {
+    /// Sees everything acknowledged before the call.
+    #[default]
+    Linearizable,
+    /// Reads one replica and may be stale. Exempt from the real-time checks, but not from the version checks.
+    Local,
+}
+
+impl Operation {
+    /// The operations that gateways perform locally. They continue while all nodes are down, so they are no measure of
+    /// node availability.
+    pub const GATEWAY_LOCAL: [&str; 2] = ["check", "revocations"];
+
+    /// The value of the `op` field.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Register { .. } => "register",
+            Self::Open { .. } => "open",
+            Self::Scan { .. } => "scan",
+            Self::Approve { .. } => "approve",
+            Self::Deny { .. } => "deny",
+            Self::Cancel { .. } => "cancel",
+            Self::List { .. } => "list",
+            Self::Validate { .. } => "validate",
+            Self::Check { .. } => "check",
+            Self::Revocations => "revocations",
+            Self::Renew { .. } => "renew",
+            Self::TurnKey { .. } => "turn_key",
+            Self::Unlink { .. } => "unlink",
+            Self::UnlinkOthers { .. } => "unlink_others",
+            Self::Why { .. } => "why",
+            Self::WatchLinked { .. } => "watch_linked",
+            Self::OpenCode { .. } => "open_code",
+            Self::ScanCode { .. } => "scan_code",
+            Self::Watch { .. } => "watch",
+            Self::ReplacePrimary { .. } => "replace_primary",
+            Self::RotateKey { .. } => "rotate_key",
+            Self::Lock { .. } => "lock",
+            Self::Unlock { .. } => "unlock",
+            Self::MoveHome { .. } => "move_home",
+            Self::Delete { .. } => "delete",
+        }
+    }
+
+    pub fn account(&self) -> Option<&str> {
+        match self {
+            Self::Register { account, .. }
+            | Self::Scan { account, .. }
+            | Self::Approve { account, .. }
+            | Self::Deny { account, .. }
+            | Self::List { account, .. }
+            | Self::Validate { account, .. }
+            | Self::Check { account, .. }
+            | Self::Renew { account, .. }
+            | Self::Unlink { account, .. }
+            | Self::UnlinkOthers { account, .. }
+            | Self::Why { account, .. }
+            | Self::OpenCode { account, .. }
+            | Self::ScanCode { account, .. }
+            | Self::Watch { account, .. }
+            | Self::ReplacePrimary { account, .. }
+            | Self::RotateKey { account, .. }
+            | Self::Lock { account, .. }
+            | Self::Unlock { account, .. }
+            | Self::MoveHome { account, .. }
+            | Self::Delete { account, .. } => Some(account),
+            Self::Open { .. }
+            | Self::Cancel { .. }
+            | Self::WatchLinked { .. }
+            | Self::TurnKey { .. }
+            | Self::Revocations => None,
+        }
+    }
+
+    /// Whether this read is subject to the real-time checks. `why` is not: a stale replica may answer it.
+    pub fn is_linearizable_read(&self) -> bool {
+        matches!(
+            self,
+            Self::List { level: Level::Linearizable, .. } | Self::Validate { level: Level::Linearizable, .. }
+        )
+    }
+
+    /// The request id that identifies retries of one command, if the operation has one.
+    pub fn request(&self) -> Option<&str> {
+        match self {
+            Self::Approve { request, .. }
+            | Self::Unlink { request, .. }
+            | Self::UnlinkOthers { request, .. }
+            | Self::ReplacePrimary { request, .. }
+            | Self::RotateKey { request, .. }
+            | Self::Lock { request, .. }
+            | Self::Unlock { request, .. }
+            | Self::MoveHome { request, .. }
+            | Self::Delete { request, .. } => Some(request),
+            _ => None,
+        }
+    }
+
+    pub fn is_read(&self) -> bool {
+        matches!(
+            self,
+            Self::List { .. }
+                | Self::Validate { .. }
+                | Self::Renew { .. }
+                | Self::Why { .. }
+                | Self::Watch { .. }
+                | Self::Check { .. }
+                | Self::Revocations
+        )
+    }
+}

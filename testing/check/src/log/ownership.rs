@@ -1,0 +1,89 @@
+//! Checks migrations between shards: one shard owns an account per `home_epoch`, and the session set and tombstones
+//! arrive unchanged (I16, I3, I5).
+
+use std::collections::BTreeMap;
+
+use super::{AppliedState, HOME, INVARIANTS, ids};
+use crate::history::Tombstone;
+
+type Problem = (&'static str, String);
+
+/// The ownership of one account across shards.
+#[derive(Debug, Default)]
+pub(super) struct Owner {
+    /// The highest `home_epoch` seen, and the shard that owns the account in it.
+    home: (u64, u32),
+    /// The latest state in that shard.
+    last: AppliedState,
+    /// The last version in each former owner.
+    left_at: BTreeMap<u32, u64>,
+}
+
+impl Owner {
+    /// Checks a state that no replica has reported before.
+    pub(super) fn observe(&mut self, applied: &AppliedState) -> Vec<Problem> {
+        let (epoch, shard) = self.home;
+        let is_known = self.last.log_index > 0;
+        if !is_known || shard == applied.shard {
+            let is_gone = is_known && applied.is_moved_out;
+            if !is_gone {
+                self.home = (epoch.max(applied.home_epoch), applied.shard);
+                self.last = applied.clone();
+            }
+            return is_gone
+                .then(|| (HOME, "the account left its shard before another shard had it".to_owned()))
+                .into_iter()
+                .collect();
+        }
+        if applied.is_moved_out {
+            return Vec::new();
+        }
+        if applied.home_epoch > epoch || (applied.is_slot_import && applied.home_epoch == epoch) {
+            let problems = check_arrival(&self.last, applied);
+            self.left_at.insert(shard, self.last.set_version);
+            self.home = (applied.home_epoch, applied.shard);
+            self.last = applied.clone();
+            return problems;
+        }
+        let here = applied.home_epoch;
+        if here == epoch {
+            return vec![(HOME, format!("shard {shard} also owns the account at home_epoch {epoch} (I16)"))];
+        }
+        // The former owner briefly keeps a copy that it does not serve. The copy's slot may move in that time.
+        if applied.is_slot_import && self.left_at.values().any(|version| *version == applied.set_version) {
+            self.left_at.insert(applied.shard, applied.set_version);
+        }
+        let stays = self.left_at.get(&applied.shard) == Some(&applied.set_version);
+        let text = format!(
+            "the account has version {} at home_epoch {here}, but shard {shard} owns it at home_epoch {epoch} (I16)",
+            applied.set_version
+        );
+        (!stays).then_some((HOME, text)).into_iter().collect()
+    }
+}
+
+/// Checks that an account arrives in a shard unchanged.
+fn check_arrival(before: &AppliedState, after: &AppliedState) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let seqs = |applied: &AppliedState| {
+        applied.sessions.iter().map(|live| (live.id.clone(), live.seq)).collect::<BTreeMap<_, _>>()
+    };
+    if (before.set_version, seqs(before)) != (after.set_version, seqs(after)) {
+        let (left, arrived) = (ids(before), ids(after));
+        let text = format!(
+            "version {} with {left:?} left shard {}, but version {} with {arrived:?} arrived (I5)",
+            before.set_version, before.shard, after.set_version
+        );
+        problems.push((HOME, text));
+    }
+    let now: BTreeMap<&str, &Tombstone> = after.tombstones.iter().map(|t| (t.session.as_str(), t)).collect();
+    for tombstone in &before.tombstones {
+        if !now.get(tombstone.session.as_str()).is_some_and(|other| tombstone.agrees(other)) {
+            problems.push((
+                INVARIANTS,
+                format!("the tombstone of {} was lost or changed in the migration (I3)", tombstone.session),
+            ));
+        }
+    }
+    problems
+}

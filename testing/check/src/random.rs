@@ -1,7 +1,0 @@
-//! Tests the checkers on random valid histories and on single corruptions of them.
-#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic)]
-
-mod changes;
-mod good;
-mod model;
-mod tests;

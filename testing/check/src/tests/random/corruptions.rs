@@ -1,0 +1,413 @@
+//! Corruptions that each make a valid history invalid. A corruption applies only where the result contradicts something
+//! else in the history.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
+
+use crate::history::{
+    Answer, Body, Event, Note, Operation, Outcome, Refusal, SetMember, StoredTicket, TicketState, Tombstone, Verdict,
+    WatchEvent,
+};
+use crate::timeline::{Op, Timeline, ids};
+
+/// One kind of corruption: which operations it applies to, and how it changes their outcome.
+pub(super) struct Corruption {
+    pub(super) name: &'static str,
+    applies: fn(&Timeline<'_>, &Op<'_>) -> bool,
+    corrupt: fn(&Timeline<'_>, &Op<'_>, &mut Outcome),
+}
+
+impl Corruption {
+    /// Corrupts one randomly chosen operation. `None` if there is no suitable one.
+    pub(super) fn apply(&self, events: &[Event], rng: &mut StdRng) -> Option<Vec<Event>> {
+        let timeline = Timeline::new(events).unwrap();
+        let candidates: Vec<_> = timeline.operations.iter().filter(|op| (self.applies)(&timeline, op)).collect();
+        let op = candidates.choose(rng)?;
+        let mut changed = events.to_vec();
+        if let Body::Return { outcome, .. } = &mut changed[op.done?].body {
+            (self.corrupt)(&timeline, op, outcome);
+        }
+        Some(changed)
+    }
+}
+
+pub(super) const ALL: &[Corruption] = &[
+    Corruption { name: "a list drops a sibling", applies: |t, op| sibling(t, op).is_some(), corrupt: drop_sibling },
+    Corruption {
+        name: "a receipt drops a sibling",
+        applies: |t, op| in_receipt(t, op).is_some(),
+        corrupt: drop_in_receipt,
+    },
+    Corruption {
+        name: "a list shows an unlinked session",
+        applies: |t, op| ended_session(t, op).is_some(),
+        corrupt: resurrect,
+    },
+    Corruption {
+        name: "a list shows a session that was never linked",
+        applies: all_explained,
+        corrupt: add_unlinked_session,
+    },
+    Corruption { name: "a list changes a session's seq", applies: has_comparable_seq, corrupt: renumber },
+    Corruption {
+        name: "a read goes back by one version",
+        applies: reads_reported_version,
+        corrupt: |_, _, o| shift(o, -1),
+    },
+    Corruption { name: "a read is far ahead", applies: reads_reported_version, corrupt: |_, _, o| shift(o, 50) },
+    Corruption { name: "VALID becomes SIGNED_OUT, forged", applies: valid, corrupt: forge },
+    Corruption {
+        name: "SIGNED_OUT without a tombstone",
+        applies: signed_out,
+        corrupt: |_, _, o| answer(o).tombstones.clear(),
+    },
+    Corruption { name: "a tombstone cites an unrelated command", applies: signed_out, corrupt: cite_unrelated },
+    Corruption { name: "a tombstone changes its reason", applies: shown_twice, corrupt: other_reason },
+    Corruption { name: "SIGNED_OUT becomes VALID", applies: is_known_ended, corrupt: revive },
+    Corruption { name: "VALID becomes SUSPENDED without a lock", applies: never_locked, corrupt: suspend },
+    Corruption { name: "SUSPENDED becomes VALID under a lock", applies: locked, corrupt: revive },
+    Corruption { name: "a ticket reports a second session", applies: is_reported_twice, corrupt: second_session },
+    Corruption { name: "two links swap their versions", applies: linked_late, corrupt: |_, _, o| shift(o, -1) },
+    Corruption { name: "a refused unlink takes effect", applies: unlink_shown, corrupt: refuse },
+    Corruption {
+        name: "a watch skips a change",
+        applies: has_several_events,
+        corrupt: |_, _, o| drop(answer(o).told.remove(0)),
+    },
+    Corruption { name: "a watch repeats a change", applies: starts_with_change, corrupt: repeat_event },
+    Corruption { name: "a watch ends a sibling", applies: has_watched_sibling, corrupt: end_watched_sibling },
+    Corruption {
+        name: "a gateway rejects a token it accepted",
+        applies: |t, op| repeats_verdict(t, op, Verdict::Valid),
+        corrupt: make_undetermined,
+    },
+    Corruption {
+        name: "a gateway accepts a signed-out session",
+        applies: |t, op| repeats_verdict(t, op, Verdict::SignedOut),
+        corrupt: revive,
+    },
+    Corruption {
+        name: "a gateway receives a revocation twice",
+        applies: |_, op| matches!(op.op, Operation::Revocations) && op.answer().is_some(),
+        corrupt: |_, _, o| answer(o).tombstones.extend_from_within(..1),
+    },
+    Corruption { name: "an account is lost", applies: registered, corrupt: lose_account },
+    Corruption {
+        name: "a request is never answered after healing",
+        applies: is_final_list,
+        corrupt: |_, _, o| *o = Outcome::Unknown,
+    },
+];
+
+/// Corrupts a note: 0 drops a ticket, 1 adds tickets that were never opened, 2 adds a second leader.
+pub(super) fn corrupt_notes(events: &[Event], which: usize) -> Option<Vec<Event>> {
+    let mut changed = events.to_vec();
+    let notes = changed.iter_mut().filter_map(|event| match &mut event.body {
+        Body::Note(note) => Some(note),
+        _ => None,
+    });
+    let opened = |ticket: &StoredTicket| {
+        events.iter().any(|event| {
+            matches!(&event.body, Body::Return { outcome: Outcome::Ok(answer), .. } if answer.ticket.as_ref() == Some(&ticket.ticket))
+        })
+    };
+    for note in notes {
+        match note {
+            Note::Tickets { tickets, .. } if which == 0 => {
+                let index = tickets.iter().position(opened)?;
+                tickets.remove(index);
+                return Some(changed);
+            }
+            Note::Tickets { tickets, .. } if which == 1 => {
+                tickets.extend((0..100).map(|n| StoredTicket {
+                    ticket: format!("ghost {n}"),
+                    state: TicketState::Open,
+                    session: None,
+                }));
+                return Some(changed);
+            }
+            Note::Leader { shard, term, .. } if which == 2 => {
+                let (shard, term) = (*shard, *term);
+                let last = changed.last().unwrap().clone();
+                let body = Body::Note(Note::Leader { shard, node: "n9".into(), term });
+                changed.push(Event { id: 1_000_000, body, ..last });
+                return Some(changed);
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+fn answer(outcome: &mut Outcome) -> &mut Answer {
+    let Outcome::Ok(answer) = outcome else { panic!("answered") };
+    answer
+}
+
+fn shift(outcome: &mut Outcome, by: i64) {
+    let version = answer(outcome).set_version.as_mut().unwrap();
+    *version = version.checked_add_signed(by).unwrap();
+}
+
+fn is_list(op: &Op<'_>) -> bool {
+    matches!(op.op, Operation::List { .. }) && op.op.is_linearizable_read() && op.answer().is_some()
+}
+
+/// A listed session that was acknowledged before the call and that no command named before the reply.
+fn sibling(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
+    let done = op.done.filter(|_| is_list(op))?;
+    ids(op.answer()?.sessions.as_deref()?)
+        .into_iter()
+        .map(str::to_owned)
+        .find(|session| must_be_live(timeline, session, op.call, done))
+}
+
+fn must_be_live(timeline: &Timeline<'_>, session: &str, call: usize, done: usize) -> bool {
+    let origin = timeline.origins.get(session);
+    origin.is_some_and(|origin| origin.acknowledged < call && done < timeline.named_from(origin.account, session))
+}
+
+fn drop_sibling(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
+    let session = sibling(timeline, op).unwrap();
+    answer(outcome).sessions.as_mut().unwrap().retain(|member| member.id != session);
+}
+
+fn in_receipt(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
+    let Operation::Approve { .. } = op.op else { return None };
+    let (reported, done) = (op.answer()?, op.done?);
+    let is_safe = |session: &String| {
+        let origin = timeline.origins.get(session.as_str());
+        Some(session) != reported.session.as_ref()
+            && origin
+                .is_some_and(|b| b.version < reported.set_version && done < timeline.named_from(b.account, session))
+    };
+    reported.sessions.as_ref()?.iter().map(|member| member.id.clone()).find(is_safe)
+}
+
+fn drop_in_receipt(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
+    let session = in_receipt(timeline, op).unwrap();
+    answer(outcome).sessions.as_mut().unwrap().retain(|member| member.id != session);
+}
+
+/// A session whose end was acknowledged before the list was called.
+fn ended_session(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
+    let account = op.account.filter(|_| is_list(op))?;
+    let before = |other: &&Op<'_>| other.done.is_some_and(|done| done < op.call);
+    timeline.of_account(account).filter(before).find_map(|other| Some((*timeline.ended_by(other).first()?).to_owned()))
+}
+
+fn resurrect(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
+    let id = ended_session(timeline, op).unwrap();
+    answer(outcome).sessions.as_mut().unwrap().push(SetMember { id, seq: None });
+}
+
+fn all_explained(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    let makes = |other: &&Op<'_>| matches!(other.op, Operation::Approve { .. } | Operation::ReplacePrimary { .. });
+    let account = op.account.unwrap_or_default();
+    let reported = |ticket: &str| {
+        timeline.operations.iter().any(|other| {
+            matches!(other.op, Operation::Approve { ticket: of, .. } | Operation::WatchLinked { ticket: of, .. } if of == ticket)
+                && other.answer().is_some()
+        })
+    };
+    is_list(op)
+        && timeline.of_account(account).filter(makes).all(|other| match other.op {
+            Operation::Approve { ticket, .. } => other.is_refused() || reported(ticket),
+            _ => other.is_refused() || other.answer().is_some(),
+        })
+}
+
+fn add_unlinked_session(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+    answer(outcome).sessions.as_mut().unwrap().push(SetMember { id: "ghost".into(), seq: None });
+}
+
+fn has_comparable_seq(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    let first = op.answer().and_then(|answer| answer.sessions.as_deref()?.first());
+    let reported = |id: &str| {
+        let shows = |other: &&Op<'_>| {
+            is_list(other) && other.answer().is_some_and(|a| a.sessions.iter().flatten().any(|m| m.id == id))
+        };
+        timeline.operations.iter().filter(shows).count() > 1
+    };
+    is_list(op) && first.is_some_and(|member| member.seq.is_some() && reported(&member.id))
+}
+
+fn renumber(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+    answer(outcome).sessions.as_mut().unwrap()[0].seq = Some(999);
+}
+
+/// Whether `op` is a linearizable read of a version that was already reported before its call.
+fn reads_reported_version(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    let Some(version) = op.answer().and_then(|answer| answer.set_version).filter(|_| op.op.is_linearizable_read())
+    else {
+        return false;
+    };
+    let reported = |other: &Op<'_>| {
+        other.done.is_some_and(|done| done < op.call) && other.answer().is_some_and(|a| a.set_version == Some(version))
+    };
+    timeline.of_account(op.account.unwrap()).any(reported)
+}
+
+fn verdict(op: &Op<'_>) -> Option<Verdict> {
+    op.answer().filter(|_| op.op.is_linearizable_read())?.verdict
+}
+
+fn valid(_: &Timeline<'_>, op: &Op<'_>) -> bool {
+    verdict(op) == Some(Verdict::Valid)
+}
+
+fn forge(_: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
+    let Operation::Validate { session, .. } = op.op else { panic!("expected a validate operation") };
+    let answer = answer(outcome);
+    let set_version = answer.set_version.unwrap_or_default();
+    let (reason, command) = ("SELF_LOGOUT".into(), "forged".into());
+    answer.tombstones = vec![Tombstone { session: session.clone(), reason, command, log_index: 1, set_version }];
+    answer.verdict = Some(Verdict::SignedOut);
+}
+
+fn signed_out(_: &Timeline<'_>, op: &Op<'_>) -> bool {
+    verdict(op) == Some(Verdict::SignedOut) && op.answer().is_some_and(|a| !a.tombstones[0].is_stub())
+}
+
+fn cite_unrelated(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
+    let tombstone = &mut answer(outcome).tombstones[0];
+    let names = |other: &Op<'_>| timeline.names(other, &tombstone.session);
+    let unrelated =
+        timeline.of_account(op.account.unwrap()).filter(|other| !names(other)).find_map(|other| other.op.request());
+    tombstone.command = unrelated.unwrap_or("nobody's").to_owned();
+    tombstone.reason = "SELF_LOGOUT".into();
+}
+
+fn shown_twice(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    let session = op.answer().and_then(|a| a.tombstones.first()).map(|t| t.session.clone());
+    session.is_some_and(|session| timeline.tombstones().filter(|(_, _, t)| t.session == session).count() > 1)
+}
+
+fn other_reason(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+    answer(outcome).tombstones[0].reason = "ADMIN_REVOKED".into();
+}
+
+/// Whether `op` returned SIGNED_OUT for a session whose end was acknowledged before the call.
+fn is_known_ended(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    let Operation::Validate { session, account, .. } = op.op else { return false };
+    let before = |other: &&Op<'_>| other.done.is_some_and(|done| done < op.call);
+    verdict(op) == Some(Verdict::SignedOut)
+        && timeline.of_account(account).filter(before).any(|o| timeline.ended_by(o).contains(&session.as_str()))
+}
+
+fn revive(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+    let answer = answer(outcome);
+    answer.tombstones.clear();
+    answer.verdict = Some(Verdict::Valid);
+}
+
+/// Whether `op` is a gateway check that repeats an earlier verdict on the same token.
+fn repeats_verdict(timeline: &Timeline<'_>, op: &Op<'_>, verdict: Verdict) -> bool {
+    let has_verdict = |op: &Op<'_>| op.answer().is_some_and(|answer| answer.verdict == Some(verdict));
+    let before = |other: &Op<'_>| other.op == op.op && other.done < Some(op.call) && has_verdict(other);
+    matches!(op.op, Operation::Check { .. }) && has_verdict(op) && timeline.operations.iter().any(before)
+}
+
+fn make_undetermined(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+    answer(outcome).verdict = Some(Verdict::Undetermined);
+}
+
+fn never_locked(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    let is_lock = |other: &Op<'_>| matches!(other.op, Operation::Lock { .. }) && other.call < op.done.unwrap();
+    valid(timeline, op) && !timeline.of_account(op.account.unwrap()).any(is_lock)
+}
+
+fn suspend(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+    answer(outcome).verdict = Some(Verdict::Suspended);
+}
+
+fn locked(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    let of_account = || timeline.of_account(op.account.unwrap());
+    let is_lock = |o: &Op<'_>| matches!(o.op, Operation::Lock { .. }) && o.answer().is_some() && o.done < Some(op.call);
+    verdict(op) == Some(Verdict::Suspended)
+        && of_account().any(is_lock)
+        && !of_account().any(|other| matches!(other.op, Operation::Unlock { .. }))
+}
+
+fn is_reported_twice(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    let (Operation::Approve { .. } | Operation::WatchLinked { .. }) = op.op else { return false };
+    let session = op.answer().and_then(|answer| answer.session.clone());
+    let reports = |other: &&Op<'_>| other.answer().is_some_and(|answer| answer.session == session);
+    session.is_some() && timeline.operations.iter().filter(reports).count() > 1
+}
+
+fn second_session(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+    answer(outcome).session = Some("another".into());
+}
+
+/// Whether `op` is a link that was called after the previous version was acknowledged.
+fn linked_late(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    let Operation::Approve { ticket, .. } = op.op else { return false };
+    let Some(version) = op.answer().and_then(|answer| answer.set_version) else { return false };
+    let before = |other: &Op<'_>| {
+        let is_same = matches!(other.op, Operation::Approve { ticket: of, .. } | Operation::WatchLinked { ticket: of, .. } if of == ticket);
+        let is_change = !other.op.is_read() && !is_same;
+        is_change && other.done < Some(op.call) && other.answer().is_some_and(|a| a.set_version == Some(version - 1))
+    };
+    timeline.of_account(op.account.unwrap()).any(before)
+}
+
+/// Whether `op` is an unlink with one attempt, whose tombstone also appears in other replies.
+fn unlink_shown(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    let Operation::Unlink { request, .. } = op.op else { return false };
+    let once = timeline.operations.iter().filter(|other| other.op.request() == Some(request)).count() == 1;
+    let cited = timeline.tombstones().filter(|(_, _, tombstone)| tombstone.command == *request).count() > 1;
+    op.answer().is_some() && once && cited
+}
+
+fn refuse(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+    *outcome = Outcome::Refused(Refusal { reason: "QUARANTINED_ACTOR".into(), tombstone: None });
+}
+
+fn starts_with_change(_: &Timeline<'_>, op: &Op<'_>) -> bool {
+    op.answer().is_some_and(|answer| matches!(answer.told.first(), Some(WatchEvent::Change { .. })))
+}
+
+fn has_several_events(_: &Timeline<'_>, op: &Op<'_>) -> bool {
+    op.answer().is_some_and(|answer| answer.told.len() >= 2)
+}
+
+fn repeat_event(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+    let reported = &mut answer(outcome).told;
+    reported.insert(0, reported[0].clone());
+}
+
+fn has_watched_sibling(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    starts_with_change(timeline, op) && watched_sibling(timeline, op).is_some()
+}
+
+fn watched_sibling(timeline: &Timeline<'_>, op: &Op<'_>) -> Option<String> {
+    let (account, done) = (op.account?, op.done?);
+    let is_match =
+        |session: &str| timeline.origins[session].account == account && must_be_live(timeline, session, op.call, done);
+    timeline.origins.keys().find(|session| is_match(session)).map(|session| (*session).to_owned())
+}
+
+fn end_watched_sibling(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
+    let session = watched_sibling(timeline, op).unwrap();
+    let Some(WatchEvent::Change { set_version, ended, .. }) = answer(outcome).told.first_mut() else {
+        panic!("expected a change event")
+    };
+    let (reason, command, log_index) = ("SELF_LOGOUT".into(), "forged".into(), 1);
+    ended.push(Tombstone { session, reason, command, log_index, set_version: *set_version });
+}
+
+fn registered(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    let before = |other: &Op<'_>| {
+        matches!(other.op, Operation::Register { .. }) && other.answer().is_some() && other.done < Some(op.call)
+    };
+    is_list(op) && timeline.of_account(op.account.unwrap()).any(before)
+}
+
+fn lose_account(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
+    *outcome = Outcome::Refused(Refusal { reason: "ACCOUNT_NOT_FOUND".into(), tombstone: None });
+}
+
+fn is_final_list(_: &Timeline<'_>, op: &Op<'_>) -> bool {
+    op.client == "scan" && is_list(op)
+}

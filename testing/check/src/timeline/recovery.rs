@@ -1,0 +1,210 @@
+//! Links lost in a disaster recovery: the only case in which a session may be missing although no command named it. See
+//! `docs/testing/history-format.md`.
+//!
+//! A link is lost if it was committed before the recovery but after the last surviving entry of its shard's log. The
+//! session may be missing until a reply shows it again, readmitted by its token with a new `seq`. It must still never
+//! be reported as signed out.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use crate::history::{Note, Operation, Verdict};
+use crate::timeline::{Position, Timeline};
+
+#[derive(Debug, Default)]
+pub(crate) struct RecoveryLosses<'a> {
+    /// Per account, in the order of the notes.
+    recoveries: BTreeMap<&'a str, Vec<Recovery>>,
+    /// For each lost session, the versions from which it may be missing.
+    links: BTreeMap<&'a str, Range<u64>>,
+}
+
+/// An account after a recovery.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Recovery {
+    /// Position of the `recovered` note.
+    pub(crate) at: Position,
+    /// The version at which the account resumes.
+    pub(crate) set_version: u64,
+    /// Number of lost links. Each may be readmitted once.
+    pub(crate) lost: u64,
+    /// The last surviving entry of the shard's log.
+    log_index: u64,
+}
+
+impl<'a> RecoveryLosses<'a> {
+    /// Requires `timeline.origins` to be filled in.
+    pub(crate) fn new(timeline: &Timeline<'a>) -> Self {
+        let mut recoveries: BTreeMap<&'a str, Vec<Recovery>> = BTreeMap::new();
+        for &(_, at, note) in &timeline.notes {
+            let Note::Recovered { log_index, accounts, .. } = note else { continue };
+            for kept in accounts {
+                let recovery = Recovery { at, set_version: kept.set_version, lost: 0, log_index: *log_index };
+                recoveries.entry(kept.account.as_str()).or_default().push(recovery);
+            }
+        }
+        let mut links = BTreeMap::new();
+        for (&session, origin) in timeline.origins.iter().filter(|(_, origin)| !origin.is_primary) {
+            let (Some(version), Some(log_index)) = (origin.version, origin.log_index) else { continue };
+            let mut all = recoveries.get_mut(origin.account).into_iter().flatten();
+            let lost = all.find(|recovery| version < recovery.set_version && recovery.log_index < log_index);
+            if let Some(recovery) = lost {
+                recovery.lost += 1;
+                let from = recovery.set_version;
+                links.insert(session, from..readmitted_at(timeline, origin.account, session, from));
+            }
+        }
+        Self { recoveries, links }
+    }
+
+    pub(crate) fn is_lost(&self, session: &str) -> bool {
+        self.links.contains_key(session)
+    }
+
+    /// Whether the set at `version` may lack the session.
+    pub(crate) fn may_be_missing(&self, session: &str, version: Option<u64>) -> bool {
+        self.links.get(session).zip(version).is_some_and(|(lost, version)| lost.contains(&version))
+    }
+
+    /// Whether the session was lost and, by `version`, readmitted.
+    pub(crate) fn is_readmitted(&self, session: &str, version: Option<u64>) -> bool {
+        self.links.get(session).zip(version).is_some_and(|(lost, version)| lost.end <= version)
+    }
+
+    /// The latest recovery at or before this version of the account.
+    pub(crate) fn before(&self, account: &str, version: u64) -> Option<&Recovery> {
+        self.recoveries.get(account)?.iter().rfind(|recovery| recovery.set_version <= version)
+    }
+}
+
+/// The first version at or after `from` in which a reply shows the session.
+fn readmitted_at(timeline: &Timeline<'_>, account: &str, session: &str, from: u64) -> u64 {
+    let shown = timeline.sets(account).filter(|set| set.sessions.iter().any(|member| member.id == session));
+    let valid = timeline.of_account(account).filter_map(|op| {
+        let answer = op.answer()?;
+        let is_match = matches!(op.op, Operation::Validate { session: of, .. } if of == session);
+        let is_live = matches!(answer.verdict, Some(Verdict::Valid | Verdict::Suspended));
+        answer.set_version.filter(|_| is_match && is_live)
+    });
+    let versions = shown.filter_map(|set| set.version).chain(valid);
+    versions.filter(|version| *version >= from).min().unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::checkers::Check;
+    use crate::checkers::session_set::{durability, linearizability, siblings, versions};
+    use crate::checkers::testing::findings;
+    use crate::history::{Answer, Body, Level, Note, Operation, Outcome, RecoveredAccount, Verdict};
+    use crate::tests::history_builder::HistoryBuilder;
+
+    /// The version at which accounts resume.
+    const RESUMED: u64 = 1_002;
+
+    /// The base history, with `s2` linked at log index 12 and `s3` at 13, followed by a recovery of the shard of
+    /// `account` in which `log_index` is the last surviving entry.
+    fn recovered(log_index: u64, account: &str) -> HistoryBuilder {
+        let mut history = HistoryBuilder::base();
+        for event in &mut history.events {
+            if let Body::Return { outcome: Outcome::Ok(answer), .. } = &mut event.body {
+                answer.log_index = answer.set_version.map(|version| 10 + version);
+            }
+        }
+        let accounts = vec![RecoveredAccount { account: account.into(), set_version: RESUMED }];
+        history.note(Note::Recovered { shard: 200, node: "n1".into(), log_index, accounts, tickets: Vec::new() });
+        history
+    }
+
+    #[test]
+    fn lost_link_may_be_missing_until_readmitted() {
+        let mut history = recovered(12, "a");
+        history.list(RESUMED, &["s1", "s2"]);
+        history.list(RESUMED + 1, &["s1", "s2", "s3"]);
+        let all: [Check; 4] = [siblings::check, durability::check, versions::check, linearizability::check];
+        for check in all {
+            assert_eq!(findings(check, &history), Vec::<String>::new());
+        }
+        history.list(RESUMED + 2, &["s1", "s2"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
+        assert_eq!(findings(durability::check, &history), ["durability_lost s3"]);
+    }
+
+    #[test]
+    fn valid_verdict_counts_as_readmission() {
+        let mut history = recovered(12, "a");
+        history.validate("s3", Verdict::Valid, RESUMED + 1, None);
+        history.list(RESUMED + 2, &["s1", "s2"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
+    }
+
+    #[test]
+    fn surviving_links_are_not_excused() {
+        let mut history = recovered(12, "a");
+        history.list(RESUMED, &["s1"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s2"]);
+        let mut history = recovered(13, "a");
+        history.list(RESUMED, &["s1", "s2"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
+        assert_eq!(findings(durability::check, &history), ["durability_lost s3"]);
+    }
+
+    #[test]
+    fn accounts_of_other_shards_are_not_excused() {
+        let mut history = recovered(12, "b");
+        history.list(RESUMED, &["s1", "s2"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
+    }
+
+    #[test]
+    fn primary_is_not_excused() {
+        let mut history = recovered(0, "a");
+        history.list(RESUMED, &[]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s1"]);
+    }
+
+    #[test]
+    fn version_before_recovery_is_not_excused() {
+        let mut history = recovered(12, "a");
+        history.list(4, &["s1", "s2"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
+    }
+
+    #[test]
+    fn link_after_recovery_is_not_excused() {
+        let mut history = recovered(12, "a");
+        let linked = HistoryBuilder::linked("s4", RESUMED + 1, &["s1", "s2", "s4"]);
+        history.ok("phone", HistoryBuilder::approve("t4", "k4"), Answer { log_index: Some(1_020), ..linked });
+        history.list(RESUMED + 2, &["s1", "s2"]);
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s4"]);
+    }
+
+    #[test]
+    fn lost_session_is_not_signed_out() {
+        let mut history = recovered(12, "a");
+        history.validate("s3", Verdict::SignedOut, RESUMED, Some("r0"));
+        assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
+    }
+
+    #[test]
+    fn readmitted_session_gets_one_new_seq() {
+        let mut history = recovered(12, "a");
+        let mut listed = |version, session: usize, seq| {
+            let mut answer = HistoryBuilder::linked("s3", version, &["s1", "s2", "s3"]);
+            answer.sessions.iter_mut().flatten().skip(session).take(1).for_each(|member| member.seq = Some(seq));
+            history.ok("reader", Operation::List { account: "a".into(), level: Level::Local }, answer);
+            findings(versions::check, &history)
+        };
+        assert_eq!(listed(RESUMED + 1, 2, RESUMED), Vec::<String>::new());
+        assert_eq!(listed(RESUMED + 2, 2, RESUMED + 1), ["version_conflicts s3"]);
+        assert_eq!(listed(RESUMED + 3, 1, RESUMED + 2), ["version_conflicts s2", "version_conflicts s3"]);
+    }
+
+    #[test]
+    fn each_lost_link_explains_one_version() {
+        let mut history = recovered(12, "a");
+        history.list(RESUMED + 1, &["s1", "s2", "s3"]);
+        assert_eq!(findings(linearizability::check, &history), Vec::<String>::new());
+        history.list(RESUMED + 2, &["s1", "s2", "s3"]);
+        assert_eq!(findings(linearizability::check, &history), [format!("not_linearizable a@{}", RESUMED + 2)]);
+    }
+}

@@ -1,0 +1,91 @@
+//! Runs the Python client in `tests/foreign/`, which is written from `proto/` and `docs/` alone and has its own
+//! Ed25519, through an account's whole lifecycle. A failure means that the documentation or the cluster is wrong.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::process::Output;
+
+use kindred_tests::{Cluster, Options, run_test};
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
+}
+
+/// Returns `KINDRED_PYTHON` or the interpreter from `scripts/setup`. A missing one fails the test instead of skipping
+/// it.
+fn interpreter() -> PathBuf {
+    let named = std::env::var_os("KINDRED_PYTHON").map(PathBuf::from);
+    let python = named.unwrap_or_else(|| {
+        PathBuf::from(std::env::var_os("HOME").expect("HOME is set")).join(".cache/kindred/python/bin/python")
+    });
+    assert!(
+        python.is_file(),
+        "no Python at {}: run `scripts/setup tests`, or set KINDRED_PYTHON to Python 3.10 or later with the packages \
+         in tests/foreign/requirements.txt",
+        python.display()
+    );
+    python
+}
+
+/// Runs the client, and kills it if the test ends first.
+async fn run_python_client(args: &[&OsStr]) -> Output {
+    let mut command = tokio::process::Command::new(interpreter());
+    command.arg(root().join("tests/foreign/run.py")).args(args).kill_on_drop(true);
+    command.output().await.unwrap()
+}
+
+fn output_text(output: &Output) -> String {
+    [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes)).concat()
+}
+
+async fn run_lifecycle(cluster: &Cluster, tls: Option<&Path>) {
+    let (page, protos) = (root().join("docs/reference/encoding.md"), root().join("proto"));
+    let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.gateway.as_str()).collect();
+    let nodes = nodes.join(",");
+    let web = OsStr::new(&cluster.nodes[0].web);
+    let mut args = vec![OsStr::new("cluster"), page.as_os_str(), protos.as_os_str(), OsStr::new(&nodes), web];
+    args.extend(tls.map(Path::as_os_str));
+    let output = run_python_client(&args).await;
+    assert!(output.status.success(), "{}", output_text(&output));
+}
+
+#[tokio::test]
+async fn recomputes_documented_vectors_and_detects_a_wrong_digit() {
+    run_test(async {
+        let page = root().join("docs/reference/encoding.md");
+        let right = run_python_client(&[OsStr::new("vectors"), page.as_os_str()]).await;
+        assert!(right.status.success(), "{}", output_text(&right));
+
+        let text = std::fs::read_to_string(&page).unwrap();
+        let line = text.lines().find(|line| line.starts_with("ticket id  ")).unwrap();
+        let digit = if line.ends_with('0') { "1" } else { "0" };
+        let dir = tempfile::tempdir().unwrap();
+        let copy = dir.path().join("encoding.md");
+        std::fs::write(&copy, text.replace(line, &format!("{}{digit}", &line[..line.len() - 1]))).unwrap();
+        let wrong = run_python_client(&[OsStr::new("vectors"), copy.as_os_str()]).await;
+        assert!(
+            !wrong.status.success() && output_text(&wrong).contains("vectors that differ:\nticket id:"),
+            "{}",
+            output_text(&wrong)
+        );
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn account_lifecycle_over_mutual_tls() {
+    run_test(async {
+        let cluster = Cluster::start(Options::default()).await.unwrap();
+        run_lifecycle(&cluster, Some(&cluster.tls_dir())).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn account_lifecycle_in_plaintext() {
+    run_test(async {
+        let cluster = Cluster::start(Options { is_plaintext: true, ..Options::default() }).await.unwrap();
+        run_lifecycle(&cluster, None).await;
+    })
+    .await;
+}

@@ -1,0 +1,74 @@
+//! The documented getting-started steps: `kindred dev` and the example gateway.
+
+use std::process::Stdio;
+
+use kindred_tests::{Cluster, Options, REGIONS, TestUsers, binary, kindred, run_test};
+use kindred_wire::token::Audience;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::Command;
+
+use crate::ctl;
+
+#[tokio::test]
+async fn phone_registers_with_the_dev_cluster() {
+    run_test(async {
+        let dir = tempfile::tempdir().unwrap();
+        let mut dev = Command::from(kindred().unwrap());
+        dev.args(["dev", "--output", "json", "--data"]).arg(dir.path().join("data"));
+        let mut dev = dev.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        let (mut printed, mut text) = (BufReader::new(dev.stdout.take().unwrap()), String::new());
+        let info: Value = loop {
+            assert!(printed.read_line(&mut text).await.unwrap() > 0, "`kindred dev` exited early: {text}");
+            if let Ok(info) = serde_json::from_str(&text) {
+                break info;
+            }
+        };
+        let mut phone = Command::from(kindred().unwrap());
+        phone
+            .env("KINDRED_ADDRESS", info["nodes"][0]["gateway"].as_str().unwrap())
+            .env("KINDRED_TLS", info["tls"].as_str().unwrap());
+        let output = phone
+            .args(["phone", "--keys"])
+            .arg(dir.path().join("phone.json"))
+            .args(["register", "alice"])
+            .output()
+            .await
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn example_gateway_handles_takeover_key_rotation_and_outage() {
+    run_test(async {
+        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let client = cluster.client(&[0, 1, 2]).unwrap();
+        let users = TestUsers::new(&client).await.unwrap();
+        let phone = users.register(&client, "ann", REGIONS[0]).await.unwrap();
+        let token = format!(
+            "{}\n",
+            client.renew_token(&phone, Audience::Edge, || 0, users.request_id()).await.unwrap().token.unwrap().jwt
+        );
+        let before = ctl(&cluster, &["keys", "list"]).await.unwrap().unwrap();
+        assert_ne!(ctl(&cluster, &["keys", "rotate", "--now"]).await.unwrap().unwrap(), before);
+
+        let mut example = Command::new(binary().unwrap().with_file_name("examples/gateway"));
+        example.env("KINDRED_ADDRESS", &cluster.nodes[0].gateway).env("KINDRED_TLS", cluster.tls_dir());
+        let mut example = example.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+        let (mut devices, mut lines) =
+            (example.stdin.take().unwrap(), BufReader::new(example.stdout.take().unwrap()).lines());
+        let accepted = format!("accepted: ann, session {}", phone.session);
+        for _ in 0..2 {
+            devices.write_all(token.as_bytes()).await.unwrap();
+            assert_eq!(lines.next_line().await.unwrap().unwrap(), accepted);
+        }
+        let replaced = lines.next_line().await.unwrap().unwrap();
+        assert!(replaced.ends_with("; the session is still valid"), "{replaced}");
+        cluster.kill_all();
+        devices.write_all(token.as_bytes()).await.unwrap();
+        assert_eq!(lines.next_line().await.unwrap().unwrap(), accepted);
+    })
+    .await;
+}

@@ -1,0 +1,119 @@
+//! Pairing by typed code through the CLI.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+
+use kindred_tests::{Cluster, Options, kindred, run_test};
+use serde_json::Value;
+
+/// Runs device commands with JSON output.
+struct Cli<'a> {
+    dir: &'a Path,
+    address: String,
+    tls: PathBuf,
+}
+
+impl Cli<'_> {
+    fn command(&self, args: &[&str]) -> std::process::Command {
+        let mut command = kindred().unwrap();
+        command.current_dir(self.dir).env("KINDRED_ADDRESS", &self.address).env("KINDRED_TLS", &self.tls);
+        command.args(args).args(["--output", "json"]);
+        command
+    }
+
+    /// Returns the exit code and the JSON output, or standard error if there is none.
+    fn phone(&self, args: &[&str]) -> (i32, Value) {
+        let args: Vec<_> = ["phone", "--keys", "phone.json"].into_iter().chain(args.iter().copied()).collect();
+        let output = self.command(&args).output().unwrap();
+        let value =
+            serde_json::from_slice(&output.stdout).unwrap_or_else(|_| String::from_utf8_lossy(&output.stderr).into());
+        (output.status.code().unwrap(), value)
+    }
+
+    fn follow(&self, args: &[&str]) -> EventStream {
+        let mut child = self.command(args).stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        EventStream { child, lines: Box::new(lines.map(Result::unwrap)) }
+    }
+}
+
+/// A running command that prints one event per line.
+struct EventStream {
+    child: Child,
+    lines: Box<dyn Iterator<Item = String>>,
+}
+
+impl EventStream {
+    fn next(&mut self, event: &str) -> Value {
+        let line = self.lines.next().unwrap_or_else(|| panic!("the command exited before {event}"));
+        let value: Value = serde_json::from_str(&line).unwrap();
+        assert_eq!(value["event"], event, "{value}");
+        value
+    }
+}
+
+impl Drop for EventStream {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Returns a different valid code by shifting each letter by one.
+fn wrong_code(code: &str) -> String {
+    let alphabet = kindred_core::code::ALPHABET;
+    let shift = |letter: u8| match alphabet.iter().position(|l| *l == letter) {
+        Some(index) => char::from(alphabet[(index + 1) % alphabet.len()]),
+        None => char::from(letter),
+    };
+    code.bytes().map(shift).collect()
+}
+
+fn pair_by_code(cli: &Cli<'_>) {
+    assert_eq!(cli.phone(&["register", "ann"]).0, 0);
+    let mut companion = cli.follow(&["companion", "--keys", "desk.json", "--code", "--account", "ann"]);
+    let code = companion.next("offered")["code"].as_str().unwrap().to_owned();
+
+    // A wrong code costs one attempt and reports how many remain. Retry until the request has reached the account.
+    let (exit, reply) = (0..100)
+        .map(|_| cli.phone(&["scan", "--code", &wrong_code(&code)]))
+        .find(|(_, reply)| !reply.as_str().is_some_and(|reply| reply.contains("TICKET_NOT_FOUND")))
+        .unwrap();
+    assert!(exit == 3 && reply.as_str().unwrap().contains("CODE_MISMATCH (left 4)"), "{exit} {reply}");
+
+    // A watch that starts now still receives the pending request.
+    let mut watch = cli.follow(&["phone", "--keys", "phone.json", "watch"]);
+    assert_eq!(watch.next("link_requested")["device"]["display_name"], "desk");
+
+    let (exit, scanned) = cli.phone(&["scan", "--code", &code.to_lowercase()]);
+    let number = scanned["number"].as_str().unwrap().to_owned();
+    assert_eq!(
+        (exit, companion.next("scanned")["number"].as_str()),
+        (0, Some(number.as_str())),
+        "both devices show the same number"
+    );
+
+    let wrong_number = if number == "0000" { "0001" } else { "0000" };
+    assert_eq!(cli.phone(&["approve", "--code", &code, "--number", wrong_number]).0, 3);
+    let (exit, linked) = cli.phone(&["approve", "--code", &code, "--number", &number]);
+    assert_eq!(exit, 0, "{linked}");
+    assert_eq!(companion.next("linked")["session"]["session"], linked["session"]);
+    assert!(companion.child.wait().unwrap().success());
+}
+
+#[tokio::test]
+async fn typed_code_links_only_with_the_matching_number() {
+    run_test(async {
+        let cluster = Cluster::start(Options::default()).await.unwrap();
+        let address = cluster.nodes.iter().map(|node| node.gateway.clone()).collect::<Vec<_>>().join(",");
+        let tls = cluster.tls_dir();
+        tokio::task::spawn_blocking(move || {
+            let dir = tempfile::tempdir().unwrap();
+            pair_by_code(&Cli { dir: dir.path(), address, tls });
+        })
+        .await
+        .unwrap();
+    })
+    .await;
+}

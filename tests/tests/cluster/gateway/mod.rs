@@ -1,0 +1,5 @@
+//! Tests of tokens, the revocation feed and the sidecar.
+
+mod revocations;
+mod sidecar;
+mod tokens;

@@ -1,0 +1,56 @@
+//! Token signing keys are published over HTTP and survive a power failure.
+
+use kindred_tests::http::{get, send_request};
+use kindred_tests::{Cluster, Options, REGIONS, TestUsers, WAIT_TIMEOUT, eventually, run_test};
+use kindred_wire::pb::session::v1::ValidateRequest;
+use kindred_wire::pb::session::v1::validate_reply::Verdict;
+use kindred_wire::token::Audience;
+
+const JWKS: &str = "/.well-known/jwks.json";
+
+#[tokio::test]
+async fn keys_are_cacheable_and_survive_a_full_restart() {
+    run_test(async {
+        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let client = cluster.client(&[0, 1, 2]).unwrap();
+        let users = TestUsers::new(&client).await.unwrap();
+        let phone = users.register(&client, "ann", REGIONS[1]).await.unwrap();
+        let renew = async || client.renew_token(&phone, Audience::Edge, || 0, users.request_id()).await;
+        let token = renew().await.unwrap().token.unwrap().jwt;
+
+        let web = cluster.nodes[2].web.clone();
+        // Each region has one active key and two upcoming ones.
+        let (head, keys) = eventually("all keys to be published", WAIT_TIMEOUT, async || {
+            let (head, keys) = send_request(&web, &format!("GET {JWKS}"), "").await?;
+            match keys.matches("\"kid\"").count() {
+                9 => Ok((head, keys)),
+                count => Err(format!("{count} keys: {head}")),
+            }
+        })
+        .await
+        .unwrap();
+        let tag = head.lines().find_map(|line| line.strip_prefix("etag: ")).expect("an ETag");
+        assert!(head.contains("cache-control: public, max-age=300"), "{head}");
+        let (again, body) =
+            send_request(&web, &format!("GET {JWKS}"), &format!("if-none-match: {tag}\r\n")).await.unwrap();
+        assert!(again.starts_with("HTTP/1.1 304") && body.is_empty(), "{again}");
+        assert!(send_request(&web, &format!("POST {JWKS}"), "").await.unwrap().0.starts_with("HTTP/1.1 405"));
+        assert_eq!(get(&web, "/metrics").await.unwrap().0, 404, "metrics are served only on the operations port");
+        // This shard has no accounts. The header has no `stale-if-error`: caches must not serve an old list on errors.
+        let (list, _) = send_request(&web, "GET /statuslists/300/0", "").await.unwrap();
+        assert!(list.starts_with("HTTP/1.1 200"), "{list}");
+        assert!(list.lines().any(|line| line == "cache-control: public, max-age=10"), "{list}");
+        assert_eq!(get(&web, "/statuslists/300/2").await.unwrap().0, 404);
+
+        cluster.kill_all();
+        for node in &mut cluster.nodes {
+            node.spawn().unwrap();
+        }
+        cluster.wait_serving().await.unwrap();
+        assert_eq!(get(&web, JWKS).await.unwrap(), (200, keys));
+        let reply = client.validate(ValidateRequest { token, ..ValidateRequest::default() }).await.unwrap();
+        assert!(matches!(reply.verdict, Some(Verdict::Valid(_))), "{reply:?}");
+        renew().await.unwrap();
+    })
+    .await;
+}

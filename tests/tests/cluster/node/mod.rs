@@ -1,0 +1,8 @@
+//! Tests of a node's binary, configuration, probes and shutdown.
+
+mod configuration;
+mod deployment;
+#[cfg(not(kindred_mutants))]
+mod mutants;
+mod probes;
+mod shutdown;

@@ -1,0 +1,289 @@
+//! Loss of data directories. One wiped node rejoins with new replica ids. With two of three wiped, the cluster becomes
+//! unavailable but gives no wrong answer.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use kindred_cli::launcher::Signal;
+use kindred_client::LinkedDevice;
+use kindred_core::id::SessionId;
+use kindred_tests::failpoints::Replicas;
+use kindred_tests::users::{Level, validate};
+use kindred_tests::{Cluster, Options, REGIONS, TestUsers, ValidationResult, WAIT_TIMEOUT, eventually, run_test};
+use kindred_wire::convert::raw;
+use kindred_wire::pb::session::v1::why_signed_out_request::Which;
+use kindred_wire::reason::Reason;
+
+/// A node without a quorum must refuse a call within this time.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time allowed for a quorum to elect a leader and commit.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Time that the frozen node runs between two attempts.
+const THAW_DURATION: Duration = Duration::from_secs(2);
+
+/// Long enough for a wrongful bootstrap, or an election without a quorum, to happen.
+const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
+
+/// Small enough that the log is purged and a wiped replica needs a snapshot.
+const SNAPSHOT_EVERY: u64 = 8;
+
+/// An account and the sessions that it must have.
+struct TestAccount {
+    phone: LinkedDevice,
+    sessions: Vec<SessionId>,
+}
+
+#[tokio::test]
+async fn wiped_node_rejoins_as_voter_with_new_replica_ids() {
+    run_test(async {
+        let options = Options { snapshot_every: SNAPSHOT_EVERY, ..Options::default() };
+        let mut cluster = Cluster::start(options).await.unwrap();
+        let all = cluster.client(&[0, 1, 2]).unwrap();
+        let users = TestUsers::new(&all).await.unwrap();
+        let phone = users.register(&all, "ann", REGIONS[1]).await.unwrap();
+        let mut test_account = TestAccount { sessions: vec![phone.session], phone };
+        all.set_limit(&test_account.phone, 16, users.request_id()).await.unwrap();
+
+        // Wipe an ordinary node, then the bootstrap node, which must not bootstrap a second cluster.
+        for (wiped, other) in [(2, 1), (0, 2)] {
+            link(&users, &cluster, &mut test_account, &[0, 1, 2]).await;
+            fill_log(&cluster, &users, &test_account).await;
+            let before = cluster.wait_converged(&[0, 1, 2]).await.unwrap();
+
+            cluster.nodes[wiped].kill();
+            cluster.nodes[wiped].wipe().unwrap();
+            link(&users, &cluster, &mut test_account, &nodes_except(&[wiped])).await;
+            cluster.nodes[wiped].spawn().unwrap();
+            let after = cluster.wait_converged(&[0, 1, 2]).await.unwrap();
+            assert_new_ids(&before[wiped], &after[wiped]);
+            assert!(
+                after[wiped].values().any(|replica| replica.entries_applied < replica.applied_index),
+                "no replica was restored from a snapshot: {:?}",
+                after[wiped]
+            );
+            cluster.wait_serving().await.unwrap();
+            assert_valid(&cluster, &[wiped], &test_account).await;
+            assert_eq!(cluster.client(&[wiped]).unwrap().cluster().await.unwrap().0, users.cluster());
+
+            wait_voter(&cluster, &users, wiped, other).await;
+            cluster.nodes[other].kill();
+            link(&users, &cluster, &mut test_account, &nodes_except(&[other])).await;
+            assert_valid(&cluster, &nodes_except(&[other]), &test_account).await;
+            cluster.nodes[other].spawn().unwrap();
+            cluster.wait_serving().await.unwrap();
+        }
+        cluster.wait_converged(&[0, 1, 2]).await.unwrap();
+        assert_valid(&cluster, &[0, 1, 2], &test_account).await;
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn wiped_majority_leaves_the_cluster_unavailable() {
+    run_test(async {
+        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let all = cluster.client(&[0, 1, 2]).unwrap();
+        let users = TestUsers::new(&all).await.unwrap();
+        let phone = users.register(&all, "ann", REGIONS[1]).await.unwrap();
+        let mut test_account = TestAccount { sessions: vec![phone.session], phone };
+        link(&users, &cluster, &mut test_account, &[0, 1, 2]).await;
+        let gone = all.unlink(&test_account.phone, &test_account.sessions[1], users.request_id()).await;
+        gone.unwrap();
+        test_account.sessions.remove(1);
+        link(&users, &cluster, &mut test_account, &[0, 1, 2]).await;
+        let survivor = 1;
+        cluster.wait_home_leader(survivor).await.unwrap();
+        let before = cluster.wait_converged(&[0, 1, 2]).await.unwrap();
+
+        // The bootstrap node is among those wiped, and the survivor leads the account's shard.
+        wipe_all_but(&mut cluster, survivor);
+        for wiped in nodes_except(&[survivor]) {
+            wait_replicas(&cluster, wiped).await;
+        }
+        assert_stays_unavailable(&cluster, &users, &test_account, &[0, 1, 2]).await;
+        // The survivor's replica is intact.
+        let home = cluster.shard_map().regions[survivor].shards[0].0.0;
+        let now = cluster.nodes[survivor].status().await.unwrap();
+        assert_eq!(now[&home].replica, before[survivor][&home].replica);
+        assert!(now[&home].applied_index >= before[survivor][&home].applied_index, "{now:?}");
+
+        // Wipe again while the survivor is down, so that the empty nodes cannot learn of the existing cluster.
+        cluster.nodes[survivor].kill();
+        wipe_all_but(&mut cluster, survivor);
+        for wiped in nodes_except(&[survivor]) {
+            wait_listening(&cluster, wiped).await;
+        }
+        assert_stays_unavailable(&cluster, &users, &test_account, &nodes_except(&[survivor])).await;
+        cluster.nodes[survivor].spawn().unwrap();
+        for node in 0..REGIONS.len() {
+            wait_replicas(&cluster, node).await;
+        }
+        assert_stays_unavailable(&cluster, &users, &test_account, &[0, 1, 2]).await;
+        for node in &mut cluster.nodes {
+            assert!(node.is_running(), "{} exited", node.name);
+        }
+        for wiped in nodes_except(&[survivor]) {
+            let node = &mut cluster.nodes[wiped];
+            assert_ne!(node.check_health().await, Ok(()), "{} reports SERVING without a quorum", node.name);
+        }
+    })
+    .await;
+}
+
+/// Kills, wipes and restarts all nodes except one.
+fn wipe_all_but(cluster: &mut Cluster, survivor: usize) {
+    for node in nodes_except(&[survivor]) {
+        cluster.nodes[node].kill();
+    }
+    for node in nodes_except(&[survivor]) {
+        cluster.nodes[node].wipe().unwrap();
+        cluster.nodes[node].spawn().unwrap();
+    }
+}
+
+fn nodes_except(down: &[usize]) -> Vec<usize> {
+    (0..REGIONS.len()).filter(|node| !down.contains(node)).collect()
+}
+
+/// Links a companion. The ticket is opened at the last of these nodes and approved at the first.
+async fn link(users: &TestUsers, cluster: &Cluster, test_account: &mut TestAccount, nodes: &[usize]) {
+    let companion = cluster.client(&nodes[nodes.len() - 1..]).unwrap();
+    let approver = cluster.client(nodes).unwrap();
+    let receipt = users.link(&mut test_account.phone, &companion, &approver).await.unwrap().receipt;
+    assert_eq!(receipt.sessions_before, test_account.sessions, "a sibling is lost");
+    test_account.sessions.push(receipt.session);
+}
+
+/// Waits until the wiped node is a voter again. Voters are listed by name, which has not changed, so this freezes
+/// another node and checks that the shards can still commit.
+async fn wait_voter(cluster: &Cluster, users: &TestUsers, wiped: usize, frozen: usize) {
+    let client = cluster.single_attempt_client(wiped).unwrap();
+    eventually(&format!("{} to be a voter", cluster.nodes[wiped].name), WAIT_TIMEOUT, async || {
+        cluster.nodes[frozen].signal(Signal::STOP).unwrap();
+        // A registration commits in both the directory shard and a shard of its region.
+        let committed = REGIONS.iter().map(async |region| {
+            eventually(region, COMMIT_TIMEOUT, async || {
+                let name = users.request_id().to_string();
+                users.register(&client, &name, region).await.map(drop).map_err(|error| format!("{error:#}"))
+            })
+            .await
+        });
+        let committed = futures::future::try_join_all(committed).await;
+        cluster.nodes[frozen].signal(Signal::CONT).unwrap();
+        if committed.is_err() {
+            // Keeping the node frozen almost all the time would itself block the membership change.
+            tokio::time::sleep(THAW_DURATION).await;
+        }
+        committed.map(drop).map_err(|error| format!("{error:#}"))
+    })
+    .await
+    .unwrap();
+}
+
+/// Writes enough entries to the home shard that its replicas take snapshots and purge their logs.
+async fn fill_log(cluster: &Cluster, users: &TestUsers, test_account: &TestAccount) {
+    let all = cluster.client(&[1, 0, 2]).unwrap();
+    for limit in (0..5 * SNAPSHOT_EVERY).map(|n| 16 + u32::try_from(n % 2).unwrap()) {
+        all.set_limit(&test_account.phone, limit, users.request_id()).await.unwrap();
+    }
+}
+
+#[track_caller]
+fn assert_new_ids(before: &Replicas, after: &Replicas) {
+    let ids = |replicas: &Replicas| replicas.values().map(|replica| replica.replica).collect::<Vec<_>>();
+    let old = ids(before);
+    assert!(ids(after).iter().all(|id| *id != 0 && !old.contains(id)), "{before:?} then {after:?}");
+}
+
+/// Asserts that each of these nodes validates every session linearizably.
+async fn assert_valid(cluster: &Cluster, nodes: &[usize], test_account: &TestAccount) {
+    for node in nodes {
+        let client = cluster.single_attempt_client(*node).unwrap();
+        for session in &test_account.sessions {
+            eventually(&format!("a verdict through {}", cluster.nodes[*node].name), WAIT_TIMEOUT, async || {
+                match validate(&client, &test_account.phone.account, session, Level::Linearizable).await {
+                    ValidationResult::Valid => Ok(()),
+                    ValidationResult::SignedOut => panic!("{session} was reported as signed out"),
+                    other => Err(format!("{other:?}")),
+                }
+            })
+            .await
+            .unwrap();
+        }
+    }
+}
+
+/// Waits until the node's gateway port responds.
+async fn wait_listening(cluster: &Cluster, node: usize) {
+    let node = &cluster.nodes[node];
+    eventually(&format!("{} to respond", node.name), WAIT_TIMEOUT, async || node.status().await.map(drop))
+        .await
+        .unwrap();
+}
+
+/// Waits until the node has created its replicas, by bootstrapping or by joining.
+async fn wait_replicas(cluster: &Cluster, node: usize) {
+    let (node, count) = (&cluster.nodes[node], cluster.shard_map().shards().len());
+    eventually(&format!("{} to have replicas", node.name), WAIT_TIMEOUT, async || {
+        let replicas = node.status().await?;
+        if replicas.len() == count { Ok(()) } else { Err(format!("{replicas:?}")) }
+    })
+    .await
+    .unwrap();
+}
+
+/// Asserts, for several election timeouts, that these nodes give no verdict, accept no write, report nothing as missing
+/// and belong to no other cluster.
+async fn assert_stays_unavailable(cluster: &Cluster, users: &TestUsers, test_account: &TestAccount, nodes: &[usize]) {
+    let until = tokio::time::Instant::now() + OBSERVATION_PERIOD;
+    while tokio::time::Instant::now() < until {
+        assert_all_calls_refused(cluster, users, test_account, nodes).await;
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn assert_all_calls_refused(cluster: &Cluster, users: &TestUsers, test_account: &TestAccount, nodes: &[usize]) {
+    let checks = nodes.iter().map(|node| async {
+        let (client, phone, name) =
+            (cluster.single_attempt_client(*node).unwrap(), &test_account.phone, &cluster.nodes[*node].name);
+        let verdicts = test_account.sessions.iter().map(async |session| {
+            let result = validate(&client, &phone.account, session, Level::Linearizable).await;
+            assert!(matches!(&result, ValidationResult::Undetermined(_)), "{session} through {name}: {result:?}");
+            let result = validate(&client, &phone.account, session, Level::Local).await;
+            assert_ne!(result, ValidationResult::SignedOut, "{session} through {name}");
+        });
+        let which = Which::Session(raw(phone.session.as_bytes()));
+        let registration = users.register(&client, name, REGIONS[*node]);
+        let (_, opened, unlinked, listed, account, why, registered, cluster_info) = tokio::join!(
+            join_all(verdicts),
+            users.open(&client),
+            client.unlink(phone, &test_account.sessions[1], users.request_id()),
+            client.sessions(&phone.account, ""),
+            client.account(&phone.account, REGIONS[1]),
+            client.why(&phone.account, which, ""),
+            registration,
+            client.cluster(),
+        );
+        assert_unavailable(name, opened.map(drop));
+        assert_unavailable(name, unlinked);
+        assert_unavailable(name, listed);
+        assert_unavailable(name, account);
+        assert_unavailable(name, why);
+        assert!(registered.is_err(), "{name} registered an account");
+        if let Ok((cluster, _)) = cluster_info {
+            assert_eq!(cluster, users.cluster(), "{name} belongs to another cluster");
+        }
+    });
+    let result = tokio::time::timeout(REFUSAL_TIMEOUT, join_all(checks)).await;
+    result.unwrap_or_else(|_| panic!("a refusal takes longer than {} s", REFUSAL_TIMEOUT.as_secs()));
+}
+
+/// Asserts that the call failed with a retryable error, which reveals nothing about the account.
+#[track_caller]
+fn assert_unavailable<T>(node: &str, result: Result<T, kindred_client::Error>) {
+    let Err(error) = result else { panic!("{node} accepted the call") };
+    let reasons = [Reason::ShardUnavailable, Reason::OutcomeUnknown];
+    assert!(error.reason().is_some_and(|reason| reasons.contains(&reason)), "{node}: {error}");
+}

@@ -1,0 +1,69 @@
+//! A shard is split and merged again while its accounts link companions.
+
+use kindred_client::LinkedDevice;
+use kindred_core::id::SessionId;
+use kindred_tests::users::wait_verdict;
+use kindred_tests::{Cluster, Options, REGIONS, TestUsers, ValidationResult, run_test};
+use serde_json::Value;
+
+use crate::ctl;
+
+const ACCOUNTS: usize = 16;
+/// Maximum links per account during one migration. Twice this fits within the companion limit.
+const LINKS: usize = 30;
+
+type TestAccount = (LinkedDevice, Vec<SessionId>);
+
+/// Links companions round-robin while the `ctl` command runs. Returns the slot count of each shard that it reports.
+async fn link_during(
+    cluster: &Cluster,
+    (users, all): (&TestUsers, &mut [TestAccount]),
+    args: &[&str],
+) -> Vec<(Value, Value)> {
+    let (client, command) = (cluster.client(&[0, 1, 2]).unwrap(), ctl(cluster, args));
+    for turn in (0..ACCOUNTS * LINKS).take_while(|_| !command.is_finished()) {
+        let (phone, sessions) = &mut all[turn % ACCOUNTS];
+        let receipt = users.link(phone, &client, &client).await.unwrap().receipt;
+        assert_eq!(receipt.sessions_before, *sessions, "a sibling is lost");
+        sessions.push(receipt.session);
+    }
+    let reply = command.await.unwrap().unwrap();
+    reply["shards"].as_array().unwrap().iter().map(|shard| (shard["shard"].clone(), shard["slots"].clone())).collect()
+}
+
+#[tokio::test]
+async fn split_and_merge_under_load_survive_restart() {
+    run_test(async {
+        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let client = cluster.client(&[0, 1, 2]).unwrap();
+        let (users, mut all) = (TestUsers::new(&client).await.unwrap(), Vec::new());
+        for number in 0..ACCOUNTS {
+            let phone = users.register(&client, &format!("a{number}"), REGIONS[0]).await.unwrap();
+            client.set_limit(&phone, 64, users.request_id()).await.unwrap();
+            all.push((phone.clone(), vec![phone.session]));
+        }
+        let steps: [(&[&str], _); 2] =
+            [(&["shard", "split", "100"], 512), (&["shard", "merge", "10000", "--into", "100"], 0)];
+        for (args, slots) in steps {
+            let shards = link_during(&cluster, (&users, &mut all), args).await;
+            assert_eq!(shards, [(100.into(), (1_024 - slots).into()), (10_000.into(), slots.into())]);
+            cluster.kill_all();
+            cluster.nodes.iter_mut().for_each(|node| node.spawn().unwrap());
+            cluster.wait_serving().await.unwrap();
+            for (phone, session) in
+                all.iter().flat_map(|(phone, sessions)| sessions.iter().map(move |one| (phone, one)))
+            {
+                assert_eq!(wait_verdict(&client, &phone.account, session).await.unwrap(), ValidationResult::Valid);
+            }
+            let swept = ctl(&cluster, &["idle"]).await.unwrap().unwrap();
+            assert_eq!(
+                (&swept["accounts"], &swept["done"]),
+                (&ACCOUNTS.into(), &Value::Null),
+                "each account is in exactly one shard"
+            );
+        }
+        let refused = ctl(&cluster, &["shard", "merge", "100", "--into", "200"]).await.unwrap().unwrap_err();
+        assert!(refused.contains("another shard of the same region"), "{refused}");
+    })
+    .await;
+}

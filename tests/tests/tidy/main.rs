@@ -1,0 +1,282 @@
+//! Repository lints that the compiler cannot enforce. They read only the sources and Cargo's metadata.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod docs;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+const SOURCE_LINES_MAX: usize = 600;
+const TEST_LINES_MAX: usize = 1500;
+
+/// The workspace crates that each crate may depend on, all without the `kindred-` prefix.
+const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
+    ("core", ""),
+    ("wire", "core"),
+    ("store", "core"),
+    ("rocks", "store"),
+    ("replica", "core wire store"),
+    ("frontend", "core wire"),
+    ("node", "core wire store replica frontend"),
+    ("client", "core wire"),
+    ("cli", "core wire node client"),
+    // `bench` and `chaos` only with the `tools` feature.
+    ("kindred", "core wire store rocks replica node client cli bench chaos"),
+    ("bench", "core wire store replica client cli"),
+    ("chaos", "core wire node client cli check recorder"),
+    ("check", "core wire"),
+    ("recorder", "core wire check client"),
+    ("tests", "core wire client cli check"),
+    ("simulations", "core wire store replica frontend node client cli check recorder machine"),
+    // Replaces a libc function, so no shipped crate may link it.
+    ("machine", ""),
+    ("test-support", ""),
+];
+
+/// Crates that nothing may depend on, not even as a dev-dependency.
+const TOP_LEVEL_CRATES: [&str; 3] = ["kindred", "tests", "simulations"];
+
+#[test]
+fn crates_use_only_what_the_architecture_allows() {
+    let table: BTreeMap<_, _> = ALLOWED_DEPENDENCIES.iter().copied().collect();
+    let mut problems = Vec::new();
+    for package in packages() {
+        let name = package["name"].as_str().unwrap().trim_start_matches("kindred-");
+        let Some(allowed) = table.get(name) else {
+            problems.push(format!("{name}: missing from ALLOWED_DEPENDENCIES in tests/tests/tidy/main.rs"));
+            continue;
+        };
+        for dependency in package["dependencies"].as_array().unwrap().iter().filter(|target| target["path"].is_string())
+        {
+            let target = dependency["name"].as_str().unwrap().trim_start_matches("kindred-");
+            // Dev-dependencies may cross layers: the frontend's tests run on the replica.
+            let is_for_tests = dependency["kind"] == "dev" && name != "tests";
+            if TOP_LEVEL_CRATES.contains(&target)
+                || !(is_for_tests || allowed.split(' ').any(|allowed| allowed == target))
+            {
+                problems.push(format!("{name} may not depend on {target}"));
+            }
+        }
+    }
+    assert_no_problems(problems);
+}
+
+#[test]
+fn the_server_build_has_no_benchmark_or_test_dependencies() {
+    let tree = cargo("tree --offline --package kindred --no-default-features --edges normal,features --prefix none");
+    assert!(tree.contains("tokio feature"), "unexpected output of cargo tree: {tree}");
+    let banned = ["redis", "tokio-postgres", "kindred-check", "test-util"];
+    assert_no_problems(
+        banned.iter().filter(|name| tree.contains(**name)).map(|name| format!("kindred uses {name}")).collect(),
+    );
+}
+
+#[test]
+fn only_rocks_links_rocksdb() {
+    let mut problems = Vec::new();
+    for package in packages() {
+        let name = package["name"].as_str().unwrap();
+        for dependency in package["dependencies"].as_array().unwrap() {
+            let target = dependency["name"].as_str().unwrap();
+            if target.contains("rocksdb") && name != "kindred-rocks" {
+                problems.push(format!("{name} -> {target}: only kindred-rocks may depend on RocksDB"));
+            }
+        }
+    }
+    assert_no_problems(problems);
+}
+
+#[test]
+fn files_are_short_enough_to_read() {
+    let long = sources().into_iter().filter_map(|(path, text)| {
+        let max = if is_test(&path) { TEST_LINES_MAX } else { SOURCE_LINES_MAX };
+        let lines = text.lines().count();
+        (lines > max).then(|| format!("{}: {lines} lines, at most {max}", path.display()))
+    });
+    assert_no_problems(long.collect());
+}
+
+#[test]
+fn no_unfinished_code_or_ignored_tests() {
+    // Split so that this file does not match itself.
+    let banned = [concat!("todo", "!("), concat!("unimplemented", "!("), concat!("#[", "ignore"), concat!("FIX", "ME")];
+    assert_no_problems(lines_with(&sources(), &banned, |line| line.to_owned()));
+}
+
+#[test]
+fn core_is_pure() {
+    let banned = [
+        "SystemTime",
+        "Instant",
+        "HashMap",
+        "HashSet",
+        "RandomState",
+        "rand::",
+        "getrandom",
+        "thread_rng",
+        "tokio",
+        "std::fs",
+        "std::net",
+        "std::thread",
+        "std::env",
+        "async fn",
+        ".await",
+    ];
+    let core: Vec<_> = sources().into_iter().filter(|(path, _)| path.starts_with("crates/core/src")).collect();
+    assert!(!core.is_empty(), "crates/core/src was not found");
+    assert_no_problems(lines_with(&core, &banned, without_comment));
+}
+
+#[test]
+fn libraries_open_sockets_only_through_net() {
+    let libraries = ["core", "store", "rocks", "replica", "frontend", "node", "client", "check", "recorder"];
+    let banned = ["TcpListener::bind", "TcpStream::connect", "UdpSocket::bind", "UnixListener::bind"];
+    let is_in =
+        |path: &Path, name| ["crates", "testing"].iter().any(|top| path.starts_with(format!("{top}/{name}/src")));
+    let files: Vec<_> =
+        sources().into_iter().filter(|(path, _)| libraries.iter().any(|name| is_in(path, name))).collect();
+    assert_no_problems(lines_with(&files, &banned, without_comment));
+}
+
+#[test]
+fn every_rpc_and_every_field_is_documented() {
+    let mut protos = files("proto", "proto");
+    // The storage messages mirror the types of `core`, which are documented there.
+    protos.retain(|(path, _)| !path.starts_with("proto/kindred/storage"));
+    assert!(!protos.is_empty(), "proto/ contains no .proto file");
+    assert_no_problems(protos.iter().flat_map(|(path, text)| undocumented(path, text)).collect());
+}
+
+#[test]
+fn proto_lint_finds_undocumented_items() {
+    let text = "service S {\n  // Does it.\n  rpc Do(A) returns (B);\n  rpc Bare(A)\n      returns (B);\n}\nmessage A {\n  \
+         // One.\n  string one = 1;\n  map<string, bytes> two = 2;\n  reserved 9;\n  oneof kind {\n    B b = 3;\n  \
+         }\n\n  enum E { E_UNSPECIFIED = 0; }\n  enum F {\n    F_A = 0;\n  }\n  B after = 4;  // Trails.\n}\n";
+    let found = undocumented(Path::new("x.proto"), text);
+    let names: Vec<_> = found.iter().map(|line| line.split(": ").nth(1).unwrap().to_owned()).collect();
+    assert_eq!(names, ["rpc Bare(A)", "map<string, bytes> two = 2;", "B b = 3;", "B after = 4;"]);
+}
+
+#[test]
+fn readme_and_ci_mention_the_make_targets() {
+    let mut problems = Vec::new();
+    for (path, needle) in [("README.md", "make demo"), ("README.md", "make test"), (".ci/run", "make test")] {
+        let text = fs::read_to_string(root().join(path)).unwrap_or_default();
+        if !text.contains(needle) {
+            problems.push(format!("{path} does not mention `{needle}`"));
+        }
+    }
+    assert_no_problems(problems);
+}
+
+#[track_caller]
+fn assert_no_problems(problems: Vec<String>) {
+    assert!(problems.is_empty(), "\n  {}\n", problems.join("\n  "));
+}
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is inside the workspace").to_owned()
+}
+
+/// Runs Cargo in the workspace root and returns its standard output.
+fn cargo(arguments: &str) -> String {
+    let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let output = Command::new(program).args(arguments.split(' ')).current_dir(root()).output().expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn packages() -> Vec<serde_json::Value> {
+    let metadata = cargo("metadata --no-deps --offline --format-version 1");
+    let mut metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
+    match metadata["packages"].take() {
+        serde_json::Value::Array(packages) if !packages.is_empty() => packages,
+        other => panic!("cargo metadata lists no packages: {other}"),
+    }
+}
+
+/// Returns the relative path and text of every Rust file in the workspace.
+fn sources() -> Vec<(PathBuf, String)> {
+    let all: Vec<_> =
+        ["crates", "tools", "testing", "tests", "simulations"].iter().flat_map(|dir| files(dir, "rs")).collect();
+    assert!(all.len() > 20, "the sources were not found");
+    all
+}
+
+fn files(dir: &str, extension: &str) -> Vec<(PathBuf, String)> {
+    let mut found = Vec::new();
+    let mut pending = vec![root().join(dir)];
+    while let Some(dir) = pending.pop() {
+        for entry in fs::read_dir(&dir).into_iter().flatten() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                if path.file_name().is_some_and(|name| name != "target") {
+                    pending.push(path);
+                }
+            } else if path.extension().is_some_and(|e| e == extension) {
+                let text = fs::read_to_string(&path).unwrap();
+                found.push((path.strip_prefix(root()).unwrap().to_owned(), text));
+            }
+        }
+    }
+    found.sort();
+    found
+}
+
+fn is_test(path: &Path) -> bool {
+    let name = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
+    name == "tests" || name.ends_with("_tests") || path.components().any(|part| part.as_os_str() == "tests")
+}
+
+fn lines_with(files: &[(PathBuf, String)], banned: &[&str], code: impl Fn(&str) -> String) -> Vec<String> {
+    let mut found = Vec::new();
+    for (path, text) in files {
+        for (index, line) in text.lines().enumerate() {
+            let code = code(line);
+            for word in banned.iter().filter(|word| code.contains(**word)) {
+                found.push(format!("{}:{}: `{word}`", path.display(), index + 1));
+            }
+        }
+    }
+    found
+}
+
+fn without_comment(line: &str) -> String {
+    line.split("//").next().unwrap_or_default().to_owned()
+}
+
+/// Finds RPCs and message fields without a comment on the line above.
+fn undocumented(path: &Path, text: &str) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut blocks: Vec<&str> = Vec::new();
+    let (mut after_comment, mut at_start) = (false, true);
+    for (index, line) in text.lines().enumerate() {
+        let code = without_comment(line).trim().to_owned();
+        if code.is_empty() {
+            // A blank line detaches a comment from what follows.
+            after_comment = line.trim_start().starts_with("//");
+            continue;
+        }
+        let word = code.split([' ', '<']).next().unwrap_or_default();
+        let block = blocks.last().copied().unwrap_or_default();
+        let is_rpc = block == "service" && word == "rpc";
+        let keywords = ["message", "enum", "oneof", "reserved", "option", "extensions"];
+        let is_field = matches!(block, "message" | "oneof") && !keywords.contains(&word) && !code.starts_with('}');
+        if at_start && (is_rpc || is_field) && !after_comment {
+            found.push(format!("{}:{}: {code}: no comment above it", path.display(), index + 1));
+        }
+        for mark in code.chars().filter(|c| matches!(c, '{' | '}')) {
+            if mark == '}' {
+                blocks.pop();
+            } else {
+                let opened = ["message", "enum", "oneof", "service", "rpc"].into_iter().find(|k| *k == word);
+                blocks.push(opened.unwrap_or("other"));
+            }
+        }
+        at_start = code.ends_with([';', '{', '}']);
+        after_comment = false;
+    }
+    found
+}

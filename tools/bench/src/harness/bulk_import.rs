@@ -1,0 +1,106 @@
+//! Creates many accounts with full session sets quickly, through the import API.
+
+use anyhow::{Context as _, ensure};
+use futures::StreamExt as _;
+use kindred_cli::import::install;
+use kindred_client::{Client, Device, LinkedDevice};
+use kindred_core::account::set_digest;
+use kindred_core::id::{AccountId, SessionId};
+use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
+use kindred_wire::caller::Role;
+use kindred_wire::convert::{device, raw};
+use kindred_wire::pb::admin::v1::AccountBundle;
+use kindred_wire::pb::admin::v1::import_result::Result as Told;
+use kindred_wire::pb::session::v1 as session;
+
+use super::fixtures::device_info;
+use super::{Harness, progress};
+
+/// The primary plus the default limit of companions.
+const SESSIONS_PER_ACCOUNT: usize = 1 + COMPANION_LIMIT_DEFAULT as usize;
+/// Accounts per import request.
+const PAGE_SIZE: usize = 64;
+const CONCURRENCY: usize = 6;
+/// Import increments the bundle's `auth_epoch`, which is 1.
+const AUTH_EPOCH: u64 = 2;
+
+/// An account's devices and their keys.
+pub(crate) struct TestAccount {
+    /// Index of the account's home region.
+    pub(crate) home: usize,
+    pub(crate) primary: LinkedDevice,
+    pub(crate) companions: Vec<LinkedDevice>,
+}
+
+impl Harness<'_> {
+    /// Imports accounts with `sessions` sessions in total, assigning home regions round-robin.
+    pub(crate) async fn import_accounts(&self, sessions: usize) -> anyhow::Result<Vec<TestAccount>> {
+        let net = kindred_cli::connect::net(self.cluster.tls.as_deref(), Role::Operator.name())?;
+        let operator = Client::connect(net, &self.cluster.gateways())?;
+        let (bar, export_id) = (progress(sessions, "sessions"), self.fixtures.env.random::<16>());
+        let sizes: Vec<_> =
+            (0..sessions).step_by(SESSIONS_PER_ACCOUNT).map(|from| SESSIONS_PER_ACCOUNT.min(sessions - from)).collect();
+        let pages = sizes.chunks(PAGE_SIZE).enumerate().map(async |(page, sizes)| {
+            let generated =
+                sizes.iter().enumerate().map(|(at, size)| self.generate_account(page * PAGE_SIZE + at, *size));
+            let (bundles, accounts): (Vec<_>, Vec<_>) =
+                generated.collect::<anyhow::Result<Vec<_>>>()?.into_iter().unzip();
+            for (_, result) in install(&operator, "", &export_id, Ok(bundles)).await? {
+                ensure!(matches!(result, Told::Installed(_)), "account import failed: {result:?}");
+            }
+            bar.inc(sizes.iter().sum::<usize>() as u64);
+            Ok::<_, anyhow::Error>(accounts)
+        });
+        let pages: Vec<_> = futures::stream::iter(pages).buffered(CONCURRENCY).collect().await;
+        bar.finish_and_clear();
+        Ok(pages.into_iter().collect::<anyhow::Result<Vec<_>>>()?.into_iter().flatten().collect())
+    }
+
+    /// Generates an account and its import bundle.
+    fn generate_account(&self, number: usize, sessions: usize) -> anyhow::Result<(AccountBundle, TestAccount)> {
+        let (env, home) = (self.fixtures.env, number % self.fixtures.homes);
+        let (account, home_region) = (AccountId::new(&env.random::<16>()), self.fixtures.regions[home].clone());
+        let account = account.context("account id")?;
+        let (mut set_digest, mut records, mut devices) =
+            (set_digest::empty(&account), Vec::new(), Vec::<LinkedDevice>::new());
+        for seq in 1..=sessions as u64 {
+            let (key, id) = (Device::new(&env.random(), self.fixtures.cluster), SessionId(env.random()));
+            let primary = devices.first().map(|primary| primary.session);
+            let (role, platform) = match primary {
+                None => (session::Role::Primary, "phone"),
+                Some(_) => (session::Role::Companion, "web"),
+            };
+            set_digest = set_digest::next_from_parts(&set_digest, seq, [(id, seq, key.key())], []);
+            records.push(session::SessionRecord {
+                session: raw(id.as_bytes()),
+                seq,
+                device_key: raw(key.key().as_bytes()),
+                role: role.into(),
+                device: Some(device(&device_info(platform))),
+                linked_wall_ms: env.clock.wall_ms(),
+                linked_by: primary.map(|primary| raw(primary.as_bytes())).unwrap_or_default(),
+                key_generation: 1,
+                record_version: 1,
+                ..session::SessionRecord::default()
+            });
+            let (account, home_region) = (account.clone(), home_region.clone());
+            devices.push(LinkedDevice { device: key, account, session: id, auth_epoch: AUTH_EPOCH, home_region });
+        }
+        let bundle = AccountBundle {
+            account: raw(account.as_bytes()),
+            home_region,
+            home_epoch: 1,
+            auth_epoch: AUTH_EPOCH - 1,
+            set_version: sessions as u64,
+            set_digest: raw(set_digest.as_bytes()),
+            next_session_seq: sessions as u64 + 1,
+            companion_limit: COMPANION_LIMIT_DEFAULT,
+            claim: raw(&env.random::<16>()),
+            sessions: records,
+            ..AccountBundle::default()
+        };
+        let companions = devices.split_off(1);
+        let primary = devices.pop().context("the account has no primary")?;
+        Ok((bundle, TestAccount { home, primary, companions }))
+    }
+}

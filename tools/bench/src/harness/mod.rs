@@ -1,0 +1,240 @@
+//! The cluster under test, its clients and its test data.
+
+pub(crate) mod bulk_import;
+pub(crate) mod fixtures;
+pub(crate) mod raw_rpc;
+pub(crate) mod replica_check;
+pub(crate) mod shard_client;
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::io::IsTerminal as _;
+use std::sync::Arc;
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use kindred_cli::cluster::{Cluster, Options, Topology};
+use kindred_cli::failpoints::{FailpointClients, Replicas};
+use kindred_cli::launcher::NodeProcess;
+use kindred_client::{Client, RetryPolicy};
+use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::env::Env;
+use kindred_wire::net::{Net, channel};
+use tokio::time::Instant;
+use tonic::transport::Channel;
+
+use super::args::ClusterArgs;
+use crate::loadgen::cpu::{CpuTimer, CpuUsage};
+use crate::loadgen::stats::CallStats;
+use fixtures::{Fixtures, LiveSession};
+
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Time allowed for leaders to move to their home regions.
+const LEADER_PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A running cluster and the connections to it.
+pub(super) struct Harness<'a> {
+    pub(super) cluster: Cluster,
+    pub(super) failpoints: FailpointClients,
+    pub(super) fixtures: Fixtures<'a>,
+    /// Raw channels to the gateway port, indexed by connection number, then node.
+    pub(super) channels: Vec<Vec<Channel>>,
+    /// Sessions available for validation.
+    pub(super) live_sessions: RefCell<Vec<LiveSession>>,
+    /// Links prepared per batch.
+    pub(super) batch_size: usize,
+    pub(super) shards_per_region: u32,
+    /// Network transport with a gateway's credentials.
+    pub(super) net: Arc<dyn Net>,
+}
+
+/// Call statistics and CPU use of one run.
+pub(super) struct Measurement {
+    pub(super) stats: CallStats,
+    pub(super) cpu: CpuUsage,
+}
+
+impl Measurement {
+    pub(super) fn new() -> anyhow::Result<Self> {
+        Ok(Self { stats: CallStats::new()?, cpu: CpuUsage::default() })
+    }
+
+    /// Merges another run of the same workload.
+    pub(super) fn add(&mut self, other: &Self) -> anyhow::Result<()> {
+        self.cpu.add(other.cpu);
+        self.stats.add(&other.stats)
+    }
+}
+
+impl<'a> Harness<'a> {
+    /// Starts the cluster. `name` is its subdirectory of `--data`.
+    pub(super) async fn start(
+        env: &'a Env,
+        local: &ClusterArgs,
+        name: &str,
+        homes: u32,
+        shards_per_region: u32,
+    ) -> anyhow::Result<Self> {
+        let data = local.data.as_ref().map(|dir| dir.join(name));
+        let options = Options {
+            binary: kindred_cli::process::server_binary()?,
+            data,
+            failpoints: true,
+            log: local.log.clone(),
+            shards_per_region,
+            snapshot_every_entries: None,
+            is_plaintext: local.plaintext,
+            worker_threads: local.threads as usize,
+            topology: Topology::Loopback,
+        };
+        let cluster = Cluster::start(options, env).await?;
+        let net = cluster.net.clone();
+        let gateways = cluster.gateways();
+        let failpoints =
+            FailpointClients::new(&net, cluster.nodes.iter().map(|n| (n.name.as_str(), n.gateway.as_str())))?;
+        let fixtures =
+            Fixtures::new(env, pinned_clients(&net, &gateways, RetryPolicy::default())?, homes as usize).await?;
+        let connect_all =
+            || gateways.iter().map(|gateway| open_channel(&net, gateway)).collect::<anyhow::Result<Vec<_>>>();
+        let channels = (0..local.connections).map(|_| connect_all()).collect::<anyhow::Result<_>>()?;
+        let (live_sessions, batch_size) = (RefCell::default(), local.round as usize);
+        let harness =
+            Self { cluster, failpoints, fixtures, channels, live_sessions, batch_size, shards_per_region, net };
+        harness.wait_for_home_leaders().await?;
+        Ok(harness)
+    }
+
+    pub(super) fn shard_map(&self) -> ShardMap {
+        ShardMap::initial(&self.fixtures.regions, self.shards_per_region)
+    }
+
+    /// Waits until every shard's leader is in its home region. Leadership moves there after startup, and a transfer
+    /// during a measurement would cause errors.
+    pub(super) async fn wait_for_home_leaders(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + LEADER_PLACEMENT_TIMEOUT;
+        for (shard, home) in self.shard_map().shards() {
+            while let Some(home) = home.map(|home| usize::from(home.0))
+                && self.failpoints.leader(shard, LEADER_PLACEMENT_TIMEOUT).await? != home
+            {
+                anyhow::ensure!(
+                    Instant::now() < deadline,
+                    "the leader of shard {shard} did not move to its home region in time"
+                );
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn channel(&self, worker: usize, node: usize) -> &Channel {
+        &self.channels[worker % self.channels.len()][node]
+    }
+
+    pub(super) fn pids(&self) -> Vec<u32> {
+        self.cluster.nodes.iter().filter_map(NodeProcess::pid).collect()
+    }
+
+    /// Waits for all replicas to catch up and returns their applied positions.
+    pub(super) async fn wait_caught_up(&self) -> anyhow::Result<Replicas> {
+        self.failpoints.wait_converged(CATCH_UP_TIMEOUT).await
+    }
+
+    /// Returns the entries applied per node since `before`. Fails unless every replica applied all of them.
+    pub(super) async fn check_all_applied(&self, before: &Replicas) -> anyhow::Result<u64> {
+        let after = self.wait_caught_up().await?;
+        Ok(replica_check::check_applied_entries(before, &after)?.values().sum())
+    }
+
+    /// The highest term of each shard on any node.
+    pub(super) async fn terms(&self) -> BTreeMap<u32, u64> {
+        let mut terms = BTreeMap::new();
+        for status in self.failpoints.status().await.into_iter().flatten().flatten() {
+            let term = terms.entry(status.shard).or_default();
+            *term = status.term.max(*term);
+        }
+        terms
+    }
+
+    /// Runs `run` and records the CPU use of the nodes.
+    pub(super) async fn measure(
+        &self,
+        run: impl Future<Output = anyhow::Result<CallStats>>,
+    ) -> anyhow::Result<Measurement> {
+        measure(self.pids(), run).await
+    }
+}
+
+/// Counts the Raft terms started between two readings: elections, including failed ones, and leadership transfers.
+pub(super) fn count_new_terms(before: &BTreeMap<u32, u64>, after: &BTreeMap<u32, u64>) -> u64 {
+    after.iter().map(|(shard, term)| term.saturating_sub(before.get(shard).copied().unwrap_or(*term))).sum()
+}
+
+/// Runs `run` and records the CPU use of the processes `pids`.
+pub(super) async fn measure(
+    pids: Vec<u32>,
+    run: impl Future<Output = anyhow::Result<CallStats>>,
+) -> anyhow::Result<Measurement> {
+    let timer = CpuTimer::start(pids);
+    let stats = run.await?;
+    Ok(Measurement { stats, cpu: timer.stop() })
+}
+
+pub(super) fn open_channel(net: &Arc<dyn Net>, address: &str) -> anyhow::Result<Channel> {
+    Ok(channel(net.clone(), address)?)
+}
+
+/// Returns one client per node, each pinned to its node.
+pub(super) fn pinned_clients(
+    net: &Arc<dyn Net>,
+    gateways: &[String],
+    retry_policy: RetryPolicy,
+) -> anyhow::Result<Vec<Client>> {
+    let client = |gateway: &String| {
+        let client = Client::connect(net.clone(), std::slice::from_ref(gateway))?;
+        Ok(client.with_retry_policy(retry_policy))
+    };
+    gateways.iter().map(client).collect()
+}
+
+/// A progress bar on stderr, drawn only on a terminal. Stdout is reserved for results.
+pub(super) fn progress(length: usize, message: &str) -> ProgressBar {
+    let bar = ProgressBar::with_draw_target(Some(length as u64), ProgressDrawTarget::stderr());
+    if let Ok(style) = ProgressStyle::with_template("{spinner:.cyan} {bar:32.cyan/white.dim} {pos}/{len} {msg}") {
+        bar.set_style(style.progress_chars("━━─"));
+    }
+    bar.set_message(message.to_owned());
+    bar.enable_steady_tick(Duration::from_millis(120));
+    bar
+}
+
+/// A spinner for work of unknown length.
+pub(super) fn spinner(message: &str) -> ProgressBar {
+    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
+    if let Ok(style) = ProgressStyle::with_template("{spinner:.cyan} {elapsed} {msg}") {
+        bar.set_style(style);
+    }
+    bar.set_message(message.to_owned());
+    bar.enable_steady_tick(Duration::from_millis(120));
+    bar
+}
+
+/// Prints a status line to stderr.
+pub(super) fn print_status(line: &str) {
+    let dim = if std::io::stderr().is_terminal() { ("\x1b[2m", "\x1b[0m") } else { ("", "") };
+    eprintln!("{}{line}{}", dim.0, dim.1);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_terms_ignore_new_shards() {
+        let before = BTreeMap::from([(100, 3), (200, 7)]);
+        assert_eq!(count_new_terms(&before, &BTreeMap::from([(100, 5), (200, 7), (300, 9)])), 2);
+        assert_eq!(count_new_terms(&before, &before), 0);
+    }
+}

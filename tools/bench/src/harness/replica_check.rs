@@ -1,0 +1,51 @@
+//! Verifies that every replica applied every entry. A cluster that silently lost a follower looks healthy and faster.
+
+use std::collections::BTreeMap;
+
+use anyhow::{bail, ensure};
+use kindred_cli::failpoints::Replicas;
+
+/// Returns the entries applied per shard between two readings. Fails if the replicas applied different numbers or one
+/// skipped entries by installing a snapshot.
+pub(crate) fn check_applied_entries(before: &Replicas, after: &Replicas) -> anyhow::Result<BTreeMap<u32, u64>> {
+    let mut applied = BTreeMap::new();
+    for (node, (before, after)) in before.iter().zip(after).enumerate() {
+        for (shard, current) in after {
+            let Some(previous) = before.get(shard) else {
+                bail!("shard {shard} appeared on node {} during the run", node + 1)
+            };
+            let (entries, indexes) =
+                (current.entries.saturating_sub(previous.entries), current.index.saturating_sub(previous.index));
+            ensure!(
+                entries == indexes,
+                "node {} advanced {indexes} log indexes in shard {shard} but applied {entries} entries",
+                node + 1
+            );
+            let first = *applied.entry(*shard).or_insert(entries);
+            ensure!(first == entries, "shard {shard}: one replica applied {first} entries, another {entries}");
+        }
+    }
+    ensure!(applied.values().any(|entries| *entries > 0), "no replica applied any entry, so nothing was measured");
+    Ok(applied)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use kindred_cli::failpoints::ApplyProgress;
+
+    fn node(index: u64, entries: u64) -> BTreeMap<u32, ApplyProgress> {
+        BTreeMap::from([(100, ApplyProgress { index, entries })])
+    }
+
+    #[test]
+    fn skipped_entries_fail_check() {
+        let before = vec![node(5, 5), node(5, 2)];
+        assert_eq!(check_applied_entries(&before, &vec![node(9, 9), node(9, 6)]).unwrap()[&100], 4);
+        assert!(
+            check_applied_entries(&before, &vec![node(9, 9), node(9, 3)]).is_err(),
+            "skipped entries through a snapshot"
+        );
+        assert!(check_applied_entries(&before, &before.clone()).is_err(), "nothing applied");
+    }
+}

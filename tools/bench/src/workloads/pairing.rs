@@ -1,0 +1,119 @@
+//! The end-to-end pairing workload, and registration of primaries for workloads that sign requests as they run.
+
+use std::cell::Cell;
+
+use anyhow::Context as _;
+use futures::StreamExt as _;
+use kindred_cli::connect::rpc_error;
+use kindred_client::{Approve, Client, Device, Error, LinkedDevice, Qr, RetryPolicy, request_id};
+use kindred_core::id::AccountId;
+use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
+use kindred_core::model::Requester;
+use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
+use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
+
+use crate::harness::fixtures::device_info;
+use crate::harness::raw_rpc::CALL_TIMEOUT;
+use crate::harness::{Harness, Measurement, pinned_clients, progress};
+use crate::loadgen::driver::{CallResult, Pace, RunLength, drive};
+use crate::loadgen::stats::status_label;
+
+/// Concurrent registrations.
+const REGISTER_CONCURRENCY: usize = 32;
+
+/// A primary and the index of its home region.
+pub(crate) struct Owner {
+    pub(crate) home: usize,
+    pub(crate) primary: LinkedDevice,
+}
+
+impl Harness<'_> {
+    /// Measures complete pairings, including signing. The companion opens and watches a ticket in the home region; the
+    /// primary scans and approves it. A pairing ends when the primary has its receipt and the companion sees LINKED.
+    pub(crate) async fn pairings(&self, count: usize, pace: &Pace) -> anyhow::Result<Measurement> {
+        let per_account = COMPANION_LIMIT_DEFAULT as usize;
+        let count = match pace {
+            Pace::Closed(in_flight) => count.max(8 * in_flight),
+            Pace::Open(_) => count.max(100),
+        };
+        let owners = self.register_owners(count.div_ceil(per_account)).await?;
+        // No retries: a failure must show up in the results.
+        let retry_policy = RetryPolicy { attempts: 1, attempt: CALL_TIMEOUT, ..RetryPolicy::default() };
+        let clients = pinned_clients(&self.net, &self.cluster.gateways(), retry_policy)?;
+        let bar = progress(count, "pairings");
+        let cursor = Cell::new(0);
+        let next = || {
+            let number = cursor.replace(cursor.get() + 1);
+            // Round-robin keeps the pairings of one account far apart.
+            (number < count).then(|| &owners[number % owners.len()])
+        };
+        let call = async |_: usize, owner: &Owner| {
+            let paired = tokio::time::timeout(CALL_TIMEOUT, self.pair(&clients[owner.home], owner)).await;
+            bar.inc(1);
+            paired.unwrap_or_else(|_| Err("not told in time".to_owned()))
+        };
+        let measurement = self.measure(drive(pace, RunLength::Calls(count as u64), next, call)).await?;
+        bar.finish_and_clear();
+        Ok(measurement)
+    }
+
+    async fn pair(&self, client: &Client, owner: &Owner) -> CallResult {
+        let env = self.fixtures.env;
+        let companion = Device::new(&env.random(), self.fixtures.cluster);
+        let requester = Requester { device: device_info("web"), location: "bench".into() };
+        let opened = client.open(&companion, &requester, request_id(env)).await.map_err(error_label)?;
+        let qr = Qr::parse(&opened.qr_payload).ok_or("malformed QR code")?;
+        let ticket = qr.ticket().ok_or("malformed QR code")?;
+        let approved = async {
+            let mut primary = owner.primary.clone();
+            client.scan(&mut primary, &qr.reference, request_id(env)).await.map_err(error_label)?;
+            let approval = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: Vec::new() };
+            client.approve(&primary, &approval, request_id(env)).await.map_err(error_label)
+        };
+        let linked_session = async {
+            let mut watch = client.watch_ticket(&ticket, Access::WatchSecret(opened.watch_secret));
+            loop {
+                match watch.next().await.map_err(error_label)?.and_then(|reply| reply.event) {
+                    Some(Event::Linked(linked)) => return Ok(linked.session),
+                    Some(Event::Refused(_)) | None => return Err("the companion was refused".to_owned()),
+                    Some(_) => {}
+                }
+            }
+        };
+        let (receipt, session) = futures::try_join!(approved, linked_session)?;
+        if receipt.session.as_bytes() == session.as_ref() {
+            Ok(None)
+        } else {
+            Err("phone and companion were told of different sessions".to_owned())
+        }
+    }
+
+    /// Registers accounts without companions, assigning home regions round-robin.
+    pub(crate) async fn register_owners(&self, count: usize) -> anyhow::Result<Vec<Owner>> {
+        let bar = progress(count, "accounts");
+        let registrations = futures::stream::iter(0..count).map(async |number| {
+            let owner = self.register_owner(number % self.fixtures.homes).await;
+            bar.inc(1);
+            owner
+        });
+        let owners: Vec<_> = registrations.buffer_unordered(REGISTER_CONCURRENCY).collect().await;
+        bar.finish_and_clear();
+        owners.into_iter().collect()
+    }
+
+    async fn register_owner(&self, home: usize) -> anyhow::Result<Owner> {
+        let fixtures = &self.fixtures;
+        let account = AccountId::new(&fixtures.env.random::<16>()).context("account id")?;
+        let device = Device::new(&fixtures.env.random(), fixtures.cluster);
+        let (region, request) = (&fixtures.regions[home], request_id(fixtures.env));
+        let registered =
+            fixtures.clients[home].register(&device, &account, &device_info("phone"), region, request).await;
+        let (primary, _) = registered.map_err(|error| rpc_error("register", &error))?;
+        Ok(Owner { home, primary })
+    }
+}
+
+/// The label under which a client error is counted.
+pub(crate) fn error_label(error: Error) -> String {
+    error.status().map_or_else(|| "malformed answer".to_owned(), status_label)
+}
