@@ -5,6 +5,8 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use sha2::{Digest as _, Sha256};
+
 /// Encodes bytes as lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     hex::encode(bytes)
@@ -90,11 +92,11 @@ bytes_id!(
 impl TicketId {
     /// Derives the id deterministically, so that a device that retries Open gets the same ticket.
     pub fn compose(region: RegionIndex, slot: Slot, device_key: &DeviceKey, request: &RequestId) -> Self {
-        let digest = crate::crypto::canonical::sha256(&[device_key.as_bytes(), request.as_bytes()]);
+        let digest = Sha256::new().chain_update(device_key.0).chain_update(request.0).finalize();
         let mut id = [0; 16];
         id[..2].copy_from_slice(&region.0.to_be_bytes());
         id[2..4].copy_from_slice(&slot.0.to_be_bytes());
-        id[4..].copy_from_slice(&digest.0[..12]);
+        id[4..].copy_from_slice(&digest[..12]);
         Self(id)
     }
 
@@ -203,8 +205,8 @@ impl Slot {
 
     /// The slot of `key`: the first ten bits of its SHA-256.
     pub fn of(key: &[u8]) -> Self {
-        let digest = crate::crypto::canonical::sha256(&[key]);
-        Self(u16::from_be_bytes([digest.0[0], digest.0[1]]) >> 6)
+        let digest = Sha256::digest(key);
+        Self(u16::from_be_bytes([digest[0], digest[1]]) >> 6)
     }
 }
 

@@ -3,7 +3,7 @@
 //! ```text
 //!   Submission ─admit(view, …)→ Envelope ─┐ batched by the leader into an Entry
 //!                                         ▼
-//!   View ─────► apply(view, entry, log_index, region) ──► Applied { changes, replies, touched, time_ms, effects }
+//!   View ─────► apply(view, entry, log_index, region) ──► ApplyResult { changes, replies, touched, … }
 //!    ▲                                                        │
 //!    └──────────────── written with the applied index ◄───────┘ changes
 //!    └─► answer(view, …, query) ──► Answer
@@ -14,6 +14,7 @@
 //! only from the log entry.
 //!
 //! Start with [`model`], then read `command`, `state`, `apply`, `invariants`, `admit` and `query` in [`state_machine`].
+//! A link is applied in `state_machine/apply/account.rs`.
 //!
 //! - [`id`], [`limits`], [`env`](mod@env): identifiers, every bound, and the interfaces for time and randomness.
 //! - [`code`], [`reconcile`]: pairing by typed code; comparing a client's view with the session set.

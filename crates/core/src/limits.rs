@@ -29,6 +29,7 @@ pub const REF_WINDOW_MS: u64 = 20_000;
 /// Not enforced. A scan is recorded in the ticket's shard, which does not know the account's other tickets, and
 /// tracking them in the home region would slow every pairing. Each ticket still needs its own signed approval, and the
 /// companion limit still applies.
+#[deprecated(note = "not enforced")]
 pub const SCANNED_TICKETS_MAX: usize = 4;
 /// Lifetime of a CODE ticket.
 pub const CODE_TICKET_TTL_MS: u64 = 180_000;
@@ -282,6 +283,7 @@ pub const SLOT_BATCH_RECORDS_MAX: usize = 512;
 /// Estimated size at which a slot batch is full. Its last record may be a whole account payload.
 pub const SLOT_BATCH_BYTES_MAX: usize = 512 * 1024;
 const _: () = assert!(SLOT_BATCH_BYTES_MAX + ACCOUNT_PAYLOAD_BYTES_MAX < ENTRY_BYTES_MAX);
+
 #[deprecated(note = "renamed to `SUSPENSION_NOTICE_TTL_MS`")]
 pub const SUSPENSION_TOLD_FOR_MS: u64 = SUSPENSION_NOTICE_TTL_MS;
 #[deprecated(note = "renamed to `SUSPENSION_NOTICE_INTERVAL_MS`")]

@@ -4,20 +4,7 @@
 //! stops while no session at all is seen, since that indicates an outage rather than idle devices.
 
 use crate::limits::{COMPANION_IDLE_MS, IDLE_WARNINGS_MS, PRIMARY_IDLE_MS};
-use crate::model::{Role, Session};
-
-/// When a session was last seen, and the idle warnings issued since.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct Activity {
-    /// On the idle clock, with a granularity of one day.
-    pub seen_ms: u64,
-    /// The same instant on the leader's wall clock. Informational only.
-    pub seen_wall_ms: u64,
-    /// Warnings since it was last seen.
-    pub warnings: u8,
-    /// Time of the last warning, on the idle clock.
-    pub warned_ms: u64,
-}
+use crate::model::{Activity, Role, Session};
 
 /// What a sweep may do to a session now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,43 +4,8 @@
 //! The trail is stored in the account record, so it is read and deleted with it. Activity and gateway connections are
 //! left out, because they are automatic and frequent.
 
-use crate::id::{RequestId, SessionId};
 use crate::limits::RECORD_CHANGES_KEPT;
-use crate::model::{Account, Actor};
-
-/// One non-membership change of an account.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AuditEvent {
-    /// The account's `record_version` after the change.
-    pub version: u64,
-    pub kind: AuditKind,
-    /// `None` if the change concerns the whole account.
-    pub session: Option<SessionId>,
-    /// The new companion limit, key generation or warning number, depending on `kind`; otherwise 0.
-    pub value: u64,
-    pub actor: Actor,
-    pub command: RequestId,
-    /// Log index in the account's shard.
-    pub log_index: u64,
-    /// The leader's wall clock. Informational only.
-    pub wall_ms: u64,
-    pub policy_version: u64,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AuditKind {
-    Locked,
-    Unlocked,
-    /// The companion limit changed.
-    Limit,
-    Pinned,
-    Unpinned,
-    KeyRotated,
-    /// The owner was warned that the session is idle.
-    IdleWarned,
-    /// The account was imported from another cluster. Its earlier audit trail is not kept.
-    Imported,
-}
+use crate::model::{Account, AuditEvent};
 
 impl Account {
     /// Appends an event and drops the oldest ones beyond [`RECORD_CHANGES_KEPT`].

@@ -13,9 +13,8 @@ use crate::limits::{
     INCARNATION_NUMBERS, QUARANTINE_MS,
 };
 use crate::migration::time_rebase::TimeRebase;
-use crate::model::{Account, Receipt, Role, Session, Stub, TicketOutcome, Tombstone};
+use crate::model::{Account, Receipt, Role, Session, Stub, TicketOutcome, Tombstone, oversized_field};
 use crate::recovery::incarnation::is_complete_sequence;
-use crate::state_machine::apply::oversized_field;
 use crate::state_machine::invariants::check_account;
 use crate::state_machine::state::{Key, ReadError, Record, View};
 

@@ -3,8 +3,12 @@
 //!
 //! The table also determines the [`EndReason`] of a sign-out; a caller can never choose it.
 
+use crate::account::permissions;
+use crate::account::suspension::SignedUnlink;
 use crate::cluster::registry::RegistryStep;
+use crate::crypto::canonical::DeviceProof;
 use crate::crypto::region_keys::KeyStep;
+use crate::id::SessionId;
 use crate::model::{Account, EndReason, Rejection, Role, Session};
 use crate::state_machine::command::Command;
 
@@ -31,7 +35,6 @@ impl ActorKind {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "named after the commands")]
 pub enum Action {
     Unlink,
     LinkReplacing,
@@ -130,7 +133,7 @@ impl Action {
             | Command::AttachCode { .. }
             | Command::HoldCode { .. }
             | Command::DetachCode { .. }
-            | Command::Recall(_)
+            | Command::Repair(_)
             | Command::Touch { .. }
             | Command::Move(_)
             | Command::Transfer(_)
@@ -186,71 +189,72 @@ pub enum Rule {
 #[rustfmt::skip]
 pub const TABLE: &[(Action, Target, [Rule; 7])] = {
     use {Action as A, EndReason as E, Rule::*, Target as T};
+    const LOGOUT: Rule = Ends(E::SelfLogout);
     const SIBLING: Rule = Ends(E::UserUnlinkedFromSibling);
     const PRIMARY: Rule = Ends(E::UserUnlinkedFromPrimary);
     const ADMIN: Rule = Ends(E::AdminRevoked);
     const REPLACED: Rule = Ends(E::ReplacedByLink);
     const OTHERS: Rule = Ends(E::LogoutOthers);
-    const NEW_PRIMARY: Rule = Ends(E::PrimaryReplaced);
+    const HANDOVER: Rule = Ends(E::PrimaryReplaced);
     const DELETED: Rule = Ends(E::AccountDeleted);
-    const COMPROMISED: Rule = Ends(E::CredentialCompromised);
+    const STOLEN: Rule = Ends(E::CredentialCompromised);
     const IDLE: Rule = Ends(E::CompanionIdle);
     &[
-        // itself               quarantined companion primary         operator        key       cluster
-        (A::Unlink,          T::Primary,   [Deny,                  Deny,       Deny,        Deny,             ADMIN,          NoProof, NoProof]),
-        (A::Unlink,          T::Companion, [Ends(E::SelfLogout), Quarantine, SIBLING,   PRIMARY,          ADMIN,          NoProof, NoProof]),
-        (A::Unlink,          T::Pinned,    [Ends(E::SelfLogout), Quarantine, IsPinned,  PRIMARY,          ADMIN,          NoProof, NoProof]),
+        //                                  itself    quarantined companion primary   operator  key      cluster
+        (A::Unlink,          T::Primary,   [Deny,     Deny,       Deny,     Deny,     ADMIN,    NoProof, NoProof]),
+        (A::Unlink,          T::Companion, [LOGOUT,   Quarantine, SIBLING,  PRIMARY,  ADMIN,    NoProof, NoProof]),
+        (A::Unlink,          T::Pinned,    [LOGOUT,   Quarantine, IsPinned, PRIMARY,  ADMIN,    NoProof, NoProof]),
         // The actor is the approver. Operators cannot approve.
-        (A::LinkReplacing,   T::Primary,   [Deny,                  Deny,       Deny,        Deny,             Deny,             Deny,       Deny]),
-        (A::LinkReplacing,   T::Companion, [REPLACED,            Quarantine, REPLACED,  REPLACED,       Deny,             Deny,       Deny]),
-        (A::LinkReplacing,   T::Pinned,    [REPLACED,            Quarantine, IsPinned,  REPLACED,       Deny,             Deny,       Deny]),
+        (A::LinkReplacing,   T::Primary,   [Deny,     Deny,       Deny,     Deny,     Deny,     Deny,    Deny]),
+        (A::LinkReplacing,   T::Companion, [REPLACED, Quarantine, REPLACED, REPLACED, Deny,     Deny,    Deny]),
+        (A::LinkReplacing,   T::Pinned,    [REPLACED, Quarantine, IsPinned, REPLACED, Deny,     Deny,    Deny]),
         // The Whole row permits the action; the others say who ends. The kept session and the primary never do.
-        (A::UnlinkOthers,    T::Whole,     [Deny,                  Quarantine, Allow,       Allow,            Allow,            NoProof, NoProof]),
-        (A::UnlinkOthers,    T::Primary,   [Skip,              Deny,       Skip,    Skip,         Skip,         NoProof, NoProof]),
-        (A::UnlinkOthers,    T::Companion, [Skip,              Deny,       OTHERS,    OTHERS,         OTHERS,         NoProof, NoProof]),
-        (A::UnlinkOthers,    T::Pinned,    [Skip,              Deny,       Skip,    OTHERS,         OTHERS,         NoProof, NoProof]),
-        (A::Revoke,          T::Primary,   [Deny,                  Deny,       Deny,        Deny,             COMPROMISED,         NoProof, NoProof]),
-        (A::Revoke,          T::Companion, [Deny,                  Deny,       Deny,        Deny,             COMPROMISED,         NoProof, NoProof]),
-        (A::Revoke,          T::Pinned,    [Deny,                  Deny,       Deny,        Deny,             COMPROMISED,         NoProof, NoProof]),
+        (A::UnlinkOthers,    T::Whole,     [Deny,     Quarantine, Allow,    Allow,    Allow,    NoProof, NoProof]),
+        (A::UnlinkOthers,    T::Primary,   [Skip,     Deny,       Skip,     Skip,     Skip,     NoProof, NoProof]),
+        (A::UnlinkOthers,    T::Companion, [Skip,     Deny,       OTHERS,   OTHERS,   OTHERS,   NoProof, NoProof]),
+        (A::UnlinkOthers,    T::Pinned,    [Skip,     Deny,       Skip,     OTHERS,   OTHERS,   NoProof, NoProof]),
+        (A::Revoke,          T::Primary,   [Deny,     Deny,       Deny,     Deny,     STOLEN,   NoProof, NoProof]),
+        (A::Revoke,          T::Companion, [Deny,     Deny,       Deny,     Deny,     STOLEN,   NoProof, NoProof]),
+        (A::Revoke,          T::Pinned,    [Deny,     Deny,       Deny,     Deny,     STOLEN,   NoProof, NoProof]),
         // The Whole row permits the action; the others give the reason for sessions that end.
-        (A::ReplacePrimary,  T::Whole,     [Deny,                  Deny,       Deny,        Allow,            Allow,            NoProof, NoProof]),
-        (A::ReplacePrimary,  T::Primary,   [NEW_PRIMARY,      Deny,       Deny,        Deny,             NEW_PRIMARY, NoProof, NoProof]),
-        (A::ReplacePrimary,  T::Companion, [Deny,                  Deny,       Deny,        NEW_PRIMARY, NEW_PRIMARY, NoProof, NoProof]),
-        (A::ReplacePrimary,  T::Pinned,    [Deny,                  Deny,       Deny,        NEW_PRIMARY, NEW_PRIMARY, NoProof, NoProof]),
-        (A::Delete,          T::Whole,     [Deny,                  Deny,       Deny,        Allow,            Allow,            NoProof, NoProof]),
-        (A::Delete,          T::Primary,   [DELETED,             Deny,       Deny,        Deny,             DELETED,        NoProof, NoProof]),
-        (A::Delete,          T::Companion, [Deny,                  Deny,       Deny,        DELETED,        DELETED,        NoProof, NoProof]),
-        (A::Delete,          T::Pinned,    [Deny,                  Deny,       Deny,        DELETED,        DELETED,        NoProof, NoProof]),
-        (A::Link,            T::Whole,     [Deny,                  Allow,      Allow,       Allow,            Deny,             Deny,       Deny]),
-        (A::SetLimit,        T::Whole,     [Deny,                  Deny,       Deny,        Allow,            Allow,            NoProof, NoProof]),
-        (A::Lock,            T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Allow,            NoProof, NoProof]),
+        (A::ReplacePrimary,  T::Whole,     [Deny,     Deny,       Deny,     Allow,    Allow,    NoProof, NoProof]),
+        (A::ReplacePrimary,  T::Primary,   [HANDOVER, Deny,       Deny,     Deny,     HANDOVER, NoProof, NoProof]),
+        (A::ReplacePrimary,  T::Companion, [Deny,     Deny,       Deny,     HANDOVER, HANDOVER, NoProof, NoProof]),
+        (A::ReplacePrimary,  T::Pinned,    [Deny,     Deny,       Deny,     HANDOVER, HANDOVER, NoProof, NoProof]),
+        (A::Delete,          T::Whole,     [Deny,     Deny,       Deny,     Allow,    Allow,    NoProof, NoProof]),
+        (A::Delete,          T::Primary,   [DELETED,  Deny,       Deny,     Deny,     DELETED,  NoProof, NoProof]),
+        (A::Delete,          T::Companion, [Deny,     Deny,       Deny,     DELETED,  DELETED,  NoProof, NoProof]),
+        (A::Delete,          T::Pinned,    [Deny,     Deny,       Deny,     DELETED,  DELETED,  NoProof, NoProof]),
+        (A::Link,            T::Whole,     [Deny,     Allow,      Allow,    Allow,    Deny,     Deny,    Deny]),
+        (A::SetLimit,        T::Whole,     [Deny,     Deny,       Deny,     Allow,    Allow,    NoProof, NoProof]),
+        (A::Lock,            T::Whole,     [Deny,     Deny,       Deny,     Deny,     Allow,    NoProof, NoProof]),
         // Only companions can be pinned: no companion can end the primary anyway.
-        (A::Pin,             T::Primary,   [Deny,                  Deny,       Deny,        Deny,             Deny,             NoProof, NoProof]),
-        (A::Pin,             T::Companion, [Deny,                  Deny,       Deny,        Allow,            Allow,            NoProof, NoProof]),
-        (A::Pin,             T::Pinned,    [Deny,                  Deny,       Deny,        Allow,            Allow,            NoProof, NoProof]),
-        (A::RotateDeviceKey, T::Primary,   [Allow,                 Deny,       Deny,        Deny,             Deny,             NoProof, NoProof]),
-        (A::RotateDeviceKey, T::Companion, [Allow,                 Deny,       Deny,        Deny,             Deny,             NoProof, NoProof]),
-        (A::RotateDeviceKey, T::Pinned,    [Allow,                 Deny,       Deny,        Deny,             Deny,             NoProof, NoProof]),
-        (A::Decide,          T::Whole,     [Deny,                  Allow,      Allow,       Allow,            Deny,             NoProof, NoProof]),
-        (A::Begin,           T::Whole,     [Deny,                  NoProof, NoProof,  NoProof,       Deny,             Allow,      NoProof]),
-        (A::Install,         T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Allow,            Deny,       Deny]),
+        (A::Pin,             T::Primary,   [Deny,     Deny,       Deny,     Deny,     Deny,     NoProof, NoProof]),
+        (A::Pin,             T::Companion, [Deny,     Deny,       Deny,     Allow,    Allow,    NoProof, NoProof]),
+        (A::Pin,             T::Pinned,    [Deny,     Deny,       Deny,     Allow,    Allow,    NoProof, NoProof]),
+        (A::RotateDeviceKey, T::Primary,   [Allow,    Deny,       Deny,     Deny,     Deny,     NoProof, NoProof]),
+        (A::RotateDeviceKey, T::Companion, [Allow,    Deny,       Deny,     Deny,     Deny,     NoProof, NoProof]),
+        (A::RotateDeviceKey, T::Pinned,    [Allow,    Deny,       Deny,     Deny,     Deny,     NoProof, NoProof]),
+        (A::Decide,          T::Whole,     [Deny,     Allow,      Allow,    Allow,    Deny,     NoProof, NoProof]),
+        (A::Begin,           T::Whole,     [Deny,     NoProof,    NoProof,  NoProof,  Deny,     Allow,   NoProof]),
+        (A::Install,         T::Whole,     [Deny,     Deny,       Deny,     Deny,     Allow,    Deny,    Deny]),
         // Idle expiry never ends the primary or a pinned session.
-        (A::Sweep,           T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Allow,            Deny,       Deny]),
-        (A::Sweep,           T::Primary,   [Deny,                  Deny,       Deny,        Deny,             Skip,         Deny,       Deny]),
-        (A::Sweep,           T::Companion, [Deny,                  Deny,       Deny,        Deny,             IDLE,           Deny,       Deny]),
-        (A::Sweep,           T::Pinned,    [Deny,                  Deny,       Deny,        Deny,             Skip,         Deny,       Deny]),
+        (A::Sweep,           T::Whole,     [Deny,     Deny,       Deny,     Deny,     Allow,    Deny,    Deny]),
+        (A::Sweep,           T::Primary,   [Deny,     Deny,       Deny,     Deny,     Skip,     Deny,    Deny]),
+        (A::Sweep,           T::Companion, [Deny,     Deny,       Deny,     Deny,     IDLE,     Deny,    Deny]),
+        (A::Sweep,           T::Pinned,    [Deny,     Deny,       Deny,     Deny,     Skip,     Deny,    Deny]),
         // Authenticated by the session's own token.
-        (A::Connect,         T::Primary,   [Allow,                 Deny,       Deny,        Deny,             Deny,             Deny,       Deny]),
-        (A::Connect,         T::Companion, [Allow,                 Deny,       Deny,        Deny,             Deny,             Deny,       Deny]),
-        (A::Connect,         T::Pinned,    [Allow,                 Deny,       Deny,        Deny,             Deny,             Deny,       Deny]),
-        (A::RotateKeys,        T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Allow,            Deny,       Deny]),
-        (A::PlaceNodes,      T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Allow,            Deny,       Deny]),
-        (A::MoveHome,        T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Allow,            NoProof, NoProof]),
-        // Checked against the last known account state (`suspension::suspend_command`). The home region checks the
+        (A::Connect,         T::Primary,   [Allow,    Deny,       Deny,     Deny,     Deny,     Deny,    Deny]),
+        (A::Connect,         T::Companion, [Allow,    Deny,       Deny,     Deny,     Deny,     Deny,    Deny]),
+        (A::Connect,         T::Pinned,    [Allow,    Deny,       Deny,     Deny,     Deny,     Deny,    Deny]),
+        (A::RotateKeys,      T::Whole,     [Deny,     Deny,       Deny,     Deny,     Allow,    Deny,    Deny]),
+        (A::PlaceNodes,      T::Whole,     [Deny,     Deny,       Deny,     Deny,     Allow,    Deny,    Deny]),
+        (A::MoveHome,        T::Whole,     [Deny,     Deny,       Deny,     Deny,     Allow,    NoProof, NoProof]),
+        // Checked against the last known account state (`suspend_command`). The home region checks the
         // Unlink.
-        (A::Suspend,         T::Companion, [Deny,                  Deny,       Deny,        Allow,            Deny,             NoProof, NoProof]),
-        (A::Suspend,         T::Pinned,    [Deny,                  Deny,       Deny,        Allow,            Deny,             NoProof, NoProof]),
-        (A::Bookkeeping,     T::Whole,     [Deny,                  Deny,       Deny,        Deny,             Deny,             Deny,       Allow]),
+        (A::Suspend,         T::Companion, [Deny,     Deny,       Deny,     Allow,    Deny,     NoProof, NoProof]),
+        (A::Suspend,         T::Pinned,    [Deny,     Deny,       Deny,     Allow,    Deny,     NoProof, NoProof]),
+        (A::Bookkeeping,     T::Whole,     [Deny,     Deny,       Deny,     Deny,     Deny,     Deny,    Allow]),
     ]
 };
 
@@ -321,4 +325,18 @@ fn actor_kind(actor: Option<&Session>, target: Option<&Session>, now_ms: u64) ->
         Some(actor) if now_ms < actor.quarantine_until_ms => ActorKind::Quarantined,
         Some(_) => ActorKind::Companion,
     }
+}
+
+/// Builds the Suspend command if, in the last known state of `account`, the signer is the primary and may end the
+/// session. The home region later checks the unlink against the current state.
+pub fn suspend_command(account: &Account, session: &SessionId, proof: &DeviceProof, now_ms: u64) -> Option<Command> {
+    let unlink = SignedUnlink::new(proof)?;
+    let live = |id: &SessionId| account.sessions.iter().find(|session| session.id == *id);
+    let (actor, target) = (live(&unlink.signer)?, live(session)?);
+    // The home region would reject an older epoch too. A newer one may be current.
+    if proof.account.as_ref() != Some(&account.id) || unlink.auth_epoch < account.auth_epoch {
+        return None;
+    }
+    permissions::authorize(account, Action::Suspend, Some(actor), Some(target), now_ms).ok()?;
+    Some(Command::Suspend { account: account.id.clone(), session: *session, key: actor.device_key, unlink })
 }

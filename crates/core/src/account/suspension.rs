@@ -9,11 +9,8 @@
 //!
 //! **Invariant:** a suspension requires a signature by the account's primary and affects only the session it names.
 
-use crate::account::permissions::{self, Action};
 use crate::crypto::canonical::DeviceProof;
 use crate::id::{AccountId, RequestId, SessionId, Signature};
-use crate::model::Account;
-use crate::state_machine::command::Command;
 
 /// The parts of a signed unlink that a [`Suspension`] needs in order to submit it to the home region later.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,28 +50,4 @@ pub struct Suspension {
     pub due_ms: u64,
     /// `None` once the home region has ended the session.
     pub unlink: Option<SignedUnlink>,
-}
-
-/// A suspension as published to gateways.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SuspensionNotice {
-    pub session: SessionId,
-    /// Shard time.
-    pub since_ms: u64,
-    /// Shard time at which the notice expires unless renewed; 0 if the suspension is lifted.
-    pub until_ms: u64,
-}
-
-/// Builds the Suspend command if, in the last known state of `account`, the signer is the primary and may end the
-/// session. The home region later checks the unlink against the current state.
-pub fn suspend_command(account: &Account, session: &SessionId, proof: &DeviceProof, now_ms: u64) -> Option<Command> {
-    let unlink = SignedUnlink::new(proof)?;
-    let live = |id: &SessionId| account.sessions.iter().find(|session| session.id == *id);
-    let (actor, target) = (live(&unlink.signer)?, live(session)?);
-    // The home region would reject an older epoch too. A newer one may be current.
-    if proof.account.as_ref() != Some(&account.id) || unlink.auth_epoch < account.auth_epoch {
-        return None;
-    }
-    permissions::authorize(account, Action::Suspend, Some(actor), Some(target), now_ms).ok()?;
-    Some(Command::Suspend { account: account.id.clone(), session: *session, key: actor.device_key, unlink })
 }

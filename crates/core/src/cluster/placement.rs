@@ -76,7 +76,6 @@ fn weight(shard: ShardId, level: &str, name: &[u8]) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use std::collections::BTreeSet;
 
     use super::*;

@@ -331,7 +331,6 @@ fn check(name: &str, node: &Node) -> Result<(), Rejection> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     fn node(id: u64) -> Node {

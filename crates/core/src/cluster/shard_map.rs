@@ -4,7 +4,6 @@
 use crate::cluster::slots::Slots;
 use crate::id::{AccountId, RegionIndex, ShardId, Slot, TicketId};
 use crate::limits::SHARDS_PER_REGION_MAX;
-use crate::migration::slots::{SlotMigration, Stage};
 
 /// Epoch of the initial map.
 pub const FIRST_EPOCH: u64 = 1;
@@ -38,7 +37,6 @@ pub struct RegionShards {
 
 /// Why a split or merge is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the error messages describe the variants")]
 pub enum ReshardError {
     #[error("slots are migrating from shard {0} to shard {1}; wait for that to finish")]
     Busy(ShardId, ShardId),
@@ -267,4 +265,27 @@ impl ShardMap {
 fn initial_owner(per_region: u32, region: RegionIndex, slot: Slot) -> ShardId {
     let within = u32::from(slot.0) * per_region / u32::from(Slot::COUNT);
     ShardId(per_region.max(100) * (u32::from(region.0) + 1) + within)
+}
+
+/// A slot migration in progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotMigration {
+    pub from: ShardId,
+    pub to: ShardId,
+    /// All slots of the migration, including those already moved.
+    pub slots: Slots,
+    /// Epoch of the map that started it.
+    pub start_epoch: u64,
+    pub stage: Stage,
+}
+
+/// Progress of a [`SlotMigration`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// The destination is a new shard, and no replica has been chosen to bootstrap it.
+    Requested,
+    /// Only the replica with this id may bootstrap the destination. The others join it.
+    Bootstrapping(u64),
+    /// The source drives the remaining steps.
+    Moving,
 }

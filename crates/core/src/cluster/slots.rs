@@ -1,11 +1,8 @@
-//! Slot sets, and the slot of each command, query and record key.
+//! Sets of slots.
 
 use std::ops::Range;
 
 use crate::id::{AccountId, Slot};
-use crate::migration::account::MoveStep;
-use crate::state_machine::command::{Aggregate, Command, Query};
-use crate::state_machine::state::Key;
 
 /// A set of a region's slots, as a bitmap.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -82,54 +79,5 @@ impl AccountId {
     /// The account's slot, which is the same in every region.
     pub fn slot(&self) -> Slot {
         Slot::of(self.as_bytes())
-    }
-}
-
-impl Command {
-    /// The slot whose owner decides the command. `None` if it is addressed to a shard or covers many accounts or
-    /// tickets.
-    pub fn slot(&self) -> Option<Slot> {
-        match self {
-            Self::Settle { ticket, .. } => Some(ticket.slot()),
-            Self::Move(MoveStep::Stage(payload)) => Some(payload.account.slot()),
-            Self::Suspend { account, .. }
-            | Self::Lift { account, .. }
-            | Self::Move(
-                MoveStep::Fence { account, .. }
-                | MoveStep::Abort { account, .. }
-                | MoveStep::Activate { account, .. }
-                | MoveStep::Release { account, .. }
-                | MoveStep::DiscardStaged { account, .. },
-            ) => Some(account.slot()),
-            _ => match self.aggregate() {
-                Some(Aggregate::Ticket(ticket)) => Some(ticket.slot()),
-                Some(Aggregate::Account(account)) => Some(account.slot()),
-                _ => self.home_account().map(AccountId::slot),
-            },
-        }
-    }
-}
-
-impl Query {
-    /// The slot whose owner answers the query; see [`Command::slot`].
-    pub fn slot(&self) -> Option<Slot> {
-        match self {
-            Self::Ticket(ticket) => Some(ticket.slot()),
-            Self::Suspensions(account) => Some(account.slot()),
-            _ => self.account().map(AccountId::slot),
-        }
-    }
-}
-
-impl Key {
-    /// The slot that the record migrates with; `None` for shard-local records.
-    pub fn slot(&self) -> Option<Slot> {
-        match self {
-            Self::Ticket(ticket) | Self::TicketReply(ticket, _) => Some(ticket.slot()),
-            Self::Deleted(account) | Self::Luggage(account) | Self::Moved(account) | Self::Suspensions(account) => {
-                Some(account.slot())
-            }
-            _ => self.belongs_to().map(AccountId::slot),
-        }
     }
 }

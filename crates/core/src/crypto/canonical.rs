@@ -108,10 +108,7 @@ pub fn proof_bytes(cluster: &ClusterId, method: &str, proof: &DeviceProof, argum
 /// The signed bytes of an approval: tag, cluster id, operation, account, `auth_epoch`, ticket id, hash of the
 /// companion's device key, replaced session (optional), approver's session, hash of the envelope, lifetime in ms.
 pub fn approval_bytes(cluster: &ClusterId, approval: &Approval) -> Vec<u8> {
-    let (operation, victim): (&str, Option<&[u8]>) = match &approval.kind {
-        ApprovalKind::Link => ("link", None),
-        ApprovalKind::LinkReplacing(victim) => ("link-replacing", Some(victim.as_bytes())),
-    };
+    let (operation, victim) = operation_fields(&approval.kind);
     Canonical::new(TAG_APPROVAL)
         .bytes(cluster.as_bytes())
         .bytes(operation.as_bytes())
@@ -124,6 +121,14 @@ pub fn approval_bytes(cluster: &ClusterId, approval: &Approval) -> Vec<u8> {
         .bytes(approval.envelope_hash.as_bytes())
         .u64(approval.lifetime_ms)
         .finish()
+}
+
+/// The name of an approval's operation, and the session that it replaces.
+pub(crate) fn operation_fields(kind: &ApprovalKind) -> (&str, Option<&[u8]>) {
+    match kind {
+        ApprovalKind::Link => ("link", None),
+        ApprovalKind::LinkReplacing(victim) => ("link-replacing", Some(victim.as_bytes())),
+    }
 }
 
 /// HMAC-SHA-256 key from which refs, codes, watch secrets and nonces are derived. Secret, so it has no `Debug`.

@@ -9,9 +9,9 @@
 //! frozen; `docs/reference/encoding.md` specifies each, with a test vector.
 
 use crate::code::{Code, MatchNumber};
-use crate::crypto::canonical::Canonical;
+use crate::crypto::canonical::{Canonical, operation_fields};
 use crate::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
-use crate::model::{Approval, ApprovalKind, Device, Method, Requester};
+use crate::model::{Approval, Device, Method, Requester};
 use crate::reconcile::{ClientView, Set};
 use crate::state_machine::command::Command;
 
@@ -83,7 +83,7 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
         | Command::Install { .. }
         | Command::RegionKeys(_)
         | Command::Registry(_)
-        | Command::Recall(_)
+        | Command::Repair(_)
         | Command::Touch { .. }
         | Command::Sweep { .. }
         | Command::Connect { .. }
@@ -146,10 +146,7 @@ pub fn approve_with(approval: &Approval, number: Option<MatchNumber>) -> Digest 
 }
 
 fn approval_fields(approval: &Approval) -> Canonical {
-    let (operation, victim): (&str, Option<&[u8]>) = match &approval.kind {
-        ApprovalKind::Link => ("link", None),
-        ApprovalKind::LinkReplacing(victim) => ("link-replacing", Some(victim.as_bytes())),
-    };
+    let (operation, victim) = operation_fields(&approval.kind);
     Canonical::new(TAG_ARGUMENTS)
         .bytes(approval.ticket.as_bytes())
         .bytes(operation.as_bytes())

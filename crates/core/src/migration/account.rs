@@ -10,98 +10,17 @@
 //! **Invariant:** the source serves the account until Fence and the destination from Activate on. In between, no shard
 //! serves it.
 
-use crate::id::{AccountId, RegionIndex, SessionId, ShardId};
+use crate::id::{AccountId, RegionIndex};
 use crate::limits::{ACCOUNT_PAYLOAD_BYTES_MAX, ACCOUNT_PAYLOAD_RECORDS_MAX};
 use crate::migration::time_rebase::TimeRebase;
-use crate::model::{Account, DirectoryEntry, DirectoryState, Ticket, TicketOutcome, TicketState};
-use crate::recovery::repair::Repair;
-use crate::state_machine::command::{Answer, Command, Outcome, Query};
-use crate::state_machine::state::{Key, ReadError, Record, Shard, View};
-
-/// An account's migration state.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct MigrationState {
-    /// The migration in progress. While it is set, the account is read-only.
-    pub outbound: Option<OutboundMove>,
-    /// The last completed migration. Informational only.
-    pub last_move: Option<CompletedMove>,
-    /// Status-list indexes in former home regions that unexpired tokens may still name, oldest first.
-    pub former_indexes: Vec<FormerStatusIndex>,
-}
-
-/// A session's status-list index in a former home region. Tokens signed there refer to it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FormerStatusIndex {
-    pub home: RegionIndex,
-    /// The shard in that region; `None` means the owner under the initial shard map.
-    pub shard: Option<ShardId>,
-    pub session: SessionId,
-    pub status_index: u64,
-    /// Shard time at which the last such token expires.
-    pub until_ms: u64,
-}
-
-/// A migration in progress, as recorded at the source.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OutboundMove {
-    pub to: RegionIndex,
-    /// The account's `home_epoch` at the destination. Unique to this attempt.
-    pub home_epoch: u64,
-    /// Shard time.
-    pub since_ms: u64,
-    /// Once fenced, only the directory shard can say which region owns the account.
-    pub is_fenced: bool,
-    /// The operator who requested it.
-    pub operator: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CompletedMove {
-    pub from: RegionIndex,
-    /// `set_version` on arrival.
-    pub set_version: u64,
-    /// The leader's wall clock.
-    pub wall_ms: u64,
-    /// The operator who requested it.
-    pub operator: String,
-}
-
-/// What a former home region keeps, permanently, of a migrated account.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ForwardingRecord {
-    /// The destination. The account may have migrated again since.
-    pub home: RegionIndex,
-    pub home_epoch: u64,
-}
-
-/// Why a shard does not serve an account.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Redirect {
-    /// A migration is in progress; retry shortly.
-    Moving,
-    Moved(ForwardingRecord),
-}
-
-/// All records of a migrating account, with timestamps in one shard's time.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AccountPayload {
-    pub account: AccountId,
-    pub from: RegionIndex,
-    /// The source shard, as in [`FormerStatusIndex`]. Set by the sender.
-    pub shard: Option<ShardId>,
-    /// The account's `home_epoch` at the destination.
-    pub home_epoch: u64,
-    /// The shard time that the records' timestamps are relative to.
-    pub time_ms: u64,
-    /// The idle clock ([`crate::account::activity`]) at the same instant.
-    pub idle_ms: u64,
-    /// Every record that [`Key::belongs_to`] the account. The oldest membership changes may be omitted.
-    pub records: Vec<(Key, Record)>,
-}
+use crate::model::{
+    Account, DirectoryEntry, DirectoryState, OutboundMove, Redirect, Ticket, TicketOutcome, TicketState, is_blocked,
+};
+use crate::state_machine::outcome::Outcome;
+use crate::state_machine::state::{AccountPayload, Key, ReadError, Record, Shard, View};
 
 /// One step of a migration, issued by the cluster. Any step may be repeated, delayed or lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "fields are named after domain terms")]
 pub enum MoveStep {
     /// Destination: stores the payload without serving it.
     Stage(Box<AccountPayload>),
@@ -180,19 +99,6 @@ pub fn resolve_staged(
     }
 }
 
-/// Whether the source's `answer` proves that the attempt with this `home_epoch` was aborted. A redirect proves nothing:
-/// the source may be fenced and about to commit.
-pub fn is_aborted(answer: &Answer, home_epoch: u64) -> bool {
-    match answer {
-        Answer::Account(Some(account)) => {
-            let outbound = account.migration.outbound.as_ref();
-            account.home_epoch >= home_epoch && outbound.is_none_or(|outbound| outbound.home_epoch != home_epoch)
-        }
-        Answer::Deleted(_) => true,
-        _ => false,
-    }
-}
-
 /// The redirect for an account that this shard does not serve. With `is_write`, a read-only account also gets one.
 pub(crate) fn redirect_for(view: &dyn View, id: &AccountId, is_write: bool) -> Result<Option<Redirect>, ReadError> {
     let mut found = None;
@@ -201,14 +107,6 @@ pub(crate) fn redirect_for(view: &dyn View, id: &AccountId, is_write: bool) -> R
         Some(blocked) => Ok(blocked.then_some(Redirect::Moving)),
         None => redirect_for_absent(id, |key| view.get(key)),
     }
-}
-
-/// Whether a migration blocks this read or write.
-pub(crate) fn is_blocked(account: &Account, is_write: bool) -> bool {
-    let outbound = account.migration.outbound.as_ref();
-    #[cfg(kindred_mutants)]
-    let outbound = outbound.filter(|outbound| outbound.is_fenced || !crate::mutants::is("move-copies-before-freeze"));
-    outbound.is_some_and(|outbound| is_write || outbound.is_fenced)
 }
 
 /// The redirect for an absent account that has left or is staged here. A forwarding record takes precedence, because it
@@ -220,50 +118,7 @@ pub(crate) fn redirect_for_absent(
     if let Some(Record::Moved(moved)) = get(&Key::Moved(id.clone()))? {
         return Ok(Some(Redirect::Moved(moved)));
     }
-    Ok(get(&Key::Luggage(id.clone()))?.map(|_| Redirect::Moving))
-}
-
-impl Command {
-    /// The account whose home region must decide this command. Excludes MoveHome, which handles redirects itself.
-    pub fn home_account(&self) -> Option<&AccountId> {
-        match self {
-            Self::Register { account, .. }
-            | Self::SetLimit { account, .. }
-            | Self::DecideTicket { account, .. }
-            | Self::Unlink { account, .. }
-            | Self::UnlinkOthers { account, .. }
-            | Self::Revoke { account, .. }
-            | Self::Lock { account, .. }
-            | Self::Pin { account, .. }
-            | Self::RotateDeviceKey { account, .. }
-            | Self::ReplacePrimary { account, .. }
-            | Self::Delete { account, .. }
-            | Self::AttachCode { account, .. }
-            | Self::HoldCode { account, .. }
-            | Self::DetachCode { account, .. }
-            | Self::Connect { account, .. } => Some(account),
-            Self::Link { approval, .. } => Some(&approval.account),
-            Self::Install { bundle, .. } => Some(&bundle.account.id),
-            Self::Recall(Repair::Readmit(lost)) => Some(&lost.account),
-            _ => None,
-        }
-    }
-}
-
-impl Query {
-    /// The account that the query reads, if it reads exactly one.
-    pub fn account(&self) -> Option<&AccountId> {
-        match self {
-            Self::Account(account)
-            | Self::Session(account, _)
-            | Self::SessionByKey(account, _)
-            | Self::Changes(account, _)
-            | Self::Outcome(account, _)
-            | Self::Code(account)
-            | Self::Reconcile(account, _) => Some(account),
-            _ => None,
-        }
-    }
+    Ok(get(&Key::StagedPayload(id.clone()))?.map(|_| Redirect::Moving))
 }
 
 impl AccountPayload {
@@ -333,7 +188,7 @@ impl Record {
         const SMALL: usize = 256;
         const SESSION: usize = 1_024;
         let sessions = match self {
-            Record::Luggage(payload) => return payload.size_estimate(),
+            Record::StagedPayload(payload) => return payload.size_estimate(),
             Record::Ticket(Ticket {
                 state: TicketState::Approved { envelope, .. } | TicketState::Linked { envelope, .. },
                 ..

@@ -1,7 +1,7 @@
 //! Converts timestamps from one shard's time to another's, so that migrated records keep their age.
 
 use crate::model::{Account, Rejection, Session, Ticket, TicketState, Tombstone};
-use crate::state_machine::command::{Outcome, Reply};
+use crate::state_machine::outcome::{Outcome, Reply};
 use crate::state_machine::state::Record;
 
 /// The readings of two shards' clocks at one instant. A timestamp that would precede the destination's time 0 is
@@ -83,7 +83,7 @@ impl TimeRebase {
             }
             Record::Ticket(ticket) => self.ticket(ticket),
             Record::Deleted(deletion) => deletion.at_ms = self.past(deletion.at_ms),
-            Record::Luggage(payload) => {
+            Record::StagedPayload(payload) => {
                 payload.time_ms = self.past(payload.time_ms);
                 payload.records.iter_mut().for_each(|(_, record)| self.record(record));
             }

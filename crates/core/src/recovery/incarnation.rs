@@ -19,9 +19,8 @@ use std::collections::BTreeSet;
 use crate::cluster::registry::{NodeState, Registry};
 use crate::crypto::region_keys::RegionKeys;
 use crate::limits::{INCARNATION_NUMBERS, REVOCATION_TTL_MS, STATUS_INDEXES_SKIPPED};
-use crate::migration::account::{AccountPayload, MigrationState};
-use crate::model::Account;
-use crate::state_machine::state::{Key, Record, Shard};
+use crate::model::{Account, MigrationState};
+use crate::state_machine::state::{AccountPayload, Key, Record, Shard};
 
 /// The incarnation that a log index or a term belongs to.
 pub const fn of(number: u64) -> u64 {

@@ -14,9 +14,10 @@ use crate::id::{AccountId, ClusterId, DeviceKey, Digest, ShardId, Signature, Tic
 use crate::migration::account::redirect_for;
 use crate::model::{Method, Rejection, Ticket, TicketState};
 use crate::state_machine::apply::{fingerprint, rejection_for, reply_key, stored_reply};
-use crate::state_machine::command::{Command, CommitResult, Envelope, Outcome, Principal, Submission};
+use crate::state_machine::command::{Command, Envelope, Principal, Submission};
+use crate::state_machine::outcome::{CommitResult, Outcome};
 use crate::state_machine::query::window;
-use crate::state_machine::state::{Key, ReadError, Record, Shard, View};
+use crate::state_machine::state::{Key, ReadError, Record, Shard, View, record};
 
 /// Leader state that admission needs besides the shard's records.
 #[derive(Clone, Copy)]
@@ -376,8 +377,5 @@ fn is_code_ticket_of(view: &dyn View, id: &TicketId, scanning: &AccountId) -> Re
 }
 
 fn ticket(view: &dyn View, id: &TicketId) -> Result<Option<Ticket>, ReadError> {
-    Ok(match view.get(&Key::Ticket(*id))? {
-        Some(Record::Ticket(ticket)) => Some(ticket),
-        _ => None,
-    })
+    Ok(record!(Ticket, view.get(&Key::Ticket(*id))?))
 }

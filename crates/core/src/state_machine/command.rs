@@ -1,22 +1,19 @@
-//! Inputs and outputs of the state machine: log entries, commands, replies, effects, queries and answers.
+//! Inputs of the state machine: log entries and their commands.
 
-use crate::account::bundle::{Bundle, ExportPage};
-use crate::account::suspension::{SignedUnlink, Suspension};
+use crate::account::bundle::Bundle;
+use crate::account::suspension::SignedUnlink;
 use crate::cluster::registry::{Registry, RegistryStep};
-use crate::cluster::shard_map::ShardMap;
-use crate::code::{CodeState, MatchNumber};
+use crate::code::MatchNumber;
+use crate::crypto::canonical::DeviceProof;
 use crate::crypto::region_keys::{KeyStep, RegionKeys};
 use crate::id::{
-    AccountId, ClaimId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestId, SessionId, ShardId, Signature, TicketId,
+    AccountId, ClaimId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestId, SessionId, Slot, TicketId,
 };
-use crate::migration::account::{MoveStep, Redirect};
+use crate::migration::account::MoveStep;
 use crate::migration::slots::SlotMigrationStep;
-use crate::model::{
-    Account, Approval, Deletion, Device, DirectoryEntry, Method, Receipt, Rejection, Requester, RevocationBatch, Scan,
-    Session, SetChange, Stub, Ticket, TicketOutcome, Tombstone,
-};
-use crate::reconcile::{ClientView, Verdict};
+use crate::model::{Approval, Device, Method, Requester, Scan, Session, TicketOutcome};
 use crate::recovery::repair::Repair;
+use crate::state_machine::outcome::Aggregate;
 
 /// One Raft log entry: a batch of commands, plus the time and randomness that the proposing leader supplied.
 ///
@@ -72,7 +69,7 @@ pub enum Principal {
 
 /// Everything that can change a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, clippy::large_enum_variant)] // values are short-lived
+#[allow(clippy::large_enum_variant)] // values are short-lived
 pub enum Command {
     /// Directory shard: reserves an account id. The first claim wins; repeating it returns the same reply.
     Claim { account: AccountId, claim: ClaimId, home: RegionIndex },
@@ -163,7 +160,7 @@ pub enum Command {
     /// Directory shard: changes the node registry or shard placement.
     Registry(RegistryStep),
     /// Repairs state that a recovery lost ([`crate::recovery::repair`]).
-    Recall(Repair),
+    Repair(Repair),
     /// Operator: starts migrating the account to another home region ([`crate::migration::account`]).
     MoveHome { account: AccountId, to: RegionIndex },
     /// One step of an account migration.
@@ -184,330 +181,19 @@ pub enum Decision {
     Expired,
 }
 
-/// Result of a successful command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, clippy::large_enum_variant)] // values are short-lived
-pub enum Outcome {
-    /// The command has no result value.
-    Done,
-    /// The current directory entry.
-    Claimed(DirectoryEntry),
-    Registered {
-        session: SessionId,
-        set_version: u64,
-    },
-    /// The ticket after the command.
-    Ticket(Box<Ticket>),
-    /// The ticket's outcome, as recorded at the account.
-    Decided(TicketOutcome),
-    Ended(Box<Tombstone>),
-    EndedOthers {
-        tombstones: Vec<Tombstone>,
-        set_version: u64,
-        auth_epoch: u64,
-    },
-    /// The account was imported; `again` if an earlier attempt of the same import had already done it.
-    Installed {
-        set_version: u64,
-        auth_epoch: u64,
-        again: bool,
-    },
-    /// The session ended so long ago that only its stub remains.
-    EndedBefore(Stub),
-    /// Result of Lock. `set_version` is unchanged.
-    Locked {
-        locked: bool,
-        auth_epoch: u64,
-        set_version: u64,
-    },
-    /// The session's current record.
-    Session(Box<Session>),
-    /// The session's record after Pin or RotateDeviceKey. `set_version` is unchanged.
-    Changed {
-        session: Box<Session>,
-        set_version: u64,
-    },
-    /// The new primary and the sessions that ended.
-    Replaced {
-        session: SessionId,
-        tombstones: Vec<Tombstone>,
-        set_version: u64,
-        auth_epoch: u64,
-    },
-    /// The account was deleted; `stubs` are the sessions that were live.
-    Deleted {
-        stubs: Vec<Stub>,
-        set_version: u64,
-    },
-    /// One result per session of the Sweep, in order.
-    Swept(Vec<SweepResult>),
-    /// The session has been suspended since this shard time.
-    Suspended {
-        since_ms: u64,
-    },
-}
-
-/// What a sweep did to one session.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SweepResult {
-    /// Nothing is due, or the session is not live in this shard.
-    Nothing,
-    /// The owner was warned that the session will expire unless it is used.
-    Warned {
-        /// Measured on the shard's idle clock.
-        ends_in_ms: u64,
-    },
-    Ended(Box<Tombstone>),
-}
-
-pub type Reply = Result<Outcome, Rejection>;
-
-/// Work that the leader performs after apply. It stays in a durable outbox until acknowledged.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, clippy::large_enum_variant)] // values are short-lived
-pub enum Effect {
-    /// Account's shard → ticket's shard: write the decision.
-    Settle { ticket: TicketId, outcome: TicketOutcome },
-    /// Account's shard → directory shard: the account exists.
-    ConfirmClaim { account: AccountId, claim: ClaimId, home_epoch: u64 },
-    /// Account's shard → directory shard: the account was deleted.
-    MarkDeleted { account: AccountId, claim: ClaimId },
-    /// Ticket's shard → account's shard, found through the directory shard. Dropped if the account does not exist.
-    AttachCode { account: AccountId, ticket: TicketId, requester: Requester },
-    /// Routed like [`Self::AttachCode`].
-    HoldCode { account: AccountId, ticket: TicketId },
-    /// Routed like [`Self::AttachCode`].
-    DetachCode { account: AccountId, ticket: TicketId },
-    /// Drives the outbound or inbound account migration that has this `home_epoch`.
-    MoveHome { account: AccountId, home_epoch: u64 },
-    /// Account's shard → its shard in a former home region: see [`MoveStep::RevokeStatusIndexes`], and
-    /// [`crate::migration::account::FormerStatusIndex`] for `shard`.
-    RevokeStatusIndexes { account: AccountId, home: RegionIndex, shard: Option<ShardId>, status_indexes: Vec<u64> },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OutboxItem {
-    /// Sequence number within the shard.
-    pub id: u64,
-    /// Earliest shard time at which the leader performs it.
-    pub due_ms: u64,
-    pub effect: Effect,
-}
-
-/// The reply stored under a request id.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct IdempotencyRecord {
-    /// Hash of the command. A different command under the same id gets REQUEST_ID_REUSED.
-    pub command_hash: Digest,
-    /// Log index of the entry that produced the reply.
-    pub log_index: u64,
-    /// The shard that `log_index` refers to, if the record was migrated from another one.
-    pub shard: Option<ShardId>,
-    pub reply: Reply,
-}
-
-/// A read of one shard. Unless noted, it returns the [`Answer`] variant of the same name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Query {
-    Account(AccountId),
-    Session(AccountId, SessionId),
-    /// At most [`crate::limits::SESSIONS_PER_QUERY_MAX`].
-    Sessions(Vec<(AccountId, SessionId)>),
-    /// The live or most recently ended session with this device key. Returns [`Answer::Session`].
-    SessionByKey(AccountId, DeviceKey),
-    /// Membership changes after the given `set_version`.
-    Changes(AccountId, u64),
-    Ticket(TicketId),
-    Directory(AccountId),
-    /// A ticket's outcome, as recorded at the account.
-    Outcome(AccountId, TicketId),
-    /// Checks whether a nonce is fresh. The id must be that of the queried shard.
-    Nonce(ShardId, Vec<u8>),
-    /// The account's latest code.
-    Code(AccountId),
-    /// A page of accounts in id order, starting after the given id.
-    Export(Option<AccountId>),
-    /// Compares a client's view with the session set.
-    Reconcile(AccountId, ClientView),
-    RegionKeys,
-    /// Revocations after this log index.
-    Revoked(u64),
-    Registry,
-    /// Searches one page of accounts, starting after the given id, for these live sessions.
-    FindSessions(Option<AccountId>, Vec<SessionId>),
-    /// The account's suspensions, stored in a shard outside its home region.
-    Suspensions(AccountId),
-    Map,
-    /// Signs with an encrypted token key that not every node can decrypt. The leader handles it outside the state
-    /// machine and returns [`Answer::Signed`].
-    Sign {
-        key: RegionKeyId,
-        /// The encrypted private key.
-        encrypted: Vec<u8>,
-        message: Vec<u8>,
-    },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SessionStatus {
-    Active(Box<Session>),
-    Ended(Box<Tombstone>),
-    /// No record of the session. Must never be treated as a sign-out.
-    Unknown,
-    /// Live, but denied while its account is locked.
-    Suspended {
-        session: Box<Session>,
-        /// Shard time.
-        since_ms: u64,
-    },
-    /// Ended long ago, or when its account was deleted.
-    Stub(Stub),
-}
-
-/// A [`SessionStatus`] without the session's record, for [`Query::Sessions`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SessionStatusSummary {
-    Active {
-        /// Number of the latest connection; 0 if there was none.
-        connection: u64,
-    },
-    Ended(Box<Tombstone>),
-    /// No record of the session. Must never be treated as a sign-out.
-    Unknown,
-    /// Live, but denied while its account is locked.
-    Suspended {
-        /// Shard time.
-        since_ms: u64,
-    },
-    /// Ended long ago, or when its account was deleted.
-    Stub(Stub),
-}
-
-/// Result of a [`Query`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, clippy::large_enum_variant)] // values are short-lived
-pub enum Answer {
-    Account(Option<Box<Account>>),
-    /// `set_version` is `None` if the account is not in this shard.
-    Session {
-        status: SessionStatus,
-        set_version: Option<u64>,
-    },
-    /// Status and `set_version` of each session, in query order.
-    Sessions(Vec<(SessionStatusSummary, Option<u64>)>),
-    /// The current account and the requested consecutive changes. `changes` is empty if they are no longer retained.
-    Changes {
-        account: Option<Box<Account>>,
-        changes: Vec<SetChange>,
-    },
-    /// The ticket, with its current ref and watch secret if this replica has its key.
-    Ticket(Option<Box<TicketAnswer>>),
-    Directory(Option<DirectoryEntry>),
-    Outcome(Option<TicketOutcome>),
-    /// The account was deleted in this shard.
-    Deleted(Deletion),
-    /// `next` is the nonce to use next; empty if this replica lacks the region's keys.
-    Nonce {
-        is_fresh: bool,
-        next: Vec<u8>,
-    },
-    Code(Option<Box<CodeAnswer>>),
-    Export(Box<ExportPage>),
-    /// `None` if the account is not in this shard.
-    Reconcile(Option<Box<Comparison>>),
-    /// The keys of all regions. Only the first directory shard has them.
-    RegionKeys(RegionKeys),
-    /// Revocations in log order. An entry is never split across answers.
-    Revoked {
-        /// Log index of the shard's latest revocation; 0 if there is none. If it is beyond `entries`, more follow. If
-        /// it is beyond the queried index and `entries` is empty, the revocations are no longer retained.
-        last: u64,
-        /// Highest status-list index assigned so far.
-        last_status_index: u64,
-        entries: Vec<(u64, RevocationBatch)>,
-    },
-    /// Only the first directory shard has the registry.
-    Registry(Registry),
-    /// The live sessions found, and the last account scanned; `last` is `None` when no accounts remain.
-    FindSessions {
-        found: Vec<(AccountId, SessionId)>,
-        last: Option<AccountId>,
-    },
-    /// Oldest first.
-    Suspensions(Vec<Suspension>),
-    /// `None` if this replica cannot decrypt the key.
-    Signed(Option<Signature>),
-    /// Answers any single-account query if the account is migrating or has migrated.
-    Redirect(Redirect),
-    /// The latest shard map in this shard's log, if any.
-    Map(Option<Box<ShardMap>>),
-    /// Answers any query for a slot that this shard does not own. The router retries at the owner; clients never see
-    /// it.
-    WrongShard,
-}
-
-/// Result of [`Query::Reconcile`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Comparison {
-    pub account: Account,
-    pub verdict: Verdict,
-}
-
-/// A CODE ticket as known to the account's shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CodeAnswer {
-    pub ticket: TicketId,
-    pub requester: Requester,
-    /// Time since the code was attached.
-    pub age_ms: u64,
-    /// Upper bound on the time left to type it; 0 once it is closed.
-    pub ttl_ms: u64,
-    pub state: CodeState,
-}
-
-/// A ticket with the values derived from its ticket key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TicketAnswer {
-    pub ticket: Ticket,
-    /// What the companion displays. QR: the current ref, ticket id ‖ window ‖ MAC (34 bytes). CODE: the code's 8
-    /// letters. Empty without the key.
-    pub reference: Vec<u8>,
-    /// Time until `reference` changes.
-    pub reference_ttl_ms: u64,
-    /// Time until the ticket expires.
-    pub ticket_ttl_ms: u64,
-    /// Resumes the watch without a signature, but gives no access to the token or envelope. Zeros without the key.
-    pub watch_secret: Digest,
-    /// The ticket key has been removed permanently. False if this replica merely lacks the region's keys.
-    pub is_keyless: bool,
-}
-
 /// A command with the evidence that the leader checks before proposing it. Proofs are not written to the log; an
 /// approval's signature is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submission {
     pub envelope: Envelope,
     /// `None` for the cluster's own commands.
-    pub proof: Option<crate::crypto::canonical::DeviceProof>,
+    pub proof: Option<DeviceProof>,
     /// For ReplacePrimary and RotateDeviceKey: proof of possession of the new key. It names the account and no session.
-    pub possession: Option<crate::crypto::canonical::DeviceProof>,
+    pub possession: Option<DeviceProof>,
     /// For Scan: the ref from the QR code. For ScanCode: the typed letters.
     pub reference: Option<Vec<u8>>,
     /// The shard drops the submission if it has not proposed it within this time.
     pub propose_within_ms: u64,
-}
-
-/// A command's reply with the log position that produced it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CommitResult {
-    pub reply: Reply,
-    pub log_index: u64,
-    /// The shard that `log_index` refers to; `None` for the shard that received the command.
-    pub shard: Option<ShardId>,
-    /// Shard time of the reply.
-    pub shard_time_ms: u64,
-    /// Nonce for the caller's next proof at this shard; empty for the cluster's own commands.
-    pub nonce: Vec<u8>,
 }
 
 impl Command {
@@ -528,7 +214,7 @@ impl Command {
             // Idempotent by what each step names.
             Self::RegionKeys(_) | Self::Registry(_) | Self::Move(_) | Self::Transfer(_) => None,
             // Repeating a repair has no effect.
-            Self::Recall(_) => None,
+            Self::Repair(_) => None,
             // A repeat finds nothing due.
             Self::Touch { .. } | Self::Sweep { .. } => None,
             // Idempotent by session; the request id is reserved for the Unlink in the home region.
@@ -555,21 +241,54 @@ impl Command {
     }
 }
 
-/// Scope of request ids, and subject of watches.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Aggregate {
-    Account(AccountId),
-    Ticket(TicketId),
-    /// The shard's revocations. Used only for watches.
-    Revoked,
-    /// The shard's outbound and inbound account migrations. Used only for watches.
-    Moves,
+impl Command {
+    /// The slot whose owner decides the command. `None` if it is addressed to a shard or covers many accounts or
+    /// tickets.
+    pub fn slot(&self) -> Option<Slot> {
+        match self {
+            Self::Settle { ticket, .. } => Some(ticket.slot()),
+            Self::Move(MoveStep::Stage(payload)) => Some(payload.account.slot()),
+            Self::Suspend { account, .. }
+            | Self::Lift { account, .. }
+            | Self::Move(
+                MoveStep::Fence { account, .. }
+                | MoveStep::Abort { account, .. }
+                | MoveStep::Activate { account, .. }
+                | MoveStep::Release { account, .. }
+                | MoveStep::DiscardStaged { account, .. },
+            ) => Some(account.slot()),
+            _ => match self.aggregate() {
+                Some(Aggregate::Ticket(ticket)) => Some(ticket.slot()),
+                Some(Aggregate::Account(account)) => Some(account.slot()),
+                _ => self.home_account().map(AccountId::slot),
+            },
+        }
+    }
 }
 
-/// The receipt, if the ticket was linked.
-pub fn receipt_of(outcome: &TicketOutcome) -> Option<&Receipt> {
-    match outcome {
-        TicketOutcome::Linked(receipt) => Some(receipt),
-        _ => None,
+impl Command {
+    /// The account whose home region must decide this command. Excludes MoveHome, which handles redirects itself.
+    pub fn home_account(&self) -> Option<&AccountId> {
+        match self {
+            Self::Register { account, .. }
+            | Self::SetLimit { account, .. }
+            | Self::DecideTicket { account, .. }
+            | Self::Unlink { account, .. }
+            | Self::UnlinkOthers { account, .. }
+            | Self::Revoke { account, .. }
+            | Self::Lock { account, .. }
+            | Self::Pin { account, .. }
+            | Self::RotateDeviceKey { account, .. }
+            | Self::ReplacePrimary { account, .. }
+            | Self::Delete { account, .. }
+            | Self::AttachCode { account, .. }
+            | Self::HoldCode { account, .. }
+            | Self::DetachCode { account, .. }
+            | Self::Connect { account, .. } => Some(account),
+            Self::Link { approval, .. } => Some(&approval.account),
+            Self::Install { bundle, .. } => Some(&bundle.account.id),
+            Self::Repair(Repair::Readmit(lost)) => Some(&lost.account),
+            _ => None,
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use crate::account::suspension::Suspension;
 use crate::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
 use crate::model::{Account, RevocationBatch, Stub, TicketOutcome, Tombstone};
-use crate::state_machine::command::OutboxItem;
+use crate::state_machine::outcome::OutboxItem;
 use crate::state_machine::state::{Change, Key, ReadError, Record, Timer, View, key_hash};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

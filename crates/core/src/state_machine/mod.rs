@@ -5,5 +5,6 @@ pub mod apply;
 pub mod command;
 pub mod invariants;
 pub mod memory;
+pub mod outcome;
 pub mod query;
 pub mod state;

@@ -1,25 +1,27 @@
-//! Evaluates queries, as pure functions of a [`View`].
+//! Queries and their answers, which are pure functions of a [`View`].
 
 use std::collections::BTreeSet;
 
-use crate::account::bundle::export_page;
+use crate::account::bundle::{ExportPage, export_page};
+use crate::account::suspension::Suspension;
 use crate::cluster::registry::Registry;
 use crate::cluster::shard_map::ShardMap;
 use crate::code::{AttachedCode, CodeState, Codes};
 use crate::crypto::region_keys::RegionKeys;
 use crate::crypto::ticket_keys::TicketKeys;
-use crate::id::{AccountId, Digest, SessionId};
+use crate::id::{AccountId, DeviceKey, Digest, RegionKeyId, SessionId, ShardId, Signature, Slot, TicketId};
 use crate::limits::{
-    ACCOUNTS_SCANNED_MAX, CHANGES_KEPT, CODE_TICKET_TTL_MS, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, SESSIONS_PER_QUERY_MAX,
+    ACCOUNTS_SCANNED_MAX, CODE_TICKET_TTL_MS, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, REVOCATIONS_SEEN_MAX,
+    SESSIONS_PER_QUERY_MAX,
 };
 use crate::migration::account::redirect_for;
-use crate::model::{Account, Deletion, Method, Session, SetChange, Ticket};
-use crate::reconcile::compare;
-use crate::state_machine::apply::revocations_after;
-use crate::state_machine::command::{
-    Answer, CodeAnswer, Comparison, Query, SessionStatus, SessionStatusSummary, TicketAnswer,
+use crate::model::{
+    Account, Deletion, DirectoryEntry, Method, Redirect, Requester, RevocationBatch, Session, SetChange, Stub, Ticket,
+    TicketOutcome, Tombstone,
 };
-use crate::state_machine::state::{Key, ReadError, Record, Shard, View};
+use crate::reconcile::{ClientView, Verdict, compare};
+use crate::state_machine::outcome::Outcome;
+use crate::state_machine::state::{Key, ReadError, Record, Shard, View, changes, record};
 
 /// Answers `query`. `now_ms` is the replica's estimate of shard time; `keys` are the ticket keys of the shard's region.
 pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) -> Result<Answer, ReadError> {
@@ -65,14 +67,8 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
             Some(Record::Ticket(ticket)) => Some(Box::new(ticket_answer(ticket, keys, now_ms))),
             _ => None,
         }),
-        Query::Directory(id) => Answer::Directory(match view.get(&Key::Directory(id.clone()))? {
-            Some(Record::Directory(entry)) => Some(entry),
-            _ => None,
-        }),
-        Query::Outcome(id, ticket) => Answer::Outcome(match view.get(&Key::Outcome(id.clone(), *ticket))? {
-            Some(Record::Outcome(outcome)) => Some(outcome),
-            _ => None,
-        }),
+        Query::Directory(id) => Answer::Directory(record!(Directory, view.get(&Key::Directory(id.clone()))?)),
+        Query::Outcome(id, ticket) => Answer::Outcome(record!(Outcome, view.get(&Key::Outcome(id.clone(), *ticket))?)),
         Query::Export(after) => Answer::Export(Box::new(export_page(view, after.as_ref(), now_ms)?)),
         Query::Reconcile(id, client_view) => Answer::Reconcile(match account(view, id)? {
             Some(account) => {
@@ -81,16 +77,10 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
             }
             None => None,
         }),
-        Query::RegionKeys => Answer::RegionKeys(match view.get(&Key::RegionKeys)? {
-            Some(Record::RegionKeys(keys)) => keys,
-            _ => RegionKeys::default(),
-        }),
+        Query::RegionKeys => Answer::RegionKeys(record!(RegionKeys, view.get(&Key::RegionKeys)?).unwrap_or_default()),
         Query::Map => Answer::Map(ShardMap::of(view)?.map(Box::new)),
         Query::Revoked(after) => revocations_after(view, *after)?,
-        Query::Registry => Answer::Registry(match view.get(&Key::Registry)? {
-            Some(Record::Registry(registry)) => registry,
-            _ => Registry::default(),
-        }),
+        Query::Registry => Answer::Registry(record!(Registry, view.get(&Key::Registry)?).unwrap_or_default()),
         Query::FindSessions(after, sessions) => {
             let accounts = view.accounts(after.as_ref(), ACCOUNTS_SCANNED_MAX)?;
             let wanted: BTreeSet<_> = sessions.iter().take(SESSIONS_PER_QUERY_MAX).copied().collect();
@@ -103,10 +93,9 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
         Query::Nonce(shard, requested) => {
             Answer::Nonce { is_fresh: keys.accepts_nonce(requested, *shard, now_ms), next: keys.nonce(*shard, now_ms) }
         }
-        Query::Suspensions(id) => Answer::Suspensions(match view.get(&Key::Suspensions(id.clone()))? {
-            Some(Record::Suspensions(all)) => all,
-            _ => Vec::new(),
-        }),
+        Query::Suspensions(id) => {
+            Answer::Suspensions(record!(Suspensions, view.get(&Key::Suspensions(id.clone()))?).unwrap_or_default())
+        }
         // The leader handles Sign outside the state machine.
         Query::Sign { .. } => Answer::Signed(None),
         Query::Code(id) => Answer::Code(match view.get(&Key::Codes(id.clone()))? {
@@ -160,17 +149,11 @@ fn ticket_answer(ticket: Ticket, keys: &TicketKeys, now_ms: u64) -> TicketAnswer
 }
 
 fn account(view: &dyn View, id: &AccountId) -> Result<Option<Account>, ReadError> {
-    Ok(match view.get(&Key::Account(id.clone()))? {
-        Some(Record::Account(account)) => Some(account),
-        _ => None,
-    })
+    Ok(record!(Account, view.get(&Key::Account(id.clone()))?))
 }
 
 fn deletion(view: &dyn View, id: &AccountId) -> Result<Option<Deletion>, ReadError> {
-    Ok(match view.get(&Key::Deleted(id.clone()))? {
-        Some(Record::Deleted(deletion)) => Some(deletion),
-        _ => None,
-    })
+    Ok(record!(Deleted, view.get(&Key::Deleted(id.clone()))?))
 }
 
 /// The session's status and the `set_version`. With no session, only the version.
@@ -232,8 +215,8 @@ fn ended_status(view: &dyn View, id: &AccountId, session: SessionId) -> Result<S
     if let Some(Record::Tombstone(tombstone)) = view.get(&Key::Tombstone(id.clone(), session))? {
         return Ok(SessionStatus::Ended(Box::new(tombstone)));
     }
-    // `Key::Forgotten` holds revocations that a recovery lost and a gateway replayed.
-    for key in [Key::Stub(id.clone(), session), Key::Forgotten(session)] {
+    // `Key::Replayed` holds revocations that a recovery lost and a gateway replayed.
+    for key in [Key::Stub(id.clone(), session), Key::Replayed(session)] {
         if let Some(Record::Stub(stub)) = view.get(&key)? {
             return Ok(SessionStatus::Stub(stub));
         }
@@ -241,18 +224,249 @@ fn ended_status(view: &dyn View, id: &AccountId, session: SessionId) -> Result<S
     Ok(SessionStatus::Unknown)
 }
 
-/// All changes after `from`, or none if the first of them is no longer retained.
-pub(crate) fn changes(view: &dyn View, account: &Account, from: u64) -> Result<Vec<SetChange>, ReadError> {
-    if account.set_version.saturating_sub(from) > CHANGES_KEPT {
-        return Ok(Vec::new());
-    }
-    let mut found = Vec::new();
-    // `from` is untrusted and may be any value. A future version has no changes.
-    for version in from.saturating_add(1)..=account.set_version {
-        match view.get(&Key::Change(account.id.clone(), version))? {
-            Some(Record::Change(change)) => found.push(change),
-            _ => return Ok(Vec::new()),
+/// A read of one shard. Unless noted, it returns the [`Answer`] variant of the same name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Query {
+    Account(AccountId),
+    Session(AccountId, SessionId),
+    /// At most [`crate::limits::SESSIONS_PER_QUERY_MAX`].
+    Sessions(Vec<(AccountId, SessionId)>),
+    /// The live or most recently ended session with this device key. Returns [`Answer::Session`].
+    SessionByKey(AccountId, DeviceKey),
+    /// Membership changes after the given `set_version`.
+    Changes(AccountId, u64),
+    Ticket(TicketId),
+    Directory(AccountId),
+    /// A ticket's outcome, as recorded at the account.
+    Outcome(AccountId, TicketId),
+    /// Checks whether a nonce is fresh. The id must be that of the queried shard.
+    Nonce(ShardId, Vec<u8>),
+    /// The account's latest code.
+    Code(AccountId),
+    /// A page of accounts in id order, starting after the given id.
+    Export(Option<AccountId>),
+    /// Compares a client's view with the session set.
+    Reconcile(AccountId, ClientView),
+    RegionKeys,
+    /// Revocations after this log index.
+    Revoked(u64),
+    Registry,
+    /// Searches one page of accounts, starting after the given id, for these live sessions.
+    FindSessions(Option<AccountId>, Vec<SessionId>),
+    /// The account's suspensions, stored in a shard outside its home region.
+    Suspensions(AccountId),
+    Map,
+    /// Signs with an encrypted token key that not every node can decrypt. The leader handles it outside the state
+    /// machine and returns [`Answer::Signed`].
+    Sign {
+        key: RegionKeyId,
+        /// The encrypted private key.
+        encrypted: Vec<u8>,
+        message: Vec<u8>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SessionStatus {
+    Active(Box<Session>),
+    Ended(Box<Tombstone>),
+    /// No record of the session. Must never be treated as a sign-out.
+    Unknown,
+    /// Live, but denied while its account is locked.
+    Suspended {
+        session: Box<Session>,
+        /// Shard time.
+        since_ms: u64,
+    },
+    /// Ended long ago, or when its account was deleted.
+    Stub(Stub),
+}
+
+/// A [`SessionStatus`] without the session's record, for [`Query::Sessions`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SessionStatusSummary {
+    Active {
+        /// Number of the latest connection; 0 if there was none.
+        connection: u64,
+    },
+    Ended(Box<Tombstone>),
+    /// No record of the session. Must never be treated as a sign-out.
+    Unknown,
+    /// Live, but denied while its account is locked.
+    Suspended {
+        /// Shard time.
+        since_ms: u64,
+    },
+    /// Ended long ago, or when its account was deleted.
+    Stub(Stub),
+}
+
+/// Result of a [`Query`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant)] // values are short-lived
+pub enum Answer {
+    Account(Option<Box<Account>>),
+    /// `set_version` is `None` if the account is not in this shard.
+    Session {
+        status: SessionStatus,
+        set_version: Option<u64>,
+    },
+    /// Status and `set_version` of each session, in query order.
+    Sessions(Vec<(SessionStatusSummary, Option<u64>)>),
+    /// The current account and the requested consecutive changes. `changes` is empty if they are no longer retained.
+    Changes {
+        account: Option<Box<Account>>,
+        changes: Vec<SetChange>,
+    },
+    /// The ticket, with its current ref and watch secret if this replica has its key.
+    Ticket(Option<Box<TicketAnswer>>),
+    Directory(Option<DirectoryEntry>),
+    Outcome(Option<TicketOutcome>),
+    /// The account was deleted in this shard.
+    Deleted(Deletion),
+    /// `next` is the nonce to use next; empty if this replica lacks the region's keys.
+    Nonce {
+        is_fresh: bool,
+        next: Vec<u8>,
+    },
+    Code(Option<Box<CodeAnswer>>),
+    Export(Box<ExportPage>),
+    /// `None` if the account is not in this shard.
+    Reconcile(Option<Box<Comparison>>),
+    /// The keys of all regions. Only the first directory shard has them.
+    RegionKeys(RegionKeys),
+    /// Revocations in log order. An entry is never split across answers.
+    Revoked {
+        /// Log index of the shard's latest revocation; 0 if there is none. If it is beyond `entries`, more follow. If
+        /// it is beyond the queried index and `entries` is empty, the revocations are no longer retained.
+        last: u64,
+        /// Highest status-list index assigned so far.
+        last_status_index: u64,
+        entries: Vec<(u64, RevocationBatch)>,
+    },
+    /// Only the first directory shard has the registry.
+    Registry(Registry),
+    /// The live sessions found, and the last account scanned; `last` is `None` when no accounts remain.
+    FindSessions {
+        found: Vec<(AccountId, SessionId)>,
+        last: Option<AccountId>,
+    },
+    /// Oldest first.
+    Suspensions(Vec<Suspension>),
+    /// `None` if this replica cannot decrypt the key.
+    Signed(Option<Signature>),
+    /// Answers any single-account query if the account is migrating or has migrated.
+    Redirect(Redirect),
+    /// The latest shard map in this shard's log, if any.
+    Map(Option<Box<ShardMap>>),
+    /// Answers any query for a slot that this shard does not own. The router retries at the owner; clients never see
+    /// it.
+    WrongShard,
+}
+
+/// Result of [`Query::Reconcile`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Comparison {
+    pub account: Account,
+    pub verdict: Verdict,
+}
+
+/// A CODE ticket as known to the account's shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CodeAnswer {
+    pub ticket: TicketId,
+    pub requester: Requester,
+    /// Time since the code was attached.
+    pub age_ms: u64,
+    /// Upper bound on the time left to type it; 0 once it is closed.
+    pub ttl_ms: u64,
+    pub state: CodeState,
+}
+
+/// A ticket with the values derived from its ticket key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TicketAnswer {
+    pub ticket: Ticket,
+    /// What the companion displays. QR: the current ref, ticket id ‖ window ‖ MAC (34 bytes). CODE: the code's 8
+    /// letters. Empty without the key.
+    pub reference: Vec<u8>,
+    /// Time until `reference` changes.
+    pub reference_ttl_ms: u64,
+    /// Time until the ticket expires.
+    pub ticket_ttl_ms: u64,
+    /// Resumes the watch without a signature, but gives no access to the token or envelope. Zeros without the key.
+    pub watch_secret: Digest,
+    /// The ticket key has been removed permanently. False if this replica merely lacks the region's keys.
+    pub is_keyless: bool,
+}
+
+impl Query {
+    /// The slot whose owner answers the query; see [`Command::slot`].
+    pub fn slot(&self) -> Option<Slot> {
+        match self {
+            Self::Ticket(ticket) => Some(ticket.slot()),
+            Self::Suspensions(account) => Some(account.slot()),
+            _ => self.account().map(AccountId::slot),
         }
     }
-    Ok(found)
+}
+
+/// Whether the source's `answer` proves that the attempt with this `home_epoch` was aborted. A redirect proves nothing:
+/// the source may be fenced and about to commit.
+pub fn is_aborted(answer: &Answer, home_epoch: u64) -> bool {
+    match answer {
+        Answer::Account(Some(account)) => {
+            let outbound = account.migration.outbound.as_ref();
+            account.home_epoch >= home_epoch && outbound.is_none_or(|outbound| outbound.home_epoch != home_epoch)
+        }
+        Answer::Deleted(_) => true,
+        _ => false,
+    }
+}
+
+impl Query {
+    /// The account that the query reads, if it reads exactly one.
+    pub fn account(&self) -> Option<&AccountId> {
+        match self {
+            Self::Account(account)
+            | Self::Session(account, _)
+            | Self::SessionByKey(account, _)
+            | Self::Changes(account, _)
+            | Self::Outcome(account, _)
+            | Self::Code(account)
+            | Self::Reconcile(account, _) => Some(account),
+            _ => None,
+        }
+    }
+}
+
+/// Entries per read, initially and while they are large.
+const ENTRIES_READ_MIN: usize = 2;
+
+/// Most entries per read, while they are small.
+const ENTRIES_READ_MAX: usize = 32;
+
+/// The retained revocations after log index `after`, as many as fit in one answer.
+pub(crate) fn revocations_after(view: &dyn View, after: u64) -> Result<Answer, ReadError> {
+    let (status_indexes, last) = match view.get(&Key::Shard)? {
+        Some(Record::Shard(Shard { last_status_index, last_revoked, .. })) => (last_status_index, last_revoked),
+        _ => (0, 0),
+    };
+    let (mut at, mut found, mut sessions, mut limit) = (after, Vec::new(), 0, ENTRIES_READ_MIN);
+    while at < last && sessions < REVOCATIONS_SEEN_MAX {
+        let read = view.revoked(at, limit)?;
+        let count: usize = read.iter().map(|(_, revoked)| revoked.count()).sum();
+        let is_small = count < REVOCATIONS_SEEN_MAX / 16;
+        limit = if is_small { (2 * limit).min(ENTRIES_READ_MAX) } else { ENTRIES_READ_MIN };
+        if read.is_empty() {
+            break;
+        }
+        for (log_index, revoked) in read {
+            if sessions < REVOCATIONS_SEEN_MAX {
+                (at, sessions) = (log_index, sessions + revoked.count());
+                found.push((log_index, revoked));
+            }
+        }
+    }
+    Ok(Answer::Revoked { last, last_status_index: status_indexes, entries: found })
 }

@@ -3,17 +3,17 @@
 use crate::account::suspension::Suspension;
 use crate::cluster::registry::Registry;
 use crate::cluster::shard_map::ShardMap;
+use crate::cluster::slots::Slots;
 use crate::code::Codes;
 use crate::crypto::canonical::Canonical;
 use crate::crypto::region_keys::RegionKeys;
-use crate::id::{AccountId, DeviceKey, Digest, RequestId, SessionId, TicketId};
-use crate::limits::TIMERS_PASSED_MAX;
-use crate::migration::account::{AccountPayload, ForwardingRecord, is_blocked};
-use crate::migration::slots::SlotOwnership;
+use crate::id::{AccountId, DeviceKey, Digest, RegionIndex, RequestId, SessionId, ShardId, Slot, TicketId};
+use crate::limits::{CHANGES_KEPT, TIMERS_PASSED_MAX};
 use crate::model::{
-    Account, Deletion, DirectoryEntry, RevocationBatch, Session, SetChange, Stub, Ticket, TicketOutcome, Tombstone,
+    Account, Deletion, DirectoryEntry, ForwardingRecord, RevocationBatch, Session, SetChange, Stub, Ticket,
+    TicketOutcome, Tombstone, is_blocked,
 };
-use crate::state_machine::command::{IdempotencyRecord, OutboxItem};
+use crate::state_machine::outcome::{Aggregate, IdempotencyRecord, OutboxItem, Reply};
 
 /// Key of a record within a shard. The order of the variants is the order on disk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -54,9 +54,9 @@ pub enum Key {
     /// First directory shard only: the node registry.
     Registry,
     /// One per revocation that a recovery lost and a gateway replayed; kept for `REVOCATION_TTL_MS`.
-    Forgotten(SessionId),
+    Replayed(SessionId),
     /// The staged payload of an account that is migrating here.
-    Luggage(AccountId),
+    StagedPayload(AccountId),
     /// The permanent forwarding record of an account that migrated away.
     Moved(AccountId),
     /// The suspensions of an account whose home region was unreachable.
@@ -87,8 +87,8 @@ impl Key {
             | Self::RegionKeys
             | Self::Revoked(_)
             | Self::Registry
-            | Self::Forgotten(_)
-            | Self::Luggage(_)
+            | Self::Replayed(_)
+            | Self::StagedPayload(_)
             | Self::Moved(_)
             | Self::Suspensions(_)
             | Self::Map => None,
@@ -155,7 +155,7 @@ impl Timer {
             Self::OutcomeRemoval(account, ticket) => Some(Key::Outcome(account.clone(), *ticket)),
             Self::CodesRemoval(account) => Some(Key::Codes(account.clone())),
             Self::RevokedRemoval(log_index) => Some(Key::Revoked(*log_index)),
-            Self::ForgottenRemoval(session) => Some(Key::Forgotten(*session)),
+            Self::ForgottenRemoval(session) => Some(Key::Replayed(*session)),
         }
     }
 }
@@ -202,19 +202,27 @@ pub enum Record {
     Removals(Vec<Timer>),
     Outbox(OutboxItem),
     KeyIndex(SessionId),
-    /// For [`Key::Stub`] and [`Key::Forgotten`].
+    /// For [`Key::Stub`] and [`Key::Replayed`].
     Stub(Stub),
     Deleted(Deletion),
     Codes(Codes),
     RegionKeys(RegionKeys),
     Revoked(RevocationBatch),
     Registry(Registry),
-    Luggage(Box<AccountPayload>),
+    StagedPayload(Box<AccountPayload>),
     Moved(ForwardingRecord),
     /// Never empty.
     Suspensions(Vec<Suspension>),
     Map(Box<ShardMap>),
 }
+
+/// The value of an `Option<Record>`, if it holds the named variant.
+macro_rules! record {
+    ($variant:ident, $found:expr) => {
+        if let Some(Record::$variant(value)) = $found { Some(value) } else { None }
+    };
+}
+pub(crate) use record;
 
 /// Represents a device key in [`Key::KeyIndex`]. The key's holder can find its session even after account deletion, but
 /// the key cannot be recovered or correlated across accounts.
@@ -335,11 +343,96 @@ pub struct ApplyResult {
     /// Writes in key order, one per key. Must be committed atomically with the applied index.
     pub changes: Vec<Change>,
     /// One reply per command, in order, with the log index that produced it (an earlier one for a retry).
-    pub replies: Vec<(crate::state_machine::command::Reply, u64)>,
+    pub replies: Vec<(Reply, u64)>,
     /// Aggregates whose watchers must be notified.
-    pub touched: Vec<crate::state_machine::command::Aggregate>,
+    pub touched: Vec<Aggregate>,
     /// Shard time after the entry.
     pub time_ms: u64,
     /// True if the outbox gained items.
     pub effects: bool,
+}
+
+/// The slots that a shard serves. A shard that has no such record serves its initial slots, and is sent no others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlotOwnership {
+    pub shard: ShardId,
+    pub owned: Slots,
+    /// Owned slots that are read-only while being copied.
+    pub frozen: Slots,
+    /// Shard time at which `owned` last changed.
+    pub since_ms: u64,
+}
+
+impl Shard {
+    /// Reads the shard record, or the default for a new shard.
+    pub fn of(view: &dyn View) -> Result<Self, ReadError> {
+        Ok(record!(Shard, view.get(&Key::Shard)?).unwrap_or_default())
+    }
+
+    /// Whether the shard serves reads for a slot. `slot` is lazy because it costs a hash.
+    pub fn owns(&self, slot: impl FnOnce() -> Option<Slot>) -> bool {
+        #[cfg(kindred_mutants)]
+        if crate::mutants::is("stale-map") {
+            return true;
+        }
+        self.ownership.as_ref().is_none_or(|ownership| slot().is_none_or(|slot| ownership.owned.contains(slot)))
+    }
+
+    /// Whether the shard accepts writes for a slot.
+    pub fn accepts_writes(&self, slot: impl FnOnce() -> Option<Slot>) -> bool {
+        let Some((ownership, slot)) = self.ownership.as_ref().and_then(|ownership| Some((ownership, slot()?))) else {
+            return true;
+        };
+        let is_frozen = ownership.frozen.contains(slot);
+        #[cfg(kindred_mutants)]
+        let is_frozen = is_frozen && !crate::mutants::is("slots-copied-before-freeze");
+        self.owns(|| Some(slot)) && !is_frozen
+    }
+}
+
+impl Key {
+    /// The slot that the record migrates with; `None` for shard-local records.
+    pub fn slot(&self) -> Option<Slot> {
+        match self {
+            Self::Ticket(ticket) | Self::TicketReply(ticket, _) => Some(ticket.slot()),
+            Self::Deleted(account)
+            | Self::StagedPayload(account)
+            | Self::Moved(account)
+            | Self::Suspensions(account) => Some(account.slot()),
+            _ => self.belongs_to().map(AccountId::slot),
+        }
+    }
+}
+
+/// All changes after `from`, or none if the first of them is no longer retained.
+pub(crate) fn changes(view: &dyn View, account: &Account, from: u64) -> Result<Vec<SetChange>, ReadError> {
+    if account.set_version.saturating_sub(from) > CHANGES_KEPT {
+        return Ok(Vec::new());
+    }
+    let mut found = Vec::new();
+    // `from` is untrusted and may be any value. A future version has no changes.
+    for version in from.saturating_add(1)..=account.set_version {
+        match view.get(&Key::Change(account.id.clone(), version))? {
+            Some(Record::Change(change)) => found.push(change),
+            _ => return Ok(Vec::new()),
+        }
+    }
+    Ok(found)
+}
+
+/// All records of a migrating account, with timestamps in one shard's time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccountPayload {
+    pub account: AccountId,
+    pub from: RegionIndex,
+    /// The source shard, as in [`FormerStatusIndex`]. Set by the sender.
+    pub shard: Option<ShardId>,
+    /// The account's `home_epoch` at the destination.
+    pub home_epoch: u64,
+    /// The shard time that the records' timestamps are relative to.
+    pub time_ms: u64,
+    /// The idle clock ([`crate::account::activity`]) at the same instant.
+    pub idle_ms: u64,
+    /// Every record that [`Key::belongs_to`] the account. The oldest membership changes may be omitted.
+    pub records: Vec<(Key, Record)>,
 }

@@ -1,5 +1,4 @@
 //! Runs the membership planner against a model shard whose nodes join, leave and fail.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use super::*;
 use crate::cluster::registry::{DesiredState, Node, RegistryStep};

@@ -1,7 +1,7 @@
 //! Session-set commands. Every membership change goes through [`Tx::checked_change`], which asserts the invariants
 //! before anything is written.
 
-use super::{StepResult, Tx, ticket::oversized_field};
+use super::{StepResult, Tx};
 use crate::account::permissions::{self, Action, Permission};
 use crate::account::set_digest;
 use crate::crypto::canonical::sha256;
@@ -9,12 +9,13 @@ use crate::id::{AccountId, DeviceKey, RequestId, SessionId, TicketId};
 use crate::limits;
 use crate::model::{
     Account, Actor, Approval, ApprovalKind, EndReason, Receipt, Rejection, Role, Session, SetChange, TicketOutcome,
-    Tombstone,
+    Tombstone, oversized_field,
 };
 use crate::recovery::incarnation;
-use crate::state_machine::command::{Aggregate, Command, Decision, Effect, Envelope, Outcome, Principal};
+use crate::state_machine::command::{Command, Decision, Envelope, Principal};
 use crate::state_machine::invariants;
-use crate::state_machine::state::{Key, ReadError, Record, Timer};
+use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
+use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
     pub(super) fn account(&self, id: &AccountId) -> Result<Option<Account>, ReadError> {
@@ -29,10 +30,7 @@ impl Tx<'_> {
     }
 
     pub(super) fn tombstone(&self, account: &AccountId, session: &SessionId) -> Result<Option<Tombstone>, ReadError> {
-        Ok(match self.get(&Key::Tombstone(account.clone(), *session))? {
-            Some(Record::Tombstone(tombstone)) => Some(tombstone),
-            _ => None,
-        })
+        Ok(record!(Tombstone, self.get(&Key::Tombstone(account.clone(), *session))?))
     }
 
     pub(super) fn register(&mut self, envelope: &Envelope) -> StepResult {
@@ -136,10 +134,7 @@ impl Tx<'_> {
         account: &AccountId,
         ticket: &TicketId,
     ) -> Result<Option<TicketOutcome>, ReadError> {
-        Ok(match self.get(&Key::Outcome(account.clone(), *ticket))? {
-            Some(Record::Outcome(outcome)) => Some(outcome),
-            _ => None,
-        })
+        Ok(record!(Outcome, self.get(&Key::Outcome(account.clone(), *ticket))?))
     }
 
     fn record_outcome(&mut self, account: &AccountId, ticket: &TicketId, outcome: &TicketOutcome) {

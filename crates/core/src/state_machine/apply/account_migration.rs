@@ -9,14 +9,15 @@ use crate::id::{AccountId, RegionIndex, ShardId};
 use crate::limits::{
     FORMER_STATUS_INDEXES_MAX, MOVE_TAKEOVER_MS, OUTCOME_TTL_MS, RESULT_TTL_MS, TOKEN_TTL_MS, TOMBSTONE_TTL_MS,
 };
-use crate::migration::account::{
-    AccountPayload, CompletedMove, FormerStatusIndex, ForwardingRecord, MigrationState, MoveStep, OutboundMove,
-    Redirect, is_blocked, redirect_for_absent,
+use crate::migration::account::{MoveStep, redirect_for_absent};
+use crate::model::{
+    Account, Actor, CompletedMove, FormerStatusIndex, ForwardingRecord, MigrationState, OutboundMove, Redirect,
+    Rejection, Tombstone, is_blocked,
 };
-use crate::model::{Account, Actor, Rejection, Tombstone};
-use crate::state_machine::command::{Aggregate, Effect, Envelope, IdempotencyRecord, Outcome};
+use crate::state_machine::command::Envelope;
 use crate::state_machine::invariants;
-use crate::state_machine::state::{Key, ReadError, Record, Timer};
+use crate::state_machine::outcome::{Aggregate, Effect, IdempotencyRecord, Outcome};
+use crate::state_machine::state::{AccountPayload, Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
     /// The redirect for an account that has left, is staged here, or is read-only for a migration.
@@ -88,7 +89,7 @@ impl Tx<'_> {
             MoveStep::Release { account, home_epoch } => self.release(account, *home_epoch),
             MoveStep::DiscardStaged { account, home_epoch } => {
                 if self.staged_payload(account)?.is_some_and(|payload| payload.home_epoch == *home_epoch) {
-                    self.delete(Key::Luggage(account.clone()));
+                    self.delete(Key::StagedPayload(account.clone()));
                 }
                 Ok(Ok(Outcome::Done))
             }
@@ -125,7 +126,7 @@ impl Tx<'_> {
             return Ok(Err(Rejection::AccountExists));
         }
         let payload = payload.clone().rebased(self.now(), self.shard.idle_ms);
-        self.put(Key::Luggage(id.clone()), Record::Luggage(Box::new(payload)));
+        self.put(Key::StagedPayload(id.clone()), Record::StagedPayload(Box::new(payload)));
         self.schedule_move(id, home_epoch, MOVE_TAKEOVER_MS);
         Ok(Ok(Outcome::Done))
     }
@@ -212,10 +213,7 @@ impl Tx<'_> {
     }
 
     fn staged_payload(&self, id: &AccountId) -> Result<Option<AccountPayload>, ReadError> {
-        Ok(match self.get(&Key::Luggage(id.clone()))? {
-            Some(Record::Luggage(payload)) => Some(*payload),
-            _ => None,
-        })
+        Ok(record!(StagedPayload, self.get(&Key::StagedPayload(id.clone()))?).map(|boxed| *boxed))
     }
 
     /// Writes only the account's migration state and `home_epoch`.
@@ -238,7 +236,7 @@ impl Tx<'_> {
             }
             self.put(key, record);
         }
-        self.delete(Key::Luggage(id.clone()));
+        self.delete(Key::StagedPayload(id.clone()));
         self.delete(Key::Moved(id.clone()));
         self.touched.push(Aggregate::Account(id));
     }

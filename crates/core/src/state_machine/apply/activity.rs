@@ -2,14 +2,14 @@
 
 use super::account::actor_of;
 use super::{StepResult, Tx};
-use crate::account::activity::{Activity, IdleAction, due_action};
-use crate::account::audit::AuditKind;
+use crate::account::activity::{IdleAction, due_action};
 use crate::account::permissions::{self, Action, Permission};
 use crate::id::{AccountId, SessionId};
 use crate::limits::{LABEL_BYTES_MAX, SEEN_GRAIN_MS, SEEN_MAX, SWEEP_MAX};
-use crate::model::{Connection, Rejection};
+use crate::model::{Activity, AuditKind, Connection, Rejection};
 use crate::recovery::incarnation;
-use crate::state_machine::command::{Envelope, Outcome, Principal, SweepResult};
+use crate::state_machine::command::{Envelope, Principal};
+use crate::state_machine::outcome::{Outcome, SweepResult};
 use crate::state_machine::state::ReadError;
 
 impl Tx<'_> {

@@ -15,8 +15,9 @@ use crate::code::{AttachedCode, CodeState, Codes};
 use crate::id::{AccountId, TicketId};
 use crate::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, CODES_KEPT_MS, CODES_OVER_MAX};
 use crate::model::{Method, Rejection, Requester, Scan, Ticket, TicketState};
-use crate::state_machine::command::{Aggregate, Effect, Envelope, Outcome, Principal};
-use crate::state_machine::state::{Key, ReadError, Record, Timer};
+use crate::state_machine::command::{Envelope, Principal};
+use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
+use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
     /// Trusts the leader's `is_correct`, as it does for signatures: checking the code needs the ticket key.
@@ -138,10 +139,7 @@ impl Tx<'_> {
     }
 
     fn codes(&self, account: &AccountId) -> Result<Option<Codes>, ReadError> {
-        Ok(match self.get(&Key::Codes(account.clone()))? {
-            Some(Record::Codes(codes)) => Some(codes),
-            _ => None,
-        })
+        Ok(record!(Codes, self.get(&Key::Codes(account.clone()))?))
     }
 
     /// Stores the record for longer than any of its tickets can be open.

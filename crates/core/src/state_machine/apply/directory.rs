@@ -3,15 +3,12 @@
 use super::{StepResult, Tx};
 use crate::id::{AccountId, ClaimId, RegionIndex};
 use crate::model::{DirectoryEntry, DirectoryState, Rejection};
-use crate::state_machine::command::Outcome;
-use crate::state_machine::state::{Key, ReadError, Record};
+use crate::state_machine::outcome::Outcome;
+use crate::state_machine::state::{Key, ReadError, Record, record};
 
 impl Tx<'_> {
     fn directory(&self, account: &AccountId) -> Result<Option<DirectoryEntry>, ReadError> {
-        Ok(match self.get(&Key::Directory(account.clone()))? {
-            Some(Record::Directory(entry)) => Some(entry),
-            _ => None,
-        })
+        Ok(record!(Directory, self.get(&Key::Directory(account.clone()))?))
     }
 
     /// The first claim wins. Repeating it returns the same reply.

@@ -2,15 +2,14 @@
 //! never overwritten.
 
 use super::{StepResult, Tx};
-use crate::account::activity::Activity;
-use crate::account::audit::{AuditEvent, AuditKind};
 use crate::account::bundle::Bundle;
 use crate::id::ClaimId;
 use crate::limits::{INCARNATION_NUMBERS, OUTCOME_TTL_MS, TOMBSTONE_TTL_MS};
-use crate::model::{Account, Rejection, Stub, TicketOutcome};
+use crate::model::{Account, Activity, AuditEvent, AuditKind, Rejection, Stub, TicketOutcome};
 use crate::recovery::incarnation::initial;
-use crate::state_machine::command::{Aggregate, Command, Effect, Envelope, Outcome, Principal};
+use crate::state_machine::command::{Command, Envelope, Principal};
 use crate::state_machine::invariants;
+use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, Record, Timer};
 
 impl Tx<'_> {

@@ -1,14 +1,15 @@
 //! Account management: set limit, lock, pin, rotate a device key, replace the primary, delete.
 
 use super::account::actor_of;
-use super::ticket::oversized_field;
 use super::{StepResult, Tx};
-use crate::account::audit::{AuditEvent, AuditKind};
 use crate::account::permissions::{self, Action, Permission};
 use crate::id::{AccountId, DeviceKey, SessionId};
 use crate::limits;
-use crate::model::{Account, Deletion, Rejection, Role, Session, Stub, Tombstone};
-use crate::state_machine::command::{Aggregate, Command, Effect, Envelope, Outcome};
+use crate::model::{
+    Account, AuditEvent, AuditKind, Deletion, Rejection, Role, Session, Stub, Tombstone, oversized_field,
+};
+use crate::state_machine::command::{Command, Envelope};
+use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, Record, Timer, key_hash};
 
 impl Tx<'_> {

@@ -17,20 +17,17 @@ mod slot_migration;
 mod suspensions;
 mod ticket;
 
-pub(crate) use revocations::revocations_after;
-pub(crate) use ticket::{oversized_field, rejection_for};
+pub(crate) use ticket::rejection_for;
 
 use std::collections::BTreeMap;
 
-use crate::account::suspension::SuspensionNotice;
 use crate::crypto::canonical::{Canonical, sha256};
 use crate::crypto::request_hash;
 use crate::id::{Digest, RegionIndex, RequestId};
 use crate::limits;
-use crate::model::{Method, Rejection, Stub, Ticket, TicketState};
-use crate::state_machine::command::{
-    Aggregate, Command, Effect, Entry, Envelope, IdempotencyRecord, OutboxItem, Outcome, Principal, Reply,
-};
+use crate::model::{Method, Rejection, Stub, SuspensionNotice, Ticket, TicketState};
+use crate::state_machine::command::{Command, Entry, Envelope, Principal};
+use crate::state_machine::outcome::{Aggregate, Effect, IdempotencyRecord, OutboxItem, Outcome, Reply};
 use crate::state_machine::state::{self, ApplyResult, Key, ReadError, Record, Shard, Timer, View};
 
 /// Result of one command: a reply, unless the state could not be read.
@@ -258,7 +255,7 @@ impl Tx<'_> {
             Command::MoveHome { account, to } => self.move_home(envelope, account, *to),
             Command::Move(step) => self.apply_move_step(step),
             Command::Transfer(step) => self.transfer(step),
-            Command::Recall(repair) => self.repair(envelope, repair),
+            Command::Repair(repair) => self.repair(envelope, repair),
             Command::Touch { seen } => self.touch(seen),
             Command::Sweep { sessions } => self.sweep(envelope, sessions),
             Command::Connect { account, session, gateway, continues } => {
@@ -449,7 +446,7 @@ pub(crate) fn fingerprint(command: &Command) -> Digest {
         | Command::Registry(_)
         | Command::Move(_)
         | Command::Transfer(_)
-        | Command::Recall(_)
+        | Command::Repair(_)
         | Command::Touch { .. }
         | Command::Sweep { .. }
         | Command::Suspend { .. }

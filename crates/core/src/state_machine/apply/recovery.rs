@@ -1,14 +1,14 @@
 //! Applies repairs after a lossy recovery. See [`crate::recovery::repair`].
 
 use super::{StepResult, Tx};
-use crate::account::audit::{AuditEvent, AuditKind};
 use crate::id::{AccountId, SessionId};
 use crate::limits::{LABEL_BYTES_MAX, QUARANTINE_MS, REMINDERS_MAX, REVOCATION_TTL_MS};
-use crate::model::{Account, Actor, Device, Rejection, Role, Session, Stub};
+use crate::model::{Account, Actor, AuditEvent, AuditKind, Device, Rejection, Role, Session, Stub};
 use crate::recovery::incarnation::{self, of};
 use crate::recovery::repair::{LostSession, Repair};
-use crate::state_machine::command::{Envelope, Outcome, Principal};
-use crate::state_machine::state::{Key, ReadError, Record, Timer};
+use crate::state_machine::command::{Envelope, Principal};
+use crate::state_machine::outcome::Outcome;
+use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
     pub(super) fn repair(&mut self, envelope: &Envelope, step: &Repair) -> StepResult {
@@ -49,17 +49,14 @@ impl Tx<'_> {
     fn record_revocation(&mut self, ended: &Stub) -> Result<(), ReadError> {
         let is_lost = self.is_in_repair_window() && of(ended.log_index) < of(self.log_index);
         if is_lost && self.replayed_revocation(&ended.session)?.is_none() {
-            self.put(Key::Forgotten(ended.session), Record::Stub(Stub { status_index: 0, ..*ended }));
+            self.put(Key::Replayed(ended.session), Record::Stub(Stub { status_index: 0, ..*ended }));
             self.set_timer(self.now() + REVOCATION_TTL_MS, Timer::ForgottenRemoval(ended.session));
         }
         Ok(())
     }
 
     fn replayed_revocation(&self, session: &SessionId) -> Result<Option<Stub>, ReadError> {
-        Ok(match self.get(&Key::Forgotten(*session))? {
-            Some(Record::Stub(stub)) => Some(stub),
-            _ => None,
-        })
+        Ok(record!(Stub, self.get(&Key::Replayed(*session))?))
     }
 
     fn revoke_replayed(
@@ -80,7 +77,7 @@ impl Tx<'_> {
         let tombstone = self.new_tombstone(&account, ended, stub.reason, Actor::Operator(actor), envelope);
         self.commit_set(&before, account, Vec::new(), vec![tombstone], envelope.request);
         // The tombstone supersedes the record.
-        self.delete(Key::Forgotten(*session));
+        self.delete(Key::Replayed(*session));
         Ok(())
     }
 
@@ -89,7 +86,7 @@ impl Tx<'_> {
         let recorded = self.replayed_revocation(session)?.filter(|stub| of(stub.log_index) < of(self.log_index));
         if let Some(stub) = recorded {
             let published = Stub { log_index: self.log_index, ..stub };
-            self.put(Key::Forgotten(*session), Record::Stub(published));
+            self.put(Key::Replayed(*session), Record::Stub(published));
             self.revoked.push(published);
         }
         Ok(())

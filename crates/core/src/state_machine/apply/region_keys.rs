@@ -4,8 +4,9 @@ use super::{StepResult, Tx};
 use crate::crypto::region_keys::{KeyStep, RegionKeys};
 use crate::limits::SEALED_KEY_BYTES_MAX;
 use crate::model::Rejection;
-use crate::state_machine::command::{Outcome, Principal};
-use crate::state_machine::state::{Key, Record};
+use crate::state_machine::command::Principal;
+use crate::state_machine::outcome::Outcome;
+use crate::state_machine::state::{Key, Record, record};
 
 impl Tx<'_> {
     pub(super) fn update_region_keys(&mut self, principal: &Principal, step: &KeyStep) -> StepResult {
@@ -19,10 +20,7 @@ impl Tx<'_> {
         if matches!(step, KeyStep::Publish { encrypted, .. } if encrypted.len() > SEALED_KEY_BYTES_MAX) {
             return Ok(Err(Rejection::InvalidRequest("sealed")));
         }
-        let before = match self.get(&Key::RegionKeys)? {
-            Some(Record::RegionKeys(keys)) => keys,
-            _ => RegionKeys::default(),
-        };
+        let before = record!(RegionKeys, self.get(&Key::RegionKeys)?).unwrap_or_default();
         let after = before.after(step, self.now());
         if after != before {
             self.put(Key::RegionKeys, Record::RegionKeys(after));

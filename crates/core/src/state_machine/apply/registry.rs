@@ -3,8 +3,9 @@
 use super::{StepResult, Tx};
 use crate::cluster::registry::{Registry, RegistryStep};
 use crate::model::Rejection;
-use crate::state_machine::command::{Outcome, Principal};
-use crate::state_machine::state::{Key, Record};
+use crate::state_machine::command::Principal;
+use crate::state_machine::outcome::Outcome;
+use crate::state_machine::state::{Key, Record, record};
 
 impl Tx<'_> {
     pub(super) fn registry(&mut self, principal: &Principal, step: &RegistryStep) -> StepResult {
@@ -15,10 +16,7 @@ impl Tx<'_> {
         if !is_allowed {
             return Ok(Err(Rejection::CallerNotAllowed));
         }
-        let before = match self.get(&Key::Registry)? {
-            Some(Record::Registry(registry)) => registry,
-            _ => Registry::default(),
-        };
+        let before = record!(Registry, self.get(&Key::Registry)?).unwrap_or_default();
         Ok(match before.after(step) {
             Ok(after) => {
                 if after != before {

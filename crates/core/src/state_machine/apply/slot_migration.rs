@@ -5,18 +5,15 @@ use crate::cluster::shard_map::{FIRST_EPOCH, ShardMap};
 use crate::cluster::slots::Slots;
 use crate::id::{AccountId, ShardId};
 use crate::limits::{MOVE_TAKEOVER_MS, SLOT_BATCH_RECORDS_MAX};
-use crate::migration::slots::{SlotBatch, SlotMigrationStep, SlotOwnership};
+use crate::migration::slots::{SlotBatch, SlotMigrationStep};
 use crate::migration::time_rebase::TimeRebase;
 use crate::model::Rejection;
-use crate::state_machine::command::{Aggregate, Effect, Outcome};
-use crate::state_machine::state::{Key, ReadError, Record};
+use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
+use crate::state_machine::state::{Key, ReadError, Record, SlotOwnership, record};
 
 impl Tx<'_> {
     pub(super) fn transfer(&mut self, step: &SlotMigrationStep) -> StepResult {
-        let known = match self.get(&Key::Map)? {
-            Some(Record::Map(map)) => Some(*map),
-            _ => None,
-        };
+        let known = record!(Map, self.get(&Key::Map)?).map(|boxed| *boxed);
         let epoch = known.as_ref().map_or(FIRST_EPOCH, |map| map.epoch);
         let is_done = match (step, known, self.shard.ownership) {
             (SlotMigrationStep::Decide(next), Some(known), _) if **next == known => true,
@@ -128,7 +125,7 @@ impl Tx<'_> {
                 }
             }
             (_, Record::Reply(stored)) => stored.shard = stored.shard.or(Some(from)),
-            (Key::Luggage(id), Record::Luggage(payload)) => {
+            (Key::StagedPayload(id), Record::StagedPayload(payload)) => {
                 self.schedule_move(id, payload.home_epoch, MOVE_TAKEOVER_MS)
             }
             _ => {}

@@ -1,15 +1,16 @@
 //! Stores unlinks for accounts whose home region is unreachable. This shard does not have the account: the frontend
-//! authorizes the request ([`crate::account::suspension::suspend_command`]), and the home region decides it.
+//! authorizes the request ([`crate::account::permissions::suspend_command`]), and the home region decides it.
 
 use super::{StepResult, Tx};
-use crate::account::suspension::{SignedUnlink, Suspension, SuspensionNotice};
+use crate::account::suspension::{SignedUnlink, Suspension};
 use crate::id::{AccountId, DeviceKey, RequestId, SessionId};
 use crate::limits::{
     SUSPENSION_LINGERS_MS, SUSPENSION_MS_MAX, SUSPENSION_NOTICE_INTERVAL_MS, SUSPENSION_NOTICE_TTL_MS, SUSPENSIONS_MAX,
 };
-use crate::model::Rejection;
-use crate::state_machine::command::{Envelope, Outcome, Principal};
-use crate::state_machine::state::{Key, ReadError, Record, Timer};
+use crate::model::{Rejection, SuspensionNotice};
+use crate::state_machine::command::{Envelope, Principal};
+use crate::state_machine::outcome::Outcome;
+use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
     /// Idempotent by session: a repeat returns the original start time.
@@ -137,10 +138,7 @@ impl Tx<'_> {
     }
 
     fn suspensions(&self, account: &AccountId) -> Result<Vec<Suspension>, ReadError> {
-        Ok(match self.get(&Key::Suspensions(account.clone()))? {
-            Some(Record::Suspensions(all)) => all,
-            _ => Vec::new(),
-        })
+        Ok(record!(Suspensions, self.get(&Key::Suspensions(account.clone()))?).unwrap_or_default())
     }
 
     /// Maintains `Shard::suspended_accounts`, which lets readers skip shards without suspensions.

@@ -5,17 +5,15 @@ use crate::code::MatchNumber;
 use crate::crypto::canonical::sha256;
 use crate::id::TicketId;
 use crate::limits;
-use crate::model::{Device, Method, Rejection, Scan, Ticket, TicketOutcome, TicketState};
-use crate::state_machine::command::{Aggregate, Command, Envelope, Outcome, Principal};
+use crate::model::{Method, Rejection, Scan, Ticket, TicketOutcome, TicketState, oversized_field};
+use crate::state_machine::command::{Command, Envelope, Principal};
 use crate::state_machine::invariants;
-use crate::state_machine::state::{Key, ReadError, Record, Timer};
+use crate::state_machine::outcome::{Aggregate, Outcome};
+use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
     pub(super) fn ticket(&self, id: &TicketId) -> Result<Option<Ticket>, ReadError> {
-        Ok(match self.get(&Key::Ticket(*id))? {
-            Some(Record::Ticket(ticket)) => Some(ticket),
-            _ => None,
-        })
+        Ok(record!(Ticket, self.get(&Key::Ticket(*id))?))
     }
 
     /// Moves the ticket to state `to`, updates its timers and returns it.
@@ -282,18 +280,5 @@ pub(crate) fn rejection_for(state: &TicketState) -> Rejection {
         TicketState::Refused { reason, .. } => reason.clone(),
         TicketState::Open | TicketState::Scanned(_) => Rejection::TicketNotReady,
         TicketState::Approved { .. } | TicketState::Linked { .. } => Rejection::TicketAlreadyUsed,
-    }
-}
-
-/// The name of the first field of `device` that exceeds its limit.
-pub(crate) fn oversized_field(device: &Device) -> Option<&'static str> {
-    if device.platform.len() > limits::LABEL_BYTES_MAX {
-        Some("platform")
-    } else if device.app_version.len() > limits::LABEL_BYTES_MAX {
-        Some("app_version")
-    } else if device.display_name.len() > limits::DISPLAY_NAME_BYTES_MAX {
-        Some("display_name")
-    } else {
-        None
     }
 }

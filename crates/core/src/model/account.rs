@@ -1,0 +1,108 @@
+//! Accounts and their directory entries.
+
+use super::{Actor, MigrationState, Session};
+use crate::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId};
+
+/// An account and its session set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Account {
+    pub id: AccountId,
+    /// The home region, which alone accepts the account's commands.
+    pub home: RegionIndex,
+    /// Fencing token for migrations (I16). Every attempt raises it, including an aborted one.
+    pub home_epoch: u64,
+    /// Raised by UnlinkOthers and other commands that void earlier approvals (I22).
+    pub auth_epoch: u64,
+    /// Incremented by each membership change (I5).
+    pub set_version: u64,
+    /// Hash chain over the membership changes.
+    pub set_digest: Digest,
+    /// Next session number. Never decreases (I4).
+    pub next_session_seq: u64,
+    pub companion_limit: u32,
+    /// The directory claim under which it was registered.
+    pub claim: ClaimId,
+    /// Shard time of registration.
+    pub registered_at_ms: u64,
+    /// Live sessions, ordered by seq.
+    pub sessions: Vec<Session>,
+    /// Shard time at which an operator locked it. A lock ends no session; see [`crate::account::permissions`].
+    pub locked_at_ms: Option<u64>,
+    /// Raised by every non-membership change, such as a lock, limit, pin or key rotation.
+    pub record_version: u64,
+    pub migration: MigrationState,
+    /// Recent non-membership changes, oldest first.
+    pub audit_trail: Vec<AuditEvent>,
+}
+
+/// Permanent record of a deleted account. It prevents the id from being registered again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Deletion {
+    pub set_version: u64,
+    pub log_index: u64,
+    /// Shard time of the deletion.
+    pub at_ms: u64,
+}
+
+/// An account's entry in the directory shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DirectoryEntry {
+    pub account: AccountId,
+    /// The claim that won.
+    pub claim: ClaimId,
+    pub home: RegionIndex,
+    pub state: DirectoryState,
+}
+
+/// Progress of a registration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DirectoryState {
+    /// Claimed; the account may not exist yet.
+    Claimed,
+    /// The account exists in its home region.
+    Home { home_epoch: u64 },
+    /// The account was deleted. The id stays reserved, and the home region keeps the stubs of its sessions.
+    Deleted,
+}
+
+/// One non-membership change of an account.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuditEvent {
+    /// The account's `record_version` after the change.
+    pub version: u64,
+    pub kind: AuditKind,
+    /// `None` if the change concerns the whole account.
+    pub session: Option<SessionId>,
+    /// The new companion limit, key generation or warning number, depending on `kind`; otherwise 0.
+    pub value: u64,
+    pub actor: Actor,
+    pub command: RequestId,
+    /// Log index in the account's shard.
+    pub log_index: u64,
+    /// The leader's wall clock. Informational only.
+    pub wall_ms: u64,
+    pub policy_version: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AuditKind {
+    Locked,
+    Unlocked,
+    /// The companion limit changed.
+    Limit,
+    Pinned,
+    Unpinned,
+    KeyRotated,
+    /// The owner was warned that the session is idle.
+    IdleWarned,
+    /// The account was imported from another cluster. Its earlier audit trail is not kept.
+    Imported,
+}
+
+/// Whether a migration blocks this read or write.
+pub(crate) fn is_blocked(account: &Account, is_write: bool) -> bool {
+    let outbound = account.migration.outbound.as_ref();
+    #[cfg(kindred_mutants)]
+    let outbound = outbound.filter(|outbound| outbound.is_fenced || !crate::mutants::is("move-copies-before-freeze"));
+    outbound.is_some_and(|outbound| is_write || outbound.is_fenced)
+}

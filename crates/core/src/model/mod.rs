@@ -1,0 +1,13 @@
+//! Stored entities: accounts, sessions, tombstones and tickets.
+
+mod account;
+mod migration;
+mod rejection;
+mod session;
+mod ticket;
+
+pub use account::*;
+pub use migration::*;
+pub use rejection::*;
+pub use session::*;
+pub use ticket::*;

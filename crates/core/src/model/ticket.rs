@@ -1,0 +1,169 @@
+//! Pairing tickets, approvals and their outcomes.
+
+use super::{Device, Rejection};
+use crate::id::{AccountId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId};
+
+/// How a ticket reaches the approving device.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Method {
+    /// As a QR code with rotating refs.
+    Qr,
+    /// As a code typed on a device of the named account. The ticket is looked up by account, never by id.
+    Code {
+        /// The account that the user entered on the companion.
+        account: AccountId,
+        /// Failed attempts, initially 0. At [`crate::limits::CODE_TRIES_MAX`] the ticket is LOCKED.
+        wrong_tries: u8,
+    },
+}
+
+/// The device requesting a link, shown to the owner before approval.
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
+pub struct Requester {
+    /// The companion's self-reported description.
+    pub device: Device,
+    /// Coarse location as seen by the companion's gateway.
+    pub location: String,
+}
+
+/// A single-use, expiring pairing offer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    /// See [`TicketId::compose`].
+    pub id: TicketId,
+    /// The companion's key; everything in the ticket is bound to it.
+    pub device_key: DeviceKey,
+    pub method: Method,
+    /// A second account tried to scan it after it was bound. The companion should open a new ticket.
+    pub contested: bool,
+    pub opened_by: RequestId,
+    pub requester: Requester,
+    /// The ticket key from which its refs, code and watch secret are derived. `None` in older tickets.
+    pub key: Option<RegionKeyId>,
+    /// Shard time of opening.
+    pub opened_at_ms: u64,
+    /// Shard time at which an OPEN or SCANNED ticket expires.
+    pub deadline_ms: u64,
+    /// Raised by every change, starting with 1.
+    pub version: u64,
+    pub state: TicketState,
+}
+
+/// State of a ticket, with the data that belongs to that state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant)] // nearly every ticket becomes the largest one
+pub enum TicketState {
+    Open,
+    /// Bound to an account; waiting for its decision.
+    Scanned(Scan),
+    /// Approved. Only Settle leaves this state.
+    Approved {
+        scan: Scan,
+        approval: Approval,
+        /// Opaque bytes for the companion.
+        envelope: Vec<u8>,
+        /// Shard time of the approval.
+        approved_at_ms: u64,
+        /// The request that approved it; a retry of it gets the receipt.
+        approved_by: RequestId,
+    },
+    /// The account's shard linked it.
+    Linked {
+        account: AccountId,
+        receipt: Receipt,
+        /// Opaque bytes for the companion.
+        envelope: Vec<u8>,
+    },
+    /// The account's shard refused it.
+    Refused {
+        account: AccountId,
+        reason: Rejection,
+    },
+    Expired,
+    /// The owner rejected it.
+    Denied,
+    /// The companion abandoned it.
+    Cancelled,
+    /// Too many wrong codes were typed.
+    Locked,
+}
+
+/// The approver of a ticket, from a linearizable read in the account's home region.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Scan {
+    pub account: AccountId,
+    /// The account's home region, recorded so that the link needs no directory lookup.
+    pub home: RegionIndex,
+    /// The session that scanned; only it may approve or deny.
+    pub approver: SessionId,
+    /// The approver's device key at the time of the scan.
+    pub approver_key: DeviceKey,
+    /// The account's auth_epoch at the time of the scan.
+    pub auth_epoch: u64,
+    /// Shard time of the scan.
+    pub scanned_at_ms: u64,
+}
+
+/// What an approval asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ApprovalKind {
+    /// Add a session.
+    Link,
+    /// Add a session and end the named one.
+    LinkReplacing(SessionId),
+}
+
+/// The approver's signed statement; see [`crate::crypto::canonical::approval_bytes`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Approval {
+    /// Link, or link replacing a named session.
+    pub kind: ApprovalKind,
+    /// The account to link to.
+    pub account: AccountId,
+    /// The account's auth_epoch. The approval is void once that changes.
+    pub auth_epoch: u64,
+    /// The ticket being approved.
+    pub ticket: TicketId,
+    /// SHA-256 of the companion's device key, as the approver saw it.
+    pub device_key_hash: Digest,
+    /// The approving session.
+    pub approver: SessionId,
+    /// SHA-256 of the envelope.
+    pub envelope_hash: Digest,
+    /// How long the approval is valid after the scan, in the time of the ticket's shard.
+    pub lifetime_ms: u64,
+    /// Signature by the approver's device key over the other fields and the cluster id.
+    pub signature: Signature,
+}
+
+/// Result of a link. Every retry returns the same receipt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    /// The new session.
+    pub session: SessionId,
+    /// Its sequence number.
+    pub seq: u64,
+    /// set_version before the link.
+    pub version_before: u64,
+    /// set_version after the link.
+    pub version_after: u64,
+    /// Set digest after the link.
+    pub digest_after: Digest,
+    /// Live sessions before the link, ordered by seq.
+    pub sessions_before: Vec<SessionId>,
+    /// Live sessions after the link, ordered by seq.
+    pub sessions_after: Vec<SessionId>,
+    /// Log index at the account's shard.
+    pub log_index: u64,
+}
+
+/// Final outcome of an approved ticket, decided once in the log of the account's shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TicketOutcome {
+    Linked(Receipt),
+    Refused(Rejection),
+    /// Cancelled by the companion after the approval and before the link.
+    Cancelled,
+    /// Not linked in time.
+    Expired,
+}
