@@ -14,7 +14,7 @@
 //! **Invariant:** a shard serves a slot according to the map in its own log, not the caller's. The source commits the
 //! map that takes a slot from it before any other shard learns that map.
 
-use crate::cluster::shard_map::{ShardMap, Stage};
+use crate::cluster::shard_map::ShardMap;
 use crate::cluster::slots::Slots;
 use crate::id::ShardId;
 use crate::state_machine::state::{Key, ReadError, Record, View, record};

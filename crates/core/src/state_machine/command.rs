@@ -2,16 +2,16 @@
 
 use crate::account::bundle::Bundle;
 use crate::account::suspension::SignedUnlink;
-use crate::cluster::registry::{Registry, RegistryStep};
+use crate::cluster::registry::RegistryStep;
 use crate::code::MatchNumber;
 use crate::crypto::canonical::DeviceProof;
-use crate::crypto::region_keys::{KeyStep, RegionKeys};
+use crate::crypto::region_keys::KeyStep;
 use crate::id::{
     AccountId, ClaimId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestId, SessionId, Slot, TicketId,
 };
 use crate::migration::account::MoveStep;
 use crate::migration::slots::SlotMigrationStep;
-use crate::model::{Approval, Device, Method, Requester, Scan, Session, TicketOutcome};
+use crate::model::{Approval, Device, Method, Requester, Scan, TicketOutcome};
 use crate::recovery::repair::Repair;
 use crate::state_machine::outcome::Aggregate;
 

@@ -1,9 +1,7 @@
 //! Outputs of the state machine: replies to commands, and effects for the leader to perform.
 
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, SessionId, ShardId, TicketId};
-use crate::model::{
-    Account, DirectoryEntry, Receipt, Rejection, Requester, Session, Stub, Ticket, TicketOutcome, Tombstone,
-};
+use crate::model::{DirectoryEntry, Receipt, Rejection, Requester, Session, Stub, Ticket, TicketOutcome, Tombstone};
 
 /// Result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -20,7 +20,6 @@ use crate::model::{
     TicketOutcome, Tombstone,
 };
 use crate::reconcile::{ClientView, Verdict, compare};
-use crate::state_machine::outcome::Outcome;
 use crate::state_machine::state::{Key, ReadError, Record, Shard, View, changes, record};
 
 /// Answers `query`. `now_ms` is the replica's estimate of shard time; `keys` are the ticket keys of the shard's region.

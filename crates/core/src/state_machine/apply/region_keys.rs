@@ -1,7 +1,7 @@
 //! Applies region key steps. The logic is in [`crate::crypto::region_keys`].
 
 use super::{StepResult, Tx};
-use crate::crypto::region_keys::{KeyStep, RegionKeys};
+use crate::crypto::region_keys::KeyStep;
 use crate::limits::SEALED_KEY_BYTES_MAX;
 use crate::model::Rejection;
 use crate::state_machine::command::Principal;

@@ -1,7 +1,7 @@
 //! Applies registry steps. The logic is in [`crate::cluster::registry`].
 
 use super::{StepResult, Tx};
-use crate::cluster::registry::{Registry, RegistryStep};
+use crate::cluster::registry::RegistryStep;
 use crate::model::Rejection;
 use crate::state_machine::command::Principal;
 use crate::state_machine::outcome::Outcome;
