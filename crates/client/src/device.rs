@@ -8,8 +8,8 @@ use kindred_core::crypto::canonical::{DeviceProof, REF_LEN, approval_bytes, proo
 use kindred_core::crypto::request_hash;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ClusterId, DeviceKey, Digest, RequestId, SessionId, Signature, TicketId};
-use kindred_core::model::{Approval, Requester};
-use kindred_wire::convert;
+use kindred_core::model::{Approval, Device as DeviceInfo, Requester};
+use kindred_wire::convert::{self, Decoded};
 use kindred_wire::pb::session::v1 as pb;
 
 use crate::transport::nonces::{Nonces, Topic};
@@ -30,8 +30,8 @@ pub struct Device {
 
 /// The signer of a call, and the topic under which the call's nonce is read and the next one stored.
 pub(crate) struct SigningContext<'a> {
-    pub(crate) device: &'a Device,
-    pub(crate) topic: Topic,
+    device: &'a Device,
+    topic: Topic,
 }
 
 impl SigningContext<'_> {
@@ -58,41 +58,24 @@ impl Device {
 
     /// Signs an `OpenTicket` request.
     pub fn sign_open(&self, request: RequestId, requester: &Requester) -> pb::DeviceProof {
-        self.sign_without_session(
-            &Topic::NewTicket,
-            request_hash::METHOD_OPEN,
-            request,
-            &request_hash::open(&self.key(), requester),
-        )
+        let hash = request_hash::open(&self.key(), requester);
+        self.sign_without_session(&Topic::NewTicket, request_hash::METHOD_OPEN, request, &hash)
     }
 
     /// Signs a `WatchTicket` request, which gives the watch access to the envelope.
     pub fn sign_watch(&self, request: RequestId, ticket: &TicketId) -> pb::DeviceProof {
-        self.sign_without_session(
-            &Topic::Ticket(*ticket),
-            request_hash::METHOD_WATCH,
-            request,
-            &request_hash::watch(ticket),
-        )
+        let hash = request_hash::watch(ticket);
+        self.sign_without_session(&Topic::Ticket(*ticket), request_hash::METHOD_WATCH, request, &hash)
     }
 
     /// Signs a `CancelTicket` request.
     pub fn sign_cancel(&self, request: RequestId, ticket: &TicketId) -> pb::DeviceProof {
-        self.sign_without_session(
-            &Topic::Ticket(*ticket),
-            request_hash::METHOD_CANCEL,
-            request,
-            &request_hash::cancel(ticket),
-        )
+        let hash = request_hash::cancel(ticket);
+        self.sign_without_session(&Topic::Ticket(*ticket), request_hash::METHOD_CANCEL, request, &hash)
     }
 
     /// Signs the registration of `account` with this device as its primary.
-    pub fn sign_register(
-        &self,
-        request: RequestId,
-        account: &AccountId,
-        device: &kindred_core::model::Device,
-    ) -> pb::DeviceProof {
+    pub fn sign_register(&self, request: RequestId, account: &AccountId, device: &DeviceInfo) -> pb::DeviceProof {
         let hash = request_hash::register(account, &self.key(), device);
         self.sign_possession(request_hash::METHOD_REGISTER, request, account, &hash)
     }
@@ -123,6 +106,18 @@ impl Device {
     /// Copies the nonce of `topic` to the ticket that its call produced, for the next call about that ticket.
     pub(crate) fn copy_nonce_to_ticket(&self, topic: &Topic, ticket: &TicketId) {
         self.nonces.put(&Topic::Ticket(*ticket), &self.nonces.get(topic));
+    }
+
+    /// This device with the session that a reply names.
+    pub(crate) fn linked(
+        &self,
+        account: &AccountId,
+        session: &[u8],
+        auth_epoch: u64,
+        home: &str,
+    ) -> Decoded<LinkedDevice> {
+        let (device, account, session) = (self.clone(), account.clone(), convert::session_id(session, "session")?);
+        Ok(LinkedDevice { device, account, session, auth_epoch, home_region: home.to_owned() })
     }
 
     pub(crate) fn signing(&self, topic: Topic) -> SigningContext<'_> {
@@ -219,13 +214,8 @@ impl LinkedDevice {
         approval: &Approval,
         number: Option<MatchNumber>,
     ) -> pb::DeviceProof {
-        let topic = Topic::Ticket(approval.ticket);
-        self.sign_with_topic(
-            &topic,
-            request_hash::METHOD_APPROVE,
-            request,
-            &request_hash::approve_with(approval, number),
-        )
+        let hash = request_hash::approve_with(approval, number);
+        self.sign_with_topic(&Topic::Ticket(approval.ticket), request_hash::METHOD_APPROVE, request, &hash)
     }
 }
 
@@ -263,7 +253,6 @@ impl Qr {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
 
     #[test]

@@ -1,31 +1,26 @@
 //! The system clock and entropy source. Outside simulations, nodes and clients read both only through this module.
+#![expect(clippy::disallowed_methods, reason = "the one permitted use of the system clock")]
 
 use std::sync::Arc;
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use kindred_core::env::{Clock, Entropy, Env};
 use rand::TryRng as _;
 
 /// Returns an [`Env`] backed by the operating system.
 pub fn real() -> Env {
-    Env { clock: Arc::new(SystemClock(start())), entropy: Arc::new(SystemEntropy) }
+    Env { clock: Arc::new(SystemClock(Instant::now())), entropy: Arc::new(SystemEntropy) }
 }
 
-#[allow(clippy::disallowed_methods)] // the one permitted use of the system clock
-fn start() -> std::time::Instant {
-    std::time::Instant::now()
-}
-
-struct SystemClock(std::time::Instant);
+struct SystemClock(Instant);
 
 impl Clock for SystemClock {
-    #[allow(clippy::disallowed_methods)] // the one permitted use of the system clock
     fn monotonic_ms(&self) -> u64 {
         u64::try_from(self.0.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    #[allow(clippy::disallowed_methods)] // the one permitted use of the system clock
     fn wall_ms(&self) -> u64 {
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        let since = SystemTime::now().duration_since(UNIX_EPOCH);
         since.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
     }
 }

@@ -46,7 +46,6 @@ pub mod tokens;
 mod transport;
 pub mod watch;
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -58,7 +57,7 @@ use kindred_wire::net::Net;
 use kindred_wire::nonce;
 use kindred_wire::reason::{Reason, Retry};
 use kindred_wire::status::{Failure, metadata, retry_after};
-use tonic::{Code, Status};
+use tonic::{Code, Response, Status};
 
 use crate::device::SigningContext;
 use crate::transport::approval_batcher::ApprovalBatcher;
@@ -77,6 +76,8 @@ pub use {chain::Broken, device::Member};
 /// How often a call is signed again: once for a fresh nonce, and once more if that nonce came from the wrong shard
 /// because the request named the wrong home region.
 const RESIGNS_MAX: u32 = 2;
+
+type RpcResult<Rep> = Result<Response<Rep>, Status>;
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -197,7 +198,6 @@ impl Client {
         self.with_retry_policy(retry_policy)
     }
 
-    /// The currently preferred node.
     fn channel(&self) -> (usize, RpcChannel) {
         let node = self.preferred.load(Ordering::Relaxed) % self.channels.len();
         (node, self.channels[node].clone())
@@ -215,54 +215,43 @@ impl Client {
     }
 
     /// Retries until success, a non-retryable error or the last attempt.
-    async fn call<Req, Rep, F>(&self, request: Req, call: impl Fn(RpcChannel, Req) -> F) -> Result<Rep, Error>
-    where
-        Req: Clone,
-        F: Future<Output = Result<tonic::Response<Rep>, Status>>,
-    {
-        self.call_with_metadata(request, &call).await.map(tonic::Response::into_inner)
+    async fn call<Req: Clone, Rep, F: Future<Output = RpcResult<Rep>>>(
+        &self,
+        request: Req,
+        call: impl Fn(RpcChannel, Req) -> F,
+    ) -> Result<Rep, Error> {
+        self.call_with_metadata(request, &call).await.map(Response::into_inner)
     }
 
     /// Like [`Self::call`] for a signed request. If the cluster asks for a new nonce, signs again under the same
     /// request id. Stores the nonce from the reply for the next call.
-    async fn signed<Req, Rep, F>(
+    async fn signed<Req: Clone, Rep, F: Future<Output = RpcResult<Rep>>>(
         &self,
         signers: &[SigningContext<'_>],
         sign: impl Fn() -> Req,
         call: impl Fn(RpcChannel, Req) -> F,
-    ) -> Result<Rep, Error>
-    where
-        Req: Clone,
-        F: Future<Output = Result<tonic::Response<Rep>, Status>>,
-    {
+    ) -> Result<Rep, Error> {
         signed(signers, || self.call_with_metadata(sign(), &call)).await
     }
 
-    async fn call_with_metadata<Req, Rep, F>(
+    async fn call_with_metadata<Req: Clone, Rep, F: Future<Output = RpcResult<Rep>>>(
         &self,
         request: Req,
         call: &impl Fn(RpcChannel, Req) -> F,
-    ) -> Result<tonic::Response<Rep>, Error>
-    where
-        Req: Clone,
-        F: Future<Output = Result<tonic::Response<Rep>, Status>>,
-    {
+    ) -> Result<Response<Rep>, Error> {
         self.call_with_retries(|_, channel| call(channel, request.clone())).await
     }
 
     /// The retry loop. `attempt` receives the node's index and channel.
-    async fn call_with_retries<Rep, F>(
+    async fn call_with_retries<Rep, F: Future<Output = RpcResult<Rep>>>(
         &self,
         attempt: impl Fn(usize, RpcChannel) -> F,
-    ) -> Result<tonic::Response<Rep>, Error>
-    where
-        F: Future<Output = Result<tonic::Response<Rep>, Status>>,
-    {
+    ) -> Result<Response<Rep>, Error> {
         let mut attempts = 0;
         loop {
             let (node, channel) = self.channel();
-            let answer = tokio::time::timeout(self.retry_policy.attempt, attempt(node, channel)).await;
-            let status = match answer {
+            let result = tokio::time::timeout(self.retry_policy.attempt, attempt(node, channel)).await;
+            let status = match result {
                 Ok(Ok(reply)) => {
                     self.retries.record_success();
                     return Ok(reply);
@@ -289,10 +278,10 @@ impl Client {
 }
 
 /// Runs `call`, which signs the request, and repeats it if the cluster asks for a new nonce.
-async fn signed<Rep, F>(signers: &[SigningContext<'_>], call: impl Fn() -> F) -> Result<Rep, Error>
-where
-    F: Future<Output = Result<tonic::Response<Rep>, Error>>,
-{
+async fn signed<Rep, F: Future<Output = Result<Response<Rep>, Error>>>(
+    signers: &[SigningContext<'_>],
+    call: impl Fn() -> F,
+) -> Result<Rep, Error> {
     let mut stale = 0;
     loop {
         match call().await {

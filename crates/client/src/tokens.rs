@@ -20,7 +20,6 @@ use tonic::Status;
 
 use crate::{Client, Error, LinkedDevice, may_retry, request_id};
 
-/// Delay after a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(20);
 /// Minimum delay between renewals, however often gateways reject the token.
 const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -49,10 +48,10 @@ struct TokenState {
 impl TokenRefresher {
     /// Renews immediately, then at a random point in the last third of each renewal interval, so that devices that
     /// started together do not renew together. Must be called inside a Tokio runtime.
-    pub fn start(client: &Client, env: &Env, member: LinkedDevice, audience: Audience) -> Self {
+    pub fn start(client: &Client, env: &Env, linked: LinkedDevice, audience: Audience) -> Self {
         let (sender, state) = watch::channel(TokenState::default());
         let (renew_now, mut task) = (Arc::new(Notify::new()), JoinSet::new());
-        task.spawn(refresh_loop((client.clone(), env.clone()), member, audience, sender, renew_now.clone()));
+        task.spawn(refresh_loop((client.clone(), env.clone()), linked, audience, sender, renew_now.clone()));
         Self { state, renew_now, _task: Arc::new(task) }
     }
 
@@ -89,19 +88,19 @@ impl TokenRefresher {
 /// Renews until the session ends.
 async fn refresh_loop(
     (client, env): (Client, Env),
-    member: LinkedDevice,
+    linked: LinkedDevice,
     audience: Audience,
     sender: watch::Sender<TokenState>,
     renew_now: Arc<Notify>,
 ) {
     loop {
         let wall_ms = || env.clock.wall_ms();
-        let mut renewed = client.renew_token(&member, audience, wall_ms, request_id(&env)).await;
+        let mut renewed = client.renew_token(&linked, audience, wall_ms, request_id(&env)).await;
         if renewed.as_ref().is_err_and(|error| error.reason() == Some(Reason::ProofInvalid)) {
             // A disaster recovery may have lost the session. The last token lets the cluster readmit it.
             let last = sender.borrow().token.as_ref().map(|token| token.jwt.clone());
             if let Some(last) = last {
-                renewed = client.renew_token_with_previous(&member, audience, &last, wall_ms, request_id(&env)).await;
+                renewed = client.renew_token_with_previous(&linked, audience, &last, wall_ms, request_id(&env)).await;
             }
         }
         let due = match renewed {
@@ -129,16 +128,16 @@ async fn refresh_loop(
 }
 
 impl Client {
-    /// Issues a new token for `member`'s session, regardless of the state of the previous one. `wall_ms` reads the
+    /// Issues a new token for `linked`'s session, regardless of the state of the previous one. `wall_ms` reads the
     /// device's clock in ms since the Unix epoch; return 0 to get no report of clock skew.
     pub async fn renew_token(
         &self,
-        member: &LinkedDevice,
+        linked: &LinkedDevice,
         audience: Audience,
         wall_ms: impl Fn() -> u64,
         request: RequestId,
     ) -> Result<session::RenewTokenReply, Error> {
-        self.renew_token_with_previous(member, audience, "", wall_ms, request).await
+        self.renew_token_with_previous(linked, audience, "", wall_ms, request).await
     }
 
     /// Like [`Self::renew_token`], for use after it failed with PROOF_INVALID. `last` is the device's previous token,
@@ -146,37 +145,37 @@ impl Client {
     /// readmits it.
     pub async fn renew_token_with_previous(
         &self,
-        member: &LinkedDevice,
+        linked: &LinkedDevice,
         audience: Audience,
         last: &str,
         wall_ms: impl Fn() -> u64,
         request: RequestId,
     ) -> Result<session::RenewTokenReply, Error> {
-        let hash = renew(&member.account, &member.session, audience.name());
+        let hash = renew(&linked.account, &linked.session, audience.name());
         let message = || session::RenewTokenRequest {
-            proof: Some(member.sign(METHOD_RENEW, request, &hash)),
+            proof: Some(linked.sign(METHOD_RENEW, request, &hash)),
             audience: match audience {
                 Audience::Edge => session::Audience::Edge.into(),
                 Audience::JwtOnly => session::Audience::JwtOnly.into(),
             },
             device_wall_ms: wall_ms(),
-            home_region: member.home_region.clone(),
+            home_region: linked.home_region.clone(),
             token: last.to_owned(),
         };
-        self.signed(&[member.signing()], message, async |c, r| SessionClient::new(c).renew_token(r).await).await
+        self.signed(&[linked.signing()], message, async |c, r| SessionClient::new(c).renew_token(r).await).await
     }
 
     #[doc(hidden)]
     #[deprecated(note = "renamed to `renew_token_with_previous`")]
     pub async fn renew_token_by(
         &self,
-        member: &LinkedDevice,
+        linked: &LinkedDevice,
         audience: Audience,
         last: &str,
         wall_ms: impl Fn() -> u64,
         request: RequestId,
     ) -> Result<session::RenewTokenReply, Error> {
-        self.renew_token_with_previous(member, audience, last, wall_ms, request).await
+        self.renew_token_with_previous(linked, audience, last, wall_ms, request).await
     }
 
     /// Registers the token's device as connected to `gateway`. [`crate::Gateway::connect`] also watches for takeovers.

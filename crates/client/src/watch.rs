@@ -18,7 +18,7 @@ use crate::{Client, Device, Error, RESIGNS_MAX, may_retry};
 pub struct TicketWatch {
     client: Client,
     request: pairing::WatchTicketRequest,
-    // Signs each attempt to open the watch, so that the proof always has the latest nonce.
+    /// Signs each attempt to open the watch, so that the proof always has the latest nonce.
     device: Option<(Device, RequestId)>,
     stale: u32,
     stream: Option<Streaming<pairing::WatchTicketReply>>,
@@ -38,20 +38,12 @@ pub struct AccountWatch {
 }
 
 impl Client {
-    /// Watches `ticket`. With a proof from [`crate::Device::sign_watch`], the LINKED event includes the envelope, but
+    /// Watches `ticket`. With a proof from [`Device::sign_watch`], the LINKED event includes the envelope, but
     /// the watch cannot resume once the proof's nonce expires. [`Self::watch_ticket_as`] avoids that.
     pub fn watch_ticket(&self, ticket: &TicketId, access: Access) -> TicketWatch {
         let request = pairing::WatchTicketRequest { ticket: raw(ticket.as_bytes()), access: Some(access) };
-        TicketWatch {
-            client: self.clone(),
-            request,
-            device: None,
-            stale: 0,
-            stream: None,
-            node: 0,
-            last: None,
-            failures: 0,
-        }
+        let client = self.clone();
+        TicketWatch { client, request, device: None, stale: 0, stream: None, node: 0, last: None, failures: 0 }
     }
 
     /// Watches `ticket` as the device that opened it, signing again when needed. The LINKED event includes the
@@ -208,7 +200,6 @@ impl AccountWatch {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
     use crate::{Approve, LinkedDevice};
     use kindred_core::id::{ClusterId, DeviceKey, SessionId};
@@ -226,22 +217,22 @@ mod tests {
         let device = Device::new(&[1; 32], ClusterId([2; 16]));
         let (request, ticket, session) = (RequestId([3; 16]), TicketId([4; 16]), SessionId([5; 16]));
         let account = AccountId::new(b"ann").unwrap();
-        let mut member = LinkedDevice {
+        let mut linked = LinkedDevice {
             device: device.clone(),
             account: account.clone(),
             session,
             auth_epoch: 1,
             home_region: String::new(),
         };
-        let what = Approve { ticket, device_key: DeviceKey([6; 32]), replaces: None, envelope: Vec::new() };
+        let link = Approve { ticket, device_key: DeviceKey([6; 32]), replaces: None, envelope: Vec::new() };
         assert!(spawnable(client.cluster()).await.is_err());
         assert!(spawnable(client.open(&device, &Requester::default(), request)).await.is_err());
-        assert!(spawnable(client.scan(&mut member, &[0; 34], request)).await.is_err());
-        assert!(spawnable(client.approve(&member, &what, request)).await.is_err());
-        assert!(spawnable(client.deny(&member, &ticket, request)).await.is_err());
+        assert!(spawnable(client.scan(&mut linked, &[0; 34], request)).await.is_err());
+        assert!(spawnable(client.approve(&linked, &link, request)).await.is_err());
+        assert!(spawnable(client.deny(&linked, &ticket, request)).await.is_err());
         assert!(spawnable(client.cancel(&device, &ticket, request)).await.is_err());
-        assert!(spawnable(client.unlink(&member, &session, request)).await.is_err());
-        assert!(spawnable(client.unlink_others(&mut member, request)).await.is_err());
+        assert!(spawnable(client.unlink(&linked, &session, request)).await.is_err());
+        assert!(spawnable(client.unlink_others(&mut linked, request)).await.is_err());
         assert!(spawnable(client.sessions(&account, "")).await.is_err());
         let access = Access::WatchSecret(raw(&[0; 32]));
         assert!(spawnable(client.watch_ticket(&ticket, access).next()).await.is_err());

@@ -68,7 +68,7 @@ pub use ChainError as Broken;
 /// Computes the value that `change.digest` must have. Fails if the change cannot be decoded.
 pub fn next_digest(before: &Digest, change: &pb::SetChange) -> Decoded<Digest> {
     let added = change.added.iter().map(decode_added).collect::<Decoded<Vec<_>>>()?;
-    let ended = change.ended.iter().map(ended).collect::<Decoded<Vec<_>>>()?;
+    let ended = change.ended.iter().map(decode_ended).collect::<Decoded<Vec<_>>>()?;
     Ok(set_digest::next_from_parts(before, change.version, added, ended))
 }
 
@@ -161,7 +161,7 @@ impl View {
         let mut sessions = self.sessions.clone();
         for change in changes {
             let other = |session| ChainError::OtherSessions { version: change.version, session };
-            for (id, seq, _) in change.ended.iter().map(ended).collect::<Decoded<Vec<_>>>()? {
+            for (id, seq, _) in change.ended.iter().map(decode_ended).collect::<Decoded<Vec<_>>>()? {
                 if sessions.remove(&id) != Some(seq) {
                     return Err(other(id));
                 }
@@ -220,11 +220,8 @@ impl View {
 
     /// Applies a `ListSessions` reply with [`Self::replace`].
     pub fn list(&mut self, list: &pb::ListSessionsReply) -> Result<(), ChainError> {
-        self.replace(&pb::Snapshot {
-            sessions: list.sessions.clone(),
-            set_version: list.set_version,
-            set_digest: list.set_digest.clone(),
-        })
+        let (sessions, set_digest) = (list.sessions.clone(), list.set_digest.clone());
+        self.replace(&pb::Snapshot { sessions, set_version: list.set_version, set_digest })
     }
 
     /// Applies the `Reconcile` reply for this view: changes or a snapshot if the view is behind. Fails if the result
@@ -290,7 +287,7 @@ fn decode_added(session: &pb::SessionRecord) -> Decoded<(SessionId, u64, DeviceK
 }
 
 /// Uses the reason's wire number, so that reasons unknown to this release hash correctly.
-fn ended(tombstone: &pb::Tombstone) -> Decoded<(SessionId, u64, u64)> {
+fn decode_ended(tombstone: &pb::Tombstone) -> Decoded<(SessionId, u64, u64)> {
     let session = tombstone.session.as_ref().ok_or(Invalid("ended.session"))?;
     let reason = u64::try_from(tombstone.reason).map_err(|_| Invalid("ended.reason"))?;
     Ok((convert::session_id(&session.session, "ended.session")?, session.seq, reason))

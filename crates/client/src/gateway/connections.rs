@@ -30,7 +30,6 @@ use super::verdict::{Session, SignedOut};
 use crate::revocations::{EndedSession, FeedEvent};
 use crate::{Client, Error};
 
-/// Interval between polls for takeovers.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum concurrent lookups of the gateway that took a connection over.
 const CONCURRENT_LOOKUPS: usize = 16;
@@ -89,14 +88,13 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let mut entry = self.connections.entries();
-        if entry.get(&self.session).is_some_and(|entry| entry.local_id == self.local_id) {
-            entry.remove(&self.session);
+        let mut entries = self.connections.entries();
+        if entries.get(&self.session).is_some_and(|entry| entry.local_id == self.local_id) {
+            entries.remove(&self.session);
         }
     }
 }
 
-/// All connections of one gateway.
 pub(crate) struct Connections {
     name: String,
     env: Env,
@@ -130,7 +128,6 @@ impl Connections {
         self.entries.lock()
     }
 
-    /// Registers the connection with the cluster and starts tracking it.
     pub(crate) async fn acquire(
         self: &Arc<Self>,
         client: &Client,
@@ -147,20 +144,19 @@ impl Connections {
 
     /// Tracks a connection and closes the older one if the session already has one here.
     pub(super) fn track(self: &Arc<Self>, session: &Session, number: u64, local_id: u64) -> Connection {
-        let (account, (notifier, closed)) = (session.account.clone(), watch::channel(None));
+        let (account, (sender, closed)) = (session.account.clone(), watch::channel(None));
         let takeover = CloseReason::Replaced { gateway: self.name.clone(), since_wall_ms: self.env.clock.wall_ms() };
-        let mut entry = self.entries();
+        let mut entries = self.entries();
         // Replies may arrive out of connection-number order.
-        if entry.get(&session.id).is_some_and(|other| (other.number, other.local_id) > (number, local_id)) {
-            mark_replaced(&notifier, takeover);
-        } else if let Some(before) = entry.insert(session.id, Entry { account, number, local_id, closed: notifier }) {
+        if entries.get(&session.id).is_some_and(|other| (other.number, other.local_id) > (number, local_id)) {
+            mark_replaced(&sender, takeover);
+        } else if let Some(before) = entries.insert(session.id, Entry { account, number, local_id, closed: sender }) {
             mark_replaced(&before.closed, takeover);
         }
-        drop(entry);
+        drop(entries);
         Connection { session: session.id, number, local_id, closed, connections: self.clone() }
     }
 
-    /// Closes the connections of these sessions, if they have any.
     pub(crate) fn end(&self, ended: Vec<SignedOut>) {
         for ended in ended {
             if let Some(entry) = self.entries().get(&ended.session) {
@@ -183,12 +179,12 @@ impl Connections {
         let question = |connection: &OpenConnection| pb::Question {
             account: raw(connection.account.as_bytes()),
             session: raw(connection.session.as_bytes()),
-            ..pb::Question::default()
+            ..Default::default()
         };
         let message = pb::ValidateStreamRequest {
             level: pb::Level::Local.into(),
             questions: batch.iter().map(question).collect(),
-            ..pb::ValidateStreamRequest::default()
+            ..Default::default()
         };
         let Ok(answer) = client.validate_many(message).await else { return };
         let numbers = answer.replies.into_iter().map(|reply| match reply.verdict {
@@ -210,28 +206,24 @@ impl Connections {
         let question = pb::ValidateRequest {
             account: raw(connection.account.as_bytes()),
             session: raw(connection.session.as_bytes()),
-            ..pb::ValidateRequest::default()
+            ..Default::default()
         };
         let Ok(pb::ValidateReply { verdict: Some(Verdict::Valid(valid)), .. }) = client.validate(question).await else {
             return;
         };
         let Some(by) = valid.session.and_then(|session| session.connection) else { return };
         if let Some(entry) = self.entries().get(&connection.session).filter(|entry| entry.number < by.number) {
-            mark_replaced(
-                &entry.closed,
-                CloseReason::Replaced { gateway: by.gateway, since_wall_ms: by.since_wall_ms },
-            );
+            let takeover = CloseReason::Replaced { gateway: by.gateway, since_wall_ms: by.since_wall_ms };
+            mark_replaced(&entry.closed, takeover);
         }
     }
 }
 
 /// Does not overwrite an earlier close reason, such as a sign-out.
 fn mark_replaced(closed: &watch::Sender<Option<CloseReason>>, by: CloseReason) {
-    closed.send_if_modified(|notifier| {
-        let is_first = notifier.is_none();
-        if is_first {
-            *notifier = Some(by);
-        }
+    closed.send_if_modified(|reason| {
+        let is_first = reason.is_none();
+        reason.get_or_insert(by);
         is_first
     });
 }
@@ -240,13 +232,7 @@ fn mark_replaced(closed: &watch::Sender<Option<CloseReason>>, by: CloseReason) {
 /// event is being applied.
 pub(crate) fn revoked_sessions(event: &FeedEvent) -> Vec<SignedOut> {
     let (FeedEvent::Ended { sessions, .. } | FeedEvent::Snapshot { sessions, .. }) = event else { return Vec::new() };
-    let signed_out = |ended: &EndedSession| SignedOut {
-        session: ended.session,
-        seq: ended.seq,
-        reason: ended.reason,
-        log_index: ended.log_index,
-    };
-    sessions.iter().map(signed_out).collect()
+    sessions.iter().map(EndedSession::signed_out).collect()
 }
 
 /// Polls all connections for takeovers until the gateway is dropped.

@@ -7,33 +7,25 @@ use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{Digest, SessionId};
 use kindred_test_support::allocation::bounded;
 use kindred_test_support::fuzz;
-use kindred_wire::convert::raw;
-use kindred_wire::pb::edge::v1::{GetKeysReply, SigningKey};
-use kindred_wire::token::signing::{Signer, kid};
+use kindred_wire::pb::edge::v1::GetKeysReply;
 use prost::Message as _;
 
 use super::keys::Keys;
 use super::state::GatewayState;
 use super::state_file;
+use super::tests::key_set;
 use crate::env;
 use crate::revocations::{EndReason, EndedSession, FeedEvent, Position};
 
 const SHARD: u32 = 100;
 
-fn keys(version: u64) -> GetKeysReply {
-    let id = Signer::new(&[1; 32]).id();
-    let (region, public_key) = ("eu".to_owned(), raw(id.as_bytes()));
-    let key = SigningKey { kid: kid(&region, &id), region, public_key, ..SigningKey::default() };
-    GetKeysReply { version, keys: vec![key], issuer: "https://kindred.example".into() }
-}
-
 #[test]
 fn fuzzed_state_file() {
     let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("known");
+    let path = dir.path().join("state");
     let new_state = || GatewayState::new(env::real(), 86_400_000, 1_000);
     let original = new_state();
-    original.apply_keys(keys(1));
+    original.apply_keys(key_set(1, &[("eu", 1)]));
     let (session, reason) = (SessionId([2; 16]), EndReason::SelfLogout);
     let sessions = vec![EndedSession { session, seq: 3, reason, log_index: 40, keep_ms: 3_600_000 }];
     let event = FeedEvent::Ended { shard: SHARD, sessions, position: Position::default() };
@@ -54,8 +46,8 @@ fn fuzzed_state_file() {
 
 #[test]
 fn fuzzed_key_set() {
-    let current = Keys::default().next(keys(3)).unwrap();
-    fuzz::run(2, vec![keys(4).encode_to_vec()], 3_000, |bytes| {
+    let current = Keys::default().next(key_set(3, &[("eu", 1)])).unwrap();
+    fuzz::run(2, vec![key_set(4, &[("eu", 1)]).encode_to_vec()], 3_000, |bytes| {
         let Ok(reply) = GetKeysReply::decode(bytes) else { return };
         let (version, is_other) = (reply.version, reply.issuer != current.set.issuer);
         if let Some(next) = bounded(bytes, || current.next(reply)) {

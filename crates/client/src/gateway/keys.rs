@@ -10,7 +10,6 @@ use kindred_wire::token::signing::{KeySet, kid};
 /// Slots in the table of published keys. If two keys collide, one key's tokens are verified on every check.
 const PUBLISHED_KEY_SLOTS: usize = 1_024;
 
-/// One accepted key set.
 #[derive(Default)]
 pub(crate) struct Keys {
     pub(crate) set: KeySet,
@@ -67,7 +66,6 @@ impl PublishedKeys {
         self.0[number as usize % PUBLISHED_KEY_SLOTS].load(Ordering::Relaxed) == number
     }
 
-    /// Replaces the contents with the keys of this set.
     pub(crate) fn replace(&self, keys: &Keys) {
         for (slot, index) in self.0.iter().zip(0..) {
             let number = keys.numbers.values().copied().find(|number| *number as usize % PUBLISHED_KEY_SLOTS == index);

@@ -16,6 +16,7 @@
 mod connections;
 #[cfg(test)]
 mod fuzz;
+mod hashes;
 mod keys;
 mod prefetch;
 mod revocation_filter;
@@ -26,7 +27,6 @@ mod state_file;
 #[cfg(test)]
 mod tests;
 mod token_cache;
-mod token_hash;
 mod verdict;
 
 use std::io;
@@ -60,7 +60,7 @@ pub use verdict::{Session, SignedOut, Verdict};
 /// Key refresh interval. Keys are published at least an hour before use, and heartbeats announce changes.
 const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Minimum interval between refreshes triggered by unknown key ids, which bounds the load that forged tokens cause.
-pub(crate) const KEY_REFRESH_COOLDOWN: Duration = Duration::from_secs(30);
+const KEY_REFRESH_COOLDOWN: Duration = Duration::from_secs(30);
 /// Retry interval if no node replied or none had the latest keys.
 const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const KEY_RETRY_POLICY: RetryPolicy = RetryPolicy {
@@ -69,14 +69,11 @@ const KEY_RETRY_POLICY: RetryPolicy = RetryPolicy {
     pause: Duration::from_millis(50),
     pause_max: Duration::from_secs(1),
 };
-/// Interval between writes of the state file.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);
-/// Maximum concurrent [`Gateway::confirm`] calls.
 const CONFIRMS_MAX: usize = 256;
 /// Deadline for [`Gateway::confirm`] and [`Gateway::connect`], including retries.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-/// The retry hint in [`Verdict::Undetermined`].
-pub(crate) const RETRY_AFTER_MS: u64 = 1_000;
+const RETRY_AFTER_MS: u64 = 1_000;
 
 /// Configuration of a [`Gateway`].
 #[derive(Clone, Debug)]
@@ -142,7 +139,7 @@ impl Gateway {
         if let Some(path) = &options.file {
             match state_file::read(&state, path) {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    tracing::warn!(%error, path = %path.display(), "ignoring corrupt gateway state file; starting with empty state");
+                    tracing::warn!(%error, path = %path.display(), "ignoring corrupt gateway state file");
                 }
                 read => read?,
             }
@@ -204,11 +201,9 @@ impl Gateway {
                 None => undetermined,
             },
             Some(NodeVerdict::Suspended(received)) => Verdict::Suspended { since_ms: received.since_ms },
-            Some(NodeVerdict::Undetermined(received)) => {
-                Verdict::Undetermined { retry_after_ms: received.retry_after_ms }
-            }
-            Some(NodeVerdict::Stale(received)) => {
-                TokenError::from_proto(received.problem()).map_or(undetermined, Verdict::Stale)
+            Some(NodeVerdict::Undetermined(hint)) => Verdict::Undetermined { retry_after_ms: hint.retry_after_ms },
+            Some(NodeVerdict::Stale(stale)) => {
+                TokenError::from_proto(stale.problem()).map_or(undetermined, Verdict::Stale)
             }
             Some(NodeVerdict::Malformed(received)) => {
                 TokenError::from_proto(received.problem()).map_or(undetermined, Verdict::Malformed)
@@ -270,17 +265,11 @@ fn tombstone(received: Option<&pb::Tombstone>, id: &SessionId) -> Option<SignedO
     Some(SignedOut { session: *id, seq: record.seq, reason, log_index })
 }
 
-async fn save(state: &Arc<GatewayState>, options: &Arc<Options>) -> io::Result<()> {
-    if options.file.is_none() || !*state.is_ready().borrow() {
-        return Ok(());
-    }
+async fn save(state: &Arc<GatewayState>, options: &Options) -> io::Result<()> {
+    let Some(path) = options.file.clone().filter(|_| *state.is_ready().borrow()) else { return Ok(()) };
     let _saving = state.saving.lock().await;
-    let (state, options) = (state.clone(), options.clone());
-    let written = tokio::task::spawn_blocking(move || match &options.file {
-        Some(path) => state_file::write(&state, path),
-        None => Ok(()),
-    });
-    written.await.map_err(io::Error::other)?
+    let state = state.clone();
+    tokio::task::spawn_blocking(move || state_file::write(&state, &path)).await.map_err(io::Error::other)?
 }
 
 async fn save_periodically(state: Arc<GatewayState>, options: Arc<Options>) {
@@ -296,14 +285,14 @@ async fn save_periodically(state: Arc<GatewayState>, options: Arc<Options>) {
 async fn refresh_keys(state: Arc<GatewayState>, client: Client) {
     loop {
         let started = Instant::now();
-        let answer = client.signing_keys_with_clock(state.keys().set.version).await;
-        let is_answered = answer.is_ok();
-        if let Ok((received, wall_ms)) = answer {
+        let reply = client.signing_keys_with_clock(state.keys().set.version).await;
+        let has_reply = reply.is_ok();
+        if let Ok((received, wall_ms)) = reply {
             wall_ms.into_iter().for_each(|wall_ms| state.set_clock(wall_ms));
             state.apply_keys(received);
         }
         let mut due =
-            started + if is_answered && state.has_latest_keys() { KEY_REFRESH_INTERVAL } else { KEY_RETRY_INTERVAL };
+            started + if has_reply && state.has_latest_keys() { KEY_REFRESH_INTERVAL } else { KEY_RETRY_INTERVAL };
         loop {
             tokio::select! {
                 biased;

@@ -5,8 +5,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::hashes::SessionHash;
 use super::prefetch::prefetch;
-use super::token_cache::SessionHash;
 
 /// 2 MiB in total. With a million sessions, the false-positive rate is about 1%.
 const WORDS: usize = 1 << 18;
@@ -21,12 +21,10 @@ impl Default for RevocationFilter {
 }
 
 impl RevocationFilter {
-    /// Prefetches the word that [`Self::may_contain`] will read.
     pub(crate) fn prefetch(&self, hash: SessionHash) {
         prefetch(&self.0[word_and_mask(hash).0]);
     }
 
-    /// If false, the session is neither revoked nor suspended.
     pub(crate) fn may_contain(&self, hash: SessionHash) -> bool {
         let (word, bits) = word_and_mask(hash);
         self.0[word].load(Ordering::Acquire) & bits == bits

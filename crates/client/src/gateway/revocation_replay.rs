@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kindred_core::id::SessionId;
 use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
-use kindred_core::recovery::incarnation::of;
+use kindred_core::recovery::incarnation;
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::pb::edge::v1::revocations_client::RevocationsClient;
 use tokio::time::sleep;
@@ -30,7 +30,6 @@ use crate::{Client, Error, may_retry};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The replays that are being prepared or sent.
 #[derive(Default)]
 pub(crate) struct RevocationReplay {
     /// The sessions in each unfinished snapshot. Tracked only for shards with an earlier position.
@@ -78,7 +77,7 @@ async fn lost_revocations(
     for slice in 0..SLICES {
         let now_ms = state.now_ms();
         let is_lost = |ended: &EndedSession| {
-            ended.keep_ms > 0 && of(ended.log_index) < incarnation && !in_snapshot.contains(&ended.session)
+            ended.keep_ms > 0 && incarnation::of(ended.log_index) < incarnation && !in_snapshot.contains(&ended.session)
         };
         let of_shard = |(at, ended): (u32, EndedSession)| (belongs_to_shard(at) && is_lost(&ended)).then_some(ended);
         lost.extend(state.revoked().export_slice(slice, now_ms).filter_map(of_shard));

@@ -9,12 +9,11 @@ use std::sync::Arc;
 
 use kindred_core::id::SessionId;
 
+use super::hashes::{SessionHash, session_hash};
 use super::revocation_filter::RevocationFilter;
-use super::token_cache::{SessionHash, session_hash};
 use super::verdict::SignedOut;
 use crate::revocations::{EndedSession, FeedEvent, Position, SuspendedSession};
 
-/// Revocations expire in buckets of this duration.
 const EXPIRY_BUCKET_MS: i64 = 10 * 60_000;
 /// The set is copied in this many slices, so that a check waits for at most one.
 pub(crate) const SLICES: usize = 256;
@@ -30,7 +29,6 @@ pub(crate) struct RevocationSet {
     suspended: BTreeMap<(SessionHash, SessionId, u32), Suspension>,
     /// Covers both revoked and suspended sessions.
     pub(crate) filter: Arc<RevocationFilter>,
-    /// Revoked sessions by expiry bucket.
     expiries: BTreeMap<i64, Vec<SessionId>>,
     /// Per shard, the time up to which no revocation is missing; `None` until its first snapshot is complete.
     shards: BTreeMap<u32, Option<i64>>,
@@ -127,10 +125,7 @@ impl RevocationSet {
 
     /// Sets the list of shards. An empty list means that no node has sent one yet.
     pub(crate) fn set_shards(&mut self, shards: &BTreeSet<u32>) {
-        if shards.is_empty() {
-            return;
-        }
-        if self.shards.keys().eq(shards) {
+        if shards.is_empty() || self.shards.keys().eq(shards) {
             return;
         }
         // A new shard has no revocations from before the time up to which all other shards are complete.
@@ -141,7 +136,6 @@ impl RevocationSet {
         }
     }
 
-    /// Applies a feed event.
     pub(crate) fn apply(&mut self, event: FeedEvent, now_ms: i64) {
         #[cfg(kindred_mutants)]
         if kindred_core::mutants::is("snapshot-removes") && matches!(event, FeedEvent::Snapshot { .. }) {
@@ -164,9 +158,8 @@ impl RevocationSet {
     }
 
     fn add(&mut self, shard: u32, sessions: Vec<EndedSession>, now_ms: i64) {
-        for EndedSession { session, seq, reason, log_index, keep_ms } in sessions {
-            let until_ms = now_ms.saturating_add_unsigned(keep_ms);
-            self.end(SignedOut { session, seq, reason, log_index }, shard, until_ms);
+        for ended in sessions {
+            self.end(ended.signed_out(), shard, now_ms.saturating_add_unsigned(ended.keep_ms));
         }
     }
 
@@ -230,8 +223,8 @@ impl RevocationSet {
                     let partition = self.sessions.partition_mut(hash);
                     partition.remove(&session);
                     // A suspended session may share its filter bits.
-                    let suspension = self.suspended.range(partition_range(hash)).map(|((hash, ..), _)| *hash);
-                    self.filter.remove(hash, partition.keys().map(session_hash).chain(suspension));
+                    let suspended = self.suspended.range(partition_range(hash)).map(|((hash, ..), _)| *hash);
+                    self.filter.remove(hash, partition.keys().map(session_hash).chain(suspended));
                 }
             }
         }
@@ -246,7 +239,6 @@ impl RevocationSet {
         })
     }
 
-    /// Restores one shard from the state file.
     pub(crate) fn restore(&mut self, shard: u32, complete_ms: Option<i64>, sessions: Vec<EndedSession>, now_ms: i64) {
         self.add(shard, sessions, now_ms);
         self.shards.insert(shard, complete_ms);

@@ -13,15 +13,15 @@ use kindred_wire::token::{Audience, LEEWAY_S, TOKEN_BYTES_MAX, TokenError, claim
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::{Mutex, Notify, watch};
 
+use super::hashes::{SessionHash, session_hash, session_hash_in};
 use super::keys::{Keys, PublishedKeys};
 use super::revocation_filter::RevocationFilter;
 use super::revocation_set::RevocationSet;
-use super::token_cache::{CachedToken, SessionHash, TokenCache, session_hash, session_hash_in};
+use super::token_cache::{CachedToken, TokenCache};
 use super::verdict::{Session, SignedOut, Verdict};
 use super::{KEY_REFRESH_COOLDOWN, RETRY_AFTER_MS};
 use crate::revocations::{FeedEvent, Position};
 
-/// The timestamp of something that has not happened.
 const NEVER_MS: i64 = i64::MIN;
 
 /// Times are milliseconds on the gateway's monotonic clock, negative before its start. The local wall clock is used
@@ -90,7 +90,6 @@ impl GatewayState {
         self.verify(token).map(|(session, _)| session)
     }
 
-    /// Like [`Self::session`], and also returns the session's hash.
     fn verify(&self, token: &str) -> Result<(Session, SessionHash), Verdict> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(Verdict::Malformed(TokenError::Unreadable));
@@ -116,11 +115,8 @@ impl GatewayState {
         if let (Some(signer), Some(subject)) = (keys.number(&verified.kid), verified.subject)
             && own_hash == hash
         {
-            self.tokens.put(
-                cache_key,
-                &CachedToken { session, expires_s, signer, subject },
-                self.wall_s(self.now_ms()),
-            );
+            let cached = CachedToken { session, expires_s, signer, subject };
+            self.tokens.put(cache_key, &cached, self.wall_s(self.now_ms()));
         }
         Ok((Session { account: verified.claims.account, id: session, expires_s }, own_hash))
     }
@@ -169,11 +165,7 @@ impl GatewayState {
             return None;
         }
         let revoked = self.revoked();
-        let suspended = || {
-            revoked
-                .suspended(session, self.now_ms())
-                .map(|window_start_ms| Verdict::Suspended { since_ms: window_start_ms })
-        };
+        let suspended = || revoked.suspended(session, self.now_ms()).map(|since_ms| Verdict::Suspended { since_ms });
         revoked.get(session).map(Verdict::SignedOut).or_else(suspended)
     }
 
@@ -200,7 +192,6 @@ impl GatewayState {
         u64::try_from(wall_ms.div_euclid(1_000)).unwrap_or_default()
     }
 
-    /// Applies a `GetKeys` reply.
     pub(crate) fn apply_keys(&self, reply: GetKeysReply) {
         let current = self.keys.load();
         let is_same = reply.version > 0 && (&reply.issuer, reply.version) == (&current.set.issuer, current.set.version);
@@ -240,7 +231,6 @@ impl GatewayState {
         });
     }
 
-    /// Records a sign-out that a node reported for one session.
     pub(crate) fn record_sign_out(&self, ended: SignedOut, shard: u32, keep_ms: u64) {
         self.update_revocations(|revoked, now_ms| revoked.end(ended, shard, now_ms.saturating_add_unsigned(keep_ms)));
     }
@@ -263,7 +253,6 @@ impl GatewayState {
         self.keys.load_full()
     }
 
-    /// Synchronizes with a node's current wall clock.
     pub(crate) fn set_clock(&self, wall_ms: u64) {
         let wall_ms = i64::try_from(wall_ms).unwrap_or(i64::MAX);
         self.wall_offset_ms.store(wall_ms.saturating_sub(self.now_ms()), Ordering::Relaxed);
@@ -304,7 +293,6 @@ impl GatewayState {
     }
 }
 
-/// Whether a verified token is bound to this device key.
 fn is_bound_to(token: &str, holder: &DeviceKey) -> bool {
     claims(token).is_some_and(|claims| claims.holder == thumbprint(holder))
 }

@@ -9,7 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use kindred_core::crypto::canonical::sha256;
-use kindred_core::id::{Digest, SessionId};
+use kindred_core::id::Digest;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::edge::v1::{GetKeysReply, Revocation, SuspensionNotice};
 use kindred_wire::pb::session::v1 as pb;
@@ -117,11 +117,12 @@ pub(crate) fn read(state: &GatewayState, path: &Path) -> io::Result<()> {
             let complete_ms = age_ms
                 .filter(|_| is_clock_trusted)
                 .map(|age_ms| now_ms.saturating_sub_unsigned(age_ms.saturating_add(since_ms)));
-            let sessions = revocations.into_iter().filter_map(ended).collect();
+            let sessions = revocations.iter().filter_map(EndedSession::decode).collect();
             revoked.restore(shard, complete_ms, sessions, now_ms);
             // Downtime does count against a suspension, so that none outlasts its limit.
             let passed_ms = if is_clock_trusted { since_ms } else { 0 };
-            let suspended = suspensions.into_iter().filter_map(|record| suspended(&record, passed_ms)).collect();
+            let suspended =
+                suspensions.into_iter().filter_map(|notice| SuspendedSession::decode(&notice, passed_ms)).collect();
             revoked.suspend(shard, suspended, now_ms);
             revoked.positions.extend(position.map(|position| (shard, position)));
         }
@@ -135,18 +136,7 @@ pub(crate) fn revocation(ended: EndedSession) -> Revocation {
     Revocation { session: raw(session.as_bytes()), seq, reason: reason.into(), log_index, keep_ms }
 }
 
-fn ended(record: Revocation) -> Option<EndedSession> {
-    let session = SessionId::from_slice(&record.session)?;
-    let (reason, log_index) = (record.reason(), record.log_index);
-    Some(EndedSession { session, seq: record.seq, reason, log_index, keep_ms: record.keep_ms })
-}
-
 fn notice(suspended: SuspendedSession) -> SuspensionNotice {
     let SuspendedSession { session, since_ms, keep_ms } = suspended;
     SuspensionNotice { session: raw(session.as_bytes()), since_ms, keep_ms }
-}
-
-fn suspended(record: &SuspensionNotice, passed_ms: u64) -> Option<SuspendedSession> {
-    let (session, keep_ms) = (SessionId::from_slice(&record.session)?, record.keep_ms.saturating_sub(passed_ms));
-    Some(SuspendedSession { session, since_ms: record.since_ms.saturating_add(passed_ms), keep_ms })
 }

@@ -29,7 +29,6 @@ use crate::revocations::{EndedSession, FeedEvent, Position, SuspendedSession};
 const ISSUER: &str = "https://kindred.example";
 const SHARD: u32 = 100;
 const HOUR_MS: u64 = 3_600_000;
-/// An arbitrary time.
 const NOW_S: u64 = 1_800_000_000;
 const DEVICE: DeviceKey = DeviceKey([8; 32]);
 
@@ -56,7 +55,6 @@ impl Entropy for FakeEnv {
     }
 }
 
-/// A gateway state and its clocks.
 struct Fixture {
     fake: FakeEnv,
     state: GatewayState,
@@ -102,7 +100,7 @@ impl Fixture {
     }
 
     fn heartbeat(&self) {
-        self.receive(FeedEvent::Alive { shard: SHARD, age_ms: 0, key_set_version: 1 });
+        self.receive(alive(SHARD, 0));
     }
 
     fn end(&self, sessions: &[u8]) {
@@ -125,17 +123,17 @@ fn new_state(fake: &FakeEnv) -> GatewayState {
     GatewayState::new(env(fake), u64::try_from(FAILSTATIC_MAX.as_millis()).unwrap(), 1_000)
 }
 
-fn key_set(version: u64, keys: &[(&str, u8)]) -> GetKeysReply {
+pub(super) fn key_set(version: u64, keys: &[(&str, u8)]) -> GetKeysReply {
     let keys = keys.iter().map(|(region, secret)| {
         let id = Signer::new(&[*secret; 32]).id();
-        SigningKey {
-            kid: kid(region, &id),
-            region: (*region).to_owned(),
-            public_key: raw(id.as_bytes()),
-            ..SigningKey::default()
-        }
+        let (region, public_key) = ((*region).to_owned(), raw(id.as_bytes()));
+        SigningKey { kid: kid(&region, &id), region, public_key, ..SigningKey::default() }
     });
     GetKeysReply { version, keys: keys.collect(), issuer: ISSUER.to_owned() }
+}
+
+fn alive(shard: u32, age_ms: u64) -> FeedEvent {
+    FeedEvent::Alive { shard, age_ms, key_set_version: 1 }
 }
 
 fn ended(session: u8) -> EndedSession {
@@ -165,6 +163,10 @@ fn token(session: u8) -> String {
     signed(&claims(session), ISSUER, 1)
 }
 
+fn expiring(expires_s: u64) -> String {
+    signed(&Claims { expires_s, ..claims(1) }, ISSUER, 1)
+}
+
 fn signed(claims: &Claims, issuer: &str, secret: u8) -> String {
     sign(claims, issuer, &Signer::new(&[secret; 32]))
 }
@@ -181,8 +183,8 @@ fn forged(token: &str, part: usize, change: impl Fn(String) -> String) -> String
 
 /// A token for home region `eu`, signed with the key of `us`.
 fn signed_by_other_region(claims: &Claims) -> String {
-    let there = signed(&Claims { region: "us".into(), ..claims.clone() }, ISSUER, 2);
-    let forged = forged(&there, 1, |claims| claims.replace("\"us\"", "\"eu\""));
+    let other = signed(&Claims { region: "us".into(), ..claims.clone() }, ISSUER, 2);
+    let forged = forged(&other, 1, |claims| claims.replace("\"us\"", "\"eu\""));
     let body = forged.rsplit_once('.').unwrap().0;
     let signature = ed25519_dalek::SigningKey::from_bytes(&[2; 32]).sign(body.as_bytes());
     format!("{body}.{}", URL_SAFE_NO_PAD.encode(signature.to_bytes()))
@@ -235,8 +237,8 @@ fn sessions_stay_valid_for_the_failstatic_window() {
     // All nodes go down now. A token that expires later stays valid, because it could not have been renewed.
     fixture.advance(24 * HOUR_MS - 10_000);
     fixture.assert_verdict(&token(1), "Valid");
-    fixture.assert_verdict(&signed(&Claims { expires_s: NOW_S + 600, ..claims(1) }, ISSUER, 1), "Valid");
-    fixture.assert_verdict(&signed(&Claims { expires_s: NOW_S - 600, ..claims(1) }, ISSUER, 1), "Stale(Expired)");
+    fixture.assert_verdict(&expiring(NOW_S + 600), "Valid");
+    fixture.assert_verdict(&expiring(NOW_S - 600), "Stale(Expired)");
     fixture.advance(10_000);
     fixture.assert_verdict(&token(1), "Undetermined");
     fixture.assert_verdict(&token(2), "SignedOut");
@@ -250,9 +252,9 @@ fn sessions_stay_valid_for_the_failstatic_window() {
 fn partitioned_node_does_not_refresh_the_state() {
     let fixture = Fixture::new();
     fixture.advance(25 * HOUR_MS);
-    fixture.receive(FeedEvent::Alive { shard: SHARD, age_ms: 24 * HOUR_MS, key_set_version: 1 });
+    fixture.receive(alive(SHARD, 24 * HOUR_MS));
     fixture.assert_verdict(&token(1), "Undetermined");
-    fixture.receive(FeedEvent::Alive { shard: SHARD, age_ms: 2 * HOUR_MS, key_set_version: 1 });
+    fixture.receive(alive(SHARD, 2 * HOUR_MS));
     fixture.assert_verdict(&token(1), "Valid");
 }
 
@@ -263,16 +265,16 @@ fn undetermined_until_all_shards_report() {
     fixture.receive_keys(1, &[("eu", 1)]);
     fixture.assert_verdict(&token(1), "Undetermined");
     let event = |event| fixture.receive_with_shards(&[SHARD, SHARD + 1], event);
-    let alive = |shard| FeedEvent::Alive { shard, age_ms: 0, key_set_version: 1 };
+
     let part = |position| FeedEvent::Snapshot { shard: SHARD + 1, sessions: vec![ended(1)], position };
-    event(alive(SHARD));
+    event(alive(SHARD, 0));
     fixture.advance(60_000);
-    event(alive(SHARD));
+    event(alive(SHARD, 0));
     fixture.assert_verdict(&token(2), "Undetermined");
     event(part(None));
     event(part(Some(Position::default())));
     fixture.assert_verdict(&token(2), "Undetermined");
-    event(alive(SHARD + 1));
+    event(alive(SHARD + 1, 0));
     fixture.assert_verdict(&token(2), "Valid");
     fixture.assert_verdict(&token(1), "SignedOut");
 }
@@ -280,17 +282,15 @@ fn undetermined_until_all_shards_report() {
 #[test]
 fn tokens_do_not_expire_while_one_region_is_down() {
     let fixture = Fixture::new();
-    let alive = |shard, age_ms| {
-        fixture.receive_with_shards(&[SHARD, 200], FeedEvent::Alive { shard, age_ms, key_set_version: 1 })
-    };
-    alive(200, 0);
+    let heartbeat = |shard| fixture.receive_with_shards(&[SHARD, 200], alive(shard, 0));
+    heartbeat(200);
     // Shard 200 becomes unreachable, so its devices cannot renew.
     fixture.advance(3 * HOUR_MS);
-    alive(SHARD, 0);
-    fixture.assert_verdict(&signed(&Claims { expires_s: NOW_S + 3_600, ..claims(1) }, ISSUER, 1), "Valid");
+    heartbeat(SHARD);
+    fixture.assert_verdict(&expiring(NOW_S + 3_600), "Valid");
     assert_eq!(fixture.state.age_ms(), Some(3 * HOUR_MS));
-    alive(200, 0);
-    fixture.assert_verdict(&signed(&Claims { expires_s: NOW_S + 3_600, ..claims(1) }, ISSUER, 1), "Stale(Expired)");
+    heartbeat(200);
+    fixture.assert_verdict(&expiring(NOW_S + 3_600), "Stale(Expired)");
 }
 
 #[test]
@@ -321,35 +321,31 @@ fn only_expiry_removes_a_revocation() {
 
 #[test]
 fn only_revoked_sessions_are_signed_out_in_any_event_order() {
-    // A fixed linear congruential sequence is random enough.
     let mut state = 1_u32;
     let mut draw = |below: u32| {
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         (state >> 16) % below
     };
-    let (fixture, mut named) = (Fixture::new(), BTreeSet::new());
+    let (fixture, mut revoked) = (Fixture::new(), BTreeSet::new());
+    let snapshot = |position| FeedEvent::Snapshot { shard: SHARD, sessions: Vec::new(), position };
     let tokens: Vec<_> = (0..32).map(token).collect();
     for _ in 0..2_000 {
         let session = u8::try_from(draw(32)).unwrap();
         match draw(8) {
             0 if draw(10) == 0 => {
-                named.insert(session);
+                revoked.insert(session);
                 fixture.end(&[session]);
             }
-            1 => fixture.receive(FeedEvent::Snapshot { shard: SHARD, sessions: Vec::new(), position: None }),
-            2 => fixture.receive(FeedEvent::Snapshot {
-                shard: SHARD,
-                sessions: Vec::new(),
-                position: Some(Position::default()),
-            }),
+            1 => fixture.receive(snapshot(None)),
+            2 => fixture.receive(snapshot(Some(Position::default()))),
             3 => fixture.receive_keys(u64::from(draw(5)), &[("eu", 1)]),
             4 => fixture.advance(u64::from(draw(20_000))),
             _ => fixture.heartbeat(),
         }
         let is_out = matches!(fixture.state.check(&tokens[usize::from(session)], None), Verdict::SignedOut(_));
-        assert_eq!(is_out, named.contains(&session), "session {session}");
+        assert_eq!(is_out, revoked.contains(&session), "session {session}");
     }
-    assert!(named.len() > 5);
+    assert!(revoked.len() > 5);
 }
 
 #[test]
@@ -400,7 +396,7 @@ fn node_clock_corrects_the_local_clock() {
 #[test]
 fn state_file_allows_restart_without_nodes() {
     let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("known");
+    let path = dir.path().join("state");
     let before = Fixture::new();
     before.end(&[2]);
     state_file::write(&before.state, &path).unwrap();
@@ -432,7 +428,7 @@ fn state_file_allows_restart_without_nodes() {
     *bytes.last_mut().unwrap() ^= 1;
     std::fs::write(&path, bytes).unwrap();
     let error = state_file::read(&new_state(&before.fake), &path).unwrap_err();
-    assert_eq!(error.kind(), std::io::ErrorKind::InvalidData);
+    assert_eq!(error.kind(), io::ErrorKind::InvalidData);
     std::fs::remove_file(&path).unwrap();
     state_file::read(&new_state(&before.fake), &path).unwrap();
 }
@@ -440,7 +436,7 @@ fn state_file_allows_restart_without_nodes() {
 #[test]
 fn unfinished_replay_persists_the_old_position() {
     let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("known");
+    let path = dir.path().join("state");
     let fixture = Fixture::new();
     let position = |incarnation| Position { incarnation, log_index: 7, ..Position::default() };
     fixture.state.update_revocations(|revoked, _| {
@@ -470,11 +466,7 @@ fn signed_out_verdict_carries_the_stub() {
 fn suspension_lasts_until_lifted_expired_or_revoked() {
     let fixture = Fixture::new();
     let suspend = |sessions: &[(u8, u64)]| {
-        let of = |(session, keep_ms): &(u8, u64)| SuspendedSession {
-            session: SessionId([*session; 16]),
-            since_ms: 1_000,
-            keep_ms: *keep_ms,
-        };
+        let of = |&(n, keep_ms): &(u8, u64)| SuspendedSession { session: SessionId([n; 16]), since_ms: 1_000, keep_ms };
         fixture.receive(FeedEvent::Suspended { shard: SHARD, sessions: sessions.iter().map(of).collect() });
     };
     suspend(&[(1, HOUR_MS), (2, HOUR_MS), (3, HOUR_MS)]);
@@ -483,7 +475,7 @@ fn suspension_lasts_until_lifted_expired_or_revoked() {
     fixture.assert_verdict(&token(4), "Valid");
 
     let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("known");
+    let path = dir.path().join("state");
     state_file::write(&fixture.state, &path).unwrap();
     fixture.advance(HOUR_MS / 2);
     fixture.heartbeat();
@@ -555,6 +547,6 @@ async fn reconnect_burst_is_queued() {
     gateway.state.apply_keys(key_set(1, &[("eu", 1)]));
     let token = token(1);
     let mut connects: Vec<_> = (0..1_000).map(|_| Box::pin(gateway.connect(&token, 0))).collect();
-    let rejected = connects.iter_mut().filter_map(|connects| connects.as_mut().now_or_never()).count();
+    let rejected = connects.iter_mut().filter_map(|connect| connect.as_mut().now_or_never()).count();
     assert_eq!(rejected, 0);
 }

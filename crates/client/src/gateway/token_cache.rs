@@ -13,17 +13,17 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering, fence};
 
 use kindred_core::env::Env;
 use kindred_core::id::SessionId;
-use kindred_wire::token::{SubjectSpan, session_part, session_part_for};
+use kindred_wire::token::SubjectSpan;
 use parking_lot::Mutex;
 use zerocopy::FromZeros as _;
 
+use super::hashes::{SessionHash, TokenHash, TokenHasher};
 use super::prefetch::prefetch;
-use super::token_hash::{TokenHash, TokenHasher};
 
 /// Words per line: the seqlock counter, the token hash (2), the session id (2), expiry, signer and session hash.
 const LINE: usize = 8;
 const SEQLOCK: usize = 0;
-const TAG: usize = 1;
+const TOKEN_HASH: usize = 1;
 const SESSION: usize = 3;
 const EXPIRES: usize = 5;
 /// The signing key's number and the account's position in the token; 0 in a free line.
@@ -52,28 +52,14 @@ pub(crate) struct CachedToken {
     pub(crate) subject: SubjectSpan,
 }
 
-/// An unkeyed hash of a session id. It is uniform because session ids are random.
-pub(crate) type SessionHash = u64;
-
-/// Hashes the session id in a token's text without parsing it. Arbitrary for other input.
-pub(crate) fn session_hash_in(token: &str) -> SessionHash {
-    hash_encoded_id(session_part(token))
-}
-
-/// The same hash from a session id. It matches that of any token a node issued for the session.
-pub(crate) fn session_hash(session: &SessionId) -> SessionHash {
-    hash_encoded_id(&session_part_for(session))
-}
-
-/// The two hashes that locate and identify a token.
 #[derive(Clone, Copy)]
 pub(crate) struct CacheKey {
-    hash: SessionHash,
-    tag: TokenHash,
+    session_hash: SessionHash,
+    token_hash: TokenHash,
 }
 
 pub(crate) struct TokenCache {
-    tagger: TokenHasher,
+    hasher: TokenHasher,
     /// All lines, contiguous. The operating system commits each page on its first write.
     words: Vec<AtomicU64>,
     /// Words of padding that align the first line to a cache line.
@@ -81,7 +67,6 @@ pub(crate) struct TokenCache {
     buckets_max: usize,
     /// The table uses `buckets_max >> shift` buckets. The shift decreases as the table fills.
     shift: AtomicU32,
-    /// Serializes writers.
     writer: Mutex<WriterState>,
 }
 
@@ -99,7 +84,7 @@ impl TokenCache {
         let words = AtomicU64::new_vec_zeroed(count);
         let words = words.unwrap_or_else(|_| (0..count).map(|_| AtomicU64::new(0)).collect());
         Self {
-            tagger: TokenHasher::new(env),
+            hasher: TokenHasher::new(env),
             padding: words.as_ptr().align_offset(LINE * size_of::<u64>()).min(LINE),
             words,
             buckets_max,
@@ -111,27 +96,28 @@ impl TokenCache {
     /// Prefetches the token's bucket while it hashes the token.
     pub(crate) fn key(&self, hash: SessionHash, token: &str) -> CacheKey {
         let window = self.probe_window(hash, self.shift.load(Ordering::Relaxed));
-        window.iter().take(PREFETCH_LINES).for_each(|line| prefetch(&line[TAG]));
-        CacheKey { hash, tag: self.tagger.hash(token) }
+        window.iter().take(PREFETCH_LINES).for_each(|line| prefetch(&line[TOKEN_HASH]));
+        CacheKey { session_hash: hash, token_hash: self.hasher.hash(token) }
     }
 
-    pub(crate) fn get(&self, at: CacheKey) -> Option<CachedToken> {
+    pub(crate) fn get(&self, key: CacheKey) -> Option<CachedToken> {
         let shift = self.shift.load(Ordering::Relaxed);
-        let found = |shift| self.probe_window(at.hash, shift).iter().find_map(|line| read(line, at.tag));
+        let found =
+            |shift| self.probe_window(key.session_hash, shift).iter().find_map(|line| read(line, key.token_hash));
         // An entry that is not rehashed yet is in its bucket for half the table size.
         found(shift).or_else(|| found(shift + 1))
     }
 
     /// Inserts a token. It replaces the session's previous token, or else takes a free or expired line, or else evicts
     /// the entry that expires first.
-    pub(crate) fn put(&self, at: CacheKey, cached: &CachedToken, now_s: u64) {
+    pub(crate) fn put(&self, key: CacheKey, cached: &CachedToken, now_s: u64) {
         let mut writer = self.writer.lock();
         let shift = self.shift.load(Ordering::Relaxed);
-        let ([low, high], session) = (halves(at.tag), halves(u128::from_be_bytes(cached.session.0)));
-        let line = self.choose_line(at.hash, shift, session, now_s);
+        let ([low, high], session) = (halves(key.token_hash), halves(u128::from_be_bytes(cached.session.0)));
+        let line = self.choose_line(key.session_hash, shift, session, now_s);
         writer.occupied += usize::from(!is_occupied(line));
-        let signed = u64::from(cached.signer) << 32 | u64::from(cached.subject.pack());
-        write(line, [low, high, session[0], session[1], cached.expires_s, signed, at.hash]);
+        let signer_word = u64::from(cached.signer) << 32 | u64::from(cached.subject.pack());
+        write(line, [low, high, session[0], session[1], cached.expires_s, signer_word, key.session_hash]);
         for _ in 0..REHASH_PER_INSERT {
             self.rehash_one(&mut writer, shift, now_s);
         }
@@ -165,7 +151,7 @@ impl TokenCache {
     }
 
     /// The session's own line in the probe window, or else the best one to overwrite.
-    fn choose_line(&self, hash: u64, shift: u32, session: [u64; 2], now_s: u64) -> &Line {
+    fn choose_line(&self, hash: SessionHash, shift: u32, session: [u64; 2], now_s: u64) -> &Line {
         let window = self.probe_window(hash, shift);
         let cost = |line: &&Line| match session_in(line) == session {
             true => 0,
@@ -179,12 +165,12 @@ impl TokenCache {
     }
 
     /// The lines that may hold a token with this session hash.
-    fn probe_window(&self, hash: u64, shift: u32) -> &[Line] {
+    fn probe_window(&self, hash: SessionHash, shift: u32) -> &[Line] {
         let from = self.bucket(hash, shift);
         &self.lines()[from..from + PROBE_LINES]
     }
 
-    fn bucket(&self, hash: u64, shift: u32) -> usize {
+    fn bucket(&self, hash: SessionHash, shift: u32) -> usize {
         ((u128::from(hash) * self.buckets(shift) as u128) >> 64) as usize
     }
 
@@ -206,20 +192,21 @@ fn session_in(line: &Line) -> [u64; 2] {
 }
 
 /// Returns the entry if the token hash matches and no write overlapped the read.
-fn read(line: &Line, tag: TokenHash) -> Option<CachedToken> {
-    let tag = halves(tag);
-    if line[TAG].load(Ordering::Relaxed) != tag[0] {
+fn read(line: &Line, token_hash: TokenHash) -> Option<CachedToken> {
+    let token_hash = halves(token_hash);
+    if line[TOKEN_HASH].load(Ordering::Relaxed) != token_hash[0] {
         return None;
     }
     let sequence = line[SEQLOCK].load(Ordering::Acquire);
-    let [_, low, high, first, last, expires_s, signed, _] = line.each_ref().map(|word| word.load(Ordering::Relaxed));
+    let [_, low, high, first, last, expires_s, signer_word, _] =
+        line.each_ref().map(|word| word.load(Ordering::Relaxed));
     fence(Ordering::Acquire);
     let is_consistent = sequence.is_multiple_of(2) && line[SEQLOCK].load(Ordering::Relaxed) == sequence;
-    (is_consistent && [low, high] == tag && signed > 0).then(|| CachedToken {
+    (is_consistent && [low, high] == token_hash && signer_word > 0).then(|| CachedToken {
         session: SessionId((u128::from(last) << 64 | u128::from(first)).to_be_bytes()),
         expires_s,
-        signer: (signed >> 32) as u32,
-        subject: SubjectSpan::unpack(signed as u32),
+        signer: (signer_word >> 32) as u32,
+        subject: SubjectSpan::unpack(signer_word as u32),
     })
 }
 
@@ -228,7 +215,7 @@ fn write(line: &Line, words: [u64; LINE - 1]) {
     let odd = line[SEQLOCK].load(Ordering::Relaxed) | 1;
     line[SEQLOCK].store(odd, Ordering::Relaxed);
     fence(Ordering::Release);
-    for (word, value) in line[TAG..].iter().zip(words) {
+    for (word, value) in line[TOKEN_HASH..].iter().zip(words) {
         word.store(value, Ordering::Relaxed);
     }
     line[SEQLOCK].store(odd.wrapping_add(1), Ordering::Release);
@@ -238,23 +225,15 @@ fn halves(whole: u128) -> [u64; 2] {
     [whole as u64, (whole >> 64) as u64]
 }
 
-/// Mixes the encoded session id, whose entropy is spread thinly over its characters.
-fn hash_encoded_id(part: &[u8; 48]) -> u64 {
-    const ODD: u64 = 0x9E37_79B9_7F4A_7C15;
-    let (words, _) = part.as_chunks();
-    let mix = |sum: u64, word: &[u8; 8]| (sum.rotate_left(32) ^ u64::from_le_bytes(*word)).wrapping_mul(ODD);
-    words.iter().fold(0, mix)
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::AtomicBool;
 
     use super::*;
+    use crate::gateway::hashes::session_hash_in;
 
     const HOUR_S: u64 = 3_600;
 
-    /// A token for `session` and its cache entry.
     fn token(session: u64, number: u64) -> (String, CachedToken) {
         let cached = CachedToken {
             session: SessionId(u128::from(session).to_be_bytes()),

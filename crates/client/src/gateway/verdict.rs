@@ -6,6 +6,8 @@ use kindred_core::id::{AccountId, SessionId};
 use kindred_wire::pb::session::v1::EndReason;
 use kindred_wire::token::TokenError;
 
+use crate::revocations::EndedSession;
+
 /// What a gateway should do with a device that presents a token. After any verdict other than [`Self::SignedOut`], the
 /// device keeps its credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,4 +61,10 @@ pub struct SignedOut {
     pub reason: EndReason,
     /// Log index at which it ended.
     pub log_index: u64,
+}
+
+impl EndedSession {
+    pub(super) fn signed_out(&self) -> SignedOut {
+        SignedOut { session: self.session, seq: self.seq, reason: self.reason, log_index: self.log_index }
+    }
 }

@@ -16,7 +16,6 @@ use bytes::Bytes;
 use futures::future::{BoxFuture, poll_fn};
 use futures::{Stream, stream};
 use kindred_core::id::SessionId;
-use kindred_wire::convert::session_id;
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::pb::edge::v1::revocations_client::RevocationsClient;
 use kindred_wire::pb::edge::v1::watch_reply::Event;
@@ -37,7 +36,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// doubles whenever failing over does not help, because the shard itself is then at fault and the other shards' events
 /// are still needed.
 const AGE_MS_MAX: u64 = 5_000;
-/// Limits that doubling.
 const DOUBLINGS_MAX: u32 = 6;
 
 /// One event of the revocation feed.
@@ -102,6 +100,13 @@ pub struct EndedSession {
 #[deprecated(note = "renamed to `EndedSession`")]
 pub type Ended = EndedSession;
 
+impl EndedSession {
+    pub(crate) fn decode(record: &pb::Revocation) -> Option<Self> {
+        let (session, reason) = (SessionId::from_slice(&record.session)?, record.reason());
+        Some(Self { session, seq: record.seq, reason, log_index: record.log_index, keep_ms: record.keep_ms })
+    }
+}
+
 /// A session that was unlinked while its home region was unreachable. It is denied until the home region decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SuspendedSession {
@@ -117,6 +122,14 @@ pub struct SuspendedSession {
 #[doc(hidden)]
 #[deprecated(note = "renamed to `SuspendedSession`")]
 pub type Suspended = SuspendedSession;
+
+impl SuspendedSession {
+    /// Decodes a notice that was issued `passed_ms` ago.
+    pub(crate) fn decode(notice: &pb::SuspensionNotice, passed_ms: u64) -> Option<Self> {
+        let (session, keep_ms) = (SessionId::from_slice(&notice.session)?, notice.keep_ms.saturating_sub(passed_ms));
+        Some(Self { session, since_ms: notice.since_ms.saturating_add(passed_ms), keep_ms })
+    }
+}
 
 type Positions = BTreeMap<u32, Position>;
 
@@ -185,15 +198,11 @@ impl Feed {
                 Some(remainder) => Ok(remainder),
                 None => self.next_message().await,
             };
-            let status = match received {
-                Ok(reply) => match self.process(reply) {
-                    Ok(Some(feed_event)) => return feed_event,
-                    Ok(None) => continue,
-                    Err(status) => status,
-                },
-                Err(status) => status,
-            };
-            self.fail_over(status);
+            match received.and_then(|reply| self.process(reply)) {
+                Ok(Some(event)) => return event,
+                Ok(None) => {}
+                Err(status) => self.fail_over(status),
+            }
         }
     }
 
@@ -293,7 +302,7 @@ impl Feed {
                 if !reported.is_empty() {
                     return self.split_suspensions(reported, (shard, reply.position, Event::Ended(ended))).map(Some);
                 }
-                let sessions = sessions(ended.revocations)?;
+                let sessions = sessions(&ended.revocations)?;
                 self.positions.insert(shard, position);
                 FeedEvent::Ended { shard, sessions, position }
             }
@@ -302,7 +311,7 @@ impl Feed {
                 if !reported.is_empty() {
                     return self.split_suspensions(reported, (shard, reply.position, Event::Snapshot(part))).map(Some);
                 }
-                let sessions = sessions(part.revocations)?;
+                let sessions = sessions(&part.revocations)?;
                 let position = reply.position.filter(|_| part.last);
                 if let Some(position) = position {
                     self.positions.insert(shard, position);
@@ -330,11 +339,8 @@ impl Feed {
         reported: Vec<pb::SuspensionNotice>,
         (shard, position, event): (u32, Option<Position>, Event),
     ) -> Result<FeedEvent, Status> {
-        let of = |reported: pb::SuspensionNotice| {
-            let session = session_id(&reported.session, "session").map_err(|_| invalid_message("session"))?;
-            Ok(SuspendedSession { session, since_ms: reported.since_ms, keep_ms: reported.keep_ms })
-        };
-        let sessions = reported.into_iter().map(of).collect::<Result<_, Status>>()?;
+        let sessions: Option<_> = reported.iter().map(|notice| SuspendedSession::decode(notice, 0)).collect();
+        let sessions = sessions.ok_or_else(|| invalid_message("session"))?;
         self.remainder = Some(pb::WatchReply { shard, position, event: Some(event), ..pb::WatchReply::default() });
         Ok(FeedEvent::Suspended { shard, sessions })
     }
@@ -346,9 +352,7 @@ impl Feed {
             self.stale_shard = self.stale_shard.filter(|_| worst != shard);
         } else if self.opened_at.elapsed() > Duration::from_millis(AGE_MS_MAX << times.min(DOUBLINGS_MAX)) {
             self.stale_shard = Some((shard, times + 1));
-            self.fail_over(Status::unavailable(
-                "the node's revocations are stale; it may be partitioned from the cluster",
-            ));
+            self.fail_over(Status::unavailable("the node's revocations are stale; it may be partitioned"));
         }
     }
 
@@ -426,17 +430,8 @@ fn order(position: &Position) -> (u64, u64, u32) {
     (position.incarnation, position.log_index, position.offset)
 }
 
-fn sessions(revocations: Vec<pb::Revocation>) -> Result<Vec<EndedSession>, Status> {
-    let ended = |revocation: pb::Revocation| {
-        Ok(EndedSession {
-            session: session_id(&revocation.session, "session").map_err(|_| invalid_message("session"))?,
-            seq: revocation.seq,
-            reason: revocation.reason(),
-            log_index: revocation.log_index,
-            keep_ms: revocation.keep_ms,
-        })
-    };
-    revocations.into_iter().map(ended).collect()
+fn sessions(revocations: &[pb::Revocation]) -> Result<Vec<EndedSession>, Status> {
+    revocations.iter().map(EndedSession::decode).collect::<Option<_>>().ok_or_else(|| invalid_message("session"))
 }
 
 fn invalid_message(what: &str) -> Status {
@@ -445,63 +440,3 @@ fn invalid_message(what: &str) -> Status {
 
 #[cfg(test)]
 mod tests;
-
-#[cfg(test)]
-mod ordering_tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    fn ended(number: u64, previous: u64, log_index: u64) -> pb::WatchReply {
-        let position_at = |log_index| Some(Position { log_index, ..Position::default() });
-        let revocation = pb::Revocation { session: vec![7; 16].into(), log_index, ..pb::Revocation::default() };
-        let reported =
-            pb::Ended { previous: position_at(previous), revocations: vec![revocation], ..pb::Ended::default() };
-        let (position, event) = (position_at(log_index), Some(Event::Ended(reported)));
-        pb::WatchReply { shard: 100, position, event, number, ..pb::WatchReply::default() }
-    }
-
-    fn alive(number: u64, log_index: u64) -> pb::WatchReply {
-        pb::WatchReply { event: Some(Event::Alive(pb::Alive::default())), ..ended(number, 0, log_index) }
-    }
-
-    /// A feed at index 5 of shard 100, at the start of a stream.
-    fn feed() -> Feed {
-        let net = std::sync::Arc::new(kindred_wire::net::Tcp);
-        let client = Client::connect(net, &["127.0.0.1:1".to_owned()]).unwrap();
-        Feed::follow(&client, [(100, Position { log_index: 5, ..Position::default() })].into())
-    }
-
-    #[tokio::test]
-    async fn duplicate_message_is_ignored() {
-        let mut feed = feed();
-        assert!(matches!(feed.process(ended(1, 5, 8)), Ok(Some(FeedEvent::Ended { .. }))));
-        assert!(matches!(feed.process(alive(2, 9)), Ok(Some(FeedEvent::Alive { .. }))));
-        for replayed in [ended(1, 5, 8), alive(2, 9)] {
-            assert_eq!(feed.process(replayed).unwrap(), None);
-        }
-        assert_eq!(feed.positions()[&100].log_index, 9);
-    }
-
-    #[tokio::test]
-    async fn suspensions_are_delivered_before_the_position_advances() {
-        let mut feed = feed();
-        let mut message = ended(1, 5, 8);
-        let notice = pb::SuspensionNotice { session: vec![9; 16].into(), since_ms: 1, keep_ms: 2 };
-        if let Some(Event::Ended(ended)) = &mut message.event {
-            ended.suspensions.push(notice);
-        }
-        let sessions = vec![SuspendedSession { session: SessionId([9; 16]), since_ms: 1, keep_ms: 2 }];
-        assert_eq!(feed.process(message).unwrap(), Some(FeedEvent::Suspended { shard: 100, sessions }));
-        assert_eq!(feed.positions()[&100].log_index, 5, "a gateway that stops here must receive the message again");
-        assert!(matches!(feed.next().await, FeedEvent::Ended { .. }));
-        assert_eq!(feed.positions()[&100].log_index, 8);
-    }
-
-    #[tokio::test]
-    async fn out_of_order_message_is_rejected() {
-        let mut feed = feed();
-        // Without its sequence number, this heartbeat would claim that nothing ended up to index 9.
-        assert!(feed.process(alive(2, 9)).is_err());
-        assert_eq!(feed.positions()[&100].log_index, 5);
-    }
-}

@@ -6,7 +6,6 @@ use tonic::{Status, Streaming};
 
 use crate::{Client, Error};
 
-/// Maximum size of one export message.
 const EXPORT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// An account export that resumes on another node after a failure.

@@ -5,7 +5,7 @@ use kindred_core::crypto::canonical::sha256;
 use kindred_core::crypto::request_hash;
 use kindred_core::id::{AccountId, ClusterId, DeviceKey, RequestId, SessionId, Signature, TicketId};
 use kindred_core::limits::QR_TICKET_TTL_MS;
-use kindred_core::model::{Approval, ApprovalKind, Device as About, Receipt, Requester};
+use kindred_core::model::{Approval, ApprovalKind, Device as DeviceInfo, Receipt, Requester};
 use kindred_wire::convert::{self, Invalid, raw};
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;
@@ -45,27 +45,20 @@ impl Client {
         &self,
         device: &Device,
         id: &AccountId,
-        about: &About,
+        info: &DeviceInfo,
         home_region: &str,
         request: RequestId,
     ) -> Result<(LinkedDevice, account::RegisterReply), Error> {
         let message = || account::RegisterRequest {
-            proof: Some(device.sign_register(request, id, about)),
+            proof: Some(device.sign_register(request, id, info)),
             account: raw(id.as_bytes()),
             device_key: raw(device.key().as_bytes()),
-            device: Some(convert::device(about)),
+            device: Some(convert::device(info)),
             home_region: home_region.to_owned(),
         };
         let signers = [device.signing(Topic::Account(id.clone()))];
         let reply = self.signed(&signers, message, async |c, r| AccountClient::new(c).register(r).await).await?;
-        let member = LinkedDevice {
-            device: device.clone(),
-            account: id.clone(),
-            session: convert::session_id(&reply.session, "session")?,
-            auth_epoch: reply.auth_epoch,
-            home_region: reply.home_region.clone(),
-        };
-        Ok((member, reply))
+        Ok((device.linked(id, &reply.session, reply.auth_epoch, &reply.home_region)?, reply))
     }
 
     /// Reads an account linearizably.
@@ -85,7 +78,7 @@ impl Client {
             proof: Some(device.sign_open(request, requester)),
             device_key: raw(device.key().as_bytes()),
             requester: Some(convert::requester(requester)),
-            ..pairing::OpenTicketRequest::default()
+            ..Default::default()
         };
         let signers = [device.signing(Topic::NewTicket)];
         let reply = self.signed(&signers, message, async |c, r| PairingClient::new(c).open_ticket(r).await).await?;
@@ -95,38 +88,47 @@ impl Client {
         Ok(reply)
     }
 
-    /// Scans a ticket reference and stores the current `auth_epoch` in `member`. If the stored epoch was stale, signs
+    /// Scans a ticket reference and stores the current `auth_epoch` in `linked`. If the stored epoch was stale, signs
     /// again and retries once.
     pub async fn scan(
         &self,
-        member: &mut LinkedDevice,
+        linked: &mut LinkedDevice,
         reference: &[u8],
         request: RequestId,
     ) -> Result<pairing::ScanTicketReply, Error> {
-        let attempt = async |member: &LinkedDevice| {
-            let message = || pairing::ScanTicketRequest {
-                proof: Some(member.sign_scan(request, reference)),
-                reference: raw(reference),
-                home_region: member.home_region.clone(),
-                code: String::new(),
-            };
-            let signers = [member.device.signing(Topic::Ticket(ticket_of(reference)))];
-            self.signed(&signers, message, async |c, r| PairingClient::new(c).scan_ticket(r).await).await
+        let message = |linked: &LinkedDevice| pairing::ScanTicketRequest {
+            proof: Some(linked.sign_scan(request, reference)),
+            reference: raw(reference),
+            home_region: linked.home_region.clone(),
+            code: String::new(),
         };
-        let reply = match attempt(member).await {
+        self.send_scan(linked, &Topic::Ticket(ticket_of(reference)), message).await
+    }
+
+    pub(super) async fn send_scan(
+        &self,
+        linked: &mut LinkedDevice,
+        topic: &Topic,
+        message: impl Fn(&LinkedDevice) -> pairing::ScanTicketRequest,
+    ) -> Result<pairing::ScanTicketReply, Error> {
+        let attempt = async |linked: &LinkedDevice| {
+            let signers = [linked.device.signing(topic.clone())];
+            self.signed(&signers, || message(linked), async |c, r| PairingClient::new(c).scan_ticket(r).await).await
+        };
+        let reply = match attempt(linked).await {
             Err(error) if error.reason() == Some(Reason::EpochChanged) => {
-                member.auth_epoch = error.number("auth_epoch").ok_or(error)?;
-                attempt(member).await?
+                linked.auth_epoch = error.number("auth_epoch").ok_or(error)?;
+                attempt(linked).await?
             }
             other => other?,
         };
-        member.auth_epoch = reply.auth_epoch;
+        linked.auth_epoch = reply.auth_epoch;
         Ok(reply)
     }
 
     /// Builds a signed approval for a scanned ticket. It can be sent any number of times.
-    pub fn approval(&self, member: &LinkedDevice, what: &Approve, request: RequestId) -> pairing::ApproveTicketRequest {
-        approval_request(member, what, None, request)
+    pub fn approval(&self, linked: &LinkedDevice, link: &Approve, request: RequestId) -> pairing::ApproveTicketRequest {
+        approval_request(linked, link, None, request)
     }
 
     /// Sends a signed approval. Every retry returns the same receipt. Fails with NONCE_STALE if the nonce has expired,
@@ -136,7 +138,6 @@ impl Client {
         Ok(convert::decode_receipt(reply.receipt)?)
     }
 
-    /// Sends the approval, batched with any concurrent ones.
     async fn send_batched(
         &self,
         message: pairing::ApproveTicketRequest,
@@ -145,34 +146,34 @@ impl Client {
     }
 
     /// Approves a scanned ticket. Concurrent approvals share one stream, even across accounts.
-    pub async fn approve(&self, member: &LinkedDevice, what: &Approve, request: RequestId) -> Result<Receipt, Error> {
-        self.approve_as(member, what, None, request).await
+    pub async fn approve(&self, linked: &LinkedDevice, link: &Approve, request: RequestId) -> Result<Receipt, Error> {
+        self.approve_as(linked, link, None, request).await
     }
 
     pub(crate) async fn approve_as(
         &self,
-        member: &LinkedDevice,
-        what: &Approve,
+        linked: &LinkedDevice,
+        link: &Approve,
         number: Option<MatchNumber>,
         request: RequestId,
     ) -> Result<Receipt, Error> {
-        let signers = [member.device.signing(Topic::Ticket(what.ticket))];
-        let reply = signed(&signers, || self.send_batched(approval_request(member, what, number, request))).await?;
+        let signers = [linked.device.signing(Topic::Ticket(link.ticket))];
+        let reply = signed(&signers, || self.send_batched(approval_request(linked, link, number, request))).await?;
         Ok(convert::decode_receipt(reply.receipt)?)
     }
 
     /// Denies a scanned ticket.
     pub async fn deny(
         &self,
-        member: &LinkedDevice,
+        linked: &LinkedDevice,
         ticket: &TicketId,
         request: RequestId,
     ) -> Result<pairing::DenyTicketReply, Error> {
         let message = || pairing::DenyTicketRequest {
-            proof: Some(member.sign_deny(request, ticket)),
+            proof: Some(linked.sign_deny(request, ticket)),
             ticket: raw(ticket.as_bytes()),
         };
-        let signers = [member.device.signing(Topic::Ticket(*ticket))];
+        let signers = [linked.device.signing(Topic::Ticket(*ticket))];
         self.signed(&signers, message, async |c, r| PairingClient::new(c).deny_ticket(r).await).await
     }
 
@@ -202,9 +203,9 @@ impl Client {
         message: session::ValidateStreamRequest,
     ) -> Result<session::ValidateStreamReply, Error> {
         let call = async |channel, message| {
-            let mut answers = SessionClient::new(channel).validate_stream(tokio_stream::iter([message])).await?;
-            let answer = answers.get_mut().message().await?;
-            answer.map(tonic::Response::new).ok_or_else(|| tonic::Status::unavailable("the stream ended"))
+            let mut replies = SessionClient::new(channel).validate_stream(tokio_stream::iter([message])).await?;
+            let reply = replies.get_mut().message().await?;
+            reply.map(tonic::Response::new).ok_or_else(|| tonic::Status::unavailable("the stream ended"))
         };
         self.call(message, call).await
     }
@@ -218,42 +219,42 @@ impl Client {
     /// Ends the session `target`.
     pub async fn unlink(
         &self,
-        member: &LinkedDevice,
+        linked: &LinkedDevice,
         target: &SessionId,
         request: RequestId,
     ) -> Result<session::UnlinkReply, Error> {
-        let hash = request_hash::unlink(&member.account, target);
+        let hash = request_hash::unlink(&linked.account, target);
         let message = || session::UnlinkRequest {
-            proof: Some(member.sign(request_hash::METHOD_UNLINK, request, &hash)),
+            proof: Some(linked.sign(request_hash::METHOD_UNLINK, request, &hash)),
             session: raw(target.as_bytes()),
-            home_region: member.home_region.clone(),
-            ..session::UnlinkRequest::default()
+            home_region: linked.home_region.clone(),
+            ..Default::default()
         };
-        self.signed(&[member.signing()], message, async |c, r| SessionClient::new(c).unlink(r).await).await
+        self.signed(&[linked.signing()], message, async |c, r| SessionClient::new(c).unlink(r).await).await
     }
 
     /// Ends the token's session. Fails with PROOF_INVALID if the token is invalid.
     pub async fn unlink_by_token(&self, token: &str) -> Result<session::UnlinkReply, Error> {
-        let message = session::UnlinkRequest { token: token.to_owned(), ..session::UnlinkRequest::default() };
+        let message = session::UnlinkRequest { token: token.to_owned(), ..Default::default() };
         self.call(message, async |c, r| SessionClient::new(c).unlink(r).await).await
     }
 
-    /// Ends all companions except `member`, and stores the new `auth_epoch` in it. If `member` is a companion, pinned
+    /// Ends all companions except `linked`, and stores the new `auth_epoch` in it. If `linked` is a companion, pinned
     /// companions also stay.
     pub async fn unlink_others(
         &self,
-        member: &mut LinkedDevice,
+        linked: &mut LinkedDevice,
         request: RequestId,
     ) -> Result<session::UnlinkOthersReply, Error> {
-        let hash = request_hash::unlink_others(&member.account, &member.session);
+        let hash = request_hash::unlink_others(&linked.account, &linked.session);
         let message = || session::UnlinkOthersRequest {
-            proof: Some(member.sign(request_hash::METHOD_UNLINK_OTHERS, request, &hash)),
-            home_region: member.home_region.clone(),
-            ..session::UnlinkOthersRequest::default()
+            proof: Some(linked.sign(request_hash::METHOD_UNLINK_OTHERS, request, &hash)),
+            home_region: linked.home_region.clone(),
+            ..Default::default()
         };
-        let signers = [member.signing()];
+        let signers = [linked.signing()];
         let reply = self.signed(&signers, message, async |c, r| SessionClient::new(c).unlink_others(r).await).await?;
-        member.auth_epoch = reply.auth_epoch;
+        linked.auth_epoch = reply.auth_epoch;
         Ok(reply)
     }
 
@@ -274,26 +275,26 @@ impl Client {
 
 /// Builds the signed approval, including the match number if the owner compared one.
 pub(crate) fn approval_request(
-    member: &LinkedDevice,
-    what: &Approve,
+    linked: &LinkedDevice,
+    link: &Approve,
     number: Option<MatchNumber>,
     request: RequestId,
 ) -> pairing::ApproveTicketRequest {
-    let approval = member.sign_approval(Approval {
-        kind: what.replaces.map_or(ApprovalKind::Link, ApprovalKind::LinkReplacing),
-        account: member.account.clone(),
-        auth_epoch: member.auth_epoch,
-        ticket: what.ticket,
-        device_key_hash: sha256(&[what.device_key.as_bytes()]),
-        approver: member.session,
-        envelope_hash: sha256(&[&what.envelope]),
+    let approval = linked.sign_approval(Approval {
+        kind: link.replaces.map_or(ApprovalKind::Link, ApprovalKind::LinkReplacing),
+        account: linked.account.clone(),
+        auth_epoch: linked.auth_epoch,
+        ticket: link.ticket,
+        device_key_hash: sha256(&[link.device_key.as_bytes()]),
+        approver: linked.session,
+        envelope_hash: sha256(&[&link.envelope]),
         lifetime_ms: QR_TICKET_TTL_MS,
         signature: Signature([0; 64]),
     });
     pairing::ApproveTicketRequest {
-        proof: Some(member.sign_approve_with(request, &approval, number)),
+        proof: Some(linked.sign_approve_with(request, &approval, number)),
         approval: Some(convert::approval(&approval)),
-        envelope: what.envelope.clone().into(),
+        envelope: link.envelope.clone().into(),
         number: number.map(|number| number.to_string()).unwrap_or_default(),
     }
 }

@@ -8,7 +8,6 @@ use kindred_core::model::{Receipt, Requester};
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::pairing::v1 as pairing;
 use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;
-use kindred_wire::reason::Reason;
 
 use crate::rpc::calls::approval_request;
 use crate::transport::nonces::Topic;
@@ -39,36 +38,25 @@ impl Client {
         Ok(reply)
     }
 
-    /// Submits a typed code and stores the current `auth_epoch` in `member`. If the stored epoch was stale, signs again
+    /// Submits a typed code and stores the current `auth_epoch` in `linked`. If the stored epoch was stale, signs again
     /// and retries once. A wrong code fails with CODE_MISMATCH and the number of attempts left; the next attempt needs
     /// a new request id. Signing again after a stale nonce does not use up an attempt.
     pub async fn scan_code(
         &self,
-        member: &mut LinkedDevice,
+        linked: &mut LinkedDevice,
         code: &Code,
         request: RequestId,
     ) -> Result<pairing::ScanTicketReply, Error> {
-        let topic = Topic::TypedCode(member.account.clone());
-        let attempt = async |member: &LinkedDevice| {
-            let message = || pairing::ScanTicketRequest {
-                proof: Some(member.sign_scan_code(request, code)),
-                home_region: member.home_region.clone(),
-                code: code.formatted(),
-                ..pairing::ScanTicketRequest::default()
-            };
-            let signers = [member.device.signing(topic.clone())];
-            self.signed(&signers, message, async |c, r| PairingClient::new(c).scan_ticket(r).await).await
+        let topic = Topic::TypedCode(linked.account.clone());
+        let message = |linked: &LinkedDevice| pairing::ScanTicketRequest {
+            proof: Some(linked.sign_scan_code(request, code)),
+            home_region: linked.home_region.clone(),
+            code: code.formatted(),
+            ..Default::default()
         };
-        let reply = match attempt(member).await {
-            Err(error) if error.reason() == Some(Reason::EpochChanged) => {
-                member.auth_epoch = error.number("auth_epoch").ok_or(error)?;
-                attempt(member).await?
-            }
-            other => other?,
-        };
-        member.auth_epoch = reply.auth_epoch;
+        let reply = self.send_scan(linked, &topic, message).await?;
         if let Some(ticket) = TicketId::from_slice(&reply.ticket) {
-            member.device.copy_nonce_to_ticket(&topic, &ticket);
+            linked.device.copy_nonce_to_ticket(&topic, &ticket);
         }
         Ok(reply)
     }
@@ -76,22 +64,22 @@ impl Client {
     /// Builds a signed approval that includes the match number the owner compared on both screens.
     pub fn approval_with_number(
         &self,
-        member: &LinkedDevice,
-        what: &Approve,
+        linked: &LinkedDevice,
+        link: &Approve,
         number: MatchNumber,
         request: RequestId,
     ) -> pairing::ApproveTicketRequest {
-        approval_request(member, what, Some(number), request)
+        approval_request(linked, link, Some(number), request)
     }
 
     /// Approves a scanned ticket with the match number the owner compared on both screens.
     pub async fn approve_with_number(
         &self,
-        member: &LinkedDevice,
-        what: &Approve,
+        linked: &LinkedDevice,
+        link: &Approve,
         number: MatchNumber,
         request: RequestId,
     ) -> Result<Receipt, Error> {
-        self.approve_as(member, what, Some(number), request).await
+        self.approve_as(linked, link, Some(number), request).await
     }
 }

@@ -2,8 +2,8 @@
 
 pub(crate) mod admin;
 pub(crate) mod calls;
-pub(crate) mod codes;
-pub(crate) mod manage;
-pub(crate) mod nodes;
+mod codes;
+mod manage;
+mod nodes;
 pub(crate) mod operator;
-pub(crate) mod reconcile;
+mod reconcile;

@@ -1,14 +1,15 @@
 //! Operator calls on one account. They are authenticated by the client certificate and not by a device signature.
 
+use bytes::Bytes;
+use kindred_core::crypto::request_hash::{self, METHOD_REPLACE_PRIMARY};
 use kindred_core::id::{AccountId, RequestId, SessionId};
-use kindred_core::model::Device as About;
+use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::admin::v1::admin_client::AdminClient;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::{account::v1 as account, admin::v1 as admin, session::v1 as session};
 
-use crate::device::SigningContext;
 use crate::transport::nonces::Topic;
 use crate::{Client, Device, Error, LinkedDevice};
 
@@ -23,7 +24,7 @@ pub struct Operator<'a> {
 }
 
 impl Operator<'_> {
-    fn ids(&self) -> (bytes::Bytes, bytes::Bytes) {
+    fn ids(&self) -> (Bytes, Bytes) {
         (raw(self.account.as_bytes()), raw(self.request.as_bytes()))
     }
 
@@ -52,35 +53,27 @@ impl Operator<'_> {
     pub async fn replace_primary(
         &self,
         device: &Device,
-        about: &About,
+        info: &DeviceInfo,
         keep_companions: bool,
     ) -> Result<(LinkedDevice, account::ReplacePrimaryReply), Error> {
-        use kindred_core::crypto::request_hash::{METHOD_REPLACE_PRIMARY, replace_primary};
-        let hash = replace_primary(self.account, &device.key(), about, keep_companions);
+        let hash = request_hash::replace_primary(self.account, &device.key(), info, keep_companions);
         let message = || {
             let (account, request_id) = self.ids();
             let possession = device.sign_possession(METHOD_REPLACE_PRIMARY, self.request, self.account, &hash);
             account::ReplacePrimaryRequest {
                 possession: Some(possession),
                 device_key: raw(device.key().as_bytes()),
-                device: Some(convert::device(about)),
+                device: Some(convert::device(info)),
                 keep_companions: Some(keep_companions),
                 account,
                 request_id,
-                ..account::ReplacePrimaryRequest::default()
+                ..Default::default()
             }
         };
-        let new = SigningContext { device, topic: Topic::Account(self.account.clone()) };
+        let new = device.signing(Topic::Account(self.account.clone()));
         let call = async |c, r| AccountClient::new(c).replace_primary(r).await;
         let reply = self.client.signed(&[new], message, call).await?;
-        let member = LinkedDevice {
-            device: device.clone(),
-            account: self.account.clone(),
-            session: convert::session_id(&reply.session, "session")?,
-            auth_epoch: reply.auth_epoch,
-            home_region: reply.home_region.clone(),
-        };
-        Ok((member, reply))
+        Ok((device.linked(self.account, &reply.session, reply.auth_epoch, &reply.home_region)?, reply))
     }
 
     /// Deletes the account permanently.

@@ -25,13 +25,13 @@ impl Client {
     /// omits a live session fails with WOULD_DROP_SIBLINGS.
     pub async fn reconcile_signed(
         &self,
-        member: &LinkedDevice,
+        linked: &LinkedDevice,
         view: &ClientView,
         request: RequestId,
     ) -> Result<pb::ReconcileReply, Error> {
-        let hash = request_hash::reconcile(&member.account, view);
-        let proof = member.sign(request_hash::METHOD_RECONCILE, request, &hash);
-        self.send_view(&member.account, view, &member.home_region, Some(proof)).await
+        let hash = request_hash::reconcile(&linked.account, view);
+        let proof = linked.sign(request_hash::METHOD_RECONCILE, request, &hash);
+        self.send_view(&linked.account, view, &linked.home_region, Some(proof)).await
     }
 
     async fn send_view(

@@ -37,7 +37,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 type Answer = Result<Response<pb::ApproveTicketReply>, Status>;
 type PendingApproval = Box<(pb::ApproveTicketRequest, oneshot::Sender<Answer>)>;
 
-/// The batcher for one node.
 #[derive(Default)]
 pub(crate) struct ApprovalBatcher {
     /// Callers waiting for a reply, whether unary or on a stream.
@@ -99,14 +98,14 @@ impl Drop for CallerGuard<'_> {
 
 impl ApprovalBatcher {
     /// Makes one attempt: a unary call if there is no other caller, otherwise on the shared stream.
-    pub(crate) async fn approve(&self, calls: RpcChannel, request: pb::ApproveTicketRequest) -> Answer {
+    pub(crate) async fn approve(&self, channel: RpcChannel, request: pb::ApproveTicketRequest) -> Answer {
         let is_alone = self.callers.fetch_add(1, Ordering::Relaxed) == 0;
         let mut caller = CallerGuard { callers: &self.callers, stream: None };
         // An oversized approval would fail the stream for all callers.
         if is_alone || request.encoded_len() + OVERHEAD_BYTES > REQUEST_BYTES_MAX {
-            return PairingClient::new(calls).approve_ticket(request).await;
+            return PairingClient::new(channel).approve_ticket(request).await;
         }
-        let (shared, answer) = self.join(calls, request);
+        let (shared, answer) = self.join(channel, request);
         caller.stream = Some(shared);
         let answer = answer.await;
         caller.stream = None;
@@ -115,7 +114,7 @@ impl ApprovalBatcher {
 
     fn join(
         &self,
-        calls: RpcChannel,
+        channel: RpcChannel,
         request: pb::ApproveTicketRequest,
     ) -> (Arc<SharedStream>, oneshot::Receiver<Answer>) {
         let mut stream = self.stream.lock();
@@ -130,7 +129,7 @@ impl ApprovalBatcher {
         let shared = Arc::<SharedStream>::default();
         // Cannot fail: a new stream is not closed.
         let _ = shared.add(pending);
-        tokio::spawn(shared.clone().run(calls));
+        tokio::spawn(shared.clone().run(channel));
         *stream = Some(shared.clone());
         (shared, answer)
     }
@@ -158,8 +157,8 @@ impl SharedStream {
     }
 
     /// Runs the stream, then fails any callers that are still waiting.
-    async fn run(self: Arc<Self>, calls: RpcChannel) {
-        let error = match self.exchange(calls).await {
+    async fn run(self: Arc<Self>, channel: RpcChannel) {
+        let error = match self.exchange(channel).await {
             Ok(()) => Status::unavailable("the approval stream ended before the reply"),
             Err(status) => status,
         };
@@ -173,9 +172,9 @@ impl SharedStream {
         self.wake.notify_one();
     }
 
-    async fn exchange(self: &Arc<Self>, calls: RpcChannel) -> Result<(), Status> {
+    async fn exchange(self: &Arc<Self>, channel: RpcChannel) -> Result<(), Status> {
         let timed_out = |_| Status::deadline_exceeded("timed out waiting for a reply on the approval stream");
-        let opened = PairingClient::new(calls).approve_stream(messages(self.clone())).await;
+        let opened = PairingClient::new(channel).approve_stream(messages(self.clone())).await;
         let mut replies = opened?.into_inner();
         while let Some(reply) = timeout(IDLE_TIMEOUT, replies.message()).await.map_err(timed_out)?? {
             self.deliver(reply.answers);

@@ -12,10 +12,8 @@ use tokio::time::Instant;
 /// Capacity and initial level of the bucket. It equals the number of calls in flight on one connection, so all of them
 /// can fail over when their node dies.
 const BUDGET_MAX: f64 = 1_024.0;
-/// Refill per second.
-const PER_SECOND: f64 = 10.0;
-/// Refill per successful call.
-const PER_SUCCESS: f64 = 0.1;
+const REFILL_PER_SECOND: f64 = 10.0;
+const REFILL_PER_SUCCESS: f64 = 0.1;
 
 /// Shared by all clones of a client.
 pub(crate) struct RetryBudget {
@@ -25,7 +23,6 @@ pub(crate) struct RetryBudget {
 
 struct Bucket {
     retries: f64,
-    /// Time of the last refill.
     refilled_at: Instant,
 }
 
@@ -35,14 +32,14 @@ impl RetryBudget {
     }
 
     pub(crate) fn record_success(&self) {
-        self.bucket.lock().retries += PER_SUCCESS;
+        self.bucket.lock().retries += REFILL_PER_SUCCESS;
     }
 
     /// Takes one retry from the budget. Returns false if it is empty.
     pub(crate) fn take(&self) -> bool {
         let mut bucket = self.bucket.lock();
         let now = Instant::now();
-        let refill = PER_SECOND * now.saturating_duration_since(bucket.refilled_at).as_secs_f64();
+        let refill = REFILL_PER_SECOND * now.saturating_duration_since(bucket.refilled_at).as_secs_f64();
         (bucket.retries, bucket.refilled_at) = ((bucket.retries + refill).min(BUDGET_MAX), now);
         let is_available = bucket.retries >= 1.0;
         if is_available {
@@ -75,7 +72,6 @@ mod tests {
     use super::*;
     use crate::{Client, env};
 
-    /// Entropy that always returns this byte.
     struct FixedEntropy(u8);
 
     impl Entropy for FixedEntropy {
@@ -130,7 +126,7 @@ mod tests {
         });
         assert!(futures::future::join_all(calls).await.into_iter().all(|failed| failed));
         let retries = requests.load(Ordering::Relaxed) - CALLERS;
-        let bound = BUDGET_MAX + PER_SECOND * began.elapsed().as_secs_f64();
+        let bound = BUDGET_MAX + REFILL_PER_SECOND * began.elapsed().as_secs_f64();
         assert!(retries >= 1_024 && retries as f64 <= bound, "{retries} retries, at most {bound}");
     }
 }

@@ -3,14 +3,11 @@
 
 use kindred_core::account::bundle::Bundle;
 use kindred_core::account::suspension::Suspension;
-use kindred_core::crypto::canonical::sha256;
-use kindred_core::id::ShardId;
 use kindred_core::limits::*;
-use kindred_core::migration::account::{AccountPayload, FormerStatusIndex};
 use kindred_core::migration::slots::SlotBatch;
-use kindred_core::model::{Device, Rejection, Requester, Session, SetChange, Stub, TicketOutcome};
-use kindred_core::state_machine::command::{Command, Outcome, Principal};
-use kindred_core::state_machine::state::{Key, Record};
+use kindred_core::model::FormerStatusIndex;
+use kindred_core::model::SetChange;
+use kindred_core::state_machine::state::AccountPayload;
 
 use crate::support::samples::{Samples, stored_reply, stub};
 use crate::support::*;
@@ -108,10 +105,7 @@ fn label_lengths_are_bounded() {
 fn record_size_estimates_are_stable() {
     let mut samples = Samples::new();
     for limit in 5..17 {
-        samples
-            .shard
-            .submit(Principal::Operator("ops".into()), Command::SetLimit { account: account(1), limit })
-            .unwrap();
+        samples.shard.by_operator(Command::SetLimit { account: account(1), limit }).unwrap();
     }
     let mut ann = samples.shard.account(&account(1));
     ann.migration.former_indexes = vec![
@@ -146,7 +140,7 @@ fn record_size_estimates_are_stable() {
     }
     let sum: usize = sizes.iter().map(|(_, size)| size).sum();
     let payload = samples.payload(sizes.map(|(record, _)| (Key::Shard, record)).into());
-    let records = vec![(Key::Luggage(account(1)), Record::Luggage(Box::new(payload)))];
+    let records = vec![(Key::StagedPayload(account(1)), Record::StagedPayload(Box::new(payload)))];
     assert_eq!(SlotBatch { epoch: 1, time_ms: 0, idle_ms: 0, records }.size_estimate(), sum);
 }
 
@@ -157,7 +151,7 @@ fn full_payload_drops_only_old_changes() {
     let moved = |record: &dyn Fn(u64) -> (Key, Record)| {
         let mut shard = samples.shard.clone();
         shard.memory.records.extend((10..60).map(record));
-        shard.submit(Principal::Operator("ops".into()), Command::MoveHome { account: account(1), to: OTHER_REGION })?;
+        shard.by_operator(Command::MoveHome { account: account(1), to: OTHER_REGION })?;
         Ok(AccountPayload::collect(&shard.memory, &account(1)).unwrap().unwrap())
     };
     let payload = moved(&|version| (Key::Change(account(1), version), Record::Change(large.clone()))).unwrap();
@@ -172,7 +166,6 @@ fn full_payload_drops_only_old_changes() {
     );
 }
 
-/// The sample bundle with this many additional stubs.
 fn with_stubs(stubs: usize) -> Bundle {
     let mut bundle = Samples::new().bundle();
     bundle.stubs = (4..).map(stub).take(stubs).collect();

@@ -3,15 +3,13 @@
 use crate::support::samples::{Samples, stub};
 use crate::support::*;
 use kindred_core::crypto::region_keys::RegionKeys;
-use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::{INCARNATION_NUMBERS, LABEL_BYTES_MAX, QUARANTINE_MS, REVOCATION_TTL_MS};
-use kindred_core::migration::account::{MigrationState, OutboundMove};
-use kindred_core::model::{Account, Actor, ApprovalKind, EndReason, Rejection, Role, Session, Stub};
+use kindred_core::model::{Actor, Role};
+use kindred_core::model::{MigrationState, OutboundMove};
 use kindred_core::recovery::incarnation::{self, of, with_incarnation};
 use kindred_core::recovery::repair::{LostSession, Repair};
-use kindred_core::state_machine::command::{Answer, Command, Outcome, Principal, Query, SessionStatus};
+use kindred_core::state_machine::query::SessionStatus;
 use kindred_core::state_machine::query::answer;
-use kindred_core::state_machine::state::{Key, Record, Timer};
 
 /// A recovered shard that has a primary and a tablet, and the writes that it lost.
 struct Fixture {
@@ -27,25 +25,20 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let mut lost = Shard::default();
-        let (id, primary) = lost.registered(1);
+        let (mut lost, id, primary) = Shard::with_account();
         let tablet = lost.linked(&id, &primary, 2);
         let before_loss = lost.clone();
         let (laptop, guest) = (lost.linked(&id, &primary, 3), lost.linked(&id, &primary, 4));
         let ended = [&tablet, &guest].map(|session| {
-            let by = session_principal(&lost.account(&id), &primary);
-            let reply = lost.submit(by, Command::Unlink { account: id.clone(), session: session.id });
+            let by = lost.principal(&id, &primary);
+            let reply = lost.submit(by, unlink(&id, session.id));
             Stub::from(&ended(&reply))
         });
         Self { shard: recovered(before_loss), id, primary, tablet, laptop, ended }
     }
 
     fn repair(&mut self, step: Repair) -> Outcome {
-        self.shard.by_cluster(Command::Recall(step)).unwrap()
-    }
-
-    fn live(&self) -> Vec<SessionId> {
-        self.shard.account(&self.id).sessions.iter().map(|session| session.id).collect()
+        self.shard.by_cluster(Command::Repair(step)).unwrap()
     }
 
     /// The session as its token describes it.
@@ -61,12 +54,12 @@ impl Fixture {
     }
 
     fn readmit(&mut self, lost_session: LostSession) -> Result<Outcome, Rejection> {
-        self.shard.by_cluster(Command::Recall(Repair::Readmit(Box::new(lost_session))))
+        self.shard.by_cluster(Command::Repair(Repair::Readmit(Box::new(lost_session))))
     }
 
     fn status(&self, session: SessionId) -> SessionStatus {
         let query = Query::Session(self.id.clone(), session);
-        match answer(&self.shard.memory, &TICKET_KEYS, self.shard.now(), &query).unwrap() {
+        match self.shard.query(&query) {
             Answer::Session { status, .. } => status,
             other => panic!("{other:?}"),
         }
@@ -100,10 +93,10 @@ fn lost_numbers_are_not_reissued() {
     assert!(account.auth_epoch >= INCARNATION_NUMBERS && account.set_version > INCARNATION_NUMBERS);
     let new = fixture.shard.linked(&fixture.id, &fixture.primary, 5);
     assert!(new.seq > fixture.laptop.seq + 1 && of(new.seq) == 1);
-    let unlink = Command::Unlink { account: fixture.id.clone(), session: new.id };
+    let unlink = unlink(&fixture.id, new.id);
     assert!(fixture.shard.submit(old_principal, unlink.clone()).is_err(), "a proof from before the recovery is void");
     ended(&fixture.shard.submit(session_principal(&account, &fixture.primary), unlink));
-    assert_eq!(fixture.live(), [fixture.primary.id, fixture.tablet.id]);
+    assert_eq!(fixture.shard.live(&fixture.id), [fixture.primary.id, fixture.tablet.id]);
 }
 
 #[test]
@@ -116,11 +109,11 @@ fn lost_session_is_readmitted_once() {
         restored.seq > fixture.laptop.seq && restored.quarantine_until_ms > fixture.shard.now(),
         "expected a new seq and quarantine"
     );
-    assert_eq!(fixture.live(), [fixture.primary.id, fixture.tablet.id, laptop]);
+    assert_eq!(fixture.shard.live(&fixture.id), [fixture.primary.id, fixture.tablet.id, laptop]);
     assert_eq!(fixture.readmit(lost_session.clone()), Ok(Outcome::Session(restored)), "readmission is idempotent");
 
-    let by = session_principal(&fixture.shard.account(&fixture.id), &fixture.primary);
-    let tombstone = ended(&fixture.shard.submit(by, Command::Unlink { account: fixture.id.clone(), session: laptop }));
+    let by = fixture.shard.principal(&fixture.id, &fixture.primary);
+    let tombstone = ended(&fixture.shard.submit(by, unlink(&fixture.id, laptop)));
     assert_eq!(
         fixture.readmit(lost_session),
         Ok(Outcome::Ended(Box::new(tombstone))),
@@ -142,10 +135,10 @@ fn ineligible_session_is_not_readmitted() {
     assert_eq!(refused(&mut fixture, taken), known);
     let elsewhere = LostSession { account: account(9), ..good.clone() };
     assert_eq!(refused(&mut fixture, elsewhere), Rejection::AccountNotFound);
-    let by_itself = Command::Recall(Repair::Readmit(Box::new(good.clone())));
+    let by_itself = Command::Repair(Repair::Readmit(Box::new(good.clone())));
     assert_eq!(fixture.shard.submit(Principal::Key(key(3)), by_itself), Err(Rejection::CallerNotAllowed));
 
-    (5..8).for_each(|n| drop(fixture.shard.link(&fixture.id.clone(), &fixture.primary.clone(), n, ApprovalKind::Link)));
+    (5..8).for_each(|n| drop(fixture.shard.link(&fixture.id, &fixture.primary, n, ApprovalKind::Link)));
     assert_eq!(refused(&mut fixture, good.clone()), Rejection::CompanionLimitReached { now: 4, max: 4 });
     fixture.shard.sleep(REVOCATION_TTL_MS);
     assert_eq!(refused(&mut fixture, good), Rejection::SessionUnknown, "the repair window has closed");
@@ -164,7 +157,7 @@ fn unlink_others_blocks_readmission() {
     let (keep, set_version) = (fixture.primary.id, account.set_version);
     let others = Command::UnlinkOthers { account: fixture.id.clone(), keep, set_version };
     fixture.shard.submit(session_principal(&account, &fixture.primary), others).unwrap();
-    assert_eq!(fixture.live(), [fixture.primary.id]);
+    assert_eq!(fixture.shard.live(&fixture.id), [fixture.primary.id]);
     assert_eq!(
         fixture.readmit(laptop.clone()),
         Err(Rejection::SessionUnknown),
@@ -190,7 +183,7 @@ fn new_account_does_not_readmit_old_sessions() {
         platform: "ios".into(),
         set_version: 1,
     };
-    let readmit = Command::Recall(Repair::Readmit(Box::new(lost_session)));
+    let readmit = Command::Repair(Repair::Readmit(Box::new(lost_session)));
     for mut shard in [shard.clone(), recovered(shard)] {
         assert_eq!(shard.by_cluster(readmit.clone()), Err(Rejection::SessionUnknown));
     }
@@ -212,7 +205,7 @@ fn replayed_revocations_are_applied_then_published() {
     let sessions = vec![(fixture.id.clone(), tablet.session)];
     let end = Repair::Revoke { gateway: "edge-1".into(), sessions };
     fixture.repair(end.clone());
-    assert_eq!(fixture.live().len(), 2, "Revoke needs a recorded revocation");
+    assert_eq!(fixture.shard.live(&fixture.id).len(), 2, "Revoke needs a recorded revocation");
 
     fixture.repair(Repair::Record(vec![tablet, guest]));
     let guest_token =
@@ -224,15 +217,13 @@ fn replayed_revocations_are_applied_then_published() {
     let tombstone = fixture.shard.tombstone(&fixture.id, &tablet.session).unwrap();
     assert_eq!(tombstone.reason, EndReason::UserUnlinkedFromPrimary, "the original reason is kept");
     assert_eq!(tombstone.actor, Actor::Operator("recovery: edge-1".into()));
-    assert_eq!(fixture.live(), [fixture.primary.id]);
+    assert_eq!(fixture.shard.live(&fixture.id), [fixture.primary.id]);
 
     for _ in 0..2 {
         fixture.repair(Repair::Publish(vec![tablet.session, guest.session]));
         fixture.repair(end.clone());
     }
-    let Answer::Revoked { entries, .. } =
-        answer(&fixture.shard.memory, &TICKET_KEYS, fixture.shard.now(), &Query::Revoked(0)).unwrap()
-    else {
+    let Answer::Revoked { entries, .. } = fixture.shard.query(&Query::Revoked(0)) else {
         panic!("expected revocations")
     };
     let published: Vec<_> =
@@ -241,9 +232,9 @@ fn replayed_revocations_are_applied_then_published() {
     assert!(matches!(fixture.status(guest.session), SessionStatus::Stub(stub) if stub.reason == guest.reason));
 
     fixture.shard.sleep(REVOCATION_TTL_MS);
-    fixture.shard.by_cluster(Command::Tick).unwrap();
+    fixture.shard.tick(1);
     assert_eq!(
-        fixture.shard.count(|key| matches!(key, Key::Forgotten(_))),
+        fixture.shard.count(|key| matches!(key, Key::Replayed(_))),
         0,
         "the record expires with the session's tokens"
     );
@@ -251,8 +242,7 @@ fn replayed_revocations_are_applied_then_published() {
 
 #[test]
 fn replay_without_recovery_has_no_effect() {
-    let mut shard = Shard::default();
-    let (id, primary) = shard.registered(1);
+    let (mut shard, id, primary) = Shard::with_account();
     let tablet = shard.linked(&id, &primary, 2);
     let (session, reason) = (tablet.id, EndReason::AdminRevoked);
     let claimed = Stub { session, seq: 2, reason, log_index: 1, status_index: 0 };
@@ -261,7 +251,7 @@ fn replay_without_recovery_has_no_effect() {
         Repair::Revoke { gateway: "edge-1".into(), sessions: vec![(id.clone(), session)] },
         Repair::Publish(vec![session]),
     ] {
-        shard.by_cluster(Command::Recall(step)).unwrap();
+        shard.by_cluster(Command::Repair(step)).unwrap();
     }
     assert_eq!(shard.account(&id).sessions.len(), 2);
 }
@@ -318,12 +308,12 @@ fn import_uses_the_current_incarnation() {
     bundle.account.migration.outbound =
         Some(OutboundMove { to: REGION, home_epoch: 2, since_ms: 0, is_fenced: false, operator: "ops".into() });
     let install = Command::Install { bundle: Box::new(bundle.clone()), claim: claim(1), home: REGION };
-    shard.submit(Principal::Operator("ops".into()), install.clone()).unwrap();
+    shard.by_operator(install.clone()).unwrap();
     let ann = shard.account(&account(1));
     assert_eq!((incarnations(&ann), ann.audit_trail[0].version), ([1; 4], ann.record_version));
     assert_eq!((ann.home, ann.migration), (REGION, MigrationState::default()));
     assert_eq!(ann.sessions[1].activity.seen_wall_ms, bundle.account.sessions[1].activity.seen_wall_ms);
-    let registered = recovered(Samples::new().shard).submit(Principal::Operator("ops".into()), install);
+    let registered = recovered(Samples::new().shard).by_operator(install);
     assert_eq!(registered, Err(Rejection::AccountExists), "a device has registered under that claim");
 }
 

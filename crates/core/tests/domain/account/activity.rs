@@ -1,14 +1,12 @@
 //! Idle expiry: the owner is warned, then the companion ends. An outage never causes it.
 
 use crate::support::*;
-use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::{COMPANION_IDLE_MS, IDLE_WARNINGS_MS, SEEN_GRAIN_MS, SILENCE_MS};
-use kindred_core::model::{Actor, EndReason, Session};
-use kindred_core::state_machine::command::{Command, Outcome, Principal, SweepResult};
+use kindred_core::model::Actor;
+use kindred_core::state_machine::outcome::SweepResult;
 
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// An account with a primary and one companion.
 struct Fixture {
     shard: Shard,
     id: AccountId,
@@ -18,8 +16,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let mut shard = Shard::default();
-        let (id, primary) = shard.registered(1);
+        let (mut shard, id, primary) = Shard::with_account();
         let companion = shard.linked(&id, &primary, 2);
         Self { shard, id, primary, companion }
     }
@@ -34,9 +31,9 @@ impl Fixture {
         }
     }
 
-    fn sweep(&mut self, named: &[SessionId]) -> Vec<SweepResult> {
-        let sessions = named.iter().map(|session| (self.id.clone(), *session)).collect();
-        match self.shard.submit(Principal::Operator("ops".into()), Command::Sweep { sessions }) {
+    fn sweep(&mut self, listed: &[SessionId]) -> Vec<SweepResult> {
+        let sessions = listed.iter().map(|session| (self.id.clone(), *session)).collect();
+        match self.shard.by_operator(Command::Sweep { sessions }) {
             Ok(Outcome::Swept(swept)) => swept,
             other => panic!("{other:?}"),
         }
@@ -54,7 +51,7 @@ fn idle_companion_ends_after_two_warnings_but_primary_does_not() {
     let mut events = Vec::new();
     for day in 1..=60 {
         fixture.advance_days(1, &[]);
-        for (swept, role) in fixture.sweep(&both).into_iter().zip(["phone", "companion"]) {
+        for (swept, role) in fixture.sweep(&both).into_iter().zip(["primary", "companion"]) {
             match swept {
                 SweepResult::Nothing => {}
                 SweepResult::Warned { ends_in_ms } => events.push((day, role, ends_in_ms / DAY_MS)),
@@ -67,9 +64,9 @@ fn idle_companion_ends_after_two_warnings_but_primary_does_not() {
         }
     }
     let expected =
-        [(23, "phone", 7), (28, "phone", 2), (38, "companion", 7), (43, "companion", 2), (45, "companion", 0)];
+        [(23, "primary", 7), (28, "primary", 2), (38, "companion", 7), (43, "companion", 2), (45, "companion", 0)];
     assert_eq!(events, expected);
-    assert_eq!(fixture.shard.account(&fixture.id).sessions.iter().map(|s| s.id).collect::<Vec<_>>(), [primary]);
+    assert_eq!(fixture.shard.live(&fixture.id), [primary]);
     assert_eq!(fixture.sweep(&both), [SweepResult::Nothing, SweepResult::Nothing], "a repeat finds nothing");
 }
 
@@ -136,9 +133,8 @@ fn activity_is_recorded_once_a_day() {
 #[test]
 fn sweep_skips_pinned_locked_and_unlisted_sessions() {
     let mut fixture = Fixture::new();
-    let ops = || Principal::Operator("ops".into());
     let (id, pinned) = (fixture.id.clone(), fixture.companion.id);
-    fixture.shard.submit(ops(), Command::Pin { account: id.clone(), session: pinned, pinned: true }).unwrap();
+    fixture.shard.by_operator(Command::Pin { account: id.clone(), session: pinned, pinned: true }).unwrap();
     let other = fixture.shard.linked(&id, &fixture.primary, 3).id;
     fixture.advance_days(50, &[]);
     for _ in 0..4 {
@@ -146,6 +142,6 @@ fn sweep_skips_pinned_locked_and_unlisted_sessions() {
         fixture.advance_days(8, &[]);
     }
     assert_eq!(fixture.shard.account(&id).sessions.len(), 3, "unlisted and pinned sessions stay");
-    fixture.shard.submit(ops(), Command::Lock { account: id, locked: true }).unwrap();
+    fixture.shard.by_operator(Command::Lock { account: id, locked: true }).unwrap();
     assert_eq!(fixture.sweep(&[other]), [SweepResult::Nothing], "sessions of a locked account are exempt");
 }

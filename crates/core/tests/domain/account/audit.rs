@@ -1,21 +1,14 @@
 //! The audit trail records each non-membership change with its actor and command.
 
 use crate::support::*;
-use kindred_core::account::audit::AuditKind;
-use kindred_core::id::SessionId;
 use kindred_core::limits::RECORD_CHANGES_KEPT;
-use kindred_core::model::{Account, Actor};
-use kindred_core::state_machine::command::{Command, Principal};
+use kindred_core::model::Actor;
+use kindred_core::model::AuditKind;
 use kindred_core::state_machine::invariants::check_records;
-
-fn ops() -> Principal {
-    Principal::Operator("ops".into())
-}
 
 #[test]
 fn changes_are_audited_but_repeats_and_links_are_not() {
-    let mut shard = Shard::default();
-    let (id, primary) = shard.registered(1);
+    let (mut shard, id, primary) = Shard::with_account();
     let laptop = shard.linked(&id, &primary, 10);
     shard.pass_quarantine();
     assert!(shard.account(&id).audit_trail.is_empty());
@@ -24,10 +17,10 @@ fn changes_are_audited_but_repeats_and_links_are_not() {
     let lock = |locked| Command::Lock { account: id.clone(), locked };
     // The second of each pair changes nothing and must not be recorded.
     for command in [pin(true), pin(false), limit(7), lock(true), lock(false)] {
-        shard.submit(ops(), command.clone()).unwrap();
-        shard.submit(ops(), command).unwrap();
+        shard.by_operator(command.clone()).unwrap();
+        shard.by_operator(command).unwrap();
     }
-    let by = session_principal(&shard.account(&id), &laptop);
+    let by = shard.principal(&id, &laptop);
     let rotate = Command::RotateDeviceKey { account: id.clone(), session: laptop.id, device_key: key(70) };
     shard.submit(by, rotate).unwrap();
 
@@ -54,10 +47,9 @@ fn changes_are_audited_but_repeats_and_links_are_not() {
 
 #[test]
 fn only_the_latest_events_are_kept() {
-    let mut shard = Shard::default();
-    let (id, _) = shard.registered(1);
+    let (mut shard, id, _) = Shard::with_account();
     for n in 0..RECORD_CHANGES_KEPT + 10 {
-        shard.submit(ops(), Command::Lock { account: id.clone(), locked: n % 2 == 0 }).unwrap();
+        shard.by_operator(Command::Lock { account: id.clone(), locked: n % 2 == 0 }).unwrap();
     }
     let account = shard.account(&id);
     assert_eq!((account.audit_trail.len(), account.audit_trail[0].version), (RECORD_CHANGES_KEPT, 11));
@@ -65,10 +57,9 @@ fn only_the_latest_events_are_kept() {
 
 #[test]
 fn rewritten_audit_trail_is_detected() {
-    let mut shard = Shard::default();
-    let (id, _) = shard.registered(1);
+    let (mut shard, id, _) = Shard::with_account();
     for locked in [true, false, true] {
-        shard.submit(ops(), Command::Lock { account: id.clone(), locked }).unwrap();
+        shard.by_operator(Command::Lock { account: id.clone(), locked }).unwrap();
     }
     let before = shard.account(&id);
     let after = Account { record_version: before.record_version + 1, ..before.clone() };

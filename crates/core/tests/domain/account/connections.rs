@@ -1,11 +1,9 @@
 //! Gateway connections: a session has one at a time, and replacing it ends no session (I21).
 
 use crate::support::*;
-use kindred_core::id::AccountId;
 use kindred_core::limits::LABEL_BYTES_MAX;
-use kindred_core::model::{Connection, EndReason, Rejection, Session};
+use kindred_core::model::Connection;
 use kindred_core::recovery::incarnation::with_incarnation;
-use kindred_core::state_machine::command::{Command, Outcome, Principal, Reply};
 
 struct Fixture {
     shard: Shard,
@@ -16,8 +14,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let mut shard = Shard::default();
-        let (id, primary) = shard.registered(1);
+        let (mut shard, id, primary) = Shard::with_account();
         let laptop = shard.linked(&id, &primary, 2);
         Self { shard, id, primary, laptop }
     }
@@ -94,10 +91,8 @@ fn cloned_device_cannot_keep_resuming() {
 #[test]
 fn connect_needs_the_sessions_token() {
     let mut fixture = Fixture::new();
-    let by_phone = session_principal(&fixture.shard.account(&fixture.id), &fixture.primary);
-    for principal in
-        [Principal::Token(fixture.primary.id), by_phone, Principal::Operator("ops".into()), Principal::Cluster]
-    {
+    let by_primary = fixture.shard.principal(&fixture.id, &fixture.primary);
+    for principal in [Principal::Token(fixture.primary.id), by_primary, operator(), Principal::Cluster] {
         assert_eq!(fixture.connect_as(principal.clone(), "east", 0), Err(Rejection::ProofInvalid), "{principal:?}");
     }
     for gateway in ["".to_owned(), "g".repeat(65)] {
@@ -108,13 +103,12 @@ fn connect_needs_the_sessions_token() {
 #[test]
 fn locked_or_ended_session_cannot_connect() {
     let mut fixture = Fixture::new();
-    let ops = || Principal::Operator("ops".into());
     let lock = |locked| Command::Lock { account: account(1), locked };
-    fixture.shard.submit(ops(), lock(true)).unwrap();
+    fixture.shard.by_operator(lock(true)).unwrap();
     assert_eq!(fixture.connect("east", 0), Err(Rejection::AccountLocked));
-    fixture.shard.submit(ops(), lock(false)).unwrap();
+    fixture.shard.by_operator(lock(false)).unwrap();
     fixture.connect("east", 0).unwrap();
-    fixture.shard.submit(ops(), Command::Unlink { account: fixture.id.clone(), session: fixture.laptop.id }).unwrap();
+    fixture.shard.by_operator(unlink(&fixture.id, fixture.laptop.id)).unwrap();
     let Ok(Outcome::Ended(tombstone)) = fixture.connect_as(Principal::Token(fixture.laptop.id), "east", 1) else {
         panic!("expected the tombstone")
     };
@@ -125,16 +119,12 @@ fn locked_or_ended_session_cannot_connect() {
 fn status_indexes_are_unique_per_shard() {
     let mut fixture = Fixture::new();
     let (_, stranger) = fixture.shard.registered(7);
-    let tablet = fixture.shard.linked(&fixture.id.clone(), &fixture.primary.clone(), 3);
+    let tablet = fixture.shard.linked(&fixture.id, &fixture.primary, 3);
     let indexes = [&fixture.primary, &fixture.laptop, &stranger, &tablet].map(|session| session.status_index);
     assert_eq!(indexes, [1, 2, 3, 4]);
-    let unlink = Command::Unlink { account: fixture.id.clone(), session: tablet.id };
-    fixture.shard.submit(Principal::Operator("ops".into()), unlink).unwrap();
-    assert_eq!(
-        fixture.shard.linked(&fixture.id.clone(), &fixture.primary.clone(), 3).status_index,
-        5,
-        "indexes are never reused"
-    );
+    let unlink = unlink(&fixture.id, tablet.id);
+    fixture.shard.by_operator(unlink).unwrap();
+    assert_eq!(fixture.shard.linked(&fixture.id, &fixture.primary, 3).status_index, 5, "indexes are never reused");
 }
 
 #[test]

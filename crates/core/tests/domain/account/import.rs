@@ -1,27 +1,20 @@
 //! Export and import preserve an account's invariants and never overwrite an existing account.
 
 use crate::support::*;
-use kindred_core::account::audit::AuditKind;
 use kindred_core::account::bundle::Bundle;
-use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, SessionId};
+use kindred_core::id::Digest;
 use kindred_core::limits;
-use kindred_core::model::{Actor, ApprovalKind, EndReason, Receipt, Rejection, Role, Session, TicketOutcome};
-use kindred_core::state_machine::command::{Answer, Command, Effect, Outcome, Principal, Query, Reply, SessionStatus};
-use kindred_core::state_machine::memory::Memory;
+use kindred_core::model::AuditKind;
+use kindred_core::model::{Actor, Role};
+use kindred_core::state_machine::outcome::Effect;
+use kindred_core::state_machine::query::SessionStatus;
 use kindred_core::state_machine::query::answer;
-use kindred_core::state_machine::state::{Key, Record, View as _};
 use proptest::prelude::*;
 
-fn operator() -> Principal {
-    Principal::Operator("ops".into())
-}
-
-/// All accounts of a shard, page by page.
 fn export_all(shard: &Shard) -> Vec<Bundle> {
     let (mut all, mut after) = (Vec::new(), None);
     loop {
-        let Answer::Export(page) = answer(&shard.memory, &TICKET_KEYS, shard.now(), &Query::Export(after)).unwrap()
-        else {
+        let Answer::Export(page) = shard.query(&Query::Export(after)) else {
             panic!("expected an export page");
         };
         assert!(page.too_large.is_empty() && page.bundles.len() <= limits::EXPORT_ACCOUNTS_MAX);
@@ -43,10 +36,9 @@ fn install(bundle: &Bundle, n: u64) -> Command {
 }
 
 fn run_install(shard: &mut Shard, bundle: &Bundle) -> Reply {
-    shard.submit(operator(), install(bundle, 1))
+    shard.by_operator(install(bundle, 1))
 }
 
-/// All records except the shard record.
 fn records(memory: &Memory) -> Memory {
     let mut memory = memory.clone();
     memory.records.remove(&Key::Shard);
@@ -78,6 +70,11 @@ fn normalized(bundle: &Bundle) -> Bundle {
     bundle
 }
 
+fn without_epochs(mut bundle: Bundle) -> Bundle {
+    (bundle.account.home_epoch, bundle.account.auth_epoch, bundle.account.claim) = (0, 0, ClaimId([0; 16]));
+    bundle
+}
+
 /// A primary, one companion past its quarantine, one within it, and three ended sessions.
 fn sample_account(shard: &mut Shard, n: u8) -> (AccountId, Session) {
     let (id, primary) = shard.registered(n);
@@ -85,10 +82,10 @@ fn sample_account(shard: &mut Shard, n: u8) -> (AccountId, Session) {
     let gone = shard.linked(&id, &primary, n + 2);
     shard.pass_quarantine();
     let quarantined = shard.linked(&id, &primary, n + 3);
-    let by = session_principal(&shard.account(&id), &primary);
-    shard.submit(by, Command::Unlink { account: id.clone(), session: gone.id }).unwrap();
-    let by = session_principal(&shard.account(&id), &quarantined);
-    shard.submit(by, Command::Unlink { account: id.clone(), session: quarantined.id }).unwrap();
+    let by = shard.principal(&id, &primary);
+    shard.submit(by, unlink(&id, gone.id)).unwrap();
+    let by = shard.principal(&id, &quarantined);
+    shard.submit(by, unlink(&id, quarantined.id)).unwrap();
     let replaced = shard.linked(&id, &primary, n + 4);
     receipt(&shard.link(&id, &primary, n + 5, ApprovalKind::LinkReplacing(replaced.id)));
     shard.sleep(1_234);
@@ -96,7 +93,12 @@ fn sample_account(shard: &mut Shard, n: u8) -> (AccountId, Session) {
     (id, primary)
 }
 
-/// An empty shard whose clock is at `hours`.
+fn sample_shard() -> (Shard, AccountId, Session) {
+    let mut shard = Shard::default();
+    let (id, primary) = sample_account(&mut shard, 10);
+    (shard, id, primary)
+}
+
 fn shard_at(hours: u64) -> Shard {
     let mut shard = Shard::default();
     shard.sleep(hours * HOUR_MS);
@@ -105,43 +107,35 @@ fn shard_at(hours: u64) -> Shard {
 
 #[test]
 fn import_preserves_all_but_epochs_claim_and_audit_trail() {
-    let mut source = Shard::default();
-    let (id, _) = sample_account(&mut source, 10);
+    let (source, id, _) = sample_shard();
     let bundle = export(&source, &id);
     assert_eq!((bundle.account.sessions.len(), bundle.tombstones.len(), bundle.linked.len()), (3, 3, 5));
     let mut target = shard_at(50);
     let reply = run_install(&mut target, &bundle);
     let (set_version, auth_epoch) = (bundle.account.set_version, bundle.account.auth_epoch + 1);
     assert_eq!(reply, Ok(Outcome::Installed { set_version, auth_epoch, again: false }));
-    let (mut original, mut imported) = (normalized(&bundle), normalized(&export(&target, &id)));
+    let (original, imported) = (normalized(&bundle), normalized(&export(&target, &id)));
     assert_eq!(imported.account.home_epoch, original.account.home_epoch + 1);
     assert_eq!(imported.account.auth_epoch, original.account.auth_epoch + 1);
     assert_eq!(imported.account.claim, bundle.claim(&request(1), REGION));
     let trail: Vec<_> = target.account(&id).audit_trail.into_iter().map(|change| (change.kind, change.actor)).collect();
     assert_eq!(trail, [(AuditKind::Imported, Actor::Operator("ops".into()))]);
-    (original.account.home_epoch, original.account.auth_epoch, original.account.claim) = (0, 0, ClaimId([0; 16]));
-    (imported.account.home_epoch, imported.account.auth_epoch, imported.account.claim) = (0, 0, ClaimId([0; 16]));
-    assert_eq!(imported, original);
+    assert_eq!(without_epochs(imported), without_epochs(original));
 }
 
 #[test]
 fn import_confirms_its_claim() {
-    let mut source = Shard::default();
-    let (id, _) = sample_account(&mut source, 10);
+    let (source, id, _) = sample_shard();
     let mut target = Shard::default();
     run_install(&mut target, &export(&source, &id)).unwrap();
-    let effects = target.memory.records.values().filter_map(|record| match record {
-        Record::Outbox(item) => Some(item.effect.clone()),
-        _ => None,
-    });
+
     let claim = export(&source, &id).claim(&request(1), REGION);
-    assert_eq!(effects.collect::<Vec<_>>(), [Effect::ConfirmClaim { account: id, claim, home_epoch: 2 }]);
+    assert_eq!(target.effects(), [Effect::ConfirmClaim { account: id, claim, home_epoch: 2 }]);
 }
 
 #[test]
 fn import_is_idempotent_and_never_overwrites() {
-    let mut source = Shard::default();
-    let (id, primary) = sample_account(&mut source, 10);
+    let (mut source, id, primary) = sample_shard();
     let early = export(&source, &id);
     source.linked(&id, &primary, 30);
     let late = export(&source, &id);
@@ -154,7 +148,7 @@ fn import_is_idempotent_and_never_overwrites() {
     let again = Ok(Outcome::Installed { set_version, auth_epoch: early.account.auth_epoch + 1, again: true });
     assert_eq!(run_install(&mut target, &early), again);
     assert_eq!(run_install(&mut target, &late), Err(Rejection::AccountExists), "same request id, different bundle");
-    assert_eq!(target.submit(operator(), install(&early, 2)), Err(Rejection::AccountExists), "different request id");
+    assert_eq!(target.by_operator(install(&early, 2)), Err(Rejection::AccountExists), "different request id");
     assert_eq!(records(&target.memory), before);
     // A registered account is not overwritten either, nor reported as imported.
     let mut registered = Shard::default();
@@ -166,15 +160,14 @@ fn import_is_idempotent_and_never_overwrites() {
 
 #[test]
 fn import_needs_an_operator_and_the_home_region() {
-    let mut source = Shard::default();
-    let (id, primary) = sample_account(&mut source, 10);
+    let (source, id, primary) = sample_shard();
     let bundle = export(&source, &id);
     let mut target = Shard::default();
     for by in [Principal::Cluster, Principal::Key(key(10)), session_principal(&bundle.account, &primary)] {
         assert_eq!(target.submit(by, install(&bundle, 1)), Err(Rejection::CallerNotAllowed));
     }
     let wrong_region = Command::Install { bundle: Box::new(bundle), claim: claim(1), home: OTHER_REGION };
-    assert_eq!(target.submit(operator(), wrong_region), Err(Rejection::InvalidRequest("home")));
+    assert_eq!(target.by_operator(wrong_region), Err(Rejection::InvalidRequest("home")));
     assert_eq!(records(&target.memory), Memory::default());
 }
 
@@ -217,8 +210,7 @@ fn invalid_bundle_is_rejected_with_the_field_name() {
         ("linked", |b| b.linked[0].1.version_after = b.account.set_version + 1),
         ("size", |b| b.linked = vec![b.linked[0].clone(); limits::BUNDLE_RECORDS_MAX + 1]),
     ];
-    let mut source = Shard::default();
-    let (id, _) = sample_account(&mut source, 10);
+    let (source, id, _) = sample_shard();
     let good = export(&source, &id);
     for (at, (what, corrupt)) in corruptions.into_iter().enumerate() {
         let (mut target, mut bad) = (Shard::default(), good.clone());
@@ -231,12 +223,11 @@ fn invalid_bundle_is_rejected_with_the_field_name() {
 
 #[test]
 fn import_voids_earlier_approvals_and_proofs() {
-    let mut source = Shard::default();
-    let (id, primary) = sample_account(&mut source, 10);
+    let (source, id, primary) = sample_shard();
     let bundle = export(&source, &id);
     let ticket = ticket_id(50, 50);
     let approved = approval(&source.account(&id), &primary, &ticket, 50);
-    let by = session_principal(&source.account(&id), &primary);
+    let by = source.principal(&id, &primary);
     let mut target = Shard::default();
     run_install(&mut target, &bundle).unwrap();
     let auth_epoch = bundle.account.auth_epoch + 1;
@@ -261,8 +252,7 @@ fn linked_ticket_does_not_link_again_after_import() {
 #[test]
 fn import_preserves_remaining_quarantine() {
     for hours in [0, 1, 500] {
-        let mut source = Shard::default();
-        source.sleep(100 * HOUR_MS);
+        let mut source = shard_at(100);
         let (id, primary) = source.registered(10);
         let old = source.linked(&id, &primary, 11);
         source.sleep(20 * HOUR_MS);
@@ -271,8 +261,8 @@ fn import_preserves_remaining_quarantine() {
         let mut target = shard_at(hours);
         run_install(&mut target, &export(&source, &id)).unwrap();
         let end = |target: &mut Shard, actor: &Session, victim: &Session| {
-            let by = session_principal(&target.account(&id), actor);
-            target.submit(by, Command::Unlink { account: id.clone(), session: victim.id })
+            let by = target.principal(&id, actor);
+            target.submit(by, unlink(&id, victim.id))
         };
         let early = end(&mut target, &quarantined, &old);
         assert!(matches!(early, Err(Rejection::QuarantinedActor { .. })), "{hours}: {early:?}");
@@ -285,14 +275,13 @@ fn import_preserves_remaining_quarantine() {
 
 #[test]
 fn import_preserves_tombstones() {
-    let mut source = Shard::default();
-    let (id, _) = sample_account(&mut source, 10);
+    let (source, id, _) = sample_shard();
     let bundle = export(&source, &id);
     let mut target = shard_at(50);
     run_install(&mut target, &bundle).unwrap();
     for original in &bundle.tombstones {
         let imported = target.tombstone(&id, &original.session.id).unwrap();
-        let fields = |t: &kindred_core::model::Tombstone| {
+        let fields = |t: &Tombstone| {
             (t.session.id, t.session.seq, t.reason, t.actor.clone(), t.command, t.log_index, t.set_version, t.wall_ms)
         };
         assert_eq!(fields(&imported), fields(original));
@@ -312,7 +301,7 @@ fn oversized_account_does_not_block_the_export() {
     let (last, _) = source.registered(3);
     let one = source.linked(&big, &primary, 10);
     for n in 0..=limits::BUNDLE_RECORDS_MAX as u64 {
-        let ticket = kindred_core::id::TicketId(request(n).0);
+        let ticket = TicketId(request(n).0);
         let receipt = Receipt {
             session: one.id,
             seq: one.seq,
@@ -385,12 +374,7 @@ fn run_op(shard: &mut Shard, operation: &Op, n: u8) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 64,
-        rng_seed: proptest::test_runner::RngSeed::Fixed(0x696e_7374),
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(seeded(64, 0x696e_7374))]
 
     #[test]
     fn random_history_survives_export_and_import(
@@ -398,8 +382,7 @@ proptest! {
         after in proptest::collection::vec(op(), 0..20),
         hours in 0..2_000u64,
     ) {
-        let mut source = Shard::default();
-        source.sleep(HOUR_MS);
+        let mut source = shard_at(1);
         (0..3).for_each(|a| _ = source.registered(a));
         for (n, operation) in (100..).zip(&before) {
             run_op(&mut source, operation, n);
@@ -412,13 +395,11 @@ proptest! {
         for bundle in &bundles {
             prop_assert_eq!(bundle.check(), Ok(()));
             prop_assert!(run_install(&mut target, bundle).is_ok());
-            prop_assert_eq!(run_install(&mut target, bundle).map(|o| matches!(o, Outcome::Installed { again: true, .. })), Ok(true));
+            let again = run_install(&mut target, bundle);
+            prop_assert!(matches!(again, Ok(Outcome::Installed { again: true, .. })), "{again:?}");
         }
         for (original, imported) in bundles.iter().zip(export_all(&target)) {
-            let (mut original, mut imported) = (normalized(original), normalized(&imported));
-            original.account = kindred_core::model::Account { home_epoch: 0, auth_epoch: 0, claim: ClaimId([0; 16]), ..original.account };
-            imported.account = kindred_core::model::Account { home_epoch: 0, auth_epoch: 0, claim: ClaimId([0; 16]), ..imported.account };
-            prop_assert_eq!(imported, original);
+            prop_assert_eq!(without_epochs(normalized(&imported)), without_epochs(normalized(original)));
         }
         for (n, operation) in (150..).zip(&after) {
             run_op(&mut target, operation, n);
@@ -433,8 +414,7 @@ proptest! {
 
 #[test]
 fn younger_clock_never_increases_an_age() {
-    let mut source = Shard::default();
-    source.sleep(100 * HOUR_MS);
+    let mut source = shard_at(100);
     let (id, _) = sample_account(&mut source, 10);
     source.sleep(50 * HOUR_MS);
     let bundle = export(&source, &id);
@@ -443,18 +423,14 @@ fn younger_clock_never_increases_an_age() {
     for (original, imported) in bundle.tombstones.iter().zip(&export(&target, &id).tombstones) {
         assert!(target.now() - imported.at_ms <= bundle.time_ms - original.at_ms);
     }
-    assert_eq!(RegionIndex(0), REGION);
 }
 
 #[test]
 fn import_preserves_stubs_and_key_index() {
-    let mut source = Shard::default();
-    let (id, _) = sample_account(&mut source, 10);
+    let (mut source, id, _) = sample_shard();
     source.sleep(limits::TOMBSTONE_TTL_MS);
     // One Tick is not enough: the first removes stored replies and outcomes.
-    for _ in 0..4 {
-        source.by_cluster(Command::Tick).unwrap();
-    }
+    source.tick(4);
     let bundle = export(&source, &id);
     assert_eq!((bundle.tombstones.len(), bundle.stubs.len(), bundle.check()), (0, 3, Ok(())));
     let mut target = shard_at(50);
@@ -470,9 +446,9 @@ fn import_preserves_stubs_and_key_index() {
         assert_eq!(status(&target), status(&source));
     }
     // If such a key links and ends again, the lookup finds the newer session.
-    let phone = target.account(&id).sessions[0].clone();
-    let again = target.linked(&id, &phone, 12);
-    target.submit(operator(), Command::Unlink { account: id.clone(), session: again.id }).unwrap();
+    let primary = target.account(&id).sessions[0].clone();
+    let again = target.linked(&id, &primary, 12);
+    target.by_operator(unlink(&id, again.id)).unwrap();
     assert_eq!(target.memory.ended_by_key(&id, &key(12)).unwrap(), Some(again.id));
     let mut target = shard_at(50);
     run_install(&mut target, &bundle).unwrap();
@@ -487,18 +463,15 @@ fn import_preserves_stubs_and_key_index() {
 
 #[test]
 fn imported_tombstones_age_on_schedule() {
-    let mut source = Shard::default();
-    let (id, _) = sample_account(&mut source, 10);
+    let (mut source, id, _) = sample_shard();
     source.sleep(limits::TOMBSTONE_TTL_MS - 2 * HOUR_MS);
     let bundle = export(&source, &id);
     let mut target = shard_at(24 * 100);
     run_install(&mut target, &bundle).unwrap();
-    target.by_cluster(Command::Tick).unwrap();
+    target.tick(1);
     assert_eq!(export(&target, &id).stubs.len(), 0, "not yet");
     target.sleep(2 * HOUR_MS);
-    for _ in 0..4 {
-        target.by_cluster(Command::Tick).unwrap();
-    }
+    target.tick(4);
     assert_eq!(export(&target, &id).stubs.len(), 3);
 }
 
@@ -508,7 +481,7 @@ fn deleted_account_cannot_be_imported() {
     let (id, _) = sample_account(&mut shard, 10);
     let bundle = export(&shard, &id);
     let set_version = bundle.account.set_version;
-    shard.submit(operator(), Command::Delete { account: id, set_version }).unwrap();
+    shard.by_operator(Command::Delete { account: id, set_version }).unwrap();
     let before = records(&shard.memory);
     assert_eq!(run_install(&mut shard, &bundle), Err(Rejection::AccountExists));
     assert_eq!(records(&shard.memory), before);

@@ -7,6 +7,7 @@ mod import;
 mod manage;
 mod permissions;
 mod reconcile;
+mod registration;
 mod revocations;
 mod session_set;
 mod suspensions;

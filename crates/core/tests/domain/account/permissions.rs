@@ -6,9 +6,7 @@ use crate::support::*;
 use kindred_core::account::permissions::{
     Action, ActorKind, Rule, TABLE, Target, is_allowed_while_locked, is_for_operators, rule,
 };
-use kindred_core::id::{AccountId, SessionId};
-use kindred_core::model::{Actor, ApprovalKind, Device, EndReason, Rejection, Role, Session, TicketOutcome};
-use kindred_core::state_machine::command::{Command, Outcome, Principal, Reply};
+use kindred_core::model::{Actor, Role};
 
 /// An account with a primary and two companions of each kind (established, pinned, quarantined), so that actor and
 /// target can differ.
@@ -21,25 +19,30 @@ struct Fixture {
     quarantined: [Session; 2],
 }
 
-fn fixture() -> Fixture {
-    let mut shard = Shard::default();
-    let (id, primary) = shard.registered(1);
-    let ops = || Principal::Operator("ops".into());
-    shard.submit(ops(), Command::SetLimit { account: id.clone(), limit: 9 }).unwrap();
-    let established = [10, 11].map(|n| shard.linked(&id, &primary, n));
-    let pinned = [12, 13].map(|n| {
-        let session = shard.linked(&id, &primary, n).id;
-        match shard.submit(ops(), Command::Pin { account: id.clone(), session, pinned: true }) {
-            Ok(Outcome::Changed { session, .. }) => *session,
-            other => panic!("{other:?}"),
-        }
-    });
-    shard.pass_quarantine();
-    let quarantined = [14, 15].map(|n| shard.linked(&id, &primary, n));
-    Fixture { shard, id, primary, established, pinned, quarantined }
-}
-
 impl Fixture {
+    fn new() -> Self {
+        let (mut shard, id, primary) = Shard::with_account();
+        shard.by_operator(Command::SetLimit { account: id.clone(), limit: 9 }).unwrap();
+        let established = [10, 11].map(|n| shard.linked(&id, &primary, n));
+        let pinned = [12, 13].map(|n| {
+            let session = shard.linked(&id, &primary, n).id;
+            match shard.by_operator(Command::Pin { account: id.clone(), session, pinned: true }) {
+                Ok(Outcome::Changed { session, .. }) => *session,
+                other => panic!("{other:?}"),
+            }
+        });
+        shard.pass_quarantine();
+        let quarantined = [14, 15].map(|n| shard.linked(&id, &primary, n));
+        Self { shard, id, primary, established, pinned, quarantined }
+    }
+
+    /// Locks the account. Later principals use the new epoch, so only the lock can reject them.
+    fn lock(&mut self) {
+        let lock = Command::Lock { account: self.id.clone(), locked: true };
+        self.shard.by_operator(lock).unwrap();
+        assert!(self.shard.account(&self.id).locked_at_ms.is_some());
+    }
+
     fn target(&self, target: Target) -> Option<Session> {
         match target {
             Target::Whole => None,
@@ -62,8 +65,8 @@ impl Fixture {
 
     fn principal(&self, actor_kind: ActorKind, target: Target) -> Principal {
         match (actor_kind, self.session(actor_kind, target)) {
-            (_, Some(session)) => session_principal(&self.shard.account(&self.id), &session),
-            (ActorKind::Operator, None) => Principal::Operator("ops".into()),
+            (_, Some(session)) => self.shard.principal(&self.id, &session),
+            (ActorKind::Operator, None) => operator(),
             (ActorKind::Key, None) => Principal::Key(key(99)),
             (_, None) => Principal::Cluster,
         }
@@ -103,7 +106,7 @@ impl Fixture {
     }
 
     fn live(&self) -> BTreeSet<SessionId> {
-        match self.shard.memory.records.get(&kindred_core::state_machine::state::Key::Account(self.id.clone())) {
+        match self.shard.memory.records.get(&Key::Account(self.id.clone())) {
             Some(_) => self.shard.account(&self.id).sessions.iter().map(|s| s.id).collect(),
             None => BTreeSet::new(),
         }
@@ -140,8 +143,8 @@ fn single_target_actions_follow_the_table() {
     let single: Vec<_> = single.collect();
     let mut cells = 0;
     for (action, target, locked, actor_kind) in combinations(&single) {
-        let mut family = fixture();
-        let by = family.session(actor_kind, target);
+        let mut fixture = Fixture::new();
+        let by = fixture.session(actor_kind, target);
         // Skip impossible cells: an account is not a session, and some actions apply only to accounts.
         let is_whole = target == Target::Whole;
         if (actor_kind == ActorKind::Itself && is_whole) || (whole.contains(&action) && !is_whole) {
@@ -151,12 +154,12 @@ fn single_target_actions_follow_the_table() {
         let actor_kind =
             if actor_kind == ActorKind::Primary && target == Target::Primary { ActorKind::Itself } else { actor_kind };
         if locked {
-            family.lock();
+            fixture.lock();
         }
-        let Some(command) = family.command(action, target, by.as_ref()) else { continue };
-        let (principal, before) = (family.principal(actor_kind, target), family.live());
-        let reply = family.shard.submit(principal, command);
-        let gone: Vec<_> = before.difference(&family.live()).copied().collect();
+        let Some(command) = fixture.command(action, target, by.as_ref()) else { continue };
+        let (principal, before) = (fixture.principal(actor_kind, target), fixture.live());
+        let reply = fixture.shard.submit(principal, command);
+        let gone: Vec<_> = before.difference(&fixture.live()).copied().collect();
         let cell = rule(action, target, actor_kind);
         let context = format!("{actor_kind:?} {action:?} {target:?}, locked {locked}: {reply:?}");
         let refused = match expected_rejection(cell) {
@@ -166,10 +169,10 @@ fn single_target_actions_follow_the_table() {
         assert_eq!(name_of(&reply), refused, "{context}");
         match cell {
             Rule::Ends(reason) if refused.is_empty() => {
-                let named = family.target(target).unwrap().id;
+                let named = fixture.target(target).unwrap().id;
                 assert_eq!(gone, [named], "{context}");
-                assert_eq!(family.reason_of(&named), reason, "{context}");
-                let actor = family.shard.tombstone(&family.id, &named).unwrap().actor;
+                assert_eq!(fixture.reason_of(&named), reason, "{context}");
+                let actor = fixture.shard.tombstone(&fixture.id, &named).unwrap().actor;
                 assert_eq!(actor, by.map_or(Actor::Operator("ops".into()), |s| Actor::Session(s.id)), "{context}");
             }
             _ => assert!(gone.is_empty(), "{context}"),
@@ -187,28 +190,28 @@ fn multi_target_actions_follow_the_table() {
         if actor_kind == ActorKind::Itself {
             continue;
         }
-        let mut family = fixture();
-        let by = family.session(actor_kind, Target::Whole);
+        let mut fixture = Fixture::new();
+        let by = fixture.session(actor_kind, Target::Whole);
         if locked {
-            family.lock();
+            fixture.lock();
         }
-        let command = family.command(action, Target::Whole, by.as_ref()).unwrap();
-        let (principal, before) = (family.principal(actor_kind, Target::Whole), family.shard.account(&family.id));
-        let reply = family.shard.submit(principal, command);
+        let command = fixture.command(action, Target::Whole, by.as_ref()).unwrap();
+        let (principal, before) = (fixture.principal(actor_kind, Target::Whole), fixture.shard.account(&fixture.id));
+        let reply = fixture.shard.submit(principal, command);
         let context = format!("{actor_kind:?} {action:?}, locked {locked}: {reply:?}");
         let refused = match expected_rejection(rule(action, Target::Whole, actor_kind)) {
             "" if locked && !is_allowed_while_locked(action, actor_kind) => "AccountLocked",
             refused => refused,
         };
         assert_eq!(name_of(&reply), refused, "{context}");
-        let live = family.live();
+        let live = fixture.live();
         for session in &before.sessions {
             let column = if by.as_ref().is_some_and(|s| s.id == session.id) { ActorKind::Itself } else { actor_kind };
             let cell = rule(action, Target::of(Some(session)), column);
             match cell {
                 Rule::Ends(reason) if refused.is_empty() => {
                     assert!(!live.contains(&session.id), "{context}: {cell:?}");
-                    assert_eq!(family.reason_of(&session.id), reason, "{context}");
+                    assert_eq!(fixture.reason_of(&session.id), reason, "{context}");
                 }
                 _ => assert!(live.contains(&session.id), "{context}: {cell:?}"),
             }
@@ -220,9 +223,9 @@ fn multi_target_actions_follow_the_table() {
 #[test]
 fn links_follow_the_table() {
     for (action, target, locked, actor_kind) in combinations(&[Action::Link, Action::LinkReplacing]) {
-        let mut family = fixture();
-        let Some(approver) = family.session(actor_kind, target) else { continue };
-        let kind = match (action, family.target(target)) {
+        let mut fixture = Fixture::new();
+        let Some(approver) = fixture.session(actor_kind, target) else { continue };
+        let kind = match (action, fixture.target(target)) {
             (Action::Link, None) => ApprovalKind::Link,
             (Action::LinkReplacing, Some(victim)) => ApprovalKind::LinkReplacing(victim.id),
             _ => continue,
@@ -230,10 +233,10 @@ fn links_follow_the_table() {
         let actor_kind =
             if actor_kind == ActorKind::Primary && target == Target::Primary { ActorKind::Itself } else { actor_kind };
         if locked {
-            family.lock();
+            fixture.lock();
         }
-        let (id, before) = (family.id.clone(), family.live());
-        let reply = family.shard.link(&id, &approver, 50, kind);
+        let (id, before) = (fixture.id.clone(), fixture.live());
+        let reply = fixture.shard.link(&id, &approver, 50, kind);
         let cell = rule(action, target, actor_kind);
         let context = format!("{actor_kind:?} {action:?} {target:?}, locked {locked}: {reply:?}");
         let refused = match expected_rejection(cell) {
@@ -242,10 +245,10 @@ fn links_follow_the_table() {
             refused => refused,
         };
         assert_eq!(name_of(&reply), refused, "{context}");
-        let gone: Vec<_> = before.difference(&family.live()).copied().collect();
+        let gone: Vec<_> = before.difference(&fixture.live()).copied().collect();
         match (kind, cell) {
             (ApprovalKind::LinkReplacing(victim), Rule::Ends(reason)) if refused.is_empty() => {
-                assert_eq!((gone, family.reason_of(&victim)), (vec![victim], reason), "{context}");
+                assert_eq!((gone, fixture.reason_of(&victim)), (vec![victim], reason), "{context}");
             }
             _ => assert!(gone.is_empty(), "{context}"),
         }
@@ -308,22 +311,13 @@ fn table_covers_all_reasons_and_upholds_invariants() {
 
 #[test]
 fn target_is_derived_from_the_session() {
-    let family = fixture();
-    assert_eq!(Target::of(Some(&family.primary)), Target::Primary);
-    assert_eq!(Target::of(Some(&family.established[0])), Target::Companion);
-    assert_eq!(Target::of(Some(&family.pinned[0])), Target::Pinned);
+    let fixture = Fixture::new();
+    assert_eq!(Target::of(Some(&fixture.primary)), Target::Primary);
+    assert_eq!(Target::of(Some(&fixture.established[0])), Target::Companion);
+    assert_eq!(Target::of(Some(&fixture.pinned[0])), Target::Pinned);
     assert_eq!(Target::of(None), Target::Whole);
-    let pinned_primary = Session { role: Role::Primary, pinned: true, ..family.pinned[0].clone() };
+    let pinned_primary = Session { role: Role::Primary, pinned: true, ..fixture.pinned[0].clone() };
     assert_eq!(Target::of(Some(&pinned_primary)), Target::Primary);
-}
-
-impl Fixture {
-    /// Locks the account. Later principals use the new epoch, so only the lock can reject them.
-    fn lock(&mut self) {
-        let lock = Command::Lock { account: self.id.clone(), locked: true };
-        self.shard.submit(Principal::Operator("ops".into()), lock).unwrap();
-        assert!(self.shard.account(&self.id).locked_at_ms.is_some());
-    }
 }
 
 fn combinations(actions: &[Action]) -> Vec<(Action, Target, bool, ActorKind)> {
@@ -340,8 +334,8 @@ fn combinations(actions: &[Action]) -> Vec<(Action, Target, bool, ActorKind)> {
 
 #[test]
 fn rejection_names_the_pinned_session() {
-    let mut family = fixture();
-    let (by, session) = (family.principal(ActorKind::Companion, Target::Whole), family.pinned[0].id);
-    let reply = family.shard.submit(by, Command::Unlink { account: family.id.clone(), session });
+    let mut fixture = Fixture::new();
+    let (by, session) = (fixture.principal(ActorKind::Companion, Target::Whole), fixture.pinned[0].id);
+    let reply = fixture.shard.submit(by, unlink(&fixture.id, session));
     assert_eq!(reply, Err(Rejection::SessionPinned { session }));
 }

@@ -2,11 +2,9 @@
 
 use crate::support::*;
 use kindred_core::account::set_digest;
-use kindred_core::id::{AccountId, Digest, SessionId};
+use kindred_core::id::Digest;
 use kindred_core::limits::CHANGES_KEPT;
-use kindred_core::model::{Account, ApprovalKind, Session};
 use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, Verdict, omitted};
-use kindred_core::state_machine::command::{Answer, Command, Principal, Query};
 use kindred_core::state_machine::query::answer;
 use proptest::prelude::*;
 
@@ -20,8 +18,7 @@ struct History {
 }
 
 fn new_history() -> History {
-    let mut shard = Shard::default();
-    let (id, primary) = shard.registered(1);
+    let (shard, id, primary) = Shard::with_account();
     let sets = vec![(set_digest::empty(&id), vec![])];
     let mut history = History { shard, id, primary, sets };
     history.record_version();
@@ -40,20 +37,19 @@ impl History {
     }
 
     fn link(&mut self, n: u8) -> SessionId {
-        let primary = self.primary.clone();
-        let session = self.shard.linked(&self.id, &primary, n).id;
+        let session = self.shard.linked(&self.id, &self.primary, n).id;
         self.record_version();
         session
     }
 
     fn replace(&mut self, victim: SessionId, n: u8) {
-        receipt(&self.shard.link(&self.id, &self.primary.clone(), n, ApprovalKind::LinkReplacing(victim)));
+        receipt(&self.shard.link(&self.id, &self.primary, n, ApprovalKind::LinkReplacing(victim)));
         self.record_version();
     }
 
     fn unlink(&mut self, session: SessionId) {
-        let command = Command::Unlink { account: self.id.clone(), session };
-        self.shard.submit(Principal::Operator("ops".into()), command).unwrap();
+        let command = unlink(&self.id, session);
+        self.shard.by_operator(command).unwrap();
         self.record_version();
     }
 
@@ -87,7 +83,6 @@ impl History {
     }
 }
 
-/// A history with links, a replacement and an unlink.
 fn sample_history() -> (History, SessionId) {
     let mut history = new_history();
     let first = history.link(10);
@@ -224,12 +219,7 @@ fn unknown_account_has_no_verdict() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 48,
-        rng_seed: proptest::test_runner::RngSeed::Fixed(0x7265_636f),
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(seeded(48, 0x7265_636f))]
 
     /// The verdict is IN_SYNC or BEHIND exactly if the view equals the set at its version.
     #[test]
@@ -267,9 +257,7 @@ proptest! {
 fn stub_is_reported_as_ended() {
     let (mut history, ended) = sample_history();
     history.shard.sleep(kindred_core::limits::TOMBSTONE_TTL_MS);
-    for _ in 0..4 {
-        history.shard.by_cluster(Command::Tick).unwrap();
-    }
+    history.shard.tick(4);
     let seq = history.shard.stub(&history.id, &ended).unwrap().seq;
     let listed = ClientView { set_version: history.account().set_version, set: Set::Sessions(vec![(ended, seq)]) };
     let state = &history.differences(&listed).unexpected[0].state;

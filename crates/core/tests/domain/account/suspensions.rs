@@ -1,36 +1,24 @@
 //! While the home region is unreachable, another region stores the primary's unlink and denies the session (I23).
 
+use crate::support::signing::*;
 use crate::support::*;
-use ed25519_dalek::{Signer as _, SigningKey};
-use kindred_core::account::suspension::{SignedUnlink, Suspension, SuspensionNotice, suspend_command};
-use kindred_core::crypto::canonical::{DeviceProof, TicketKey, proof_bytes};
+use kindred_core::account::permissions::suspend_command;
+use kindred_core::account::suspension::{SignedUnlink, Suspension};
+use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
 use kindred_core::crypto::nonce::nonce;
 use kindred_core::crypto::request_hash;
-use kindred_core::crypto::ticket_keys::TicketKeys;
-use kindred_core::id::{AccountId, ClusterId, DeviceKey, SessionId, ShardId, Signature};
 use kindred_core::limits::{
     SUSPENSION_LINGERS_MS, SUSPENSION_MS_MAX, SUSPENSION_NOTICE_INTERVAL_MS, SUSPENSION_NOTICE_TTL_MS, SUSPENSIONS_MAX,
 };
-use kindred_core::model::{Account, EndReason, Rejection, Session};
+use kindred_core::model::SuspensionNotice;
 use kindred_core::state_machine::admit::{AdmissionContext, admit};
-use kindred_core::state_machine::command::{
-    Answer, Command, CommitResult, Envelope, Outcome, Principal, Query, Reply, Submission,
-};
-use kindred_core::state_machine::query::answer;
+use kindred_core::state_machine::command::Submission;
+use kindred_core::state_machine::outcome::CommitResult;
 
-const CLUSTER: ClusterId = ClusterId([0xC1; 16]);
 const HOME: ShardId = ShardId(100);
 const REMOTE: ShardId = ShardId(200);
 /// Each region has its own key.
 const OTHER_KEY: TicketKey = TicketKey([0x55; 32]);
-
-fn signing_key(n: u8) -> SigningKey {
-    SigningKey::from_bytes(&[n; 32])
-}
-
-fn public_key(n: u8) -> DeviceKey {
-    DeviceKey(signing_key(n).verifying_key().to_bytes())
-}
 
 /// An account with a primary (key 1) and two companions, and an empty shard in another region.
 struct World {
@@ -65,7 +53,7 @@ impl World {
         let proof = DeviceProof { account, session, request, auth_epoch, nonce, signature: Signature([0; 64]) };
         let hash = request_hash::unlink(&self.id, target);
         let bytes = proof_bytes(&CLUSTER, request_hash::METHOD_UNLINK, &proof, &hash);
-        DeviceProof { signature: Signature(signing_key(1).sign(&bytes).to_bytes()), ..proof }
+        DeviceProof { signature: signature(1, &bytes), ..proof }
     }
 
     /// Admits and applies a Suspend in the other region.
@@ -74,13 +62,13 @@ impl World {
         let command = suspend_command(&self.home_account(), target, &proof, self.home.now())
             .expect("the suspension is authorized");
         let submission = submission(Principal::Key(public_key(9)), command, proof);
-        let envelope = admitted(&self.remote, (REMOTE, &OTHER_KEY), &submission).unwrap();
+        let envelope = admitted(&self.remote, REMOTE, &submission).unwrap();
         self.remote.run(envelope)
     }
 
     /// The Unlink that the other region's leader forwards to the home region.
     fn forwarded_unlink(&self, of: &Suspension) -> Submission {
-        let command = Command::Unlink { account: self.id.clone(), session: of.session };
+        let command = unlink(&self.id, of.session);
         submission(Principal::Cluster, command, of.unlink.as_ref().unwrap().proof(&self.id))
     }
 
@@ -90,16 +78,14 @@ impl World {
     }
 
     fn suspended(&self) -> Vec<Suspension> {
-        let query = Query::Suspensions(self.id.clone());
-        match answer(&self.remote.memory, &TICKET_KEYS, self.remote.now(), &query).unwrap() {
+        match self.remote.query(&Query::Suspensions(self.id.clone())) {
             Answer::Suspensions(all) => all,
             other => panic!("{other:?}"),
         }
     }
 
-    /// Suspension notices after this log index.
     fn notices(&self, after: u64) -> Vec<SuspensionNotice> {
-        match answer(&self.remote.memory, &TICKET_KEYS, self.remote.now(), &Query::Revoked(after)).unwrap() {
+        match self.remote.query(&Query::Revoked(after)) {
             Answer::Revoked { entries, .. } => {
                 assert!(entries.iter().all(|(_, batch)| batch.sessions.is_empty()), "a suspension ends no session");
                 entries.into_iter().flat_map(|(_, batch)| batch.notices).collect()
@@ -111,7 +97,7 @@ impl World {
     fn tick_after(&mut self, ms: u64) -> Vec<SuspensionNotice> {
         let before = self.remote.index;
         self.remote.sleep(ms);
-        self.remote.by_cluster(Command::Tick).unwrap();
+        self.remote.tick(1);
         self.notices(before)
     }
 }
@@ -121,18 +107,15 @@ fn submission(principal: Principal, command: Command, proof: DeviceProof) -> Sub
     Submission { envelope, proof: Some(proof), possession: None, reference: None, propose_within_ms: 5_000 }
 }
 
-fn run_admission(
-    shard: &Shard,
-    (id, key): (ShardId, &TicketKey),
-    submission: &Submission,
-) -> Result<Envelope, CommitResult> {
-    let keys = TicketKeys::new(Some(key.id()), [key.clone()]);
+fn run_admission(shard: &Shard, id: ShardId, submission: &Submission) -> Result<Envelope, CommitResult> {
+    let key = if id == HOME { TICKET_KEY } else { OTHER_KEY };
+    let keys = TicketKeys::new(Some(key.id()), [key]);
     let context = AdmissionContext { cluster: &CLUSTER, shard: id, keys: &keys, now_ms: shard.now() };
     admit(&shard.memory, &context, submission).unwrap()
 }
 
-fn admitted(shard: &Shard, of: (ShardId, &TicketKey), submission: &Submission) -> Result<Envelope, Rejection> {
-    run_admission(shard, of, submission).map_err(|refused| refused.reply.unwrap_err())
+fn admitted(shard: &Shard, id: ShardId, submission: &Submission) -> Result<Envelope, Rejection> {
+    run_admission(shard, id, submission).map_err(|refused| refused.reply.unwrap_err())
 }
 
 #[test]
@@ -153,11 +136,11 @@ fn suspension_denies_one_session_until_home_ends_it() {
 
     // The home region accepts it although it cannot check the other region's nonce.
     let sent = world.forwarded_unlink(&all[0]);
-    let envelope = admitted(&world.home, (HOME, &TICKET_KEY), &sent).unwrap();
+    let envelope = admitted(&world.home, HOME, &sent).unwrap();
     let tombstone = ended(&world.home.run(envelope));
     assert_eq!((tombstone.session.id, tombstone.reason), (laptop, EndReason::UserUnlinkedFromPrimary));
     assert_eq!(tombstone.command, request(50), "uses the primary's request id");
-    let again = run_admission(&world.home, (HOME, &TICKET_KEY), &sent).unwrap_err();
+    let again = run_admission(&world.home, HOME, &sent).unwrap_err();
     assert_eq!(ended(&again.reply), tombstone, "a repeat gets the stored reply");
     world.lift(&laptop, 50, true);
     assert_eq!(world.suspended()[0].unlink, None, "stays suspended while the revocation propagates");
@@ -171,12 +154,12 @@ fn foreign_nonce_is_accepted_only_for_forwarded_unlink() {
     let laptop = world.laptop.id;
     world.suspend(50, &laptop).unwrap();
     let sent = world.forwarded_unlink(&world.suspended()[0]);
-    let admit_home = |submission: &Submission| admitted(&world.home, (HOME, &TICKET_KEY), submission);
+    let admit_home = |submission: &Submission| admitted(&world.home, HOME, submission);
     let mut by_device = sent.clone();
     by_device.envelope.principal = Principal::Key(public_key(1));
     assert!(matches!(admit_home(&by_device), Err(Rejection::NonceStale { .. })));
     let mut another = sent.clone();
-    another.envelope.command = Command::Unlink { account: world.id.clone(), session: world.tablet.id };
+    another.envelope.command = unlink(&world.id, world.tablet.id);
     assert_eq!(admit_home(&another), Err(Rejection::ProofInvalid), "it names another session");
     let mut forged = sent;
     forged.proof.as_mut().unwrap().signature.0[5] ^= 1;
@@ -191,9 +174,9 @@ fn rejected_unlink_lifts_the_suspension() {
     let sent = world.forwarded_unlink(&world.suspended()[0]);
     for locked in [true, false] {
         let lock = Command::Lock { account: world.id.clone(), locked };
-        world.home.submit(Principal::Operator("ops".into()), lock).unwrap();
+        world.home.by_operator(lock).unwrap();
     }
-    let envelope = admitted(&world.home, (HOME, &TICKET_KEY), &sent).unwrap();
+    let envelope = admitted(&world.home, HOME, &sent).unwrap();
     assert!(matches!(world.home.run(envelope), Err(Rejection::EpochChanged { .. })));
     let before = world.remote.index;
     world.lift(&laptop, 49, false);
@@ -209,7 +192,7 @@ fn suspension_needs_a_valid_unlink_by_the_primary() {
     let mut world = World::new();
     let (laptop, primary, now_ms) = (world.laptop.id, world.primary.id, world.home.now());
     let known = world.home_account();
-    let (proof, of_phone) = (world.proof(50, &laptop), world.proof(51, &primary));
+    let (proof, of_primary) = (world.proof(50, &laptop), world.proof(51, &primary));
     let is_authorized = |account: &Account, target: &SessionId, proof: &DeviceProof| {
         suspend_command(account, target, proof, now_ms).is_some()
     };
@@ -221,7 +204,7 @@ fn suspension_needs_a_valid_unlink_by_the_primary() {
     let later = Account { auth_epoch: known.auth_epoch + 1, ..known.clone() };
     assert!(!is_authorized(&later, &laptop, &proof), "an older epoch is void");
     assert!(!is_authorized(&Account { locked_at_ms: Some(1), ..known.clone() }, &laptop, &proof));
-    assert!(!is_authorized(&known, &primary, &of_phone), "the primary cannot be suspended");
+    assert!(!is_authorized(&known, &primary, &of_primary), "the primary cannot be suspended");
     assert!(!is_authorized(&known, &unknown_session(9), &proof), "unknown session");
     assert!(
         !is_authorized(&known, &laptop, &DeviceProof { session: Some(world.tablet.id), ..proof.clone() }),
@@ -236,7 +219,7 @@ fn suspension_needs_a_valid_unlink_by_the_primary() {
     let Command::Suspend { account, session, key, unlink } = command.clone() else { panic!("{command:?}") };
     let admit_remote = |command: Command, proof: &DeviceProof| {
         let submission = submission(Principal::Cluster, command, proof.clone());
-        admitted(&world.remote, (REMOTE, &OTHER_KEY), &submission)
+        admitted(&world.remote, REMOTE, &submission)
     };
     let other = |key, session, unlink| Command::Suspend { account: account.clone(), session, key, unlink };
     assert_eq!(admit_remote(other(public_key(2), session, unlink.clone()), &proof), Err(Rejection::ProofInvalid));
@@ -249,8 +232,8 @@ fn suspension_needs_a_valid_unlink_by_the_primary() {
     assert_eq!(admit_remote(other(key, session, unlink), &stale), Err(Rejection::ProofInvalid), "the nonce is signed");
 
     // The home region does not store suspensions.
-    let by_phone = session_principal(&known, &world.primary);
-    assert_eq!(world.home.submit(by_phone, command), Err(Rejection::InvalidRequest("home")));
+    let by_primary = session_principal(&known, &world.primary);
+    assert_eq!(world.home.submit(by_primary, command), Err(Rejection::InvalidRequest("home")));
 }
 
 #[test]

@@ -1,19 +1,15 @@
 //! Authorization and storage of region key steps.
 
-use crate::support::Shard;
+use crate::support::*;
 use kindred_core::crypto::region_keys::{KeyStep, Purpose};
-use kindred_core::id::{RegionIndex, RegionKeyId};
+use kindred_core::id::RegionKeyId;
 use kindred_core::limits::SEALED_KEY_BYTES_MAX;
-use kindred_core::model::Rejection;
-use kindred_core::state_machine::command::{Answer, Command, Outcome, Principal, Query};
-use kindred_core::state_machine::state::Key;
 
 #[test]
 fn cluster_publishes_keys_and_operators_rotate_them() {
     let mut shard = Shard::default();
     let id = RegionKeyId([1; 32]);
     let publish = KeyStep::Publish { purpose: Purpose::Ticket, region: RegionIndex(0), id, encrypted: vec![2; 60] };
-    let operator = || Principal::Operator("root".into());
     let steps = [publish.clone(), KeyStep::Advance, KeyStep::Rotate { from: id, at_once: true }, KeyStep::Retire(id)];
     for (step, is_operators) in steps.into_iter().zip([false, false, true, true]) {
         let (allowed, denied) =

@@ -1,10 +1,7 @@
 //! Authorization and storage of registry steps.
 
-use crate::support::{Shard, TICKET_KEYS};
+use crate::support::*;
 use kindred_core::cluster::registry::{BanReason, DesiredState, Node, Policy, RegistryStep, Site};
-use kindred_core::id::{RegionIndex, ShardId};
-use kindred_core::model::Rejection;
-use kindred_core::state_machine::command::{Answer, Command, Outcome, Principal, Query};
 use kindred_core::state_machine::query::answer;
 
 #[test]
@@ -17,7 +14,6 @@ fn nodes_announce_and_operators_set_state() {
     for (name, id) in [("a", 1), ("b", 2), ("c", 3)] {
         assert_eq!(shard.submit(Principal::Cluster, Command::Registry(announce(name, id))), Ok(Outcome::Done));
     }
-    let operator = || Principal::Operator("root".into());
     let steps = [
         (announce("d", 4), false),
         (RegistryStep::Policy { region: RegionIndex(1), policy: Policy::default() }, true),
@@ -30,12 +26,12 @@ fn nodes_announce_and_operators_set_state() {
             if is_operators { (operator(), Principal::Cluster) } else { (Principal::Cluster, operator()) };
         let before = shard.memory.clone();
         assert_eq!(shard.submit(denied, Command::Registry(step.clone())), Err(Rejection::CallerNotAllowed));
-        let key = kindred_core::state_machine::state::Key::Registry;
+        let key = Key::Registry;
         assert_eq!(shard.memory.records.get(&key), before.records.get(&key), "{step:?}");
         assert_eq!(shard.submit(allowed, Command::Registry(step)), Ok(Outcome::Done));
     }
     let drain = Command::Registry(RegistryStep::SetState { name: "a".into(), desired: DesiredState::Drain });
-    assert_eq!(shard.submit(operator(), drain), Err(Rejection::TooFewNodes { left: 2, needed: 3 }));
+    assert_eq!(shard.by_operator(drain), Err(Rejection::TooFewNodes { left: 2, needed: 3 }));
     let Answer::Registry(registry) = answer(&shard.memory, &TICKET_KEYS, 0, &Query::Registry).unwrap() else {
         panic!("no")
     };

@@ -3,15 +3,11 @@
 use std::collections::BTreeSet;
 
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::shard_map::Stage;
 use kindred_core::cluster::slots::Slots;
-use kindred_core::id::{RegionIndex, ShardId, Slot};
 use kindred_core::limits::SHARDS_PER_REGION_MAX;
 use kindred_core::migration::account::MoveStep;
-use kindred_core::migration::slots::Stage;
-use kindred_core::model::TicketOutcome;
 use kindred_core::recovery::repair::{LostSession, Repair};
-use kindred_core::state_machine::command::{Command, Query};
-use kindred_core::state_machine::state::Key;
 
 use crate::support::samples::Samples;
 use crate::support::*;
@@ -47,7 +43,7 @@ fn single_account_and_ticket_operations_have_a_slot() {
         Command::Move(MoveStep::Activate { account: ann(), home_epoch: 2 }),
         Command::Lift { account: ann(), session, request: request(1), has_ended: false },
         Command::Install { bundle: Box::new(samples.bundle()), claim: claim(1), home: REGION },
-        Command::Recall(Repair::Readmit(Box::new(lost))),
+        Command::Repair(Repair::Readmit(Box::new(lost))),
     ];
     for command in of_account {
         assert_eq!(command.slot(), Some(ann().slot()), "{command:?}");

@@ -2,25 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::{
-    HOUR_MS, TICKET_KEYS, account, approval, claim, envelope, key, link, receipt, request, session_principal, ticket_id,
-};
+use crate::support::*;
 use kindred_core::account::suspension::SignedUnlink;
-use kindred_core::id::{AccountId, Digest, RegionIndex, RequestId, SessionId, Signature};
+use kindred_core::id::Digest;
 use kindred_core::limits::{ACCOUNT_PAYLOAD_RECORDS_MAX, MOVE_TAKEOVER_MS};
-use kindred_core::migration::account::{
-    ForwardingRecord, MoveStep, Redirect, StepTarget, is_aborted, pending_steps, resolve_staged,
-};
-use kindred_core::model::{
-    Account, Device, DirectoryEntry, DirectoryState, EndReason, Rejection, Session, Stub, TicketOutcome,
-};
-use kindred_core::state_machine::apply::apply;
-use kindred_core::state_machine::command::{
-    Answer, Command, Decision, Effect, Entry, Envelope, IdempotencyRecord, Outcome, Principal, Query, Reply,
-};
-use kindred_core::state_machine::memory::Memory;
+use kindred_core::migration::account::{MoveStep, StepTarget, pending_steps, resolve_staged};
+use kindred_core::model::{DirectoryEntry, DirectoryState};
+use kindred_core::model::{ForwardingRecord, Redirect};
+use kindred_core::state_machine::command::Decision;
+use kindred_core::state_machine::outcome::{Effect, IdempotencyRecord};
 use kindred_core::state_machine::query::answer;
-use kindred_core::state_machine::state::{Key, Record, View as _};
+use kindred_core::state_machine::query::is_aborted;
 use proptest::prelude::*;
 
 /// Shards 0 to 2 are the regions; this one is the directory shard.
@@ -39,16 +31,11 @@ struct World {
 }
 
 impl World {
-    /// Registers ann in the first region.
     fn new() -> Self {
         let mut world = Self { shards: Default::default(), sent: Vec::new(), counter: 1 << 40, ann: account(1) };
         let (ann, home) = (world.ann.clone(), RegionIndex(0));
-        world
-            .submit(DIRECTORY, Principal::Cluster, Command::Claim { account: ann.clone(), claim: claim(1), home })
-            .unwrap();
-        let device = Device::default();
-        let register = Command::Register { account: ann, claim: claim(1), home, device_key: key(1), device };
-        world.submit(OLD, Principal::Key(key(1)), register).unwrap();
+        world.by_cluster(DIRECTORY, Command::Claim { account: ann.clone(), claim: claim(1), home }).unwrap();
+        world.submit(OLD, Principal::Key(key(1)), register(&ann, key(1))).unwrap();
         world
     }
 
@@ -59,9 +46,8 @@ impl World {
         entropy[..8].copy_from_slice(&index.to_be_bytes());
         let entry =
             Entry { elapsed_ms, wall_ms: *index, entropy, assigns_status_indexes: true, commands: vec![envelope] };
-        let region = RegionIndex(u16::try_from(at).unwrap());
-        let applied = apply(memory, &entry, *index, region).unwrap();
-        assert_eq!(applied, apply(memory, &entry, *index, region).unwrap(), "I14");
+        let applied = apply(memory, &entry, *index, region(at)).unwrap();
+        assert_eq!(applied, apply(memory, &entry, *index, region(at)).unwrap(), "I14");
         memory.write(&applied.changes);
         applied.replies.into_iter().next().unwrap().0
     }
@@ -69,6 +55,10 @@ impl World {
     fn submit(&mut self, at: usize, by: Principal, command: Command) -> Reply {
         self.counter += 1;
         self.entry(at, 1, envelope(request(self.counter), by, command))
+    }
+
+    fn by_cluster(&mut self, at: usize, command: Command) -> Reply {
+        self.submit(at, Principal::Cluster, command)
     }
 
     /// This shard's answer to a query for ann.
@@ -99,20 +89,19 @@ impl World {
     }
 
     fn move_to(&mut self, at: usize, to: usize) -> Reply {
-        let to = RegionIndex(u16::try_from(to).unwrap());
-        self.submit(at, Principal::Operator("ops".into()), Command::MoveHome { account: self.ann.clone(), to })
+        let to = region(to);
+        self.submit(at, operator(), Command::MoveHome { account: self.ann.clone(), to })
     }
 
     fn send(&mut self, to: usize, step: MoveStep) -> Reply {
         self.sent.push((to, step.clone()));
-        self.submit(to, Principal::Cluster, Command::Move(step))
+        self.by_cluster(to, Command::Move(step))
     }
 
     /// Runs up to `most` pending steps, as this shard's leader would.
     fn drive(&mut self, at: usize, most: usize) {
-        let region = RegionIndex(u16::try_from(at).unwrap());
         let Some(outbound) = self.stored(at).and_then(|account| account.migration.outbound) else { return };
-        let left = pending_steps(&self.shards[at].0, region, &self.ann, outbound.home_epoch).unwrap();
+        let left = pending_steps(&self.shards[at].0, region(at), &self.ann, outbound.home_epoch).unwrap();
         for (target, step) in left.into_iter().take(most) {
             let to = match target {
                 StepTarget::Source => at,
@@ -120,7 +109,7 @@ impl World {
                 StepTarget::Home(home) => usize::from(home.0),
             };
             let is_done = match self.send(to, step) {
-                Ok(Outcome::Claimed(entry)) => entry.home != region,
+                Ok(Outcome::Claimed(entry)) => entry.home != region(at),
                 result => result.is_ok(),
             };
             if !is_done {
@@ -131,21 +120,24 @@ impl World {
 
     /// Resolves a staged payload from the directory entry, as the destination's leader would.
     fn take_over(&mut self, at: usize) {
-        let payload = match self.shards[at].0.get(&Key::Luggage(self.ann.clone())).unwrap() {
-            Some(Record::Luggage(payload)) => payload,
-            _ => return,
+        let Some(Record::StagedPayload(payload)) =
+            self.shards[at].0.get(&Key::StagedPayload(self.ann.clone())).unwrap()
+        else {
+            return;
         };
-        let region = RegionIndex(u16::try_from(at).unwrap());
-        if let Some(step) = resolve_staged(&self.ann, payload.home_epoch, region, &self.directory_entry()) {
+        if let Some(step) = resolve_staged(&self.ann, payload.home_epoch, region(at), &self.directory_entry()) {
             self.send(at, step).unwrap();
         }
     }
 
-    /// Runs a complete migration.
+    /// Runs the remaining steps, which take two rounds.
+    fn finish(&mut self, at: usize) {
+        (0..2).for_each(|_| self.drive(at, usize::MAX));
+    }
+
     fn migrate(&mut self, from: usize, to: usize) {
         self.move_to(from, to).unwrap();
-        self.drive(from, usize::MAX);
-        self.drive(from, usize::MAX);
+        self.finish(from);
         assert_eq!(self.stored(from), None);
     }
 
@@ -165,17 +157,21 @@ impl World {
 
     fn linked(&mut self, at: usize, n: u8) -> SessionId {
         let link = self.link_command(at, n);
-        receipt(&self.submit(at, Principal::Cluster, link)).session
+        receipt(&self.by_cluster(at, link)).session
     }
 
     fn unlink(&self, at: usize, session: SessionId) -> (Principal, Command) {
         let (account, primary) = self.primary(at);
-        (session_principal(&account, &primary), Command::Unlink { account: self.ann.clone(), session })
+        (session_principal(&account, &primary), unlink(&self.ann, session))
     }
 }
 
+fn region(at: usize) -> RegionIndex {
+    RegionIndex(u16::try_from(at).unwrap())
+}
+
 fn redirect_to(home: usize, home_epoch: u64) -> Redirect {
-    Redirect::Moved(ForwardingRecord { home: RegionIndex(u16::try_from(home).unwrap()), home_epoch })
+    Redirect::Moved(ForwardingRecord { home: region(home), home_epoch })
 }
 
 #[test]
@@ -187,11 +183,10 @@ fn every_account_record_migrates() {
     let ticket = ticket_id(4, 9);
     let ann = world.ann.clone();
     let cancelled = Command::DecideTicket { account: ann.clone(), ticket, decision: Decision::Cancelled };
-    world.submit(OLD, Principal::Cluster, cancelled).unwrap();
+    world.by_cluster(OLD, cancelled).unwrap();
     let code = Command::AttachCode { account: ann.clone(), ticket, requester: Default::default() };
-    world.submit(OLD, Principal::Cluster, code).unwrap();
-    // Add an audit event.
-    world.submit(OLD, Principal::Operator("ops".into()), Command::SetLimit { account: ann.clone(), limit: 7 }).unwrap();
+    world.by_cluster(OLD, code).unwrap();
+    world.submit(OLD, operator(), Command::SetLimit { account: ann.clone(), limit: 7 }).unwrap();
     assert_eq!(world.stored(OLD).unwrap().audit_trail.len(), 1);
     // Add a session of which only a stub and a key hash remain.
     let stub =
@@ -211,8 +206,7 @@ fn every_account_record_migrates() {
     let clock = world.shards[OLD].0.records[&Key::Shard].clone();
     world.move_to(OLD, NEW).unwrap();
     world.shards[NEW].0.records.insert(Key::Shard, clock);
-    world.drive(OLD, usize::MAX);
-    world.drive(OLD, usize::MAX);
+    world.finish(OLD);
 
     assert_eq!(world.shards[OLD].0.account_records(&ann, usize::MAX).unwrap(), []);
     let after = world.shards[NEW].0.account_records(&ann, usize::MAX).unwrap();
@@ -274,8 +268,8 @@ fn reads_stop_only_between_fence_and_activate() {
     assert_eq!(world.query(OLD), Answer::Redirect(redirect_to(NEW, 2)));
     assert_eq!(world.directory_entry().state, DirectoryState::Home { home_epoch: 2 });
     // The redirect was not stored, so the request succeeds at the destination.
-    let (proven, _) = world.unlink(NEW, companion);
-    assert_eq!(proven, by, "auth_epoch is unchanged, so earlier proofs stay valid");
+    let (principal, _) = world.unlink(NEW, companion);
+    assert_eq!(principal, by, "auth_epoch is unchanged, so earlier proofs stay valid");
     assert!(matches!(world.submit(NEW, by, unlink), Ok(Outcome::Ended(_))));
 }
 
@@ -283,20 +277,16 @@ fn reads_stop_only_between_fence_and_activate() {
 fn links_stay_exactly_once_across_migration() {
     let mut world = World::new();
     let before = world.link_command(OLD, 2);
-    let linked = world.submit(OLD, Principal::Cluster, before.clone());
+    let linked = world.by_cluster(OLD, before.clone());
     let in_flight = world.link_command(OLD, 3);
     world.move_to(OLD, NEW).unwrap();
-    assert_eq!(world.submit(OLD, Principal::Cluster, in_flight.clone()), Err(MOVING));
-    world.drive(OLD, usize::MAX);
-    world.drive(OLD, usize::MAX);
-    assert_eq!(
-        world.submit(OLD, Principal::Cluster, in_flight.clone()),
-        Err(Rejection::AccountElsewhere(redirect_to(NEW, 2)))
-    );
-    let completed = world.submit(NEW, Principal::Cluster, in_flight.clone());
+    assert_eq!(world.by_cluster(OLD, in_flight.clone()), Err(MOVING));
+    world.finish(OLD);
+    assert_eq!(world.by_cluster(OLD, in_flight.clone()), Err(Rejection::AccountElsewhere(redirect_to(NEW, 2))));
+    let completed = world.by_cluster(NEW, in_flight.clone());
     assert_eq!(receipt(&completed).version_before, receipt(&linked).version_after);
-    assert_eq!(world.submit(NEW, Principal::Cluster, in_flight), completed);
-    assert_eq!(world.submit(NEW, Principal::Cluster, before), linked);
+    assert_eq!(world.by_cluster(NEW, in_flight), completed);
+    assert_eq!(world.by_cluster(NEW, before), linked);
     assert_eq!(world.served(NEW).unwrap().sessions.len(), 3);
 }
 
@@ -335,7 +325,7 @@ fn aborted_payload_cannot_replace_a_newer_one() {
     // The second attempt stages newer state; then the first attempt's payload is redelivered.
     world.move_to(OLD, NEW).unwrap();
     world.drive(OLD, 2);
-    world.submit(late.0, Principal::Cluster, Command::Move(late.1)).unwrap();
+    world.by_cluster(late.0, Command::Move(late.1)).unwrap();
     world.drive(OLD, usize::MAX);
     assert_eq!(world.served(NEW).unwrap().sessions[1].id, companion);
     assert_eq!(world.directory_entry().state, DirectoryState::Home { home_epoch: 3 });
@@ -444,7 +434,7 @@ fn former_home_status_list_is_updated() {
 fn suspensions_do_not_migrate_with_the_account() {
     let mut world = World::new();
     let companion = world.linked(OLD, 2);
-    let hold = |world: &mut World, at: usize, known: (Account, Session)| {
+    let suspend = |world: &mut World, at: usize, known: (Account, Session)| {
         let (account, primary) = known;
         let (signer, request, auth_epoch) = (primary.id, request(900), account.auth_epoch);
         let unlink = SignedUnlink { signer, request, auth_epoch, nonce: vec![1], signature: Signature([0; 64]) };
@@ -452,7 +442,7 @@ fn suspensions_do_not_migrate_with_the_account() {
         let suspend = Command::Suspend { account: account.id.clone(), session: companion, key, unlink };
         world.submit(at, session_principal(&account, &primary), suspend)
     };
-    let held = |world: &World, at: usize| {
+    let suspensions = |world: &World, at: usize| {
         let query = Query::Suspensions(world.ann.clone());
         match answer(&world.shards[at].0, &TICKET_KEYS, 0, &query).unwrap() {
             Answer::Suspensions(all) => all.len(),
@@ -463,17 +453,16 @@ fn suspensions_do_not_migrate_with_the_account() {
     // The destination stores a suspension while the payload is staged.
     world.move_to(OLD, NEW).unwrap();
     world.drive(OLD, 1);
-    let suspended = hold(&mut world, NEW, known);
+    let suspended = suspend(&mut world, NEW, known);
     assert!(matches!(suspended, Ok(Outcome::Suspended { .. })), "{suspended:?}");
-    world.drive(OLD, usize::MAX);
-    world.drive(OLD, usize::MAX);
-    assert_eq!((world.served(NEW).unwrap().sessions.len(), held(&world, NEW)), (2, 1), "no session has ended");
+    world.finish(OLD);
+    assert_eq!((world.served(NEW).unwrap().sessions.len(), suspensions(&world, NEW)), (2, 1), "no session has ended");
     // The former home region can store a suspension; the current one cannot.
     let known = world.primary(NEW);
-    let suspended = hold(&mut world, OLD, known.clone());
+    let suspended = suspend(&mut world, OLD, known.clone());
     assert!(matches!(suspended, Ok(Outcome::Suspended { .. })), "{suspended:?}");
-    assert_eq!(held(&world, OLD), 1);
-    assert_eq!(hold(&mut world, NEW, known), Err(Rejection::InvalidRequest("home")));
+    assert_eq!(suspensions(&world, OLD), 1);
+    assert_eq!(suspend(&mut world, NEW, known), Err(Rejection::InvalidRequest("home")));
 }
 
 #[test]
@@ -510,7 +499,6 @@ fn oversized_account_cannot_migrate() {
     assert!(world.stored(OLD).unwrap().migration.outbound.is_none());
 }
 
-/// The expected state of ann.
 #[derive(Default)]
 struct Expected {
     set_version: u64,
@@ -568,9 +556,11 @@ proptest! {
                             None => (Principal::Cluster, world.link_command(holder, n)),
                         };
                         let result = world.submit(at, by, command);
-                        let is_done = matches!(result, Ok(Outcome::Ended(_) | Outcome::Decided(TicketOutcome::Linked(_))));
-                        if is_done && world.stored(at).is_some_and(|account| account.set_version > expected.set_version) {
-                            expected.update(&world.stored(at).unwrap());
+                        if let Ok(Outcome::Ended(_) | Outcome::Decided(TicketOutcome::Linked(_))) = result
+                            && let Some(account) = world.stored(at)
+                            && account.set_version > expected.set_version
+                        {
+                            expected.update(&account);
                         }
                     }
                 }
@@ -578,7 +568,7 @@ proptest! {
                 6..=9 => world.drive(at, 1 + other % 3),
                 10..=12 if !world.sent.is_empty() => {
                     let (to, step) = world.sent[other % world.sent.len()].clone();
-                    let _ = world.submit(to, Principal::Cluster, Command::Move(step));
+                    let _ = world.by_cluster(to, Command::Move(step));
                 }
                 13 => world.take_over(at),
                 _ => {

@@ -1,17 +1,14 @@
 //! Slot migration: each slot has at most one owner and no record is lost, even if steps are delayed or repeated.
 
+use kindred_core::cluster::shard_map::Stage;
 use kindred_core::cluster::shard_map::{ReshardError, ShardMap};
 use kindred_core::cluster::slots::Slots;
-use kindred_core::id::{AccountId, RegionIndex, ShardId, Slot};
 use kindred_core::limits::{QR_TICKET_TTL_MS, SHARDS_PER_REGION_MAX};
-use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep, Stage};
-use kindred_core::model::{Rejection, Session, TicketState};
-use kindred_core::state_machine::command::{
-    Answer, Command, Effect, Outcome, Principal, Query, Reply, SessionStatusSummary,
-};
-use kindred_core::state_machine::state::{Key, Record, Timer, View as _};
+use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
+use kindred_core::state_machine::outcome::Effect;
+use kindred_core::state_machine::query::SessionStatusSummary;
 
-use crate::support::{HOUR_MS, REGION, Shard, ended, envelope, open, request, session_principal, ticket_id};
+use crate::support::*;
 
 const SOURCE: ShardId = ShardId(100);
 const DESTINATION: ShardId = ShardId(10_000);
@@ -86,8 +83,8 @@ impl World {
 
     /// Always uses the same request id.
     fn unlink(&mut self, at: ShardId) -> Reply {
-        let by = session_principal(&self.source.account(&self.ann), &self.primary);
-        let command = Command::Unlink { account: self.ann.clone(), session: self.laptop.id };
+        let by = self.source.principal(&self.ann, &self.primary);
+        let command = unlink(&self.ann, self.laptop.id);
         if at == SOURCE { &mut self.source } else { &mut self.destination }.run(envelope(request(7), by, command))
     }
 
@@ -102,10 +99,6 @@ impl World {
                 other => panic!("{other:?}, {many:?}"),
             }
         })
-    }
-
-    fn destination_effects(&self) -> Vec<Effect> {
-        self.destination.memory.outbox(0, 10).unwrap().into_iter().map(|item| item.effect).collect()
     }
 }
 
@@ -193,7 +186,7 @@ fn source_status_list_is_updated() {
     world.unlink(DESTINATION).unwrap();
     let (account, indexes) = (world.ann.clone(), vec![world.laptop.status_index]);
     assert_eq!(
-        world.destination_effects(),
+        world.destination.effects(),
         [Effect::RevokeStatusIndexes { account, home: REGION, shard: Some(SOURCE), status_indexes: indexes }]
     );
 }
@@ -202,13 +195,10 @@ fn source_status_list_is_updated() {
 fn destination_resumes_account_migration() {
     let mut world = World::new();
     let account = world.ann.clone();
-    world
-        .source
-        .submit(Principal::Operator("ops".into()), Command::MoveHome { account: account.clone(), to: RegionIndex(1) })
-        .unwrap();
+    world.source.by_operator(Command::MoveHome { account: account.clone(), to: RegionIndex(1) }).unwrap();
     world.migrate();
     let home_epoch = world.destination.account(&account).migration.outbound.unwrap().home_epoch;
-    assert_eq!(world.destination_effects(), [Effect::MoveHome { account, home_epoch }]);
+    assert_eq!(world.destination.effects(), [Effect::MoveHome { account, home_epoch }]);
 }
 
 #[test]

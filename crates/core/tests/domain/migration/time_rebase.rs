@@ -2,15 +2,15 @@
 
 use kindred_core::account::suspension::Suspension;
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::shard_map::Stage;
 use kindred_core::cluster::slots::Slots;
 use kindred_core::code::{AttachedCode, CodeState, Codes};
-use kindred_core::id::{ShardId, Slot};
 use kindred_core::limits::{MOVE_TAKEOVER_MS, OUTCOME_TTL_MS, RESULT_TTL_MS, TOKEN_TTL_MS, TOMBSTONE_TTL_MS};
-use kindred_core::migration::account::{MoveStep, OutboundMove};
-use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep, Stage};
-use kindred_core::model::{Account, Deletion, Rejection, Ticket, TicketOutcome, TicketState};
-use kindred_core::state_machine::command::{Command, Effect, Outcome};
-use kindred_core::state_machine::state::{Key, Record, Timer, View as _};
+use kindred_core::migration::account::MoveStep;
+use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
+use kindred_core::model::Deletion;
+use kindred_core::model::OutboundMove;
+use kindred_core::state_machine::outcome::Effect;
 
 use crate::support::samples::{Samples, stored_reply};
 use crate::support::*;
@@ -32,7 +32,7 @@ fn records(now_ms: u64) -> Vec<(Key, Record)> {
     let tombstone = (Key::Tombstone(ann(), tablet().session.id), Record::Tombstone(tablet()));
     let reply = |n, reply| (Key::AccountReply(ann(), request(n)), stored_reply(reply));
     vec![
-        (Key::Luggage(ann()), Record::Luggage(Box::new(samples.payload(vec![tombstone.clone()])))),
+        (Key::StagedPayload(ann()), Record::StagedPayload(Box::new(samples.payload(vec![tombstone.clone()])))),
         tombstone,
         (Key::Change(ann(), 3), Record::Change(samples.change(3))),
         (Key::Change(ann(), 4), Record::Change(samples.change(4))),
@@ -141,7 +141,9 @@ fn staged_payload_is_resolved_only_by_its_own_epoch() {
     let before = Account { home: OTHER_REGION, ..samples.account.clone() };
     let payload = samples.payload(vec![(Key::Account(ann()), Record::Account(before.clone()))]);
     shard.by_cluster(Command::Move(MoveStep::Stage(Box::new(payload)))).unwrap();
-    let Record::Luggage(staged) = &shard.memory.records[&Key::Luggage(ann())] else { panic!("no staged payload") };
+    let Record::StagedPayload(staged) = &shard.memory.records[&Key::StagedPayload(ann())] else {
+        panic!("no staged payload")
+    };
     assert_eq!((staged.time_ms, staged.idle_ms), (DESTINATION_MS, shard.clock().idle_ms));
     shard.by_cluster(Command::Move(MoveStep::DiscardStaged { account: ann(), home_epoch: 3 })).unwrap();
     let mut activate = |home_epoch| shard.by_cluster(Command::Move(MoveStep::Activate { account: ann(), home_epoch }));

@@ -1,32 +1,16 @@
 //! Admission of typed codes with real keys: the leader checks the code and ignores what the caller claims.
 
-use crate::support::{ENVELOPE, REGION, Shard, TICKET_KEY, TICKET_KEYS, account, envelope, key, request};
-use ed25519_dalek::{Signer as _, SigningKey};
+use crate::support::signing::*;
+use crate::support::*;
 use kindred_core::code::{Code, MatchNumber};
-use kindred_core::crypto::canonical::{DeviceProof, TicketKey, approval_bytes, proof_bytes, sha256};
+use kindred_core::crypto::canonical::{DeviceProof, approval_bytes, proof_bytes};
 use kindred_core::crypto::nonce::{NONCE_LEN, nonce};
 use kindred_core::crypto::request_hash;
-use kindred_core::crypto::ticket_keys::TicketKeys;
-use kindred_core::id::{AccountId, ClusterId, DeviceKey, Digest, ShardId, Signature, Slot, TicketId};
+use kindred_core::id::Digest;
 use kindred_core::limits::NONCE_TTL_MS;
-use kindred_core::model::{Approval, ApprovalKind, Method, Rejection, Requester, Scan, Session};
 use kindred_core::state_machine::admit::{AdmissionContext, admit};
-use kindred_core::state_machine::command::{Command, CommitResult, Envelope, Principal, Submission};
-
-const CLUSTER: ClusterId = ClusterId([0xC1; 16]);
-const SHARD: ShardId = ShardId(100);
-
-fn context(now_ms: u64) -> AdmissionContext<'static> {
-    AdmissionContext { cluster: &CLUSTER, shard: SHARD, keys: &TICKET_KEYS, now_ms }
-}
-
-fn signing_key(n: u8) -> SigningKey {
-    SigningKey::from_bytes(&[n; 32])
-}
-
-fn public_key(n: u8) -> DeviceKey {
-    DeviceKey(signing_key(n).verifying_key().to_bytes())
-}
+use kindred_core::state_machine::command::Submission;
+use kindred_core::state_machine::outcome::CommitResult;
 
 fn letters(code: &Code) -> Vec<u8> {
     code.letters().to_vec()
@@ -42,14 +26,9 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let mut shard = Shard::default();
-        shard.submit(Principal::Key(public_key(1)), crate::support::register(&account(1), public_key(1))).unwrap();
+        shard.submit(Principal::Key(public_key(1)), register(&account(1), public_key(1))).unwrap();
         let primary = shard.account(&account(1)).sessions[0].clone();
-        let ticket = TicketId::compose(
-            crate::support::OTHER_REGION,
-            Slot::of(public_key(2).as_bytes()),
-            &public_key(2),
-            &request(1),
-        );
+        let ticket = TicketId::compose(OTHER_REGION, Slot::of(public_key(2).as_bytes()), &public_key(2), &request(1));
         let method = Method::Code { account: account(1), wrong_tries: 0 };
         let (requester, key) = (Requester::default(), Some(TICKET_KEY.id()));
         let open = Command::Open { ticket, device_key: public_key(2), method, requester, key };
@@ -61,7 +40,6 @@ impl Fixture {
         TICKET_KEY.code(&self.ticket)
     }
 
-    /// The code of a different ticket.
     fn wrong_code(&self) -> Code {
         TICKET_KEY.code(&TicketId([9; 16]))
     }
@@ -70,23 +48,15 @@ impl Fixture {
         let (method, hash) = request_hash::of_command(&command, typed.as_deref()).unwrap();
         let (account, session) = (Some(of.clone()), Some(self.primary.id));
         let (request, nonce) = (request(number), nonce(&TICKET_KEY, SHARD, 0).to_vec());
-        let signature = Signature([0; 64]);
-        let mut proof = DeviceProof { account, session, request, auth_epoch: 1, nonce, signature };
-        proof.signature = Signature(signing_key(by).sign(&proof_bytes(&CLUSTER, method, &proof, &hash)).to_bytes());
+        let mut proof = DeviceProof { account, session, request, auth_epoch: 1, nonce, signature: Signature([0; 64]) };
+        proof.signature = signature(by, &proof_bytes(&CLUSTER, method, &proof, &hash));
         let envelope = envelope(request, Principal::Key(key(0xAB)), command);
         Submission { envelope, proof: Some(proof), possession: None, reference: typed, propose_within_ms: 5_000 }
     }
 
     /// A code attempt in which the caller sets `is_correct` to `claimed`.
     fn attempt(&self, by: u8, number: u64, code: &Code, claimed: bool) -> Submission {
-        let scan = Scan {
-            account: account(1),
-            home: REGION,
-            approver: self.primary.id,
-            approver_key: self.primary.device_key,
-            auth_epoch: 1,
-            scanned_at_ms: 0,
-        };
+        let scan = scan(&self.shard.account(&account(1)), &self.primary);
         let command =
             Command::ScanCode { ticket: self.ticket, scan, attempt_digest: Digest([7; 32]), is_correct: claimed };
         self.signed(by, number, &account(1), command, Some(letters(code)))
@@ -238,7 +208,7 @@ fn approval_proof_covers_the_match_number() {
         lifetime_ms: 180_000,
         signature: Signature([0; 64]),
     };
-    approval.signature = Signature(signing_key(1).sign(&approval_bytes(&CLUSTER, &approval)).to_bytes());
+    approval.signature = signature(1, &approval_bytes(&CLUSTER, &approval));
     let number = MatchNumber::of(&public_key(2), &fixture.ticket);
     let approve = |number| {
         let (ticket, approval) = (fixture.ticket, approval.clone());

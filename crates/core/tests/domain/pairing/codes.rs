@@ -3,16 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::support::{
-    Shard, TICKET_KEYS, approval, approve, envelope, key, reply_name, request, scan, session_principal, ticket_id,
-};
+use crate::support::*;
 use kindred_core::code::{Code, CodeState, MatchNumber};
-use kindred_core::id::{AccountId, Digest, RequestId, TicketId};
+use kindred_core::id::Digest;
 use kindred_core::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, CODES_KEPT_MS, CODES_OVER_MAX};
-use kindred_core::model::{Method, Rejection, Requester, Session, TicketState};
-use kindred_core::state_machine::command::{Answer, Command, Effect, Envelope, Principal, Query, Reply};
-use kindred_core::state_machine::query::answer as read;
-use kindred_core::state_machine::state::{Key, Record, View as _};
+use kindred_core::state_machine::outcome::Effect;
 use proptest::prelude::*;
 
 /// The companion's key.
@@ -83,7 +78,7 @@ impl Pairing {
     }
 
     fn state(&self) -> &'static str {
-        crate::support::state_name(&self.shard.ticket(&self.ticket).state)
+        state_name(&self.shard.ticket(&self.ticket).state)
     }
 
     /// Delivers the outbox's code notifications to the account.
@@ -102,7 +97,7 @@ impl Pairing {
 
     fn attached(&self) -> Option<TicketId> {
         let query = Query::Code(self.ann.0.clone());
-        match read(&self.shard.memory, &TICKET_KEYS, self.shard.now(), &query).unwrap() {
+        match self.shard.query(&query) {
             Answer::Code(code) => code.filter(|code| code.state != CodeState::Over).map(|code| code.ticket),
             other => panic!("{other:?}"),
         }
@@ -226,54 +221,45 @@ fn newer_code_replaces_only_an_untyped_one() {
 #[test]
 fn late_notification_revives_no_code() {
     let mut pairing = Pairing::opened();
-    let attach =
-        |ticket| Command::AttachCode { account: crate::support::account(1), ticket, requester: Requester::default() };
+    let attach = |ticket| Command::AttachCode { account: account(1), ticket, requester: Requester::default() };
     let first = pairing.ticket;
     let second = pairing.open_another(101);
     pairing.shard.by_cluster(attach(first)).unwrap();
     assert_eq!(pairing.attached(), Some(second));
     // Detached before it was attached.
     let third = ticket_id(102, 1);
-    pairing.shard.by_cluster(Command::DetachCode { account: crate::support::account(1), ticket: third }).unwrap();
+    pairing.shard.by_cluster(Command::DetachCode { account: account(1), ticket: third }).unwrap();
     pairing.shard.by_cluster(attach(third)).unwrap();
     assert_eq!(pairing.attached(), Some(second));
     // The list of closed tickets is bounded, and the record eventually expires.
     for n in 0..200 {
         pairing.shard.by_cluster(attach(ticket_id(103, n))).unwrap();
     }
-    let Some(Record::Codes(codes)) = pairing.shard.memory.get(&Key::Codes(crate::support::account(1))).unwrap() else {
+    let Some(Record::Codes(codes)) = pairing.shard.memory.get(&Key::Codes(account(1))).unwrap() else {
         panic!("no codes")
     };
     assert_eq!(codes.over.len(), CODES_OVER_MAX);
     pairing.shard.sleep(CODES_KEPT_MS);
-    for _ in 0..3 {
-        pairing.shard.by_cluster(Command::Tick).unwrap();
-    }
+    pairing.shard.tick(3);
     assert_eq!(pairing.shard.count(|key| matches!(key, Key::Codes(_))), 0);
-    let timers = |key: &Key| matches!(key, Key::Timer(_, kindred_core::state_machine::state::Timer::CodesRemoval(_)));
+    let timers = |key: &Key| matches!(key, Key::Timer(_, Timer::CodesRemoval(_)));
     assert_eq!(pairing.shard.count(timers), 0);
 }
 
 #[test]
 fn ticket_does_not_reveal_whether_account_exists() {
     let mut pairing = Pairing::opened();
-    let nobody = AccountId::new(b"nobody").unwrap();
-    let (known, unknown) = (open(101, 5, &crate::support::account(1)), open(101, 6, &nobody));
+    let absent = AccountId::new(b"nobody").unwrap();
+    let (known, unknown) = (open(101, 5, &account(1)), open(101, 6, &absent));
     let known = pairing.shard.run(known).unwrap();
     let unknown = pairing.shard.run(unknown).unwrap();
-    let (
-        kindred_core::state_machine::command::Outcome::Ticket(mut a),
-        kindred_core::state_machine::command::Outcome::Ticket(mut b),
-    ) = (known, unknown)
-    else {
-        panic!("no tickets")
-    };
+    let (Outcome::Ticket(mut a), Outcome::Ticket(mut b)) = (known, unknown) else { panic!("no tickets") };
     (a.id, a.opened_by, a.method) = (b.id, b.opened_by, b.method.clone());
     assert_eq!(a, b);
     b.state = TicketState::Open;
     pairing.deliver_notifications();
-    assert_eq!(pairing.shard.count(|key| *key == Key::Codes(nobody.clone())), 0);
-    let attach = Command::AttachCode { account: nobody, ticket: b.id, requester: Requester::default() };
+    assert_eq!(pairing.shard.count(|key| *key == Key::Codes(absent.clone())), 0);
+    let attach = Command::AttachCode { account: absent, ticket: b.id, requester: Requester::default() };
     assert_eq!(pairing.shard.by_cluster(attach), Err(Rejection::AccountNotFound));
 }
 
@@ -315,7 +301,8 @@ enum Event {
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        12 => (0..9u64, prop_oneof![1 => Just(0u8), 6 => 1..4u8]).prop_map(|(request, guess)| Event::Attempt { request, guess }),
+        12 => (0..9u64, prop_oneof![1 => Just(0u8), 6 => 1..4u8])
+            .prop_map(|(request, guess)| Event::Attempt { request, guess }),
         2 => any::<bool>().prop_map(|with_number| Event::Approve { with_number }),
         1 => Just(Event::Deny),
         1 => Just(Event::Cancel),
@@ -332,9 +319,9 @@ fn event() -> impl Strategy<Value = Event> {
 fn check_history(events: &[Event]) -> Result<(), TestCaseError> {
     let mut pairing = Pairing::opened();
     let (first, mut counted) = (pairing.ticket, BTreeSet::new());
-    for act in events {
+    for event in events {
         let before = pairing.shard.ticket(&first);
-        match act {
+        match event {
             Event::Attempt { request: n, guess } => {
                 let reply = pairing.attempt_as(request(*n), *guess);
                 if matches!(reply, Err(Rejection::CodeMismatch { .. })) {
@@ -383,12 +370,7 @@ fn check_history(events: &[Event]) -> Result<(), TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        cases: 256,
-        rng_seed: proptest::test_runner::RngSeed::Fixed(0x636f_6465),
-        failure_persistence: None,
-        ..ProptestConfig::default()
-    })]
+    #![proptest_config(seeded(256, 0x636f_6465))]
 
     #[test]
     fn code_invariants_hold_for_random_events(
@@ -403,7 +385,7 @@ fn code_and_ref_hashes_differ() {
     use kindred_core::crypto::request_hash;
     let code = Code::parse("BCDF-GHJK").unwrap();
     assert_ne!(request_hash::scan_code(&code), request_hash::scan(code.letters()));
-    let ann = crate::support::account(1);
+    let ann = account(1);
     let requester = Requester::default();
     assert_ne!(request_hash::open(&key(1), &requester), request_hash::open_code(&key(1), &requester, &ann));
 }

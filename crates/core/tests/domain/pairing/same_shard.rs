@@ -1,12 +1,6 @@
 //! A ticket in the same shard as its account is approved, linked and settled in one entry.
 
-use crate::support::{REGION, Shard, account, approval, approve, envelope, key, request};
-use kindred_core::id::{AccountId, Slot, TicketId};
-use kindred_core::model::{
-    Approval, ApprovalKind, EndReason, Method, Rejection, Requester, Session, TicketOutcome, TicketState,
-};
-use kindred_core::state_machine::command::{Command, Envelope, Outcome, Principal, Reply};
-use kindred_core::state_machine::state::Key;
+use crate::support::*;
 
 /// A shard with one account, and tickets of its own region.
 struct Fixture {
@@ -18,9 +12,12 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let mut shard = Shard::default();
-        let (id, primary) = shard.registered(1);
+        let (shard, id, primary) = Shard::with_account();
         Self { shard, id, primary, counter: 0 }
+    }
+
+    fn account(&self) -> Account {
+        self.shard.account(&self.id)
     }
 
     /// A ticket of the device with `key(n)`, scanned by the primary.
@@ -36,18 +33,17 @@ impl Fixture {
             key: None,
         };
         self.shard.run(envelope(opened_by, Principal::Key(key(n)), open)).unwrap();
-        let scan = crate::support::scan(&self.shard.account(&self.id), &self.primary);
-        let principal = self.principal();
-        self.shard.submit(principal, Command::Scan { ticket, scan }).unwrap();
+        let scan = scan(&self.account(), &self.primary);
+        self.shard.submit(self.principal(), Command::Scan { ticket, scan }).unwrap();
         ticket
     }
 
     fn principal(&self) -> Principal {
-        crate::support::session_principal(&self.shard.account(&self.id), &self.primary)
+        self.shard.principal(&self.id, &self.primary)
     }
 
     fn approval(&self, ticket: &TicketId, n: u8) -> Approval {
-        approval(&self.shard.account(&self.id), &self.primary, ticket, n)
+        approval(&self.account(), &self.primary, ticket, n)
     }
 
     fn prepare_approval(&mut self, n: u8, kind: ApprovalKind) -> (TicketId, Envelope) {
@@ -59,10 +55,6 @@ impl Fixture {
 
     fn outbox(&self) -> usize {
         self.shard.count(|key| matches!(key, Key::Outbox(_)))
-    }
-
-    fn settle_effects(&self, before: usize) -> usize {
-        self.outbox() - before
     }
 }
 
@@ -80,15 +72,12 @@ fn one_entry_approves_links_and_settles() {
     let (ticket, approving) = fixture.prepare_approval(2, ApprovalKind::Link);
     let reply = fixture.shard.run(approving);
     let TicketState::Linked { account, receipt, envelope } = state(&reply) else { panic!("{reply:?}") };
-    assert_eq!((account, envelope), (fixture.id.clone(), crate::support::ENVELOPE.to_vec()));
+    assert_eq!((account, envelope), (fixture.id.clone(), ENVELOPE.to_vec()));
     assert_eq!(receipt.sessions_after, [fixture.primary.id, receipt.session]);
     assert_eq!(receipt.log_index, fixture.shard.index);
     assert_eq!(fixture.shard.outcome(&fixture.id, &ticket), Some(TicketOutcome::Linked(receipt)));
-    assert_eq!(fixture.settle_effects(effects), 0);
-    assert_eq!(
-        fixture.shard.count(|key| matches!(key, Key::Timer(_, kindred_core::state_machine::state::Timer::Saga(_)))),
-        0
-    );
+    assert_eq!(fixture.outbox(), effects, "no Settle is emitted");
+    assert_eq!(fixture.shard.count(|key| matches!(key, Key::Timer(_, Timer::Saga(_)))), 0);
 }
 
 #[test]
@@ -96,19 +85,18 @@ fn repeated_approval_returns_the_same_session() {
     let mut fixture = Fixture::new();
     let (_, approving) = fixture.prepare_approval(2, ApprovalKind::Link);
     let first = fixture.shard.run(approving.clone());
-    let version = fixture.shard.account(&fixture.id).set_version;
+    let version = fixture.account().set_version;
     assert_eq!(state(&fixture.shard.run(approving.clone())), state(&first));
     let twice = fixture.shard.entry(0, vec![approving.clone(), approving]);
     assert!(twice.iter().all(|(reply, _)| state(reply) == state(&first)));
-    assert_eq!(fixture.shard.account(&fixture.id).set_version, version);
+    assert_eq!(fixture.account().set_version, version);
 }
 
 #[test]
 fn racing_approvals_respect_the_limit() {
     let mut fixture = Fixture::new();
     let limit = Command::SetLimit { account: fixture.id.clone(), limit: 1 };
-    let principal = fixture.principal();
-    fixture.shard.submit(principal, limit).unwrap();
+    fixture.shard.submit(fixture.principal(), limit).unwrap();
     let (_, first) = fixture.prepare_approval(2, ApprovalKind::Link);
     let (late, second) = fixture.prepare_approval(3, ApprovalKind::Link);
     let replies = fixture.shard.entry(0, vec![first, second.clone()]);
@@ -118,21 +106,14 @@ fn racing_approvals_respect_the_limit() {
     assert_eq!(state(&replies[1].0), refused);
     assert_eq!(fixture.shard.ticket(&late).state, refused);
     assert_eq!(fixture.shard.run(second), Err(reason), "a retry gets the rejection");
-    let sessions: Vec<_> = fixture.shard.account(&fixture.id).sessions.iter().map(|s| s.id).collect();
+    let sessions: Vec<_> = fixture.account().sessions.iter().map(|s| s.id).collect();
     assert_eq!(sessions, [fixture.primary.id, receipt.session]);
 }
 
 #[test]
 fn replacing_link_ends_only_the_named_session() {
     let mut fixture = Fixture::new();
-    let victim = {
-        let (id, primary) = (fixture.id.clone(), fixture.primary.clone());
-        fixture.shard.linked(&id, &primary, 4)
-    };
-    let sibling = {
-        let (id, primary) = (fixture.id.clone(), fixture.primary.clone());
-        fixture.shard.linked(&id, &primary, 5)
-    };
+    let [victim, sibling] = [4, 5].map(|n| fixture.shard.linked(&fixture.id, &fixture.primary, n));
     let (_, approving) = fixture.prepare_approval(2, ApprovalKind::LinkReplacing(victim.id));
     let reply = fixture.shard.run(approving);
     let TicketState::Linked { receipt, .. } = state(&reply) else { panic!("{reply:?}") };
@@ -145,14 +126,13 @@ fn replacing_link_ends_only_the_named_session() {
 fn unlink_others_voids_earlier_approval() {
     let mut fixture = Fixture::new();
     let (ticket, approving) = fixture.prepare_approval(2, ApprovalKind::Link);
-    let version = fixture.shard.account(&fixture.id).set_version;
+    let version = fixture.account().set_version;
     let others = Command::UnlinkOthers { account: fixture.id.clone(), keep: fixture.primary.id, set_version: version };
-    let principal = fixture.principal();
-    fixture.shard.submit(principal, others).unwrap();
+    fixture.shard.submit(fixture.principal(), others).unwrap();
     let reply = fixture.shard.run(approving);
     let TicketState::Refused { reason, .. } = state(&reply) else { panic!("{reply:?}") };
     assert_eq!(reason, Rejection::EpochChanged { auth_epoch: 2 });
-    assert_eq!(fixture.shard.account(&fixture.id).sessions.len(), 1);
+    assert_eq!(fixture.account().sessions.len(), 1);
     assert!(matches!(fixture.shard.outcome(&fixture.id, &ticket), Some(TicketOutcome::Refused(_))));
 }
 
@@ -160,17 +140,12 @@ fn unlink_others_voids_earlier_approval() {
 fn remote_account_leaves_ticket_approved() {
     let mut fixture = Fixture::new();
     let ticket = fixture.scanned(2);
+    let approval = fixture.approval(&ticket, 2);
     // Remove the account, as if it were in another shard.
     fixture.shard.memory.records.remove(&Key::Account(fixture.id.clone()));
-    let approval = Approval { account: account(1), auth_epoch: 1, ..template(&fixture, &ticket) };
+
     let principal = Principal::Session { session: fixture.primary.id, key: key(1), auth_epoch: 1 };
     fixture.shard.skip_checks();
     let reply = fixture.shard.submit(principal, approve(ticket, approval));
     assert!(matches!(state(&reply), TicketState::Approved { .. }), "{reply:?}");
-}
-
-fn template(fixture: &Fixture, ticket: &TicketId) -> Approval {
-    let mut account = Shard::default();
-    let (id, _) = account.registered(1);
-    approval(&account.account(&id), &fixture.primary, ticket, 2)
 }

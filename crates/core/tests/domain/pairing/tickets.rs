@@ -1,11 +1,11 @@
 //! The ticket state machine: a table of every command in every state, then races, retries and timers.
 
 use crate::support::*;
-use kindred_core::id::{AccountId, TicketId};
 use kindred_core::limits;
-use kindred_core::model::{Approval, ApprovalKind, Rejection, Session, TicketOutcome, TicketState};
-use kindred_core::state_machine::command::{Command, Decision, Effect, Outcome, Principal, Reply};
-use kindred_core::state_machine::state::{Key, Record, Timer, View as _, due_timers};
+use kindred_core::state_machine::apply::link_command;
+use kindred_core::state_machine::command::Decision;
+use kindred_core::state_machine::outcome::Effect;
+use kindred_core::state_machine::state::due_timers;
 
 /// The companion's key.
 const NEW: u8 = 100;
@@ -59,6 +59,10 @@ impl Pairing {
         }
     }
 
+    fn by_ann(&self) -> Principal {
+        self.shard.principal(&self.ann.0, &self.ann.1)
+    }
+
     fn approval(&self) -> Approval {
         approval(&self.shard.account(&self.ann.0), &self.ann.1, &self.ticket, NEW)
     }
@@ -104,218 +108,43 @@ impl Pairing {
 const STATES: [&str; 9] =
     ["none", "open", "scanned", "approved", "linked", "refused", "expired", "denied", "cancelled"];
 
+// Replies in the five terminal states.
+const REJECTED: [&str; 5] =
+    ["TicketAlreadyUsed", "ApprovalInvalid", "TicketExpired", "TicketDenied", "TicketCancelled"];
+const DENY_REPLIES: [&str; 5] = ["TicketAlreadyUsed", "ApprovalInvalid", "TicketExpired", "denied", "TicketCancelled"];
+const UNCHANGED: [&str; 5] = ["linked", "refused", "expired", "denied", "cancelled"];
+
 /// For each command, the reply in each of STATES, with → and the new state if the ticket changes.
-const TABLE: &[(&str, [&str; 9])] = &[
-    ("open", ["open → open", "open", "scanned", "approved", "linked", "refused", "expired", "denied", "cancelled"]),
-    (
-        "scan",
-        [
-            "TicketNotFound",
-            "scanned → scanned",
-            "scanned → scanned",
-            "TicketAlreadyUsed",
-            "TicketAlreadyUsed",
-            "ApprovalInvalid",
-            "TicketExpired",
-            "TicketDenied",
-            "TicketCancelled",
-        ],
-    ),
-    (
-        "late scan",
-        [
-            "TicketNotFound",
-            "TicketExpired",
-            "TicketExpired",
-            "TicketAlreadyUsed",
-            "TicketAlreadyUsed",
-            "ApprovalInvalid",
-            "TicketExpired",
-            "TicketDenied",
-            "TicketCancelled",
-        ],
-    ),
+const TABLE: &[(&str, [&str; 4], [&str; 5])] = &[
+    ("open", ["open → open", "open", "scanned", "approved"], UNCHANGED),
+    ("scan", ["TicketNotFound", "scanned → scanned", "scanned → scanned", "TicketAlreadyUsed"], REJECTED),
+    ("late scan", ["TicketNotFound", "TicketExpired", "TicketExpired", "TicketAlreadyUsed"], REJECTED),
+    // A scanned ticket stays bound and is marked contested.
     (
         "scan by another",
-        [
-            "TicketNotFound",
-            "scanned → scanned",
-            // The ticket stays bound and is marked contested.
-            "TicketAlreadyUsed → scanned",
-            "TicketAlreadyUsed",
-            "TicketAlreadyUsed",
-            "ApprovalInvalid",
-            "TicketExpired",
-            "TicketDenied",
-            "TicketCancelled",
-        ],
+        ["TicketNotFound", "scanned → scanned", "TicketAlreadyUsed → scanned", "TicketAlreadyUsed"],
+        REJECTED,
     ),
-    (
-        "approve",
-        [
-            "TicketNotFound",
-            "TicketNotReady",
-            "approved → approved",
-            "approved",
-            "TicketAlreadyUsed",
-            "ApprovalInvalid",
-            "TicketExpired",
-            "TicketDenied",
-            "TicketCancelled",
-        ],
-    ),
-    (
-        "late approve",
-        [
-            "TicketNotFound",
-            "TicketNotReady",
-            "TicketExpired",
-            "approved",
-            "TicketAlreadyUsed",
-            "ApprovalInvalid",
-            "TicketExpired",
-            "TicketDenied",
-            "TicketCancelled",
-        ],
-    ),
-    (
-        "approve otherwise",
-        [
-            "TicketNotFound",
-            "TicketNotReady",
-            "approved → approved",
-            "TicketAlreadyUsed",
-            "TicketAlreadyUsed",
-            "ApprovalInvalid",
-            "TicketExpired",
-            "TicketDenied",
-            "TicketCancelled",
-        ],
-    ),
-    (
-        "approve by another",
-        [
-            "TicketNotFound",
-            "TicketNotReady",
-            "ProofInvalid",
-            "TicketAlreadyUsed",
-            "TicketAlreadyUsed",
-            "ApprovalInvalid",
-            "TicketExpired",
-            "TicketDenied",
-            "TicketCancelled",
-        ],
-    ),
-    (
-        "deny",
-        [
-            "TicketNotFound",
-            "TicketNotReady",
-            "denied → denied",
-            "TicketAlreadyUsed",
-            "TicketAlreadyUsed",
-            "ApprovalInvalid",
-            "TicketExpired",
-            "denied",
-            "TicketCancelled",
-        ],
-    ),
-    (
-        "deny by another",
-        [
-            "TicketNotFound",
-            "TicketNotReady",
-            "ProofInvalid",
-            "TicketAlreadyUsed",
-            "TicketAlreadyUsed",
-            "ApprovalInvalid",
-            "TicketExpired",
-            "denied",
-            "TicketCancelled",
-        ],
-    ),
-    (
-        "cancel",
-        [
-            "TicketNotFound",
-            "cancelled → cancelled",
-            "cancelled → cancelled",
-            "approved",
-            "linked",
-            "refused",
-            "expired",
-            "denied",
-            "cancelled",
-        ],
-    ),
-    (
-        "cancel by another",
-        [
-            "TicketNotFound",
-            "ProofInvalid",
-            "ProofInvalid",
-            "ProofInvalid",
-            "ProofInvalid",
-            "ProofInvalid",
-            "ProofInvalid",
-            "ProofInvalid",
-            "ProofInvalid",
-        ],
-    ),
-    ("expire", ["done", "done", "done", "done", "done", "done", "done", "done", "done"]),
-    ("late expire", ["done", "done → expired", "done → expired", "done", "done", "done", "done", "done", "done"]),
-    (
-        "settle linked",
-        ["TicketNotFound", "open", "scanned", "linked → linked", "linked", "refused", "expired", "denied", "cancelled"],
-    ),
-    (
-        "settle refused",
-        [
-            "TicketNotFound",
-            "open",
-            "scanned",
-            "refused → refused",
-            "linked",
-            "refused",
-            "expired",
-            "denied",
-            "cancelled",
-        ],
-    ),
-    (
-        "settle cancelled",
-        [
-            "TicketNotFound",
-            "open",
-            "scanned",
-            "cancelled → cancelled",
-            "linked",
-            "refused",
-            "expired",
-            "denied",
-            "cancelled",
-        ],
-    ),
-    (
-        "settle expired",
-        [
-            "TicketNotFound",
-            "open",
-            "scanned",
-            "expired → expired",
-            "linked",
-            "refused",
-            "expired",
-            "denied",
-            "cancelled",
-        ],
-    ),
+    ("approve", ["TicketNotFound", "TicketNotReady", "approved → approved", "approved"], REJECTED),
+    ("late approve", ["TicketNotFound", "TicketNotReady", "TicketExpired", "approved"], REJECTED),
+    ("approve otherwise", ["TicketNotFound", "TicketNotReady", "approved → approved", "TicketAlreadyUsed"], REJECTED),
+    ("approve by another", ["TicketNotFound", "TicketNotReady", "ProofInvalid", "TicketAlreadyUsed"], REJECTED),
+    ("deny", ["TicketNotFound", "TicketNotReady", "denied → denied", "TicketAlreadyUsed"], DENY_REPLIES),
+    ("deny by another", ["TicketNotFound", "TicketNotReady", "ProofInvalid", "TicketAlreadyUsed"], DENY_REPLIES),
+    ("cancel", ["TicketNotFound", "cancelled → cancelled", "cancelled → cancelled", "approved"], UNCHANGED),
+    ("cancel by another", ["TicketNotFound", "ProofInvalid", "ProofInvalid", "ProofInvalid"], ["ProofInvalid"; 5]),
+    ("expire", ["done", "done", "done", "done"], ["done"; 5]),
+    ("late expire", ["done", "done → expired", "done → expired", "done"], ["done"; 5]),
+    ("settle linked", ["TicketNotFound", "open", "scanned", "linked → linked"], UNCHANGED),
+    ("settle refused", ["TicketNotFound", "open", "scanned", "refused → refused"], UNCHANGED),
+    ("settle cancelled", ["TicketNotFound", "open", "scanned", "cancelled → cancelled"], UNCHANGED),
+    ("settle expired", ["TicketNotFound", "open", "scanned", "expired → expired"], UNCHANGED),
 ];
 
 #[test]
 fn transitions_match_the_table() {
-    for (step, row) in TABLE {
-        for (state, expected) in STATES.iter().zip(row) {
+    for (step, live, terminal) in TABLE {
+        for (state, expected) in STATES.iter().zip(live.iter().chain(terminal)) {
             let mut pairing = Pairing::at(state);
             let before = pairing.shard.memory.records.get(&Key::Ticket(pairing.ticket)).cloned();
             let reply = pairing.step(step);
@@ -330,8 +159,8 @@ fn transitions_match_the_table() {
 /// I13: every open ticket has a deadline or saga timer, every closed one a removal timer, and none has two.
 #[test]
 fn every_state_has_exactly_one_timer() {
-    for (step, row) in TABLE {
-        for (state, _) in STATES.iter().zip(row) {
+    for (step, ..) in TABLE {
+        for state in STATES {
             let mut pairing = Pairing::at(state);
             let _ = pairing.step(step);
             let of_ticket = pairing.timers().into_iter().filter_map(|(_, timer)| match timer {
@@ -357,16 +186,16 @@ fn mismatched_approval_is_rejected() {
     let corrupt: [(&str, Corruption); 6] = [
         ("account", |a| a.account = account(2)),
         ("ticket", |a| a.ticket = ticket_id(NEW, 1)),
-        ("key", |a| a.device_key_hash = kindred_core::crypto::canonical::sha256(&[key(9).as_bytes()])),
+        ("key", |a| a.device_key_hash = sha256(&[key(9).as_bytes()])),
         ("approver", |a| a.approver = unknown_session(9)),
-        ("envelope", |a| a.envelope_hash = kindred_core::crypto::canonical::sha256(&[b"another"])),
+        ("envelope", |a| a.envelope_hash = sha256(&[b"another"])),
         ("epoch", |a| a.auth_epoch += 1),
     ];
     for (field, corrupt) in corrupt {
         let mut pairing = Pairing::at("scanned");
         let mut approval = pairing.approval();
         corrupt(&mut approval);
-        let by_ann = session_principal(&pairing.shard.account(&pairing.ann.0), &pairing.ann.1);
+        let by_ann = pairing.by_ann();
         let reply = pairing.shard.submit(by_ann, approve(pairing.ticket, approval));
         let expected = if field == "epoch" { "EpochChanged" } else { "ApprovalInvalid" };
         assert_eq!((reply_name(&reply).as_str(), pairing.state()), (expected, "scanned"), "{field}");
@@ -377,7 +206,7 @@ fn mismatched_approval_is_rejected() {
 fn approval_lifetime_starts_at_the_scan() {
     let mut pairing = Pairing::at("scanned");
     let approval = Approval { lifetime_ms: 30_000, ..pairing.approval() };
-    let by_ann = session_principal(&pairing.shard.account(&pairing.ann.0), &pairing.ann.1);
+    let by_ann = pairing.by_ann();
     let mut late = pairing.shard.clone();
     pairing.shard.sleep(30_000);
     let reply = pairing.shard.submit(by_ann.clone(), approve(pairing.ticket, approval.clone()));
@@ -389,7 +218,7 @@ fn approval_lifetime_starts_at_the_scan() {
 #[test]
 fn oversized_envelope_is_rejected() {
     let mut pairing = Pairing::at("scanned");
-    let by_ann = session_principal(&pairing.shard.account(&pairing.ann.0), &pairing.ann.1);
+    let by_ann = pairing.by_ann();
     let envelope = vec![0; limits::ENVELOPE_BYTES_MAX + 1];
     let command = Command::Approve { ticket: pairing.ticket, approval: pairing.approval(), envelope, number: None };
     assert_eq!(pairing.shard.submit(by_ann, command), Err(Rejection::InvalidRequest("envelope")));
@@ -446,7 +275,7 @@ fn cancel_and_link_race_has_one_winner() {
 #[test]
 fn retry_returns_the_current_ticket() {
     let mut pairing = Pairing::at("scanned");
-    let by_ann = session_principal(&pairing.shard.account(&pairing.ann.0), &pairing.ann.1);
+    let by_ann = pairing.by_ann();
     let approve = envelope(request(1), by_ann, approve(pairing.ticket, pairing.approval()));
     let (first, decided_at) = pairing.shard.entry(0, vec![approve.clone()]).remove(0);
     assert_eq!(reply_name(&first), "approved");
@@ -481,10 +310,10 @@ fn outcome_outlives_the_settled_ticket() {
     let settle = Command::Settle { ticket: pairing.ticket, outcome: outcome.clone() };
     pairing.shard.by_cluster(settle).unwrap();
     pairing.shard.sleep(limits::TICKET_KEPT_MS - 1);
-    pairing.shard.by_cluster(Command::Tick).unwrap();
+    pairing.shard.tick(1);
     assert_eq!(pairing.state(), "linked");
     pairing.shard.sleep(1);
-    pairing.shard.by_cluster(Command::Tick).unwrap();
+    pairing.shard.tick(1);
     assert_eq!(pairing.state(), "none");
     assert_eq!(pairing.shard.outcome(&pairing.ann.0, &pairing.ticket), Some(outcome));
     // A Link repeated after the ticket's removal still gets the recorded outcome.
@@ -492,7 +321,7 @@ fn outcome_outlives_the_settled_ticket() {
     assert!(matches!(pairing.shard.by_cluster(again), Ok(Outcome::Decided(TicketOutcome::Linked(_)))));
     assert_eq!(pairing.shard.account(&pairing.ann.0).sessions.len(), 2);
     pairing.shard.sleep(limits::OUTCOME_TTL_MS);
-    pairing.shard.by_cluster(Command::Tick).unwrap();
+    pairing.shard.tick(1);
     assert_eq!(pairing.shard.outcome(&pairing.ann.0, &pairing.ticket), None);
 }
 
@@ -509,14 +338,14 @@ fn removals_of_one_entry_share_a_timer() {
     shard.by_cluster(Command::Expire { tickets: tickets.clone() }).unwrap();
     assert_eq!(removals(&shard), 2);
     shard.sleep(limits::RESULT_TTL_MS - limits::QR_TICKET_TTL_MS - 1);
-    shard.by_cluster(Command::Tick).unwrap();
+    shard.tick(1);
     assert_eq!(stored(&shard), 40);
     shard.sleep(1);
-    shard.by_cluster(Command::Tick).unwrap();
+    shard.tick(1);
     assert_eq!((stored(&shard), removals(&shard)), (0, 1), "the stored replies have expired");
     assert_eq!(shard.count(|key| matches!(key, Key::Ticket(_))), 40, "the tickets have not expired");
     shard.sleep(limits::TICKET_KEPT_MS);
-    shard.by_cluster(Command::Tick).unwrap();
+    shard.tick(1);
     assert_eq!(shard.count(|key| matches!(key, Key::Ticket(_) | Key::Timer(..))), 0);
 }
 
@@ -529,7 +358,7 @@ fn stuck_sagas_do_not_starve_removals() {
         pairing.shard.memory.records.insert(timer, Record::Timer);
     }
     pairing.shard.sleep(limits::TICKET_KEPT_MS);
-    pairing.shard.by_cluster(Command::Tick).unwrap();
+    pairing.shard.tick(1);
     assert_eq!(pairing.state(), "none");
     let sagas = |key: &Key| matches!(key, Key::Timer(_, Timer::Saga(_)));
     assert_eq!(pairing.shard.count(sagas), stuck, "Tick leaves them to the leader");
@@ -552,7 +381,7 @@ fn removal_backlog_clears_in_one_round() {
     assert_eq!(find(&pairing.shard, is_deadline), 0, "hidden");
     let mut ticks = 0;
     while find(&pairing.shard, Timer::is_removal) > 0 {
-        pairing.shard.by_cluster(Command::Tick).unwrap();
+        pairing.shard.tick(1);
         ticks += 1;
     }
     assert!(ticks <= limits::TICKS_AT_ONCE_MAX, "{ticks}");
@@ -597,4 +426,31 @@ fn expire_is_bounded() {
     shard.by_cluster(Command::Expire { tickets: tickets.clone() }).unwrap();
     let open = tickets.iter().filter(|t| shard.ticket(t).state == TicketState::Open).count();
     assert_eq!(open, 1);
+}
+
+#[test]
+fn full_pairing_produces_a_matching_receipt() {
+    let (mut shard, id, primary) = Shard::with_account();
+    let (ticket, account) = (ticket_id(50, 1), shard.account(&id));
+    shard.run(open(50, 1)).unwrap();
+    shard
+        .submit(session_principal(&account, &primary), Command::Scan { ticket, scan: scan(&account, &primary) })
+        .unwrap();
+    shard
+        .submit(session_principal(&account, &primary), approve(ticket, approval(&account, &primary, &ticket, 50)))
+        .unwrap();
+    let link = link_command(&shard.ticket(&ticket)).unwrap();
+    let receipt = receipt(&shard.run(link));
+    let item = shard.memory.outbox(0, 9).unwrap().pop().unwrap();
+    let Effect::Settle { ticket: settled, outcome } = item.effect else { panic!() };
+    shard.by_cluster(Command::Settle { ticket: settled, outcome }).unwrap();
+    let TicketState::Linked { account: linked, receipt: result, envelope } = shard.ticket(&ticket).state else {
+        panic!()
+    };
+    assert_eq!((linked, result.clone(), envelope.as_slice()), (id.clone(), receipt, ENVELOPE));
+    let account = shard.account(&id);
+    assert_eq!((result.version_after, result.digest_after), (account.set_version, account.set_digest));
+    assert_eq!(link_command(&shard.ticket(&ticket)), None);
+    let change = shard.memory.get(&Key::Change(id, 2)).unwrap();
+    assert!(matches!(change, Some(Record::Change(change)) if change.log_index == result.log_index));
 }

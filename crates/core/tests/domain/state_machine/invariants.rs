@@ -1,7 +1,6 @@
 //! The invariant checks reject states that `apply` never produces.
 
 use kindred_core::limits::CODE_TRIES_MAX;
-use kindred_core::model::{Account, Method, Ticket, TicketState};
 use kindred_core::state_machine::invariants::{
     check_account, check_change, check_records, check_ticket, check_transition,
 };

@@ -1,32 +1,23 @@
 //! Queries, client-side digest verification, ref windows and shard routing.
 
-use crate::support::{
-    HOUR_MS, REGION, Shard, TICKET_KEY, TICKET_KEYS, account, key, open, session_principal, ticket_id, unknown_session,
-};
+use crate::support::*;
 use kindred_core::account::set_digest;
 use kindred_core::cluster::shard_map::ShardMap;
-use kindred_core::crypto::canonical::TicketKey;
-use kindred_core::crypto::ticket_keys::TicketKeys;
-use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId, Slot, TicketId};
 use kindred_core::limits::{CHANGES_KEPT, QR_TICKET_TTL_MS, REF_WINDOW_FIRST_MS, REF_WINDOW_MS};
-use kindred_core::model::{Account, ApprovalKind, EndReason, Role, Session, SetChange};
-use kindred_core::state_machine::command::{Answer, Command, Principal, Query, SessionStatus, TicketAnswer};
+use kindred_core::model::{Role, SetChange};
 use kindred_core::state_machine::invariants::check_change;
 use kindred_core::state_machine::query::answer;
-
-fn run_query(shard: &Shard, query: &Query) -> Answer {
-    answer(&shard.memory, &TICKET_KEYS, shard.now(), query).unwrap()
-}
+use kindred_core::state_machine::query::{SessionStatus, TicketAnswer};
 
 fn status(shard: &Shard, account: &AccountId, session: SessionId) -> (SessionStatus, Option<u64>) {
-    match run_query(shard, &Query::Session(account.clone(), session)) {
+    match shard.query(&Query::Session(account.clone(), session)) {
         Answer::Session { status, set_version } => (status, set_version),
         other => panic!("{other:?}"),
     }
 }
 
 fn changes(shard: &Shard, account: &AccountId, from: u64) -> Vec<SetChange> {
-    match run_query(shard, &Query::Changes(account.clone(), from)) {
+    match shard.query(&Query::Changes(account.clone(), from)) {
         Answer::Changes { changes, .. } => changes,
         other => panic!("{other:?}"),
     }
@@ -34,20 +25,17 @@ fn changes(shard: &Shard, account: &AccountId, from: u64) -> Vec<SetChange> {
 
 /// An account after links, a replacement and unlinks, left with the primary and one companion.
 fn account_with_history() -> (Shard, AccountId, Session) {
-    let mut shard = Shard::default();
-    let (id, primary) = shard.registered(1);
+    let (mut shard, id, primary) = Shard::with_account();
     for n in 10..13 {
         shard.linked(&id, &primary, n);
     }
     let victim = shard.account(&id).sessions[1].id;
-    crate::support::receipt(&shard.link(&id, &primary, 20, ApprovalKind::LinkReplacing(victim)));
+    receipt(&shard.link(&id, &primary, 20, ApprovalKind::LinkReplacing(victim)));
     let session = shard.account(&id).sessions[1].id;
-    shard
-        .submit(session_principal(&shard.account(&id), &primary), Command::Unlink { account: id.clone(), session })
-        .unwrap();
+    shard.submit(shard.principal(&id, &primary), unlink(&id, session)).unwrap();
     let set_version = shard.account(&id).set_version;
     let others = Command::UnlinkOthers { account: id.clone(), keep: primary.id, set_version };
-    shard.submit(session_principal(&shard.account(&id), &primary), others).unwrap();
+    shard.submit(shard.principal(&id, &primary), others).unwrap();
     shard.linked(&id, &primary, 30);
     (shard, id, primary)
 }
@@ -71,10 +59,9 @@ fn session_status_is_active_ended_or_unknown() {
 
 #[test]
 fn lookup_by_key_finds_live_or_latest_session() {
-    let mut shard = Shard::default();
-    let (id, primary) = shard.registered(1);
+    let (mut shard, id, primary) = Shard::with_account();
     let (other, other_primary) = shard.registered(2);
-    let by_key = |shard: &Shard, id: &AccountId| match run_query(shard, &Query::SessionByKey(id.clone(), key(10))) {
+    let by_key = |shard: &Shard, id: &AccountId| match shard.query(&Query::SessionByKey(id.clone(), key(10))) {
         Answer::Session { status, .. } => status,
         answer => panic!("{answer:?}"),
     };
@@ -83,8 +70,8 @@ fn lookup_by_key_finds_live_or_latest_session() {
     for _ in 0..2 {
         let session = shard.linked(&id, &primary, 10);
         assert_eq!(by_key(&shard, &id), SessionStatus::Active(Box::new(session.clone())));
-        let unlink = Command::Unlink { account: id.clone(), session: session.id };
-        last = Some(crate::support::ended(&shard.submit(session_principal(&shard.account(&id), &primary), unlink)));
+        let unlink = unlink(&id, session.id);
+        last = Some(ended(&shard.submit(shard.principal(&id, &primary), unlink)));
     }
     shard.linked(&other, &other_primary, 10);
     assert_eq!(
@@ -156,14 +143,11 @@ fn digest_covers_every_field_of_a_change() {
 
 #[test]
 fn partially_expired_changes_are_not_returned() {
-    let mut shard = Shard::default();
-    let (id, primary) = shard.registered(1);
+    let (mut shard, id, primary) = Shard::with_account();
     shard.skip_checks();
     for _ in 0..=CHANGES_KEPT / 2 {
         let session = shard.linked(&id, &primary, 10).id;
-        shard
-            .submit(session_principal(&shard.account(&id), &primary), Command::Unlink { account: id.clone(), session })
-            .unwrap();
+        shard.submit(shard.principal(&id, &primary), unlink(&id, session)).unwrap();
     }
     let version = shard.account(&id).set_version;
     let oldest = version - CHANGES_KEPT;
@@ -185,16 +169,16 @@ fn future_version_has_no_changes() {
 fn missing_records_give_empty_answers() {
     let shard = Shard::default();
     let ticket = TicketId([1; 16]);
-    assert_eq!(run_query(&shard, &Query::Account(account(1))), Answer::Account(None));
-    assert_eq!(run_query(&shard, &Query::Directory(account(1))), Answer::Directory(None));
-    assert_eq!(run_query(&shard, &Query::Outcome(account(1), ticket)), Answer::Outcome(None));
-    assert_eq!(run_query(&shard, &Query::Ticket(ticket)), Answer::Ticket(None));
+    assert_eq!(shard.query(&Query::Account(account(1))), Answer::Account(None));
+    assert_eq!(shard.query(&Query::Directory(account(1))), Answer::Directory(None));
+    assert_eq!(shard.query(&Query::Outcome(account(1), ticket)), Answer::Outcome(None));
+    assert_eq!(shard.query(&Query::Ticket(ticket)), Answer::Ticket(None));
     let changes = Answer::Changes { account: None, changes: Vec::new() };
-    assert_eq!(run_query(&shard, &Query::Changes(account(1), 0)), changes);
+    assert_eq!(shard.query(&Query::Changes(account(1), 0)), changes);
 }
 
 fn ticket(shard: &Shard, id: TicketId) -> TicketAnswer {
-    match run_query(shard, &Query::Ticket(id)) {
+    match shard.query(&Query::Ticket(id)) {
         Answer::Ticket(Some(answer)) => *answer,
         other => panic!("{other:?}"),
     }
@@ -278,7 +262,7 @@ fn ids_route_to_their_shards() {
     let map = ShardMap::initial(&["east".to_owned(), "west".to_owned()], 4);
     assert_eq!(map.region("west"), Some(RegionIndex(1)));
     assert_eq!(map.region("south"), None);
-    let ticket = TicketId::compose(RegionIndex(1), Slot(1023), &key(1), &crate::support::request(1));
+    let ticket = TicketId::compose(RegionIndex(1), Slot(1023), &key(1), &request(1));
     assert_eq!((ticket.region(), ticket.slot()), (RegionIndex(1), Slot(1023)));
     assert_eq!(map.ticket(&ticket), Some(ShardId(203)));
     // A ticket id is untrusted input.
@@ -292,7 +276,6 @@ fn ids_route_to_their_shards() {
     assert!((0..200u8).all(|n| Slot::of(&[n]).0 < Slot::COUNT));
 }
 
-/// The invariant checks detect each corrupted change.
 #[test]
 fn invalid_link_change_is_detected() {
     let (shard, id, primary) = account_with_history();
@@ -344,13 +327,10 @@ fn invalid_link_change_is_detected() {
 
 #[test]
 fn missing_or_wrong_tombstone_is_detected() {
-    let mut shard = Shard::default();
-    let (id, primary) = shard.registered(1);
+    let (mut shard, id, primary) = Shard::with_account();
     let session = shard.linked(&id, &primary, 10);
     let before = shard.account(&id);
-    shard
-        .submit(Principal::Operator("ops".into()), Command::Unlink { account: id.clone(), session: session.id })
-        .unwrap();
+    shard.by_operator(unlink(&id, session.id)).unwrap();
     let (after, change) = (shard.account(&id), changes(&shard, &id, 2).remove(0));
     assert_eq!(check_change(&before, &after, &change), Ok(()));
     type Corruption = fn(&mut Account, &mut SetChange);

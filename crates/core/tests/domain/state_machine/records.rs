@@ -1,11 +1,11 @@
 //! Queries return what commands have written.
 
 use kindred_core::code::CodeState;
-use kindred_core::limits::{CODE_TICKET_TTL_MS, CODES_KEPT_MS, SILENCE_MS};
+use kindred_core::limits::{CODE_TICKET_TTL_MS, CODES_KEPT_MS, SHARD_TIME_STEP_MS_MAX, SILENCE_MS};
 use kindred_core::migration::account::{MoveStep, resolve_staged};
-use kindred_core::model::{Device, DirectoryEntry, DirectoryState, EndReason};
-use kindred_core::state_machine::command::{Answer, Command, Principal, Query, SessionStatusSummary, receipt_of};
-use kindred_core::state_machine::state::{Key, Timer};
+use kindred_core::model::{DirectoryEntry, DirectoryState};
+use kindred_core::state_machine::outcome::receipt_of;
+use kindred_core::state_machine::query::SessionStatusSummary;
 
 use crate::support::samples::Samples;
 use crate::support::*;
@@ -38,7 +38,7 @@ fn session_records_its_device() {
 #[test]
 fn token_ends_only_its_own_session() {
     let Samples { mut shard, account: ann, laptop, .. } = Samples::new();
-    let unlink = Command::Unlink { account: ann.id.clone(), session: laptop.id };
+    let unlink = unlink(&ann.id, laptop.id);
     assert!(
         shard.submit(Principal::Token(ann.sessions[0].id), unlink.clone()).is_err(),
         "not even the primary's token"
@@ -98,7 +98,7 @@ fn code_retention_restarts_only_on_change() {
             "{command:?}"
         );
     }
-    shard.submit(Principal::Operator("ops".into()), Command::Delete { account: ann(), set_version: 4 }).unwrap();
+    shard.by_operator(Command::Delete { account: ann(), set_version: 4 }).unwrap();
     assert_eq!(
         shard.count(|key| matches!(key, Key::Codes(_))),
         0,
@@ -132,8 +132,17 @@ fn touch_skips_a_migrating_account() {
             shard.by_cluster(Command::Touch { seen: vec![(ann.id.clone(), ann.sessions[0].id)] }).unwrap();
             shard.sleep(HOUR_MS);
         }
-        shard.submit(Principal::Operator("ops".into()), Command::MoveHome { account: ann.id.clone(), to }).unwrap();
+        shard.by_operator(Command::MoveHome { account: ann.id.clone(), to }).unwrap();
         shard.by_cluster(Command::Touch { seen: vec![(ann.id.clone(), laptop.id)] }).unwrap();
         assert_eq!(shard.account(&ann.id).sessions[1].activity.seen_wall_ms > laptop.activity.seen_wall_ms, is_changed);
+    }
+}
+
+#[test]
+fn shard_time_step_is_capped() {
+    let mut shard = Shard::default();
+    for (elapsed_ms, expected_ms) in [(0, 0), (700, 700), (u64::MAX, 700 + SHARD_TIME_STEP_MS_MAX)] {
+        shard.entry(elapsed_ms, Vec::new());
+        assert_eq!(shard.now(), expected_ms);
     }
 }

@@ -3,6 +3,8 @@
 //!
 //! Seeds are fixed. Set `PROPTEST_RNG_SEED` and `PROPTEST_CASES` to explore further.
 
+use crate::support::HOUR_MS;
+use proptest::bool::weighted;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -16,116 +18,34 @@ const TICKETS: u8 = 72;
 const LANES: u8 = 9;
 const ACCOUNTS: u8 = 3;
 
-/// A random operation. Its targets are resolved when it runs.
-#[derive(Clone, Debug)]
+/// A random operation. Its targets are resolved when it runs. `Next` is the step that advances ticket `t`.
+#[derive(Clone, Copy, Debug)]
 enum Intent {
-    Claim {
-        a: u8,
-        claim: u8,
-    },
-    Register {
-        a: u8,
-        own_key: bool,
-        forged: bool,
-    },
-    SetLimit {
-        a: u8,
-        who: CallerSpec,
-        limit: u32,
-    },
-    Unlink {
-        a: u8,
-        who: CallerSpec,
-        target: u8,
-    },
-    UnlinkOthers {
-        a: u8,
-        who: CallerSpec,
-        keep_self: bool,
-        stale: bool,
-    },
-    Open {
-        t: u8,
-        forged: bool,
-    },
-    Scan {
-        t: u8,
-        a: u8,
-        who: CallerSpec,
-    },
-    Approve {
-        t: u8,
-        who: CallerSpec,
-        victim: Option<u8>,
-        tamper: Option<Tamper>,
-        lifetime_ms: u64,
-    },
-    Deny {
-        t: u8,
-        a: u8,
-        who: CallerSpec,
-    },
-    Cancel {
-        t: u8,
-        forged: bool,
-    },
-    Expire {
-        t: u8,
-    },
-    Settle {
-        t: u8,
-    },
-    Link {
-        t: u8,
-    },
-    Decide {
-        t: u8,
-        cancelled: bool,
-    },
-    Lock {
-        a: u8,
-        who: CallerSpec,
-        locked: bool,
-    },
-    Pin {
-        a: u8,
-        who: CallerSpec,
-        target: u8,
-        pinned: bool,
-    },
-    Rotate {
-        a: u8,
-        who: CallerSpec,
-        taken: bool,
-    },
-    Replace {
-        a: u8,
-        who: CallerSpec,
-        keep: bool,
-        stale: bool,
-        taken: bool,
-    },
-    Delete {
-        a: u8,
-        who: CallerSpec,
-        stale: bool,
-    },
-    Revoke {
-        a: u8,
-        who: CallerSpec,
-        target: u8,
-    },
-    /// The step that advances this ticket.
-    Next {
-        t: u8,
-        a: u8,
-        who: CallerSpec,
-        victim: Option<u8>,
-    },
+    Claim { a: u8, claim: u8 },
+    Register { a: u8, own_key: bool, forged: bool },
+    SetLimit { a: u8, caller: CallerSpec, limit: u32 },
+    Unlink { a: u8, caller: CallerSpec, target: u8 },
+    UnlinkOthers { a: u8, caller: CallerSpec, keep_self: bool, stale: bool },
+    Open { t: u8, forged: bool },
+    Scan { t: u8, a: u8, caller: CallerSpec },
+    Approve { t: u8, caller: CallerSpec, victim: Option<u8>, tamper: Option<Tamper>, lifetime_ms: u64 },
+    Deny { t: u8, a: u8, caller: CallerSpec },
+    Cancel { t: u8, forged: bool },
+    Expire { t: u8 },
+    Settle { t: u8 },
+    Link { t: u8 },
+    Decide { t: u8, cancelled: bool },
+    Lock { a: u8, caller: CallerSpec, locked: bool },
+    Pin { a: u8, caller: CallerSpec, target: u8, pinned: bool },
+    Rotate { a: u8, caller: CallerSpec, taken: bool },
+    Replace { a: u8, caller: CallerSpec, keep: bool, stale: bool, taken: bool },
+    Delete { a: u8, caller: CallerSpec, stale: bool },
+    Revoke { a: u8, caller: CallerSpec, target: u8 },
+    Next { t: u8, a: u8, caller: CallerSpec, victim: Option<u8> },
     Tick,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Copy, Debug)]
 struct CallerSpec {
     /// See [`Run::seq`].
     session: u8,
@@ -144,14 +64,14 @@ struct Round {
 
 fn caller_spec() -> impl Strategy<Value = CallerSpec> {
     let session = prop_oneof![10 => Just(1u8), 1 => Just(0), 12 => 1..12u8];
-    (session, prop::bool::weighted(0.04), prop::bool::weighted(0.06), prop::bool::weighted(0.06))
+    (session, weighted(0.04), weighted(0.06), weighted(0.06))
         .prop_map(|(session, forged, stale, operator)| CallerSpec { session, forged, stale, operator })
 }
 
 fn intent() -> impl Strategy<Value = Intent> {
     // Values from LANES up select an old ticket in any state.
     let (a, t) = (0..ACCOUNTS, 0..LANES + 3);
-    let odd = || prop::bool::weighted(0.1);
+    let rarely = || weighted(0.1);
     let tamper = || {
         let any = prop::sample::select(vec![
             Tamper::Envelope,
@@ -165,44 +85,46 @@ fn intent() -> impl Strategy<Value = Intent> {
     let victim = || prop::option::weighted(0.25, 0..12u8);
     prop_oneof![
         1 => (a.clone(), 1..3u8).prop_map(|(a, claim)| Intent::Claim { a, claim }),
-        2 => (a.clone(), any::<bool>(), odd()).prop_map(|(a, own_key, forged)| Intent::Register { a, own_key, forged }),
-        1 => (a.clone(), caller_spec(), 0..7u32).prop_map(|(a, who, limit)| Intent::SetLimit { a, who, limit }),
-        6 => (a.clone(), caller_spec(), 0..12u8).prop_map(|(a, who, target)| Intent::Unlink { a, who, target }),
-        1 => (a.clone(), caller_spec(), prop::bool::weighted(0.9), prop::bool::weighted(0.3))
-            .prop_map(|(a, who, keep_self, stale)| Intent::UnlinkOthers { a, who, keep_self, stale }),
-        1 => (t.clone(), odd()).prop_map(|(t, forged)| Intent::Open { t, forged }),
-        2 => (t.clone(), a.clone(), caller_spec()).prop_map(|(t, a, who)| Intent::Scan { t, a, who }),
+        2 => (a.clone(), any::<bool>(), rarely())
+            .prop_map(|(a, own_key, forged)| Intent::Register { a, own_key, forged }),
+        1 => (a.clone(), caller_spec(), 0..7u32).prop_map(|(a, caller, limit)| Intent::SetLimit { a, caller, limit }),
+        6 => (a.clone(), caller_spec(), 0..12u8).prop_map(|(a, caller, target)| Intent::Unlink { a, caller, target }),
+        1 => (a.clone(), caller_spec(), weighted(0.9), weighted(0.3))
+            .prop_map(|(a, caller, keep_self, stale)| Intent::UnlinkOthers { a, caller, keep_self, stale }),
+        1 => (t.clone(), rarely()).prop_map(|(t, forged)| Intent::Open { t, forged }),
+        2 => (t.clone(), a.clone(), caller_spec()).prop_map(|(t, a, caller)| Intent::Scan { t, a, caller }),
         3 => (t.clone(), caller_spec(), victim(), tamper(), prop::sample::select(vec![0u64, 7_000, 160_000]))
-            .prop_map(|(t, who, victim, tamper, lifetime_ms)| Intent::Approve { t, who, victim, tamper, lifetime_ms }),
-        1 => (t.clone(), a.clone(), caller_spec()).prop_map(|(t, a, who)| Intent::Deny { t, a, who }),
-        1 => (t.clone(), odd()).prop_map(|(t, forged)| Intent::Cancel { t, forged }),
+            .prop_map(|(t, caller, victim, tamper, lifetime_ms)| {
+                Intent::Approve { t, caller, victim, tamper, lifetime_ms }
+            }),
+        1 => (t.clone(), a.clone(), caller_spec()).prop_map(|(t, a, caller)| Intent::Deny { t, a, caller }),
+        1 => (t.clone(), rarely()).prop_map(|(t, forged)| Intent::Cancel { t, forged }),
         1 => t.clone().prop_map(|t| Intent::Expire { t }),
         1 => t.clone().prop_map(|t| Intent::Settle { t }),
         3 => t.clone().prop_map(|t| Intent::Link { t }),
         1 => (t.clone(), any::<bool>()).prop_map(|(t, cancelled)| Intent::Decide { t, cancelled }),
-        1 => (a.clone(), caller_spec(), prop::bool::weighted(0.2)).prop_map(|(a, who, locked)| Intent::Lock {
-            a,
-            who: CallerSpec { operator: who.session < 9, ..who },
-            locked
+        1 => (a.clone(), caller_spec(), weighted(0.2)).prop_map(|(a, caller, locked)| {
+            Intent::Lock { a, caller: CallerSpec { operator: caller.session < 9, ..caller }, locked }
         }),
-        3 => (a.clone(), caller_spec(), 0..12u8, prop::bool::weighted(0.8))
-            .prop_map(|(a, who, target, pinned)| {
-                let operator = who.operator || who.session > 4;
-                Intent::Pin { a, who: CallerSpec { operator, ..who }, target, pinned }
+        3 => (a.clone(), caller_spec(), 0..12u8, weighted(0.8))
+            .prop_map(|(a, caller, target, pinned)| {
+                let operator = caller.operator || caller.session > 4;
+                Intent::Pin { a, caller: CallerSpec { operator, ..caller }, target, pinned }
             }),
-        2 => (a.clone(), caller_spec(), odd()).prop_map(|(a, who, taken)| Intent::Rotate { a, who, taken }),
-        1 => (a.clone(), caller_spec(), prop::bool::weighted(0.9), odd(), odd())
-            .prop_map(|(a, who, keep, stale, taken)| Intent::Replace { a, who, keep, stale, taken }),
-        1 => (a.clone(), caller_spec(), prop::bool::weighted(0.85)).prop_map(|(a, who, stale)| Intent::Delete { a, who, stale }),
-        1 => (a.clone(), caller_spec(), 0..12u8).prop_map(|(a, who, target)| Intent::Revoke { a, who, target }),
-        40 => (t, a, caller_spec(), victim()).prop_map(|(t, a, who, victim)| Intent::Next { t, a, who, victim }),
+        2 => (a.clone(), caller_spec(), rarely()).prop_map(|(a, caller, taken)| Intent::Rotate { a, caller, taken }),
+        1 => (a.clone(), caller_spec(), weighted(0.9), rarely(), rarely())
+            .prop_map(|(a, caller, keep, stale, taken)| Intent::Replace { a, caller, keep, stale, taken }),
+        1 => (a.clone(), caller_spec(), weighted(0.85))
+            .prop_map(|(a, caller, stale)| Intent::Delete { a, caller, stale }),
+        1 => (a.clone(), caller_spec(), 0..12u8).prop_map(|(a, caller, target)| Intent::Revoke { a, caller, target }),
+        40 => (t, a, caller_spec(), victim()).prop_map(|(t, a, caller, victim)| Intent::Next { t, a, caller, victim }),
         2 => Just(Intent::Tick),
     ]
 }
 
 fn rounds() -> impl Strategy<Value = Vec<Round>> {
     let sleep = prop_oneof![
-        40 => Just(0u64), 3 => 1_000..40_000u64, 1 => Just(161_000), 1 => Just(25 * crate::support::HOUR_MS),
+        40 => Just(0u64), 3 => 1_000..40_000u64, 1 => Just(161_000), 1 => Just(25 * HOUR_MS),
     ];
     let elapsed = prop_oneof![8 => 0..200u64, 1 => 0..9_000u64];
     let request = prop::option::weighted(0.25, 1..5u64);
@@ -220,7 +142,7 @@ struct Run {
 }
 
 impl Run {
-    fn caller(&self, a: u8, by: &CallerSpec) -> Caller {
+    fn caller(&self, a: u8, by: CallerSpec) -> Caller {
         let epoch = self.model.accounts.get(&a).map_or(1, |account| account.epoch);
         let epoch = epoch.saturating_sub(u64::from(by.stale));
         let seq = self.seq(a, by.session);
@@ -242,8 +164,8 @@ impl Run {
     fn key(&self, a: u8, seq: u64) -> u8 {
         let account = self.model.accounts.get(&a);
         let live = account.and_then(|account| account.live.get(&seq)).map(|m| m.key);
-        let dead = || account.and_then(|account| account.ended.get(&seq)).map(|(_, key)| *key);
-        live.or_else(dead).unwrap_or(200 + a)
+        let ended = || account.and_then(|account| account.ended.get(&seq)).map(|(_, key)| *key);
+        live.or_else(ended).unwrap_or(200 + a)
     }
 
     /// An unused key or, if `taken`, one that may be in use.
@@ -259,63 +181,59 @@ impl Run {
 
     /// Resolves the intent against the current state; `None` if it cannot be issued now.
     fn op(&self, intent: &Intent) -> Option<Op> {
-        Some(match intent {
-            Intent::Claim { a, claim } => match self.model.accounts.get(a) {
-                None if self.model.deleted.contains_key(a) && *claim == 1 => Op::Mark { a: *a, claim: 1 },
-                None => Op::Claim { a: *a, claim: *claim },
-                Some(_) => Op::Confirm { a: *a, claim: *claim },
+        Some(match *intent {
+            Intent::Claim { a, claim } => match self.model.accounts.get(&a) {
+                None if self.model.deleted.contains_key(&a) && claim == 1 => Op::Mark { a, claim: 1 },
+                None => Op::Claim { a, claim },
+                Some(_) => Op::Confirm { a, claim },
             },
             Intent::Register { a, own_key, forged } => {
-                let key = if *own_key { 10 + a } else { ticket_key(0) };
-                Op::Register { a: *a, claim: 1, key, forged: *forged }
+                let key = if own_key { 10 + a } else { ticket_key(0) };
+                Op::Register { a, claim: 1, key, forged }
             }
-            Intent::SetLimit { a, who: caller, limit } => {
-                Op::SetLimit { a: *a, caller: self.caller(*a, caller), limit: *limit }
+            Intent::SetLimit { a, caller, limit } => Op::SetLimit { a, caller: self.caller(a, caller), limit },
+            Intent::Unlink { a, caller, target } => {
+                Op::Unlink { a, caller: self.caller(a, caller), target: self.seq(a, target) }
             }
-            Intent::Unlink { a, who: caller, target } => {
-                Op::Unlink { a: *a, caller: self.caller(*a, caller), target: self.seq(*a, *target) }
+            Intent::UnlinkOthers { a, caller, keep_self, stale } => {
+                let caller = self.caller(a, caller);
+                let version = self.model.accounts.get(&a)?.version.saturating_sub(u64::from(stale));
+                Op::UnlinkOthers { a, caller, keep: if keep_self { caller.seq } else { 1 }, version }
             }
-            Intent::UnlinkOthers { a, who: caller, keep_self, stale } => {
-                let caller = self.caller(*a, caller);
-                let version = self.model.accounts.get(a)?.version.saturating_sub(u64::from(*stale));
-                Op::UnlinkOthers { a: *a, caller, keep: if *keep_self { caller.seq } else { 1 }, version }
+            Intent::Open { t, forged } => Op::Open { t: self.ticket(t), forged },
+            Intent::Scan { t, a, caller } => {
+                self.model.accounts.get(&a)?;
+                Op::Scan { t: self.ticket(t), a, caller: self.caller(a, caller) }
             }
-            Intent::Open { t, forged } => Op::Open { t: self.ticket(*t), forged: *forged },
-            Intent::Scan { t, a, who: caller } => {
-                self.model.accounts.get(a)?;
-                Op::Scan { t: self.ticket(*t), a: *a, caller: self.caller(*a, caller) }
-            }
-            Intent::Approve { t, who: caller, victim, tamper, lifetime_ms } => {
-                let t = self.ticket(*t);
+            Intent::Approve { t, caller, victim, tamper, lifetime_ms } => {
+                let t = self.ticket(t);
                 let Phase::Scanned(a, scan, _) = self.model.tickets.get(&t)?.phase else { return None };
                 // Usually approve as the scanner, or nearly every approval would fail on its proof.
                 let by = if caller.session < 9 { scan } else { self.caller(a, caller) };
                 let victim = victim.map(|v| self.seq(a, v));
                 let epoch = if caller.stale { by.epoch.wrapping_sub(1) } else { by.epoch };
                 let (seq, key) = (by.seq, by.key);
-                let approval = Approval { a, seq, key, epoch, victim, lifetime_ms: *lifetime_ms, tamper: *tamper };
+                let approval = Approval { a, seq, key, epoch, victim, lifetime_ms, tamper };
                 Op::Approve { t, caller: by, approval }
             }
-            Intent::Deny { t, a, who: caller } => {
-                Op::Deny { t: self.ticket(*t), a: *a, caller: self.caller(*a, caller) }
-            }
-            Intent::Cancel { t, forged } => Op::Cancel { t: self.ticket(*t), forged: *forged },
-            Intent::Expire { t } => Op::Expire { t: self.ticket(*t) },
+            Intent::Deny { t, a, caller } => Op::Deny { t: self.ticket(t), a, caller: self.caller(a, caller) },
+            Intent::Cancel { t, forged } => Op::Cancel { t: self.ticket(t), forged },
+            Intent::Expire { t } => Op::Expire { t: self.ticket(t) },
             Intent::Settle { t } => {
-                let t = self.ticket(*t);
+                let t = self.ticket(t);
                 let a = self.approved.get(&t)?.a;
                 Op::Settle { t, a, outcome: self.model.outcomes.get(&(a, t))?.clone() }
             }
             Intent::Link { t } => {
-                let t = self.ticket(*t);
+                let t = self.ticket(t);
                 Op::Link { t, approval: *self.approved.get(&t)? }
             }
             Intent::Decide { t, cancelled } => {
-                let t = self.ticket(*t);
-                Op::Decide { t, a: self.approved.get(&t)?.a, cancelled: *cancelled }
+                let t = self.ticket(t);
+                Op::Decide { t, a: self.approved.get(&t)?.a, cancelled }
             }
-            Intent::Next { t, a, who: caller, victim } => {
-                return self.next(self.ticket(t % LANES), *a, caller, *victim);
+            Intent::Next { t, a, caller, victim } => {
+                return self.next(self.ticket(t % LANES), a, caller, victim);
             }
             Intent::Tick => Op::Tick,
             _ => return self.manage_op(intent),
@@ -323,41 +241,41 @@ impl Run {
     }
 
     fn manage_op(&self, intent: &Intent) -> Option<Op> {
-        Some(match intent {
-            Intent::Lock { a, who, locked } => Op::Lock { a: *a, caller: self.caller(*a, who), locked: *locked },
-            Intent::Pin { a, who, target, pinned } => {
-                let target = self.seq(*a, *target);
-                Op::Pin { a: *a, caller: self.caller(*a, who), target, pinned: *pinned }
+        Some(match *intent {
+            Intent::Lock { a, caller, locked } => Op::Lock { a, caller: self.caller(a, caller), locked },
+            Intent::Pin { a, caller, target, pinned } => {
+                let target = self.seq(a, target);
+                Op::Pin { a, caller: self.caller(a, caller), target, pinned }
             }
-            Intent::Rotate { a, who, taken } => {
-                Op::Rotate { a: *a, caller: self.caller(*a, who), key: self.new_key(*a, *taken) }
+            Intent::Rotate { a, caller, taken } => {
+                Op::Rotate { a, caller: self.caller(a, caller), key: self.new_key(a, taken) }
             }
-            Intent::Replace { a, who, keep, stale, taken } => {
-                let mut ends = self.model.replaced(*a, *keep);
-                if *stale {
+            Intent::Replace { a, caller, keep, stale, taken } => {
+                let mut ends = self.model.replaced(a, keep);
+                if stale {
                     ends.pop();
                 }
-                Op::Replace { a: *a, caller: self.caller(*a, who), key: self.new_key(*a, *taken), keep: *keep, ends }
+                Op::Replace { a, caller: self.caller(a, caller), key: self.new_key(a, taken), keep, ends }
             }
-            Intent::Delete { a, who, stale } => {
-                let version = self.model.accounts.get(a)?.version.saturating_sub(u64::from(*stale));
-                Op::Delete { a: *a, caller: self.caller(*a, who), version }
+            Intent::Delete { a, caller, stale } => {
+                let version = self.model.accounts.get(&a)?.version.saturating_sub(u64::from(stale));
+                Op::Delete { a, caller: self.caller(a, caller), version }
             }
-            Intent::Revoke { a, who, target } => {
-                Op::Revoke { a: *a, caller: self.caller(*a, who), target: self.seq(*a, *target) }
+            Intent::Revoke { a, caller, target } => {
+                Op::Revoke { a, caller: self.caller(a, caller), target: self.seq(a, target) }
             }
             _ => return None,
         })
     }
 
-    fn next(&self, t: u8, a: u8, who: &CallerSpec, victim: Option<u8>) -> Option<Op> {
+    fn next(&self, t: u8, a: u8, caller: CallerSpec, victim: Option<u8>) -> Option<Op> {
         let Some(ticket) = self.model.tickets.get(&t) else { return Some(Op::Open { t, forged: false }) };
         Some(match &ticket.phase {
             Phase::Open | Phase::Scanned(..) if self.model.now >= ticket.deadline => Op::Expire { t },
             Phase::Open => {
-                let valid = CallerSpec { forged: false, operator: false, session: who.session.max(1), ..who.clone() };
+                let valid = CallerSpec { forged: false, operator: false, session: caller.session.max(1), ..caller };
                 self.model.accounts.get(&a)?;
-                Op::Scan { t, a, caller: self.caller(a, &valid) }
+                Op::Scan { t, a, caller: self.caller(a, valid) }
             }
             Phase::Scanned(a, scan, _) => {
                 let victim = victim.map(|v| self.seq(*a, v));
@@ -366,7 +284,7 @@ impl Run {
                 Op::Approve { t, caller: *scan, approval }
             }
             Phase::Approved(a, approval) => match self.model.outcomes.get(&(*a, t)) {
-                Some(fate) => Op::Settle { t, a: *a, outcome: fate.clone() },
+                Some(outcome) => Op::Settle { t, a: *a, outcome: outcome.clone() },
                 None => Op::Link { t, approval: *approval },
             },
             Phase::Closed(_) => Op::Open { t, forged: false },
@@ -385,24 +303,24 @@ impl Run {
         ops.into_iter().map(|(request, op)| (self.number(request), op)).collect()
     }
 
-    fn sleep(&mut self, round: &Round, real: &mut Bridge) {
-        real.shard.sleep(round.sleep_ms);
+    fn sleep(&mut self, round: &Round, bridge: &mut Bridge) {
+        bridge.shard.sleep(round.sleep_ms);
         self.model.now += round.sleep_ms;
-        self.run_ticks(round, real);
+        self.run_ticks(round, bridge);
         if round.sleep_ms > 0 {
             self.model.step(0, &Op::Tick, "done").unwrap();
         }
     }
 
     /// The model's Tick is unbounded, so after a long sleep the shard needs several to match it.
-    fn run_ticks(&self, round: &Round, real: &mut Bridge) {
+    fn run_ticks(&self, round: &Round, bridge: &mut Bridge) {
         let ticks = match round.sleep_ms {
             0 => 0,
-            ms if ms < crate::support::HOUR_MS => 1,
+            ms if ms < HOUR_MS => 1,
             _ => 8,
         };
         for _ in 0..ticks {
-            real.entry(0, vec![real.command(0, &Op::Tick).unwrap()]);
+            bridge.entry(0, vec![bridge.command(0, &Op::Tick).unwrap()]);
         }
     }
 
@@ -444,12 +362,12 @@ fn runner(cases: u32) -> TestRunner {
 
 /// Runs the rounds, counting each kind of reply in `seen`.
 fn run(rounds: &[Round], seen: &mut BTreeMap<String, u64>) -> Result<(), String> {
-    let (mut run, mut real) = (Run::default(), Bridge::default());
+    let (mut run, mut bridge) = (Run::default(), Bridge::default());
     for round in prelude().iter().chain(rounds) {
         let ops = run.resolve(round);
-        let commands: Vec<_> = ops.iter().map(|(number, op)| real.command(*number, op).unwrap()).collect();
-        run.sleep(round, &mut real);
-        let reply = real.entry(round.elapsed_ms, commands);
+        let commands: Vec<_> = ops.iter().map(|(number, op)| bridge.command(*number, op).unwrap()).collect();
+        run.sleep(round, &mut bridge);
+        let reply = bridge.entry(round.elapsed_ms, commands);
         run.check(round, &ops, &reply)?;
         for ((_, op), reply) in ops.iter().zip(&reply) {
             let op = format!("{op:?}");
@@ -459,7 +377,7 @@ fn run(rounds: &[Round], seen: &mut BTreeMap<String, u64>) -> Result<(), String>
             let reply: Vec<_> = reply.split(' ').take(words).collect();
             *seen.entry(format!("{op} {}", reply.join(" "))).or_default() += 1;
         }
-        let (expected, found) = (run.model.describe(), real.describe(TICKETS));
+        let (expected, found) = (run.model.describe(), bridge.describe(TICKETS));
         if expected != found {
             return Err(format!("after {ops:?}\nmodel: {expected:#?}\napply: {found:#?}"));
         }

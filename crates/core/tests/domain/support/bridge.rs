@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 
 use kindred_core::crypto::canonical::sha256;
-use kindred_core::id::{DeviceKey, SessionId, Signature, TicketId};
+use kindred_core::id::{AccountId, DeviceKey, SessionId, Signature, TicketId};
 use kindred_core::model::{
     Account, Approval, ApprovalKind, Device, DirectoryState, Method, Rejection, Requester, Role, Scan, TicketOutcome,
     TicketState,
 };
 use kindred_core::state_machine::apply::link_command;
-use kindred_core::state_machine::command::{Command, Decision, Envelope, Outcome, Principal, Reply};
+use kindred_core::state_machine::command::{Command, Decision, Envelope, Principal};
+use kindred_core::state_machine::outcome::{Outcome, Reply};
 use kindred_core::state_machine::state::{Key, Record};
 
 use super::model::{self, Caller, Op, Tamper};
-use super::{ENVELOPE, REGION, Shard, account, claim, envelope, key, request, ticket_id, unknown_session};
+use super::{ENVELOPE, REGION, Shard, account, claim, envelope, key, operator, request, ticket_id, unknown_session};
 
 /// A real shard, with the mapping between its ids and the model's numbers.
 #[derive(Clone, Default)]
@@ -27,6 +28,10 @@ pub fn ticket(t: u8) -> TicketId {
     ticket_id(model::ticket_key(t), opened_by(t))
 }
 
+fn account_number(id: &AccountId) -> u8 {
+    id.as_bytes().last().unwrap() - b'0'
+}
+
 fn placeholder_key(a: u8) -> DeviceKey {
     key(200 + a)
 }
@@ -36,29 +41,24 @@ fn opened_by(t: u8) -> u64 {
 }
 
 impl Bridge {
-    /// Applies one entry and returns the formatted replies.
     pub fn entry(&mut self, elapsed_ms: u64, commands: Vec<Envelope>) -> Vec<String> {
         let replies = self.shard.entry(elapsed_ms, commands);
         for record in self.shard.memory.records.values() {
-            let session = match record {
-                Record::Account(account) => account.sessions.iter().map(|s| (account, s.clone())).collect::<Vec<_>>(),
-                _ => continue,
-            };
-            for (of, session) in session {
-                let a = of.id.as_bytes().last().unwrap() - b'0';
-                self.ids.insert((a, session.seq), (session.id, session.device_key));
+            let Record::Account(account) = record else { continue };
+            for session in &account.sessions {
+                self.ids.insert((account_number(&account.id), session.seq), (session.id, session.device_key));
                 self.seqs.insert(session.id, session.seq);
             }
         }
         // A session linked and ended within one entry appears only as a tombstone or stub.
         for (key, record) in &self.shard.memory.records {
             if let (Key::Stub(of, id), Record::Stub(stub)) = (key, record) {
-                let a = of.as_bytes().last().unwrap() - b'0';
+                let a = account_number(of);
                 self.ids.entry((a, stub.seq)).or_insert((*id, placeholder_key(a)));
                 self.seqs.insert(*id, stub.seq);
             }
             if let (Key::Tombstone(of, id), Record::Tombstone(tombstone)) = (key, record) {
-                let a = of.as_bytes().last().unwrap() - b'0';
+                let a = account_number(of);
                 self.ids.insert((a, tombstone.session.seq), (*id, tombstone.session.device_key));
                 self.seqs.insert(*id, tombstone.session.seq);
             }
@@ -70,9 +70,9 @@ impl Bridge {
         self.ids.get(&(a, seq)).copied().unwrap_or((unknown_session(0xE0 + a), placeholder_key(a)))
     }
 
-    fn principal(&self, a: u8, caller: &Caller) -> Principal {
+    fn principal(&self, a: u8, caller: Caller) -> Principal {
         if caller.operator {
-            return Principal::Operator("ops".into());
+            return operator();
         }
         let session = self.session(a, caller.seq).0;
         let key = key(if caller.forged { 250 } else { caller.key });
@@ -81,59 +81,56 @@ impl Bridge {
 
     /// Builds the command for `op` from the state before its entry; `None` if that is impossible.
     pub fn command(&self, number: u64, op: &Op) -> Option<Envelope> {
-        let (principal, command) = match op {
+        let (principal, command) = match *op {
             Op::Claim { a, claim: c } => {
-                (Principal::Cluster, Command::Claim { account: account(*a), claim: claim(*c), home: REGION })
+                (Principal::Cluster, Command::Claim { account: account(a), claim: claim(c), home: REGION })
             }
             Op::Confirm { a, claim: c } => {
-                (Principal::Cluster, Command::ConfirmClaim { account: account(*a), claim: claim(*c), home_epoch: 1 })
+                (Principal::Cluster, Command::ConfirmClaim { account: account(a), claim: claim(c), home_epoch: 1 })
             }
             Op::Register { a, claim: c, key: k, forged } => {
-                let (account, device_key, device) = (account(*a), key(*k), Device::default());
-                let principal = Principal::Key(key(if *forged { 250 } else { *k }));
-                (principal, Command::Register { account, claim: claim(*c), home: REGION, device_key, device })
+                let (account, device_key, device) = (account(a), key(k), Device::default());
+                let principal = Principal::Key(key(if forged { 250 } else { k }));
+                (principal, Command::Register { account, claim: claim(c), home: REGION, device_key, device })
             }
             Op::SetLimit { a, caller, limit } => {
-                (self.principal(*a, caller), Command::SetLimit { account: account(*a), limit: *limit })
+                (self.principal(a, caller), Command::SetLimit { account: account(a), limit })
             }
             Op::Unlink { a, caller, target } => {
-                let session = self.session(*a, *target).0;
-                (self.principal(*a, caller), Command::Unlink { account: account(*a), session })
+                let session = self.session(a, target).0;
+                (self.principal(a, caller), Command::Unlink { account: account(a), session })
             }
             Op::UnlinkOthers { a, caller, keep, version } => {
-                let keep = self.session(*a, *keep).0;
-                (
-                    self.principal(*a, caller),
-                    Command::UnlinkOthers { account: account(*a), keep, set_version: *version },
-                )
+                let keep = self.session(a, keep).0;
+                (self.principal(a, caller), Command::UnlinkOthers { account: account(a), keep, set_version: version })
             }
             Op::Lock { a, caller, locked } => {
-                (self.principal(*a, caller), Command::Lock { account: account(*a), locked: *locked })
+                (self.principal(a, caller), Command::Lock { account: account(a), locked })
             }
             Op::Pin { a, caller, target, pinned } => {
-                let session = self.session(*a, *target).0;
-                (self.principal(*a, caller), Command::Pin { account: account(*a), session, pinned: *pinned })
+                let session = self.session(a, target).0;
+                (self.principal(a, caller), Command::Pin { account: account(a), session, pinned })
             }
             Op::Rotate { a, caller, key: k } => {
-                let session = self.session(*a, caller.seq).0;
-                let command = Command::RotateDeviceKey { account: account(*a), session, device_key: key(*k) };
-                (self.principal(*a, caller), command)
+                let session = self.session(a, caller.seq).0;
+                let command = Command::RotateDeviceKey { account: account(a), session, device_key: key(k) };
+                (self.principal(a, caller), command)
             }
-            Op::Replace { a, caller, key: k, keep, ends } => {
-                let ends = ends.iter().map(|seq| self.session(*a, *seq).0).collect();
-                let (account, device_key, device) = (account(*a), key(*k), Device::default());
-                let command = Command::ReplacePrimary { account, device_key, device, keep_companions: *keep, ends };
-                (self.principal(*a, caller), command)
+            Op::Replace { a, caller, key: k, keep, ref ends } => {
+                let ends = ends.iter().map(|seq| self.session(a, *seq).0).collect();
+                let (account, device_key, device) = (account(a), key(k), Device::default());
+                let command = Command::ReplacePrimary { account, device_key, device, keep_companions: keep, ends };
+                (self.principal(a, caller), command)
             }
             Op::Delete { a, caller, version } => {
-                (self.principal(*a, caller), Command::Delete { account: account(*a), set_version: *version })
+                (self.principal(a, caller), Command::Delete { account: account(a), set_version: version })
             }
             Op::Revoke { a, caller, target } => {
-                let session = self.session(*a, *target).0;
-                (self.principal(*a, caller), Command::Revoke { account: account(*a), session })
+                let session = self.session(a, target).0;
+                (self.principal(a, caller), Command::Revoke { account: account(a), session })
             }
             Op::Mark { a, claim: c } => {
-                (Principal::Cluster, Command::MarkDeleted { account: account(*a), claim: claim(*c) })
+                (Principal::Cluster, Command::MarkDeleted { account: account(a), claim: claim(c) })
             }
             Op::Tick => (Principal::Cluster, Command::Tick),
             _ => return self.ticket_command(number, op),
@@ -142,42 +139,42 @@ impl Bridge {
     }
 
     fn ticket_command(&self, number: u64, op: &Op) -> Option<Envelope> {
-        let number = if let Op::Open { t, .. } = op { opened_by(*t) } else { number };
+        let number = if let Op::Open { t, .. } = *op { opened_by(t) } else { number };
         let of_device = |t: u8, forged: bool| Principal::Key(key(if forged { 250 } else { model::ticket_key(t) }));
-        let (principal, command) = match op {
+        let (principal, command) = match *op {
             Op::Open { t, forged } => {
-                let (device_key, requester) = (key(model::ticket_key(*t)), Requester::default());
-                let open = Command::Open { ticket: ticket(*t), device_key, method: Method::Qr, requester, key: None };
-                (of_device(*t, *forged), open)
+                let (device_key, requester) = (key(model::ticket_key(t)), Requester::default());
+                let open = Command::Open { ticket: ticket(t), device_key, method: Method::Qr, requester, key: None };
+                (of_device(t, forged), open)
             }
             Op::Scan { t, a, caller } => {
-                let (approver, approver_key) = (self.session(*a, caller.seq).0, key(caller.key));
-                let account = account(*a);
+                let (approver, approver_key) = (self.session(a, caller.seq).0, key(caller.key));
+                let account = account(a);
                 let scan =
                     Scan { account, home: REGION, approver, approver_key, auth_epoch: caller.epoch, scanned_at_ms: 0 };
-                (self.principal(*a, caller), Command::Scan { ticket: ticket(*t), scan })
+                (self.principal(a, caller), Command::Scan { ticket: ticket(t), scan })
             }
             Op::Approve { t, caller, approval } => {
                 let envelope = ENVELOPE.to_vec();
                 let approve = Command::Approve {
-                    ticket: ticket(*t),
-                    approval: self.approval(*t, approval),
+                    ticket: ticket(t),
+                    approval: self.approval(t, &approval),
                     envelope,
                     number: None,
                 };
                 (self.principal(approval.a, caller), approve)
             }
-            Op::Deny { t, a, caller } => (self.principal(*a, caller), Command::Deny { ticket: ticket(*t) }),
-            Op::Cancel { t, forged } => (of_device(*t, *forged), Command::Cancel { ticket: ticket(*t) }),
-            Op::Expire { t } => (Principal::Cluster, Command::Expire { tickets: vec![ticket(*t)] }),
+            Op::Deny { t, a, caller } => (self.principal(a, caller), Command::Deny { ticket: ticket(t) }),
+            Op::Cancel { t, forged } => (of_device(t, forged), Command::Cancel { ticket: ticket(t) }),
+            Op::Expire { t } => (Principal::Cluster, Command::Expire { tickets: vec![ticket(t)] }),
             Op::Settle { t, a, .. } => {
-                let outcome = self.shard.outcome(&account(*a), &ticket(*t))?;
-                (Principal::Cluster, Command::Settle { ticket: ticket(*t), outcome })
+                let outcome = self.shard.outcome(&account(a), &ticket(t))?;
+                (Principal::Cluster, Command::Settle { ticket: ticket(t), outcome })
             }
-            Op::Link { t, approval } => return Some(self.link(*t, approval)),
+            Op::Link { t, approval } => return Some(self.link(t, &approval)),
             Op::Decide { t, a, cancelled } => {
-                let decision = if *cancelled { Decision::Cancelled } else { Decision::Expired };
-                (Principal::Cluster, Command::DecideTicket { account: account(*a), ticket: ticket(*t), decision })
+                let decision = if cancelled { Decision::Cancelled } else { Decision::Expired };
+                (Principal::Cluster, Command::DecideTicket { account: account(a), ticket: ticket(t), decision })
             }
             _ => return None,
         };
@@ -280,14 +277,13 @@ impl Bridge {
     }
 
     fn ticket(&self, state: &TicketState) -> String {
-        let a = |account: &kindred_core::id::AccountId| account.as_bytes().last().unwrap() - b'0';
         let state = match state {
             TicketState::Open => "open".into(),
             TicketState::Scanned(scan) => {
                 let seq = self.seqs.get(&scan.approver).copied().unwrap_or_default();
-                format!("scanned {}/{seq}", a(&scan.account))
+                format!("scanned {}/{seq}", account_number(&scan.account))
             }
-            TicketState::Approved { scan, .. } => format!("approved {}", a(&scan.account)),
+            TicketState::Approved { scan, .. } => format!("approved {}", account_number(&scan.account)),
             TicketState::Linked { receipt, .. } => self.format_outcome(&TicketOutcome::Linked(receipt.clone())),
             TicketState::Refused { reason, .. } => format!("refused {}", self.format_rejection(reason)),
             TicketState::Expired => "expired".into(),
@@ -305,7 +301,7 @@ impl Bridge {
         for record in records.values() {
             if let Record::Directory(entry) = record {
                 let home = entry.state == DirectoryState::Home { home_epoch: 1 };
-                let a = entry.account.as_bytes().last().unwrap() - b'0';
+                let a = account_number(&entry.account);
                 let deleted = entry.state == DirectoryState::Deleted;
                 lines.push(format!("claim {a}: {} home {home} deleted {deleted}", entry.claim.0[0]));
             }
@@ -346,14 +342,14 @@ impl Bridge {
         });
         let mut dead: Vec<_> = dead.collect();
         dead.sort();
-        let a = x.id.as_bytes().last().unwrap() - b'0';
+        let a = account_number(&x.id);
         let (e, v, limit) = (x.auth_epoch, x.set_version, x.companion_limit);
         let locked = x.locked_at_ms.is_some();
         format!("account {a}: e{e} v{v} limit {limit} locked {locked} live {live:?} dead {dead:?}")
     }
 
     /// Describes a deleted account. Tombstones and stubs are equivalent, because erasure is gradual.
-    fn deleted(&self, of: &kindred_core::id::AccountId, version: u64) -> String {
+    fn deleted(&self, of: &AccountId, version: u64) -> String {
         let ended = self.shard.memory.records.iter().filter_map(|(key, record)| match (key, record) {
             (Key::Tombstone(id, _), Record::Tombstone(t)) if id == of => {
                 Some((t.session.seq, format!("{:?}", t.reason)))
@@ -363,6 +359,6 @@ impl Bridge {
         });
         let mut stubs: Vec<_> = ended.collect();
         stubs.sort();
-        format!("deleted {}: v{version} stubs {stubs:?}", of.as_bytes().last().unwrap() - b'0')
+        format!("deleted {}: v{version} stubs {stubs:?}", account_number(of))
     }
 }

@@ -149,9 +149,9 @@ impl InvariantChecker {
             if let Some(ticket) = session.ticket {
                 assert!(self.tickets.insert((account.id.clone(), ticket)), "I6: ticket reused");
                 let outcome = after.records.get(&Key::Outcome(account.id.clone(), ticket));
-                let as_batch =
+                let names_session =
                     matches!(outcome, Some(Record::Outcome(TicketOutcome::Linked(r))) if r.session == session.id);
-                assert!(as_batch, "I6: the ticket outcome does not name the session");
+                assert!(names_session, "I6: the ticket outcome does not name the session");
             }
             live.push(session.clone());
         }

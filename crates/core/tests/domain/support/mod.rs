@@ -1,37 +1,39 @@
-//! Shared test support: an in-memory shard that checks the invariants at every step, and constructors for ids.
-#![allow(dead_code)] // each test file uses its own part
+//! Shared test support: an in-memory shard that checks the invariants at every step, constructors for ids, and
+//! the domain types that most tests use.
 
 pub mod bridge;
-pub mod invariants;
+mod invariants;
 pub mod model;
 mod model_manage;
 pub mod samples;
+pub mod signing;
 
 use std::sync::LazyLock;
 
-use kindred_core::crypto::canonical::{TicketKey, sha256};
-use kindred_core::crypto::ticket_keys::TicketKeys;
-use kindred_core::id::{
+pub use kindred_core::crypto::canonical::{TicketKey, sha256};
+pub use kindred_core::crypto::ticket_keys::TicketKeys;
+pub use kindred_core::id::{
     AccountId, ClaimId, DeviceKey, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot, TicketId,
 };
 use kindred_core::limits::SILENCE_MS;
-use kindred_core::model::{
+pub use kindred_core::model::{
     Account, Approval, ApprovalKind, Device, EndReason, Method, Receipt, Rejection, Requester, Scan, Session, Stub,
     Ticket, TicketOutcome, TicketState, Tombstone,
 };
-use kindred_core::state_machine::apply::apply;
-use kindred_core::state_machine::command::{Answer, Command, Entry, Envelope, Outcome, Principal, Query, Reply};
-use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{Key, Record, Shard as Clock, Timer, View as _};
+pub use kindred_core::state_machine::apply::apply;
+pub use kindred_core::state_machine::command::{Command, Entry, Envelope, Principal};
+pub use kindred_core::state_machine::memory::Memory;
+pub use kindred_core::state_machine::outcome::{Effect, Outcome, Reply};
+pub use kindred_core::state_machine::query::{Answer, Query};
+pub use kindred_core::state_machine::state::{Key, Record, Shard as Clock, Timer, View as _};
+use proptest::test_runner::{Config, RngSeed};
 
 pub const REGION: RegionIndex = RegionIndex(0);
 /// Tickets are opened in this other region, so that the full saga runs. `same_shard` tests the shortcut.
 pub const OTHER_REGION: RegionIndex = RegionIndex(1);
 pub const HOUR_MS: u64 = 3_600_000;
 pub const ENVELOPE: &[u8] = b"sealed for the companion";
-/// The ticket key of every test ticket.
 pub const TICKET_KEY: TicketKey = TicketKey([0x44; 32]);
-/// A key set that contains only [`TICKET_KEY`].
 pub static TICKET_KEYS: LazyLock<TicketKeys> = LazyLock::new(|| TicketKeys::new(Some(TICKET_KEY.id()), [TICKET_KEY]));
 
 /// One shard that stores accounts, tickets and directory entries.
@@ -45,6 +47,13 @@ pub struct Shard {
 }
 
 impl Shard {
+    /// A shard with `account(1)`, and that account's id and primary.
+    pub fn with_account() -> (Self, AccountId, Session) {
+        let mut shard = Self::default();
+        let (id, primary) = shard.registered(1);
+        (shard, id, primary)
+    }
+
     /// Applies one entry, checks that doing so is deterministic (I14), and checks the invariants.
     pub fn entry(&mut self, elapsed_ms: u64, commands: Vec<Envelope>) -> Vec<(Reply, u64)> {
         self.index += 1;
@@ -79,7 +88,6 @@ impl Shard {
         self.skip_checks = true;
     }
 
-    /// One command in an entry of its own.
     pub fn run(&mut self, envelope: Envelope) -> Reply {
         self.entry(0, vec![envelope]).remove(0).0
     }
@@ -92,6 +100,14 @@ impl Shard {
 
     pub fn by_cluster(&mut self, command: Command) -> Reply {
         self.submit(Principal::Cluster, command)
+    }
+
+    pub fn by_operator(&mut self, command: Command) -> Reply {
+        self.submit(operator(), command)
+    }
+
+    pub fn tick(&mut self, times: usize) {
+        (0..times).for_each(|_| _ = self.by_cluster(Command::Tick).unwrap());
     }
 
     /// Advances shard time without applying an entry. No timer fires until a command handles it.
@@ -119,6 +135,18 @@ impl Shard {
             Some(Record::Account(account)) => account,
             _ => panic!("no account {id}"),
         }
+    }
+
+    pub fn live(&self, id: &AccountId) -> Vec<SessionId> {
+        self.account(id).sessions.iter().map(|session| session.id).collect()
+    }
+
+    pub fn principal(&self, id: &AccountId, session: &Session) -> Principal {
+        session_principal(&self.account(id), session)
+    }
+
+    pub fn effects(&self) -> Vec<Effect> {
+        self.memory.outbox(0, usize::MAX).unwrap().into_iter().map(|item| item.effect).collect()
     }
 
     pub fn ticket(&self, id: &TicketId) -> Ticket {
@@ -216,7 +244,6 @@ pub fn claim(n: u8) -> ClaimId {
     ClaimId([n; 16])
 }
 
-/// A session id that was never issued.
 pub fn unknown_session(n: u8) -> SessionId {
     SessionId([n; 16])
 }
@@ -228,6 +255,14 @@ pub fn ticket_id(n: u8, opened_by: u64) -> TicketId {
 
 pub fn envelope(request: RequestId, principal: Principal, command: Command) -> Envelope {
     Envelope { request, policy_version: 3, principal, command }
+}
+
+pub fn operator() -> Principal {
+    Principal::Operator("ops".into())
+}
+
+pub fn unlink(account: &AccountId, session: SessionId) -> Command {
+    Command::Unlink { account: account.clone(), session }
 }
 
 pub fn register(account: &AccountId, device_key: DeviceKey) -> Command {
@@ -333,4 +368,8 @@ pub fn reply_name(reply: &Reply) -> String {
 pub fn rejection_name(rejection: &Rejection) -> String {
     let text = format!("{rejection:?}");
     text.split([' ', '(', '{']).next().unwrap_or_default().to_owned()
+}
+
+pub fn seeded(cases: u32, seed: u64) -> Config {
+    Config { cases, rng_seed: RngSeed::Fixed(seed), failure_persistence: None, ..Config::default() }
 }

@@ -40,7 +40,6 @@ pub struct Approval {
 }
 
 impl Approval {
-    /// The signed fields only.
     fn signed(&self) -> Self {
         Self { key: 0, ..*self }
     }
@@ -204,7 +203,6 @@ impl Model {
         }
     }
 
-    /// Every rule that the command breaks.
     fn violations(&self, op: &Op) -> BTreeSet<String> {
         let mut violations = BTreeSet::new();
         let mut reject_if = |broken: bool, rule: &str| _ = broken && violations.insert(rule.to_owned());

@@ -5,34 +5,33 @@ use std::collections::BTreeSet;
 use super::model::{Caller, Member, Model, Op};
 
 impl Model {
-    /// Every rule that the command breaks.
     pub(super) fn manage_violations(&self, op: &Op) -> BTreeSet<String> {
         let mut violations = BTreeSet::new();
         match op {
             Op::Lock { a, caller, .. } => {
                 violations.extend(self.actor_violations(*a, caller));
-                self.reject_if(&mut violations, self.accounts.contains_key(a) && !caller.operator, "CallerNotAllowed");
+                reject_if(&mut violations, self.accounts.contains_key(a) && !caller.operator, "CallerNotAllowed");
             }
             Op::Revoke { a, caller, target } => {
                 violations.extend(self.actor_violations(*a, caller));
                 let Some(account) = self.accounts.get(a) else { return violations };
                 let live = account.live.contains_key(target);
-                self.reject_if(&mut violations, live && !caller.operator, "CallerNotAllowed");
-                self.reject_if(&mut violations, !live && !account.ended.contains_key(target), "SessionUnknown");
+                reject_if(&mut violations, live && !caller.operator, "CallerNotAllowed");
+                reject_if(&mut violations, !live && !account.ended.contains_key(target), "SessionUnknown");
             }
             Op::Pin { a, caller, target, .. } => {
                 violations.extend(self.owner_violations(*a, caller));
                 let Some(account) = self.accounts.get(a) else { return violations };
-                self.reject_if(&mut violations, !account.live.contains_key(target), "SessionUnknown");
+                reject_if(&mut violations, !account.live.contains_key(target), "SessionUnknown");
                 let primary = account.live.get(target).is_some_and(|m| m.primary);
-                self.reject_if(&mut violations, primary, "CallerNotAllowed");
+                reject_if(&mut violations, primary, "CallerNotAllowed");
             }
             Op::Rotate { a, caller, key } => {
                 violations.extend(self.actor_violations(*a, caller));
                 let Some(account) = self.accounts.get(a) else { return violations };
-                self.reject_if(&mut violations, caller.operator, "CallerNotAllowed");
-                self.reject_if(&mut violations, !account.live.contains_key(&caller.seq), "SessionUnknown");
-                self.reject_if(&mut violations, account.locked && !caller.operator, "AccountLocked");
+                reject_if(&mut violations, caller.operator, "CallerNotAllowed");
+                reject_if(&mut violations, !account.live.contains_key(&caller.seq), "SessionUnknown");
+                reject_if(&mut violations, account.locked && !caller.operator, "AccountLocked");
                 self.check_key_unused(&mut violations, *a, *key);
             }
             Op::Replace { a, caller, key, keep, ends } => {
@@ -40,27 +39,21 @@ impl Model {
                 self.check_key_unused(&mut violations, *a, *key);
                 let Some(account) = self.accounts.get(a) else { return violations };
                 let conflict = *ends != self.replaced(*a, *keep);
-                self.reject_if(&mut violations, conflict, &format!("SetVersionConflict {}", account.version));
+                reject_if(&mut violations, conflict, &format!("SetVersionConflict {}", account.version));
             }
             Op::Delete { a, caller, version } => {
                 violations.extend(self.owner_violations(*a, caller));
                 let Some(account) = self.accounts.get(a) else { return violations };
                 let conflict = *version != account.version;
-                self.reject_if(&mut violations, conflict, &format!("SetVersionConflict {}", account.version));
+                reject_if(&mut violations, conflict, &format!("SetVersionConflict {}", account.version));
             }
             Op::Mark { a, claim } => {
-                self.reject_if(&mut violations, !self.claims.contains_key(a), "AccountNotFound");
-                self.reject_if(&mut violations, self.claims.get(a).is_some_and(|c| c.0 != *claim), "AccountExists");
+                reject_if(&mut violations, !self.claims.contains_key(a), "AccountNotFound");
+                reject_if(&mut violations, self.claims.get(a).is_some_and(|c| c.0 != *claim), "AccountExists");
             }
             _ => {}
         }
         violations
-    }
-
-    fn reject_if(&self, violations: &mut BTreeSet<String>, broken: bool, rule: &str) {
-        if broken {
-            violations.insert(rule.to_owned());
-        }
     }
 
     /// Checks a command reserved for the primary and operators. On a locked account, only operators are allowed.
@@ -143,5 +136,11 @@ impl Model {
         let member = self.accounts.get_mut(&a).unwrap().live.get_mut(&seq).unwrap();
         member.record_version += u64::from(change(member));
         format!("session {seq} key {} r{} pinned {}", member.key, member.record_version, member.pinned)
+    }
+}
+
+fn reject_if(violations: &mut BTreeSet<String>, broken: bool, rule: &str) {
+    if broken {
+        violations.insert(rule.to_owned());
     }
 }

@@ -1,9 +1,9 @@
 //! Sample records, produced by a real shard.
 
 use kindred_core::account::bundle::{Bundle, ExportPage};
-use kindred_core::migration::account::AccountPayload;
 use kindred_core::model::SetChange;
-use kindred_core::state_machine::command::IdempotencyRecord;
+use kindred_core::state_machine::outcome::IdempotencyRecord;
+use kindred_core::state_machine::state::AccountPayload;
 
 use super::*;
 
@@ -27,8 +27,8 @@ impl Samples {
         shard.sleep(time_ms);
         let (id, primary) = shard.registered(1);
         let [laptop, tablet] = [2, 3].map(|n| shard.linked(&id, &primary, n));
-        let unlink = Command::Unlink { account: id.clone(), session: tablet.id };
-        let tablet = ended(&shard.submit(session_principal(&shard.account(&id), &primary), unlink));
+        let unlink = unlink(&id, tablet.id);
+        let tablet = ended(&shard.submit(shard.principal(&id, &primary), unlink));
         shard.run(open(4, 1)).unwrap();
         Self { account: shard.account(&id), ticket: shard.ticket(&ticket_id(4, 1)), shard, laptop, tablet }
     }
@@ -76,7 +76,6 @@ pub fn stored_reply(reply: Reply) -> Record {
     Record::Reply(IdempotencyRecord { command_hash: sha256(&[]), log_index: 1, shard: Some(ShardId(100)), reply })
 }
 
-/// A stub for the session with this seq.
 pub fn stub(seq: u64) -> Stub {
     Stub { session: SessionId(request(seq).0), seq, reason: EndReason::SelfLogout, log_index: 1, status_index: 0 }
 }

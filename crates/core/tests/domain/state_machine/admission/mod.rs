@@ -1,42 +1,22 @@
-//! Admission with real keys: a correct signature passes, and any tampering fails.
+//! Admission with real keys: principals, refs and stored replies.
 
-use crate::support::{
-    ENVELOPE, REGION, Shard, TICKET_KEY, TICKET_KEYS, account, claim, envelope, request, unknown_session,
-};
-use ed25519_dalek::{Signer as _, SigningKey};
+mod proofs;
+
+use crate::support::signing::*;
+use crate::support::*;
 use kindred_core::account::permissions::{self, Action};
 use kindred_core::cluster::registry::{DesiredState, RegistryStep};
-use kindred_core::crypto::canonical::{DeviceProof, TicketKey, approval_bytes, proof_bytes, sha256};
+use kindred_core::crypto::canonical::{DeviceProof, approval_bytes, proof_bytes};
 use kindred_core::crypto::nonce::{NONCE_LEN, nonce};
 use kindred_core::crypto::request_hash;
-use kindred_core::crypto::ticket_keys::TicketKeys;
-use kindred_core::id::{
-    AccountId, ClusterId, DeviceKey, Digest, RequestId, SessionId, ShardId, Signature, Slot, TicketId,
-};
+use kindred_core::id::{ClusterId, Digest};
 use kindred_core::limits;
-use kindred_core::model::{
-    Approval, ApprovalKind, Device, Method, Rejection, Requester, Scan, Session, TicketOutcome, TicketState,
-};
 use kindred_core::state_machine::admit::{AdmissionContext, admit};
-use kindred_core::state_machine::command::{Command, CommitResult, Decision, Envelope, Outcome, Principal, Submission};
+use kindred_core::state_machine::command::{Decision, Submission};
+use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::window;
-use kindred_core::state_machine::state::Key;
 
-const CLUSTER: ClusterId = ClusterId([0xC1; 16]);
-const SHARD: ShardId = ShardId(100);
 const OPENED_BY: u64 = 1;
-
-fn context(now_ms: u64) -> AdmissionContext<'static> {
-    AdmissionContext { cluster: &CLUSTER, shard: SHARD, keys: &TICKET_KEYS, now_ms }
-}
-
-fn signing_key(n: u8) -> SigningKey {
-    SigningKey::from_bytes(&[n; 32])
-}
-
-fn public_key(n: u8) -> DeviceKey {
-    DeviceKey(signing_key(n).verifying_key().to_bytes())
-}
 
 /// An account (primary: key 1) and an open ticket (companion: key 2).
 struct Fixture {
@@ -70,12 +50,7 @@ fn open_command() -> Command {
 
 fn open_by(companion: u8, opened_by: u64) -> Command {
     let device_key = public_key(companion);
-    let ticket = TicketId::compose(
-        crate::support::OTHER_REGION,
-        Slot::of(device_key.as_bytes()),
-        &device_key,
-        &request(opened_by),
-    );
+    let ticket = TicketId::compose(OTHER_REGION, Slot::of(device_key.as_bytes()), &device_key, &request(opened_by));
     Command::Open { ticket, device_key, method: Method::Qr, requester: requester(), key: Some(TICKET_KEY.id()) }
 }
 
@@ -101,7 +76,6 @@ impl Fixture {
         admit(&self.shard.memory, &context(self.shard.now()), submission).unwrap().map_err(Box::new)
     }
 
-    /// Admits and applies.
     fn submit(&mut self, submission: &Submission) {
         let envelope = self.admit(submission).unwrap();
         self.shard.run(envelope).unwrap();
@@ -127,15 +101,7 @@ impl Fixture {
     }
 
     fn scan_with(&self, reference: Vec<u8>) -> Submission {
-        let scan = Scan {
-            account: self.id.clone(),
-            home: REGION,
-            approver: self.primary.id,
-            approver_key: self.primary.device_key,
-            auth_epoch: 1,
-            scanned_at_ms: 0,
-        };
-        let command = Command::Scan { ticket: self.ticket, scan };
+        let command = Command::Scan { ticket: self.ticket, scan: scan(&self.shard.account(&self.id), &self.primary) };
         signed(1, Some((&self.id, self.primary.id)), request(10), command, Some(reference))
     }
 
@@ -159,12 +125,12 @@ impl Fixture {
     }
 
     fn unlink(&self) -> Submission {
-        self.by_primary(30, Command::Unlink { account: self.id.clone(), session: unknown_session(5) })
+        self.by_primary(30, unlink(&self.id, unknown_session(5)))
     }
 }
 
 fn sign(mut approval: Approval, cluster: &ClusterId, by: u8) -> Approval {
-    approval.signature = Signature(signing_key(by).sign(&approval_bytes(cluster, &approval)).to_bytes());
+    approval.signature = signature(by, &approval_bytes(cluster, &approval));
     approval
 }
 
@@ -195,53 +161,43 @@ fn with_possession(mut submission: Submission, by: u8) -> Submission {
 }
 
 fn resigned(by: u8, cluster: &ClusterId, method: &str, proof: DeviceProof, hash: &Digest) -> DeviceProof {
-    let signature = Signature(signing_key(by).sign(&proof_bytes(cluster, method, &proof, hash)).to_bytes());
+    let signature = signature(by, &proof_bytes(cluster, method, &proof, hash));
     DeviceProof { signature, ..proof }
 }
 
+type Case = (&'static str, Fixture, Submission);
+
+fn case(name: &'static str, fixture: Fixture, build: impl Fn(&Fixture) -> Submission) -> Case {
+    let submission = build(&fixture);
+    (name, fixture, submission)
+}
+
 /// Every command that a device can submit, correctly signed, with a fixture that admits it.
-fn valid_submissions() -> Vec<(&'static str, Fixture, Submission)> {
-    let mut all = Vec::new();
-    let fixture = Fixture::new();
+fn valid_submissions() -> Vec<Case> {
     let mut register = signed(1, None, request(40), register(), None);
     let proof = DeviceProof { account: Some(account(1)), ..register.proof.clone().unwrap() };
     let hash = request_hash::register(&account(1), &public_key(1), &device());
     register.proof = Some(resigned(1, &CLUSTER, request_hash::METHOD_REGISTER, proof, &hash));
-    let fresh = Fixture { shard: Shard::default(), ..fixture };
-    all.push(("register", fresh, register));
-    let fixture = Fixture { shard: Shard::default(), ..Fixture::new() };
-    let open = fixture.by_companion(OPENED_BY, open_command());
-    all.push(("open", fixture, open));
-    let fixture = Fixture::new();
-    let scan = fixture.scan();
-    all.push(("scan", fixture, scan));
-    let fixture = Fixture::scanned();
-    let approve = fixture.approve(fixture.approval(ApprovalKind::Link));
-    all.push(("approve", fixture, approve));
-    let fixture = Fixture::scanned();
-    let replace = fixture.approve(fixture.approval(ApprovalKind::LinkReplacing(unknown_session(5))));
-    all.push(("approve replacing", fixture, replace));
-    let fixture = Fixture::scanned();
-    let deny = fixture.by_primary(21, Command::Deny { ticket: fixture.ticket });
-    all.push(("deny", fixture, deny));
-    let fixture = Fixture::scanned();
-    let cancel = fixture.by_companion(22, Command::Cancel { ticket: fixture.ticket });
-    all.push(("cancel", fixture, cancel));
-    let fixture = Fixture::new();
-    let unlink = fixture.unlink();
-    all.push(("unlink", fixture, unlink));
-    let fixture = Fixture::new();
-    let others = Command::UnlinkOthers { account: fixture.id.clone(), keep: fixture.primary.id, set_version: 1 };
-    let others = fixture.by_primary(31, others);
-    all.push(("unlink others", fixture, others));
-    let fixture = Fixture::new();
-    let limit = fixture.by_primary(32, Command::SetLimit { account: fixture.id.clone(), limit: 5 });
-    all.push(("set limit", fixture, limit));
+    let empty = || Fixture { shard: Shard::default(), ..Fixture::new() };
+    let replacing = ApprovalKind::LinkReplacing(unknown_session(5));
+    let others = |keep| Command::UnlinkOthers { account: account(1), keep, set_version: 1 };
+    let mut all = vec![
+        ("register", empty(), register),
+        case("open", empty(), |f| f.by_companion(OPENED_BY, open_command())),
+        case("scan", Fixture::new(), Fixture::scan),
+        case("approve", Fixture::scanned(), |f| f.approve(f.approval(ApprovalKind::Link))),
+        case("approve replacing", Fixture::scanned(), |f| f.approve(f.approval(replacing))),
+        case("deny", Fixture::scanned(), |f| f.by_primary(21, Command::Deny { ticket: f.ticket })),
+        case("cancel", Fixture::scanned(), |f| f.by_companion(22, Command::Cancel { ticket: f.ticket })),
+        case("unlink", Fixture::new(), Fixture::unlink),
+        case("unlink others", Fixture::new(), |f| f.by_primary(31, others(f.primary.id))),
+        case("set limit", Fixture::new(), |f| f.by_primary(32, Command::SetLimit { account: account(1), limit: 5 })),
+    ];
     all.extend(valid_manage_submissions());
     all
 }
 
-fn valid_manage_submissions() -> Vec<(&'static str, Fixture, Submission)> {
+fn valid_manage_submissions() -> Vec<Case> {
     let (fixture, id) = (Fixture::new(), account(1));
     let pin = fixture.by_primary(33, Command::Pin { account: id.clone(), session: unknown_session(5), pinned: true });
     let delete = Fixture::new().by_primary(34, Command::Delete { account: id.clone(), set_version: 1 });
@@ -260,164 +216,8 @@ fn valid_manage_submissions() -> Vec<(&'static str, Fixture, Submission)> {
     ]
 }
 
-#[test]
-fn valid_proof_is_admitted_as_its_signer() {
-    for (name, fixture, submission) in valid_submissions() {
-        let admitted = fixture.admit(&submission).unwrap_or_else(|rejected| panic!("{name}: {rejected:?}"));
-        let expected = match name {
-            "register" => Principal::Key(public_key(1)),
-            "open" | "cancel" => Principal::Key(public_key(2)),
-            _ => Principal::Session { session: fixture.primary.id, key: public_key(1), auth_epoch: 1 },
-        };
-        assert_eq!(admitted.principal, expected, "{name}");
-        assert_eq!(admitted.command, submission.envelope.command, "{name}");
-    }
-}
-
-#[test]
-fn tampered_proof_is_rejected() {
-    type Tamper = fn(&mut Submission);
-    let tampers: [(&str, Tamper); 9] = [
-        ("account", |s| proof(s).account = Some(account(7))),
-        ("session", |s| proof(s).session = Some(unknown_session(7))),
-        ("request", |s| proof(s).request = request(99)),
-        ("request, everywhere", |s| {
-            proof(s).request = request(99);
-            s.envelope.request = request(99);
-        }),
-        ("epoch", |s| proof(s).auth_epoch += 1),
-        ("nonce", |s| proof(s).nonce = vec![1]),
-        ("signature", |s| proof(s).signature.0[3] ^= 1),
-        ("no signature", |s| proof(s).signature = Signature([0; 64])),
-        ("no proof", |s| s.proof = None),
-    ];
-    for (field, tamper) in tampers {
-        for (name, fixture, mut submission) in valid_submissions() {
-            tamper(&mut submission);
-            assert_eq!(fixture.rejection(&submission), Rejection::ProofInvalid, "{name}, {field}");
-        }
-    }
-}
-
 fn proof(submission: &mut Submission) -> &mut DeviceProof {
     submission.proof.as_mut().unwrap()
-}
-
-#[test]
-fn proof_for_other_key_cluster_or_method_is_rejected() {
-    for (name, fixture, submission) in valid_submissions() {
-        let (method, hash) =
-            request_hash::of_command(&submission.envelope.command, submission.reference.as_deref()).unwrap();
-        let proof = submission.proof.clone().unwrap();
-        let own = if matches!(name, "open" | "cancel") { 2 } else { 1 };
-        for (what, proof) in [
-            ("key", resigned(3, &CLUSTER, method, proof.clone(), &hash)),
-            ("cluster", resigned(own, &ClusterId([1; 16]), method, proof.clone(), &hash)),
-            ("method", resigned(own, &CLUSTER, request_hash::METHOD_WATCH, proof.clone(), &hash)),
-            ("arguments", resigned(own, &CLUSTER, method, proof.clone(), &Digest([0; 32]))),
-        ] {
-            let submission = Submission { proof: Some(proof), ..submission.clone() };
-            assert_eq!(fixture.rejection(&submission), Rejection::ProofInvalid, "{name}, {what}");
-        }
-    }
-}
-
-#[test]
-fn tampered_argument_is_rejected() {
-    for (name, fixture, submission) in valid_submissions() {
-        for command in tampered_commands(&submission.envelope.command) {
-            let mut submission = submission.clone();
-            submission.envelope.command = command.clone();
-            assert_eq!(fixture.rejection(&submission), Rejection::ProofInvalid, "{name}: {command:?}");
-        }
-    }
-}
-
-/// Copies of the command, each with one signed argument changed.
-fn tampered_commands(command: &Command) -> Vec<Command> {
-    let other_device = |device: &Device| {
-        let (platform, app_version, display_name) = ("x".to_owned(), "x".to_owned(), b"x".to_vec());
-        [
-            Device { platform, ..device.clone() },
-            Device { app_version, ..device.clone() },
-            Device { display_name, ..device.clone() },
-        ]
-    };
-    match command.clone() {
-        Command::Register { account, claim, home, device_key, device } => other_device(&device)
-            .map(|device| Command::Register { account: account.clone(), claim, home, device_key, device })
-            .into(),
-        Command::Open { ticket, device_key, method, requester, key } => {
-            let devices = other_device(&requester.device).map(|device| Requester { device, ..requester.clone() });
-            let moved = Requester { location: "Nice".into(), ..requester };
-            let open = |requester| Command::Open { ticket, device_key, method: method.clone(), requester, key };
-            devices.into_iter().chain([moved]).map(open).collect()
-        }
-        Command::Unlink { account, .. } => vec![Command::Unlink { account, session: unknown_session(6) }],
-        Command::UnlinkOthers { account, set_version, .. } => {
-            vec![Command::UnlinkOthers { account, keep: unknown_session(6), set_version }]
-        }
-        Command::SetLimit { account, .. } => vec![Command::SetLimit { account, limit: 6 }],
-        Command::Pin { account, session, pinned } => vec![
-            Command::Pin { account: account.clone(), session, pinned: !pinned },
-            Command::Pin { account, session: unknown_session(6), pinned },
-        ],
-        Command::RotateDeviceKey { account, device_key, session } => vec![
-            Command::RotateDeviceKey { account: account.clone(), session: unknown_session(6), device_key },
-            Command::RotateDeviceKey { account, session, device_key: public_key(5) },
-        ],
-        Command::ReplacePrimary { account, device_key, device, keep_companions, ends } => {
-            let replace = |device_key, device, keep_companions| {
-                let (account, ends) = (account.clone(), ends.clone());
-                Command::ReplacePrimary { account, device_key, device, keep_companions, ends }
-            };
-            let named = other_device(&device).map(|other| replace(device_key, other, keep_companions));
-            let rest = [replace(device_key, device.clone(), false), replace(public_key(5), device, keep_companions)];
-            named.into_iter().chain(rest).collect()
-        }
-        Command::Approve { ticket, approval, envelope, number } => tampered_approvals(&approval)
-            .into_iter()
-            .map(|(_, approval)| Command::Approve { ticket, approval, envelope: envelope.clone(), number })
-            .collect(),
-        _ => Vec::new(),
-    }
-}
-
-/// Copies of the approval, each with one field changed.
-fn tampered_approvals(approval: &Approval) -> Vec<(&'static str, Approval)> {
-    let a = || approval.clone();
-    let kind = match approval.kind {
-        ApprovalKind::Link => ApprovalKind::LinkReplacing(unknown_session(6)),
-        ApprovalKind::LinkReplacing(_) => ApprovalKind::Link,
-    };
-    let mut signature = approval.signature;
-    signature.0[5] ^= 1;
-    vec![
-        ("operation", Approval { kind, ..a() }),
-        ("victim", Approval { kind: ApprovalKind::LinkReplacing(unknown_session(9)), ..a() }),
-        ("account", Approval { account: account(7), ..a() }),
-        ("epoch", Approval { auth_epoch: 2, ..a() }),
-        ("ticket", Approval { ticket: TicketId([7; 16]), ..a() }),
-        ("key", Approval { device_key_hash: Digest([7; 32]), ..a() }),
-        ("approver", Approval { approver: unknown_session(7), ..a() }),
-        ("envelope", Approval { envelope_hash: Digest([7; 32]), ..a() }),
-        ("lifetime", Approval { lifetime_ms: 1, ..a() }),
-        ("signature", Approval { signature, ..a() }),
-    ]
-}
-
-#[test]
-fn tampered_approval_is_rejected() {
-    for kind in [ApprovalKind::Link, ApprovalKind::LinkReplacing(unknown_session(5))] {
-        let fixture = Fixture::scanned();
-        for (field, approval) in tampered_approvals(&fixture.approval(kind)) {
-            assert_eq!(fixture.rejection(&fixture.approve(approval)), Rejection::ApprovalInvalid, "{field}");
-        }
-        let other_cluster = sign(fixture.approval(kind), &ClusterId([1; 16]), 1);
-        assert_eq!(fixture.rejection(&fixture.approve(other_cluster)), Rejection::ApprovalInvalid);
-        let other_key = sign(fixture.approval(kind), &CLUSTER, 2);
-        assert_eq!(fixture.rejection(&fixture.approve(other_key)), Rejection::ApprovalInvalid);
-    }
 }
 
 #[test]
@@ -524,14 +324,11 @@ fn stored_reply_precedes_proof_and_epoch_checks() {
 #[test]
 fn ended_session_needs_its_key_to_get_its_tombstone() {
     let mut fixture = Fixture::new();
-    let (id, primary) = (fixture.id.clone(), fixture.primary.clone());
-    fixture
-        .shard
-        .submit(Principal::Operator("ops".into()), Command::Unlink { account: id, session: primary.id })
-        .unwrap();
+    let primary = fixture.primary.clone();
+    fixture.shard.by_operator(unlink(&fixture.id, primary.id)).unwrap();
     let envelope = fixture.admit(&fixture.unlink()).unwrap();
     assert!(matches!(fixture.shard.run(envelope), Err(Rejection::SessionEnded(_))));
-    let command = Command::Unlink { account: fixture.id.clone(), session: unknown_session(5) };
+    let command = unlink(&fixture.id, unknown_session(5));
     let forged = signed(3, Some((&fixture.id, primary.id)), request(50), command, None);
     assert_eq!(fixture.rejection(&forged), Rejection::ProofInvalid);
 }
@@ -558,15 +355,12 @@ fn cluster_commands_reject_other_principals() {
         Command::AckEffects { effects: vec![0] },
     ];
     for command in commands {
-        let submission = |principal| Submission {
-            envelope: envelope(request(60), principal, command.clone()),
-            proof: fixture.unlink().proof,
-            possession: None,
-            reference: None,
-            propose_within_ms: 5_000,
+        let submission = |principal| {
+            let envelope = envelope(request(60), principal, command.clone());
+            Submission { envelope, ..fixture.unlink() }
         };
         let session = Principal::Session { session: fixture.primary.id, key: public_key(1), auth_epoch: 1 };
-        for principal in [Principal::Key(public_key(1)), session, Principal::Operator("ops".into())] {
+        for principal in [Principal::Key(public_key(1)), session, operator()] {
             assert_eq!(fixture.rejection(&submission(principal)), Rejection::CallerNotAllowed, "{command:?}");
         }
         assert_eq!(fixture.admit(&submission(Principal::Cluster)).unwrap().principal, Principal::Cluster);
@@ -617,117 +411,9 @@ fn invalid_ticket_step_is_rejected_at_admission() {
 fn unknown_account_is_rejected() {
     let fixture = Fixture::new();
     let unknown = account(9);
-    let command = Command::Unlink { account: unknown.clone(), session: unknown_session(5) };
+    let command = unlink(&unknown, unknown_session(5));
     let submission = signed(1, Some((&unknown, fixture.primary.id)), request(30), command, None);
     assert_eq!(fixture.rejection(&submission), Rejection::AccountNotFound);
-}
-
-/// Re-signs the submission with key `by` and this nonce.
-fn with_nonce(submission: &Submission, by: u8, nonce: &[u8]) -> Submission {
-    let mut again = submission.clone();
-    let (method, hash) = request_hash::of_command(&again.envelope.command, again.reference.as_deref()).unwrap();
-    let renewed = |proof: &mut DeviceProof, by| {
-        let bare = DeviceProof { nonce: nonce.to_vec(), ..proof.clone() };
-        *proof = resigned(by, &CLUSTER, method, bare, &hash);
-    };
-    again.proof.as_mut().into_iter().for_each(|proof| renewed(proof, by));
-    again.possession.as_mut().into_iter().for_each(|proof| renewed(proof, 4));
-    again
-}
-
-fn signer(name: &str) -> u8 {
-    if matches!(name, "open" | "cancel") { 2 } else { 1 }
-}
-
-#[test]
-fn stale_nonce_returns_a_fresh_one_for_the_retry() {
-    for (name, mut fixture, submission) in valid_submissions() {
-        let now_ms = fixture.shard.now();
-        let ahead = now_ms + limits::NONCE_AHEAD_MS_MAX + 1;
-        for bad in [
-            Vec::new(),
-            vec![7; 5],
-            vec![0; NONCE_LEN],
-            nonce(&TICKET_KEY, ShardId(101), now_ms).to_vec(),
-            nonce(&TicketKey([1; 32]), SHARD, now_ms).to_vec(),
-            nonce(&TICKET_KEY, SHARD, ahead).to_vec(),
-        ] {
-            let Rejection::NonceStale { nonce: fresh } =
-                fixture.rejection(&with_nonce(&submission, signer(name), &bad))
-            else {
-                panic!("{name}: nonce {bad:?} was accepted");
-            };
-            assert_eq!(fresh, nonce(&TICKET_KEY, SHARD, now_ms), "{name}");
-        }
-        // Nothing was proposed or stored, so the same request id succeeds with the returned nonce.
-        let again = with_nonce(&submission, signer(name), &nonce(&TICKET_KEY, SHARD, now_ms));
-        let envelope = fixture.admit(&again).unwrap_or_else(|rejected| panic!("{name}: {rejected:?}"));
-        assert_eq!(envelope.request, submission.envelope.request);
-        let _ = fixture.shard.run(envelope);
-        let answered = fixture.admit(&with_nonce(&submission, signer(name), b"")).unwrap_err();
-        assert!(answered.log_index > 0, "{name}: a retry gets the stored reply regardless of its nonce");
-        assert_eq!(answered.nonce, nonce(&TICKET_KEY, SHARD, now_ms), "the reply carries the next nonce");
-    }
-}
-
-#[test]
-fn replayed_request_never_runs_twice() {
-    for (name, mut fixture, submission) in valid_submissions() {
-        let envelope = fixture.admit(&submission).unwrap();
-        let first = fixture.shard.run(envelope);
-        let stored =
-            |fixture: &Fixture| fixture.shard.count(|key| matches!(key, Key::AccountReply(..) | Key::TicketReply(..)));
-        // Replay the request every minute, until after the stored reply has expired.
-        let mut left_ms = limits::RESULT_TTL_MS + crate::support::HOUR_MS;
-        while left_ms > 0 {
-            let result = fixture.admit(&submission).unwrap_err();
-            // It gets the stored reply or a rejection. The nonce is the last defence, not the only one.
-            assert!(result.log_index > 0 || result.reply.is_err(), "{name}: {result:?} after {first:?}");
-            fixture.shard.sleep(60_000);
-            fixture.shard.by_cluster(Command::Tick).unwrap();
-            left_ms = left_ms.saturating_sub(60_000);
-        }
-        assert_eq!(stored(&fixture), 0, "{name}: the stored reply should have expired");
-        let late = fixture.admit(&submission).unwrap_err();
-        assert_eq!(late.log_index, 0, "{name}");
-    }
-}
-
-#[test]
-fn new_key_needs_proof_of_possession() {
-    for (name, fixture, submission) in valid_manage_submissions().into_iter().filter(|(_, _, s)| s.possession.is_some())
-    {
-        let (method, hash) = request_hash::of_command(&submission.envelope.command, None).unwrap();
-        let good = submission.possession.clone().unwrap();
-        let other = |proof: DeviceProof| Some(resigned(4, &CLUSTER, method, proof, &hash));
-        for possession in [
-            None,
-            Some(resigned(1, &CLUSTER, method, good.clone(), &hash)),
-            Some(resigned(4, &CLUSTER, method, good.clone(), &Digest([1; 32]))),
-            Some(resigned(4, &ClusterId([1; 16]), method, good.clone(), &hash)),
-            Some(resigned(4, &CLUSTER, request_hash::METHOD_REGISTER, good.clone(), &hash)),
-            other(DeviceProof { account: Some(account(7)), ..good.clone() }),
-            other(DeviceProof { session: Some(fixture.primary.id), ..good.clone() }),
-            other(DeviceProof { request: request(99), ..good.clone() }),
-            submission.proof.clone(),
-        ] {
-            let forged = Submission { possession, ..submission.clone() };
-            assert_eq!(fixture.rejection(&forged), Rejection::ProofInvalid, "{name}");
-        }
-        let old = other(DeviceProof { nonce: Vec::new(), ..good.clone() });
-        let stale = Submission { possession: old, ..submission.clone() };
-        assert!(matches!(fixture.rejection(&stale), Rejection::NonceStale { .. }), "{name}");
-        // An operator's certificate replaces the old primary's proof, never the new key's.
-        let mut by_operator = Submission { proof: None, ..submission.clone() };
-        by_operator.envelope.principal = Principal::Operator("ops".into());
-        if name == "replace primary" {
-            assert_eq!(fixture.admit(&by_operator).unwrap().principal, Principal::Operator("ops".into()));
-            by_operator.possession = None;
-            assert_eq!(fixture.rejection(&by_operator), Rejection::ProofInvalid);
-        } else {
-            assert_eq!(fixture.rejection(&by_operator), Rejection::CallerNotAllowed);
-        }
-    }
 }
 
 #[test]
@@ -742,7 +428,7 @@ fn operator_is_admitted_only_for_operator_actions() {
     for (name, fixture, submission) in all {
         let action = Action::of(&submission.envelope.command);
         let mut by_operator = Submission { proof: None, ..submission.clone() };
-        by_operator.envelope.principal = Principal::Operator("ops".into());
+        by_operator.envelope.principal = operator();
         match permissions::is_for_operators(action) {
             true => assert!(fixture.admit(&by_operator).is_ok(), "{name}"),
             false => assert_eq!(fixture.rejection(&by_operator), Rejection::CallerNotAllowed, "{name}"),
@@ -787,7 +473,7 @@ fn admission_follows_the_permission_table() {
                 ..unsigned(principal, original.envelope.command.clone())
             };
             let submission = match actor {
-                ActorKind::Operator => claims(Principal::Operator("ops".into())),
+                ActorKind::Operator => claims(operator()),
                 ActorKind::Cluster => claims(Principal::Cluster),
                 // Sign if the command can be signed: as the primary's session, or with the companion's bare key.
                 _ if original.proof.is_some() => {
