@@ -1,5 +1,3 @@
-//! Generates the testing service from its protobuf.
-
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (root, file) = ("../../proto", "kindred/testing/v1/points.proto");
     println!("cargo:rerun-if-changed={root}/{file}");

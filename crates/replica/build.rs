@@ -1,5 +1,3 @@
-//! Compiles the peer protocol.
-
 use std::error::Error;
 
 fn main() -> Result<(), Box<dyn Error>> {

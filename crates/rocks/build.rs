@@ -1,5 +1,3 @@
-//! Lets this crate's tests find a shared RocksDB library at run time.
-
 include!("rpath.rs");
 
 fn main() {

@@ -1,5 +1,3 @@
-//! Compiles the storage and shard messages.
-
 use std::error::Error;
 
 fn main() -> Result<(), Box<dyn Error>> {

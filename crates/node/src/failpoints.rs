@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
 
 use kindred_core::id::AccountId;
 use kindred_wire::shards::{BoxFuture, FailpointHook};
@@ -10,7 +12,6 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tonic::{Request, Response, Status};
 
-/// Generated from kindred.testing.v1.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]
 pub mod pb {
     tonic::include_proto!("kindred.testing.v1");
@@ -32,7 +33,7 @@ struct Hold {
 pub struct FailpointRegistry {
     node: String,
     armed: ArmedFailpoints,
-    next_number: Arc<std::sync::atomic::AtomicU64>,
+    next_number: Arc<AtomicU64>,
 }
 
 impl FailpointRegistry {
@@ -44,7 +45,7 @@ impl FailpointRegistry {
     pub fn arm(&self, request: pb::HoldRequest) -> Result<HoldStream, Status> {
         let account = AccountId::new(&request.account).ok_or_else(|| Status::invalid_argument("account"))?;
         let (reached, events) = mpsc::channel(64);
-        let number = self.next_number.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let mut armed = self.armed.lock();
         if armed.len() >= ARMED_MAX {
             return Err(Status::resource_exhausted("too many armed failpoints"));
@@ -98,23 +99,21 @@ impl Drop for HoldStream {
 impl futures::Stream for HoldStream {
     type Item = Result<pb::Reached, Status>;
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut std::task::Context<'_>) -> std::task::Poll<Option<Self::Item>> {
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.events.poll_recv(cx)
     }
 }
 
-/// Supplies the replica status that [`Service`] reports.
 pub type StatusSource = Arc<dyn Fn() -> Vec<pb::ShardStatus> + Send + Sync>;
 
-/// gRPC service for [`FailpointRegistry`].
 pub struct Service {
-    holds: FailpointRegistry,
+    registry: FailpointRegistry,
     status: StatusSource,
 }
 
 impl Service {
-    pub fn new(holds: FailpointRegistry, status: StatusSource) -> pb::points_server::PointsServer<Self> {
-        pb::points_server::PointsServer::new(Self { holds, status })
+    pub fn new(registry: FailpointRegistry, status: StatusSource) -> pb::points_server::PointsServer<Self> {
+        pb::points_server::PointsServer::new(Self { registry, status })
     }
 }
 
@@ -123,7 +122,7 @@ impl pb::points_server::Points for Service {
     type HoldStream = HoldStream;
 
     async fn hold(&self, request: Request<pb::HoldRequest>) -> Result<Response<HoldStream>, Status> {
-        Ok(Response::new(self.holds.arm(request.into_inner())?))
+        Ok(Response::new(self.registry.arm(request.into_inner())?))
     }
 
     async fn status(&self, _: Request<pb::StatusRequest>) -> Result<Response<pb::StatusReply>, Status> {

@@ -35,8 +35,14 @@ use kindred_store::log_writer::LogWriter;
 use kindred_wire::caller::Role;
 use kindred_wire::net::Net;
 use kindred_wire::shards::{FailpointHook, NoFailpoints, Shards};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
+use tonic_health::ServingStatus;
+use tonic_health::server::{HealthReporter, health_reporter};
+
+use crate::failpoints::FailpointRegistry;
+use crate::listeners::grpc::{self, GrpcServer};
 
 pub use limits::Limits;
 
@@ -47,7 +53,6 @@ const HEALTH_POLL_UNREADY: Duration = Duration::from_millis(50);
 /// Health poll interval while the node is serving. Losing contact with a leader takes seconds anyway.
 const HEALTH_POLL_READY: Duration = Duration::from_millis(500);
 
-/// Dependencies and configuration of a node.
 pub struct Options {
     pub engine: Arc<dyn Engine>,
     /// Must write to `engine`.
@@ -84,7 +89,6 @@ pub struct Options {
     pub tokens: TokenOptions,
 }
 
-/// Token issuer settings.
 #[derive(Default)]
 pub struct TokenOptions {
     /// The `iss` claim. Derived from the cluster id by default.
@@ -121,7 +125,6 @@ pub struct RaftOptions {
     pub snapshot_every_entries: u64,
 }
 
-/// Failure to start a node.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("region `{0}` is not in the shard map")]
@@ -132,15 +135,14 @@ pub enum Error {
     Replica(#[from] kindred_replica::Error),
 }
 
-/// A running node.
 pub struct Node {
     replicas: Arc<Replicas>,
     gateway_address: String,
     shutting_down: CancellationToken,
     stop: CancellationToken,
-    servers: Vec<tokio::task::JoinHandle<()>>,
+    servers: Vec<JoinHandle<()>>,
     /// Health reporting and HTTP tasks, which run until shutdown completes.
-    monitors: Vec<tokio::task::JoinHandle<()>>,
+    monitors: Vec<JoinHandle<()>>,
 }
 
 impl Node {
@@ -170,11 +172,11 @@ impl Node {
         };
         let gateway_address = gateway_listener.local_addr().unwrap_or_else(|_| options.listen_gateway.clone());
 
-        let failpoints = matches!(options.failpoints, FailpointMode::Served)
-            .then(|| failpoints::FailpointRegistry::new(&options.name));
-        let points: Arc<dyn FailpointHook> = match (&failpoints, options.failpoints) {
+        let failpoints =
+            matches!(options.failpoints, FailpointMode::Served).then(|| FailpointRegistry::new(&options.name));
+        let hook: Arc<dyn FailpointHook> = match (&failpoints, options.failpoints) {
             (Some(failpoints), _) => Arc::new(failpoints.clone()),
-            (None, FailpointMode::Injected(points)) => points,
+            (None, FailpointMode::Injected(hook)) => hook,
             (None, _) => Arc::new(NoFailpoints),
         };
         let vault = Arc::new(vault::KekVault { keks: options.keks, env: options.env.clone() });
@@ -194,40 +196,40 @@ impl Node {
             map: options.map,
             timings: Timings { heartbeat_ms, election_min_ms, election_max_ms },
             snapshot_every: snapshot_every_entries,
-            failpoints: points.clone(),
+            failpoints: hook.clone(),
             vault: vault.clone(),
         })
         .await?;
         let (issuer, status_lists) = (options.tokens.issuer, options.tokens.status_lists);
-        let signing = TokenSigner::new(replicas.clone(), options.env.clone(), vault, issuer, status_lists);
+        let signer = TokenSigner::new(replicas.clone(), options.env.clone(), vault, issuer, status_lists);
 
         let (shutting_down, stop) = (CancellationToken::new(), CancellationToken::new());
         let (env, limits, plaintext) = (options.env, options.limits, options.plaintext);
-        let health = tonic_health::server::health_reporter();
-        let public = public_routes(&replicas, (points, failpoints), &env, signing.clone(), limits)
+        let health = health_reporter();
+        let public = public_routes(&replicas, (hook, failpoints), &env, signer.clone(), limits)
             .add_service(health.1.max_decoding_message_size(limits.request_bytes_max));
         let role = plaintext.map(|plaintext| plaintext.gateway);
-        let gateways = listeners::grpc::GrpcServer::new("gateway", public, role, limits, &env);
+        let gateways = GrpcServer::new("gateway", public, role, limits, &env);
         let peers = Routes::new(replicas.peer_service());
-        let nodes = listeners::grpc::GrpcServer {
+        let nodes = GrpcServer {
             connections_max: limits.node_connections_max,
             connection_age: limits.node_connection_age,
-            ..listeners::grpc::GrpcServer::new("node", peers, plaintext.map(|_| Role::Node), limits, &env)
+            ..GrpcServer::new("node", peers, plaintext.map(|_| Role::Node), limits, &env)
         };
         let open = stop.child_token();
         let servers = vec![
-            listeners::grpc::spawn(nodes, node_listener, stop.clone()),
-            listeners::grpc::spawn(gateways, gateway_listener, open.clone()),
+            grpc::spawn(nodes, node_listener, stop.clone()),
+            grpc::spawn(gateways, gateway_listener, open.clone()),
         ];
         let mut monitors = vec![
             tokio::spawn(report_health(replicas.clone(), health.0, shutting_down.clone())),
             tokio::spawn(close_when_fenced(replicas.clone(), open)),
         ];
-        monitors.extend(web.map(|listener| tokio::spawn(web::run(listener, signing, env.clone()))));
+        monitors.extend(web.map(|listener| tokio::spawn(web::run(listener, signer, env.clone()))));
         if let Some((listener, render)) = operations {
             let (replicas, shutting_down, log_writer) = (replicas.clone(), shutting_down.clone(), options.log_writer);
-            let watched = operations::NodeHandles { replicas, log_writer, env, shutting_down };
-            monitors.push(tokio::spawn(operations::run(watched, listener, render)));
+            let handles = operations::NodeHandles { replicas, log_writer, env, shutting_down };
+            monitors.push(tokio::spawn(operations::run(handles, listener, render)));
         }
         Ok(Self { replicas, gateway_address, shutting_down, stop, servers, monitors })
     }
@@ -248,7 +250,7 @@ impl Node {
         let _ = tokio::time::timeout(within, async {
             self.replicas.transfer_leadership().await;
             self.stop.cancel();
-            let aborts: Vec<_> = self.servers.iter().map(tokio::task::JoinHandle::abort_handle).collect();
+            let aborts: Vec<_> = self.servers.iter().map(JoinHandle::abort_handle).collect();
             let finished = futures::future::join_all(self.servers);
             // Unary calls finish on their own. Watches do not; clients resume them on another node.
             if tokio::time::timeout(SHUTDOWN_GRACE, finished).await.is_err() {
@@ -257,16 +259,16 @@ impl Node {
             self.replicas.shutdown().await;
         })
         .await;
-        self.monitors.iter().for_each(tokio::task::JoinHandle::abort);
+        self.monitors.iter().for_each(JoinHandle::abort);
     }
 }
 
 /// The services for gateways and operators, except health.
 fn public_routes(
     replicas: &Arc<Replicas>,
-    (points, failpoints): (Arc<dyn FailpointHook>, Option<failpoints::FailpointRegistry>),
+    (hook, failpoints): (Arc<dyn FailpointHook>, Option<FailpointRegistry>),
     env: &Env,
-    signing: Arc<TokenSigner>,
+    signer: Arc<TokenSigner>,
     limits: Limits,
 ) -> Routes {
     let bounds = kindred_frontend::ServiceLimits {
@@ -274,32 +276,27 @@ fn public_routes(
         call_timeout: limits.call_timeout,
     };
     let shards: Arc<dyn Shards> = replicas.clone();
-    let routes = kindred_frontend::services_with(shards, points, env.clone(), signing, bounds);
+    let routes = kindred_frontend::services_with(shards, hook, env.clone(), signer, bounds);
     let Some(failpoints) = failpoints else { return routes };
-    let watched = replicas.clone();
-    let status: failpoints::StatusSource = Arc::new(move || shard_status(&watched));
+    let replicas = replicas.clone();
+    let status: failpoints::StatusSource = Arc::new(move || shard_status(&replicas));
     routes.add_service(failpoints::Service::new(failpoints, status))
 }
 
 /// Reports SERVING while every hosted shard has a known leader and the node is not shutting down.
-async fn report_health(
-    replicas: Arc<Replicas>,
-    reporter: tonic_health::server::HealthReporter,
-    shutting_down: CancellationToken,
-) {
+async fn report_health(replicas: Arc<Replicas>, reporter: HealthReporter, shutting_down: CancellationToken) {
     let mut last_ready = None;
     loop {
         let ready = replicas.is_ready() && !shutting_down.is_cancelled();
         if last_ready != Some(ready) {
-            let status =
-                if ready { tonic_health::ServingStatus::Serving } else { tonic_health::ServingStatus::NotServing };
+            let status = if ready { ServingStatus::Serving } else { ServingStatus::NotServing };
             reporter.set_service_status("", status).await;
             last_ready = Some(ready);
         }
         tokio::select! {
             biased;
             () = shutting_down.cancelled() => {
-                reporter.set_service_status("", tonic_health::ServingStatus::NotServing).await;
+                reporter.set_service_status("", ServingStatus::NotServing).await;
                 return;
             }
             () = tokio::time::sleep(if ready { HEALTH_POLL_READY } else { HEALTH_POLL_UNREADY }) => {}

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-/// Resource limits for incoming connections.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
     /// Gateway and operator connections. Any beyond this are closed before the handshake.

@@ -28,7 +28,6 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (LOG_BYTES, "counter", "", "Key and value bytes in synced writes"),
 ];
 
-/// Registers the descriptions.
 pub fn describe() {
     for (name, kind, labels, help) in ALL {
         let unit = if *name == LOG_BYTES { Unit::Bytes } else { Unit::Count };

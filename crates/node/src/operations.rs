@@ -20,6 +20,7 @@ use axum::routing::get;
 use http::{StatusCode, header};
 use kindred_core::env::Env;
 use kindred_replica::Replicas;
+use kindred_replica::metrics::{SHARDS_HOSTED, SHARDS_LED, SHARDS_UNREADY};
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::net::{Listener, Net};
 use tokio::task::JoinSet;
@@ -71,7 +72,6 @@ impl Liveness {
     }
 }
 
-/// The parts of the node that this port reports on.
 #[derive(Clone)]
 pub(crate) struct NodeHandles {
     pub(crate) replicas: Arc<Replicas>,
@@ -118,9 +118,9 @@ fn sample(node: &NodeHandles) {
         ::metrics::gauge!(name).set(f64::from(u32::try_from(count).unwrap_or(u32::MAX)));
     };
     let counts = node.replicas.shard_counts();
-    gauge(kindred_replica::metrics::SHARDS_HOSTED, counts.hosted);
-    gauge(kindred_replica::metrics::SHARDS_LED, counts.led);
-    gauge(kindred_replica::metrics::SHARDS_UNREADY, counts.unready);
+    gauge(SHARDS_HOSTED, counts.hosted);
+    gauge(SHARDS_LED, counts.led);
+    gauge(SHARDS_UNREADY, counts.unready);
     gauge(metrics::READY, usize::from(unready_reasons(node).is_empty()));
     let stats = node.log_writer.stats();
     ::metrics::counter!(metrics::LOG_SYNCS).absolute(stats.syncs);
@@ -138,7 +138,7 @@ async fn probe_disk(node: NodeHandles, liveness: Arc<Liveness>) {
     }
 }
 
-pub(crate) fn unready_reasons(node: &NodeHandles) -> Vec<String> {
+fn unready_reasons(node: &NodeHandles) -> Vec<String> {
     if node.shutting_down.is_cancelled() {
         return vec!["this node is stopping".to_owned()];
     }

@@ -66,7 +66,6 @@ fn associated_data(purpose: Purpose, region: &str, id: &RegionKeyId) -> Canonica
     Canonical::new(TAG).bytes(purpose).bytes(region.as_bytes()).bytes(id.as_bytes())
 }
 
-/// A [`Vault`] that encrypts each region's keys under that region's KEK.
 pub(crate) struct KekVault {
     pub(crate) keks: Keks,
     pub(crate) env: Env,

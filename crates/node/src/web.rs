@@ -21,13 +21,13 @@ pub struct Options {
 }
 
 /// Serves until dropped.
-pub(crate) async fn run(listener: Box<dyn Listener>, signing: Arc<TokenSigner>, env: Env) {
-    let router = Router::new().fallback(document).with_state(signing);
+pub(crate) async fn run(listener: Box<dyn Listener>, signer: Arc<TokenSigner>, env: Env) {
+    let router = Router::new().fallback(document).with_state(signer);
     crate::listeners::plaintext::serve(listener, router, CONNECTIONS_MAX, &env).await;
 }
 
-async fn document(State(signing): State<Arc<TokenSigner>>, method: Method, uri: Uri, headers: HeaderMap) -> Response {
-    let document = match signing.document(uri.path()).await {
+async fn document(State(signer): State<Arc<TokenSigner>>, method: Method, uri: Uri, headers: HeaderMap) -> Response {
+    let document = match signer.document(uri.path()).await {
         Ok(Some(document)) => document,
         Ok(None) => return StatusCode::NOT_FOUND.into_response(),
         Err(reason) => {

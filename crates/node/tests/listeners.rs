@@ -7,20 +7,28 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use kindred_node::{Limits, Plaintext};
+use kindred_node::Limits;
 use kindred_wire::caller::{Caller, Role};
-use kindred_wire::net::{Net as _, Stream, Tcp, channel};
+use kindred_wire::net::{Stream, Tcp, channel};
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::account::v1::{GetAccountRequest, GetClusterRequest};
 use kindred_wire::reason::Reason;
 use support::{Handshake, TIMEOUT, TestNode, check_responds, eventually};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tonic::{Code, Request};
-use tonic_health::pb::HealthCheckRequest;
+use tonic::transport::Channel;
+use tonic::{Code, Request, Streaming};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
+use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 const SHORT: Duration = Duration::from_millis(200);
+
+/// Starts a health watch and reads its first message.
+async fn watch_health(channel: Channel) -> Streaming<HealthCheckResponse> {
+    let mut watch = HealthClient::new(channel).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+    watch.message().await.unwrap().unwrap();
+    watch
+}
 
 /// Reads until the server closes the connection.
 async fn expect_closed(stream: &mut Stream) {
@@ -33,7 +41,7 @@ async fn expect_closed(stream: &mut Stream) {
 async fn idle_client_is_closed_and_blocks_no_others() {
     let node = TestNode::start(Limits { handshake_timeout: SHORT, ..Limits::default() }).await;
     for sent in [&b""[..], b"PRI * HTTP/2.0\r\n"] {
-        let mut idle = Tcp.dial(node.gateway.clone()).await.unwrap();
+        let mut idle = node.dial().await;
         idle.write_all(sent).await.unwrap();
         check_responds(&node.client()).await.unwrap();
         expect_closed(&mut idle).await;
@@ -42,8 +50,7 @@ async fn idle_client_is_closed_and_blocks_no_others() {
 
 #[tokio::test]
 async fn single_node_cluster_serves() {
-    let plaintext = Some(Plaintext { gateway: Role::Gateway });
-    let node = TestNode::start_with_peers(&[], Limits::default(), Handshake::None, plaintext).await;
+    let node = TestNode::start_alone().await;
     let mut health = HealthClient::new(node.client());
     eventually("the node to serve", async || {
         let received = health.check(HealthCheckRequest::default()).await.unwrap().into_inner();
@@ -58,7 +65,7 @@ async fn stalled_handshake_times_out() {
     let node = TestNode::start_with(limits, Handshake::Stalls, None).await;
     let mut streams = Vec::new();
     for _ in 0..3 {
-        streams.push(Tcp.dial(node.gateway.clone()).await.unwrap());
+        streams.push(node.dial().await);
     }
     for stream in &mut streams {
         expect_closed(stream).await;
@@ -71,7 +78,7 @@ async fn connection_limit_is_enforced_and_slots_are_reused() {
     let (first, second) = (node.client(), node.client());
     check_responds(&first).await.unwrap();
     check_responds(&second).await.unwrap();
-    let mut third = Tcp.dial(node.gateway.clone()).await.unwrap();
+    let mut third = node.dial().await;
     expect_closed(&mut third).await;
     check_responds(&second).await.unwrap();
     drop(first);
@@ -82,8 +89,8 @@ async fn connection_limit_is_enforced_and_slots_are_reused() {
 async fn pending_handshake_counts_against_the_limit() {
     let limits = Limits { connections_max: 1, ..Limits::default() };
     let node = TestNode::start_with(limits, Handshake::Stalls, None).await;
-    let _pending = Tcp.dial(node.gateway.clone()).await.unwrap();
-    let mut another = Tcp.dial(node.gateway.clone()).await.unwrap();
+    let _pending = node.dial().await;
+    let mut another = node.dial().await;
     expect_closed(&mut another).await;
 }
 
@@ -94,8 +101,7 @@ async fn aged_connection_is_replaced_transparently() {
     let client = node.client();
     let before = node.accepted.load(Ordering::SeqCst);
     // A stream on the first connection must survive GOAWAY.
-    let mut watch = HealthClient::new(client.clone()).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
-    watch.message().await.unwrap().unwrap();
+    let mut watch = watch_health(client.clone()).await;
     eventually("three connections", async || {
         check_responds(&client).await.unwrap();
         node.accepted.load(Ordering::SeqCst) >= before + 3
@@ -109,8 +115,7 @@ async fn aged_connection_is_replaced_transparently() {
 async fn stream_is_cut_after_grace_period() {
     let limits = Limits { connection_age: SHORT, connection_grace: SHORT, ..Limits::default() };
     let node = TestNode::start(limits).await;
-    let mut watch = HealthClient::new(node.client()).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
-    watch.message().await.unwrap().unwrap();
+    let mut watch = watch_health(node.client()).await;
     let end = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("the stream was not closed");
     assert!(!matches!(end, Ok(Some(_))), "{end:?}");
 }
@@ -147,13 +152,7 @@ async fn stream_over_the_limit_waits() {
     let client = node.client();
     // The client learns the limit from the first response.
     check_responds(&client).await.unwrap();
-    let watch = async || {
-        let mut watch =
-            HealthClient::new(client.clone()).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
-        watch.message().await.unwrap().unwrap();
-        watch
-    };
-    let (first, _second) = (watch().await, watch().await);
+    let (first, _second) = (watch_health(client.clone()).await, watch_health(client.clone()).await);
     let mut third = Box::pin(check_responds(&client));
     // Calls on other connections complete while this one waits.
     for _ in 0..20 {
@@ -167,7 +166,7 @@ async fn stream_over_the_limit_waits() {
 #[tokio::test]
 async fn certificate_is_required_unless_plaintext_is_enabled() {
     let node = TestNode::start_with(Limits::default(), Handshake::None, None).await;
-    let mut stream = Tcp.dial(node.gateway.clone()).await.unwrap();
+    let mut stream = node.dial().await;
     expect_closed(&mut stream).await;
     assert!(check_responds(&node.client()).await.is_err());
 }
@@ -271,8 +270,7 @@ async fn hello(node: &TestNode, name: &str) -> Result<Frame, tonic::Status> {
 /// Covers the one RPC missing from crates/frontend/tests/frontend/bad_input, which only nodes may call.
 #[tokio::test]
 async fn malformed_peer_frames_are_refused() {
-    let plaintext = Some(Plaintext { gateway: Role::Gateway });
-    let node = TestNode::start_with_peers(&[], Limits::default(), Handshake::None, plaintext).await;
+    let node = TestNode::start_alone().await;
     let mut client = AccountClient::new(node.client());
     let mut cluster = Vec::new();
     eventually("a cluster", async || match client.get_cluster(GetClusterRequest::default()).await {

@@ -1,6 +1,10 @@
-//! Errors that stop a replica or a node.
+//! Errors that stop a replica or a node, and errors of single requests.
 
-use kindred_store::engine;
+use std::io;
+
+use kindred_core::state_machine::state::ReadError;
+use kindred_store::{codec, engine};
+use kindred_wire::shards::ShardError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -13,18 +17,12 @@ pub enum Error {
     #[error("cannot decode stored record: {0}")]
     Undecodable(String),
     #[error("the data directory belongs to node `{directory}`, not to `{name}`; give `{name}` its own data directory")]
-    ForeignDirectory {
-        /// Name of the node that owns the data directory.
-        directory: String,
-        /// The configured name.
-        name: String,
-    },
+    ForeignDirectory { directory: String, name: String },
     #[error("the data directory belongs to another cluster")]
     ForeignCluster,
     /// The data directory belongs to an earlier incarnation.
     #[error("the cluster was recovered without this data directory")]
     Fenced,
-    /// The shard is no longer in the shard map.
     #[error("the shard has been removed")]
     ShardRemoved,
     /// The data directories given to a recovery are unsuitable.
@@ -37,14 +35,14 @@ pub enum Error {
     Raft(String),
 }
 
-impl From<kindred_store::codec::Malformed> for Error {
-    fn from(error: kindred_store::codec::Malformed) -> Self {
+impl From<codec::Malformed> for Error {
+    fn from(error: codec::Malformed) -> Self {
         if error.is_corruption() { Self::Corrupt(error.to_string()) } else { Self::Undecodable(error.to_string()) }
     }
 }
 
-impl From<kindred_core::state_machine::state::ReadError> for Error {
-    fn from(error: kindred_core::state_machine::state::ReadError) -> Self {
+impl From<ReadError> for Error {
+    fn from(error: ReadError) -> Self {
         if error.is_corrupt { Self::Corrupt(error.what) } else { Self::Undecodable(error.what) }
     }
 }
@@ -63,12 +61,28 @@ impl Error {
 }
 
 /// Converts to the error type that openraft expects, keeping corruption distinct from a full disk.
-pub fn to_io_error(error: impl Into<Error>) -> std::io::Error {
+pub fn to_io_error(error: impl Into<Error>) -> io::Error {
     let error = error.into();
     let kind = match &error {
-        _ if error.is_corruption() => std::io::ErrorKind::InvalidData,
-        Error::Engine(engine::Error::Full) => std::io::ErrorKind::StorageFull,
-        _ => std::io::ErrorKind::Other,
+        _ if error.is_corruption() => io::ErrorKind::InvalidData,
+        Error::Engine(engine::Error::Full) => io::ErrorKind::StorageFull,
+        _ => io::ErrorKind::Other,
     };
-    std::io::Error::new(kind, error)
+    io::Error::new(kind, error)
+}
+
+/// Returned while a shard has no usable leader.
+pub const NO_LEADER: ShardError = ShardError::Unavailable { retry_after_ms: 150 };
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RequestError {
+    /// The request had no effect. Carries the leader's node name, if known.
+    NotLeader(Option<String>),
+    Shard(ShardError),
+}
+
+impl From<ShardError> for RequestError {
+    fn from(error: ShardError) -> Self {
+        Self::Shard(error)
+    }
 }

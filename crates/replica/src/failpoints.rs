@@ -34,7 +34,6 @@ pub const ANSWERED: &str = "link.answered";
 pub struct LinkFailpoints(Arc<dyn FailpointHook>);
 
 impl Default for LinkFailpoints {
-    /// Never pauses.
     fn default() -> Self {
         Self(Arc::new(NoFailpoints))
     }

@@ -1,8 +1,8 @@
 //! Fuzzes every decoder of peer messages and log records. Input must be rejected or round-trip, with memory use
 //! proportional to its size.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
 use kindred_core::cluster::membership::{self, ShardStatus};
@@ -21,7 +21,7 @@ use crate::cluster::identity::{ClusterIdentity, StoredIdentity};
 use crate::cluster::incarnation::{Incarnation, Incarnations};
 use crate::cluster::registry::{AddressBook, Announcement};
 use crate::raft::codec::{
-    Compact, decode_append_result, decode_transfer_result, encode_append_result, encode_transfer_result,
+    Compact, Malformed, decode_append_result, decode_transfer_result, encode_append_result, encode_transfer_result,
 };
 use crate::raft::network::decode_append;
 use crate::raft::snapshot::{Chunk, ChunkResponse};
@@ -42,6 +42,20 @@ fn check_round_trip<T: Compact>(seed: u64, values: &[T]) {
         if let Ok(read) = bounded(bytes, || T::decode(shared)) {
             let written = read.encode();
             assert_eq!(T::decode(written.clone()).unwrap().encode(), written);
+        }
+    });
+}
+
+fn check_codec<T: PartialEq + Debug>(
+    seed: u64,
+    values: &[T],
+    encode: fn(&T) -> Bytes,
+    decode: fn(Bytes) -> Result<T, Malformed>,
+) {
+    fuzz::run(seed, values.iter().map(|value| encode(value).to_vec()).collect(), ROUNDS, |bytes| {
+        let shared = Bytes::copy_from_slice(bytes);
+        if let Ok(read) = bounded(bytes, || decode(shared)) {
+            assert_eq!(decode(encode(&read)), Ok(read));
         }
     });
 }
@@ -75,7 +89,7 @@ fn entries() -> Vec<LogEntry> {
     ]
 }
 
-fn append() -> AppendEntriesRequest<Types> {
+pub(crate) fn append() -> AppendEntriesRequest<Types> {
     AppendEntriesRequest {
         vote: Vote::new_committed(4, u64::MAX),
         prev_log_id: Some(log_id(2, 0)),
@@ -123,28 +137,13 @@ fn follower_responses() {
         Err(StreamAppendError::Conflict(log_id(1, 2))),
         Err(StreamAppendError::HigherVote(Vote::new(5, 6))),
     ];
-    fuzz::run(11, appended.iter().map(|result| encode_append_result(result).to_vec()).collect(), ROUNDS, |bytes| {
-        let shared = Bytes::copy_from_slice(bytes);
-        if let Ok(read) = bounded(bytes, || decode_append_result(shared)) {
-            assert_eq!(decode_append_result(encode_append_result(&read)), Ok(read));
-        }
-    });
+    check_codec(11, &appended, encode_append_result, decode_append_result);
     let transferred = [
         Ok(()),
         Err(TransferLeaderError::VoteChanged { expected: Vote::new(1, 2), actual: Vote::new(3, 4) }),
         Err(TransferLeaderError::LogNotFlushed { expected: Some(log_id(1, 2)), actual: None }),
     ];
-    fuzz::run(
-        12,
-        transferred.iter().map(|result| encode_transfer_result(result).to_vec()).collect(),
-        ROUNDS,
-        |bytes| {
-            let shared = Bytes::copy_from_slice(bytes);
-            if let Ok(read) = bounded(bytes, || decode_transfer_result(shared)) {
-                assert_eq!(decode_transfer_result(encode_transfer_result(&read)), Ok(read));
-            }
-        },
-    );
+    check_codec(12, &transferred, encode_transfer_result, decode_transfer_result);
 }
 
 #[test]
@@ -157,16 +156,10 @@ fn snapshot_chunks_and_responses() {
 
 #[test]
 fn hello_and_bootstrap_messages() {
-    let hello = |cluster, lineage| Hello { format: 1, cluster, node_id: 7, name: "eu-0".into(), incarnations: lineage };
+    let hello = |cluster, incarnations| Hello { format: 1, cluster, node_id: 7, name: "eu-0".into(), incarnations };
     let cluster = Some(ClusterId([1; 16]));
-    check_round_trip(
-        15,
-        &[
-            hello(None, Incarnations::default()),
-            hello(cluster, Incarnations::default()),
-            hello(cluster, incarnations()),
-        ],
-    );
+    let first = Incarnations::default();
+    check_round_trip(15, &[hello(None, first), hello(cluster, first), hello(cluster, incarnations())]);
     let ids = || ReplicaIds(BTreeMap::from([(1, 2), (100, u64::MAX)]));
     check_round_trip(16, &[ids()]);
     check_round_trip(17, &[FormResponse { member: member("a"), ids: ids() }]);
@@ -176,7 +169,7 @@ fn hello_and_bootstrap_messages() {
 #[test]
 fn node_metadata() {
     let cluster_identity = ClusterIdentity { cluster: Some(ClusterId([1; 16])), bootstrapping: true };
-    let stored = |lineage| StoredIdentity { node_id: 7, name: "eu-0".into(), cluster_identity, incarnations: lineage };
+    let stored = |incarnations| StoredIdentity { node_id: 7, name: "eu-0".into(), cluster_identity, incarnations };
     check_round_trip(19, &[stored(Incarnations::default()), stored(incarnations())]);
     check_round_trip(
         20,

@@ -16,7 +16,6 @@ use crate::transport::frames::{FORMAT, Hello};
 
 const GOLDEN: &str = include_str!("golden.txt");
 
-/// Checks that `value` encodes to the golden bytes and that they decode back.
 fn check_golden<T: Compact>(name: &str, value: &T) {
     let line = GOLDEN.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')).unwrap();
     assert_eq!(hex(&value.encode()), line, "{name}");
@@ -36,17 +35,12 @@ fn encodings_match_golden_file() {
     check_golden("committed", &log_id(3, 41));
     let stored = StoredMembership::new(Some(log_id(1, 1)), membership.clone());
     check_golden("applied", &AppliedMeta { generation: 2, applied: Some(log_id(3, 41)), membership: stored });
+    let (node_id, name, incarnations) = (7, || "eu-0".to_owned(), Incarnations::default());
     let cluster_identity = ClusterIdentity { cluster, bootstrapping: false };
-    check_golden(
-        "node",
-        &StoredIdentity { node_id: 7, name: "eu-0".into(), cluster_identity, incarnations: Incarnations::default() },
-    );
+    check_golden("node", &StoredIdentity { node_id, name: name(), cluster_identity, incarnations });
     check_golden("blank", &LogEntry { log_id: log_id(4, 42), payload: EntryPayload::Blank });
     let entry = EntryPayload::Normal(Data(Bytes::from_static(b"entry")));
     check_golden("normal", &LogEntry { log_id: log_id(4, 43), payload: entry });
     check_golden("membership", &LogEntry { log_id: log_id(4, 44), payload: EntryPayload::Membership(membership) });
-    check_golden(
-        "hello",
-        &Hello { format: FORMAT, cluster, node_id: 7, name: "eu-0".into(), incarnations: Incarnations::default() },
-    );
+    check_golden("hello", &Hello { format: FORMAT, cluster, node_id, name: name(), incarnations });
 }

@@ -19,7 +19,7 @@
 //! | the node-to-node protocol | `transport` |
 //! | bootstrap, the node registry, membership changes | `cluster` |
 //! | timers, the outbox, account and slot migration | `leader` |
-//! | disaster recovery after a lost quorum | `recovery`, `cluster::incarnation` |
+//! | disaster recovery after a lost quorum | `recovery`, `cluster::fencing` |
 //!
 //! Invariants:
 //! - A replica id is random, generated once per data directory and shard, and never reused after data loss.
@@ -34,6 +34,7 @@ mod fuzz;
 #[cfg(test)]
 mod golden;
 mod host;
+mod internal;
 mod leader;
 pub mod metrics;
 pub mod raft;
@@ -44,7 +45,8 @@ mod transport;
 
 pub use error::Error;
 pub use host::readiness::ShardCounts;
-pub use host::shard_map::SharedShardMap;
-pub use host::{Options, ReplicaStatus, Replicas, Timings};
+pub use host::{Options, ReplicaStatus, Replicas};
+pub use raft::election::Timings;
 pub use replica::Replica;
+pub use state::shard_map::SharedShardMap;
 pub use transport::frames::FORMAT;

@@ -25,7 +25,6 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (SHARDS_UNREADY, "gauge", "", "Shards that keep this node from being ready"),
 ];
 
-/// Registers the descriptions.
 pub fn describe() {
     for (name, kind, labels, help) in ALL {
         match *kind {

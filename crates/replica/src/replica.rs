@@ -10,27 +10,30 @@ use kindred_core::id::{ClusterId, RegionIndex, ShardId};
 use kindred_core::limits::{PROPOSALS_QUEUED_MAX, PROPOSE_WITHIN_MS_MAX, TICK_INTERVAL_MS};
 use kindred_core::model::Rejection;
 use kindred_core::state_machine::admit::{AdmissionContext, examine};
-use kindred_core::state_machine::command::{Answer, Command, CommitResult, Envelope, Query, Submission};
-use kindred_core::state_machine::query::answer;
+use kindred_core::state_machine::command::{Command, Envelope, Submission};
+use kindred_core::state_machine::outcome::CommitResult;
+use kindred_core::state_machine::query::{Answer, Query, answer};
 use kindred_core::state_machine::state::{Key, ReadError, Record, View as _};
 use kindred_wire::routing::bulk_throttle::BulkThrottle;
 use kindred_wire::shards::{ReadResult, ShardError};
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::errors::{ClientWriteError, RaftError};
+use openraft::errors::RaftError;
 use openraft::{Instant as _, ReadPolicy};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::cluster::membership::JoinQueue;
+use crate::error::{Error, NO_LEADER, RequestError};
 use crate::host::batch_verifier::BatchVerifier;
 use crate::host::region_keys::Keyring;
 use crate::raft::election::ElectionTimer;
 use crate::raft::freshness::Freshness;
 use crate::raft::log_store::LogStore;
-use crate::raft::network::leader_age_ms;
+use crate::raft::network::{Network, leader_age_ms};
 use crate::raft::proposer::{Proposal, Proposer};
 use crate::raft::snapshot::SnapshotReceiver;
-use crate::raft::types::{Member, Raft, Types};
+use crate::raft::state_machine::{Raft, StateMachine};
+use crate::raft::types::{Member, Types};
 use crate::state::State;
 use crate::transport::client::{CallError, PeerPool};
 use crate::transport::frames::{Frame, Kind};
@@ -46,22 +49,6 @@ const LEADER_CONTACT_MAX_MS: u64 = 5_000;
 const WOULD_LEAD_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum lag, in entries, of a leadership transfer target.
 const TRANSFER_LAG_MAX: u64 = 16;
-/// Retry hint while a shard has no leader.
-pub const NO_LEADER_RETRY_MS: u64 = 150;
-
-/// Why a replica did not handle a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum RequestError {
-    /// The request had no effect. Carries the leader's node name, if known.
-    NotLeader(Option<String>),
-    Shard(ShardError),
-}
-
-impl From<ShardError> for RequestError {
-    fn from(error: ShardError) -> Self {
-        Self::Shard(error)
-    }
-}
 
 pub struct Replica {
     /// Random and never reused.
@@ -96,7 +83,6 @@ struct Candidate {
     is_eligible: bool,
 }
 
-/// Dependencies of a [`Replica`].
 pub struct ReplicaParts {
     pub id: u64,
     /// `None` for the directory shard.
@@ -112,18 +98,13 @@ pub struct ReplicaParts {
 }
 
 impl Replica {
-    /// Starts Raft on the stored log and state.
-    pub async fn start(
-        parts: ReplicaParts,
-        config: Arc<openraft::Config>,
-        network: crate::raft::network::Network,
-    ) -> Result<Self, crate::error::Error> {
-        let machine = crate::raft::state_machine::StateMachine::new(parts.state.clone());
+    pub async fn start(parts: ReplicaParts, config: Arc<openraft::Config>, network: Network) -> Result<Self, Error> {
+        let machine = StateMachine::new(parts.state.clone());
         #[cfg(kindred_mutants)]
         let peers = network.peers.clone();
         let raft_cell = network.raft.clone();
         let started = Raft::new(parts.id, config, network, parts.log, machine).await;
-        let raft: Raft = started.map_err(|error| crate::error::Error::Raft(error.to_string()))?;
+        let raft: Raft = started.map_err(|error| Error::Raft(error.to_string()))?;
         let _ = raft_cell.set(raft.clone());
         let (proposals, queue) = mpsc::channel(PROPOSALS_QUEUED_MAX);
         let proposer = Proposer::new(raft.clone(), parts.state.clone(), parts.env.clone());
@@ -179,15 +160,11 @@ impl Replica {
     }
 
     pub fn term(&self) -> u64 {
-        let metrics = self.raft.metrics();
-        metrics.borrow_watched().current_term
+        self.raft.metrics().borrow_watched().current_term
     }
 
-    /// The error that stopped Raft, if any.
     pub fn fatal_error(&self) -> Option<String> {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.running_state.as_ref().err().map(ToString::to_string)
+        self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
     }
 
     fn not_leader(&self) -> RequestError {
@@ -201,7 +178,7 @@ impl Replica {
         }
         // Nonces cannot be checked without the region keys. Another replica can take over.
         if submission.proof.is_some() && self.ticket_keys().active().is_none() {
-            return Err(ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS }.into());
+            return Err(NO_LEADER.into());
         }
         let time_limit = Duration::from_millis(submission.propose_within_ms.min(PROPOSE_WITHIN_MS_MAX));
         let deadline = Instant::now() + time_limit;
@@ -251,8 +228,7 @@ impl Replica {
 
     /// Call before reporting a key as gone: it may only be newer than the local copy.
     async fn refresh_keys(&self) -> Result<(), RequestError> {
-        let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
-        if self.keyring.refresh().await { Ok(()) } else { Err(unavailable.into()) }
+        if self.keyring.refresh().await { Ok(()) } else { Err(NO_LEADER.into()) }
     }
 
     fn admission_context<'a>(&'a self, keys: &'a TicketKeys, now_ms: u64) -> AdmissionContext<'a> {
@@ -277,14 +253,11 @@ impl Replica {
 
     /// On a read error, logs it, records any corruption and returns `None`.
     pub fn ok_or_report<T>(&self, read: Result<T, ReadError>) -> Option<T> {
-        match read {
-            Ok(read) => Some(read),
-            Err(error) => {
-                tracing::error!(shard = self.shard().0, %error, "cannot read record");
-                self.state.health().record_error(&error.into());
-                None
-            }
-        }
+        read.map_err(|error| {
+            tracing::error!(shard = self.shard().0, %error, "cannot read record");
+            self.state.health().record_error(&error.into());
+        })
+        .ok()
     }
 
     fn ok_or_unavailable<T>(&self, read: Result<T, ReadError>) -> Result<T, RequestError> {
@@ -327,10 +300,10 @@ impl Replica {
                 let error: RaftError<Types, openraft::errors::LinearizableReadError<Types>> = error;
                 match error.forward_to_leader() {
                     Some(_) => Err(self.not_leader()),
-                    None => Err(ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS }.into()),
+                    None => Err(NO_LEADER.into()),
                 }
             }
-            Ok(Ok(Err(_))) | Err(_) => Err(ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS }.into()),
+            Ok(Ok(Err(_))) | Err(_) => Err(NO_LEADER.into()),
         }
     }
 
@@ -381,7 +354,7 @@ impl Replica {
     /// Reads local state and reports its staleness.
     pub fn query_local(&self, query: &Query) -> Result<ReadResult, RequestError> {
         let Some(age_ms) = self.age_ms() else {
-            return Err(ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS }.into());
+            return Err(NO_LEADER.into());
         };
         self.run_query(query, age_ms)
     }
@@ -542,17 +515,6 @@ impl Replica {
     pub async fn stop(&self) {
         self.proposer.abort();
         let _ = self.raft.shutdown().await;
-    }
-}
-
-/// Maps a failed write to the error returned for each of the entry's commands.
-pub fn from_write_error(error: &RaftError<Types, ClientWriteError<Types>>) -> RequestError {
-    match error {
-        // openraft guarantees that the entry was not appended.
-        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
-            RequestError::NotLeader(forward.leader_node.as_ref().map(|member| member.name.clone()))
-        }
-        _ => ShardError::OutcomeUnknown.into(),
     }
 }
 

@@ -23,7 +23,8 @@ impl RocksEngine {
     pub fn open(path: &Path) -> Result<Arc<Self>, Error> {
         check_current_file(path)?;
         wal::check(path)?;
-        let db = DB::open_cf_descriptors(&options::database(), path, options::columns()).map_err(error::from_open)?;
+        let db =
+            DB::open_cf_descriptors(&options::database(), path, options::columns()).map_err(error::from_rocksdb)?;
         tracing::info!(path = %path.display(), "store opened");
         Ok(Arc::new(Self { db: Arc::new(db), path: path.to_owned() }))
     }
@@ -46,9 +47,8 @@ fn check_current_file(path: &Path) -> Result<(), Error> {
     if path.join("CURRENT").exists() || !path.exists() {
         return Ok(());
     }
-    let io = |error: std::io::Error| Error::Io(error.to_string());
-    for file in std::fs::read_dir(path).map_err(io)? {
-        let name = file.map_err(io)?.file_name();
+    for file in std::fs::read_dir(path).map_err(error::from_io)? {
+        let name = file.map_err(error::from_io)?.file_name();
         let name = name.to_string_lossy();
         if name.starts_with("MANIFEST-") || name.ends_with(".sst") || name == "IDENTITY" {
             return Err(Error::Corrupt(format!("CURRENT is missing although {name} exists")));

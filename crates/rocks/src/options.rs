@@ -1,5 +1,4 @@
-//! RocksDB options. Regardless of load, it uses at most 128 MiB of memtables, 128 MiB of block cache and 512 open
-//! files.
+//! RocksDB options. Under any load it uses at most 128 MiB of memtables, 128 MiB of block cache and 512 open files.
 
 use kindred_store::engine::Column;
 use rocksdb::{
@@ -51,12 +50,10 @@ fn column_options(column: Column, cache: &Cache) -> Options {
     // fill the cache and be reread on every lookup.
     blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     blocks.set_partition_filters(true);
+    let mut options = Options::default();
     if column == Column::State {
         // Most lookups of stored replies and outcomes miss. Ten bits per key answer 99% of those from memory.
         blocks.set_bloom_filter(10.0, false);
-    }
-    let mut options = Options::default();
-    if column == Column::State {
         // A Bloom filter for the memtable as well.
         options.set_memtable_whole_key_filtering(true);
         options.set_memtable_prefix_bloom_ratio(0.05);

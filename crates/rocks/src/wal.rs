@@ -14,32 +14,29 @@ use std::path::Path;
 
 use kindred_store::engine::Error;
 
+use crate::error::from_io;
+
 const BLOCK: usize = 32 * 1024;
 const HEADER: usize = 7;
 
-/// Checks every log file in `directory`.
 pub(crate) fn check(directory: &Path) -> Result<(), Error> {
     let files = match std::fs::read_dir(directory) {
         Ok(files) => files,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(io(&error)),
+        Err(error) => return Err(from_io(error)),
     };
     for file in files {
-        let path = file.map_err(|error| io(&error))?.path();
+        let path = file.map_err(from_io)?.path();
         let number = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
         let numbered = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
         if numbered && path.extension().is_some_and(|extension| extension == "log") {
-            let found = File::open(&path).and_then(find_corruption).map_err(|error| io(&error))?;
+            let found = File::open(&path).and_then(find_corruption).map_err(from_io)?;
             if let Some(what) = found {
                 return Err(Error::Corrupt(format!("{what} in {}", path.display())));
             }
         }
     }
     Ok(())
-}
-
-fn io(error: &std::io::Error) -> Error {
-    Error::Io(error.to_string())
 }
 
 /// Describes any corruption that RocksDB would silently skip.
@@ -111,7 +108,6 @@ fn is_record(bytes: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use kindred_test_support::fuzz;
 
     use super::*;

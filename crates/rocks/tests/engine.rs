@@ -70,6 +70,16 @@ fn flip(path: &Path, at: impl Fn(usize) -> usize) {
     fs::write(path, bytes).unwrap();
 }
 
+/// A closed store with `count` entries whose write-ahead log was changed by `edit`.
+fn store_with_edited_wal(count: u32, edit: impl FnOnce(&mut Vec<u8>)) -> TempDir {
+    let directory = populated_store(count, false);
+    let log = write_ahead_log(directory.path());
+    let mut bytes = fs::read(&log).unwrap();
+    edit(&mut bytes);
+    fs::write(&log, bytes).unwrap();
+    directory
+}
+
 fn count(engine: &RocksEngine) -> usize {
     engine.scan(Column::Log, &[0], &[1], 10_000).unwrap().len()
 }
@@ -106,35 +116,27 @@ fn record_offsets(log: &[u8]) -> Vec<usize> {
 fn zeroed_wal_gap_fails_open() {
     // Gaps in logs of one and of several blocks. RocksDB alone would open these and lose entries.
     for (count, hole) in [(100, 300), (100, 7), (1_000, 300), (1_000, 40_000)] {
-        let directory = populated_store(count, false);
-        let log = write_ahead_log(directory.path());
-        let mut bytes = fs::read(&log).unwrap();
-        let start = record_offsets(&bytes[..20_000])[50];
-        bytes[start..start + hole].fill(0);
-        fs::write(&log, bytes).unwrap();
+        let directory = store_with_edited_wal(count, |bytes| {
+            let start = record_offsets(&bytes[..20_000])[50];
+            bytes[start..start + hole].fill(0);
+        });
         expect_corrupt(directory.path());
     }
 }
 
 #[test]
 fn bad_length_in_last_block_fails_open() {
-    let directory = populated_store(100, false);
-    let log = write_ahead_log(directory.path());
-    let start = record_offsets(&fs::read(&log).unwrap())[50];
-    let mut bytes = fs::read(&log).unwrap();
-    bytes[start + 5] ^= 0x40;
-    fs::write(&log, bytes).unwrap();
+    let directory = store_with_edited_wal(100, |bytes| {
+        let start = record_offsets(bytes)[50];
+        bytes[start + 5] ^= 0x40;
+    });
     expect_corrupt(directory.path());
 }
 
 #[test]
 fn trailing_wal_zeros_are_accepted() {
     for zeros in [1, 7, 5_000, 70_000] {
-        let directory = populated_store(100, false);
-        let log = write_ahead_log(directory.path());
-        let mut bytes = fs::read(&log).unwrap();
-        bytes.resize(bytes.len() + zeros, 0);
-        fs::write(&log, bytes).unwrap();
+        let directory = store_with_edited_wal(100, |bytes| bytes.resize(bytes.len() + zeros, 0));
         assert_eq!(count(&RocksEngine::open(directory.path()).unwrap()), 100);
     }
 }
@@ -147,22 +149,17 @@ fn corrupt_last_record_is_detected_except_in_length() {
         assert_eq!(matches!(RocksEngine::open(directory.path()), Err(Error::Corrupt(_))), detected);
     }
     // Known limitation: this is indistinguishable from a write torn by power loss.
-    let directory = populated_store(100, false);
-    let log = write_ahead_log(directory.path());
-    let start = *record_offsets(&fs::read(&log).unwrap()).last().unwrap();
-    let mut bytes = fs::read(&log).unwrap();
-    bytes[start + 5] ^= 0x40;
-    fs::write(&log, bytes).unwrap();
+    let directory = store_with_edited_wal(100, |bytes| {
+        let start = *record_offsets(bytes).last().unwrap();
+        bytes[start + 5] ^= 0x40;
+    });
     assert_eq!(count(&RocksEngine::open(directory.path()).unwrap()), 99);
 }
 
 #[test]
 fn torn_tail_loses_only_the_last_batch() {
     for torn in [1, 50, 200] {
-        let directory = populated_store(100, false);
-        let log = write_ahead_log(directory.path());
-        let bytes = fs::read(&log).unwrap();
-        fs::write(&log, &bytes[..bytes.len() - torn]).unwrap();
+        let directory = store_with_edited_wal(100, |bytes| bytes.truncate(bytes.len() - torn));
         let engine = RocksEngine::open(directory.path()).unwrap();
         assert_eq!(count(&engine), 99);
         engine.commit(put(99), Durability::Synced).unwrap();

@@ -61,7 +61,6 @@ pub enum Error {
     Io(String),
 }
 
-/// A key and its value.
 pub type Pair = (Vec<u8>, Bytes);
 
 /// Read access to a snapshot or, on the engine itself, to the latest state. Keys are ordered as unsigned bytes. A range

@@ -1,7 +1,5 @@
 //! Group commit. A node's single log writer merges the appends and votes of all shards into one synced write, then runs
-//! their callbacks in order.
-//!
-//! The queue fills during each sync, so groups grow with load.
+//! their callbacks in order. The queue fills during each sync, so groups grow with load.
 //!
 //! The queue is unbounded, so that [`LogWriter::submit`] never blocks an async caller. In practice it holds a few items
 //! per replica: one vote, and one entry on a leader or up to openraft's `max_payload_entries` on a follower.
@@ -103,8 +101,7 @@ impl LogWriter {
         Self { chain: Some(Arc::default()), ..self.clone() }
     }
 
-    /// Queues `batch`. Batches become durable in submission order. `done` runs on the writer and must not block or
-    /// panic.
+    /// Queues `batch`. Batches become durable in order. `done` runs on the writer and must not block or panic.
     pub fn submit(&self, batch: Batch, done: Callback) {
         let bytes = size(&batch);
         if let Err(refused) = self.queue.send(Item { batch, bytes, done, chain: self.chain.clone() }) {

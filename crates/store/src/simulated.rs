@@ -78,7 +78,6 @@ impl SimEngine {
         Arc::default()
     }
 
-    /// The number of batches that are visible but not durable.
     pub fn unsynced(&self) -> usize {
         self.disk.lock().unsynced.len()
     }

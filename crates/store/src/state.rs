@@ -2,16 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId, ShardId, TicketId};
 use kindred_core::model::{Account, RevocationBatch, Stub, TicketOutcome, Tombstone};
-use kindred_core::state_machine::command::OutboxItem;
+use kindred_core::state_machine::outcome::OutboxItem;
 use kindred_core::state_machine::state::{Change, Key, ReadError, Record, Timer, View, key_hash};
 
 use crate::codec::{self, Malformed};
 use crate::engine::{self, Batch, Column, Read, Write};
-use crate::keys;
+use crate::keys::{self, KeyRange};
 
 /// A view of one generation of a shard's state.
 ///
@@ -29,10 +28,6 @@ impl<'a> StateView<'a> {
         Self { read, shard, generation }
     }
 
-    fn value(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        self.read.get(Column::State, key).map_err(engine_error)
-    }
-
     /// Up to `limit` keys of any kind, in order, starting after `after`.
     pub fn keys(&self, after: Option<&Key>, limit: usize) -> Result<Vec<Key>, ReadError> {
         let (first, to) = keys::state_range(self.shard, self.generation);
@@ -41,7 +36,19 @@ impl<'a> StateView<'a> {
         pairs.iter().map(|(key, _)| Ok(keys::parse_state(key).map_err(decode_error)?.2)).collect()
     }
 
-    fn range(&self, (from, to): (Vec<u8>, Vec<u8>), limit: usize) -> Result<Vec<(Key, Record)>, ReadError> {
+    /// Reads a range whose records must all be accepted by `pick`.
+    fn select<T>(
+        &self,
+        range: KeyRange,
+        limit: usize,
+        error: &'static str,
+        pick: fn((Key, Record)) -> Option<T>,
+    ) -> Result<Vec<T>, ReadError> {
+        let all = self.range(range, limit)?.into_iter();
+        all.map(|pair| pick(pair).ok_or_else(|| decode_error(Malformed(error)))).collect()
+    }
+
+    fn range(&self, (from, to): KeyRange, limit: usize) -> Result<Vec<(Key, Record)>, ReadError> {
         let pairs = self.read.scan(Column::State, &from, &to, limit).map_err(engine_error)?;
         pairs
             .into_iter()
@@ -56,59 +63,49 @@ impl<'a> StateView<'a> {
 
 impl View for StateView<'_> {
     fn get(&self, key: &Key) -> Result<Option<Record>, ReadError> {
-        let value = self.value(&keys::state(self.shard, self.generation, key))?;
+        let value =
+            self.read.get(Column::State, &keys::state(self.shard, self.generation, key)).map_err(engine_error)?;
         value.map(|value| codec::decode_record(key, &value).map_err(decode_error)).transpose()
     }
 
     fn timers(&self, until_ms: u64, limit: usize) -> Result<Vec<(u64, Timer)>, ReadError> {
-        let due = self.range(keys::timers_range(self.shard, self.generation, until_ms), limit)?;
-        due.into_iter()
-            .map(|(key, _)| match key {
-                Key::Timer(due_ms, timer) => Ok((due_ms, timer)),
-                _ => Err(decode_error(Malformed("unexpected record among the timers"))),
-            })
-            .collect()
+        let range = keys::timers_range(self.shard, self.generation, until_ms);
+        self.select(range, limit, "unexpected record among the timers", |pair| match pair {
+            (Key::Timer(due_ms, timer), _) => Some((due_ms, timer)),
+            _ => None,
+        })
     }
 
     fn outbox(&self, from: u64, limit: usize) -> Result<Vec<OutboxItem>, ReadError> {
-        let items = self.range(keys::outbox_range(self.shard, self.generation, from), limit)?;
-        items
-            .into_iter()
-            .map(|(_, record)| match record {
-                Record::Outbox(item) => Ok(item),
-                _ => Err(decode_error(Malformed("unexpected record in the outbox"))),
-            })
-            .collect()
+        let range = keys::outbox_range(self.shard, self.generation, from);
+        self.select(range, limit, "unexpected record in the outbox", |pair| match pair {
+            (_, Record::Outbox(item)) => Some(item),
+            _ => None,
+        })
     }
 
     fn accounts(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<Account>, ReadError> {
-        let all = self.range(keys::accounts_range(self.shard, self.generation, after), limit)?;
-        all.into_iter()
-            .map(|(_, record)| match record {
-                Record::Account(account) => Ok(account),
-                _ => Err(decode_error(Malformed("unexpected record among the accounts"))),
-            })
-            .collect()
+        let range = keys::accounts_range(self.shard, self.generation, after);
+        self.select(range, limit, "unexpected record among the accounts", |pair| match pair {
+            (_, Record::Account(account)) => Some(account),
+            _ => None,
+        })
     }
 
     fn stubs(&self, account: &AccountId, limit: usize) -> Result<Vec<Stub>, ReadError> {
-        let all = self.range(keys::stubs_range(self.shard, self.generation, account), limit)?;
-        all.into_iter()
-            .map(|(_, record)| match record {
-                Record::Stub(stub) => Ok(stub),
-                _ => Err(decode_error(Malformed("unexpected record among the stubs"))),
-            })
-            .collect()
+        let range = keys::stubs_range(self.shard, self.generation, account);
+        self.select(range, limit, "unexpected record among the stubs", |pair| match pair {
+            (_, Record::Stub(stub)) => Some(stub),
+            _ => None,
+        })
     }
 
     fn outcomes(&self, account: &AccountId, limit: usize) -> Result<Vec<(TicketId, TicketOutcome)>, ReadError> {
-        let all = self.range(keys::outcomes_range(self.shard, self.generation, account), limit)?;
-        all.into_iter()
-            .map(|pair| match pair {
-                (Key::Outcome(_, ticket), Record::Outcome(outcome)) => Ok((ticket, outcome)),
-                _ => Err(decode_error(Malformed("unexpected record among the outcomes"))),
-            })
-            .collect()
+        let range = keys::outcomes_range(self.shard, self.generation, account);
+        self.select(range, limit, "unexpected record among the outcomes", |pair| match pair {
+            (Key::Outcome(_, ticket), Record::Outcome(outcome)) => Some((ticket, outcome)),
+            _ => None,
+        })
     }
 
     fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError> {
@@ -123,24 +120,19 @@ impl View for StateView<'_> {
     }
 
     fn key_hashes(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError> {
-        let all = self.range(keys::key_index_range(self.shard, self.generation, account), limit)?;
-        all.into_iter()
-            .map(|pair| match pair {
-                (Key::KeyIndex(_, mark), Record::KeyIndex(session)) => Ok((mark, session)),
-                _ => Err(decode_error(Malformed("unexpected record in the device key index"))),
-            })
-            .collect()
+        let range = keys::key_index_range(self.shard, self.generation, account);
+        self.select(range, limit, "unexpected record in the device key index", |pair| match pair {
+            (Key::KeyIndex(_, hash), Record::KeyIndex(session)) => Some((hash, session)),
+            _ => None,
+        })
     }
 
     fn tombstones(&self, account: &AccountId, limit: usize) -> Result<Vec<Tombstone>, ReadError> {
-        let found = self.range(keys::tombstones_range(self.shard, self.generation, account), limit)?;
-        found
-            .into_iter()
-            .map(|(_, record)| match record {
-                Record::Tombstone(tombstone) => Ok(tombstone),
-                _ => Err(decode_error(Malformed("unexpected record among the tombstones"))),
-            })
-            .collect()
+        let range = keys::tombstones_range(self.shard, self.generation, account);
+        self.select(range, limit, "unexpected record among the tombstones", |pair| match pair {
+            (_, Record::Tombstone(tombstone)) => Some(tombstone),
+            _ => None,
+        })
     }
 
     fn account_records(&self, account: &AccountId, limit: usize) -> Result<Vec<(Key, Record)>, ReadError> {
@@ -152,13 +144,11 @@ impl View for StateView<'_> {
     }
 
     fn revoked(&self, after: u64, limit: usize) -> Result<Vec<(u64, RevocationBatch)>, ReadError> {
-        let all = self.range(keys::revoked_range(self.shard, self.generation, after), limit)?;
-        all.into_iter()
-            .map(|pair| match pair {
-                (Key::Revoked(log_index), Record::Revoked(revoked)) => Ok((log_index, revoked)),
-                _ => Err(decode_error(Malformed("unexpected record among the revocations"))),
-            })
-            .collect()
+        let range = keys::revoked_range(self.shard, self.generation, after);
+        self.select(range, limit, "unexpected record among the revocations", |pair| match pair {
+            (Key::Revoked(log_index), Record::Revoked(revoked)) => Some((log_index, revoked)),
+            _ => None,
+        })
     }
 
     fn suspensions(
@@ -166,13 +156,11 @@ impl View for StateView<'_> {
         after: Option<&AccountId>,
         limit: usize,
     ) -> Result<Vec<(AccountId, Vec<Suspension>)>, ReadError> {
-        let all = self.range(keys::suspensions_range(self.shard, self.generation, after), limit)?;
-        all.into_iter()
-            .map(|pair| match pair {
-                (Key::Suspensions(account), Record::Suspensions(all)) => Ok((account, all)),
-                _ => Err(decode_error(Malformed("unexpected record among the suspensions"))),
-            })
-            .collect()
+        let range = keys::suspensions_range(self.shard, self.generation, after);
+        self.select(range, limit, "unexpected record among the suspensions", |pair| match pair {
+            (Key::Suspensions(account), Record::Suspensions(all)) => Some((account, all)),
+            _ => None,
+        })
     }
 }
 
@@ -200,21 +188,21 @@ pub fn writes(shard: ShardId, generation: u32, changes: &[Change]) -> Batch {
         batch.push(Write::Put(Column::State, at, codec::encode_record(record)));
         match (key, record) {
             (Key::Tombstone(account, _), Record::Tombstone(tombstone)) => {
-                let mark = key_hash(account, &tombstone.session.device_key);
-                let latest = ended.entry((account, mark)).or_insert(tombstone);
+                let hash = key_hash(account, &tombstone.session.device_key);
+                let latest = ended.entry((account, hash)).or_insert(tombstone);
                 if latest.set_version <= tombstone.set_version {
                     *latest = tombstone;
                 }
             }
             // Index keys sort after tombstones.
-            (Key::KeyIndex(account, mark), _) => {
-                ended.remove(&(account, *mark));
+            (Key::KeyIndex(account, hash), _) => {
+                ended.remove(&(account, *hash));
             }
             _ => {}
         }
     }
-    for ((account, mark), tombstone) in ended {
-        let at = keys::state(shard, generation, &Key::KeyIndex(account.clone(), mark));
+    for ((account, hash), tombstone) in ended {
+        let at = keys::state(shard, generation, &Key::KeyIndex(account.clone(), hash));
         let session = Record::KeyIndex(tombstone.session.id);
         batch.push(Write::Put(Column::State, at, codec::encode_record(&session)));
     }

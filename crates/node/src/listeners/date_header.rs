@@ -6,7 +6,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use kindred_core::env::Env;
 
-/// Sets `date` on every response.
 #[derive(Clone)]
 pub struct DateLayer(Env);
 
@@ -24,7 +23,6 @@ impl<S> tower::Layer<S> for DateLayer {
     }
 }
 
-/// See [`DateLayer`].
 #[derive(Clone)]
 pub struct DateService<S> {
     inner: S,

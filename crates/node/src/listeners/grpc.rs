@@ -33,7 +33,6 @@ const PREFACE_BYTES: usize = 24;
 /// Delay after a failed accept, for example when file descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// The routes and limits of one listener.
 pub(crate) struct GrpcServer {
     /// Metric label: `gateway` or `node`.
     pub(crate) name: &'static str,
@@ -48,8 +47,8 @@ pub(crate) struct GrpcServer {
 }
 
 /// Serves until `stop` is cancelled, then drains the connections. Aborting the task cuts them.
-pub(crate) fn spawn(served: GrpcServer, listener: Box<dyn Listener>, stop: CancellationToken) -> JoinHandle<()> {
-    tokio::spawn(Arc::new(served).run(listener, stop))
+pub(crate) fn spawn(server: GrpcServer, listener: Box<dyn Listener>, stop: CancellationToken) -> JoinHandle<()> {
+    tokio::spawn(Arc::new(server).run(listener, stop))
 }
 
 impl GrpcServer {
@@ -97,11 +96,11 @@ impl GrpcServer {
                 continue;
             };
             let secured = listener.secure(stream);
-            let (served, stop) = (self.clone(), stop.clone());
+            let (server, stop) = (self.clone(), stop.clone());
             connections.spawn(async move {
-                if let Some((stream, caller)) = served.admit(secured).await {
-                    let _open = ConnectionGauge::new(served.name);
-                    served.serve(stream, caller, stop).await;
+                if let Some((stream, caller)) = server.admit(secured).await {
+                    let _open = ConnectionGauge::new(server.name);
+                    server.serve(stream, caller, stop).await;
                 }
                 drop(permit);
             });

@@ -1,5 +1,5 @@
 //! The gRPC and plain HTTP listeners, with their connection limits.
 
-pub(crate) mod date_header;
+mod date_header;
 pub(crate) mod grpc;
 pub mod plaintext;

@@ -33,7 +33,7 @@ const CONNECTION_GRACE: Duration = Duration::from_secs(5);
 /// [`Limits`] apply.
 pub async fn serve_grpc(listener: Box<dyn Listener>, routes: Routes, connections_max: usize, env: &Env) {
     let limits = Limits::default();
-    let served = GrpcServer {
+    let server = GrpcServer {
         name: "gateway",
         routes: DateLayer::new(env.clone()).layer(routes.prepare()),
         limits,
@@ -43,7 +43,7 @@ pub async fn serve_grpc(listener: Box<dyn Listener>, routes: Routes, connections
         env: env.clone(),
         log_limiter: LogLimiter::new(env.clone()),
     };
-    Arc::new(served).run(listener, CancellationToken::new()).await;
+    Arc::new(server).run(listener, CancellationToken::new()).await;
 }
 
 /// Serves HTTP/1.1 until dropped. Connections beyond `connections_max` are closed.

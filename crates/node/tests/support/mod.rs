@@ -19,7 +19,6 @@ use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-/// Timeout for anything that a test waits for.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct TestClock(Instant);
@@ -45,11 +44,8 @@ impl Entropy for TestEntropy {
 /// Simulated result of the TLS handshake.
 #[derive(Clone)]
 pub enum Handshake {
-    /// Plaintext.
     None,
-    /// Authenticates as this caller.
     Authenticates(Caller),
-    /// Never completes.
     Stalls,
 }
 
@@ -107,9 +103,17 @@ pub struct TestNode {
 }
 
 impl TestNode {
-    /// Starts in plaintext mode.
     pub async fn start(limits: Limits) -> Self {
         Self::start_with(limits, Handshake::None, Some(Plaintext { gateway: Role::Gateway })).await
+    }
+
+    pub async fn start_alone() -> Self {
+        Self::start_with_peers(&[], Limits::default(), Handshake::None, Some(Plaintext { gateway: Role::Gateway }))
+            .await
+    }
+
+    pub async fn dial(&self) -> Stream {
+        Tcp.dial(self.gateway.clone()).await.unwrap()
     }
 
     pub async fn start_with(limits: Limits, handshake: Handshake, plaintext: Option<Plaintext>) -> Self {
@@ -177,7 +181,6 @@ pub async fn check_responds(channel: &Channel) -> Result<(), tonic::Status> {
     tokio::time::timeout(TIMEOUT, check).await.expect("the health check timed out").map(drop)
 }
 
-/// Polls until the condition holds.
 pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !condition().await {

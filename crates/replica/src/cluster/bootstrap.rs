@@ -31,13 +31,12 @@ use crate::cluster::identity::ClusterIdentity;
 use crate::cluster::membership::is_member;
 use crate::error::Error;
 use crate::host::Replicas;
-use crate::raft::codec::{Compact, Malformed};
+use crate::raft::codec::{Compact, Malformed, compact_struct};
 use crate::raft::types::Member;
 use crate::transport::client::{CallError, PROBE_AFTER, PROBE_TIMEOUT, PeerConnection};
 use crate::transport::frames::{Failure, Frame, Hello, Kind, PeerError};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Interval between probes of silent peers.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum uptime before bootstrap, long enough for an existing cluster to probe this node.
 const BOOTSTRAP_DELAY: Duration = Duration::from_millis(1_500);
@@ -48,7 +47,6 @@ const _: () = assert!(PROBE_INTERVAL.as_millis() + 2 * PROBE_TIMEOUT.as_millis()
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Joining includes catch-up, which grows with shard size. A request that times out is retried.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(35);
-/// How often a replica checks that it is still a member.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The period in which this node may bootstrap a cluster, and the latest reason why it has none.
@@ -138,9 +136,9 @@ enum BootstrapBlocked {
     Replica(#[from] Error),
 }
 
-async fn call_peer(link: &Arc<PeerConnection>, kind: Kind, payload: Bytes) -> Result<Bytes, BootstrapBlocked> {
-    let response = link.call(Frame::to_node(kind, payload), RPC_TIMEOUT).await;
-    response.map_err(|error| BootstrapBlocked::Peer(link.name().to_owned(), error))
+async fn call_peer(peer: &Arc<PeerConnection>, kind: Kind, payload: Bytes) -> Result<Bytes, BootstrapBlocked> {
+    let response = peer.call(Frame::to_node(kind, payload), RPC_TIMEOUT).await;
+    response.map_err(|error| BootstrapBlocked::Peer(peer.name().to_owned(), error))
 }
 
 /// Joins a peer's cluster, or starts a new one if all peers are empty and this is the bootstrap node.
@@ -148,10 +146,10 @@ async fn find_cluster(replicas: &Arc<Replicas>) -> Result<(), BootstrapBlocked> 
     let writer = &replicas.log_writer;
     let mut empty = 0;
     let mut failed = None;
-    for link in replicas.peer_pool.all() {
+    for peer in replicas.peer_pool.all() {
         // Ask again: the hello from connection time may be stale.
-        let hello = match call_peer(&link, Kind::Ping, Bytes::new()).await {
-            Ok(response) => Hello::decode(response).map_err(|_| BootstrapBlocked::Malformed(link.name().to_owned()))?,
+        let hello = match call_peer(&peer, Kind::Ping, Bytes::new()).await {
+            Ok(response) => Hello::decode(response).map_err(|_| BootstrapBlocked::Malformed(peer.name().to_owned()))?,
             Err(error) => {
                 failed = Some(error);
                 continue;
@@ -187,7 +185,7 @@ async fn find_cluster(replicas: &Arc<Replicas>) -> Result<(), BootstrapBlocked> 
     if !replicas.bootstrap_window.is_open() {
         return Err(BootstrapBlocked::WindowClosed);
     }
-    let cluster = ClusterId(replicas.env().random());
+    let cluster = ClusterId(replicas.env.random());
     replicas.identity().set_cluster(writer, ClusterIdentity { cluster: Some(cluster), bootstrapping: true }).await?;
     tracing::info!(%cluster, "bootstrapping a new cluster");
     Ok(())
@@ -220,9 +218,9 @@ async fn initialize_cluster(replicas: &Arc<Replicas>, cluster: ClusterId) -> Res
             members.entry(shard).or_default().insert(replica, member.clone());
         }
     };
-    for link in replicas.peer_pool.all() {
-        let response = call_peer(&link, Kind::Form, cluster.encode()).await?;
-        let formed = FormResponse::decode(response).map_err(|_| BootstrapBlocked::Malformed(link.name().to_owned()))?;
+    for peer in replicas.peer_pool.all() {
+        let response = call_peer(&peer, Kind::Form, cluster.encode()).await?;
+        let formed = FormResponse::decode(response).map_err(|_| BootstrapBlocked::Malformed(peer.name().to_owned()))?;
         add(formed.ids, formed.member);
     }
     add(open_all(replicas).await?, replicas.member());
@@ -233,11 +231,8 @@ async fn initialize_cluster(replicas: &Arc<Replicas>, cluster: ClusterId) -> Res
             Err(error) => return Err(Error::Raft(error.to_string()).into()),
         }
     }
-    replicas
-        .identity()
-        .set_cluster(&replicas.log_writer, ClusterIdentity { cluster: Some(cluster), bootstrapping: false })
-        .await?;
-    Ok(())
+    let formed = ClusterIdentity { cluster: Some(cluster), bootstrapping: false };
+    Ok(replicas.identity().set_cluster(&replicas.log_writer, formed).await?)
 }
 
 async fn open_all(replicas: &Arc<Replicas>) -> Result<ReplicaIds, Error> {
@@ -248,24 +243,14 @@ async fn open_all(replicas: &Arc<Replicas>) -> Result<ReplicaIds, Error> {
     Ok(ReplicaIds(ids))
 }
 
-/// The response to FORM.
 pub(crate) struct FormResponse {
     pub(crate) member: Member,
     pub(crate) ids: ReplicaIds,
 }
 
-impl Compact for FormResponse {
-    fn write_to(&self, out: &mut BytesMut) {
-        self.member.write_to(out);
-        self.ids.write_to(out);
-    }
-    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self { member: Member::read_from(input)?, ids: ReplicaIds::read_from(input)? })
-    }
-}
+compact_struct!(FormResponse: member, ids);
 
 impl Replicas {
-    /// Why this node has no cluster yet.
     pub(crate) fn bootstrap_blocked_reason(&self) -> String {
         self.bootstrap_window.blocked_reason.lock().clone()
     }
@@ -282,7 +267,7 @@ impl Replicas {
     pub(crate) async fn serve_form(self: &Arc<Self>, payload: Bytes) -> Result<Bytes, PeerError> {
         let cluster = ClusterId::decode(payload)?;
         let to = ClusterIdentity { cluster: Some(cluster), bootstrapping: false };
-        self.identity().set_cluster(&self.log_writer, to).await.map_err(|_| PeerError::from(Failure::Refused))?;
+        self.identity().set_cluster(&self.log_writer, to).await.map_err(|_| Failure::Refused)?;
         match open_all(self).await {
             Ok(ids) => Ok(FormResponse { member: self.member(), ids }.encode()),
             Err(error) => {
@@ -332,9 +317,9 @@ async fn try_join(replicas: &Arc<Replicas>, shard: ShardId) -> Result<bool, Erro
         return Ok(replicas.serve_join(shard, name, payload).await.is_ok());
     }
     // The leader handles the request; other nodes refuse at once.
-    for link in replicas.peer_pool.all() {
+    for peer in replicas.peer_pool.all() {
         let frame = Frame::request(shard.0, 0, Kind::Join, payload.clone());
-        if link.call(frame, JOIN_TIMEOUT).await.is_ok() {
+        if peer.call(frame, JOIN_TIMEOUT).await.is_ok() {
             return Ok(true);
         }
     }

@@ -1,21 +1,17 @@
-//! A node's identity: a random node id and the cluster id. Both are stored in the data directory, not derived from the
-//! name.
+//! A node's identity: a random node id and the cluster id, stored in the data directory and not derived from the name.
 //!
 //! **Invariant:** a wiped data directory gets a new node id; ids are never reused.
 
-use bytes::{Bytes, BytesMut};
 use kindred_core::env::Env;
 use kindred_core::id::ClusterId;
-use kindred_store::codec;
 use kindred_store::engine::{Batch, Column, Engine, Write};
-use kindred_store::keys;
 use kindred_store::log_writer::LogWriter;
-use tokio::sync::Mutex;
-use tokio::sync::watch;
+use kindred_store::{codec, keys};
+use tokio::sync::{Mutex, watch};
 
 use crate::cluster::incarnation::{Incarnation, Incarnations};
 use crate::error::Error;
-use crate::raft::codec::{Compact, Malformed, read_option};
+use crate::raft::codec::{Compact, compact_struct};
 use crate::transport::frames::{FORMAT, Hello};
 
 pub struct Identity {
@@ -46,20 +42,8 @@ pub(crate) struct StoredIdentity {
     pub(crate) incarnations: Incarnations,
 }
 
-impl Compact for StoredIdentity {
-    fn write_to(&self, out: &mut BytesMut) {
-        self.node_id.write_to(out);
-        self.name.write_to(out);
-        self.cluster_identity.cluster.write_to(out);
-        self.cluster_identity.bootstrapping.write_to(out);
-        self.incarnations.write_to(out);
-    }
-    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
-        let (node_id, name) = (u64::read_from(input)?, String::read_from(input)?);
-        let cluster_identity = ClusterIdentity { cluster: read_option(input)?, bootstrapping: bool::read_from(input)? };
-        Ok(Self { node_id, name, cluster_identity, incarnations: Incarnations::read_from(input)? })
-    }
-}
+compact_struct!(ClusterIdentity: cluster, bootstrapping);
+compact_struct!(StoredIdentity: node_id, name, cluster_identity, incarnations);
 
 impl Identity {
     /// Loads the stored identity, or creates one in an empty data directory.
@@ -95,12 +79,10 @@ impl Identity {
         self.cluster_identity.subscribe()
     }
 
-    /// `None` while the node is empty.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.cluster_identity().cluster
     }
 
-    /// The latest reason that a peer gave for rejecting this node, if any.
     pub fn rejection(&self) -> Option<String> {
         self.rejection.borrow().clone()
     }

@@ -1,24 +1,8 @@
-//! Fences data directories of old incarnations. A recovery ([`crate::recovery`]) starts a new incarnation from one data
-//! directory. The others may still form a quorum of the old cluster and must never serve alongside the new one.
-//!
-//! A node that learns of a later incarnation from a hello stops serving permanently, across restarts. If its data
-//! directory has never held data, it joins the later incarnation instead.
-//!
-//! **Invariant:** nodes of different incarnations exchange only hellos.
-
-use std::sync::Arc;
+//! The cluster generation number, which each disaster recovery increments.
 
 use bytes::{Bytes, BytesMut};
-use kindred_core::id::ShardId;
-use kindred_store::engine::{Batch, Column, Engine, Write};
-use kindred_store::keys::{self, MetaKey};
-use kindred_wire::shards::Shards as _;
 
-use crate::error::Error;
-use crate::host::Replicas;
-use crate::raft::codec::{Compact, Malformed};
-use crate::raft::log_store::read_meta;
-use crate::state::AppliedMeta;
+use crate::raft::codec::{Compact, Malformed, compact_struct};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Incarnation {
@@ -47,85 +31,22 @@ impl Incarnations {
     }
 }
 
+compact_struct!(Incarnation: number, tag);
+
 /// number (8) ‖ tag (8) for `own`, then `latest`. Empty before the first recovery, so it must be the last field.
 impl Compact for Incarnations {
     fn write_to(&self, out: &mut BytesMut) {
         if *self != Self::default() {
-            for Incarnation { number, tag } in [self.own, self.latest] {
-                number.write_to(out);
-                tag.write_to(out);
-            }
+            self.own.write_to(out);
+            self.latest.write_to(out);
         }
     }
     fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
         if input.is_empty() {
             return Ok(Self::default());
         }
-        let mut next = || -> Result<_, Malformed> {
-            Ok(Incarnation { number: u64::read_from(input)?, tag: u64::read_from(input)? })
-        };
-        Ok(Self { own: next()?, latest: next()? })
+        Ok(Self { own: Incarnation::read_from(input)?, latest: Incarnation::read_from(input)? })
     }
-}
-
-/// Waits for a later incarnation to appear, then stops this one from serving.
-pub(crate) async fn run_fencing(replicas: Arc<Replicas>) {
-    let mut incarnations = replicas.identity().watch_incarnations();
-    loop {
-        let Ok(Incarnations { own, latest }) =
-            incarnations.wait_for(Incarnations::is_fenced).await.map(|incarnations| *incarnations)
-        else {
-            return;
-        };
-        // Stop first: any further response could contradict what the new incarnation has committed.
-        replicas.close_all().await;
-        match fence_or_rejoin(&replicas, latest).await {
-            Ok(true) => {
-                tracing::info!(
-                    from = own.number,
-                    to = latest.number,
-                    "the cluster was recovered; joining the new incarnation"
-                )
-            }
-            Ok(false) => {
-                tracing::error!(
-                    own = own.number,
-                    latest = latest.number,
-                    "the cluster was recovered without this data directory; once its data is no longer needed, \
-                     delete it and the node will join as a new member (docs/how-to/disaster-recovery.md)"
-                );
-                break;
-            }
-            Err(error) => {
-                tracing::error!(%error, "cannot persist the new incarnation");
-                break;
-            }
-        }
-    }
-    replicas.fenced.send_replace(true);
-}
-
-/// Persists the fence. Returns true if the node never held data and has moved to `latest` instead.
-async fn fence_or_rejoin(replicas: &Replicas, latest: Incarnation) -> Result<bool, Error> {
-    let shards: Vec<_> = replicas.map().hosted().into_iter().map(|(shard, _)| shard).collect();
-    let engine = replicas.engine();
-    let non_empty = shards.iter().map(|shard| has_data(engine.as_ref(), *shard)).collect::<Result<Vec<_>, _>>()?;
-    if non_empty.contains(&true) {
-        replicas.identity().save_incarnations(&replicas.log_writer, Batch::new(), None).await?;
-        return Ok(false);
-    }
-    // Delete the replica ids too: peers may have seen them.
-    let ids =
-        shards.iter().flat_map(|shard| MetaKey::ALL.map(|key| Write::Delete(Column::Meta, keys::meta(*shard, key))));
-    replicas.identity().save_incarnations(&replicas.log_writer, ids.collect(), Some(latest)).await?;
-    Ok(true)
-}
-
-/// Whether the shard's replica has any log entry or applied state.
-fn has_data(engine: &dyn Engine, shard: ShardId) -> Result<bool, Error> {
-    let applied =
-        read_meta::<AppliedMeta>(engine, shard, MetaKey::Applied)?.is_some_and(|stored| stored.applied.is_some());
-    Ok(applied || engine.last(Column::Log, &keys::log(shard, 0), &keys::log_end(shard))?.is_some())
 }
 
 #[cfg(test)]

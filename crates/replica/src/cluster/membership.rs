@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kindred_core::cluster::membership::{self, Plan, ShardStatus, ShardView, Step};
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::limits::NODES_MAX;
@@ -25,11 +25,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::cluster::registry::{finish_decommissions, load_local};
+use crate::error::RequestError;
 use crate::host::Replicas;
-use crate::raft::codec::{Compact, Malformed, read_list, write_list};
+use crate::raft::codec::{Compact, compact_struct};
 use crate::raft::network::leader_age_ms;
 use crate::raft::types::{LogId, Member};
-use crate::replica::{ALIVE_WITHIN, Replica, RequestError};
+use crate::replica::{ALIVE_WITHIN, Replica};
 use crate::transport::client::{CallError, PeerPool};
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 
@@ -81,8 +83,8 @@ impl JoinQueue {
     fn enqueue(&self, replica: u64, member: &Member) {
         let mut pending = self.pending.lock();
         if pending.len() < NODES_MAX || pending.contains_key(&member.name) {
-            let now = JoinRequest { replica, member: member.clone(), at: Instant::now() };
-            let before = pending.insert(member.name.clone(), now);
+            let request = JoinRequest { replica, member: member.clone(), at: Instant::now() };
+            let before = pending.insert(member.name.clone(), request);
             if before.is_none_or(|before| before.replica != replica) {
                 self.wakeup.notify_one();
             }
@@ -130,7 +132,9 @@ pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
             () = sleep(if acted { STEP_DELAY } else { MEMBERSHIP_POLL_INTERVAL }) => {}
             () = replica.join_queue.wakeup.notified() => {}
             // A joining replica may have caught up.
-            changed = metrics.changed(), if has_pending => sleep(if changed.is_ok() { STEP_DELAY } else { MEMBERSHIP_POLL_INTERVAL }).await,
+            changed = metrics.changed(), if has_pending => {
+                sleep(if changed.is_ok() { STEP_DELAY } else { MEMBERSHIP_POLL_INTERVAL }).await;
+            }
         }
     }
 }
@@ -147,7 +151,6 @@ struct Monitor {
     keys_checked_at: Option<Instant>,
 }
 
-/// The current membership and the status of each member.
 struct MembershipSnapshot {
     log_id: Option<LogId>,
     is_committed: bool,
@@ -175,7 +178,7 @@ impl Monitor {
         }
         let is_directory = replicas.map().directory.first() == Some(&replica.shard());
         if is_directory {
-            crate::cluster::registry::load_local(replicas);
+            load_local(replicas);
         }
         let (registry, pending) = (replicas.registry(), replica.join_queue.pending(replica));
         // Version 0 means that the registry, with its decommissions and placement, has not reached this node yet.
@@ -197,7 +200,7 @@ impl Monitor {
             Plan::Do(step) => execute_step(replica, replicas, step, observed.log_id).await,
             Plan::Settled | Plan::Blocked(_) => {
                 if is_directory {
-                    crate::cluster::registry::finish_decommissions(replica, replicas, &registry).await;
+                    finish_decommissions(replica, replicas, &registry).await;
                 }
                 false
             }
@@ -216,12 +219,8 @@ impl Monitor {
             });
             for (id, response) in futures::future::join_all(requests).await {
                 match response {
-                    Ok(()) => {
-                        self.keyless.remove(&id);
-                    }
-                    Err(CallError::Peer(PeerError { failure: Failure::NoKeys, .. })) => {
-                        self.keyless.insert(id);
-                    }
+                    Ok(()) => _ = self.keyless.remove(&id),
+                    Err(CallError::Peer(PeerError { failure: Failure::NoKeys, .. })) => _ = self.keyless.insert(id),
                     // Other errors reveal nothing about keys.
                     Err(_) => {}
                 }
@@ -247,8 +246,7 @@ impl Monitor {
         let stored = &metrics.membership_config;
         let voters: Vec<u64> = stored.membership().voter_ids().collect();
         let last = metrics.last_log_index.unwrap_or(0);
-        // Measure an empty replica's lag from the start of the incarnation, not across the indexes that recovery
-        // skipped.
+        // Measure an empty replica's lag from the incarnation's start, not across the indexes that recovery skipped.
         let first = incarnation::with_incarnation(0, incarnation::of(last));
         let mut members = Vec::new();
         for (id, member) in stored.membership().nodes() {
@@ -321,10 +319,9 @@ async fn change_membership(
 
 impl Replicas {
     /// Handles JOIN on the leader: adds the replica, replacing any previous replica on its node.
-    pub(crate) async fn serve_join(&self, shard: ShardId, caller: &str, payload: Bytes) -> Result<Bytes, PeerError> {
-        let mut input = payload;
+    pub(crate) async fn serve_join(&self, shard: ShardId, caller: &str, mut input: Bytes) -> Result<Bytes, PeerError> {
         let (id, member) = (u64::read_from(&mut input)?, Member::read_from(&mut input)?);
-        crate::cluster::registry::load_local(self);
+        load_local(self);
         let registry = self.registry();
         if member.name != caller || !registry.may_have_replicas(caller) {
             return Err(Failure::Refused.into());
@@ -338,7 +335,7 @@ impl Replicas {
         if !registry.nodes.contains_key(caller) && self.map().directory.first() != Some(&shard) {
             return Err(Failure::Unavailable.into());
         }
-        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
         if !replica.is_leader() {
             return Err(RequestError::NotLeader(replica.leader()).into());
         }
@@ -369,7 +366,7 @@ impl Replicas {
 
     /// Handles STANDING on the leader.
     pub(crate) fn serve_shard_status(&self, shard: ShardId) -> Result<Bytes, PeerError> {
-        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
         let status = replica.join_queue.status.lock().clone().filter(|_| replica.is_leader());
         status.map(|status| status.encode()).ok_or_else(|| Failure::Unavailable.into())
     }
@@ -377,7 +374,7 @@ impl Replicas {
     /// Handles HAND_OVER on the leader: transfers leadership to the voter on the named node.
     pub(crate) async fn serve_transfer_leadership(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
         let to = String::decode(payload)?;
-        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
         if !replica.is_leader() {
             return Err(RequestError::NotLeader(replica.leader()).into());
         }
@@ -417,52 +414,10 @@ impl Replicas {
     }
 }
 
-/// replica (8), node, region (2), voter, reachable, dead (1 each), lag (8), lacks keys (1).
-impl Compact for membership::Member {
-    fn write_to(&self, out: &mut BytesMut) {
-        self.replica.write_to(out);
-        self.node.write_to(out);
-        self.region.0.write_to(out);
-        self.is_voter.write_to(out);
-        self.is_reachable.write_to(out);
-        self.is_dead.write_to(out);
-        self.lag.write_to(out);
-        self.lacks_keys.write_to(out);
-    }
-    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self {
-            replica: u64::read_from(input)?,
-            node: String::read_from(input)?,
-            region: RegionIndex(u16::read_from(input)?),
-            is_voter: bool::read_from(input)?,
-            is_reachable: bool::read_from(input)?,
-            is_dead: bool::read_from(input)?,
-            lag: u64::read_from(input)?,
-            lacks_keys: bool::read_from(input)?,
-        })
-    }
-}
+// replica (8), node, region (2), voter, reachable, dead (1 each), lag (8), lacks keys (1).
+compact_struct!(membership::Member: replica, node, region, is_voter, is_reachable, is_dead, lag, lacks_keys);
 
-impl Compact for ShardStatus {
-    fn write_to(&self, out: &mut BytesMut) {
-        self.version.write_to(out);
-        self.leader.write_to(out);
-        write_list(self.members.iter().cloned(), out);
-        write_list(self.desired_voters.iter().cloned(), out);
-        write_list(self.may_lead.iter().cloned(), out);
-        self.blocked_reason.write_to(out);
-    }
-    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self {
-            version: u64::read_from(input)?,
-            leader: String::read_from(input)?,
-            members: read_list(input)?,
-            desired_voters: read_list(input)?,
-            may_lead: read_list(input)?,
-            blocked_reason: String::read_from(input)?,
-        })
-    }
-}
+compact_struct!(ShardStatus: version, leader, members, desired_voters, may_lead, blocked_reason);
 
 #[cfg(test)]
 mod tests {

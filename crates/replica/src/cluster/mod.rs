@@ -1,7 +1,8 @@
 //! Cluster bootstrap, node identity, the node registry and each shard's Raft membership.
 
 pub(crate) mod bootstrap;
-pub mod identity;
+pub(crate) mod fencing;
+pub(crate) mod identity;
 pub(crate) mod incarnation;
 pub(crate) mod membership;
 pub(crate) mod registry;

@@ -17,18 +17,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::registry::{Node, NodeState, Registry, RegistryStep, Site};
 use kindred_core::id::RegionIndex;
 use kindred_core::limits::{ADDRESS_BYTES_MAX, NODES_MAX};
-use kindred_core::state_machine::command::{Answer, Command, Query};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_store::codec::{decode_query_result, encode_query};
 use kindred_wire::shards::Shards as _;
 use tokio::time::{sleep, timeout};
 
 use crate::host::Replicas;
-use crate::leader::{internal_envelope, propose, submission};
-use crate::raft::codec::{Compact, Malformed};
+use crate::internal::{internal_submission, propose};
+use crate::raft::codec::{Compact, Malformed, compact_struct};
 use crate::replica::Replica;
 use crate::transport::client::{CallError, PeerConnection, rejection_reason};
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
@@ -46,21 +48,10 @@ const ANNOUNCE_COOLDOWN: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Announcement(pub(crate) String, pub(crate) Node);
 
-impl Compact for Announcement {
-    fn write_to(&self, out: &mut BytesMut) {
-        let Self(name, Node { id, address, site }) = self;
-        name.write_to(out);
-        id.write_to(out);
-        address.write_to(out);
-        site.region.0.write_to(out);
-        site.zone.write_to(out);
-    }
-    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
-        let (name, id, address) = (String::read_from(input)?, u64::read_from(input)?, String::read_from(input)?);
-        let site = Site { region: RegionIndex(u16::read_from(input)?), zone: String::read_from(input)? };
-        Ok(Self(name, Node { id, address, site }))
-    }
-}
+compact_struct!(RegionIndex: 0);
+compact_struct!(Site: region, zone);
+compact_struct!(Node: id, address, site);
+compact_struct!(Announcement: 0, 1);
 
 /// Addresses by node name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,8 +89,7 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
 
 /// Loads the registry from the local replica. Returns false if it is missing or may be stale.
 pub(crate) fn load_local(replicas: &Replicas) -> bool {
-    let directory = replicas.map().directory.first().and_then(|shard| replicas.replica(*shard));
-    let Some(directory) = directory else { return false };
+    let Some(directory) = replicas.directory_replica() else { return false };
     let read = directory.state.read(|view, _| view.get(&Key::Registry));
     let Some(Some(Record::Registry(registry))) = directory.ok_or_report(read) else { return false };
     apply_registry(replicas, registry);
@@ -111,8 +101,7 @@ async fn fetch_from_leader(replicas: &Replicas) -> bool {
     let Some(shard) = replicas.map().directory.first().copied() else { return false };
     let frame = || Frame::request(shard.0, 0, Kind::Query, encode_query(&Query::Registry));
     let peers = replicas.peer_pool.all();
-    let responses =
-        futures::future::join_all(peers.iter().map(|connection| connection.call(frame(), RPC_TIMEOUT))).await;
+    let responses = futures::future::join_all(peers.iter().map(|peer| peer.call(frame(), RPC_TIMEOUT))).await;
     let mut received = false;
     for observed in responses.into_iter().flatten().filter_map(|response| decode_query_result(&response).ok()) {
         if let Answer::Registry(registry) = observed.answer {
@@ -137,63 +126,59 @@ fn update_rejection(replicas: &Replicas) {
 /// its configuration may list no running node.
 async fn announce_to_wiped_peers(replicas: &Replicas) {
     let registry = replicas.registry();
-    let is_wiped = |connection: &Arc<PeerConnection>| {
-        let registered_node = registry.nodes.get(connection.name());
-        registered_node
-            .zip(connection.peer())
-            .is_some_and(|(registered_node, peer)| registered_node.node.id != peer.node_id)
+    let is_wiped = |peer: &Arc<PeerConnection>| {
+        let record = registry.nodes.get(peer.name());
+        record.zip(peer.peer()).is_some_and(|(record, hello)| record.node.id != hello.node_id)
     };
     let wiped: Vec<_> = replicas.peer_pool.all().into_iter().filter(is_wiped).collect();
     let payload = Announcement(replicas.identity().name.clone(), replicas.node()).encode();
-    let told =
-        wiped.iter().map(|connection| connection.call(Frame::to_node(Kind::Announce, payload.clone()), RPC_TIMEOUT));
-    futures::future::join_all(told).await;
+    let calls = wiped.iter().map(|peer| peer.call(Frame::to_node(Kind::Announce, payload.clone()), RPC_TIMEOUT));
+    futures::future::join_all(calls).await;
 }
 
 /// Adopts a newer registry and updates the peer connections.
 fn apply_registry(replicas: &Replicas, registry: Registry) {
-    let mut current = replicas.registry_mut();
+    let mut current = replicas.registry.write();
     // A rebuilt replica starts with an older version.
     if registry.version <= current.version {
         return;
     }
-    for (name, registered_node) in &registry.nodes {
-        if registered_node.state == NodeState::Gone {
+    for (name, record) in &registry.nodes {
+        if record.state == NodeState::Gone {
             replicas.peer_pool.remove(name);
         } else {
-            replicas.peer_pool.upsert(name, &addresses(replicas, name, &registered_node.node.address));
+            replicas.peer_pool.upsert(name, &addresses(replicas, name, &record.node.address));
         }
     }
     *current = Arc::new(registry);
 }
 
 /// The advertised address, then the configured one.
-fn addresses(replicas: &Replicas, name: &str, told: &str) -> Vec<String> {
-    let configured = replicas.seed_peers.get(name).filter(|configured| *configured != told);
-    std::iter::once(told.to_owned()).chain(configured.cloned()).collect()
+fn addresses(replicas: &Replicas, name: &str, advertised: &str) -> Vec<String> {
+    let configured = replicas.seed_peers.get(name).filter(|configured| *configured != advertised);
+    std::iter::once(advertised.to_owned()).chain(configured.cloned()).collect()
 }
 
 /// Whether there is nothing to announce.
 fn is_up_to_date(replicas: &Replicas) -> bool {
     let (registry, name) = (replicas.registry(), &replicas.identity().name);
     registry.ban_reason(name, replicas.identity().node_id).is_some()
-        || registry.nodes.get(name).is_some_and(|registered_node| registered_node.node == replicas.node())
+        || registry.nodes.get(name).is_some_and(|record| record.node == replicas.node())
 }
 
 async fn announce(replicas: &Arc<Replicas>) -> bool {
     let announcement = Announcement(replicas.identity().name.clone(), replicas.node());
     // Register directly if the directory shard's leader is known.
-    let directory = replicas.map().directory.first().and_then(|shard| replicas.replica(*shard));
-    if directory.is_some_and(|directory| directory.leader().is_some())
+    if replicas.directory_replica().is_some_and(|directory| directory.leader().is_some())
         && replicas.register(announcement.clone()).await.is_ok()
     {
         replicas.identity().set_rejection(None);
         return true;
     }
     let payload = announcement.encode();
-    for connection in replicas.peer_pool.all() {
+    for peer in replicas.peer_pool.all() {
         let frame = Frame::to_node(Kind::Announce, payload.clone());
-        let (response, is_registered) = match connection.call(frame, ANNOUNCE_TIMEOUT).await {
+        let (response, is_registered) = match peer.call(frame, ANNOUNCE_TIMEOUT).await {
             Ok(response) => (response, true),
             Err(CallError::Peer(PeerError { failure: Failure::Unavailable, detail })) => (detail, false),
             // Do not try other peers: they may just be unable to reach the name's owner.
@@ -216,17 +201,16 @@ async fn announce(replicas: &Arc<Replicas>) -> bool {
 }
 
 impl Replicas {
-    /// This node's registry entry.
     pub(crate) fn node(&self) -> Node {
         let site = Site { region: self.region(), zone: self.zone.clone() };
         Node { id: self.identity().node_id, address: self.address.clone(), site }
     }
 
     async fn register(&self, Announcement(name, node): Announcement) -> Result<(), PeerError> {
-        let directory = self.map().directory.first().copied().ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        let directory = self.map().directory.first().copied().ok_or(Failure::NoReplica)?;
         let command = Command::Registry(RegistryStep::Announce { name, node });
-        let committed = self.submit(directory, submission(internal_envelope(command))).await;
-        match committed.map_err(|_| PeerError::from(Failure::Unavailable))?.reply {
+        let committed = self.submit(directory, internal_submission(command)).await;
+        match committed.map_err(|_| Failure::Unavailable)?.reply {
             Ok(_) => Ok(()),
             Err(_) => Err(Failure::Refused.into()),
         }
@@ -265,16 +249,12 @@ impl Replicas {
     /// that responds under it counts as the owner.
     async fn other_name_owner(&self, name: &str, announcing: &Node) -> Option<String> {
         load_local(self);
-        let registered_node = self
-            .registry()
-            .nodes
-            .get(name)
-            .map(|registered_node| (registered_node.node.id, registered_node.node.address.clone()));
-        let (registered, address) = registered_node.unzip();
-        let connection = self.peer_pool.get(name).filter(|_| registered != Some(announcing.id))?;
-        let address = address.unwrap_or_else(|| connection.address(0));
-        let hello = match connection.peer() {
-            None if address != announcing.address => self.peer_pool.probe(&connection, &address, RPC_TIMEOUT).await,
+        let record = self.registry().nodes.get(name).map(|record| (record.node.id, record.node.address.clone()));
+        let (registered, address) = record.unzip();
+        let peer = self.peer_pool.get(name).filter(|_| registered != Some(announcing.id))?;
+        let address = address.unwrap_or_else(|| peer.address(0));
+        let hello = match peer.peer() {
+            None if address != announcing.address => self.peer_pool.probe(&peer, &address, RPC_TIMEOUT).await,
             connected => connected,
         }?;
         let is_owner = hello.node_id != announcing.id && registered.is_none_or(|id| id == hello.node_id);
@@ -283,31 +263,24 @@ impl Replicas {
 
     /// The addresses of this node and its peers, excluding removed nodes.
     fn address_book(&self) -> AddressBook {
-        let others =
-            self.peer_pool.all().into_iter().map(|connection| (connection.name().to_owned(), connection.address(0)));
+        let others = self.peer_pool.all().into_iter().map(|peer| (peer.name().to_owned(), peer.address(0)));
         AddressBook(others.chain([(self.identity().name.clone(), self.address.clone())]).collect())
     }
 }
 
 /// On the directory shard's leader: marks a decommissioning node as removed once no shard has a replica on it.
 pub(crate) async fn finish_decommissions(replica: &Replica, replicas: &Replicas, registry: &Registry) {
-    for (name, registered_node) in
-        registry.nodes.iter().filter(|(_, registered_node)| registered_node.state == NodeState::Leaving)
-    {
+    for (name, record) in registry.nodes.iter().filter(|(_, record)| record.state == NodeState::Leaving) {
         let shards = replicas.map().hosted();
         let statuses = shards.iter().map(|(shard, _)| replicas.shard_status(*shard));
         let statuses = futures::future::join_all(statuses).await;
         // A leader with an older registry might add the node again.
-        let is_removed = |status: &kindred_core::cluster::membership::ShardStatus| {
-            status.version >= registry.version && status.members.iter().all(|m| m.node != *name)
-        };
+        let is_removed =
+            |status: &ShardStatus| status.version >= registry.version && status.members.iter().all(|m| m.node != *name);
         if statuses.iter().all(|status| status.as_ref().is_some_and(is_removed)) {
             tracing::info!(node = name, "node decommissioned");
-            propose(
-                replica,
-                Command::Registry(RegistryStep::FinishDecommission { name: name.clone(), id: registered_node.node.id }),
-            )
-            .await;
+            let step = RegistryStep::FinishDecommission { name: name.clone(), id: record.node.id };
+            propose(replica, Command::Registry(step)).await;
         }
     }
 }

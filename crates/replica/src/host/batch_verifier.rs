@@ -1,5 +1,4 @@
-//! Verifies the signatures of concurrent callers in batches, at a third of the cost of single verification. There is
-//! one verifier per node.
+//! Verifies the signatures of a node's concurrent callers in batches, at a third of the cost of single verification.
 
 use kindred_core::crypto::signatures::{SignedMessage, verify_all};
 use tokio::sync::{mpsc, oneshot};
@@ -25,7 +24,6 @@ impl BatchVerifier {
         (Self(sender), tokio::spawn(run(queue)))
     }
 
-    /// Returns whether each signature is valid.
     pub async fn verify(&self, signatures: &[SignedMessage]) -> Vec<bool> {
         if signatures.is_empty() {
             return Vec::new();

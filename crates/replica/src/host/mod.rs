@@ -4,7 +4,6 @@ pub(crate) mod batch_verifier;
 pub(crate) mod readiness;
 pub(crate) mod region_keys;
 mod routing;
-pub(crate) mod shard_map;
 pub(crate) mod shard_sync;
 
 use std::collections::BTreeMap;
@@ -24,24 +23,28 @@ use kindred_wire::routing::subscribers::Subscribers;
 use kindred_wire::shards::{BoxFuture, FailpointHook};
 use kindred_wire::token::signing::Vault;
 use openraft::async_runtime::WatchReceiver as _;
-use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::cluster::bootstrap::BootstrapWindow;
+use crate::cluster::bootstrap::{self, BootstrapWindow};
 use crate::cluster::identity::{Identity, random_id};
+use crate::cluster::{fencing, membership, registry};
 use crate::error::Error;
 use crate::failpoints::LinkFailpoints;
 use crate::host::batch_verifier::BatchVerifier;
 use crate::host::region_keys::Keyring;
-use crate::host::shard_map::SharedShardMap;
+use crate::leader::{self, slot_migration};
 use crate::raft::codec::Compact as _;
-use crate::raft::log_store::{LogStore, put_meta, read_meta};
+use crate::raft::election::{self, Timings};
+use crate::raft::log_store::LogStore;
+use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::network::Network;
 use crate::raft::types::Member;
 use crate::replica::{Replica, ReplicaParts};
 use crate::state::cache::RecordCache;
 use crate::state::health::Health;
+use crate::state::shard_map::SharedShardMap;
 use crate::state::{State, StorageContext};
 use crate::transport::client::PeerPool;
 use crate::transport::frames::proto::peer_server::PeerServer;
@@ -57,7 +60,6 @@ const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the supervisor checks replica health and free space.
 const SUPERVISE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Dependencies and configuration of [`Replicas`].
 pub struct Options {
     pub engine: Arc<dyn Engine>,
     /// Must write to `engine`.
@@ -86,15 +88,6 @@ pub struct Options {
     pub vault: Arc<dyn Vault>,
 }
 
-/// Heartbeat interval and election timeout range.
-#[derive(Debug, Clone, Copy)]
-pub struct Timings {
-    pub heartbeat_ms: u64,
-    pub election_min_ms: u64,
-    pub election_max_ms: u64,
-}
-
-/// Status of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaStatus {
     pub shard: ShardId,
@@ -109,11 +102,10 @@ pub struct ReplicaStatus {
     pub entries_applied: u64,
 }
 
-/// The replicas of one node.
 pub struct Replicas {
-    engine: Arc<dyn Engine>,
+    pub(crate) engine: Arc<dyn Engine>,
     pub(crate) log_writer: LogWriter,
-    env: Env,
+    pub(crate) env: Env,
     pub(crate) seed_peers: BTreeMap<String, String>,
     pub(crate) bootstrap_window: BootstrapWindow,
     pub(crate) address: String,
@@ -121,7 +113,7 @@ pub struct Replicas {
     pub(crate) zone: String,
     pub(crate) replace_after: Duration,
     /// Latest copy from the local replica of the directory shard.
-    registry: RwLock<Arc<Registry>>,
+    pub(crate) registry: RwLock<Arc<Registry>>,
     pub(crate) shard_map: SharedShardMap,
     keyring: Arc<Keyring>,
     raft_config: Arc<openraft::Config>,
@@ -137,7 +129,8 @@ pub struct Replicas {
     /// Shards whose replica is down. The value is true if its data is corrupt.
     failed_shards: Mutex<BTreeMap<ShardId, bool>>,
     pub(crate) gateways: Arc<Subscribers>,
-    stopping: watch::Sender<bool>,
+    /// Becomes true at shutdown, to end long-lived streams.
+    pub(crate) stopping: watch::Sender<bool>,
     /// Set permanently once the cluster was recovered without this data directory.
     pub(crate) fenced: watch::Sender<bool>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -158,12 +151,12 @@ impl Replicas {
 
     async fn assemble(options: Options) -> Result<Arc<Self>, Error> {
         crate::metrics::describe();
-        let config = raft_config(options.timings, options.snapshot_every)?;
+        let raft_config = raft_config(options.timings, options.snapshot_every)?;
         let identity = Arc::new(
             Identity::load((options.engine.as_ref(), &options.log_writer), &options.name, &options.env).await?,
         );
         let (verifier, verifier_task) = BatchVerifier::start();
-        let peers = Arc::new(PeerPool::start(&identity, &options.net, &options.seed_peers));
+        let peer_pool = Arc::new(PeerPool::start(&identity, &options.net, &options.seed_peers));
         let shard_map = SharedShardMap::new(options.map);
         let keyring = Keyring::new(options.vault, shard_map.latest());
         let replicas = Arc::new(Self {
@@ -179,9 +172,9 @@ impl Replicas {
             registry: RwLock::default(),
             keyring: keyring.clone(),
             shard_map,
-            raft_config: config,
+            raft_config,
             identity,
-            peer_pool: peers,
+            peer_pool,
             hosted: RwLock::default(),
             open_lock: tokio::sync::Mutex::default(),
             disk_full: Arc::default(),
@@ -197,12 +190,17 @@ impl Replicas {
         if !replicas.identity.incarnations().is_fenced() {
             replicas.open_stored().await?;
         }
-        replicas.spawn(crate::cluster::incarnation::run_fencing(replicas.clone()));
-        replicas.spawn(crate::cluster::registry::run(replicas.clone()));
-        replicas.spawn(crate::cluster::bootstrap::run(replicas.clone()));
-        replicas.spawn(crate::raft::election::run(replicas.clone(), options.timings));
+        replicas.spawn(fencing::run(replicas.clone()));
+        replicas.spawn(registry::run(replicas.clone()));
+        replicas.spawn(bootstrap::run(replicas.clone()));
+        let host = replicas.clone();
+        replicas.spawn(election::run(options.timings, move |quiet_ticks| {
+            for replica in host.all() {
+                replica.election_timer.tick(&replica.raft, replica.is_leader(), quiet_ticks);
+            }
+        }));
         replicas.spawn(supervise(replicas.clone()));
-        replicas.spawn(crate::host::region_keys::run(replicas.clone(), keyring));
+        replicas.spawn(region_keys::run(replicas.clone(), keyring));
         Ok(replicas)
     }
 
@@ -234,58 +232,35 @@ impl Replicas {
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    pub(crate) fn engine(&self) -> &Arc<dyn Engine> {
-        &self.engine
-    }
-
-    pub(crate) fn env(&self) -> &Env {
-        &self.env
-    }
-
     /// This node as it appears in a Raft membership.
     pub(crate) fn member(&self) -> Member {
         Member { node_id: self.identity.node_id, region: self.region.0, name: self.identity.name.clone() }
     }
 
-    /// Becomes true at shutdown, to end long-lived streams.
-    pub(crate) fn stopping(&self) -> watch::Receiver<bool> {
-        self.stopping.subscribe()
-    }
-
     /// Completes once the node learns that the cluster was recovered without it. No replica runs after that.
     pub async fn fenced(&self) {
-        let mut classify = self.fenced.subscribe();
-        let _ = classify.wait_for(|fenced| *fenced).await;
+        let _ = self.fenced.subscribe().wait_for(|fenced| *fenced).await;
     }
 
     pub fn identity(&self) -> &Arc<Identity> {
         &self.identity
     }
 
-    /// The latest known node registry.
     pub(crate) fn registry(&self) -> Arc<Registry> {
         self.registry.read().clone()
     }
 
-    pub(crate) fn registry_mut(&self) -> RwLockWriteGuard<'_, Arc<Registry>> {
-        self.registry.write()
+    pub fn replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
+        self.hosted.read().get(&shard).map(|hosted| hosted.replica.clone())
     }
 
-    pub fn replica(&self, shard: ShardId) -> Option<Arc<Replica>> {
-        let hosted = self.hosted.read();
-        hosted.get(&shard).map(|hosted| hosted.replica.clone())
+    pub(crate) fn directory_replica(&self) -> Option<Arc<Replica>> {
+        self.replica(*self.shard_map.latest().directory.first()?)
     }
 
     /// Ordered by shard.
     pub fn all(&self) -> Vec<Arc<Replica>> {
-        let hosted = self.hosted.read();
-        hosted.values().map(|hosted| hosted.replica.clone()).collect()
-    }
-
-    /// Shards whose local replica holds suspensions.
-    pub(crate) fn suspending_shards(&self) -> Vec<ShardId> {
-        let hosted = self.hosted.read();
-        hosted.iter().filter(|(_, hosted)| hosted.replica.state.has_suspensions()).map(|(shard, _)| *shard).collect()
+        self.hosted.read().values().map(|hosted| hosted.replica.clone()).collect()
     }
 
     #[cfg(kindred_mutants)]
@@ -352,9 +327,9 @@ impl Replicas {
         // openraft reads the log at startup and reports corruption only as text.
         let classify = |error: Error| if health.is_corrupt() { Error::Corrupt(error.to_string()) } else { error };
         let replica = Arc::new(started.map_err(classify)?);
-        let leader_tasks = crate::leader::run(replica.clone(), self.clone());
-        let members = crate::cluster::membership::run(replica.clone(), self.clone());
-        let transfers = crate::leader::slot_migration::run(replica.clone(), self.clone());
+        let leader_tasks = leader::run(replica.clone(), self.clone());
+        let members = membership::run(replica.clone(), self.clone());
+        let transfers = slot_migration::run(replica.clone(), self.clone());
         let leader_tasks = tokio::spawn(async move {
             tokio::join!(leader_tasks, members, transfers);
         });
@@ -368,7 +343,6 @@ impl Replicas {
         self.failed_shards.lock().contains_key(&shard)
     }
 
-    /// Records a replica that stopped or could not be opened.
     fn record_failure(&self, shard: ShardId, error: &Error) {
         tracing::error!(shard = shard.0, %error, "replica failed");
         self.failed_shards.lock().insert(shard, error.is_corruption());
@@ -422,7 +396,6 @@ impl Replicas {
         self.stopping.send_replace(true);
     }
 
-    /// Stops all replicas and connections.
     pub async fn shutdown(&self) {
         self.stopping.send_replace(true);
         for task in self.tasks.lock().drain(..) {
@@ -513,7 +486,7 @@ async fn reopen_or_rebuild(replicas: &Arc<Replicas>, shard: ShardId, corrupt: bo
     if let Some(id) = replicas.stored_id(shard)? {
         let frame = || Frame::request(shard.0, 0, Kind::MayLeave, id.encode());
         let peers = replicas.peer_pool.all();
-        let responses = peers.iter().map(|link| link.call(frame(), RPC_TIMEOUT));
+        let responses = peers.iter().map(|peer| peer.call(frame(), RPC_TIMEOUT));
         if !futures::future::join_all(responses).await.iter().any(Result::is_ok) {
             return Err(Error::Corrupt("keeping the replica: no leader confirmed a quorum without it".into()));
         }

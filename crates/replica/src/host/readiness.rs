@@ -4,7 +4,6 @@ use kindred_wire::shards::Shards as _;
 
 use crate::host::Replicas;
 
-/// Shard counts for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardCounts {
     pub hosted: usize,

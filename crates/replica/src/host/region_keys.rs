@@ -16,7 +16,8 @@ use kindred_core::crypto::region_keys::{KeyStep, Purpose, RegionKeys};
 use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::id::{RegionIndex, RegionKeyId, Signature};
 use kindred_core::limits::TICK_INTERVAL_MS;
-use kindred_core::state_machine::command::{Answer, Command, Query};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_wire::shards::{Consistency, Shards as _};
 use kindred_wire::token::signing::Vault;
@@ -24,7 +25,7 @@ use parking_lot::RwLock;
 use tokio::time::{sleep, timeout};
 
 use crate::host::Replicas;
-use crate::leader::{STEP_TIMEOUT, internal_envelope, submission};
+use crate::internal::{STEP_TIMEOUT, internal_submission};
 use crate::replica::Replica;
 
 /// Poll interval while a region has no active key and therefore cannot verify proofs.
@@ -63,7 +64,7 @@ impl Keyring {
         let Some(region) = home else { return true };
         let cache = self.cache.read();
         let decrypts = cache.tickets.get(&region).is_none_or(|keys| keys.active().is_some());
-        decrypts && self.region(region).is_some_and(|region_shards| self.vault.has_region(&region_shards.name))
+        decrypts && self.region(region).is_some_and(|entry| self.vault.has_region(&entry.name))
     }
 
     /// Signs with one of the region's token keys. `None` if this node cannot decrypt it.
@@ -121,14 +122,13 @@ impl Keyring {
     /// Whether a region whose key-encryption key this node has lacks an active key.
     fn lacks_active_key(&self, keys: &RegionKeys) -> bool {
         let lacks_key = |region| Purpose::ALL.iter().any(|purpose| keys.active(*purpose, region).is_none());
-        self.regions().any(|(region, region_shards)| self.vault.has_region(&region_shards.name) && lacks_key(region))
+        self.regions().any(|(region, entry)| self.vault.has_region(&entry.name) && lacks_key(region))
     }
 
     /// Generates the keys that the regions led by this node need. A key that is never committed is discarded.
     fn generate_missing(&self, keys: &RegionKeys, leads: impl Fn(&RegionShards) -> bool) -> Vec<KeyStep> {
-        let led = self.regions().filter(|(region, region_shards)| leads(region_shards) && self.may_lead(Some(*region)));
-        let candidates =
-            led.flat_map(|(region, region_shards)| Purpose::ALL.map(|purpose| (purpose, region, &region_shards.name)));
+        let led = self.regions().filter(|(region, entry)| leads(entry) && self.may_lead(Some(*region)));
+        let candidates = led.flat_map(|(region, entry)| Purpose::ALL.map(|purpose| (purpose, region, &entry.name)));
         let generated = candidates.filter(|(purpose, region, _)| keys.needs_key(*purpose, *region)).filter_map(
             |(purpose, region, name)| {
                 let (id, encrypted) = self.vault.generate(purpose, name)?;
@@ -145,8 +145,8 @@ pub(crate) async fn run(replicas: Arc<Replicas>, keyring: Arc<Keyring>) {
     loop {
         let keys = read(&replicas).await;
         keyring.load(&keys);
-        let leads = |region_shards: &RegionShards| {
-            region_shards
+        let leads = |entry: &RegionShards| {
+            entry
                 .shards
                 .first()
                 .and_then(|(shard, _)| replicas.replica(*shard))
@@ -156,25 +156,20 @@ pub(crate) async fn run(replicas: Arc<Replicas>, keyring: Arc<Keyring>) {
         let done = futures::future::join_all(steps.map(|step| propose(&replicas, step)));
         // A failed step is retried in the next iteration.
         let _ = timeout(STEP_TIMEOUT, done).await;
-        sleep(if keyring.lacks_active_key(&keys) {
-            MISSING_KEY_POLL_INTERVAL
-        } else {
-            Duration::from_millis(TICK_INTERVAL_MS)
-        })
-        .await;
+        let tick = Duration::from_millis(TICK_INTERVAL_MS);
+        sleep(if keyring.lacks_active_key(&keys) { MISSING_KEY_POLL_INTERVAL } else { tick }).await;
     }
 }
 
 /// Reads the local replica of the directory shard, however stale, so that keys are available before any election. Asks
 /// the leader if that replica is missing or empty.
 async fn read(replicas: &Replicas) -> RegionKeys {
-    match directory_replica(replicas).and_then(|replica| read_local(&replica)) {
+    match replicas.directory_replica().and_then(|replica| read_local(&replica)) {
         Some((keys, _)) if keys.version > 0 => keys,
         _ => fetch_from_leader(replicas).await.unwrap_or_default(),
     }
 }
 
-/// Reads the keys from the directory shard's leader.
 async fn fetch_from_leader(replicas: &Replicas) -> Option<RegionKeys> {
     let shard = *replicas.map().directory.first()?;
     let query = replicas.query(shard, Query::RegionKeys, Consistency::Linearizable);
@@ -182,10 +177,6 @@ async fn fetch_from_leader(replicas: &Replicas) -> Option<RegionKeys> {
         Answer::RegionKeys(keys) => Some(keys),
         _ => None,
     }
-}
-
-fn directory_replica(replicas: &Replicas) -> Option<Arc<Replica>> {
-    replicas.replica(*replicas.map().directory.first()?)
 }
 
 /// Also returns the shard time of the read.
@@ -200,11 +191,11 @@ fn read_local(replica: &Replica) -> Option<(RegionKeys, u64)> {
 /// The rotation step, if this node leads the directory shard and one is due.
 fn due_rotation(replicas: &Replicas) -> Option<KeyStep> {
     let (keys, now_ms) =
-        directory_replica(replicas).filter(|replica| replica.is_leader()).and_then(|replica| read_local(&replica))?;
+        replicas.directory_replica().filter(|replica| replica.is_leader()).and_then(|replica| read_local(&replica))?;
     (keys.after(&KeyStep::Advance, now_ms) != keys).then_some(KeyStep::Advance)
 }
 
 async fn propose(replicas: &Replicas, step: KeyStep) {
     let Some(shard) = replicas.map().directory.first().copied() else { return };
-    let _ = replicas.submit(shard, submission(internal_envelope(Command::RegionKeys(step)))).await;
+    let _ = replicas.submit(shard, internal_submission(Command::RegionKeys(step))).await;
 }

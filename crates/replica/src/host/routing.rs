@@ -8,7 +8,9 @@ use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{ClusterId, RegionIndex, ShardId, Slot};
 use kindred_core::model::Rejection;
-use kindred_core::state_machine::command::{Aggregate, Answer, CommitResult, Query, Submission};
+use kindred_core::state_machine::command::Submission;
+use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_store::codec::{
     self, decode_committed, decode_query, decode_query_result, decode_submission, encode_committed, encode_query,
     encode_query_result, encode_submission,
@@ -17,9 +19,9 @@ use kindred_wire::routing::subscribers::{AckQuery, AckReport, Subscribers};
 use kindred_wire::shards::{BoxFuture, Consistency, ReadResult, ShardError, Shards};
 use tokio::time::{Instant, sleep};
 
+use crate::error::{NO_LEADER, RequestError};
 use crate::host::Replicas;
 use crate::raft::codec::{Compact as _, read_list, write_list};
-use crate::replica::{NO_LEADER_RETRY_MS, RequestError};
 use crate::transport::client::CallError;
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 
@@ -38,14 +40,14 @@ const ACK_ROUND_TRIP: Duration = Duration::from_millis(500);
 
 impl Replicas {
     pub(crate) async fn serve_submit(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
-        let submission = decode_submission(&payload).map_err(|_| PeerError::from(Failure::Refused))?;
-        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        let submission = decode_submission(&payload).map_err(|_| Failure::Refused)?;
+        let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
         Ok(encode_committed(&replica.submit(&submission).await?))
     }
 
     pub(crate) async fn serve_query(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
-        let query = decode_query(&payload).map_err(|_| PeerError::from(Failure::Refused))?;
-        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        let query = decode_query(&payload).map_err(|_| Failure::Refused)?;
+        let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
         let ReadResult { answer, age_ms, shard_time_ms, applied_index, .. } =
             replica.query_linearizable(&query).await?;
         Ok(encode_query_result(&codec::QueryResult { answer, age_ms, shard_time_ms, applied_index }))
@@ -54,7 +56,7 @@ impl Replicas {
     /// Handles MAY_LEAVE on the leader: succeeds if the shard has a quorum without that replica.
     pub(crate) async fn serve_may_leave(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
         let id = u64::decode(payload)?;
-        let replica = self.replica(shard).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+        let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
         replica.read_index().await?;
         if replica.has_quorum_without(id) { Ok(Bytes::new()) } else { Err(Failure::Unavailable.into()) }
     }
@@ -100,8 +102,8 @@ impl Replicas {
         loop {
             let local = (level == Consistency::Local).then(|| self.replica(shard)?.query_local(&query).ok()).flatten();
             // A local replica that does not know its new slots yet is lagging, so ask the leader.
-            let is_lagging = |seen: &ReadResult| matches!(seen.answer, Answer::WrongShard) && deadline.is_some();
-            let observed = match local.filter(|seen| !is_lagging(seen)) {
+            let is_lagging = |read: &ReadResult| matches!(read.answer, Answer::WrongShard) && deadline.is_some();
+            let observed = match local.filter(|read| !is_lagging(read)) {
                 Some(observed) => observed,
                 None => {
                     let observed = self.query_leader(shard, &query).await?;
@@ -125,9 +127,8 @@ impl Replicas {
         slot: Slot,
         deadline: &mut Option<Instant>,
     ) -> Result<ShardId, ShardError> {
-        let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
         if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + SLOT_MIGRATION_TIMEOUT) {
-            return Err(unavailable);
+            return Err(NO_LEADER);
         }
         let owner = || {
             let map = self.shard_map.latest();
@@ -139,7 +140,7 @@ impl Replicas {
         if owner() == Some(wrong) {
             self.refresh_map_from(wrong).await?;
         }
-        owner().ok_or(unavailable)
+        owner().ok_or(NO_LEADER)
     }
 
     async fn refresh_map_from(&self, shard: ShardId) -> Result<(), ShardError> {
@@ -179,18 +180,17 @@ impl Replicas {
         #[cfg(kindred_mutants)]
         if let (Err(_), true, Some(replica)) =
             (&forwarded, kindred_core::mutants::is("read-falls-back-to-local"), self.replica(shard))
-            && let Ok(seen) = replica.query_local(query)
+            && let Ok(read) = replica.query_local(query)
         {
-            return Ok(seen);
+            return Ok(read);
         }
-        let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
         // A lost read is safe to retry.
         let payload = forwarded.map_err(|error| match error {
-            ShardError::OutcomeUnknown => unavailable,
+            ShardError::OutcomeUnknown => NO_LEADER,
             error => error,
         })?;
         let codec::QueryResult { answer, age_ms, shard_time_ms, applied_index } =
-            decode_query_result(&payload).map_err(|_| unavailable)?;
+            decode_query_result(&payload).map_err(|_| NO_LEADER)?;
         #[cfg(kindred_mutants)]
         if let Some(replica) = self.replica(shard) {
             replica.state.mutant_cache_answer(&answer);
@@ -206,25 +206,24 @@ impl Replicas {
         kind: Kind,
         payload: Bytes,
     ) -> Result<Bytes, ShardError> {
-        let unavailable = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
-        let peer_link = leader.and_then(|name| self.peer_pool.get(&name)).ok_or(unavailable)?;
+        let peer = leader.and_then(|name| self.peer_pool.get(&name)).ok_or(NO_LEADER)?;
         let timeout = if kind == Kind::Submit { FORWARD_SUBMIT_TIMEOUT } else { FORWARD_QUERY_TIMEOUT };
-        let response = peer_link.call(Frame::request(shard.0, 0, kind, payload), timeout).await;
+        let response = peer.call(Frame::request(shard.0, 0, kind, payload), timeout).await;
         response.map_err(|error| match error {
-            CallError::NotSent => unavailable,
+            CallError::NotSent => NO_LEADER,
             CallError::ConnectionLost | CallError::Timeout => ShardError::OutcomeUnknown,
             CallError::Peer(failed) => match failed.failure {
                 Failure::Unknown => ShardError::OutcomeUnknown,
                 Failure::Overloaded => ShardError::Overloaded { retry_after_ms: 100 },
                 Failure::DiskFull => ShardError::DiskFull,
-                _ => unavailable,
+                _ => NO_LEADER,
             },
         })
     }
 }
 impl From<RequestError> for PeerError {
-    fn from(refusal: RequestError) -> Self {
-        match refusal {
+    fn from(error: RequestError) -> Self {
+        match error {
             RequestError::NotLeader(leader) => {
                 let detail = leader.map(|name| name.encode()).unwrap_or_default();
                 Self { failure: Failure::NotLeader, detail }
@@ -281,7 +280,7 @@ impl Shards for Replicas {
     }
 
     fn peers(&self) -> Vec<String> {
-        self.peer_pool.all().iter().map(|peer_link| peer_link.name().to_owned()).collect()
+        self.peer_pool.all().iter().map(|peer| peer.name().to_owned()).collect()
     }
 
     fn peer_acks(&self, peer: String, query: AckQuery) -> BoxFuture<'_, Option<AckReport>> {
@@ -289,7 +288,8 @@ impl Shards for Replicas {
     }
 
     fn shards_with_suspensions(&self) -> Vec<ShardId> {
-        self.suspending_shards()
+        let hosted = self.hosted.read();
+        hosted.iter().filter(|(_, hosted)| hosted.replica.state.has_suspensions()).map(|(shard, _)| *shard).collect()
     }
 
     fn shard_status(&self, shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {

@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kindred_core::cluster::shard_map::FIRST_EPOCH;
+use kindred_core::cluster::shard_map::{FIRST_EPOCH, Stage};
 use kindred_core::id::ShardId;
-use kindred_core::migration::slots::Stage;
 use kindred_core::recovery::incarnation;
 use kindred_store::engine::{Batch, Column, Write};
 use kindred_store::keys::{self, MetaKey};
@@ -13,7 +12,7 @@ use tokio::task::JoinSet;
 
 use super::{Replicas, SUPERVISE_INTERVAL};
 use crate::error::Error;
-use crate::raft::log_store::{put_meta, read_meta};
+use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::types::{LogId, Member, Membership, StoredMembership, Vote, log_id};
 use crate::state::{AppliedMeta, FIRST_GENERATION};
 
@@ -80,21 +79,14 @@ impl Replicas {
             }
             self.close(shard).await;
             let first = incarnation::with_incarnation(1, self.identity.incarnations().own.number);
-            self.log_writer
-                .write(single_voter_batch(
-                    shard,
-                    (bootstrap_replica, self.member()),
-                    log_id(first, first),
-                    FIRST_GENERATION,
-                )?)
-                .await?;
+            let voter = (bootstrap_replica, self.member());
+            self.log_writer.write(single_voter_batch(shard, voter, log_id(first, first), FIRST_GENERATION)?).await?;
         }
         self.open(shard).await.map(drop)
     }
 }
 
-/// Writes that make a replica the only voter of a shard, with the given state generation and a log starting after
-/// `last`.
+/// Writes that make a replica a shard's only voter, with this state generation and a log starting after `last`.
 pub(crate) fn single_voter_batch(
     shard: ShardId,
     (replica, member): (u64, Member),

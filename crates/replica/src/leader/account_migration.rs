@@ -9,18 +9,19 @@ use std::time::Duration;
 
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_core::limits::{ACCOUNT_PAYLOAD_KEPT_MS, MOVE_TIMEOUT_MS};
-use kindred_core::migration::account::{
-    AccountPayload, MoveStep, StepTarget, is_aborted, pending_steps, resolve_staged,
-};
+use kindred_core::migration::account::{MoveStep, StepTarget, pending_steps, resolve_staged};
 use kindred_core::model::{DirectoryEntry, DirectoryState};
-use kindred_core::state_machine::command::{Aggregate, Command, Effect, OutboxItem, Outcome, Query, Reply};
-use kindred_core::state_machine::state::{Key, ReadError, Record, Shard, View};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::{Aggregate, Effect, OutboxItem, Outcome, Reply};
+use kindred_core::state_machine::query::{Query, is_aborted};
+use kindred_core::state_machine::state::{AccountPayload, Key, ReadError, Record, Shard, View};
 use kindred_wire::routing::account_routing;
 use kindred_wire::shards::{Consistency, Shards};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 
-use crate::leader::{STEP_TIMEOUT, internal_envelope, propose, scan_outbox, submission};
+use crate::internal::{STEP_TIMEOUT, internal_submission, propose};
+use crate::leader::scan_outbox;
 use crate::replica::Replica;
 
 /// Concurrent migrations per shard.
@@ -63,8 +64,8 @@ pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
             migrations.spawn(async move {
                 let driver =
                     MigrationDriver { replica: &replica, shards: shards.as_ref(), account: &account, home_epoch };
-                let should_end = driver.advance().await;
-                if !should_end || !propose(&replica, Command::AckEffects { effects: vec![id] }).await {
+                let is_done = driver.advance().await;
+                if !is_done || !propose(&replica, Command::AckEffects { effects: vec![id] }).await {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 id
@@ -140,7 +141,8 @@ impl MigrationDriver<'_> {
     /// Whether the account has data here and its slot is migrating. The slot's next owner continues the migration.
     fn is_slot_migrating(&self, view: &dyn View) -> Result<bool, ReadError> {
         let has = |key: fn(AccountId) -> Key| Ok::<_, ReadError>(view.get(&key(self.account.clone()))?.is_some());
-        Ok(!Shard::of(view)?.accepts_writes(|| Some(self.account.slot())) && (has(Key::Account)? || has(Key::Luggage)?))
+        Ok(!Shard::of(view)?.accepts_writes(|| Some(self.account.slot()))
+            && (has(Key::Account)? || has(Key::StagedPayload)?))
     }
 
     /// Returns false if the step must be retried.
@@ -180,7 +182,7 @@ impl MigrationDriver<'_> {
         if let MoveStep::Stage(payload) = &mut step {
             payload.shard = Some(self.replica.shard());
         }
-        let submitted = self.shards.submit(shard, submission(internal_envelope(Command::Move(step))));
+        let submitted = self.shards.submit(shard, internal_submission(Command::Move(step)));
         Some(timeout(STEP_TIMEOUT, submitted).await.ok()?.ok()?.reply)
     }
 
@@ -199,7 +201,8 @@ impl MigrationDriver<'_> {
             DirectoryState::Claimed => false,
         };
         if !has_left {
-            tracing::error!(shard = self.replica.shard().0, state = ?entry.state, "directory shard did not commit the account migration");
+            let shard = self.replica.shard().0;
+            tracing::error!(shard, state = ?entry.state, "directory shard did not commit the account migration");
         }
         has_left
     }
@@ -212,11 +215,11 @@ impl MigrationDriver<'_> {
             Ok::<_, ReadError>(outbound.map(|outbound| (outbound, live.time_ms)))
         });
         let Some((outbound, now_ms)) = self.replica.ok_or_report(outbound).flatten() else { return };
-        let should_end = !outbound.is_fenced && now_ms >= outbound.since_ms + MOVE_TIMEOUT_MS;
+        let should_abort = !outbound.is_fenced && now_ms >= outbound.since_ms + MOVE_TIMEOUT_MS;
         #[cfg(kindred_mutants)]
-        let should_end =
-            should_end || (outbound.is_fenced && kindred_core::mutants::is("two-owners-after-a-partition"));
-        if should_end {
+        let should_abort =
+            should_abort || (outbound.is_fenced && kindred_core::mutants::is("two-owners-after-a-partition"));
+        if should_abort {
             tracing::warn!(
                 shard = self.replica.shard().0,
                 "aborting account migration: destination region did not respond before the deadline"
@@ -230,11 +233,11 @@ impl MigrationDriver<'_> {
     /// is down. Returns true once resolved.
     async fn resolve_staged(&self, here: RegionIndex) -> bool {
         let found = self.replica.state.read(|view, live| {
-            let found = view.get(&Key::Luggage(self.account.clone()))?;
+            let found = view.get(&Key::StagedPayload(self.account.clone()))?;
             Ok::<_, ReadError>(found.map(|record| (record, live.time_ms)))
         });
         let Some(found) = self.replica.ok_or_report(found) else { return false };
-        let Some((Record::Luggage(payload), now_ms)) = found else { return true };
+        let Some((Record::StagedPayload(payload), now_ms)) = found else { return true };
         if payload.home_epoch != self.home_epoch {
             return true;
         }
@@ -261,7 +264,6 @@ impl MigrationDriver<'_> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use kindred_core::state_machine::memory::Memory;
     use kindred_core::state_machine::state::Change;
 

@@ -13,7 +13,7 @@ use kindred_wire::routing::account_routing;
 use kindred_wire::shards::Shards;
 use tokio::time::timeout;
 
-use crate::leader::{STEP_TIMEOUT, internal_envelope, submission};
+use crate::internal::{STEP_TIMEOUT, internal_submission};
 
 /// Delivers one effect: to the account's shard for a code notice, otherwise to `target`. Account shards in
 /// `unreachable` are skipped. The error is the shard that did not respond, or `None` if the account is migrating.
@@ -26,7 +26,7 @@ pub(crate) async fn deliver(
     let mut contacted = Some(target);
     let delivery = async {
         let Some(account) = notice_account(&command).cloned() else {
-            return shards.submit(target, submission(internal_envelope(command))).await.is_ok();
+            return shards.submit(target, internal_submission(command)).await.is_ok();
         };
         let home = match account_routing::directory_entry(shards, &account).await {
             // No such account, so there is nothing to deliver.
@@ -38,7 +38,7 @@ pub(crate) async fn deliver(
         if contacted.is_none_or(|contacted| unreachable.contains(&contacted)) {
             return false;
         }
-        let submission = submission(internal_envelope(command));
+        let submission = internal_submission(command);
         let Ok(committed) = account_routing::submit(shards, (&account, home), &submission, Duration::ZERO).await else {
             return false;
         };
@@ -52,7 +52,7 @@ pub(crate) async fn deliver(
 
 /// Whether the effect has expired and can be dropped undelivered.
 pub(crate) fn is_expired(command: &Command, since_ms: u64, now_ms: u64) -> bool {
-    ttl_ms(command).is_some_and(|kept_ms| now_ms.saturating_sub(since_ms) >= kept_ms)
+    ttl_ms(command).is_some_and(|ttl_ms| now_ms.saturating_sub(since_ms) >= ttl_ms)
 }
 
 /// `None` for effects that must always be delivered.
@@ -65,7 +65,7 @@ pub(crate) fn ttl_ms(command: &Command) -> Option<u64> {
 }
 
 /// The target account, if the command is a pairing-code notice.
-pub(crate) fn notice_account(command: &Command) -> Option<&AccountId> {
+fn notice_account(command: &Command) -> Option<&AccountId> {
     match command {
         Command::AttachCode { account, .. }
         | Command::HoldCode { account, .. }
@@ -76,99 +76,52 @@ pub(crate) fn notice_account(command: &Command) -> Option<&AccountId> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
-    use parking_lot::Mutex;
-    use std::sync::Arc;
-
-    use kindred_core::cluster::shard_map::ShardMap;
-    use kindred_core::id::{ClaimId, ClusterId, RegionIndex, TicketId};
-    use kindred_core::model::{DirectoryEntry, DirectoryState};
-    use kindred_core::state_machine::command::{Aggregate, Answer, CommitResult, Outcome, Query, Submission};
-    use kindred_wire::routing::subscribers::Subscribers;
-    use kindred_wire::shards::{BoxFuture, Consistency, ReadResult, ShardError};
+    use kindred_core::id::{ClaimId, RegionIndex, TicketId};
+    use kindred_core::model::{DirectoryEntry, DirectoryState, TicketOutcome};
+    use kindred_core::state_machine::outcome::Outcome;
+    use kindred_core::state_machine::query::{Answer, Query};
+    use kindred_wire::shards::{Consistency, ShardError};
 
     use super::*;
+    use crate::error::NO_LEADER;
+    use crate::leader::fake_shards::FakeShards;
 
     const DIRECTORY: ShardId = ShardId(1);
     const HOME: ShardId = ShardId(200);
 
-    /// A directory shard that knows only ann, whose home region is the second one. Records where commands are sent.
-    #[derive(Default)]
-    struct FakeShards {
-        is_unreachable: bool,
-        submitted: Mutex<Vec<ShardId>>,
-        gateways: Arc<Subscribers>,
-    }
-
-    impl Shards for FakeShards {
-        fn cluster(&self) -> Option<ClusterId> {
-            None
-        }
-        fn map(&self) -> Arc<ShardMap> {
-            Arc::new(ShardMap::initial(&["north".to_owned(), "east".to_owned()], 1))
-        }
-        fn region(&self) -> RegionIndex {
-            RegionIndex(0)
-        }
-        fn submit(&self, shard: ShardId, _: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
-            self.submitted.lock().push(shard);
-            let committed = CommitResult {
-                reply: Ok(Outcome::Done),
-                log_index: 1,
-                shard_time_ms: 1,
-                nonce: Vec::new(),
-                shard: None,
-            };
-            Box::pin(async move { Ok(committed) })
-        }
-        fn query(
-            &self,
-            shard: ShardId,
-            query: Query,
-            level: Consistency,
-        ) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
-            assert_eq!(shard, DIRECTORY);
-            let Query::Directory(account) = query else { panic!("{query:?}") };
-            // The local replica lags and knows no accounts.
-            let known = level == Consistency::Linearizable && account.as_bytes() == b"ann";
-            let (claim, home) = (ClaimId([1; 16]), RegionIndex(1));
-            let entry = DirectoryEntry { account, claim, home, state: DirectoryState::Claimed };
-            let answer = Answer::Directory(known.then_some(entry));
-            let observed = ReadResult { answer, age_ms: 0, shard_time_ms: 1, applied_index: 1, shard: ShardId(1) };
-            let down = ShardError::Unavailable { retry_after_ms: 1 };
-            let answer = if self.is_unreachable { Err(down) } else { Ok(observed) };
-            Box::pin(async move { answer })
-        }
-        fn changed(&self, _: ShardId, _: Aggregate, _: u64) -> BoxFuture<'static, ()> {
-            Box::pin(std::future::pending())
-        }
-        fn subscribers(&self) -> &Arc<Subscribers> {
-            &self.gateways
-        }
+    /// A directory shard that knows only ann, whose home region is the second one.
+    fn directory(shard: ShardId, query: Query, level: Consistency) -> Result<Answer, ShardError> {
+        assert_eq!(shard, DIRECTORY);
+        let Query::Directory(account) = query else { panic!("{query:?}") };
+        // The local replica lags and knows no accounts.
+        let known = level == Consistency::Linearizable && account.as_bytes() == b"ann";
+        let (claim, home, state) = (ClaimId([1; 16]), RegionIndex(1), DirectoryState::Claimed);
+        Ok(Answer::Directory(known.then_some(DirectoryEntry { account, claim, home, state })))
     }
 
     async fn deliver_notice(
-        shards: &FakeShards,
+        answer: fn(ShardId, Query, Consistency) -> Result<Answer, ShardError>,
         account: &str,
         unreachable: &[ShardId],
     ) -> (Result<(), Option<ShardId>>, Vec<ShardId>) {
         let account = AccountId::new(account.as_bytes()).unwrap();
         let command = Command::HoldCode { account, ticket: TicketId([2; 16]) };
-        let delivered = deliver(shards, DIRECTORY, command, &unreachable.iter().copied().collect()).await;
+        let shards = FakeShards::new(RegionIndex(0), Ok(Outcome::Done), answer);
+        let delivered = deliver(&shards, DIRECTORY, command, &unreachable.iter().copied().collect()).await;
         (delivered, shards.submitted.lock().clone())
     }
 
     #[tokio::test]
     async fn notice_goes_to_home_region_or_is_dropped() {
-        assert_eq!(deliver_notice(&FakeShards::default(), "ann", &[]).await, (Ok(()), vec![HOME]));
-        assert_eq!(deliver_notice(&FakeShards::default(), "nobody", &[]).await, (Ok(()), vec![]));
+        assert_eq!(deliver_notice(directory, "ann", &[]).await, (Ok(()), vec![HOME]));
+        assert_eq!(deliver_notice(directory, "nobody", &[]).await, (Ok(()), vec![]));
     }
 
     #[test]
     fn notices_expire_but_settlements_do_not() {
         let ticket = TicketId([2; 16]);
         let notice = Command::DetachCode { account: AccountId::new(b"ann").unwrap(), ticket };
-        let settle = Command::Settle { ticket, outcome: kindred_core::model::TicketOutcome::Expired };
+        let settle = Command::Settle { ticket, outcome: TicketOutcome::Expired };
         let stale = |command: &Command, age_ms| is_expired(command, 1_000, 1_000 + age_ms);
         assert!(!stale(&notice, CODE_NOTICE_TTL_MS - 1) && stale(&notice, CODE_NOTICE_TTL_MS));
         assert!(!stale(&settle, u64::MAX / 2));
@@ -180,8 +133,8 @@ mod tests {
 
     #[tokio::test]
     async fn failed_delivery_names_the_unreachable_shard() {
-        let down = FakeShards { is_unreachable: true, ..FakeShards::default() };
-        assert_eq!(deliver_notice(&down, "nobody", &[]).await, (Err(Some(DIRECTORY)), vec![]));
-        assert_eq!(deliver_notice(&FakeShards::default(), "ann", &[HOME]).await, (Err(Some(HOME)), vec![]));
+        let down = |shard, query, level| directory(shard, query, level).and(Err(NO_LEADER));
+        assert_eq!(deliver_notice(down, "nobody", &[]).await, (Err(Some(DIRECTORY)), vec![]));
+        assert_eq!(deliver_notice(directory, "ann", &[HOME]).await, (Err(Some(HOME)), vec![]));
     }
 }

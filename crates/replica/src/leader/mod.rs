@@ -1,11 +1,12 @@
 //! Background work of a shard leader: advancing shard time, firing deadlines, finishing sagas that a frontend
 //! abandoned, and delivering outbox effects.
 
-pub(crate) mod account_migration;
-pub(crate) mod home_effects;
+mod account_migration;
+#[cfg(test)]
+mod fake_shards;
+mod home_effects;
 pub(crate) mod slot_migration;
-pub(crate) mod slot_scan;
-pub(crate) mod suspensions;
+mod suspensions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,22 +14,22 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use kindred_core::id::{RequestId, ShardId, TicketId};
+use kindred_core::id::{ShardId, TicketId};
 use kindred_core::limits::{
     ACK_EFFECTS_MAX, EXPIRE_TICKETS_MAX, SHARD_TIME_STEP_MS_MAX, TICK_INTERVAL_MS, TICKS_AT_ONCE_MAX, TIMERS_SEEN_MAX,
 };
 use kindred_core::migration::account::MoveStep;
-use kindred_core::model::{Rejection, Ticket, TicketState};
+use kindred_core::model::{Ticket, TicketState};
 use kindred_core::state_machine::apply::link_command;
-use kindred_core::state_machine::command::{
-    Command, Decision, Effect, Envelope, OutboxItem, Outcome, Principal, Submission,
-};
+use kindred_core::state_machine::command::{Command, Decision, Envelope};
+use kindred_core::state_machine::outcome::{Effect, OutboxItem, Outcome};
 use kindred_core::state_machine::state::{Key, ReadError, Record, Shard, Timer, View, due_timers};
 use kindred_wire::routing::account_routing;
 use kindred_wire::shards::Shards;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 
+use crate::internal::{STEP_TIMEOUT, internal_envelope, propose, submission};
 use crate::replica::Replica;
 
 /// Maximum time between ticks on an idle shard.
@@ -39,8 +40,6 @@ const _: () = assert!(IDLE_TICK_MS + TICK_INTERVAL_MS <= SHARD_TIME_STEP_MS_MAX)
 const EFFECTS_PER_SCAN_MAX: usize = 1_024;
 /// Outbox items that one scan may read in search of matching effects.
 const EFFECTS_SCANNED_MAX: usize = 16_384;
-/// Timeout for one effect or one saga step.
-pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Effects that arrive within this window are delivered as one batch.
 const EFFECT_BATCH_WINDOW: Duration = Duration::from_millis(8);
 /// How long to skip a shard after a delivery to it fails.
@@ -49,35 +48,16 @@ const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(500);
 const SAGAS_MAX: usize = 64;
 /// After this many ticks without a leader (several election timeouts), replicas without region keys also campaign.
 const LEADERLESS_TICKS: u32 = 4;
-/// How long an internal command may wait in the proposal queue.
-const PROPOSE_TIMEOUT_MS: u64 = 2_000;
 
 /// Runs until aborted. The tasks are idle unless the replica is the leader.
 pub async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     let mut tasks = JoinSet::new();
     tasks.spawn(run_timers(replica.clone(), shards.clone()));
-    tasks.spawn(crate::leader::account_migration::run(replica.clone(), shards.clone()));
+    tasks.spawn(account_migration::run(replica.clone(), shards.clone()));
     tasks.spawn(run_outbox(replica.clone(), shards.clone()));
-    tasks.spawn(crate::leader::suspensions::run(replica, shards));
+    tasks.spawn(suspensions::run(replica, shards));
     // The tasks never return; dropping the set aborts them.
     while tasks.join_next().await.is_some() {}
-}
-
-/// Wraps an internal command. Its request id is not stored.
-pub(crate) fn internal_envelope(command: Command) -> Envelope {
-    Envelope { request: RequestId([0; 16]), policy_version: 0, principal: Principal::Cluster, command }
-}
-
-pub(crate) fn submission(envelope: Envelope) -> Submission {
-    Submission { envelope, proof: None, possession: None, reference: None, propose_within_ms: PROPOSE_TIMEOUT_MS }
-}
-
-pub(crate) async fn propose(replica: &Replica, command: Command) -> bool {
-    let deadline = Instant::now() + Duration::from_millis(PROPOSE_TIMEOUT_MS);
-    replica
-        .propose(internal_envelope(command), deadline)
-        .await
-        .is_ok_and(|committed| !matches!(committed.reply, Err(Rejection::WrongShard)))
 }
 
 /// Proposes ticks, expires tickets and resumes sagas. Also updates candidacy, on followers too.
@@ -256,28 +236,25 @@ async fn deliver_batch(
     let now_ms = replica.state.read(|_, live| live.time_ms);
     let routed = items.into_iter().filter_map(|item| {
         let (target, command) = route_effect(shards.as_ref(), &item)?;
-        let is_stale = crate::leader::home_effects::is_expired(&command, item.due_ms, now_ms);
+        let is_stale = home_effects::is_expired(&command, item.due_ms, now_ms);
         (!unreachable.contains_key(&target)).then_some((item.id, target, command, is_stale))
     });
     // Expiring effects go last, so that those for an unreachable region do not delay mandatory ones.
     let (expiring, others): (Vec<_>, Vec<_>) =
-        routed.partition(|(_, _, command, _)| crate::leader::home_effects::ttl_ms(command).is_some());
+        routed.partition(|(_, _, command, _)| home_effects::ttl_ms(command).is_some());
     let known_unreachable: BTreeSet<_> = unreachable.keys().copied().collect();
-    let mut deliveries: FuturesUnordered<_> = others
-        .into_iter()
-        .chain(expiring)
-        .take(ACK_EFFECTS_MAX)
-        .map(|(id, target, command, is_stale)| {
-            let known_unreachable = &known_unreachable;
-            async move {
-                (
-                    id,
-                    is_stale,
-                    crate::leader::home_effects::deliver(shards.as_ref(), target, command, known_unreachable).await,
-                )
-            }
-        })
-        .collect();
+    let mut deliveries: FuturesUnordered<_> =
+        others
+            .into_iter()
+            .chain(expiring)
+            .take(ACK_EFFECTS_MAX)
+            .map(|(id, target, command, is_stale)| {
+                let known_unreachable = &known_unreachable;
+                async move {
+                    (id, is_stale, home_effects::deliver(shards.as_ref(), target, command, known_unreachable).await)
+                }
+            })
+            .collect();
     let mut effects = Vec::new();
     while let Some((id, is_stale, result)) = deliveries.next().await {
         if let Err(Some(failed_shard)) = result {
@@ -298,7 +275,7 @@ async fn deliver_batch(
 
 /// Returns the outbox items that match `is_wanted`. `first` tracks the lowest live id, which never decreases, so that
 /// scans skip the deletion markers of past effects.
-pub(crate) fn scan_outbox(
+fn scan_outbox(
     view: &dyn View,
     first: &mut u64,
     is_wanted: impl Fn(&OutboxItem) -> bool,
@@ -322,7 +299,7 @@ pub(crate) fn scan_outbox(
 }
 
 /// The first shard to contact and the command to deliver. Effects for an account's home region are routed through the
-/// directory shard ([`crate::leader::home_effects`]).
+/// directory shard ([`home_effects`]).
 fn route_effect(shards: &dyn Shards, item: &OutboxItem) -> Option<(ShardId, Command)> {
     let map = shards.map();
     Some(match &item.effect {
@@ -356,7 +333,6 @@ fn route_effect(shards: &dyn Shards, item: &OutboxItem) -> Option<(ShardId, Comm
                 Command::Move(MoveStep::RevokeStatusIndexes { account, status_indexes }),
             )
         }
-        // Handled by [`crate::leader::account_migration`].
         Effect::MoveHome { .. } => return None,
     })
 }

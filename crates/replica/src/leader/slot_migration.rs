@@ -6,21 +6,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap};
+use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap, SlotMigration, Stage};
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::ShardId;
 use kindred_core::limits::{REVOCATION_TTL_MS, SLOT_BATCH_BYTES_MAX, SLOT_BATCH_RECORDS_MAX};
-use kindred_core::migration::slots::{SlotBatch, SlotMigration, SlotMigrationStep, Stage};
-use kindred_core::state_machine::command::{Command, Query};
+use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::query::Query;
 use kindred_core::state_machine::state::{Key, ReadError, Shard, View};
 use kindred_wire::shards::{Consistency, Shards as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::membership::MEMBERSHIP_POLL_INTERVAL;
 use crate::host::Replicas;
-use crate::leader::slot_scan::SlotScan;
-use crate::leader::{STEP_TIMEOUT, internal_envelope, submission};
+use crate::internal::{STEP_TIMEOUT, internal_envelope, submission};
 use crate::replica::Replica;
+use crate::state::slot_scan::SlotScan;
 
 /// Retry delay, and leadership poll interval during a migration.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -106,11 +107,8 @@ impl MigrationDriver {
             let (map, shard) = self.read(|view| Ok((ShardMap::of(view)?, Shard::of(view)?)))?;
             let map = map.filter(|map| map.moving() == Some(transfer))?;
             // Hands over the slots fenced so far, and ensures that nothing is frozen for an unreachable destination.
-            self.submit_with_retries(
-                transfer.to,
-                SlotMigrationStep::Learn { shard: transfer.to, map: Box::new(map.clone()) },
-            )
-            .await?;
+            let learn = SlotMigrationStep::Learn { shard: transfer.to, map: Box::new(map.clone()) };
+            self.submit_with_retries(transfer.to, learn).await?;
             let (epoch, remaining, frozen) = (map.epoch, map.remaining_slots(), shard.ownership?.frozen);
             if remaining.is_empty() {
                 drop(scan);
@@ -124,11 +122,7 @@ impl MigrationDriver {
                 if frozen.is_empty() { scan.lowest(&remaining, FROZEN_RECORDS_MAX, FROZEN_SLOTS_MAX) } else { frozen };
             self.submit_step(transfer.from, SlotMigrationStep::Freeze { epoch, slots }).await?;
             // A previous leader's proposal may have committed first.
-            let frozen = self
-                .read(Shard::of)?
-                .ownership
-                .map(|ownership| ownership.frozen)
-                .filter(|frozen| !frozen.is_empty())?;
+            let frozen = Some(self.read(Shard::of)?.ownership?.frozen).filter(|frozen| !frozen.is_empty())?;
             self.copy_slots(scan, &frozen, epoch, transfer.to).await?;
             self.submit_step(transfer.from, SlotMigrationStep::Fence { epoch }).await?;
         }

@@ -8,17 +8,17 @@ use std::time::Duration;
 use kindred_core::account::suspension::SignedUnlink;
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::model::{DirectoryEntry, Rejection};
-use kindred_core::recovery::incarnation::of;
-use kindred_core::state_machine::command::{
-    Answer, Command, Envelope, Outcome, Principal, Query, SessionStatus, Submission,
-};
+use kindred_core::recovery::incarnation;
+use kindred_core::state_machine::command::{Command, Envelope, Principal, Submission};
+use kindred_core::state_machine::outcome::Outcome;
+use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 use kindred_core::state_machine::state::{Shard, View as _};
 use kindred_wire::routing::account_routing::{self, HomeSearch};
 use kindred_wire::shards::{Consistency, Shards};
 use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, timeout};
 
-use crate::leader::{STEP_TIMEOUT, propose, submission};
+use crate::internal::{STEP_TIMEOUT, propose, submission};
 use crate::replica::Replica;
 
 /// An unreachable shard is tried once per round, not once per session.
@@ -26,10 +26,8 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const PAGE_ACCOUNTS: usize = 64;
 const IN_FLIGHT_MAX: usize = 16;
 
-/// A signed unlink and the session that it targets.
 type PendingUnlink = (AccountId, SessionId, SignedUnlink);
 
-/// The home region's decision on an unlink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum UnlinkOutcome {
     Ended,
@@ -133,72 +131,22 @@ fn is_final(refusal: &Rejection, unlink: &SignedUnlink) -> bool {
         // The primary used this request id for another command. That record expires after a day; retry until then.
         Rejection::RequestIdReused => false,
         // An epoch change caused by a recovery is not a decision by the owner, who must repeat the unlink.
-        Rejection::EpochChanged { auth_epoch } => of(*auth_epoch) <= of(unlink.auth_epoch),
+        Rejection::EpochChanged { auth_epoch } => incarnation::of(*auth_epoch) <= incarnation::of(unlink.auth_epoch),
         _ => true,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
-    use kindred_core::cluster::shard_map::ShardMap;
-    use kindred_core::id::{ClaimId, ClusterId, RegionIndex, RequestId, Signature};
+    use kindred_core::id::{ClaimId, RegionIndex, RequestId, Signature};
     use kindred_core::limits::INCARNATION_NUMBERS;
     use kindred_core::model::{DirectoryState, EndReason, Stub};
-    use kindred_core::state_machine::command::{Aggregate, CommitResult};
-    use kindred_wire::routing::subscribers::Subscribers;
-    use kindred_wire::shards::{BoxFuture, ReadResult, ShardError};
 
     use super::*;
+    use crate::leader::fake_shards::FakeShards;
 
     const ENDED: Stub =
         Stub { session: SessionId([2; 16]), seq: 2, reason: EndReason::LogoutOthers, log_index: 9, status_index: 0 };
-
-    /// A home shard that rejects every command and reports a fixed session status.
-    struct FakeHome {
-        refusal: Rejection,
-        status: SessionStatus,
-        set_version: Option<u64>,
-        gateways: Arc<Subscribers>,
-    }
-
-    impl Shards for FakeHome {
-        fn cluster(&self) -> Option<ClusterId> {
-            None
-        }
-        fn map(&self) -> Arc<ShardMap> {
-            Arc::new(ShardMap::initial(&["north".to_owned(), "east".to_owned()], 1))
-        }
-        fn region(&self) -> RegionIndex {
-            RegionIndex(1)
-        }
-        fn submit(&self, _: ShardId, _: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
-            let reply = Err(self.refusal.clone());
-            Box::pin(std::future::ready(Ok(CommitResult {
-                reply,
-                log_index: 1,
-                shard_time_ms: 1,
-                nonce: Vec::new(),
-                shard: None,
-            })))
-        }
-        fn query(&self, _: ShardId, _: Query, _: Consistency) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
-            let answer = Answer::Session { status: self.status.clone(), set_version: self.set_version };
-            Box::pin(std::future::ready(Ok(ReadResult {
-                answer,
-                age_ms: 0,
-                shard_time_ms: 1,
-                applied_index: 1,
-                shard: ShardId(1),
-            })))
-        }
-        fn changed(&self, _: ShardId, _: Aggregate, _: u64) -> BoxFuture<'static, ()> {
-            Box::pin(std::future::pending())
-        }
-        fn subscribers(&self) -> &Arc<Subscribers> {
-            &self.gateways
-        }
-    }
 
     #[tokio::test]
     async fn session_resumes_only_after_a_final_refusal() {
@@ -222,7 +170,8 @@ mod tests {
                 (SessionStatus::Unknown, None, UnlinkOutcome::Undecided),
                 (SessionStatus::Stub(ENDED), live, UnlinkOutcome::Ended),
             ] {
-                let home = FakeHome { refusal: refusal.clone(), status, set_version, gateways: Arc::default() };
+                let answer = move |_, _, _| Ok(Answer::Session { status: status.clone(), set_version });
+                let home = FakeShards::new(RegionIndex(1), Err(refusal.clone()), answer);
                 assert_eq!(submit_unlink(&home, &entry, &pending).await, Some(expected), "{refusal:?} {set_version:?}");
             }
         }

@@ -30,10 +30,8 @@ pub struct Malformed(pub &'static str);
 
 type DecodeResult<T> = Result<T, Malformed>;
 
-/// A follower's response to one append.
 pub type AppendResult = openraft::raft::StreamAppendResult<Types>;
 
-/// A type with a compact binary encoding.
 pub trait Compact: Sized {
     fn write_to(&self, out: &mut BytesMut);
     /// Consumes one value from the front of `input`.
@@ -121,10 +119,20 @@ impl<T: Compact> Compact for Option<T> {
     }
 }
 
-/// Decodes an optional value.
-pub fn read_option<T: Compact>(input: &mut Bytes) -> DecodeResult<Option<T>> {
-    <Option<T> as Compact>::read_from(input)
+/// Implements [`Compact`] as the listed fields, in that order.
+macro_rules! compact_struct {
+    ($type:ty: $($field:tt),+) => {
+        impl $crate::raft::codec::Compact for $type {
+            fn write_to(&self, out: &mut bytes::BytesMut) {
+                $($crate::raft::codec::Compact::write_to(&self.$field, out);)+
+            }
+            fn read_from(input: &mut bytes::Bytes) -> Result<Self, $crate::raft::codec::Malformed> {
+                Ok(Self { $($field: $crate::raft::codec::Compact::read_from(input)?),+ })
+            }
+        }
+    };
 }
+pub(crate) use compact_struct;
 
 pub(crate) fn write_list<T: Compact>(items: impl ExactSizeIterator<Item = T>, out: &mut BytesMut) {
     out.put_u16(u16::try_from(items.len()).unwrap_or(u16::MAX));
@@ -158,16 +166,17 @@ impl Compact for Vote {
     }
 }
 
-impl Compact for Member {
+impl<T: Compact + Clone> Compact for Vec<T> {
     fn write_to(&self, out: &mut BytesMut) {
-        out.put_u64(self.node_id);
-        out.put_u16(self.region);
-        self.name.write_to(out);
+        write_list(self.iter().cloned(), out);
     }
     fn read_from(input: &mut Bytes) -> DecodeResult<Self> {
-        Ok(Self { node_id: u64::read_from(input)?, region: u16::read_from(input)?, name: String::read_from(input)? })
+        read_list(input)
     }
 }
+
+compact_struct!(Member: node_id, region, name);
+compact_struct!(SnapshotMeta: last_log_id, last_membership);
 
 impl Compact for Membership {
     fn write_to(&self, out: &mut BytesMut) {
@@ -202,17 +211,7 @@ impl Compact for StoredMembership {
         self.membership().write_to(out);
     }
     fn read_from(input: &mut Bytes) -> DecodeResult<Self> {
-        Ok(StoredMembership::new(read_option(input)?, Membership::read_from(input)?))
-    }
-}
-
-impl Compact for SnapshotMeta {
-    fn write_to(&self, out: &mut BytesMut) {
-        self.last_log_id.write_to(out);
-        self.last_membership.write_to(out);
-    }
-    fn read_from(input: &mut Bytes) -> DecodeResult<Self> {
-        Ok(Self { last_log_id: read_option(input)?, last_membership: StoredMembership::read_from(input)? })
+        Ok(StoredMembership::new(Option::read_from(input)?, Membership::read_from(input)?))
     }
 }
 
@@ -237,7 +236,7 @@ impl Compact for LogEntry {
     fn read_from(input: &mut Bytes) -> DecodeResult<Self> {
         let log_id = LogId::read_from(input)?;
         let kind = u8::read_from(input)?;
-        let payload = <Bytes as Compact>::read_from(input)?;
+        let payload = Bytes::read_from(input)?;
         let payload = match kind {
             0 if payload.is_empty() => EntryPayload::Blank,
             1 => EntryPayload::Normal(Data(payload)),
@@ -266,7 +265,8 @@ impl Compact for AppendEntriesRequest<Types> {
         self.entries.iter().for_each(|entry| entry.write_to(out));
     }
     fn read_from(input: &mut Bytes) -> DecodeResult<Self> {
-        let (vote, prev_log_id, leader_commit) = (Vote::read_from(input)?, read_option(input)?, read_option(input)?);
+        let (vote, prev_log_id, leader_commit) =
+            (Vote::read_from(input)?, Option::read_from(input)?, Option::read_from(input)?);
         let entries =
             (0..u32::read_from(input)?).map(|_| LogEntry::read_from(input)).collect::<DecodeResult<Vec<_>>>()?;
         Ok(Self { vote, prev_log_id, entries, leader_commit })
@@ -294,7 +294,7 @@ pub fn encode_append_result(result: &AppendResult) -> Bytes {
 
 pub fn decode_append_result(mut input: Bytes) -> DecodeResult<AppendResult> {
     Ok(match u8::read_from(&mut input)? {
-        0 => Ok(read_option(&mut input)?),
+        0 => Ok(Option::read_from(&mut input)?),
         1 => Err(StreamAppendError::Conflict(LogId::read_from(&mut input)?)),
         2 => Err(StreamAppendError::HigherVote(Vote::read_from(&mut input)?)),
         _ => return Err(Malformed("append response")),
@@ -308,7 +308,7 @@ impl Compact for VoteRequest<Types> {
         self.leadership_transfer.write_to(out);
     }
     fn read_from(input: &mut Bytes) -> DecodeResult<Self> {
-        let mut request = Self::new(Vote::read_from(input)?, read_option(input)?);
+        let mut request = Self::new(Vote::read_from(input)?, Option::read_from(input)?);
         request.leadership_transfer = bool::read_from(input)?;
         Ok(request)
     }
@@ -321,7 +321,7 @@ impl Compact for VoteResponse<Types> {
         self.vote_granted.write_to(out);
     }
     fn read_from(input: &mut Bytes) -> DecodeResult<Self> {
-        Ok(Self::new(Vote::read_from(input)?, read_option(input)?, bool::read_from(input)?))
+        Ok(Self::new(Vote::read_from(input)?, Option::read_from(input)?, bool::read_from(input)?))
     }
 }
 
@@ -332,7 +332,7 @@ impl Compact for TransferLeaderRequest<Types> {
         self.last_log_id().copied().write_to(out);
     }
     fn read_from(input: &mut Bytes) -> DecodeResult<Self> {
-        Ok(Self::new(Vote::read_from(input)?, u64::read_from(input)?, read_option(input)?))
+        Ok(Self::new(Vote::read_from(input)?, u64::read_from(input)?, Option::read_from(input)?))
     }
 }
 
@@ -361,32 +361,21 @@ pub fn decode_transfer_result(mut input: Bytes) -> DecodeResult<TransferLeaderRe
         1 => {
             Err(TransferLeaderError::VoteChanged { expected: Vote::read_from(input)?, actual: Vote::read_from(input)? })
         }
-        2 => Err(TransferLeaderError::LogNotFlushed { expected: read_option(input)?, actual: read_option(input)? }),
+        2 => Err(TransferLeaderError::LogNotFlushed {
+            expected: Option::read_from(input)?,
+            actual: Option::read_from(input)?,
+        }),
         _ => return Err(Malformed("leadership transfer response")),
     })
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
 
     #[test]
     fn append_round_trips_and_truncation_is_rejected() {
-        let member = |name: &str| Member { node_id: 7, region: 2, name: name.into() };
-        let nodes = BTreeMap::from([(1, member("a")), (2, member("b")), (u64::MAX, member("c"))]);
-        let membership = Membership::new(vec![BTreeSet::from([1, 2]), BTreeSet::from([2, u64::MAX])], nodes).unwrap();
-        let entries = vec![
-            LogEntry { log_id: log_id(3, 1), payload: EntryPayload::Blank },
-            LogEntry { log_id: log_id(3, 2), payload: EntryPayload::Normal(Data(Bytes::from_static(b"entry"))) },
-            LogEntry { log_id: log_id(4, 3), payload: EntryPayload::Membership(membership) },
-        ];
-        let request = AppendEntriesRequest::<Types> {
-            vote: Vote::new_committed(4, u64::MAX),
-            prev_log_id: Some(log_id(2, 0)),
-            entries,
-            leader_commit: None,
-        };
+        let request = AppendEntriesRequest { leader_commit: None, ..crate::fuzz::append() };
         let bytes = request.encode();
         let read = AppendEntriesRequest::<Types>::decode(bytes.clone()).unwrap();
         assert_eq!(format!("{request:?}"), format!("{read:?}"));

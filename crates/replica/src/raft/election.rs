@@ -3,14 +3,13 @@
 //!
 //! openraft runs the election itself, with pre-vote. The other parts are:
 //! - timeouts and options: `raft_config` in [`crate::host`];
-//! - which replicas may campaign: [`Replica::update_candidacy`];
+//! - which replicas may campaign: [`crate::Replica::update_candidacy`];
 //! - vote requests: sent by [`crate::raft::network`], handled by [`crate::transport::server`];
-//! - leadership transfer: [`Replica::step_down`] at shutdown, [`crate::cluster::membership`] for placement.
+//! - leadership transfer: [`crate::Replica::step_down`] at shutdown, [`crate::cluster::membership`] for placement.
 //!
 //! openraft's per-replica timer fires five times per heartbeat and would dominate an idle node's CPU use. It is
 //! therefore enabled only when an election may soon be due.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
@@ -18,8 +17,15 @@ use futures::FutureExt as _;
 use tokio::task::unconstrained;
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::host::{Replicas, Timings};
-use crate::replica::Replica;
+use crate::raft::state_machine::Raft;
+
+/// Heartbeat interval and election timeout range.
+#[derive(Debug, Clone, Copy)]
+pub struct Timings {
+    pub heartbeat_ms: u64,
+    pub election_min_ms: u64,
+    pub election_max_ms: u64,
+}
 
 /// Decides when one replica needs openraft's election timer.
 #[derive(Debug, Default)]
@@ -35,6 +41,16 @@ impl ElectionTimer {
         self.leader_seen.store(true, Ordering::Relaxed);
     }
 
+    /// Sends a heartbeat on a leader. Enables openraft's timer on any other replica without recent leader contact.
+    pub fn tick(&self, raft: &Raft, leads: bool, quiet_ticks: u32) {
+        let is_quiescent = self.is_quiescent(quiet_ticks);
+        raft.runtime_config().tick(!leads && !is_quiescent);
+        if leads {
+            // Do not wait: a stuck or stopped replica must not delay the heartbeats of the others.
+            let _ = unconstrained(raft.trigger().heartbeat()).now_or_never();
+        }
+    }
+
     /// Advances one tick. Returns true while the timer may stay off, which lasts `quiet_ticks` after leader contact.
     fn is_quiescent(&self, quiet_ticks: u32) -> bool {
         let left = if self.leader_seen.swap(false, Ordering::Relaxed) {
@@ -47,14 +63,13 @@ impl ElectionTimer {
     }
 }
 
-/// Runs until aborted.
-pub async fn run(replicas: Arc<Replicas>, timings: Timings) {
+/// Runs until aborted. `tick_all` must call [`ElectionTimer::tick`] for every replica, passing on its argument.
+pub async fn run(timings: Timings, tick_all: impl Fn(u32)) {
     let mut ticker = interval(Duration::from_millis(timings.heartbeat_ms.max(1)));
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let rest = quiet_ticks(timings);
     loop {
         ticker.tick().await;
-        replicas.all().iter().for_each(|replica| tick(replica, rest));
+        tick_all(quiet_ticks(timings));
     }
 }
 
@@ -65,30 +80,19 @@ fn quiet_ticks(timings: Timings) -> u32 {
     u32::try_from(ticks.saturating_sub(1)).unwrap_or(u32::MAX)
 }
 
-/// Sends a heartbeat on a leader. Enables openraft's timer on any other replica without recent leader contact.
-fn tick(replica: &Replica, quiet_ticks: u32) {
-    let leads = replica.is_leader();
-    let is_quiescent = replica.election_timer.is_quiescent(quiet_ticks);
-    replica.raft.runtime_config().tick(!leads && !is_quiescent);
-    if leads {
-        // Do not wait: a stuck or stopped replica must not delay the heartbeats of the others.
-        let _ = unconstrained(replica.raft.trigger().heartbeat()).now_or_never();
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn timer_starts_before_minimum_election_timeout() {
-        let rest = quiet_ticks(Timings { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500 });
+        let quiet = quiet_ticks(Timings { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500 });
         let timer = ElectionTimer::default();
-        assert!(!timer.is_quiescent(rest), "a replica without leader contact may need to campaign immediately");
+        assert!(!timer.is_quiescent(quiet), "a replica without leader contact may need to campaign immediately");
         timer.record_leader_contact();
         // Contact was up to 75 ms before the first tick, so the third tick is at most 225 ms after it.
-        assert_eq!([(); 3].map(|()| timer.is_quiescent(rest)), [true, true, false]);
+        assert_eq!([(); 3].map(|()| timer.is_quiescent(quiet)), [true, true, false]);
         timer.record_leader_contact();
-        assert!(timer.is_quiescent(rest));
+        assert!(timer.is_quiescent(quiet));
     }
 }

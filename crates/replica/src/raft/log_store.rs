@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kindred_core::id::ShardId;
 use kindred_store::codec;
-use kindred_store::engine::{Batch, Column, Engine, Write};
+use kindred_store::engine::{self, Batch, Column, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::log_writer::LogWriter;
 use openraft::OptionalSend;
@@ -22,6 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::error::{Error, to_io_error};
 use crate::failpoints::{APPENDED, LinkFailpoints, SYNCED};
 use crate::raft::codec::{Compact, entry_bytes};
+use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::types::{LogEntry, LogId, Types, Vote};
 use crate::state::StorageContext;
 use crate::state::health::Health;
@@ -97,10 +98,7 @@ impl LogStore {
         #[cfg(kindred_mutants)]
         let writer = if kindred_core::mutants::is("append-behind-a-full-disk") { log_writer } else { writer };
         let purged: Option<LogId> = read_meta(engine.as_ref(), shard, MetaKey::Purged)?;
-        let last = match engine.last(Column::Log, &keys::log(shard, 0), &keys::log_end(shard))? {
-            Some((_, record)) => Some(decode_entry(&record)?.log_id),
-            None => None,
-        };
+        let last = last_log_id(engine.as_ref(), shard)?;
         let state = State {
             durable: last.map_or(0, |id| id.index),
             last: last.max(purged),
@@ -120,7 +118,7 @@ impl LogStore {
         put_meta(self.0.shard, key, value)
     }
 
-    async fn write(&self, batch: Batch) -> Result<(), io::Error> {
+    async fn write(&self, batch: Batch) -> io::Result<()> {
         self.0.health.check().map_err(to_io_error)?;
         self.0.writer.write(batch).await.map_err(to_io_error)
     }
@@ -196,6 +194,11 @@ fn truncate_to(entries: &mut Vec<LogEntry>, bytes_max: usize) {
     entries.truncate(keep);
 }
 
+pub(crate) fn last_log_id(engine: &dyn Engine, shard: ShardId) -> Result<Option<LogId>, Error> {
+    let last = engine.last(Column::Log, &keys::log(shard, 0), &keys::log_end(shard))?;
+    last.map(|(_, record)| Ok(decode_entry(&record)?.log_id)).transpose()
+}
+
 pub(crate) fn encode_entry(entry: &LogEntry) -> Bytes {
     codec::wrap_record(codec::Kind::Entry, &entry.encode())
 }
@@ -204,22 +207,11 @@ pub(crate) fn decode_entry(record: &Bytes) -> Result<LogEntry, Error> {
     Ok(LogEntry::decode(codec::unwrap_record(codec::Kind::Entry, record)?)?)
 }
 
-/// Reads a checksummed metadata record of the shard.
-pub fn read_meta<T: Compact>(engine: &dyn Engine, shard: ShardId, key: MetaKey) -> Result<Option<T>, Error> {
-    let Some(record) = engine.get(Column::Meta, &keys::meta(shard, key))? else { return Ok(None) };
-    Ok(Some(T::decode(codec::unwrap_record(key.kind(), &record)?)?))
-}
-
-/// Builds the write for a checksummed metadata record of the shard.
-pub fn put_meta(shard: ShardId, key: MetaKey, value: &impl Compact) -> Write {
-    Write::Put(Column::Meta, keys::meta(shard, key), codec::wrap_record(key.kind(), &value.encode()))
-}
-
 impl RaftLogReader<Types> for LogStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<LogEntry>, io::Error> {
+    ) -> io::Result<Vec<LogEntry>> {
         let from = match range.start_bound() {
             Bound::Included(from) => *from,
             Bound::Excluded(before) => before + 1,
@@ -233,11 +225,11 @@ impl RaftLogReader<Types> for LogStore {
         self.read(from, to, usize::MAX).map_err(|error| self.record_error(error))
     }
 
-    async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
         Ok(self.lock().vote)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, io::Error> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<LogEntry>> {
         self.read(start, end, READ_BYTES_MAX).map_err(|error| self.record_error(error))
     }
 }
@@ -245,7 +237,7 @@ impl RaftLogReader<Types> for LogStore {
 impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
-    async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
         let state = self.lock();
         Ok(LogState { last_purged_log_id: state.purged, last_log_id: state.last })
     }
@@ -254,7 +246,7 @@ impl RaftLogStorage<Types> for LogStore {
         self.clone()
     }
 
-    async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         #[cfg(kindred_mutants)]
         if kindred_core::mutants::is("vote-rides-on-append") {
             self.lock().vote = Some(*vote);
@@ -266,16 +258,16 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     /// Persisted with the next append. A stale value only means that more entries are reapplied after a restart.
-    async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
+    async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.lock().committed = committed;
         Ok(())
     }
 
-    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+    async fn read_committed(&mut self) -> io::Result<Option<LogId>> {
         Ok(self.lock().committed)
     }
 
-    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
     where
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -301,7 +293,7 @@ impl RaftLogStorage<Types> for LogStore {
         };
         self.0.failpoints.reach(APPENDED, &linked_accounts, last).await;
         let log = self.clone();
-        let done = move |result: Result<(), kindred_store::engine::Error>| {
+        let done = move |result: Result<(), engine::Error>| {
             if result.is_ok() {
                 log.0.failpoints.reach_blocking(SYNCED, &linked_accounts, last);
                 let mut state = log.lock();
@@ -316,7 +308,7 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
+    async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let from = last.map_or(0, |id| id.index + 1);
         {
             let mut state = self.lock();
@@ -334,7 +326,7 @@ impl RaftLogStorage<Types> for LogStore {
 
     /// Does not wait for the write. The state that covers these entries precedes it in the same write-ahead log, so the
     /// purge cannot become durable first.
-    async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
+    async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.0.health.check().map_err(to_io_error)?;
         {
             let mut state = self.lock();
@@ -351,7 +343,7 @@ impl RaftLogStorage<Types> for LogStore {
             self.put_meta(MetaKey::Purged, &upto),
             Write::DeleteRange(Column::Log, keys::log(shard, 0), keys::log(shard, upto.index + 1)),
         ];
-        let done = move |result: Result<(), kindred_store::engine::Error>| {
+        let done = move |result: Result<(), engine::Error>| {
             if let Err(error) = result {
                 tracing::error!(shard = shard.0, %error, "cannot purge the log");
             }

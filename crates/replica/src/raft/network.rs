@@ -1,7 +1,6 @@
 //! Implements openraft's network traits over the peer connections.
 
 use std::collections::VecDeque;
-use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,8 +18,10 @@ use openraft::{Instant as _, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::raft::codec::{AppendResult, Compact, Malformed, decode_append_result, decode_transfer_result};
-use crate::raft::snapshot::{SnapshotData, send_snapshot};
-use crate::raft::types::{Member, Raft, Types, Vote};
+use crate::raft::snapshot::send_snapshot;
+use crate::raft::snapshot_data::{Snapshot, SnapshotData};
+use crate::raft::state_machine::Raft;
+use crate::raft::types::{Member, Types, Vote};
 use crate::transport::client::{CallError, ERROR_DELAY, PeerConnection, PeerPool, PendingCall};
 use crate::transport::frames::{Frame, Kind};
 
@@ -73,7 +74,6 @@ pub fn decode_append(mut payload: Bytes) -> Result<(AppendEntriesRequest<Types>,
     Ok((request, age_ms))
 }
 
-/// RPC client for one remote replica.
 pub struct RaftClient {
     peers: Arc<PeerPool>,
     /// The connection is looked up per call, because a node can become a member before this node learns its address.
@@ -88,15 +88,8 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = RaftClient;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> RaftClient {
-        let (peers, node) = (self.peers.clone(), node.name.clone());
-        RaftClient {
-            peers,
-            node,
-            shard: self.shard,
-            replica: target,
-            append_kind: Kind::Append,
-            raft: self.raft.clone(),
-        }
+        let (peers, node, raft) = (self.peers.clone(), node.name.clone(), self.raft.clone());
+        RaftClient { peers, node, shard: self.shard, replica: target, append_kind: Kind::Append, raft }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> RaftClient {
@@ -104,14 +97,9 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// Makes openraft back off.
-pub fn unreachable(error: &CallError) -> Unreachable<Types> {
-    Unreachable::new(error)
-}
-
 fn to_rpc_error(error: &CallError) -> RpcError {
     match error {
-        CallError::NotSent | CallError::Peer(_) => RPCError::Unreachable(unreachable(error)),
+        CallError::NotSent | CallError::Peer(_) => RPCError::Unreachable(Unreachable::new(error)),
         CallError::ConnectionLost | CallError::Timeout => RPCError::Network(NetworkError::new(error)),
     }
 }
@@ -224,10 +212,8 @@ impl RaftNetworkV2<Types> for RaftClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RpcError> {
         let time_limit = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
-        let bytes = self
-            .call(self.append_kind, encode_append(&self.raft, &request), time_limit)
-            .await
-            .map_err(|e| to_rpc_error(&e))?;
+        let payload = encode_append(&self.raft, &request);
+        let bytes = self.call(self.append_kind, payload, time_limit).await.map_err(|e| to_rpc_error(&e))?;
         decode_append_result(bytes).map(AppendEntriesResponse::from).map_err(malformed)
     }
 
@@ -239,13 +225,8 @@ impl RaftNetworkV2<Types> for RaftClient {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let pipeline = Pipeline {
-            target: self,
-            input,
-            closed: false,
-            in_flight: VecDeque::new(),
-            timeout: option.hard_ttl().max(APPEND_TIMEOUT_MIN),
-        };
+        let timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
+        let pipeline = Pipeline { target: self, input, closed: false, in_flight: VecDeque::new(), timeout };
         let responses = futures::stream::unfold(pipeline, |mut pipeline| async move {
             pipeline.next().await.map(|response| (response, pipeline))
         });
@@ -267,13 +248,13 @@ impl RaftNetworkV2<Types> for RaftClient {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: openraft::type_config::alias::SnapshotOf<Types, SnapshotData>,
+        snapshot: Snapshot,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let Some(connection) = self.connection() else {
             sleep(ERROR_DELAY).await;
-            return Err(StreamingError::Unreachable(unreachable(&CallError::NotSent)));
+            return Err(StreamingError::Unreachable(Unreachable::new(&CallError::NotSent)));
         };
         let sending = send_snapshot(connection, (self.shard, self.replica), vote, snapshot);
         tokio::select! {

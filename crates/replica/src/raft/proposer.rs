@@ -7,15 +7,18 @@ use kindred_core::env::Env;
 use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX};
 use kindred_core::migration::account::MoveStep;
 use kindred_core::migration::slots::SlotMigrationStep;
-use kindred_core::state_machine::command::{Command, CommitResult, Entry, Envelope};
+use kindred_core::state_machine::command::{Command, Entry, Envelope};
+use kindred_core::state_machine::outcome::CommitResult;
 use kindred_store::codec::encode_entry;
 use kindred_wire::shards::ShardError;
+use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use crate::error::{NO_LEADER, RequestError};
 use crate::failpoints::{ANSWERED, PROPOSED};
-use crate::raft::types::{Data, Raft};
-use crate::replica::{NO_LEADER_RETRY_MS, RequestError, from_write_error};
+use crate::raft::state_machine::Raft;
+use crate::raft::types::{Data, Types};
 use crate::state::State;
 
 /// A verified command in the proposal queue.
@@ -52,13 +55,8 @@ impl Proposer {
     pub async fn run(mut self, mut queue: mpsc::Receiver<Proposal>) {
         let mut waiting = None;
         loop {
-            let first = match waiting.take() {
-                Some(first) => first,
-                None => match queue.recv().await {
-                    Some(first) => first,
-                    None => return,
-                },
-            };
+            let first = if waiting.is_some() { waiting } else { queue.recv().await };
+            let Some(first) = first else { return };
             let (batch, left_over) = collect_batch(first, &mut queue);
             waiting = left_over;
             self.propose(batch).await;
@@ -70,8 +68,7 @@ impl Proposer {
         let (mut envelopes, mut waiting) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         for Proposal { envelope, deadline, reply } in batch {
             if deadline < now {
-                let late = ShardError::Unavailable { retry_after_ms: NO_LEADER_RETRY_MS };
-                let _ = reply.send(Err(late.into()));
+                let _ = reply.send(Err(NO_LEADER.into()));
             } else if !reply.is_closed() {
                 envelopes.push(envelope);
                 waiting.push(reply);
@@ -107,9 +104,9 @@ impl Proposer {
             }
             Err(error) => {
                 tracing::debug!(shard = self.state.shard.0, %error, "proposal failed");
-                let refusal = from_write_error(&error);
+                let error = from_write_error(&error);
                 waiting.into_iter().for_each(|reply| {
-                    let _ = reply.send(Err(refusal.clone()));
+                    let _ = reply.send(Err(error.clone()));
                 });
             }
         }
@@ -168,5 +165,16 @@ fn weight(envelope: &Envelope) -> usize {
         Command::Transfer(SlotMigrationStep::Stage(batch)) => batch.size_estimate(),
         Command::Transfer(SlotMigrationStep::Clear { keys, .. }) => BASE + 200 * keys.len(),
         _ => BASE,
+    }
+}
+
+/// Maps a failed write to the error returned for each of the entry's commands.
+fn from_write_error(error: &RaftError<Types, ClientWriteError<Types>>) -> RequestError {
+    match error {
+        // openraft guarantees that the entry was not appended.
+        RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
+            RequestError::NotLeader(forward.leader_node.as_ref().map(|member| member.name.clone()))
+        }
+        _ => ShardError::OutcomeUnknown.into(),
     }
 }

@@ -5,7 +5,6 @@
 
 use std::cell::RefCell;
 use std::convert::Infallible;
-use std::future::Future;
 use std::time::Duration;
 
 use openraft::impls::TokioRuntime;
@@ -48,7 +47,6 @@ impl TryRng for ThreadRng {
     }
 }
 
-/// Tokio with [`ThreadRng`].
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
@@ -101,10 +99,7 @@ impl AsyncRuntime for Runtime {
         Self(TokioRuntime::new(threads))
     }
 
-    fn block_on<F, T>(&mut self, future: F) -> T
-    where
-        F: Future<Output = T>,
-    {
+    fn block_on<F: Future<Output = T>, T>(&mut self, future: F) -> T {
         self.0.block_on(future)
     }
 }

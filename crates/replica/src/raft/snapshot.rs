@@ -11,121 +11,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use kindred_core::id::ShardId;
 use kindred_store::codec;
-use kindred_store::engine::{Column, Read};
-use kindred_store::keys;
 use openraft::AsyncRuntime as _;
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::errors::{NetworkError, StreamingError};
+use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use parking_lot::Mutex;
 use rand::Rng as _;
 use tokio::time::sleep;
 
-use crate::error::Error;
 use crate::raft::codec::{Compact, Malformed};
-use crate::raft::network::unreachable;
-use crate::raft::types::{Raft, SnapshotMeta, Types, Vote};
+use crate::raft::snapshot_data::{Cursor, Snapshot, SnapshotData};
+use crate::raft::state_machine::Raft;
+use crate::raft::types::{SnapshotMeta, Types, Vote};
 use crate::state::State;
-use crate::state::health::Health;
 use crate::transport::client::{CallError, ERROR_DELAY, PeerConnection};
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 
-const CHUNK_PAIRS_MAX: usize = 1_024;
-/// A chunk is sent once it reaches this size. A single record is much smaller.
-const CHUNK_BYTES: usize = 1 << 20;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Attempts per chunk before the error is reported to openraft.
 const CHUNK_ATTEMPTS_MAX: u32 = 5;
-
-type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotData>;
-
-/// A shard's state: an engine snapshot on the sender, a staged generation on the receiver.
-pub struct SnapshotData(Data);
-
-enum Data {
-    Frozen { read: Box<dyn Read>, shard: ShardId, generation: u32, health: Arc<Health> },
-    Staged { generation: u32 },
-}
-
-impl SnapshotData {
-    pub fn frozen(read: Box<dyn Read>, (shard, generation): (ShardId, u32), health: Arc<Health>) -> Self {
-        Self(Data::Frozen { read, shard, generation, health })
-    }
-
-    /// The generation that it was received into; `None` for a local snapshot.
-    pub fn staged(&self) -> Option<u32> {
-        match self.0 {
-            Data::Staged { generation } => Some(generation),
-            Data::Frozen { .. } => None,
-        }
-    }
-
-    /// Copies a local snapshot into a new generation of `state`.
-    pub fn copy_into(&self, state: &State) -> Result<u32, Error> {
-        let generation = state.stage();
-        let mut cursor = Cursor::default();
-        while let Some(pairs) = self.chunk(&mut cursor)? {
-            state.stage_pairs(generation, pairs)?;
-        }
-        Ok(generation)
-    }
-
-    /// The next key-value pairs, without the key prefix; `None` after the last.
-    fn chunk(&self, cursor: &mut Cursor) -> Result<Option<Vec<(Bytes, Bytes)>>, Error> {
-        let Data::Frozen { read, shard, generation, health } = &self.0 else { return Ok(None) };
-        if cursor.done {
-            return Ok(None);
-        }
-        let (prefix, end) = keys::state_range(*shard, *generation);
-        let from = if cursor.from.is_empty() { prefix.clone() } else { cursor.from.clone() };
-        let mut found = read.scan(Column::State, &from, &end, CHUNK_PAIRS_MAX)?;
-        cursor.done = found.len() < CHUNK_PAIRS_MAX;
-        let mut bytes = 0;
-        let fits = found.iter().take_while(|(key, value)| {
-            let fits = bytes < CHUNK_BYTES;
-            bytes += key.len() + value.len();
-            fits
-        });
-        let fits = fits.count();
-        if fits < found.len() {
-            found.truncate(fits);
-            cursor.done = false;
-        }
-        if let Some((last, _)) = found.last() {
-            // The smallest key greater than the last one.
-            cursor.from = [last.as_slice(), &[0]].concat();
-        }
-        // Verify checksums, so that undetected corruption does not spread to a healthy replica.
-        if let Some(Err(corrupt)) = found.iter().map(|(_, value)| codec::verify_checksum(value)).find(Result::is_err) {
-            let error = Error::from(corrupt);
-            health.record_error(&error);
-            return Err(error);
-        }
-        #[cfg(kindred_mutants)]
-        found.retain(|(key, _)| !mutant_omits_key(key));
-        let without_prefix = |(key, value): (Vec<u8>, Bytes)| (Bytes::from(key).slice(prefix.len()..), value);
-        Ok(Some(found.into_iter().map(without_prefix).collect()))
-    }
-}
-
-#[cfg(kindred_mutants)]
-fn mutant_omits_key(key: &[u8]) -> bool {
-    use kindred_core::state_machine::state::Key;
-    match keys::parse_state(key) {
-        Ok((_, _, Key::Tombstone(..) | Key::KeyIndex(..))) => kindred_core::mutants::is("snapshot-without-tombstones"),
-        Ok((_, _, Key::AccountReply(..) | Key::TicketReply(..))) => {
-            kindred_core::mutants::is("snapshot-without-replies")
-        }
-        _ => false,
-    }
-}
-
-#[derive(Default)]
-struct Cursor {
-    from: Vec<u8>,
-    done: bool,
-}
 
 pub(crate) struct Chunk {
     pub(crate) vote: Vote,
@@ -192,10 +96,14 @@ impl Compact for ChunkResponse {
     }
 }
 
+fn network_error(error: &(impl std::error::Error + 'static)) -> StreamingError<Types> {
+    StreamingError::Network(NetworkError::new(error))
+}
+
 fn to_streaming_error(error: &CallError) -> StreamingError<Types> {
     match error {
-        CallError::NotSent | CallError::Peer(_) => StreamingError::Unreachable(unreachable(error)),
-        CallError::ConnectionLost | CallError::Timeout => StreamingError::Network(NetworkError::new(error)),
+        CallError::NotSent | CallError::Peer(_) => StreamingError::Unreachable(Unreachable::new(error)),
+        CallError::ConnectionLost | CallError::Timeout => network_error(error),
     }
 }
 
@@ -211,7 +119,7 @@ pub async fn send_snapshot(
     let mut sequence = 0;
     loop {
         let read = snapshot.snapshot.chunk(&mut cursor);
-        let pairs = read.map_err(|error| StreamingError::Network(NetworkError::new(&error)))?.unwrap_or_default();
+        let pairs = read.map_err(|error| network_error(&error))?.unwrap_or_default();
         let chunk = Chunk { vote, meta: snapshot.meta.clone(), snapshot: id, sequence, last: cursor.done, pairs };
         let payload = codec::wrap_record(codec::Kind::Chunk, &chunk.encode());
         match send_chunk(&connection, to, payload).await? {
@@ -220,9 +128,7 @@ pub async fn send_snapshot(
             ChunkResponse::Next(_) => {
                 // The receiver lost its staged chunks. openraft restarts with a new snapshot.
                 sleep(ERROR_DELAY).await;
-                return Err(StreamingError::Network(NetworkError::new(&Malformed(
-                    "snapshot sequence: the receiver restarted",
-                ))));
+                return Err(network_error(&Malformed("snapshot sequence: the receiver restarted")));
             }
         }
     }
@@ -238,8 +144,7 @@ async fn send_chunk(
         let frame = Frame::request(shard, replica, Kind::Snapshot, payload.clone());
         match connection.call(frame, CHUNK_TIMEOUT).await {
             Ok(response) => {
-                return ChunkResponse::decode(response)
-                    .map_err(|error| StreamingError::Network(NetworkError::new(&error)));
+                return ChunkResponse::decode(response).map_err(|error| network_error(&error));
             }
             Err(error) => {
                 attempts += 1;
@@ -266,7 +171,7 @@ struct Staging {
 impl SnapshotReceiver {
     /// Stages one chunk, and installs the snapshot after the last.
     pub async fn receive(&self, payload: Bytes, state: &State, raft: &Raft) -> Result<Bytes, PeerError> {
-        let body = codec::unwrap_record(codec::Kind::Chunk, &payload).map_err(|_| PeerError::from(Failure::Refused))?;
+        let body = codec::unwrap_record(codec::Kind::Chunk, &payload).map_err(|_| Failure::Refused)?;
         let chunk = Chunk::decode(body)?;
         let own_vote = raft.metrics().borrow_watched().vote;
         if chunk.vote < own_vote {
@@ -279,7 +184,7 @@ impl SnapshotReceiver {
         if !chunk.last {
             return Ok(ChunkResponse::Next(chunk.sequence + 1).encode());
         }
-        let snapshot = Snapshot { meta: chunk.meta, snapshot: SnapshotData(Data::Staged { generation }) };
+        let snapshot = Snapshot { meta: chunk.meta, snapshot: SnapshotData::Staged { generation } };
         match raft.install_full_snapshot(chunk.vote, snapshot).await {
             Ok(response) => Ok(ChunkResponse::Vote(response.vote).encode()),
             Err(error) => {

@@ -13,11 +13,11 @@ use openraft::{EntryPayload, OptionalSend};
 
 use crate::error::{Error, to_io_error};
 use crate::failpoints::APPLIED;
-use crate::raft::snapshot::SnapshotData;
+use crate::raft::snapshot_data::{Snapshot, SnapshotData};
 use crate::raft::types::{LogEntry, LogId, Replies, SnapshotMeta, StoredMembership, Types};
-use crate::state::{EntryChanges, State};
+use crate::state::{EntryChanges, State, StateSnapshot};
 
-type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotData>;
+pub type Raft = openraft::Raft<Types, StateMachine>;
 
 /// Clones share the same state.
 #[derive(Clone)]
@@ -79,12 +79,9 @@ impl StateMachine {
     }
 
     fn take_snapshot(&self) -> Result<Snapshot, Error> {
-        let frozen = self.0.freeze()?;
-        let meta = SnapshotMeta { last_log_id: frozen.applied, last_membership: frozen.membership };
-        Ok(Snapshot {
-            meta,
-            snapshot: SnapshotData::frozen(frozen.read, (self.0.shard, frozen.generation), self.0.health().clone()),
-        })
+        let StateSnapshot { read, applied, membership, generation } = self.0.freeze()?;
+        let snapshot = SnapshotData::Frozen { read, shard: self.0.shard, generation, health: self.0.health().clone() };
+        Ok(Snapshot { meta: SnapshotMeta { last_log_id: applied, last_membership: membership }, snapshot })
     }
 }
 
@@ -92,13 +89,13 @@ impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok(self.0.read(|_, live| (live.applied, live.membership.clone())))
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
-        S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
@@ -116,10 +113,10 @@ impl RaftStateMachine<Types> for StateMachine {
         self.clone()
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> Result<(), io::Error> {
-        let generation = match snapshot.staged() {
-            Some(generation) => generation,
-            None => snapshot.copy_into(&self.0).map_err(|error| self.record_error(error))?,
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
+        let generation = match snapshot {
+            SnapshotData::Staged { generation } => generation,
+            SnapshotData::Frozen { .. } => snapshot.copy_into(&self.0).map_err(|error| self.record_error(error))?,
         };
         let installed = self.0.install(generation, meta.last_log_id, meta.last_membership.clone()).await;
         installed.map_err(|error| self.record_error(error))?;
@@ -129,7 +126,7 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     /// Snapshots the current state, which is as cheap as an older snapshot and at least as recent.
-    async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         let snapshot = self.take_snapshot().map_err(|error| self.record_error(error))?;
         Ok(snapshot.meta.last_log_id.is_some().then_some(snapshot))
     }
@@ -138,7 +135,7 @@ impl RaftStateMachine<Types> for StateMachine {
 impl RaftSnapshotBuilder<Types> for StateMachine {
     type SnapshotData = SnapshotData;
 
-    async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
+    async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         self.take_snapshot().map_err(|error| self.record_error(error))
     }
 }

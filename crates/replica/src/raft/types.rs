@@ -3,10 +3,10 @@
 use std::fmt;
 
 use bytes::Bytes;
-use kindred_core::state_machine::command::Reply;
+use kindred_core::state_machine::outcome::Reply;
+use openraft::type_config::alias;
 
-/// An encoded [`kindred_core::state_machine::command::Entry`]. The proposer encodes it once for the log, replication
-/// and apply.
+/// An encoded [`kindred_core::state_machine::command::Entry`], shared by the log, replication and apply.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Data(pub Bytes);
 
@@ -52,13 +52,12 @@ openraft::declare_raft_types!(
         AsyncRuntime = crate::raft::runtime::Runtime,
 );
 
-pub type LogId = openraft::type_config::alias::LogIdOf<Types>;
-pub type Vote = openraft::type_config::alias::VoteOf<Types>;
-pub type LogEntry = openraft::type_config::alias::EntryOf<Types>;
+pub type LogId = alias::LogIdOf<Types>;
+pub type Vote = alias::VoteOf<Types>;
+pub type LogEntry = alias::EntryOf<Types>;
 pub type Membership = openraft::Membership<u64, Member>;
-pub type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
-pub type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
-pub type Raft = openraft::Raft<Types, crate::raft::state_machine::StateMachine>;
+pub type StoredMembership = alias::StoredMembershipOf<Types>;
+pub type SnapshotMeta = alias::SnapshotMetaOf<Types>;
 
 pub fn log_id(term: u64, index: u64) -> LogId {
     use openraft::vote::RaftLeaderIdExt as _;

@@ -12,10 +12,10 @@
 
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{AccountId, ClaimId, RegionIndex, RequestId, ShardId};
-use kindred_core::migration::account::{AccountPayload, ForwardingRecord, MoveStep};
-use kindred_core::model::{Account, DirectoryEntry, DirectoryState};
+use kindred_core::migration::account::MoveStep;
+use kindred_core::model::{Account, DirectoryEntry, DirectoryState, ForwardingRecord};
 use kindred_core::state_machine::command::{Command, Entry, Envelope, Principal};
-use kindred_core::state_machine::state::{Change, Key, Record, View as _};
+use kindred_core::state_machine::state::{AccountPayload, Change, Key, Record, View as _};
 use kindred_store::keys;
 
 use super::MISSING_SAMPLE_MAX;
@@ -30,7 +30,7 @@ impl Rebuild<'_> {
         let homes: Vec<_> = map.shards().into_iter().filter_map(|(shard, home)| Some((shard, home?))).collect();
         for (shard, _) in &homes {
             self.for_each_record(*shard, keys::staged_accounts_range, |rebuild, _, record| match record {
-                Record::Luggage(payload) => rebuild.resolve_staged(map, *shard, &payload),
+                Record::StagedPayload(payload) => rebuild.resolve_staged(map, *shard, &payload),
                 _ => Ok(()),
             })?;
         }

@@ -11,8 +11,7 @@
 //! By Raft's election rule, the most up-to-date log among the given replicas holds every committed entry that any of
 //! them has. A write is lost only if every replica that acknowledged it is absent.
 //!
-//! **Invariant:** the survivor's live data is unchanged until that batch is durable. The other directories are only
-//! read.
+//! **Invariant:** the survivor's live data is unchanged until that batch is durable. Other directories are only read.
 
 mod home_regions;
 mod rebuild;
@@ -34,7 +33,8 @@ use openraft::EntryPayload;
 
 use crate::cluster::identity::StoredIdentity;
 use crate::error::Error;
-use crate::raft::log_store::{decode_entry, read_meta};
+use crate::raft::log_store::{decode_entry, last_log_id};
+use crate::raft::meta::read_meta;
 use crate::raft::types::{LogEntry, LogId, Member, Membership};
 use crate::state::AppliedMeta;
 
@@ -49,7 +49,6 @@ const WALL_CLOCK_LOOKBACK: u64 = 64;
 /// Missing accounts listed by id in the report.
 const MISSING_SAMPLE_MAX: usize = 100;
 
-/// The contents of one data directory.
 #[derive(Clone, Debug)]
 pub struct DataDirInfo {
     pub node: String,
@@ -59,7 +58,6 @@ pub struct DataDirInfo {
     pub shards: BTreeMap<ShardId, ReplicaInfo>,
 }
 
-/// A replica as found on disk.
 #[derive(Clone, Debug)]
 pub struct ReplicaInfo {
     pub replica: u64,
@@ -94,8 +92,7 @@ pub struct Plan {
     pub supersedes: Option<u64>,
     /// Ordered by shard id.
     pub shards: Vec<ShardSource>,
-    /// Shards created by a split that no given directory has. Their slots return to the source shard if it still has
-    /// them.
+    /// Shards from a split that no given directory has. Their slots return to the source shard if it still has them.
     pub missing: Vec<ShardId>,
 }
 
@@ -112,7 +109,6 @@ pub struct ShardSource {
 }
 
 impl Plan {
-    /// Whether no shard loses an acknowledged write.
     pub fn is_lossless(&self) -> bool {
         self.missing.is_empty() && self.shards.iter().all(|source| source.is_lossless)
     }
@@ -173,10 +169,7 @@ fn inspect_replica(engine: &dyn Engine, shard: ShardId) -> Result<Option<Replica
     let (at, membership) = applied
         .map_or((None, Membership::default()), |applied| (applied.applied, applied.membership.membership().clone()));
     let purged: Option<LogId> = read_meta(engine, shard, MetaKey::Purged)?;
-    let in_log = match engine.last(Column::Log, &keys::log(shard, 0), &keys::log_end(shard))? {
-        Some((_, record)) => Some(decode_entry(&record)?.log_id),
-        None => None,
-    };
+    let in_log = last_log_id(engine, shard)?;
     let (Some(replica), Some(last)) = (replica, in_log.max(purged).max(at)) else { return Ok(None) };
     let applied = at.map_or(0, |id| id.index);
     let mut info = ReplicaInfo {

@@ -1,5 +1,4 @@
-//! Stages each shard's recovered state in a new generation, like an incoming snapshot, then activates all of them in
-//! one batch.
+//! Stages each shard's recovered state in a new generation, like a snapshot, then activates them all in one batch.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -21,7 +20,7 @@ use crate::cluster::identity::{StoredIdentity, random_id};
 use crate::cluster::incarnation::{Incarnation, Incarnations};
 use crate::error::Error;
 use crate::host::shard_sync::single_voter_batch;
-use crate::raft::log_store::read_meta;
+use crate::raft::meta::read_meta;
 use crate::raft::types::{Member, log_id};
 use crate::state::{AppliedMeta, delete_other_generations};
 
@@ -31,7 +30,6 @@ pub(super) const PAGE_ACCOUNTS: usize = 128;
 /// Fallback when no region is recorded. The node registry takes precedence.
 const DEFAULT_REGION: RegionIndex = RegionIndex(0);
 
-/// A recovery in progress.
 pub(super) struct Rebuild<'a> {
     /// The survivor's engine.
     engine: &'a dyn Engine,
@@ -128,7 +126,6 @@ impl<'a> Rebuild<'a> {
         staged.ok_or_else(|| Error::Unrecoverable(format!("shard {shard} is not part of the cluster")))
     }
 
-    /// A view of the staged state.
     pub(super) fn view(&self, shard: ShardId) -> Result<StateView<'a>, Error> {
         Ok(StateView::new(self.engine, shard, self.staged_shard(shard)?.generation))
     }
@@ -153,7 +150,6 @@ impl<'a> Rebuild<'a> {
         }
     }
 
-    /// Writes changes to the staged state.
     pub(super) fn change(&mut self, shard: ShardId, changes: &[Change]) -> Result<(), Error> {
         let generation = self.staged_shard(shard)?.generation;
         self.write(shard, writes(shard, generation, changes))
@@ -202,9 +198,9 @@ impl<'a> Rebuild<'a> {
         let (from, to) = keys::changes_range(shard, generation);
         self.write(shard, vec![Write::DeleteRange(Column::State, from, to)])?;
         self.for_each_record(shard, keys::staged_accounts_range, |rebuild, key, record| match record {
-            Record::Luggage(payload) => {
+            Record::StagedPayload(payload) => {
                 let raised = repeated(times, *payload, |payload| incarnation::payload(payload, is_repairing));
-                rebuild.change(shard, &[(key.clone(), Some(Record::Luggage(Box::new(raised))))])
+                rebuild.change(shard, &[(key.clone(), Some(Record::StagedPayload(Box::new(raised))))])
             }
             _ => Ok(()),
         })?;
@@ -235,12 +231,8 @@ impl<'a> Rebuild<'a> {
         let term = incarnation::with_incarnation(self.term + 1, self.incarnation);
         let mut batch = Batch::new();
         for (shard, StagedShard { generation, index, .. }) in &self.staged {
-            batch.extend(single_voter_batch(
-                *shard,
-                (random_id(self.env), member.clone()),
-                log_id(term, *index),
-                *generation,
-            )?);
+            let voter = (random_id(self.env), member.clone());
+            batch.extend(single_voter_batch(*shard, voter, log_id(term, *index), *generation)?);
         }
         let new_incarnation = Incarnation { number: self.incarnation, tag: random_id(self.env) };
         batch.push(StoredIdentity { incarnations: Incarnations::new(new_incarnation), ..identity }.to_write());

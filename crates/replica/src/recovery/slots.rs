@@ -15,7 +15,7 @@ use kindred_store::state::StateView;
 use super::rebuild::Rebuild;
 use super::unrecoverable;
 use crate::error::Error;
-use crate::raft::log_store::read_meta;
+use crate::raft::meta::read_meta;
 use crate::state::AppliedMeta;
 
 /// Shard ids to skip, since the lost writes may have allocated some.
@@ -54,11 +54,8 @@ impl Rebuild<'_> {
             epoch = epoch.max(own.epoch);
             copies.push((own.epoch, *shard, own.slots(*shard)));
             // A source shard keeps migrated slots until every node has the destination's copy.
-            copies.extend(
-                own.moving()
-                    .filter(|migration| migration.from == *shard)
-                    .map(|migration| (migration.start_epoch, *shard, migration.slots)),
-            );
+            let outgoing = own.moving().filter(|migration| migration.from == *shard);
+            copies.extend(outgoing.map(|migration| (migration.start_epoch, *shard, migration.slots)));
         }
         if epoch == FIRST_EPOCH {
             return Ok(first);
@@ -104,7 +101,6 @@ impl Rebuild<'_> {
     }
 }
 
-/// Assigns each slot to the shard with its newest copy.
 fn assign_slots(shards: Vec<ShardId>, copies: &[SlotCopy]) -> Vec<(ShardId, Slots)> {
     let mut copies: Vec<_> = copies.iter().filter(|(_, shard, _)| shards.contains(shard)).collect();
     copies.sort_by_key(|(epoch, ..)| *epoch);

@@ -1,5 +1,4 @@
 //! Recovery tests on synthetic data directories: an identity and logs with nothing applied.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,13 +10,13 @@ use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{AccountId, ClaimId, ClusterId, DeviceKey, RegionIndex, RequestId, ShardId};
 use kindred_core::limits::INCARNATION_NUMBERS;
-use kindred_core::migration::account::{AccountPayload, MoveStep};
+use kindred_core::migration::account::MoveStep;
 use kindred_core::model::{Account, Device, DirectoryState};
 use kindred_core::recovery::incarnation;
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::command::{Command, Entry, Envelope, Principal};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{Key, Record, View as _};
+use kindred_core::state_machine::state::{AccountPayload, Key, Record, View as _};
 use kindred_store::codec::encode_entry as encode_data;
 use kindred_store::engine::{Column, Durability, Engine, Read, Write};
 use kindred_store::keys::{self, MetaKey};
@@ -28,15 +27,16 @@ use openraft::EntryPayload;
 use super::{DataDirInfo, Incarnation, Incarnations, RecoveryReport, inspect, plan, recover};
 use crate::cluster::identity::{ClusterIdentity, StoredIdentity};
 use crate::error::Error;
-use crate::raft::log_store::{encode_entry, put_meta, read_meta};
+use crate::raft::log_store::encode_entry;
+use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::types::{Data, LogEntry, Member, Membership, log_id};
 use crate::state::AppliedMeta;
 
 const DIRECTORY: ShardId = ShardId(1);
 const HOME: ShardId = ShardId(100);
+const CLUSTER: ClusterIdentity = ClusterIdentity { cluster: Some(ClusterId([7; 16])), bootstrapping: false };
 const NODES: [&str; 3] = ["a", "b", "c"];
 
-/// A frozen clock and a counter for entropy.
 struct FixedEnv(AtomicU8);
 
 impl Clock for FixedEnv {
@@ -105,8 +105,7 @@ struct Disk(Arc<SimEngine>, u64);
 impl Disk {
     fn new(at: usize) -> Self {
         let disk = Self(SimEngine::new(), at as u64);
-        let cluster_identity = ClusterIdentity { cluster: Some(ClusterId([7; 16])), bootstrapping: false };
-        disk.set_identity(cluster_identity, Incarnations::default());
+        disk.set_identity(CLUSTER, Incarnations::default());
         disk
     }
 
@@ -170,7 +169,6 @@ impl Disk {
         }
     }
 
-    /// Every stored key and value.
     fn dump(&self) -> Vec<(Vec<u8>, Bytes)> {
         let column = |column| self.0.scan(column, &[], &[0xFF; 64], usize::MAX).unwrap();
         Column::ALL.into_iter().flat_map(column).collect()
@@ -297,7 +295,7 @@ fn migrating_account_ends_up_in_one_region() {
         assert_eq!(disk.get(HOME, &Key::Account(id("ann"))), None);
         let forwarding = disk.get(HOME, &Key::Moved(id("ann")));
         assert!(matches!(forwarding, Some(Record::Moved(moved)) if moved.home == RegionIndex(1)), "{forwarding:?}");
-        assert_eq!(disk.get(AWAY, &Key::Luggage(id("ann"))), None);
+        assert_eq!(disk.get(AWAY, &Key::StagedPayload(id("ann"))), None);
     }
 
     // The directory shard committed the migration, but the destination has lost the staged copy.
@@ -335,10 +333,7 @@ fn incompatible_directories_are_refused() {
     assert!(
         refused(&[survivor.inspect(), disk(0, 1, 1).inspect()]).contains("two of the data directories belong to a")
     );
-    other.set_identity(
-        ClusterIdentity { cluster: Some(ClusterId([8; 16])), bootstrapping: false },
-        Incarnations::default(),
-    );
+    other.set_identity(ClusterIdentity { cluster: Some(ClusterId([8; 16])), ..CLUSTER }, Incarnations::default());
     assert!(refused(&[survivor.inspect(), other.inspect()]).contains("different clusters"));
     let lacking = Disk::new(0).log(DIRECTORY, 1, vec![]);
     assert!(refused(&[lacking.inspect()]).contains("has shard 100"));
@@ -348,14 +343,12 @@ fn incompatible_directories_are_refused() {
     survivor.recover(&[]).unwrap();
     assert!(refused(&[survivor.inspect(), remaining.inspect()]).contains("recovered without the directory of b"));
     let later = Incarnation { number: 1, tag: 3 };
-    let cluster_identity = ClusterIdentity { cluster: Some(ClusterId([7; 16])), bootstrapping: false };
-    remaining.set_identity(cluster_identity, Incarnations { latest: later, ..Incarnations::default() });
+    remaining.set_identity(CLUSTER, Incarnations { latest: later, ..Incarnations::default() });
     assert!(refused(&[remaining.inspect()]).contains("recovered without the directory of b"));
-    for founding in [
-        ClusterIdentity { cluster: None, bootstrapping: false },
-        ClusterIdentity { bootstrapping: true, ..cluster_identity },
-    ] {
-        remaining.set_identity(founding, Incarnations::default());
+    for unformed in
+        [ClusterIdentity { cluster: None, bootstrapping: false }, ClusterIdentity { bootstrapping: true, ..CLUSTER }]
+    {
+        remaining.set_identity(unformed, Incarnations::default());
         assert!(matches!(inspect(remaining.0.as_ref(), &map()), Err(Error::Unrecoverable(_))));
     }
 }
@@ -365,10 +358,9 @@ fn fenced_majority_can_undo_a_recovery() {
     let (mistaken, one, other) = (disk(0, 6, 1), disk(1, 6, 3), disk(2, 6, 2));
     mistaken.recover(&[]).unwrap();
     // The other two were healthy and are now fenced.
-    let cluster_identity = ClusterIdentity { cluster: Some(ClusterId([7; 16])), bootstrapping: false };
     let latest = mistaken.inspect().incarnations.own;
     for remaining in [&one, &other] {
-        remaining.set_identity(cluster_identity, Incarnations { latest, ..Incarnations::default() });
+        remaining.set_identity(CLUSTER, Incarnations { latest, ..Incarnations::default() });
         assert!(plan(&[remaining.inspect()], &map()).is_err(), "one fenced node is not a quorum");
     }
     let planned = plan(&[one.inspect(), other.inspect()], &map()).unwrap();

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
 use kindred_core::model::{Account, RevocationBatch, Stub, Ticket, TicketOutcome, TicketState, Tombstone};
-use kindred_core::state_machine::command::OutboxItem;
+use kindred_core::state_machine::outcome::OutboxItem;
 use kindred_core::state_machine::state::{Change, Key, ReadError, Record, Timer, ValidationView, View};
 use kindred_store::state::StateView;
 use quick_cache::Weighter;
@@ -71,7 +71,6 @@ impl Default for RecordCache {
 }
 
 impl RecordCache {
-    /// Allocates an empty namespace.
     pub fn new_namespace(&self) -> Namespace {
         Namespace(self.next_namespace.fetch_add(1, Ordering::Relaxed))
     }
@@ -145,7 +144,7 @@ pub struct CachedView<'a> {
 }
 
 impl<'a> CachedView<'a> {
-    /// `space` must be the namespace of `stored`.
+    /// `namespace` must be that of `stored`.
     pub fn new(stored: StateView<'a>, records: &'a RecordCache, namespace: Namespace) -> Self {
         Self { stored, records, namespace }
     }

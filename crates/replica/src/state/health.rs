@@ -28,7 +28,6 @@ impl Health {
         self.retired.store(true, Ordering::SeqCst);
     }
 
-    /// Fails once the replica is retired.
     pub fn check(&self) -> Result<(), Error> {
         if self.retired.load(Ordering::SeqCst) {
             return Err(Error::Raft("the replica is retired".into()));

@@ -2,18 +2,22 @@
 
 pub mod cache;
 pub mod health;
+pub(crate) mod shard_map;
+pub(crate) mod slot_scan;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::Env;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::limits::SHARD_TIME_STEP_MS_MAX;
-use kindred_core::state_machine::command::Aggregate;
-use kindred_core::state_machine::state::{Key, Record, Shard};
+use kindred_core::state_machine::outcome::Aggregate;
+use kindred_core::state_machine::state::{Change, Key, Record, Shard};
+#[cfg(kindred_mutants)]
+use kindred_core::state_machine::{command::Entry, query::Answer};
 use kindred_store::engine::{Batch, Column, Durability, Engine, Read, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::log_writer::LogWriter;
@@ -23,45 +27,39 @@ use tokio::sync::watch;
 
 use crate::error::Error;
 use crate::failpoints::LinkFailpoints;
-use crate::host::shard_map::SharedShardMap;
-use crate::leader::slot_scan::WriteTap;
-use crate::raft::codec::{Compact, Malformed, read_option};
-use crate::raft::log_store::{put_meta, read_meta};
+use crate::raft::codec::{Compact, compact_struct};
+use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::types::{LogId, StoredMembership};
 use crate::state::cache::{CachedView, Namespace, RecordCache};
 use crate::state::health::Health;
+use crate::state::shard_map::SharedShardMap;
+use crate::state::slot_scan::WriteTap;
 
 /// The generation in use until a snapshot is installed.
 pub const FIRST_GENERATION: u32 = 1;
 
-/// The state of one shard on this node.
 pub struct State {
     pub shard: ShardId,
-    /// The shard's home region.
     pub region: RegionIndex,
     engine: Arc<dyn Engine>,
     env: Env,
     live: RwLock<LiveState>,
     watchers: Watchers,
     effects: watch::Sender<u64>,
-    applied: watch::Sender<u64>,
     entries_applied: AtomicU64,
-    /// Whether the shard holds any suspensions.
     has_suspensions: AtomicBool,
     health: Arc<Health>,
     log_writer: LogWriter,
     records: Arc<RecordCache>,
     failpoints: LinkFailpoints,
     shard_map: SharedShardMap,
-    /// Reports writes to a running slot scan.
-    pub(crate) write_tap: WriteTap,
+    write_tap: WriteTap,
     /// The next generation for staging a snapshot. Never reused within a process.
     next_generation: Mutex<u32>,
     #[cfg(kindred_mutants)]
     before_latest: Mutex<Option<Box<dyn Read>>>,
 }
 
-/// Dependencies of a replica's state and log store.
 pub struct StorageContext {
     pub engine: Arc<dyn Engine>,
     /// For writes that must be durable.
@@ -80,7 +78,6 @@ pub struct LiveState {
     pub generation: u32,
     pub applied: Option<LogId>,
     pub membership: StoredMembership,
-    /// Shard time.
     pub time_ms: u64,
     /// Local monotonic time at which `time_ms` was applied.
     seen_at_ms: u64,
@@ -94,26 +91,13 @@ pub(crate) struct AppliedMeta {
     pub(crate) membership: StoredMembership,
 }
 
-impl Compact for AppliedMeta {
-    fn write_to(&self, out: &mut BytesMut) {
-        self.generation.write_to(out);
-        self.applied.write_to(out);
-        self.membership.write_to(out);
-    }
-    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self {
-            generation: u32::read_from(input)?,
-            applied: read_option(input)?,
-            membership: StoredMembership::read_from(input)?,
-        })
-    }
-}
+compact_struct!(AppliedMeta: generation, applied, membership);
 
 /// Decodes the generation and last applied log id from a [`MetaKey::Applied`] value, for offline inspection.
 pub fn decode_position(record: &Bytes) -> Option<(u32, Option<LogId>)> {
     let mut stored = kindred_store::codec::unwrap_record(MetaKey::Applied.kind(), record).ok()?;
     // Skip the membership that follows; it is large and not needed.
-    Some((u32::read_from(&mut stored).ok()?, read_option(&mut stored).ok()?))
+    Some((u32::read_from(&mut stored).ok()?, Option::read_from(&mut stored).ok()?))
 }
 
 /// Decodes the voter ids from a [`MetaKey::Applied`] value. A joint configuration has two sets, the new one last.
@@ -141,7 +125,6 @@ impl State {
             region,
             engine,
             env,
-            applied: watch::Sender::new(live.applied.map_or(0, |id| id.index)),
             live: RwLock::new(live),
             watchers: Watchers::default(),
             effects: watch::Sender::new(0),
@@ -170,12 +153,7 @@ impl State {
         read(&CachedView::new(stored, &self.records, live.namespace), &live)
     }
 
-    /// The shard time that an entry proposed now would get.
-    pub fn now_ms(&self) -> u64 {
-        self.estimate_time_ms(&self.live.read())
-    }
-
-    /// [`Self::now_ms`] for callers inside [`Self::read`]. Capped, so that an isolated replica does not run ahead.
+    /// The shard time that an entry proposed now would get. Capped, so that an isolated replica does not run ahead.
     pub fn estimate_time_ms(&self, live: &LiveState) -> u64 {
         let since_ms = self.env.clock.monotonic_ms().saturating_sub(live.seen_at_ms);
         live.time_ms + since_ms.min(SHARD_TIME_STEP_MS_MAX)
@@ -184,10 +162,6 @@ impl State {
     /// 0 before the first entry.
     pub fn applied_index(&self) -> u64 {
         self.live.read().applied.map_or(0, |id| id.index)
-    }
-
-    pub fn watch_applied(&self) -> watch::Receiver<u64> {
-        self.applied.subscribe()
     }
 
     /// Signals new outbox items.
@@ -249,7 +223,6 @@ impl State {
         }
         drop(live);
         self.entries_applied.fetch_add(1, Ordering::Relaxed);
-        self.applied.send_replace(change.log_id.index);
         self.watchers.notify(&change.touched);
         if change.effects {
             self.effects.send_modify(|n| *n += 1);
@@ -257,7 +230,6 @@ impl State {
         Ok(())
     }
 
-    /// Takes a point-in-time snapshot.
     pub fn freeze(&self) -> Result<StateSnapshot, Error> {
         let live = self.live.read();
         let (applied, membership, generation) = (live.applied, live.membership.clone(), live.generation);
@@ -280,11 +252,8 @@ impl State {
     pub fn stage_pairs(&self, generation: u32, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Error> {
         self.health.check()?;
         let (prefix, _) = keys::state_range(self.shard, generation);
-        let batch = pairs
-            .into_iter()
-            .map(|(key, value)| Write::Put(Column::State, [&prefix[..], &key[..]].concat(), value))
-            .collect();
-        Ok(self.engine.commit(batch, Durability::Buffered)?)
+        let put = |(key, value): (Bytes, Bytes)| Write::Put(Column::State, [&prefix[..], &key[..]].concat(), value);
+        Ok(self.engine.commit(pairs.into_iter().map(put).collect(), Durability::Buffered)?)
     }
 
     /// Deletes an abandoned staged generation.
@@ -317,22 +286,16 @@ impl State {
             self.has_suspensions.store(suspended_accounts > 0, Ordering::Relaxed);
             self.engine.commit(delete_other_generations(self.shard, generation), Durability::Buffered)?;
         }
-        self.applied.send_replace(applied.map_or(0, |id| id.index));
         self.watchers.notify_all();
         self.effects.send_modify(|n| *n += 1);
         Ok(())
     }
 }
 
-/// Deliberate bugs for mutation testing.
 #[cfg(kindred_mutants)]
 impl State {
     /// Restamps the entry with local time or entropy.
-    pub fn mutant_restamp(
-        &self,
-        entry: kindred_core::state_machine::command::Entry,
-    ) -> kindred_core::state_machine::command::Entry {
-        use kindred_core::state_machine::command::Entry;
+    pub fn mutant_restamp(&self, entry: Entry) -> Entry {
         if kindred_core::mutants::is("apply-local-clock") {
             let live = self.live.read();
             return Entry { elapsed_ms: self.estimate_time_ms(&live) - live.time_ms, ..entry };
@@ -358,17 +321,14 @@ impl State {
     }
 
     /// Caches a response from another replica.
-    pub fn mutant_cache_answer(&self, answer: &kindred_core::state_machine::command::Answer) {
-        if let (true, kindred_core::state_machine::command::Answer::Account(Some(account))) =
-            (kindred_core::mutants::is("forwarded-read-cached"), answer)
-        {
+    pub fn mutant_cache_answer(&self, answer: &Answer) {
+        if let (true, Answer::Account(Some(account))) = (kindred_core::mutants::is("forwarded-read-cached"), answer) {
             let record = Some(Record::Account(account.as_ref().clone()));
             self.records.apply_changes(self.live.read().namespace, vec![(Key::Account(account.id.clone()), record)]);
         }
     }
 }
 
-/// Deletes every other generation.
 pub(crate) fn delete_other_generations(shard: ShardId, generation: u32) -> Batch {
     let (first, _) = keys::state_range(shard, 0);
     let (from, to) = keys::state_range(shard, generation);
@@ -376,7 +336,6 @@ pub(crate) fn delete_other_generations(shard: ShardId, generation: u32) -> Batch
     vec![Write::DeleteRange(Column::State, first, from), Write::DeleteRange(Column::State, to, last)]
 }
 
-/// A point-in-time snapshot of the state.
 pub struct StateSnapshot {
     pub read: Box<dyn Read>,
     pub applied: Option<LogId>,
@@ -384,10 +343,9 @@ pub struct StateSnapshot {
     pub generation: u32,
 }
 
-/// The result of applying one entry.
 pub struct EntryChanges {
     pub log_id: LogId,
-    pub changes: Vec<kindred_core::state_machine::state::Change>,
+    pub changes: Vec<Change>,
     /// Set if the entry changed it.
     pub membership: Option<StoredMembership>,
     /// Shard time, if the entry advanced it.
@@ -430,7 +388,6 @@ impl Watchers {
     }
 }
 
-/// A subscription to changes of one aggregate.
 pub struct Watcher {
     changes: watch::Receiver<u64>,
     senders: Senders,

@@ -1,7 +1,6 @@
 //! Client side of the peer protocol. Each peer gets one stream, shared by all shards and maintained by one task.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +13,7 @@ use kindred_wire::net::Net;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cluster::identity::Identity;
 use crate::raft::codec::Compact as _;
@@ -110,7 +109,6 @@ impl PeerConnection {
         self.lock().peer.clone()
     }
 
-    /// Queues a request.
     pub async fn send(self: &Arc<Self>, mut frame: Frame) -> Result<PendingCall, CallError> {
         let correlation = self.correlation.fetch_add(1, Ordering::Relaxed) + 1;
         frame.correlation = correlation;
@@ -132,14 +130,14 @@ impl PeerConnection {
     /// Sends a request and waits for the response. Connection errors are delayed by [`ERROR_DELAY`].
     pub async fn call(self: &Arc<Self>, frame: Frame, time_limit: Duration) -> Result<Bytes, CallError> {
         let deadline = Instant::now() + time_limit;
-        let call = match tokio::time::timeout_at(deadline, self.send(frame)).await {
+        let call = match timeout_at(deadline, self.send(frame)).await {
             Ok(Ok(call)) => call,
             Ok(Err(_)) | Err(_) => {
                 sleep(ERROR_DELAY).await;
                 return Err(CallError::NotSent);
             }
         };
-        match tokio::time::timeout_at(deadline, call).await {
+        match timeout_at(deadline, call).await {
             Ok(Ok(frame)) => frame.result().map_err(CallError::Peer),
             Ok(Err(error)) => {
                 sleep(ERROR_DELAY).await;
@@ -185,7 +183,6 @@ impl PeerConnection {
         }
     }
 
-    /// When the peer last accepted an append for the shard.
     #[cfg(kindred_mutants)]
     pub(crate) fn append_acked_at(&self, shard: u32) -> Option<Instant> {
         self.lock().append_acked.get(&shard).copied()
@@ -209,6 +206,10 @@ impl PeerConnection {
         }
     }
 
+    fn hello_frame(&self, kind: Kind) -> Frame {
+        Frame::to_node(kind, self.identity.hello().encode())
+    }
+
     fn is_silent(&self) -> bool {
         self.lock().last_received.is_none_or(|at| at.elapsed() >= PROBE_AFTER)
     }
@@ -217,7 +218,7 @@ impl PeerConnection {
     async fn probe(&self, net: Arc<dyn Net>, address: &str) -> Option<Hello> {
         let calls = calls_to_node(net, address, &self.name).ok()?;
         let (queue, outgoing) = mpsc::channel(1);
-        queue.try_send(Frame::to_node(Kind::Hello, self.identity.hello().encode())).ok()?;
+        queue.try_send(self.hello_frame(Kind::Hello)).ok()?;
         let mut responses = PeerClient::new(calls).exchange(batch_frames(outgoing)).await.ok()?.into_inner();
         let response = responses.message().await.ok()??.frames.into_iter().next()?;
         Hello::decode(response.result().ok()?).ok().filter(|hello| hello.name == self.name)
@@ -230,7 +231,7 @@ impl PeerConnection {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let (queue, outgoing) = mpsc::channel(FRAMES_QUEUED_MAX);
-        let hello = Frame::to_node(Kind::Hello, self.identity.hello().encode());
+        let hello = self.hello_frame(Kind::Hello);
         if queue.try_send(hello).is_err() {
             return false;
         }
@@ -260,7 +261,7 @@ impl PeerConnection {
                 },
                 // Announce a new cluster id immediately: the peer refuses our requests until it knows.
                 _ = cluster_changes.changed() => {
-                    let _ = queue.try_send(Frame::to_node(Kind::Ping, self.identity.hello().encode()));
+                    let _ = queue.try_send(self.hello_frame(Kind::Ping));
                 }
                 _ = ping.tick() => {
                     if last_received.elapsed() > IDLE_TIMEOUT {
@@ -274,7 +275,7 @@ impl PeerConnection {
                     }
                     last_ping = Instant::now();
                     // A full queue needs no ping.
-                    let _ = queue.try_send(Frame::to_node(Kind::Ping, self.identity.hello().encode()));
+                    let _ = queue.try_send(self.hello_frame(Kind::Ping));
                 }
             }
         }
@@ -332,7 +333,6 @@ fn root_cause(mut error: &(dyn std::error::Error + 'static)) -> String {
     error.to_string()
 }
 
-/// A connection and its maintenance task.
 type PoolEntry = (Arc<PeerConnection>, JoinHandle<()>);
 
 /// Connections to all configured and registered peers.
@@ -382,18 +382,14 @@ impl PeerPool {
 
     /// Ordered by name.
     pub fn all(&self) -> Vec<Arc<PeerConnection>> {
-        let connections = self.connections.read();
-        connections.values().map(|(connection, _)| connection.clone()).collect()
+        self.connections.read().values().map(|(connection, _)| connection.clone()).collect()
     }
 
     /// Probes every peer that has been silent for [`PROBE_AFTER`], connected or not.
     pub(crate) async fn probe_silent_peers(&self) {
         let silent = self.all().into_iter().filter(|connection| connection.is_silent());
-        futures::future::join_all(
-            silent
-                .map(|connection| async move { self.probe(&connection, &connection.address(0), PROBE_TIMEOUT).await }),
-        )
-        .await;
+        let probes = silent.map(|peer| async move { self.probe(&peer, &peer.address(0), PROBE_TIMEOUT).await });
+        futures::future::join_all(probes).await;
     }
 
     /// Returns the hello of the peer at `address`, using a separate connection.
@@ -412,7 +408,7 @@ impl PeerPool {
     }
 }
 
-fn close_connection((connection, task): (Arc<PeerConnection>, JoinHandle<()>)) {
+fn close_connection((connection, task): PoolEntry) {
     task.abort();
     connection.on_disconnected();
 }

@@ -7,9 +7,8 @@ use kindred_wire::routing::subscribers::{AckQuery, GatewayId, LogPosition};
 use tokio::sync::mpsc;
 
 use crate::cluster::incarnation::Incarnations;
-use crate::raft::codec::{Compact, Malformed, read_bytes, read_option};
+use crate::raft::codec::{Compact, Malformed, compact_struct, read_bytes};
 
-/// Generated from `kindred/raft/v1/peer.proto`.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used)]
 pub mod proto {
     tonic::include_proto!("kindred.raft.v1");
@@ -37,7 +36,6 @@ impl Frame {
         Self::request(0, 0, kind, payload)
     }
 
-    /// Builds the response to this request.
     pub fn response(&self, result: Result<Bytes, PeerError>) -> Self {
         let (payload, failure) = match result {
             Ok(payload) => (payload, Failure::None),
@@ -48,17 +46,9 @@ impl Frame {
 
     /// The frame without its payload.
     pub fn header(&self) -> Self {
-        Self {
-            shard: self.shard,
-            replica: self.replica,
-            correlation: self.correlation,
-            kind: self.kind,
-            payload: Bytes::new(),
-            failure: Failure::None.into(),
-        }
+        Self { payload: Bytes::new(), failure: Failure::None.into(), ..*self }
     }
 
-    /// Converts a response into its payload or error.
     pub fn result(self) -> Result<Bytes, PeerError> {
         match self.failure() {
             Failure::None => Ok(self.payload),
@@ -67,7 +57,6 @@ impl Frame {
     }
 }
 
-/// An error response from a peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .failure.as_str_name())]
 pub struct PeerError {
@@ -120,38 +109,11 @@ pub struct Hello {
     pub incarnations: Incarnations,
 }
 
-impl Compact for Hello {
-    fn write_to(&self, out: &mut BytesMut) {
-        self.format.write_to(out);
-        self.cluster.write_to(out);
-        self.node_id.write_to(out);
-        self.name.write_to(out);
-        self.incarnations.write_to(out);
-    }
-    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
-        let (format, cluster) = (u16::read_from(input)?, read_option(input)?);
-        let (node_id, name) = (u64::read_from(input)?, String::read_from(input)?);
-        Ok(Self { format, cluster, node_id, name, incarnations: Incarnations::read_from(input)? })
-    }
-}
+compact_struct!(Hello: format, cluster, node_id, name, incarnations);
 
-impl Compact for AckQuery {
-    fn write_to(&self, out: &mut BytesMut) {
-        self.shard.0.write_to(out);
-        self.position.incarnation.write_to(out);
-        self.position.log_index.write_to(out);
-        self.more_than.write_to(out);
-        self.timeout_ms.write_to(out);
-    }
-    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self {
-            shard: ShardId(u32::read_from(input)?),
-            position: LogPosition { incarnation: u64::read_from(input)?, log_index: u64::read_from(input)? },
-            more_than: read_option(input)?,
-            timeout_ms: u64::read_from(input)?,
-        })
-    }
-}
+compact_struct!(ShardId: 0);
+compact_struct!(LogPosition: incarnation, log_index);
+compact_struct!(AckQuery: shard, position, more_than, timeout_ms);
 
 /// A gateway and whether it has acknowledged the requested position.
 impl Compact for (GatewayId, bool) {

@@ -15,6 +15,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest,
 };
 use parking_lot::Mutex;
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -61,10 +62,8 @@ impl peer_server::Peer for PeerService {
     }
 }
 
-/// The server's state for one peer stream.
 struct PeerStream {
     replicas: Arc<Replicas>,
-    /// The authenticated identity of the connection.
     authenticated: Caller,
     responses: mpsc::Sender<Frame>,
     appends: BTreeMap<(u32, u64), mpsc::Sender<QueuedAppend>>,
@@ -74,7 +73,7 @@ struct PeerStream {
 impl PeerStream {
     async fn run(mut self, mut incoming: Streaming<Frames>) {
         let mut peer_hello: Option<Hello> = None;
-        let mut stopping = self.replicas.stopping();
+        let mut stopping = self.replicas.stopping.subscribe();
         loop {
             let message = tokio::select! {
                 biased;
@@ -200,11 +199,11 @@ impl PeerStream {
             match queue.try_send(item) {
                 Ok(()) => return,
                 // A stalled replica must not block the heartbeats and votes of the others.
-                Err(mpsc::error::TrySendError::Full(item)) => {
+                Err(TrySendError::Full(item)) => {
                     return self.refuse(&item.frame, Failure::Overloaded).await;
                 }
                 // The pipeline ended with an error; start a new one.
-                Err(mpsc::error::TrySendError::Closed(returned)) => item = returned,
+                Err(TrySendError::Closed(returned)) => item = returned,
             }
             self.appends.remove(&key);
         }
@@ -300,20 +299,20 @@ fn replica_for(replicas: &Replicas, frame: &Frame) -> Option<Arc<Replica>> {
 
 /// Handles a request that needs no ordering.
 async fn handle_request(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -> Result<Bytes, PeerError> {
-    let payload = frame.payload.clone();
+    let (shard, payload) = (ShardId(frame.shard), frame.payload.clone());
     match frame.kind() {
-        Kind::Submit => return replicas.serve_submit(ShardId(frame.shard), payload).await,
-        Kind::Query => return replicas.serve_query(ShardId(frame.shard), payload).await,
-        Kind::Join => return replicas.serve_join(ShardId(frame.shard), caller, payload).await,
-        Kind::MayLeave => return replicas.serve_may_leave(ShardId(frame.shard), payload).await,
+        Kind::Submit => return replicas.serve_submit(shard, payload).await,
+        Kind::Query => return replicas.serve_query(shard, payload).await,
+        Kind::Join => return replicas.serve_join(shard, caller, payload).await,
+        Kind::MayLeave => return replicas.serve_may_leave(shard, payload).await,
         Kind::Form => return replicas.serve_form(payload).await,
         Kind::Heard => return replicas.serve_ack_query(payload).await,
         Kind::Announce => return replicas.serve_announce(caller, payload).await,
-        Kind::Standing => return replicas.serve_shard_status(ShardId(frame.shard)),
-        Kind::HandOver => return replicas.serve_transfer_leadership(ShardId(frame.shard), payload).await,
+        Kind::Standing => return replicas.serve_shard_status(shard),
+        Kind::HandOver => return replicas.serve_transfer_leadership(shard, payload).await,
         _ => {}
     }
-    let replica = replica_for(replicas, frame).ok_or_else(|| PeerError::from(Failure::NoReplica))?;
+    let replica = replica_for(replicas, frame).ok_or(Failure::NoReplica)?;
     let stopped = |_| PeerError::from(Failure::Unavailable);
     match frame.kind() {
         Kind::Heartbeat => {
@@ -343,7 +342,7 @@ async fn handle_request(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -
         Kind::TransferLeader => {
             let request = TransferLeaderRequest::decode(payload)?;
             let transferred = replica.raft.handle_transfer_leader(request).await;
-            Ok(encode_transfer_result(&transferred.map_err(|_| PeerError::from(Failure::Unavailable))?))
+            Ok(encode_transfer_result(&transferred.map_err(|_| Failure::Unavailable)?))
         }
         Kind::Snapshot => replica.snapshot_receiver.receive(payload, &replica.state, &replica.raft).await,
         _ => Err(Failure::Refused.into()),

@@ -11,7 +11,6 @@ use kindred_replica::state::{State, StorageContext};
 use kindred_store::engine::Engine;
 use kindred_store::log_writer::LogWriter;
 
-/// A constant clock and constant entropy.
 pub struct FixedEnv;
 
 impl Clock for FixedEnv {

@@ -8,7 +8,6 @@ use kindred_core::id::{
 use super::Malformed;
 use crate::proto::storage::v1::Unit;
 
-/// A fixed-width id.
 pub(super) trait FixedId: Sized {
     /// Used in error messages.
     const NAME: &'static str;
@@ -78,7 +77,6 @@ pub(super) fn required<T>(part: Option<T>, what: &'static str) -> Result<T, Malf
     part.ok_or(Malformed(what))
 }
 
-/// Converts a required message.
 pub(super) fn decode_required<M, T: TryFrom<M, Error = Malformed>>(
     part: Option<M>,
     what: &'static str,
@@ -95,3 +93,72 @@ pub(super) fn encode_all<'a, T, M: From<&'a T>>(all: &'a [T]) -> Vec<M> {
 }
 
 pub(super) const UNIT: Unit = Unit {};
+
+/// Defines both conversions of a fieldless enum. `Variant = Other` names a protobuf variant that differs. An unknown or
+/// unspecified number is malformed.
+macro_rules! enum_codec {
+    ($to:ident, $from:ident, $what:literal, $type:ident = $pb:ident { $($variant:ident $(= $other:ident)?),+ }) => {
+        fn $to(value: $type) -> pb::$pb {
+            match value {
+                $($type::$variant => enum_codec!(@ $pb, $($other,)? $variant)),+
+            }
+        }
+
+        fn $from(number: i32) -> Result<$type, Malformed> {
+            match pb::$pb::try_from(number) {
+                $(Ok(enum_codec!(@ $pb, $($other,)? $variant)) => Ok($type::$variant),)+
+                Ok(pb::$pb::Unspecified) | Err(_) => Err(Malformed($what)),
+            }
+        }
+    };
+    (@ $pb:ident, $first:ident $(, $rest:ident)?) => { pb::$pb::$first };
+}
+pub(super) use enum_codec;
+
+/// Defines both conversions of a struct whose message has the same field names. A field is copied unless it names one
+/// of the conversions below.
+macro_rules! struct_codec {
+    ($type:ty = $pb:ty { $($field:ident $(: $kind:ident $(($($arg:tt)*))?)?),+ }) => {
+        const _: () = {
+            use $crate::codec::convert::*;
+
+            impl From<&$type> for $pb {
+                fn from(value: &$type) -> Self {
+                    Self { $($field: struct_codec!(@to value.$field $(, $kind $($($arg)*)?)?)),+ }
+                }
+            }
+
+            impl TryFrom<$pb> for $type {
+                type Error = $crate::codec::Malformed;
+                fn try_from(message: $pb) -> Result<Self, Self::Error> {
+                    Ok(Self { $($field: struct_codec!(@from message.$field $(, $kind $($($arg)*)?)?)),+ })
+                }
+            }
+        };
+    };
+    (@to $v:expr) => { Clone::clone(&$v) };
+    (@from $v:expr) => { $v };
+    (@to $v:expr, bytes) => { ::bytes::Bytes::copy_from_slice(&$v) };
+    (@from $v:expr, bytes) => { $v.into() };
+    (@to $v:expr, id) => { raw(&$v) };
+    (@from $v:expr, id) => { id(&$v)? };
+    (@to $v:expr, ids) => { raws(&$v) };
+    (@from $v:expr, ids) => { ids(&$v)? };
+    (@to $v:expr, account) => { raw_account(&$v) };
+    (@from $v:expr, account) => { account(&$v)? };
+    (@to $v:expr, region) => { $v.0.into() };
+    (@from $v:expr, region) => { region($v)? };
+    (@to $v:expr, optional_shard) => { $v.map(|shard| shard.0) };
+    (@from $v:expr, optional_shard) => { $v.map(kindred_core::id::ShardId) };
+    (@to $v:expr, optional) => { $v.as_ref().map(Into::into) };
+    (@from $v:expr, optional) => { $v.map(TryInto::try_into).transpose()? };
+    (@to $v:expr, required $what:literal) => { Some((&$v).into()) };
+    (@from $v:expr, required $what:literal) => { decode_required($v, $what)? };
+    (@to $v:expr, repeated) => { encode_all(&$v) };
+    (@from $v:expr, repeated) => { decode_all($v)? };
+    (@to $v:expr, enumeration $to:ident, $from:ident) => { $to($v).into() };
+    (@from $v:expr, enumeration $to:ident, $from:ident) => { $from($v)? };
+    (@to $v:expr, with $to:ident, $from:ident $(, $what:literal)?) => { Some($to(&$v)) };
+    (@from $v:expr, with $to:ident, $from:ident $(, $what:literal)?) => { $from($v $(, $what)?)? };
+}
+pub(super) use struct_codec;

@@ -15,6 +15,7 @@ use super::convert::{
 };
 use super::pairing::code::{code_ref_to_proto, match_number_from_proto};
 use super::pairing::ticket::{method_from_proto, method_to_proto};
+use crate::codec::convert::enum_codec;
 use crate::proto::storage::v1 as pb;
 use crate::proto::storage::v1::command::Command as Arm;
 
@@ -68,15 +69,15 @@ impl TryFrom<pb::Envelope> for Envelope {
 
 impl From<&Principal> for pb::Proven {
     fn from(principal: &Principal) -> Self {
-        use pb::proven::Proven as By;
+        use pb::proven::Proven as Kind;
         let principal = match principal {
-            Principal::Cluster => By::Cluster(UNIT),
-            Principal::Key(key) => By::Key(raw(key)),
+            Principal::Cluster => Kind::Cluster(UNIT),
+            Principal::Key(key) => Kind::Key(raw(key)),
             Principal::Session { session, key, auth_epoch } => {
-                By::Session(pb::ProvenSession { session: raw(session), key: raw(key), auth_epoch: *auth_epoch })
+                Kind::Session(pb::ProvenSession { session: raw(session), key: raw(key), auth_epoch: *auth_epoch })
             }
-            Principal::Operator(name) => By::Operator(name.clone()),
-            Principal::Token(session) => By::Token(raw(session)),
+            Principal::Operator(name) => Kind::Operator(name.clone()),
+            Principal::Token(session) => Kind::Token(raw(session)),
         };
         Self { proven: Some(principal) }
     }
@@ -85,15 +86,15 @@ impl From<&Principal> for pb::Proven {
 impl TryFrom<pb::Proven> for Principal {
     type Error = Malformed;
     fn try_from(principal: pb::Proven) -> Result<Self, Malformed> {
-        use pb::proven::Proven as By;
+        use pb::proven::Proven as Kind;
         Ok(match required(principal.proven, "variant of a principal")? {
-            By::Cluster(_) => Self::Cluster,
-            By::Key(key) => Self::Key(id(&key)?),
-            By::Session(by) => {
+            Kind::Cluster(_) => Self::Cluster,
+            Kind::Key(key) => Self::Key(id(&key)?),
+            Kind::Session(by) => {
                 Self::Session { session: id(&by.session)?, key: id(&by.key)?, auth_epoch: by.auth_epoch }
             }
-            By::Operator(name) => Self::Operator(name),
-            By::Token(session) => Self::Token(id(&session)?),
+            Kind::Operator(name) => Self::Operator(name),
+            Kind::Token(session) => Self::Token(id(&session)?),
         })
     }
 }
@@ -145,8 +146,7 @@ fn ticket_command_to_proto(command: &Command) -> Option<Arm> {
     })
 }
 
-/// Account, directory and shard commands. The match is exhaustive, so that a new command fails to compile until it has
-/// an encoding.
+/// Account, directory and shard commands. The match is exhaustive, so a new command must get an encoding.
 fn account_command_to_proto(command: &Command) -> Arm {
     match command {
         Command::Claim { account, claim, home } => {
@@ -207,7 +207,7 @@ fn account_command_to_proto(command: &Command) -> Arm {
         Command::RegionKeys(step) => Arm::RegionKeys(step.into()),
         Command::Registry(step) => Arm::Registry(step.into()),
         Command::Transfer(step) => Arm::Transfer(step.into()),
-        Command::Recall(repair) => Arm::Recall(repair.into()),
+        Command::Repair(repair) => Arm::Recall(repair.into()),
         Command::MoveHome { account, to } => {
             Arm::MoveHome(pb::MoveHome { account: raw_account(account), to: to.0.into() })
         }
@@ -307,11 +307,11 @@ impl TryFrom<pb::Command> for Command {
             Arm::RegionKeys(step) => Self::RegionKeys(step.try_into()?),
             Arm::Registry(step) => Self::Registry(step.try_into()?),
             Arm::Transfer(step) => Self::Transfer(step.try_into()?),
-            Arm::Recall(repair) => Self::Recall(repair.try_into()?),
+            Arm::Recall(repair) => Self::Repair(repair.try_into()?),
             Arm::MoveHome(c) => Self::MoveHome { account: account(&c.account)?, to: region(c.to)? },
             Arm::MoveStep(step) => Self::Move(step.try_into()?),
-            Arm::Touch(seen) => Self::Touch { seen: sessions_from_proto(&seen)? },
-            Arm::Sweep(named) => Self::Sweep { sessions: sessions_from_proto(&named)? },
+            Arm::Touch(seen) => Self::Touch { seen: sessions_from_proto(&seen.sessions)? },
+            Arm::Sweep(named) => Self::Sweep { sessions: sessions_from_proto(&named.sessions)? },
             Arm::Connect(c) => connect_from_proto(c)?,
             Arm::Suspend(c) => suspend_from_proto(c)?,
             Arm::Lift(c) => lift_from_proto(&c)?,
@@ -321,17 +321,7 @@ impl TryFrom<pb::Command> for Command {
     }
 }
 
-fn decision_to_proto(decision: Decision) -> pb::Decision {
-    match decision {
-        Decision::Cancelled => pb::Decision::Cancelled,
-        Decision::Expired => pb::Decision::Expired,
-    }
-}
-
-fn decision_from_proto(decision: i32) -> Result<Decision, Malformed> {
-    match pb::Decision::try_from(decision) {
-        Ok(pb::Decision::Cancelled) => Ok(Decision::Cancelled),
-        Ok(pb::Decision::Expired) => Ok(Decision::Expired),
-        Ok(pb::Decision::Unspecified) | Err(_) => Err(Malformed("decision of a DecideTicket")),
-    }
+enum_codec! {
+    decision_to_proto, decision_from_proto, "decision of a DecideTicket",
+    Decision = Decision { Cancelled, Expired }
 }

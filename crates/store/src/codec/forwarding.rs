@@ -4,14 +4,14 @@ use bytes::Bytes;
 use kindred_core::crypto::canonical::DeviceProof;
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
-use kindred_core::state_machine::command::{
-    Answer, CommitResult, Query, SessionStatus, SessionStatusSummary, Submission, TicketAnswer,
-};
+use kindred_core::state_machine::command::Submission;
+use kindred_core::state_machine::outcome::CommitResult;
+use kindred_core::state_machine::query::{Answer, Query, SessionStatus, SessionStatusSummary, TicketAnswer};
 
-use super::account::{bundle, reconcile, revocations, suspension};
+use super::account::{reconcile, revocations, suspension};
 use super::cluster::recovery;
 use super::convert::{
-    UNIT, account, decode_all, decode_required, encode_all, id, optional_id, raw, raw_account, required,
+    UNIT, account, decode_all, decode_required, encode_all, id, optional_id, raw, raw_account, required, struct_codec,
 };
 use super::reply::{reply_from_proto, reply_to_proto};
 use super::{Malformed, QueryResult};
@@ -69,28 +69,9 @@ impl TryFrom<pb::Submission> for Submission {
     }
 }
 
-impl From<&CommitResult> for pb::Committed {
-    fn from(committed: &CommitResult) -> Self {
-        Self {
-            shard: committed.shard.map(|shard| shard.0),
-            reply: Some(reply_to_proto(&committed.reply)),
-            log_index: committed.log_index,
-            shard_time_ms: committed.shard_time_ms,
-            nonce: Bytes::copy_from_slice(&committed.nonce),
-        }
-    }
-}
-
-impl TryFrom<pb::Committed> for CommitResult {
-    type Error = Malformed;
-    fn try_from(committed: pb::Committed) -> Result<Self, Malformed> {
-        Ok(Self {
-            shard: committed.shard.map(ShardId),
-            reply: reply_from_proto(committed.reply)?,
-            log_index: committed.log_index,
-            shard_time_ms: committed.shard_time_ms,
-            nonce: committed.nonce.into(),
-        })
+struct_codec! {
+    CommitResult = pb::Committed {
+        shard: optional_shard, reply: with(reply_to_proto, reply_from_proto), log_index, shard_time_ms, nonce: bytes
     }
 }
 
@@ -102,8 +83,8 @@ impl From<&Query> for pb::Query {
             Query::Session(account, session) => {
                 Arm::Session(pb::SessionQuery { account: raw_account(account), session: raw(session) })
             }
-            Query::Sessions(asked) => {
-                Arm::Sessions(pb::SessionsQuery { sessions: asked.iter().map(session_query_to_proto).collect() })
+            Query::Sessions(sessions) => {
+                Arm::Sessions(pb::SessionsQuery { sessions: sessions.iter().map(session_query_to_proto).collect() })
             }
             Query::SessionByKey(account, key) => {
                 Arm::SessionByKey(pb::SessionByKeyQuery { account: raw_account(account), device_key: raw(key) })
@@ -120,7 +101,7 @@ impl From<&Query> for pb::Query {
                 Arm::Nonce(pb::NonceQuery { shard: shard.0, nonce: Bytes::copy_from_slice(nonce) })
             }
             Query::Code(account) => Arm::Code(raw_account(account)),
-            Query::Export(after) => Arm::Export(bundle::export_to_proto(after.as_ref())),
+            Query::Export(after) => Arm::Export(pb::ExportQuery { after: after.as_ref().map(raw_account) }),
             Query::Reconcile(account, view) => Arm::Reconcile(reconcile::query_to_proto(account, view)),
             Query::RegionKeys => Arm::RegionKeys(UNIT),
             Query::Revoked(after) => Arm::Revoked(*after),
@@ -155,7 +136,7 @@ impl TryFrom<pb::Query> for Query {
             Arm::Outcome(q) => Self::Outcome(account(&q.account)?, id(&q.ticket)?),
             Arm::Nonce(q) => Self::Nonce(ShardId(q.shard), q.nonce.into()),
             Arm::Code(bytes) => Self::Code(account(&bytes)?),
-            Arm::Export(query) => Self::Export(bundle::export_from_proto(&query)?),
+            Arm::Export(query) => Self::Export(query.after.as_ref().map(account).transpose()?),
             Arm::RegionKeys(_) => Self::RegionKeys,
             Arm::Revoked(after) => Self::Revoked(after),
             Arm::Registry(_) => Self::Registry,
@@ -368,25 +349,4 @@ impl TryFrom<pb::TicketAnswer> for TicketAnswer {
     }
 }
 
-impl From<&QueryResult> for pb::Observed {
-    fn from(observed: &QueryResult) -> Self {
-        Self {
-            answer: Some((&observed.answer).into()),
-            age_ms: observed.age_ms,
-            shard_time_ms: observed.shard_time_ms,
-            applied_index: observed.applied_index,
-        }
-    }
-}
-
-impl TryFrom<pb::Observed> for QueryResult {
-    type Error = Malformed;
-    fn try_from(observed: pb::Observed) -> Result<Self, Malformed> {
-        Ok(Self {
-            answer: decode_required(observed.answer, "answer")?,
-            age_ms: observed.age_ms,
-            shard_time_ms: observed.shard_time_ms,
-            applied_index: observed.applied_index,
-        })
-    }
-}
+struct_codec! { QueryResult = pb::Observed { answer: required("answer"), age_ms, shard_time_ms, applied_index } }

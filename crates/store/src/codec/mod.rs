@@ -11,17 +11,19 @@
 //! Decoding never panics: any input yields a value or [`Malformed`]. An unknown enum value, oneof variant or id width
 //! is an error, never a default. No message is recursive, so nesting depth is bounded.
 
-pub(crate) mod account;
-pub(crate) mod cluster;
+mod account;
+mod cluster;
 mod convert;
 mod entry;
 mod forwarding;
-pub(crate) mod pairing;
+mod pairing;
 mod reply;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kindred_core::id::SessionId;
-use kindred_core::state_machine::command::{Answer, CommitResult, Entry, Query, Submission};
+use kindred_core::state_machine::command::{Entry, Submission};
+use kindred_core::state_machine::outcome::CommitResult;
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record, Timer};
 use prost::Message;
 
@@ -67,7 +69,7 @@ pub enum Kind {
     RegionKeys = 130,
     Revoked = 140,
     Registry = 180,
-    Luggage = 200,
+    StagedPayload = 200,
     Moved = 201,
     Suspensions = 230,
     Map = 240,
@@ -95,7 +97,6 @@ impl From<Malformed> for engine::Error {
     }
 }
 
-/// Wraps `payload` in a header and checksum.
 pub fn wrap_record(kind: Kind, payload: &[u8]) -> Bytes {
     let mut out = begin_record(kind, payload.len());
     out.extend_from_slice(payload);
@@ -105,14 +106,13 @@ pub fn wrap_record(kind: Kind, payload: &[u8]) -> Bytes {
 /// Verifies a record and returns its payload without copying.
 pub fn unwrap_record(kind: Kind, record: &Bytes) -> Result<Bytes, Malformed> {
     verify_checksum(record)?;
-    let (end, body) = (record.len() - CHECKSUM_BYTES, record);
-    if body[0] != FORMAT {
+    if record[0] != FORMAT {
         return Err(Malformed("format version of a record"));
     }
-    if body[1] != kind as u8 {
+    if record[1] != kind as u8 {
         return Err(Malformed("kind of a record"));
     }
-    Ok(record.slice(HEADER_BYTES..end))
+    Ok(record.slice(HEADER_BYTES..record.len() - CHECKSUM_BYTES))
 }
 
 /// Verifies the checksum of a record of any kind.
@@ -151,7 +151,7 @@ pub fn encode_record(record: &Record) -> Bytes {
         Record::RegionKeys(keys) => wrap_message(Kind::RegionKeys, &pb::RegionKeys::from(keys)),
         Record::Revoked(revoked) => wrap_message(Kind::Revoked, &pb::Revoked::from(revoked)),
         Record::Registry(registry) => wrap_message(Kind::Registry, &pb::Registry::from(registry)),
-        Record::Luggage(payload) => wrap_message(Kind::Luggage, &pb::Luggage::from(payload.as_ref())),
+        Record::StagedPayload(payload) => wrap_message(Kind::StagedPayload, &pb::Luggage::from(payload.as_ref())),
         Record::Moved(moved) => wrap_message(Kind::Moved, &pb::Moved::from(moved)),
         Record::Suspensions(all) => wrap_message(Kind::Suspensions, &account::suspension::list_to_proto(all)),
         Record::Map(map) => wrap_message(Kind::Map, &pb::ShardMap::from(map.as_ref())),
@@ -161,59 +161,41 @@ pub fn encode_record(record: &Record) -> Bytes {
 /// Decodes the record stored under `key`. A record of another kind is malformed.
 pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
     Ok(match key {
-        Key::Shard => Record::Shard(unwrap_message::<pb::Shard>(Kind::Shard, bytes, "shard")?.try_into()?),
-        Key::Map => Record::Map(unwrap_message::<pb::ShardMap>(Kind::Map, bytes, "shard map")?.try_into()?),
-        Key::Directory(_) => Record::Directory(
-            unwrap_message::<pb::DirectoryEntry>(Kind::Directory, bytes, "directory entry")?.try_into()?,
-        ),
-        Key::Account(_) => Record::Account(unwrap_message::<pb::Account>(Kind::Account, bytes, "account")?.try_into()?),
-        Key::Tombstone(..) => {
-            Record::Tombstone(unwrap_message::<pb::Tombstone>(Kind::Tombstone, bytes, "tombstone")?.try_into()?)
+        Key::Shard => Record::Shard(read::<pb::Shard, _>(Kind::Shard, bytes, "shard")?),
+        Key::Map => Record::Map(read::<pb::ShardMap, _>(Kind::Map, bytes, "shard map")?),
+        Key::Directory(_) => {
+            Record::Directory(read::<pb::DirectoryEntry, _>(Kind::Directory, bytes, "directory entry")?)
         }
-        Key::Change(..) => Record::Change(unwrap_message::<pb::SetChange>(Kind::Change, bytes, "change")?.try_into()?),
-        Key::Outcome(..) => {
-            Record::Outcome(unwrap_message::<pb::TicketOutcome>(Kind::Outcome, bytes, "outcome")?.try_into()?)
-        }
-        Key::Ticket(_) => Record::Ticket(unwrap_message::<pb::Ticket>(Kind::Ticket, bytes, "ticket")?.try_into()?),
+        Key::Account(_) => Record::Account(read::<pb::Account, _>(Kind::Account, bytes, "account")?),
+        Key::Tombstone(..) => Record::Tombstone(read::<pb::Tombstone, _>(Kind::Tombstone, bytes, "tombstone")?),
+        Key::Change(..) => Record::Change(read::<pb::SetChange, _>(Kind::Change, bytes, "change")?),
+        Key::Outcome(..) => Record::Outcome(read::<pb::TicketOutcome, _>(Kind::Outcome, bytes, "outcome")?),
+        Key::Ticket(_) => Record::Ticket(read::<pb::Ticket, _>(Kind::Ticket, bytes, "ticket")?),
         Key::AccountReply(..) | Key::TicketReply(..) => {
-            Record::Reply(unwrap_message::<pb::KeptReply>(Kind::Reply, bytes, "idempotency record")?.try_into()?)
+            Record::Reply(read::<pb::KeptReply, _>(Kind::Reply, bytes, "idempotency record")?)
         }
         Key::Timer(_, Timer::Removals(_)) => {
-            Record::Removals(reply::removals_from_proto(unwrap_message::<pb::Removals>(
-                Kind::Removals,
-                bytes,
-                "removals",
-            )?)?)
+            Record::Removals(reply::removals_from_proto(unwrap_message(Kind::Removals, bytes, "removals")?)?)
         }
         Key::Timer(..) => {
             unwrap_message::<pb::Unit>(Kind::Timer, bytes, "timer")?;
             Record::Timer
         }
-        Key::Outbox(_) => {
-            Record::Outbox(unwrap_message::<pb::OutboxItem>(Kind::Outbox, bytes, "outbox item")?.try_into()?)
-        }
-        Key::Stub(..) | Key::Forgotten(_) => {
-            Record::Stub(unwrap_message::<pb::Stub>(Kind::Stub, bytes, "stub")?.try_into()?)
-        }
+        Key::Outbox(_) => Record::Outbox(read::<pb::OutboxItem, _>(Kind::Outbox, bytes, "outbox item")?),
+        Key::Stub(..) | Key::Replayed(_) => Record::Stub(read::<pb::Stub, _>(Kind::Stub, bytes, "stub")?),
         Key::Deleted(_) => Record::Deleted(unwrap_message::<pb::Deletion>(Kind::Deleted, bytes, "deletion")?.into()),
         Key::KeyIndex(..) => {
             let session = SessionId::from_slice(&unwrap_record(Kind::KeyIndex, bytes)?);
             Record::KeyIndex(session.ok_or(Malformed("width of a session id"))?)
         }
-        Key::Codes(_) => Record::Codes(unwrap_message::<pb::Codes>(Kind::Codes, bytes, "codes")?.try_into()?),
-        Key::RegionKeys => {
-            Record::RegionKeys(unwrap_message::<pb::RegionKeys>(Kind::RegionKeys, bytes, "region keys")?.try_into()?)
+        Key::Codes(_) => Record::Codes(read::<pb::Codes, _>(Kind::Codes, bytes, "codes")?),
+        Key::RegionKeys => Record::RegionKeys(read::<pb::RegionKeys, _>(Kind::RegionKeys, bytes, "region keys")?),
+        Key::Revoked(_) => Record::Revoked(read::<pb::Revoked, _>(Kind::Revoked, bytes, "revoked sessions")?),
+        Key::Registry => Record::Registry(read::<pb::Registry, _>(Kind::Registry, bytes, "nodes")?),
+        Key::StagedPayload(_) => {
+            Record::StagedPayload(Box::new(read::<pb::Luggage, _>(Kind::StagedPayload, bytes, "staged account")?))
         }
-        Key::Revoked(_) => {
-            Record::Revoked(unwrap_message::<pb::Revoked>(Kind::Revoked, bytes, "revoked sessions")?.try_into()?)
-        }
-        Key::Registry => Record::Registry(unwrap_message::<pb::Registry>(Kind::Registry, bytes, "nodes")?.try_into()?),
-        Key::Luggage(_) => {
-            Record::Luggage(Box::new(unwrap_message::<pb::Luggage>(Kind::Luggage, bytes, "luggage")?.try_into()?))
-        }
-        Key::Moved(_) => {
-            Record::Moved(unwrap_message::<pb::Moved>(Kind::Moved, bytes, "forwarding record")?.try_into()?)
-        }
+        Key::Moved(_) => Record::Moved(read::<pb::Moved, _>(Kind::Moved, bytes, "forwarding record")?),
         Key::Suspensions(_) => {
             let all = unwrap_message::<pb::Suspensions>(Kind::Suspensions, bytes, "suspended sessions")?;
             Record::Suspensions(account::suspension::list_from_proto(all)?)
@@ -253,7 +235,6 @@ pub fn decode_answer(bytes: &Bytes) -> Result<Answer, Malformed> {
     decode_message::<shard_pb::Answer>(bytes, "answer")?.try_into()
 }
 
-/// A query result with its staleness.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueryResult {
     pub answer: Answer,
@@ -264,12 +245,12 @@ pub struct QueryResult {
     pub applied_index: u64,
 }
 
-pub fn encode_query_result(observed: &QueryResult) -> Bytes {
-    encode_message(&shard_pb::Observed::from(observed))
+pub fn encode_query_result(result: &QueryResult) -> Bytes {
+    encode_message(&shard_pb::Observed::from(result))
 }
 
 pub fn decode_query_result(bytes: &Bytes) -> Result<QueryResult, Malformed> {
-    decode_message::<shard_pb::Observed>(bytes, "observed answer")?.try_into()
+    decode_message::<shard_pb::Observed>(bytes, "query result")?.try_into()
 }
 
 fn begin_record(kind: Kind, payload: usize) -> BytesMut {
@@ -290,6 +271,14 @@ fn wrap_message(kind: Kind, message: &impl Message) -> Bytes {
     let mut out = begin_record(kind, message.encoded_len());
     message.encode_raw(&mut out);
     finish_record(out)
+}
+
+fn read<M: Message + Default, T: TryFrom<M, Error = Malformed>>(
+    kind: Kind,
+    bytes: &Bytes,
+    what: &'static str,
+) -> Result<T, Malformed> {
+    unwrap_message::<M>(kind, bytes, what)?.try_into()
 }
 
 fn unwrap_message<M: Message + Default>(kind: Kind, bytes: &Bytes, what: &'static str) -> Result<M, Malformed> {

@@ -1,14 +1,15 @@
 //! Command outcomes, idempotency records and outbox items.
 
 use kindred_core::id::ShardId;
-use kindred_core::state_machine::command::{Effect, IdempotencyRecord, OutboxItem, Outcome, Reply};
+use kindred_core::state_machine::outcome::{Effect, IdempotencyRecord, OutboxItem, Outcome, Reply};
 use kindred_core::state_machine::state::Timer;
 
 use super::Malformed;
 use super::account::activity::{sweep_from_proto, sweep_to_proto};
-use super::account::bundle::installed_from_proto;
 use super::cluster::account_migration::{migration_ref_to_proto, status_indexes_to_proto};
-use super::convert::{UNIT, account, decode_all, decode_required, encode_all, id, raw, raw_account, region, required};
+use super::convert::{
+    UNIT, account, decode_all, decode_required, encode_all, id, raw, raw_account, region, required, struct_codec,
+};
 use super::pairing::code::code_ref_to_proto;
 use crate::keys;
 use crate::proto::storage::v1 as pb;
@@ -78,7 +79,9 @@ impl TryFrom<pb::Outcome> for Outcome {
             Arm::Ticket(ticket) => Self::Ticket(Box::new(ticket.try_into()?)),
             Arm::Decided(outcome) => Self::Decided(outcome.try_into()?),
             Arm::Ended(tombstone) => Self::Ended(Box::new(tombstone.try_into()?)),
-            Arm::Installed(installed) => installed_from_proto(installed),
+            Arm::Installed(pb::Installed { set_version, auth_epoch, again }) => {
+                Self::Installed { set_version, auth_epoch, again }
+            }
             Arm::EndedOthers(ended) => Self::EndedOthers {
                 tombstones: decode_all(ended.tombstones)?,
                 set_version: ended.set_version,
@@ -122,26 +125,9 @@ pub(super) fn reply_from_proto(reply: Option<pb::Reply>) -> Result<Reply, Malfor
     })
 }
 
-impl From<&IdempotencyRecord> for pb::KeptReply {
-    fn from(stored: &IdempotencyRecord) -> Self {
-        Self {
-            shard: stored.shard.map(|shard| shard.0),
-            command_hash: raw(&stored.command_hash),
-            log_index: stored.log_index,
-            reply: Some(reply_to_proto(&stored.reply)),
-        }
-    }
-}
-
-impl TryFrom<pb::KeptReply> for IdempotencyRecord {
-    type Error = Malformed;
-    fn try_from(stored: pb::KeptReply) -> Result<Self, Malformed> {
-        Ok(Self {
-            shard: stored.shard.map(ShardId),
-            command_hash: id(&stored.command_hash)?,
-            log_index: stored.log_index,
-            reply: reply_from_proto(stored.reply)?,
-        })
+struct_codec! {
+    IdempotencyRecord = pb::KeptReply {
+        shard: optional_shard, command_hash: id, log_index, reply: with(reply_to_proto, reply_from_proto)
     }
 }
 

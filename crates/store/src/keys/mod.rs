@@ -31,8 +31,8 @@
 //! | 130 RegionKeys | none | cluster, in the first directory shard | RegionKeys |
 //! | 140 Revoked | log index (u64) | revoking entry, for `REVOCATION_TTL_MS` | sign-outs, suspensions, Tick |
 //! | 143 Registry | none | cluster, in the first directory shard | Registry |
-//! | 190 Forgotten | session | revocation lost in a recovery, for `REVOCATION_TTL_MS` | recovery repair, Tick |
-//! | 200 Luggage | account | staged incoming account | account migration |
+//! | 190 Replayed | session | revocation lost in a recovery, for `REVOCATION_TTL_MS` | recovery repair, Tick |
+//! | 200 StagedPayload | account | staged incoming account | account migration |
 //! | 201 Moved | account | account that migrated away, permanent | account migration |
 //! | 230 Suspensions | account | remote account with suspensions, for `SUSPENSION_MS_MAX` | Suspend, Lift, Tick |
 //! | 240 Map | none | first directory shard, and shard that migrated slots | slot migration |
@@ -74,8 +74,8 @@ const CODES: u8 = 60;
 const REGION_KEYS: u8 = 130;
 const REVOKED: u8 = 140;
 const REGISTRY: u8 = 143;
-const FORGOTTEN: u8 = 190;
-const LUGGAGE: u8 = 200;
+const REPLAYED: u8 = 190;
+const STAGED_PAYLOAD: u8 = 200;
 const MOVED: u8 = 201;
 const SUSPENSIONS: u8 = 230;
 const MAP: u8 = 240;
@@ -227,8 +227,8 @@ fn parse_key(reader: &mut KeyReader<'_>) -> Result<Key, Malformed> {
         REVOKED => Key::Revoked(reader.u64()?),
         REGISTRY => Key::Registry,
         MAP => Key::Map,
-        FORGOTTEN => Key::Forgotten(SessionId(reader.array()?)),
-        LUGGAGE => Key::Luggage(reader.account()?),
+        REPLAYED => Key::Replayed(SessionId(reader.array()?)),
+        STAGED_PAYLOAD => Key::StagedPayload(reader.account()?),
         MOVED => Key::Moved(reader.account()?),
         SUSPENSIONS => Key::Suspensions(reader.account()?),
         _ => return Err(Malformed("unknown tag in a state key")),
@@ -243,98 +243,49 @@ fn prefix(shard: ShardId, generation: u32) -> Vec<u8> {
     out
 }
 
+/// Appends tag ‖ account, if any ‖ ids.
+fn push_fields(out: &mut Vec<u8>, tag: u8, account: Option<&AccountId>, ids: &[&[u8]]) {
+    out.push(tag);
+    if let Some(account) = account {
+        push_account(out, account);
+    }
+    ids.iter().for_each(|id| out.extend_from_slice(id));
+}
+
 fn push_record_key(out: &mut Vec<u8>, key: &Key) {
     match key {
         Key::Shard => out.push(SHARD),
         Key::RegionKeys => out.push(REGION_KEYS),
         Key::Registry => out.push(REGISTRY),
         Key::Map => out.push(MAP),
-        Key::Directory(account) => {
-            out.push(DIRECTORY);
-            push_account(out, account);
-        }
-        Key::Account(account) => {
-            out.push(ACCOUNT);
-            push_account(out, account);
-        }
+        Key::Directory(account) => push_fields(out, DIRECTORY, Some(account), &[]),
+        Key::Account(account) => push_fields(out, ACCOUNT, Some(account), &[]),
         Key::Tombstone(account, session) => {
-            out.push(TOMBSTONE);
-            push_account(out, account);
             #[cfg(kindred_mutants)]
             let session = &mutant_tombstone_key(session);
-            out.extend_from_slice(session.as_bytes());
+            push_fields(out, TOMBSTONE, Some(account), &[session.as_bytes()]);
         }
-        Key::Change(account, version) => {
-            out.push(CHANGE);
-            push_account(out, account);
-            out.extend_from_slice(&version.to_be_bytes());
-        }
-        Key::Outcome(account, ticket) => {
-            out.push(OUTCOME);
-            push_account(out, account);
-            out.extend_from_slice(ticket.as_bytes());
-        }
-        Key::Ticket(ticket) => {
-            out.push(TICKET);
-            out.extend_from_slice(ticket.as_bytes());
-        }
-        Key::AccountReply(account, request) => {
-            out.push(ACCOUNT_REPLY);
-            push_account(out, account);
-            out.extend_from_slice(request.as_bytes());
-        }
+        Key::Change(account, version) => push_fields(out, CHANGE, Some(account), &[&version.to_be_bytes()]),
+        Key::Outcome(account, ticket) => push_fields(out, OUTCOME, Some(account), &[ticket.as_bytes()]),
+        Key::Ticket(ticket) => push_fields(out, TICKET, None, &[ticket.as_bytes()]),
+        Key::AccountReply(account, request) => push_fields(out, ACCOUNT_REPLY, Some(account), &[request.as_bytes()]),
         Key::TicketReply(ticket, request) => {
-            out.push(TICKET_REPLY);
-            out.extend_from_slice(ticket.as_bytes());
-            out.extend_from_slice(request.as_bytes());
+            push_fields(out, TICKET_REPLY, None, &[ticket.as_bytes(), request.as_bytes()])
         }
         Key::Timer(due_ms, timer) => {
-            out.push(TIMER);
-            out.extend_from_slice(&due_ms.to_be_bytes());
+            push_fields(out, TIMER, None, &[&due_ms.to_be_bytes()]);
             push_timer(out, timer);
         }
-        Key::Outbox(number) => {
-            out.push(OUTBOX);
-            out.extend_from_slice(&number.to_be_bytes());
-        }
-        Key::KeyIndex(account, mark) => {
-            out.push(KEY_INDEX);
-            push_account(out, account);
-            out.extend_from_slice(mark.as_bytes());
-        }
-        Key::Stub(account, session) => {
-            out.push(STUB);
-            push_account(out, account);
-            out.extend_from_slice(session.as_bytes());
-        }
-        Key::Deleted(account) => {
-            out.push(DELETED);
-            push_account(out, account);
-        }
-        Key::Codes(account) => {
-            out.push(CODES);
-            push_account(out, account);
-        }
-        Key::Luggage(account) => {
-            out.push(LUGGAGE);
-            push_account(out, account);
-        }
-        Key::Moved(account) => {
-            out.push(MOVED);
-            push_account(out, account);
-        }
-        Key::Suspensions(account) => {
-            out.push(SUSPENSIONS);
-            push_account(out, account);
-        }
-        Key::Revoked(log_index) => {
-            out.push(REVOKED);
-            out.extend_from_slice(&log_index.to_be_bytes());
-        }
-        Key::Forgotten(session) => {
-            out.push(FORGOTTEN);
-            out.extend_from_slice(session.as_bytes());
-        }
+        Key::Outbox(number) => push_fields(out, OUTBOX, None, &[&number.to_be_bytes()]),
+        Key::KeyIndex(account, hash) => push_fields(out, KEY_INDEX, Some(account), &[hash.as_bytes()]),
+        Key::Stub(account, session) => push_fields(out, STUB, Some(account), &[session.as_bytes()]),
+        Key::Deleted(account) => push_fields(out, DELETED, Some(account), &[]),
+        Key::Codes(account) => push_fields(out, CODES, Some(account), &[]),
+        Key::StagedPayload(account) => push_fields(out, STAGED_PAYLOAD, Some(account), &[]),
+        Key::Moved(account) => push_fields(out, MOVED, Some(account), &[]),
+        Key::Suspensions(account) => push_fields(out, SUSPENSIONS, Some(account), &[]),
+        Key::Revoked(log_index) => push_fields(out, REVOKED, None, &[&log_index.to_be_bytes()]),
+        Key::Replayed(session) => push_fields(out, REPLAYED, None, &[session.as_bytes()]),
     }
 }
 
@@ -350,33 +301,28 @@ fn mutant_tombstone_key(session: &SessionId) -> SessionId {
 }
 
 fn push_timer(out: &mut Vec<u8>, timer: &Timer) {
-    let mut tagged = |tag: u8, account: Option<&AccountId>, ids: [&[u8]; 2]| {
-        out.push(tag);
-        if let Some(account) = account {
-            push_account(out, account);
-        }
-        ids.into_iter().for_each(|id| out.extend_from_slice(id));
-    };
     match timer {
-        Timer::TicketDeadline(ticket) => tagged(TICKET_DEADLINE, None, [ticket.as_bytes(), &[]]),
-        Timer::Saga(ticket) => tagged(SAGA, None, [ticket.as_bytes(), &[]]),
-        Timer::TicketRemoval(ticket) => tagged(TICKET_REMOVAL, None, [ticket.as_bytes(), &[]]),
+        Timer::TicketDeadline(ticket) => push_fields(out, TICKET_DEADLINE, None, &[ticket.as_bytes()]),
+        Timer::Saga(ticket) => push_fields(out, SAGA, None, &[ticket.as_bytes()]),
+        Timer::TicketRemoval(ticket) => push_fields(out, TICKET_REMOVAL, None, &[ticket.as_bytes()]),
         Timer::AccountReplyRemoval(account, request) => {
-            tagged(ACCOUNT_REPLY_REMOVAL, Some(account), [request.as_bytes(), &[]]);
+            push_fields(out, ACCOUNT_REPLY_REMOVAL, Some(account), &[request.as_bytes()]);
         }
         Timer::TicketReplyRemoval(ticket, request) => {
-            tagged(TICKET_REPLY_REMOVAL, None, [ticket.as_bytes(), request.as_bytes()]);
+            push_fields(out, TICKET_REPLY_REMOVAL, None, &[ticket.as_bytes(), request.as_bytes()]);
         }
-        Timer::OutcomeRemoval(account, ticket) => tagged(OUTCOME_REMOVAL, Some(account), [ticket.as_bytes(), &[]]),
+        Timer::OutcomeRemoval(account, ticket) => {
+            push_fields(out, OUTCOME_REMOVAL, Some(account), &[ticket.as_bytes()])
+        }
         Timer::TombstoneAgeing(account, session) => {
-            tagged(TOMBSTONE_AGEING, Some(account), [session.as_bytes(), &[]]);
+            push_fields(out, TOMBSTONE_AGEING, Some(account), &[session.as_bytes()]);
         }
-        Timer::Erasure(account) => tagged(ERASURE, Some(account), [&[], &[]]),
-        Timer::Removals(log_index) => tagged(REMOVALS, None, [&log_index.to_be_bytes(), &[]]),
-        Timer::CodesRemoval(account) => tagged(CODES_REMOVAL, Some(account), [&[], &[]]),
-        Timer::RevokedRemoval(log_index) => tagged(REVOKED_REMOVAL, None, [&log_index.to_be_bytes(), &[]]),
-        Timer::ForgottenRemoval(session) => tagged(FORGOTTEN_REMOVAL, None, [session.as_bytes(), &[]]),
-        Timer::Suspension(account, session) => tagged(SUSPENSION, Some(account), [session.as_bytes(), &[]]),
+        Timer::Erasure(account) => push_fields(out, ERASURE, Some(account), &[]),
+        Timer::Removals(log_index) => push_fields(out, REMOVALS, None, &[&log_index.to_be_bytes()]),
+        Timer::CodesRemoval(account) => push_fields(out, CODES_REMOVAL, Some(account), &[]),
+        Timer::RevokedRemoval(log_index) => push_fields(out, REVOKED_REMOVAL, None, &[&log_index.to_be_bytes()]),
+        Timer::ForgottenRemoval(session) => push_fields(out, FORGOTTEN_REMOVAL, None, &[session.as_bytes()]),
+        Timer::Suspension(account, session) => push_fields(out, SUSPENSION, Some(account), &[session.as_bytes()]),
     }
 }
 

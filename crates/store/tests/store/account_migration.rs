@@ -1,31 +1,32 @@
 //! Round-trip and golden tests for account migration.
 
-use std::fmt::Write as _;
-
-use kindred_core::id::{AccountId, RegionIndex, SessionId, hex};
-use kindred_core::migration::account::{
-    AccountPayload, CompletedMove, FormerStatusIndex, ForwardingRecord, MigrationState, MoveStep, OutboundMove,
-    Redirect,
+use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
+use kindred_core::migration::account::MoveStep;
+use kindred_core::model::{
+    Account, CompletedMove, FormerStatusIndex, ForwardingRecord, MigrationState, OutboundMove, Redirect, Rejection,
+    RevocationBatch,
 };
-use kindred_core::model::{Account, Rejection, RevocationBatch};
-use kindred_core::state_machine::command::{Answer, Command, CommitResult, Effect, Entry, OutboxItem, Principal};
+use kindred_core::state_machine::command::{Command, Entry, Principal};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{Change, Key, Record, View as _};
+use kindred_core::state_machine::outcome::{CommitResult, Effect, OutboxItem};
+use kindred_core::state_machine::query::Answer;
+use kindred_core::state_machine::state::{AccountPayload, Change, Key, Record, View as _};
 use kindred_store::engine::{Durability, Engine as _};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};
 use kindred_store::{codec, keys};
 
 use crate::samples;
+use crate::support::{Golden, check_answer, check_committed, check_entry, check_key, check_record, commit_result};
 
 const GOLDEN: &str = include_str!("golden_moving.txt");
-const SHARD: kindred_core::id::ShardId = kindred_core::id::ShardId(300);
+const SHARD: ShardId = ShardId(300);
 
 fn migrating_account() -> Account {
-    let leaving =
+    let outbound =
         OutboundMove { to: RegionIndex(1), home_epoch: 4, since_ms: 5, is_fenced: true, operator: "ops".into() };
-    let came = CompletedMove { from: RegionIndex(6), set_version: 7, wall_ms: 8, operator: "root".into() };
-    let listed = FormerStatusIndex {
+    let last_move = CompletedMove { from: RegionIndex(6), set_version: 7, wall_ms: 8, operator: "root".into() };
+    let former = FormerStatusIndex {
         shard: None,
         home: RegionIndex(5),
         session: SessionId([1; 16]),
@@ -33,7 +34,11 @@ fn migrating_account() -> Account {
         until_ms: 9,
     };
     Account {
-        migration: MigrationState { outbound: Some(leaving), last_move: Some(came), former_indexes: vec![listed] },
+        migration: MigrationState {
+            outbound: Some(outbound),
+            last_move: Some(last_move),
+            former_indexes: vec![former],
+        },
         ..samples::account()
     }
 }
@@ -69,7 +74,7 @@ fn records() -> Vec<(Key, Record)> {
         (Key::Outbox(7), Record::Outbox(OutboxItem { id: 7, due_ms: 8, effect })),
         (Key::Outbox(8), Record::Outbox(OutboxItem { id: 8, due_ms: 8, effect: ended })),
         (Key::Revoked(9), Record::Revoked(RevocationBatch { status_indexes: vec![300, 7], ..samples::revoked() })),
-        (Key::Luggage(account), Record::Luggage(Box::new(payload()))),
+        (Key::StagedPayload(account), Record::StagedPayload(Box::new(payload()))),
     ]
 }
 
@@ -102,32 +107,19 @@ fn redirects() -> [Redirect; 2] {
 
 fn refusals() -> Vec<CommitResult> {
     let refused = |redirect| Err(Rejection::AccountElsewhere(redirect));
-    redirects()
-        .map(|redirect| CommitResult {
-            reply: refused(redirect),
-            log_index: 1,
-            shard_time_ms: 2,
-            nonce: Vec::new(),
-            shard: None,
-        })
-        .into()
+    redirects().map(|redirect| commit_result(refused(redirect))).into()
 }
 
 #[test]
 fn round_trips() {
     for (key, record) in records() {
-        assert_eq!(codec::decode_record(&key, &codec::encode_record(&record)), Ok(record));
-        assert_eq!(keys::parse_state(&keys::state(SHARD, 3, &key)), Ok((SHARD, 3, key)));
+        check_record(&key, record);
+        check_key(SHARD, key);
     }
-    for entry in entries() {
-        assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
-    }
-    for refused in refusals() {
-        assert_eq!(codec::decode_committed(&codec::encode_committed(&refused)), Ok(refused));
-    }
+    entries().into_iter().for_each(check_entry);
+    refusals().into_iter().for_each(check_committed);
     for redirect in redirects() {
-        let answer = Answer::Redirect(redirect);
-        assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer));
+        check_answer(Answer::Redirect(redirect));
     }
 }
 
@@ -138,13 +130,13 @@ fn payload_with_foreign_records_is_refused() {
         (Key::Account(bert.clone()), Record::Account(samples::account())),
         (Key::Stub(bert, SessionId([1; 16])), Record::Stub(samples::stub())),
         (Key::Deleted(samples::account_id()), Record::Deleted(samples::deletion())),
-        (Key::Luggage(samples::account_id()), Record::Luggage(Box::new(payload()))),
+        (Key::StagedPayload(samples::account_id()), Record::StagedPayload(Box::new(payload()))),
         (Key::Shard, Record::Shard(Default::default())),
     ];
     for foreign in foreign_records {
-        let key = Key::Luggage(samples::account_id());
+        let key = Key::StagedPayload(samples::account_id());
         let mixed = AccountPayload { records: vec![foreign], ..payload() };
-        let bytes = codec::encode_record(&Record::Luggage(Box::new(mixed)));
+        let bytes = codec::encode_record(&Record::StagedPayload(Box::new(mixed)));
         assert!(codec::decode_record(&key, &bytes).is_err());
     }
 }
@@ -155,7 +147,7 @@ fn account_records_are_complete_and_exclusive() {
     let changes: Vec<Change> = samples::records().into_iter().chain(records()).map(|(k, r)| (k, Some(r))).collect();
     engine.commit(writes(SHARD, 0, &changes), Durability::Buffered).unwrap();
     for neighbour in [299, 301] {
-        engine.commit(writes(kindred_core::id::ShardId(neighbour), 0, &changes), Durability::Buffered).unwrap();
+        engine.commit(writes(ShardId(neighbour), 0, &changes), Durability::Buffered).unwrap();
     }
     memory.write(&changes);
     let view = StateView::new(&*engine, SHARD, 0);
@@ -175,22 +167,16 @@ fn account_records_are_complete_and_exclusive() {
 
 #[test]
 fn matches_golden_file() {
-    let mut actual = String::new();
+    let mut golden = Golden::default();
     for (n, (key, record)) in records().into_iter().enumerate() {
-        writeln!(actual, "key.{n} {}", hex(&keys::state(SHARD, 1, &key))).unwrap();
+        golden.add(&format!("key.{n}"), &keys::state(SHARD, 1, &key));
         // The payload's records are already covered by golden.txt.
         if n < 5 {
-            writeln!(actual, "record.{n} {}", hex(&codec::encode_record(&record))).unwrap();
+            golden.add(&format!("record.{n}"), &codec::encode_record(&record));
         }
     }
-    for (n, entry) in entries().into_iter().enumerate() {
-        writeln!(actual, "entry.{n} {}", hex(&codec::encode_entry(&entry))).unwrap();
-    }
-    for (n, refused) in refusals().into_iter().enumerate() {
-        writeln!(actual, "committed.{n} {}", hex(&codec::encode_committed(&refused))).unwrap();
-    }
-    for (n, redirect) in redirects().into_iter().enumerate() {
-        writeln!(actual, "answer.{n} {}", hex(&codec::encode_answer(&Answer::Redirect(redirect)))).unwrap();
-    }
-    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
+    golden.add_all("entry", entries(), codec::encode_entry);
+    golden.add_all("committed", refusals(), codec::encode_committed);
+    golden.add_all("answer", redirects().map(Answer::Redirect), codec::encode_answer);
+    golden.check(GOLDEN);
 }

@@ -1,15 +1,14 @@
 //! Round-trip and golden tests for session activity.
 
-use std::fmt::Write as _;
-
-use kindred_core::account::activity::Activity;
-use kindred_core::id::{SessionId, hex};
-use kindred_core::model::{Account, EndReason, Session, Tombstone};
-use kindred_core::state_machine::command::{Command, CommitResult, Outcome, Principal, SweepResult};
+use kindred_core::id::SessionId;
+use kindred_core::model::{Account, Activity, EndReason, Session, Tombstone};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::{CommitResult, Outcome, SweepResult};
 use kindred_core::state_machine::state::{Key, Record, Shard};
 use kindred_store::codec;
 
 use crate::samples;
+use crate::support::{Golden, check_committed, check_entry, check_record, entry_of};
 
 const GOLDEN: &str = include_str!("golden_presence.txt");
 
@@ -38,25 +37,24 @@ fn swept() -> Outcome {
 #[test]
 fn round_trips() {
     for (key, record) in records() {
-        assert_eq!(codec::decode_record(&key, &codec::encode_record(&record)), Ok(record));
+        check_record(&key, record);
     }
     for command in commands() {
-        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, command)]);
-        assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
+        check_entry(entry_of(command));
     }
-    let committed = CommitResult { reply: Ok(swept()), log_index: 8, shard_time_ms: 9, nonce: Vec::new(), shard: None };
-    assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
+    check_committed(CommitResult {
+        reply: Ok(swept()),
+        log_index: 8,
+        shard_time_ms: 9,
+        nonce: Vec::new(),
+        shard: None,
+    });
 }
 
 #[test]
 fn matches_golden_file() {
-    let mut actual = String::new();
-    for (n, (_, record)) in records().iter().enumerate() {
-        writeln!(actual, "record.{n} {}", hex(&codec::encode_record(record))).unwrap();
-    }
-    for (n, command) in commands().into_iter().enumerate() {
-        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, command)]);
-        writeln!(actual, "entry.{n} {}", hex(&codec::encode_entry(&entry))).unwrap();
-    }
-    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
+    let mut golden = Golden::default();
+    golden.add_all("record", records().map(|(_, record)| record), codec::encode_record);
+    golden.add_all("entry", commands().into_iter().map(entry_of), codec::encode_entry);
+    golden.check(GOLDEN);
 }

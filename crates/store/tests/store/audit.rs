@@ -1,8 +1,7 @@
 //! Round-trip and golden test for the audit trail.
 
-use kindred_core::account::audit::{AuditEvent, AuditKind};
 use kindred_core::id::{RequestId, SessionId, hex};
-use kindred_core::model::{Account, Actor};
+use kindred_core::model::{Account, Actor, AuditEvent, AuditKind};
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec;
 

@@ -1,17 +1,16 @@
 //! Round-trip and golden tests for account bundles and reconcile messages.
 
-use std::fmt::Write as _;
-
 use kindred_core::account::bundle::{Bundle, ExportPage};
-use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId, hex};
-use kindred_core::model::{EndReason, SetChange, Stub};
+use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
+use kindred_core::model::{EndReason, Stub};
 use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, UnexpectedSession, Verdict};
-use kindred_core::state_machine::command::{
-    Answer, Command, CommitResult, Comparison, Entry, Envelope, Outcome, Principal, Query, Submission,
-};
+use kindred_core::state_machine::command::{Command, Entry, Envelope, Principal, Submission};
+use kindred_core::state_machine::outcome::Outcome;
+use kindred_core::state_machine::query::{Answer, Comparison, Query};
 use kindred_store::codec;
 
 use crate::samples;
+use crate::support::{Golden, check_answer, check_committed, check_entry, check_query, commit_result};
 
 const GOLDEN: &str = include_str!("golden_bundles.txt");
 
@@ -49,15 +48,6 @@ fn queries() -> Vec<Query> {
 
 fn answers() -> Vec<Answer> {
     let verdict = |verdict| Answer::Reconcile(Some(Box::new(Comparison { account: samples::account(), verdict })));
-    let change = SetChange {
-        version: 5,
-        digest: Digest([1; 32]),
-        added: vec![samples::session(3)],
-        ended: vec![samples::tombstone(4)],
-        command: kindred_core::id::RequestId([2; 16]),
-        log_index: 6,
-        wall_ms: 7,
-    };
     let statuses =
         [StoredState::Ended(Box::new(samples::tombstone(4))), StoredState::OtherSeq(0), StoredState::Unknown];
     let unexpected =
@@ -77,7 +67,11 @@ fn answers() -> Vec<Answer> {
         })),
         Answer::Reconcile(None),
         verdict(Verdict::InSync),
-        verdict(Verdict::Behind { changes: vec![change], ended: vec![samples::tombstone(4)], stubs: vec![] }),
+        verdict(Verdict::Behind {
+            changes: vec![samples::change()],
+            ended: vec![samples::tombstone(4)],
+            stubs: vec![],
+        }),
         verdict(Verdict::Behind { changes: vec![], ended: vec![], stubs: vec![] }),
         verdict(Verdict::Diverged(differences)),
         verdict(Verdict::Diverged(Differences::default())),
@@ -87,21 +81,14 @@ fn answers() -> Vec<Answer> {
 #[test]
 fn round_trips() {
     let envelope = samples::envelope(Principal::Operator("ops".into()), install());
-    let entry = samples::entry(vec![envelope.clone()]);
-    assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
+    check_entry(samples::entry(vec![envelope.clone()]));
     let submission = Submission { envelope, proof: None, reference: None, possession: None, propose_within_ms: 5 };
     assert_eq!(codec::decode_submission(&codec::encode_submission(&submission)), Ok(submission));
     for outcome in outcomes() {
-        let committed =
-            CommitResult { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
-        assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
+        check_committed(commit_result(Ok(outcome)));
     }
-    for query in queries() {
-        assert_eq!(codec::decode_query(&codec::encode_query(&query)), Ok(query));
-    }
-    for answer in answers() {
-        assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer));
-    }
+    queries().into_iter().for_each(check_query);
+    answers().into_iter().for_each(check_answer);
 }
 
 #[test]
@@ -117,21 +104,13 @@ fn truncated_answer_never_equals_the_original() {
 
 #[test]
 fn matches_golden_file() {
-    let mut actual = String::new();
+    let mut golden = Golden::default();
     let entry = samples::entry(vec![samples::envelope(Principal::Operator("ops".into()), install())]);
-    writeln!(actual, "entry.install {}", hex(&codec::encode_entry(&entry))).unwrap();
-    for (n, outcome) in outcomes().into_iter().enumerate() {
-        let committed =
-            CommitResult { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
-        writeln!(actual, "committed.{n} {}", hex(&codec::encode_committed(&committed))).unwrap();
-    }
-    for (n, query) in queries().into_iter().enumerate() {
-        writeln!(actual, "query.{n} {}", hex(&codec::encode_query(&query))).unwrap();
-    }
-    for (n, answer) in answers().into_iter().enumerate() {
-        writeln!(actual, "answer.{n} {}", hex(&codec::encode_answer(&answer))).unwrap();
-    }
-    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
+    golden.add("entry.install", &codec::encode_entry(&entry));
+    golden.add_all("committed", outcomes().map(Ok).map(commit_result), codec::encode_committed);
+    golden.add_all("query", queries(), codec::encode_query);
+    golden.add_all("answer", answers(), codec::encode_answer);
+    golden.check(GOLDEN);
 }
 
 #[test]
@@ -147,7 +126,7 @@ fn stubs_round_trip() {
     let envelope = Envelope { request: RequestId([1; 16]), policy_version: 0, principal: Principal::Cluster, command };
     let entry =
         Entry { elapsed_ms: 1, wall_ms: 2, entropy: [3; 32], assigns_status_indexes: false, commands: vec![envelope] };
-    assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
+    check_entry(entry);
     let before = UnexpectedSession { session: stub.session, seq: stub.seq, state: StoredState::EndedBefore(stub) };
     for verdict in [
         Verdict::Behind { changes: vec![], ended: vec![], stubs: vec![stub] },

@@ -2,11 +2,13 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use kindred_core::model::Rejection;
-use kindred_core::state_machine::command::{Command, CommitResult, Decision, Principal};
+use kindred_core::state_machine::command::{Command, Decision};
+use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec::{self, Kind, Malformed, QueryResult};
 
 use crate::samples::{self, Random};
+use crate::support::{commit_result, entry_of};
 
 /// Checks that `value` round-trips, that truncations and mutations never panic, and that any mutation that decodes also
 /// round-trips.
@@ -95,7 +97,7 @@ fn known_invalid_field_names_round_trip() {
     ];
     for (field, read) in fields.into_iter().map(|field| (field, field)).chain([("of a later version", "request")]) {
         let reply = Err(Rejection::InvalidRequest(field));
-        let committed = CommitResult { reply, log_index: 1, shard_time_ms: 2, nonce: vec![], shard: None };
+        let committed = commit_result(reply);
         let bytes = codec::encode_committed(&committed);
         assert_eq!(codec::decode_committed(&bytes).unwrap().reply, Err(Rejection::InvalidRequest(read)));
     }
@@ -168,14 +170,14 @@ fn unknown_enum_value_is_malformed() {
         ticket: kindred_core::id::TicketId([0xEE; 16]),
         decision: Decision::Expired,
     };
-    let bytes = codec::encode_entry(&samples::entry(vec![samples::envelope(Principal::Cluster, decide)]));
+    let bytes = codec::encode_entry(&entry_of(decide));
     let changed = patched(&bytes, &[0xEE, 0x18, 2], &[0xEE, 0x18, 3]);
     assert_eq!(codec::decode_entry(&changed), Err(Malformed("decision of a DecideTicket")));
 }
 
 #[test]
 fn unknown_command_is_malformed() {
-    let bytes = codec::encode_entry(&samples::entry(vec![samples::envelope(Principal::Cluster, Command::Tick)]));
+    let bytes = codec::encode_entry(&entry_of(Command::Tick));
     // Tick is field 16; 39 is unassigned.
     let changed = patched(&bytes, &[0x82, 0x01, 0], &[0xBA, 0x02, 0]);
     assert_eq!(codec::decode_entry(&changed), Err(Malformed("variant of a command")));

@@ -1,18 +1,18 @@
 //! Round-trip and golden tests for pairing codes.
 
-use std::fmt::Write as _;
-
 use kindred_core::code::{AttachedCode, CodeState, Codes, MatchNumber};
-use kindred_core::id::{Digest, RequestId, ShardId, TicketId, hex, unhex};
+use kindred_core::id::{DeviceKey, Digest, RequestId, ShardId, TicketId, unhex};
 use kindred_core::model::{ApprovalKind, Method, Rejection, Ticket, TicketState};
-use kindred_core::state_machine::command::{
-    Answer, CodeAnswer, Command, CommitResult, Effect, OutboxItem, Principal, Query, Submission,
-};
+use kindred_core::state_machine::command::{Command, Principal, Submission};
+use kindred_core::state_machine::outcome::{Effect, OutboxItem};
+use kindred_core::state_machine::query::{Answer, CodeAnswer, Query};
 use kindred_core::state_machine::state::{Key, Record, Timer};
-use kindred_store::codec;
-use kindred_store::keys;
+use kindred_store::{codec, keys};
 
 use crate::samples;
+use crate::support::{
+    Golden, check_answer, check_committed, check_entry, check_key, check_query, check_record, commit_result, entry_of,
+};
 
 const GOLDEN: &str = include_str!("golden_codes.txt");
 
@@ -62,13 +62,7 @@ fn records() -> Vec<(Key, Record)> {
         all.push((Key::Outbox(id), Record::Outbox(OutboxItem { id, due_ms: 10, effect })));
     }
     for reason in rejections() {
-        let reply = kindred_core::state_machine::command::IdempotencyRecord {
-            command_hash: Digest([1; 32]),
-            log_index: 2,
-            reply: Err(reason),
-            shard: None,
-        };
-        all.push((Key::TicketReply(TicketId([1; 16]), RequestId([1; 16])), Record::Reply(reply)));
+        all.push((Key::TicketReply(TicketId([1; 16]), RequestId([1; 16])), samples::reply_record(Err(reason))));
     }
     all
 }
@@ -80,7 +74,7 @@ fn commands() -> Vec<Command> {
     vec![
         Command::Open {
             ticket,
-            device_key: approved_key(),
+            device_key: DeviceKey([3; 32]),
             method: method(0),
             requester: requester.clone(),
             key: None,
@@ -94,37 +88,26 @@ fn commands() -> Vec<Command> {
     ]
 }
 
-fn approved_key() -> kindred_core::id::DeviceKey {
-    kindred_core::id::DeviceKey([3; 32])
-}
-
 #[test]
 fn round_trips() {
     for (key, record) in records() {
-        assert_eq!(codec::decode_record(&key, &codec::encode_record(&record)), Ok(record));
-        let bytes = keys::state(ShardId(7), 3, &key);
-        assert_eq!(keys::parse_state(&bytes), Ok((ShardId(7), 3, key)));
+        check_record(&key, record);
+        check_key(ShardId(7), key);
     }
     for command in commands() {
-        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, command.clone())]);
-        assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
+        check_entry(entry_of(command.clone()));
         let envelope = samples::envelope(Principal::Cluster, command);
         let typed = Some(b"BCDFGHJK".to_vec());
         let submission = Submission { envelope, proof: None, possession: None, reference: typed, propose_within_ms: 5 };
         assert_eq!(codec::decode_submission(&codec::encode_submission(&submission)), Ok(submission));
     }
     for rejection in rejections() {
-        let committed =
-            CommitResult { reply: Err(rejection), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
-        assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
+        check_committed(commit_result(Err(rejection)));
     }
-    let query = Query::Code(samples::account_id());
-    assert_eq!(codec::decode_query(&codec::encode_query(&query)), Ok(query));
+    check_query(Query::Code(samples::account_id()));
     let requester = samples::ticket(TicketState::Open).requester;
     let code = CodeAnswer { ticket: TicketId([1; 16]), requester, age_ms: 2, ttl_ms: 3, state: CodeState::Held };
-    for answer in [Answer::Code(None), Answer::Code(Some(Box::new(code)))] {
-        assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer));
-    }
+    [Answer::Code(None), Answer::Code(Some(Box::new(code)))].into_iter().for_each(check_answer);
 }
 
 #[test]
@@ -139,16 +122,13 @@ fn key_order_matches_core() {
 
 #[test]
 fn matches_golden_file() {
-    let mut actual = String::new();
+    let mut golden = Golden::default();
     for (n, (key, record)) in records().into_iter().enumerate() {
-        writeln!(actual, "key.{n} {}", hex(&keys::state(ShardId(258), 1, &key))).unwrap();
-        writeln!(actual, "record.{n} {}", hex(&codec::encode_record(&record))).unwrap();
+        golden.add(&format!("key.{n}"), &keys::state(ShardId(258), 1, &key));
+        golden.add(&format!("record.{n}"), &codec::encode_record(&record));
     }
-    for (n, command) in commands().into_iter().enumerate() {
-        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, command)]);
-        writeln!(actual, "entry.{n} {}", hex(&codec::encode_entry(&entry))).unwrap();
-    }
-    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
+    golden.add_all("entry", commands().into_iter().map(entry_of), codec::encode_entry);
+    golden.check(GOLDEN);
     let lines: std::collections::BTreeMap<_, _> = GOLDEN.lines().filter_map(|line| line.split_once(' ')).collect();
     for (n, (key, record)) in records().into_iter().enumerate() {
         let bytes = unhex(lines[format!("record.{n}").as_str()]).unwrap().into();

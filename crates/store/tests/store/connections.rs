@@ -1,14 +1,14 @@
 //! Round-trip and golden tests for connections and status-list indexes.
 
-use std::fmt::Write as _;
-
-use kindred_core::id::{SessionId, hex};
+use kindred_core::id::SessionId;
 use kindred_core::model::{Account, Connection, Rejection, Session, Stub};
-use kindred_core::state_machine::command::{Command, CommitResult, Entry, Principal};
+use kindred_core::state_machine::command::{Command, Entry, Principal};
+use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::state::{Key, Record, Shard};
 use kindred_store::codec;
 
 use crate::samples;
+use crate::support::{Golden, check_committed, check_entry, check_record};
 
 const GOLDEN: &str = include_str!("golden_connections.txt");
 
@@ -38,20 +38,17 @@ fn entry() -> Entry {
 #[test]
 fn round_trips() {
     for (key, record) in records() {
-        assert_eq!(codec::decode_record(&key, &codec::encode_record(&record)), Ok(record));
+        check_record(&key, record);
     }
-    assert_eq!(codec::decode_entry(&codec::encode_entry(&entry())), Ok(entry()));
+    check_entry(entry());
     let reply = Err(Rejection::ConnectionReplaced(Box::new(connection())));
-    let refused = CommitResult { reply, log_index: 8, shard_time_ms: 9, nonce: Vec::new(), shard: None };
-    assert_eq!(codec::decode_committed(&codec::encode_committed(&refused)), Ok(refused));
+    check_committed(CommitResult { reply, log_index: 8, shard_time_ms: 9, nonce: Vec::new(), shard: None });
 }
 
 #[test]
 fn matches_golden_file() {
-    let mut actual = String::new();
-    for (n, (_, record)) in records().iter().enumerate() {
-        writeln!(actual, "record.{n} {}", hex(&codec::encode_record(record))).unwrap();
-    }
-    writeln!(actual, "entry {}", hex(&codec::encode_entry(&entry()))).unwrap();
-    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
+    let mut golden = Golden::default();
+    golden.add_all("record", records().map(|(_, record)| record), codec::encode_record);
+    golden.add("entry", &codec::encode_entry(&entry()));
+    golden.check(GOLDEN);
 }

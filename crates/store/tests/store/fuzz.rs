@@ -5,13 +5,15 @@ use std::fmt::Debug;
 
 use bytes::Bytes;
 use kindred_core::id::ShardId;
-use kindred_core::state_machine::command::{Command, CommitResult, Principal};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec::{self, Kind, Malformed, QueryResult};
 use kindred_store::keys;
 use kindred_test_support::allocation::bounded;
 use kindred_test_support::fuzz;
 
+use crate::support::entry_of;
 use crate::{registry, samples, slot_migration};
 
 const ROUNDS: usize = 3_000;
@@ -95,7 +97,7 @@ fn node_registry() {
             assert_eq!(codec::decode_record(&Key::Registry, &codec::encode_record(&read)), Ok(read));
         }
     });
-    let entry = |step| samples::entry(vec![samples::envelope(Principal::Cluster, Command::Registry(step))]);
+    let entry = |step| entry_of(Command::Registry(step));
     let entries: Vec<_> = registry::steps().into_iter().map(entry).collect();
     fuzz_codec(49, &entries, codec::encode_entry, codec::decode_entry);
 }

@@ -3,7 +3,7 @@
 
 use std::fmt::Write as _;
 
-use kindred_core::id::hex;
+use kindred_core::id::{ShardId, hex};
 use kindred_store::codec::{self, Kind};
 use kindred_store::keys::{self, MetaKey};
 
@@ -13,10 +13,9 @@ const GOLDEN: &str = include_str!("golden.txt");
 
 #[test]
 fn matches_golden_file() {
-    let mut actual = String::new();
+    let (mut actual, shard) = (String::new(), ShardId(258));
     let mut line = |name: String, bytes: &[u8]| writeln!(actual, "{name} {}", hex(bytes)).unwrap();
     for (n, (key, record)) in samples::records().into_iter().enumerate() {
-        let shard = kindred_core::id::ShardId(258);
         line(format!("key.{n}.{}", variant_name(&key)), &keys::state(shard, 1, &key));
         line(format!("record.{n}.{}", variant_name(&key)), &codec::encode_record(&record));
     }
@@ -24,7 +23,7 @@ fn matches_golden_file() {
         line(format!("entry.{n}.{}", variant_name(&entry.commands[0].command)), &codec::encode_entry(&entry));
     }
     for key in MetaKey::ALL {
-        line(format!("key.meta.{key:?}"), &keys::meta(kindred_core::id::ShardId(258), key));
+        line(format!("key.meta.{key:?}"), &keys::meta(shard, key));
         line(format!("sealed.{key:?}"), &codec::wrap_record(key.kind(), b"payload"));
     }
     for kind in [Kind::Entry, Kind::NodeIdentity, Kind::Chunk, Kind::KeyIndex] {

@@ -1,9 +1,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kindred_store::engine::{Batch, Column, Durability, Engine, Error, Pair, Read, Write};
-use kindred_store::log_writer::{LogWriter, Stats};
+use kindred_store::log_writer::{LogWriter, OnFailure, Stats};
 use kindred_store::simulated::SimEngine;
 use parking_lot::Mutex;
 
@@ -15,120 +16,106 @@ fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().build().unwrap()
 }
 
-#[test]
-fn queued_batches_share_one_sync() {
-    runtime().block_on(async {
-        let engine = SimEngine::new();
-        let writer = LogWriter::run_task(engine.clone());
-        let order = Arc::new(Mutex::new(Vec::new()));
-        for n in 0..100 {
-            let order = order.clone();
-            writer.submit(put(n, 4), Box::new(move |result| order.lock().push((n, result.is_ok()))));
-        }
-        writer.write(put(100, 4)).await.unwrap();
-        assert_eq!(writer.stats(), Stats { syncs: 1, batches: 101, bytes: 808 });
-        let expected: Vec<_> = (0..100).map(|n| (n, true)).collect();
-        assert_eq!(*order.lock(), expected, "callbacks run in submission order");
-        assert_eq!(engine.unsynced(), 0);
-    });
+#[tokio::test]
+async fn queued_batches_share_one_sync() {
+    let engine = SimEngine::new();
+    let writer = LogWriter::run_task(engine.clone());
+    let order = Arc::new(Mutex::new(Vec::new()));
+    for n in 0..100 {
+        let order = order.clone();
+        writer.submit(put(n, 4), Box::new(move |result| order.lock().push((n, result.is_ok()))));
+    }
+    writer.write(put(100, 4)).await.unwrap();
+    assert_eq!(writer.stats(), Stats { syncs: 1, batches: 101, bytes: 808 });
+    let expected: Vec<_> = (0..100).map(|n| (n, true)).collect();
+    assert_eq!(*order.lock(), expected, "callbacks run in submission order");
+    assert_eq!(engine.unsynced(), 0);
 }
 
-#[test]
-fn group_size_is_bounded() {
-    runtime().block_on(async {
-        let writer = LogWriter::run_task(SimEngine::new());
-        for n in 0..20 {
-            writer.submit(put(n, 1024 * 1024), Box::new(|_| ()));
-        }
-        writer.write(Vec::new()).await.unwrap();
-        assert_eq!(writer.stats().syncs, 3, "8 MiB each");
-        for n in 0..2_500 {
-            writer.submit(put(n, 0), Box::new(|_| ()));
-        }
-        writer.write(Vec::new()).await.unwrap();
-        assert_eq!(writer.stats().syncs, 6, "1,024 each");
-    });
+#[tokio::test]
+async fn group_size_is_bounded() {
+    let writer = LogWriter::run_task(SimEngine::new());
+    for n in 0..20 {
+        writer.submit(put(n, 1024 * 1024), Box::new(|_| ()));
+    }
+    writer.write(Vec::new()).await.unwrap();
+    assert_eq!(writer.stats().syncs, 3, "8 MiB each");
+    for n in 0..2_500 {
+        writer.submit(put(n, 0), Box::new(|_| ()));
+    }
+    writer.write(Vec::new()).await.unwrap();
+    assert_eq!(writer.stats().syncs, 6, "1,024 each");
 }
 
-#[test]
-fn failed_sync_fails_queued_and_later_batches() {
-    runtime().block_on(async {
-        let engine = SimEngine::new();
-        let writer = LogWriter::run_task(engine.clone());
-        writer.write(put(0, 1)).await.unwrap();
-        engine.fail_next_sync();
-        let failed = Arc::new(AtomicUsize::new(0));
-        for n in 1..10 {
-            let failed = failed.clone();
-            writer.submit(
-                put(n, 1),
-                Box::new(move |result| {
-                    assert!(matches!(result, Err(Error::SyncFailed(_))));
-                    failed.fetch_add(1, Ordering::Relaxed);
-                }),
-            );
-        }
-        assert!(matches!(writer.write(put(10, 1)).await, Err(Error::SyncFailed(_))));
-        assert_eq!(failed.load(Ordering::Relaxed), 9);
-        let before = engine.unsynced();
-        assert!(matches!(writer.write(put(11, 1)).await, Err(Error::SyncFailed(_))));
-        assert_eq!(engine.unsynced(), before, "the engine is not called again");
-        assert_eq!(writer.stats().syncs, 1);
-    });
+#[tokio::test]
+async fn failed_sync_fails_queued_and_later_batches() {
+    let engine = SimEngine::new();
+    let writer = LogWriter::run_task(engine.clone());
+    writer.write(put(0, 1)).await.unwrap();
+    engine.fail_next_sync();
+    let failed = Arc::new(AtomicUsize::new(0));
+    for n in 1..10 {
+        let failed = failed.clone();
+        writer.submit(
+            put(n, 1),
+            Box::new(move |result| {
+                assert!(matches!(result, Err(Error::SyncFailed(_))));
+                failed.fetch_add(1, Ordering::Relaxed);
+            }),
+        );
+    }
+    assert!(matches!(writer.write(put(10, 1)).await, Err(Error::SyncFailed(_))));
+    assert_eq!(failed.load(Ordering::Relaxed), 9);
+    let before = engine.unsynced();
+    assert!(matches!(writer.write(put(11, 1)).await, Err(Error::SyncFailed(_))));
+    assert_eq!(engine.unsynced(), before, "the engine is not called again");
+    assert_eq!(writer.stats().syncs, 1);
 }
 
-#[test]
-fn paced_writer_groups_batches_and_reports_failure_first() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
-    runtime.block_on(async {
-        let (engine, reported) = (SimEngine::new(), Arc::new(AtomicUsize::new(0)));
-        let counter = reported.clone();
-        let on_failure: kindred_store::log_writer::OnFailure =
-            Box::new(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
-        let pace = Arc::new(|| std::time::Duration::from_millis(100));
-        let writer = LogWriter::run_paced_task(engine.clone(), Some(on_failure), pace);
-        let began = tokio::time::Instant::now();
-        let second = async {
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-            writer.write(put(1, 1)).await.unwrap();
-        };
-        let (first, ()) = tokio::join!(writer.write(put(0, 1)), second);
-        first.unwrap();
-        assert_eq!(began.elapsed().as_millis(), 100);
-        assert_eq!(writer.stats().syncs, 1);
-        engine.fail_next_sync();
-        let seen = reported.clone();
-        writer.submit(put(2, 1), Box::new(move |_| assert_eq!(seen.load(Ordering::Relaxed), 1)));
-        assert!(writer.write(put(3, 1)).await.is_err());
-        assert_eq!(reported.load(Ordering::Relaxed), 1);
-    });
-}
-
-#[test]
-fn full_disk_is_not_fatal() {
-    runtime().block_on(async {
-        let engine = SimEngine::new();
-        let writer = LogWriter::run_task(engine.clone());
-        engine.set_free_bytes(Some(10));
-        assert!(matches!(writer.write(put(0, 100)).await, Err(Error::Full)));
+#[tokio::test(start_paused = true)]
+async fn paced_writer_groups_batches_and_reports_failure_first() {
+    let (engine, reported) = (SimEngine::new(), Arc::new(AtomicUsize::new(0)));
+    let counter = reported.clone();
+    let on_failure: OnFailure = Box::new(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
+    let pace = Arc::new(|| Duration::from_millis(100));
+    let writer = LogWriter::run_paced_task(engine.clone(), Some(on_failure), pace);
+    let began = tokio::time::Instant::now();
+    let second = async {
+        tokio::time::sleep(Duration::from_millis(50)).await;
         writer.write(put(1, 1)).await.unwrap();
-        engine.set_free_bytes(None);
-        writer.write(put(0, 100)).await.unwrap();
-    });
+    };
+    let (first, ()) = tokio::join!(writer.write(put(0, 1)), second);
+    first.unwrap();
+    assert_eq!(began.elapsed().as_millis(), 100);
+    assert_eq!(writer.stats().syncs, 1);
+    engine.fail_next_sync();
+    let seen = reported.clone();
+    writer.submit(put(2, 1), Box::new(move |_| assert_eq!(seen.load(Ordering::Relaxed), 1)));
+    assert!(writer.write(put(3, 1)).await.is_err());
+    assert_eq!(reported.load(Ordering::Relaxed), 1);
 }
 
-#[test]
-fn full_disk_fails_the_rest_of_the_chain() {
-    runtime().block_on(async {
-        let engine = SimEngine::new();
-        let writer = LogWriter::run_task(engine.clone());
-        let (log, another) = (writer.chained(), writer.chained());
-        engine.set_free_bytes(Some(50));
-        assert!(matches!(log.write(put(0, 100)).await, Err(Error::Full)));
-        let (later, independent) = tokio::join!(log.write(put(1, 1)), another.write(put(2, 1)));
-        assert!(matches!((later, independent), (Err(Error::Full), Ok(()))));
-        assert_eq!(engine.scan(Column::Log, &[0], &[1], 10).unwrap().len(), 1);
-    });
+#[tokio::test]
+async fn full_disk_is_not_fatal() {
+    let engine = SimEngine::new();
+    let writer = LogWriter::run_task(engine.clone());
+    engine.set_free_bytes(Some(10));
+    assert!(matches!(writer.write(put(0, 100)).await, Err(Error::Full)));
+    writer.write(put(1, 1)).await.unwrap();
+    engine.set_free_bytes(None);
+    writer.write(put(0, 100)).await.unwrap();
+}
+
+#[tokio::test]
+async fn full_disk_fails_the_rest_of_the_chain() {
+    let engine = SimEngine::new();
+    let writer = LogWriter::run_task(engine.clone());
+    let (log, another) = (writer.chained(), writer.chained());
+    engine.set_free_bytes(Some(50));
+    assert!(matches!(log.write(put(0, 100)).await, Err(Error::Full)));
+    let (later, independent) = tokio::join!(log.write(put(1, 1)), another.write(put(2, 1)));
+    assert!(matches!((later, independent), (Err(Error::Full), Ok(()))));
+    assert_eq!(engine.scan(Column::Log, &[0], &[1], 10).unwrap().len(), 1);
 }
 
 #[test]
@@ -195,7 +182,7 @@ fn panic_is_reported_as_failure() {
     let writer =
         LogWriter::run_thread(SimEngine::new(), Box::new(move |error| sender.send(error.to_string()).unwrap()))
             .unwrap();
-    writer.submit(put(1, 1), Box::new(|_| panic!("meant")));
+    writer.submit(put(1, 1), Box::new(|_| panic!("injected")));
     assert_eq!(receiver.recv().unwrap(), "storage: the log writer has panicked");
     let late = runtime().block_on(writer.write(put(2, 1)));
     assert!(matches!(late, Err(Error::Io(_))), "{late:?}");

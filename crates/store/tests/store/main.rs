@@ -20,4 +20,5 @@ mod samples;
 mod simulated;
 mod slot_migration;
 mod state;
+mod support;
 mod suspensions;

@@ -1,15 +1,15 @@
 //! Round-trip and golden tests for post-recovery repair.
 
-use std::fmt::Write as _;
-
-use kindred_core::id::{DeviceKey, SessionId, ShardId, hex};
+use kindred_core::id::{DeviceKey, SessionId, ShardId};
 use kindred_core::model::{EndReason, Stub};
 use kindred_core::recovery::repair::{LostSession, Repair};
-use kindred_core::state_machine::command::{Answer, Command, Principal, Query};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record, Timer};
 use kindred_store::{codec, keys};
 
 use crate::samples;
+use crate::support::{Golden, check_answer, check_entry, check_query, check_record, entry_of};
 
 const GOLDEN: &str = include_str!("golden_recall.txt");
 
@@ -38,38 +38,35 @@ fn repairs() -> [Repair; 4] {
 #[test]
 fn round_trips() {
     for repair in repairs() {
-        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, Command::Recall(repair))]);
-        assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
+        check_entry(entry_of(Command::Repair(repair)));
     }
     let (some, sessions) = (Some(samples::account_id()), vec![SessionId([1; 16]), SessionId([2; 16])]);
     for after in [None, some.clone()] {
-        let query = Query::FindSessions(after, sessions.clone());
-        assert_eq!(codec::decode_query(&codec::encode_query(&query)), Ok(query));
+        check_query(Query::FindSessions(after, sessions.clone()));
     }
     let found = vec![(samples::account_id(), sessions[0])];
     for answer in [Answer::FindSessions { found, last: some }, Answer::FindSessions { found: Vec::new(), last: None }] {
-        assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer));
+        check_answer(answer);
     }
 }
 
 #[test]
 fn matches_golden_file() {
-    let (key, timer) = (Key::Forgotten(stub().session), Key::Timer(1, Timer::ForgottenRemoval(stub().session)));
+    let (key, timer) = (Key::Replayed(stub().session), Key::Timer(1, Timer::ForgottenRemoval(stub().session)));
     let record = codec::encode_record(&Record::Stub(stub()));
     assert_eq!(codec::decode_record(&key, &record), Ok(Record::Stub(stub())));
     let shard = Record::Shard(kindred_core::state_machine::state::Shard { recovered_ms: 7, ..Default::default() });
-    assert_eq!(codec::decode_record(&Key::Shard, &codec::encode_record(&shard)), Ok(shard.clone()));
-    let mut actual = String::new();
-    let mut line = |name: &str, bytes: &[u8]| writeln!(actual, "{name} {}", hex(bytes)).unwrap();
+    check_record(&Key::Shard, shard.clone());
+    let mut golden = Golden::default();
     for (name, key) in [("key", &key), ("timer", &timer)] {
         let bytes = keys::state(ShardId(1), 1, key);
         assert_eq!(keys::parse_state(&bytes), Ok((ShardId(1), 1, key.clone())));
-        line(name, &bytes);
+        golden.add(name, &bytes);
     }
-    line("shard", &codec::encode_record(&shard));
+    golden.add("shard", &codec::encode_record(&shard));
     for repair in repairs() {
-        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, Command::Recall(repair))]);
-        line("entry", &codec::encode_entry(&entry));
+        let entry = entry_of(Command::Repair(repair));
+        golden.add("entry", &codec::encode_entry(&entry));
     }
-    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
+    golden.check(GOLDEN);
 }

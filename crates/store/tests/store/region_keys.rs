@@ -1,15 +1,18 @@
 //! Round-trip and golden tests for region keys and the records that reference them.
 
-use std::fmt::Write as _;
-
 use kindred_core::crypto::region_keys::{KeyStage, KeyStep, Purpose, RegionKey, RegionKeys};
-use kindred_core::id::{RegionIndex, RegionKeyId, ShardId, hex};
+use kindred_core::id::{RegionIndex, RegionKeyId, ShardId};
 use kindred_core::model::{Method, Ticket, TicketState};
-use kindred_core::state_machine::command::{Answer, Command, CommitResult, Outcome, Principal, Query};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::Outcome;
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::{codec, keys};
 
 use crate::samples;
+use crate::support::{
+    Golden, check_answer, check_committed, check_entry, check_query, check_record, commit_result, entry_of,
+};
 
 const GOLDEN: &str = include_str!("golden_region_keys.txt");
 
@@ -56,18 +59,14 @@ fn commands() -> Vec<Command> {
 #[test]
 fn round_trips() {
     for keys in Purpose::ALL.map(region_keys).into_iter().chain([RegionKeys::default()]) {
-        let record = Record::RegionKeys(keys.clone());
-        assert_eq!(codec::decode_record(&Key::RegionKeys, &codec::encode_record(&record)), Ok(record));
-        let answer = Answer::RegionKeys(keys);
-        assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer));
+        check_record(&Key::RegionKeys, Record::RegionKeys(keys.clone()));
+        check_answer(Answer::RegionKeys(keys));
     }
-    let record = Record::Ticket(ticket());
-    assert_eq!(codec::decode_record(&Key::Ticket(ticket().id), &codec::encode_record(&record)), Ok(record));
+    check_record(&Key::Ticket(ticket().id), Record::Ticket(ticket()));
     for command in commands() {
-        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, command)]);
-        assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
+        check_entry(entry_of(command));
     }
-    assert_eq!(codec::decode_query(&codec::encode_query(&Query::RegionKeys)), Ok(Query::RegionKeys));
+    check_query(Query::RegionKeys);
     let bytes = keys::state(ShardId(1), 3, &Key::RegionKeys);
     assert_eq!(keys::parse_state(&bytes), Ok((ShardId(1), 3, Key::RegionKeys)));
     assert!(bytes > keys::state(ShardId(1), 3, &Key::Codes(samples::account_id())), "key order must match core");
@@ -82,23 +81,18 @@ fn outcomes_with_set_version_round_trip() {
         Outcome::Changed { session, set_version: 0 },
     ];
     for outcome in outcomes {
-        let committed =
-            CommitResult { reply: Ok(outcome), log_index: 1, shard_time_ms: 2, nonce: Vec::new(), shard: None };
-        assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
+        check_committed(commit_result(Ok(outcome)));
     }
 }
 
 #[test]
 fn matches_golden_file() {
-    let mut actual = String::new();
-    writeln!(actual, "key {}", hex(&keys::state(ShardId(1), 1, &Key::RegionKeys))).unwrap();
-    let record = |purpose| hex(&codec::encode_record(&Record::RegionKeys(region_keys(purpose))));
-    writeln!(actual, "record {}", record(Purpose::Token)).unwrap();
-    for (n, command) in commands().into_iter().enumerate() {
-        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, command)]);
-        writeln!(actual, "entry.{n} {}", hex(&codec::encode_entry(&entry))).unwrap();
-    }
-    writeln!(actual, "record.ticket {}", record(Purpose::Ticket)).unwrap();
-    writeln!(actual, "ticket {}", hex(&codec::encode_record(&Record::Ticket(ticket())))).unwrap();
-    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
+    let mut golden = Golden::default();
+    golden.add("key", &keys::state(ShardId(1), 1, &Key::RegionKeys));
+    let record = |purpose| codec::encode_record(&Record::RegionKeys(region_keys(purpose)));
+    golden.add("record", &record(Purpose::Token));
+    golden.add_all("entry", commands().into_iter().map(entry_of), codec::encode_entry);
+    golden.add("record.ticket", &record(Purpose::Ticket));
+    golden.add("ticket", &codec::encode_record(&Record::Ticket(ticket())));
+    golden.check(GOLDEN);
 }

@@ -1,18 +1,20 @@
 //! Round-trip and golden tests for the node registry.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use kindred_core::cluster::registry::{
     DesiredState, Node, NodeRecord, NodeState, Policy, Registry, RegistryStep, Site, Survival,
 };
-use kindred_core::id::{RegionIndex, ShardId, hex};
+use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::model::Rejection;
-use kindred_core::state_machine::command::{Answer, Command, Principal, Query};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::{codec, keys};
 
-use crate::samples;
+use crate::support::{
+    Golden, check_answer, check_committed, check_entry, check_query, check_record, commit_result, entry_of,
+};
 
 const GOLDEN: &str = include_str!("golden_registry.txt");
 
@@ -56,24 +58,14 @@ fn round_trips() {
     let mut replaced = registry();
     replaced.nodes.values_mut().for_each(|known| known.former = vec![7, u64::MAX]);
     for registry in [registry(), replaced, Registry::default()] {
-        let record = Record::Registry(registry.clone());
-        assert_eq!(codec::decode_record(&Key::Registry, &codec::encode_record(&record)), Ok(record));
-        let answer = Answer::Registry(registry);
-        assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer));
+        check_record(&Key::Registry, Record::Registry(registry.clone()));
+        check_answer(Answer::Registry(registry));
     }
     for step in steps() {
-        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, Command::Registry(step))]);
-        assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
+        check_entry(entry_of(Command::Registry(step)));
     }
-    assert_eq!(codec::decode_query(&codec::encode_query(&Query::Registry)), Ok(Query::Registry));
-    let refused = kindred_core::state_machine::command::CommitResult {
-        reply: Err(Rejection::TooFewNodes { left: 2, needed: 3 }),
-        log_index: 1,
-        shard_time_ms: 2,
-        nonce: Vec::new(),
-        shard: None,
-    };
-    assert_eq!(codec::decode_committed(&codec::encode_committed(&refused)), Ok(refused));
+    check_query(Query::Registry);
+    check_committed(commit_result(Err(Rejection::TooFewNodes { left: 2, needed: 3 })));
     let bytes = keys::state(ShardId(1), 3, &Key::Registry);
     assert_eq!(keys::parse_state(&bytes), Ok((ShardId(1), 3, Key::Registry)));
     assert!(bytes > keys::state(ShardId(1), 3, &Key::Revoked(u64::MAX)), "key order must match core");
@@ -81,12 +73,9 @@ fn round_trips() {
 
 #[test]
 fn matches_golden_file() {
-    let mut actual = String::new();
-    writeln!(actual, "key {}", hex(&keys::state(ShardId(1), 1, &Key::Registry))).unwrap();
-    writeln!(actual, "record {}", hex(&codec::encode_record(&Record::Registry(registry())))).unwrap();
-    for (n, step) in steps().into_iter().enumerate() {
-        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, Command::Registry(step))]);
-        writeln!(actual, "entry.{n} {}", hex(&codec::encode_entry(&entry))).unwrap();
-    }
-    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
+    let mut golden = Golden::default();
+    golden.add("key", &keys::state(ShardId(1), 1, &Key::Registry));
+    golden.add("record", &codec::encode_record(&Record::Registry(registry())));
+    golden.add_all("entry", steps().into_iter().map(Command::Registry).map(entry_of), codec::encode_entry);
+    golden.check(GOLDEN);
 }

@@ -1,16 +1,15 @@
 //! Ordering and golden tests for the revocation feed.
 
-use std::fmt::Write as _;
-
-use kindred_core::id::{ShardId, hex};
+use kindred_core::id::ShardId;
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{Change, Key, Record, Timer, View as _};
+use kindred_core::state_machine::state::{Change, Key, Record, Shard, Timer, View as _};
 use kindred_store::engine::{Durability, Engine as _};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};
 use kindred_store::{codec, keys};
 
 use crate::samples;
+use crate::support::{Golden, check_record};
 
 const GOLDEN: &str = include_str!("golden_revoked.txt");
 
@@ -42,21 +41,12 @@ fn matches_golden_file() {
     );
     let record = codec::encode_record(&Record::Revoked(samples::revoked()));
     assert_eq!(codec::decode_record(&key, &record), Ok(Record::Revoked(samples::revoked())));
-    let shard = Record::Shard(kindred_core::state_machine::state::Shard {
-        time_ms: 1,
-        next_effect: 2,
-        last_revoked: 3,
-        ..Default::default()
-    });
-    assert_eq!(codec::decode_record(&Key::Shard, &codec::encode_record(&shard)), Ok(shard.clone()));
-    let mut actual = String::new();
-    let lines = [
-        ("key", keys::state(ShardId(1), 1, &key)),
-        ("timer", keys::state(ShardId(1), 1, &timer)),
-        ("record", record.to_vec()),
-    ];
-    for (name, bytes) in lines.into_iter().chain([("shard", codec::encode_record(&shard).to_vec())]) {
-        writeln!(actual, "{name} {}", hex(&bytes)).unwrap();
-    }
-    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
+    let shard = Record::Shard(Shard { time_ms: 1, next_effect: 2, last_revoked: 3, ..Default::default() });
+    check_record(&Key::Shard, shard.clone());
+    let mut golden = Golden::default();
+    golden.add("key", &keys::state(ShardId(1), 1, &key));
+    golden.add("timer", &keys::state(ShardId(1), 1, &timer));
+    golden.add("record", &record);
+    golden.add("shard", &codec::encode_record(&shard));
+    golden.check(GOLDEN);
 }

@@ -4,6 +4,8 @@ use kindred_core::crypto::canonical::DeviceProof;
 use kindred_core::id::*;
 use kindred_core::model::*;
 use kindred_core::state_machine::command::*;
+use kindred_core::state_machine::outcome::*;
+use kindred_core::state_machine::query::*;
 use kindred_core::state_machine::state::{Key, Record, Shard, Timer};
 
 /// splitmix64, so that a failure is reproducible from its seed.
@@ -85,6 +87,18 @@ pub fn tombstone(n: u8) -> Tombstone {
         wall_ms: 72,
         region: RegionIndex(1),
         policy_version: 73,
+    }
+}
+
+pub fn change() -> SetChange {
+    SetChange {
+        version: 5,
+        digest: Digest([1; 32]),
+        added: vec![session(3)],
+        ended: vec![tombstone(4)],
+        command: RequestId([2; 16]),
+        log_index: 6,
+        wall_ms: 7,
     }
 }
 
@@ -256,7 +270,7 @@ pub fn later_replies() -> Vec<Reply> {
     later_outcomes().into_iter().map(Ok).chain(later_rejections().into_iter().map(Err)).collect()
 }
 
-fn reply_record(reply: Reply) -> Record {
+pub fn reply_record(reply: Reply) -> Record {
     Record::Reply(IdempotencyRecord { command_hash: Digest([1; 32]), log_index: 2, reply, shard: None })
 }
 
@@ -280,18 +294,7 @@ pub fn records() -> Vec<(Key, Record)> {
         (Key::Directory(account.clone()), Record::Directory(directory_entry(DirectoryState::Claimed))),
         (Key::Directory(account.clone()), Record::Directory(directory_entry(DirectoryState::Home { home_epoch: 0 }))),
         (Key::Account(account.clone()), Record::Account(self::account())),
-        (
-            Key::Change(account.clone(), 5),
-            Record::Change(SetChange {
-                version: 5,
-                digest: Digest([1; 32]),
-                added: vec![session(3)],
-                ended: vec![tombstone(4)],
-                command: RequestId([2; 16]),
-                log_index: 6,
-                wall_ms: 7,
-            }),
-        ),
+        (Key::Change(account.clone(), 5), Record::Change(change())),
         (
             Key::Outbox(9),
             Record::Outbox(OutboxItem {
@@ -515,15 +518,7 @@ pub fn queries() -> Vec<Query> {
 }
 
 pub fn answers() -> Vec<Answer> {
-    let change = SetChange {
-        version: 5,
-        digest: Digest([1; 32]),
-        added: vec![],
-        ended: vec![tombstone(4)],
-        command: RequestId([2; 16]),
-        log_index: 6,
-        wall_ms: 7,
-    };
+    let change = SetChange { added: vec![], ..change() };
     vec![
         Answer::Revoked { last: 0, last_status_index: 0, entries: vec![] },
         Answer::Revoked { last: 9, last_status_index: 0, entries: vec![(7, revoked()), (8, revoked())] },

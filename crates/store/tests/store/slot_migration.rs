@@ -1,15 +1,16 @@
 //! Round-trip and golden tests for the shard map and slot migration.
 
-use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::shard_map::{ShardMap, Stage};
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{AccountId, RegionIndex, ShardId, hex};
-use kindred_core::migration::account::ForwardingRecord;
-use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep, SlotOwnership, Stage};
-use kindred_core::state_machine::command::{Answer, Command, Entry, Principal, Query};
-use kindred_core::state_machine::state::{Key, Record, Shard};
+use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
+use kindred_core::model::ForwardingRecord;
+use kindred_core::state_machine::command::{Command, Entry};
+use kindred_core::state_machine::query::{Answer, Query};
+use kindred_core::state_machine::state::{Key, Record, Shard, SlotOwnership};
 use kindred_store::{codec, keys};
 
-use crate::samples;
+use crate::support::{check_answer, check_query, entry_of};
 
 const GOLDEN: &str = include_str!("golden_transfer.txt");
 const SHARD: ShardId = ShardId(101);
@@ -19,7 +20,7 @@ fn map(stage: Stage) -> Box<ShardMap> {
 }
 
 fn entry(step: SlotMigrationStep) -> Entry {
-    samples::entry(vec![samples::envelope(Principal::Cluster, Command::Transfer(step))])
+    entry_of(Command::Transfer(step))
 }
 
 fn copy_step(record: (Key, Record)) -> SlotMigrationStep {
@@ -63,10 +64,8 @@ fn round_trips_and_matches_golden_file() {
         assert_eq!(codec::decode_entry(&bytes), Ok(entry));
         actual += &format!("entry {}\n", hex(&bytes));
     }
-    for answer in [Answer::Map(None), Answer::Map(Some(map(Stage::Moving))), Answer::WrongShard] {
-        assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer));
-    }
-    assert_eq!(codec::decode_query(&codec::encode_query(&Query::Map)), Ok(Query::Map));
+    [Answer::Map(None), Answer::Map(Some(map(Stage::Moving))), Answer::WrongShard].into_iter().for_each(check_answer);
+    check_query(Query::Map);
     assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
 }
 

@@ -1,14 +1,14 @@
 use std::sync::Arc;
 
-use kindred_core::id::{AccountId, ClaimId, DeviceKey, SessionId, ShardId};
-use kindred_core::model::Tombstone;
-use kindred_core::state_machine::command::{Effect, OutboxItem};
+use kindred_core::id::{AccountId, ClaimId, DeviceKey, SessionId, ShardId, TicketId};
+use kindred_core::model::{Stub, Tombstone};
 use kindred_core::state_machine::memory::Memory;
+use kindred_core::state_machine::outcome::{Effect, OutboxItem};
 use kindred_core::state_machine::state::{Change, Key, Record, Timer, View, key_hash};
-use kindred_store::engine::{Column, Durability, Engine};
-use kindred_store::keys;
+use kindred_store::engine::{Column, Durability, Engine, Write};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};
+use kindred_store::{codec, keys};
 
 use crate::samples::{self, Random};
 
@@ -82,10 +82,8 @@ fn engine_view_matches_memory_view() {
 fn timers_are_ordered_by_due_time() {
     let engine = SimEngine::new();
     let due = [300, 2, 255, 256, 1, u64::MAX];
-    let changes: Vec<Change> = due
-        .iter()
-        .map(|due| (Key::Timer(*due, Timer::Saga(kindred_core::id::TicketId([1; 16]))), Some(Record::Timer)))
-        .collect();
+    let changes: Vec<Change> =
+        due.iter().map(|due| (Key::Timer(*due, Timer::Saga(TicketId([1; 16]))), Some(Record::Timer))).collect();
     commit(&engine, 0, &changes);
     let found: Vec<_> =
         StateView::new(&*engine, SHARD, 0).timers(300, 100).unwrap().into_iter().map(|(due, _)| due).collect();
@@ -129,7 +127,7 @@ fn generations_are_independent() {
     commit(&engine, 1, &[ended(2, 11)]);
     assert_eq!((latest(&engine, 0), latest(&engine, 1)), (Some(SessionId([1; 16])), Some(SessionId([2; 16]))));
     let (from, to) = keys::state_range(SHARD, 0);
-    let gone = vec![kindred_store::engine::Write::DeleteRange(Column::State, from, to)];
+    let gone = vec![Write::DeleteRange(Column::State, from, to)];
     engine.commit(gone, Durability::Buffered).unwrap();
     assert_eq!((latest(&engine, 0), latest(&engine, 1)), (None, Some(SessionId([2; 16]))));
 }
@@ -143,7 +141,7 @@ fn corrupt_record_is_an_error() {
         due_ms: 2,
         effect: Effect::ConfirmClaim { account: samples::account_id(), claim: ClaimId([1; 16]), home_epoch: 1 },
     };
-    let timer = Key::Timer(5, Timer::Saga(kindred_core::id::TicketId([1; 16])));
+    let timer = Key::Timer(5, Timer::Saga(TicketId([1; 16])));
     let tombstone = ended(1, 10);
     let changes = [(key.clone(), Some(account)), tombstone.clone(), (timer.clone(), Some(Record::Timer)), {
         (Key::Outbox(1), Some(Record::Outbox(item)))
@@ -166,7 +164,7 @@ fn key_index_resolves_to_stub() {
     let (account, key) = (samples::account_id(), DeviceKey([50; 32]));
     commit(&engine, 0, &[ended(7, 10)]);
     let session = SessionId([7; 16]);
-    let stub = kindred_core::model::Stub { session, ..samples::stub() };
+    let stub = Stub { session, ..samples::stub() };
     let aged = [
         (Key::Tombstone(account.clone(), session), None),
         (Key::Stub(account.clone(), session), Some(Record::Stub(stub))),
@@ -185,7 +183,7 @@ fn key_index_resolves_to_stub() {
 fn explicit_key_index_change_overrides_tombstone() {
     let (engine, mut memory) = (SimEngine::new(), Memory::default());
     let (account, key, last) = (samples::account_id(), DeviceKey([50; 32]), SessionId([2; 16]));
-    let stub = kindred_core::model::Stub { session: last, ..samples::stub() };
+    let stub = Stub { session: last, ..samples::stub() };
     let deleted = [
         ended(7, 10),
         (Key::KeyIndex(account.clone(), key_hash(&account, &key)), Some(Record::KeyIndex(last))),
@@ -199,11 +197,11 @@ fn explicit_key_index_change_overrides_tombstone() {
 #[test]
 fn key_index_format_is_stable() {
     let (account, key) = (samples::account_id(), DeviceKey([50; 32]));
-    let mark = key_hash(&account, &key);
-    assert_eq!(mark.to_string(), "6c896c1ba712662427023a5d2fd94626060cab888b3bbf242fd0d08588006b0a");
-    assert_ne!(key_hash(&AccountId::new(b"bert").unwrap(), &key), mark);
-    let (index, record) = (Key::KeyIndex(account, mark), Record::KeyIndex(SessionId([7; 16])));
-    let bytes = kindred_store::codec::encode_record(&record);
-    assert_eq!(bytes, kindred_store::codec::wrap_record(kindred_store::codec::Kind::KeyIndex, &[7; 16]));
-    assert_eq!(kindred_store::codec::decode_record(&index, &bytes), Ok(record));
+    let hash = key_hash(&account, &key);
+    assert_eq!(hash.to_string(), "6c896c1ba712662427023a5d2fd94626060cab888b3bbf242fd0d08588006b0a");
+    assert_ne!(key_hash(&AccountId::new(b"bert").unwrap(), &key), hash);
+    let (index, record) = (Key::KeyIndex(account, hash), Record::KeyIndex(SessionId([7; 16])));
+    let bytes = codec::encode_record(&record);
+    assert_eq!(bytes, codec::wrap_record(codec::Kind::KeyIndex, &[7; 16]));
+    assert_eq!(codec::decode_record(&index, &bytes), Ok(record));
 }

@@ -1,19 +1,20 @@
 //! Round-trip, ordering and golden tests for suspensions.
 
-use std::fmt::Write as _;
-
-use kindred_core::account::suspension::{SignedUnlink, Suspension, SuspensionNotice};
-use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, ShardId, Signature, hex};
-use kindred_core::model::RevocationBatch;
-use kindred_core::state_machine::command::{Answer, Command, CommitResult, Outcome, Principal, Query};
+use kindred_core::account::suspension::{SignedUnlink, Suspension};
+use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, ShardId, Signature};
+use kindred_core::model::{RevocationBatch, SuspensionNotice};
+use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{Change, Key, Record, Shard, Timer, View as _};
+use kindred_core::state_machine::outcome::{CommitResult, Outcome};
+use kindred_core::state_machine::query::{Answer, Query};
+use kindred_core::state_machine::state::{Change, Key, Record, Shard, Timer, View};
 use kindred_store::engine::{Durability, Engine as _};
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::{StateView, writes};
 use kindred_store::{codec, keys};
 
 use crate::samples;
+use crate::support::{Golden, check_answer, check_committed, check_entry, check_query, check_record, entry_of};
 
 const GOLDEN: &str = include_str!("golden_suspensions.txt");
 
@@ -47,8 +48,7 @@ fn revoked() -> RevocationBatch {
 #[test]
 fn round_trips() {
     for command in commands() {
-        let entry = samples::entry(vec![samples::envelope(Principal::Cluster, command)]);
-        assert_eq!(codec::decode_entry(&codec::encode_entry(&entry)), Ok(entry));
+        check_entry(entry_of(command));
     }
     let committed = CommitResult {
         reply: Ok(Outcome::Suspended { since_ms: 0 }),
@@ -57,19 +57,17 @@ fn round_trips() {
         nonce: vec![4; 24],
         shard: None,
     };
-    assert_eq!(codec::decode_committed(&codec::encode_committed(&committed)), Ok(committed));
-    let query = Query::Suspensions(account("ann"));
-    assert_eq!(codec::decode_query(&codec::encode_query(&query)), Ok(query));
+    check_committed(committed);
+    check_query(Query::Suspensions(account("ann")));
     for all in [suspensions(), Vec::new()] {
-        let answer = Answer::Suspensions(all);
-        assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer));
+        check_answer(Answer::Suspensions(all));
     }
     for (key, record) in [
         (Key::Suspensions(account("ann")), Record::Suspensions(suspensions())),
         (Key::Revoked(4), Record::Revoked(revoked())),
         (Key::Shard, Record::Shard(Shard { suspended_accounts: 3, ..Shard::default() })),
     ] {
-        assert_eq!(codec::decode_record(&key, &codec::encode_record(&record)), Ok(record));
+        check_record(&key, record);
     }
 }
 
@@ -85,8 +83,7 @@ fn suspensions_are_paged_in_account_order() {
     let view = StateView::new(&*engine, ShardId(7), 0);
     for after in [None, Some("a"), Some("a\0"), Some("aa"), Some("b"), Some("c")].map(|name| name.map(account)) {
         for limit in [0, 1, 100] {
-            let read =
-                |view: &dyn kindred_core::state_machine::state::View| view.suspensions(after.as_ref(), limit).unwrap();
+            let read = |view: &dyn View| view.suspensions(after.as_ref(), limit).unwrap();
             assert_eq!(read(&view), read(&memory), "{after:?} {limit}");
         }
     }
@@ -97,20 +94,13 @@ fn suspensions_are_paged_in_account_order() {
 fn matches_golden_file() {
     let (key, session) = (Key::Suspensions(account("ann")), SessionId([6; 16]));
     let timer = Key::Timer(1, Timer::Suspension(account("ann"), session));
-    let [suspend, lift] = commands().map(|command| {
-        codec::encode_entry(&samples::entry(vec![samples::envelope(Principal::Cluster, command)])).to_vec()
-    });
-    let lines = [
-        ("key", keys::state(ShardId(1), 1, &key)),
-        ("timer", keys::state(ShardId(1), 1, &timer)),
-        ("record", codec::encode_record(&Record::Suspensions(suspensions())).to_vec()),
-        ("revoked", codec::encode_record(&Record::Revoked(revoked())).to_vec()),
-        ("suspend", suspend),
-        ("lift", lift),
-    ];
-    let mut actual = String::new();
-    for (name, bytes) in lines {
-        writeln!(actual, "{name} {}", hex(&bytes)).unwrap();
-    }
-    assert_eq!(actual, GOLDEN, "the format has changed:\n{actual}");
+    let [suspend, lift] = commands().map(entry_of);
+    let mut golden = Golden::default();
+    golden.add("key", &keys::state(ShardId(1), 1, &key));
+    golden.add("timer", &keys::state(ShardId(1), 1, &timer));
+    golden.add("record", &codec::encode_record(&Record::Suspensions(suspensions())));
+    golden.add("revoked", &codec::encode_record(&Record::Revoked(revoked())));
+    golden.add("suspend", &codec::encode_entry(&suspend));
+    golden.add("lift", &codec::encode_entry(&lift));
+    golden.check(GOLDEN);
 }

@@ -2,7 +2,8 @@
 
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::model::Connection;
-use kindred_core::state_machine::command::{Command, Outcome, SweepResult};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::{Outcome, SweepResult};
 
 use crate::codec::Malformed;
 use crate::codec::convert::{UNIT, account, id, raw, raw_account, required};
@@ -29,16 +30,16 @@ pub(crate) fn connect_from_proto(message: pb::Connect) -> Result<Command, Malfor
     Ok(Command::Connect { account: account(&of)?, session: id(&session)?, gateway, continues })
 }
 
-fn sessions_to_proto(sessions: &[(AccountId, SessionId)]) -> pb::NamedSessions {
-    let one = |(of, session): &(AccountId, SessionId)| pb::SessionOfAccount {
-        account: raw_account(of),
-        session: raw(session),
-    };
-    pb::NamedSessions { sessions: sessions.iter().map(one).collect() }
+pub(crate) fn session_to_proto((of, session): &(AccountId, SessionId)) -> pb::SessionOfAccount {
+    pb::SessionOfAccount { account: raw_account(of), session: raw(session) }
 }
 
-pub(crate) fn sessions_from_proto(named: &pb::NamedSessions) -> Result<Vec<(AccountId, SessionId)>, Malformed> {
-    named.sessions.iter().map(|one| Ok((account(&one.account)?, id(&one.session)?))).collect()
+fn sessions_to_proto(sessions: &[(AccountId, SessionId)]) -> pb::NamedSessions {
+    pb::NamedSessions { sessions: sessions.iter().map(session_to_proto).collect() }
+}
+
+pub(crate) fn sessions_from_proto(all: &[pb::SessionOfAccount]) -> Result<Vec<(AccountId, SessionId)>, Malformed> {
+    all.iter().map(|one| Ok((account(&one.account)?, id(&one.session)?))).collect()
 }
 
 impl From<&Connection> for pb::Connection {

@@ -14,13 +14,13 @@ impl From<&Bundle> for pb::Bundle {
             .linked
             .iter()
             .map(|(ticket, receipt)| pb::LinkedTicket { ticket: raw(ticket), receipt: Some(receipt.into()) });
-        let key_marks =
-            bundle.key_hashes.iter().map(|(mark, session)| pb::KeyMark { mark: raw(mark), session: raw(session) });
+        let key_hashes =
+            bundle.key_hashes.iter().map(|(hash, session)| pb::KeyMark { mark: raw(hash), session: raw(session) });
         Self {
             account: Some((&bundle.account).into()),
             tombstones: encode_all(&bundle.tombstones),
             stubs: encode_all(&bundle.stubs),
-            key_marks: key_marks.collect(),
+            key_marks: key_hashes.collect(),
             linked: linked.collect(),
             time_ms: bundle.time_ms,
             idle_ms: bundle.idle_ms,
@@ -35,12 +35,12 @@ impl TryFrom<pb::Bundle> for Bundle {
             .linked
             .into_iter()
             .map(|linked| Ok((id(&linked.ticket)?, decode_required(linked.receipt, "receipt of a linked ticket")?)));
-        let key_marks = bundle.key_marks.iter().map(|key| Ok((id(&key.mark)?, id(&key.session)?)));
+        let key_hashes = bundle.key_marks.iter().map(|key| Ok((id(&key.mark)?, id(&key.session)?)));
         Ok(Self {
             account: decode_required(bundle.account, "account of a bundle")?,
             tombstones: decode_all(bundle.tombstones)?,
             stubs: decode_all(bundle.stubs)?,
-            key_hashes: key_marks.collect::<Result<_, Malformed>>()?,
+            key_hashes: key_hashes.collect::<Result<_, Malformed>>()?,
             linked: linked.collect::<Result<_, Malformed>>()?,
             time_ms: bundle.time_ms,
             idle_ms: bundle.idle_ms,
@@ -79,21 +79,6 @@ impl TryFrom<shard_pb::ExportAnswer> for ExportPage {
             last: page.last.as_ref().map(account).transpose()?,
         })
     }
-}
-
-pub(crate) fn export_to_proto(after: Option<&kindred_core::id::AccountId>) -> shard_pb::ExportQuery {
-    shard_pb::ExportQuery { after: after.map(raw_account) }
-}
-
-pub(crate) fn export_from_proto(
-    query: &shard_pb::ExportQuery,
-) -> Result<Option<kindred_core::id::AccountId>, Malformed> {
-    query.after.as_ref().map(account).transpose()
-}
-
-pub(crate) fn installed_from_proto(installed: pb::Installed) -> kindred_core::state_machine::command::Outcome {
-    let pb::Installed { set_version, auth_epoch, again } = installed;
-    kindred_core::state_machine::command::Outcome::Installed { set_version, auth_epoch, again }
 }
 
 #[cfg(test)]

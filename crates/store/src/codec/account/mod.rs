@@ -1,7 +1,7 @@
 //! Protobuf conversions for account records and commands.
 
 pub(crate) mod activity;
-pub(crate) mod audit;
+mod audit;
 pub(crate) mod bundle;
 pub(crate) mod manage;
 pub(crate) mod model;

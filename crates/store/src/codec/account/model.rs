@@ -1,43 +1,32 @@
 //! Accounts, sessions, tombstones, directory entries and the shard record.
 
 use bytes::Bytes;
-use kindred_core::account::activity::Activity;
 use kindred_core::model::{
-    Account, Actor, Deletion, Device, DirectoryEntry, DirectoryState, EndReason, Role, Session, SetChange, Stub,
-    Tombstone,
+    Account, Activity, Actor, Deletion, Device, DirectoryEntry, DirectoryState, EndReason, Role, Session, SetChange,
+    Stub, Tombstone,
 };
 use kindred_core::state_machine::state::Shard;
 
 use crate::codec::Malformed;
+use crate::codec::cluster::account_migration::moves_from_proto;
 use crate::codec::convert::{
-    UNIT, account, decode_all, decode_required, encode_all, id, optional_id, raw, raw_account, region, required,
+    UNIT, account, decode_all, decode_required, encode_all, enum_codec, id, optional_id, raw, raw_account, region,
+    required, struct_codec,
 };
 use crate::proto::storage::v1 as pb;
 
 impl From<&Shard> for pb::Shard {
     fn from(shard: &Shard) -> Self {
-        let Shard {
-            time_ms,
-            next_effect,
-            last_revoked,
-            idle_ms,
-            last_activity_ms,
-            last_status_index,
-            recovered_ms,
-            suspended_accounts,
-            ownership,
-        } = *shard;
-        let ownership = ownership.as_ref().map(Into::into);
         Self {
-            time_ms,
-            next_effect,
-            last_revoked,
-            idle_ms,
-            heard_ms: last_activity_ms,
-            last_status_index,
-            recovered_ms,
-            suspending: suspended_accounts,
-            holding: ownership,
+            time_ms: shard.time_ms,
+            next_effect: shard.next_effect,
+            last_revoked: shard.last_revoked,
+            idle_ms: shard.idle_ms,
+            heard_ms: shard.last_activity_ms,
+            last_status_index: shard.last_status_index,
+            recovered_ms: shard.recovered_ms,
+            suspending: shard.suspended_accounts,
+            holding: shard.ownership.as_ref().map(Into::into),
         }
     }
 }
@@ -45,28 +34,16 @@ impl From<&Shard> for pb::Shard {
 impl TryFrom<pb::Shard> for Shard {
     type Error = Malformed;
     fn try_from(shard: pb::Shard) -> Result<Self, Malformed> {
-        let pb::Shard {
-            time_ms,
-            next_effect,
-            last_revoked,
-            idle_ms,
-            heard_ms: last_activity_ms,
-            last_status_index,
-            recovered_ms,
-            suspending: suspended_accounts,
-            holding: ownership,
-        } = shard;
-        let ownership = ownership.map(TryInto::try_into).transpose()?;
         Ok(Self {
-            time_ms,
-            next_effect,
-            last_revoked,
-            idle_ms,
-            last_activity_ms,
-            last_status_index,
-            recovered_ms,
-            suspended_accounts,
-            ownership,
+            time_ms: shard.time_ms,
+            next_effect: shard.next_effect,
+            last_revoked: shard.last_revoked,
+            idle_ms: shard.idle_ms,
+            last_activity_ms: shard.heard_ms,
+            last_status_index: shard.last_status_index,
+            recovered_ms: shard.recovered_ms,
+            suspended_accounts: shard.suspending,
+            ownership: shard.holding.map(TryInto::try_into).transpose()?,
         })
     }
 }
@@ -127,15 +104,11 @@ impl TryFrom<pb::Device> for Device {
 
 impl From<&Session> for pb::Session {
     fn from(session: &Session) -> Self {
-        let role = match session.role {
-            Role::Primary => pb::Role::Primary,
-            Role::Companion => pb::Role::Companion,
-        };
         Self {
             id: raw(&session.id),
             seq: session.seq,
             device_key: raw(&session.device_key),
-            role: role.into(),
+            role: role_to_proto(session.role).into(),
             device: Some((&session.device).into()),
             linked_at_ms: session.linked_at_ms,
             linked_wall_ms: session.linked_wall_ms,
@@ -163,11 +136,7 @@ impl TryFrom<pb::Session> for Session {
             id: id(&session.id)?,
             seq: session.seq,
             device_key: id(&session.device_key)?,
-            role: match pb::Role::try_from(session.role) {
-                Ok(pb::Role::Primary) => Role::Primary,
-                Ok(pb::Role::Companion) => Role::Companion,
-                Ok(pb::Role::Unspecified) | Err(_) => return Err(Malformed("role of a session")),
-            },
+            role: role_from_proto(session.role)?,
             device: decode_required(session.device, "device of a session")?,
             linked_at_ms: session.linked_at_ms,
             linked_wall_ms: session.linked_wall_ms,
@@ -232,43 +201,17 @@ impl TryFrom<pb::Account> for Account {
             locked_at_ms: message.locked_at_ms,
             record_version: message.record_version,
             audit_trail: decode_all(message.past)?,
-            migration: crate::codec::cluster::account_migration::moves_from_proto(
-                (message.leaving, message.came),
-                message.listed,
-            )?,
+            migration: moves_from_proto((message.leaving, message.came), message.listed)?,
         })
     }
 }
 
-fn reason_to_proto(reason: EndReason) -> pb::EndReason {
-    match reason {
-        EndReason::UserUnlinkedFromPrimary => pb::EndReason::UserUnlinkedFromPrimary,
-        EndReason::UserUnlinkedFromSibling => pb::EndReason::UserUnlinkedFromSibling,
-        EndReason::SelfLogout => pb::EndReason::SelfLogout,
-        EndReason::LogoutOthers => pb::EndReason::LogoutOthers,
-        EndReason::ReplacedByLink => pb::EndReason::ReplacedByLink,
-        EndReason::AdminRevoked => pb::EndReason::AdminRevoked,
-        EndReason::PrimaryReplaced => pb::EndReason::PrimaryReplaced,
-        EndReason::AccountDeleted => pb::EndReason::AccountDeleted,
-        EndReason::CredentialCompromised => pb::EndReason::CredentialCompromised,
-        EndReason::CompanionIdle => pb::EndReason::CompanionIdle,
+enum_codec! {
+    reason_to_proto, reason_from_proto, "reason of a tombstone",
+    EndReason = EndReason {
+        UserUnlinkedFromPrimary, UserUnlinkedFromSibling, SelfLogout, LogoutOthers, ReplacedByLink, AdminRevoked,
+        PrimaryReplaced, AccountDeleted, CredentialCompromised, CompanionIdle
     }
-}
-
-fn reason_from_proto(reason: i32) -> Result<EndReason, Malformed> {
-    Ok(match pb::EndReason::try_from(reason) {
-        Ok(pb::EndReason::UserUnlinkedFromPrimary) => EndReason::UserUnlinkedFromPrimary,
-        Ok(pb::EndReason::UserUnlinkedFromSibling) => EndReason::UserUnlinkedFromSibling,
-        Ok(pb::EndReason::SelfLogout) => EndReason::SelfLogout,
-        Ok(pb::EndReason::LogoutOthers) => EndReason::LogoutOthers,
-        Ok(pb::EndReason::ReplacedByLink) => EndReason::ReplacedByLink,
-        Ok(pb::EndReason::AdminRevoked) => EndReason::AdminRevoked,
-        Ok(pb::EndReason::PrimaryReplaced) => EndReason::PrimaryReplaced,
-        Ok(pb::EndReason::AccountDeleted) => EndReason::AccountDeleted,
-        Ok(pb::EndReason::CredentialCompromised) => EndReason::CredentialCompromised,
-        Ok(pb::EndReason::CompanionIdle) => EndReason::CompanionIdle,
-        Ok(pb::EndReason::Unspecified) | Err(_) => return Err(Malformed("reason of a tombstone")),
-    })
 }
 
 pub(crate) fn actor_to_proto(actor: &Actor) -> pb::Actor {
@@ -286,63 +229,17 @@ pub(crate) fn actor_from_proto(actor: Option<pb::Actor>, what: &'static str) -> 
     })
 }
 
-impl From<&Tombstone> for pb::Tombstone {
-    fn from(tombstone: &Tombstone) -> Self {
-        Self {
-            session: Some((&tombstone.session).into()),
-            reason: reason_to_proto(tombstone.reason).into(),
-            actor: Some(actor_to_proto(&tombstone.actor)),
-            command: raw(&tombstone.command),
-            log_index: tombstone.log_index,
-            set_version: tombstone.set_version,
-            at_ms: tombstone.at_ms,
-            wall_ms: tombstone.wall_ms,
-            region: tombstone.region.0.into(),
-            policy_version: tombstone.policy_version,
-        }
+struct_codec! {
+    Tombstone = pb::Tombstone {
+        session: required("session of a tombstone"), reason: enumeration(reason_to_proto, reason_from_proto),
+        actor: with(actor_to_proto, actor_from_proto, "actor of a tombstone"), command: id, log_index, set_version,
+        at_ms, wall_ms, region: region, policy_version
     }
 }
 
-impl TryFrom<pb::Tombstone> for Tombstone {
-    type Error = Malformed;
-    fn try_from(tombstone: pb::Tombstone) -> Result<Self, Malformed> {
-        Ok(Self {
-            session: decode_required(tombstone.session, "session of a tombstone")?,
-            reason: reason_from_proto(tombstone.reason)?,
-            actor: actor_from_proto(tombstone.actor, "actor of a tombstone")?,
-            command: id(&tombstone.command)?,
-            log_index: tombstone.log_index,
-            set_version: tombstone.set_version,
-            at_ms: tombstone.at_ms,
-            wall_ms: tombstone.wall_ms,
-            region: region(tombstone.region)?,
-            policy_version: tombstone.policy_version,
-        })
-    }
-}
-
-impl From<&Stub> for pb::Stub {
-    fn from(stub: &Stub) -> Self {
-        Self {
-            session: raw(&stub.session),
-            seq: stub.seq,
-            reason: reason_to_proto(stub.reason).into(),
-            log_index: stub.log_index,
-            status_index: stub.status_index,
-        }
-    }
-}
-
-impl TryFrom<pb::Stub> for Stub {
-    type Error = Malformed;
-    fn try_from(stub: pb::Stub) -> Result<Self, Malformed> {
-        Ok(Self {
-            session: id(&stub.session)?,
-            seq: stub.seq,
-            reason: reason_from_proto(stub.reason)?,
-            log_index: stub.log_index,
-            status_index: stub.status_index,
-        })
+struct_codec! {
+    Stub = pb::Stub {
+        session: id, seq, reason: enumeration(reason_to_proto, reason_from_proto), log_index, status_index
     }
 }
 
@@ -358,31 +255,13 @@ impl From<pb::Deletion> for Deletion {
     }
 }
 
-impl From<&SetChange> for pb::SetChange {
-    fn from(change: &SetChange) -> Self {
-        Self {
-            version: change.version,
-            digest: raw(&change.digest),
-            added: encode_all(&change.added),
-            ended: encode_all(&change.ended),
-            command: raw(&change.command),
-            log_index: change.log_index,
-            wall_ms: change.wall_ms,
-        }
+struct_codec! {
+    SetChange = pb::SetChange {
+        version, digest: id, added: repeated, ended: repeated, command: id, log_index, wall_ms
     }
 }
 
-impl TryFrom<pb::SetChange> for SetChange {
-    type Error = Malformed;
-    fn try_from(change: pb::SetChange) -> Result<Self, Malformed> {
-        Ok(Self {
-            version: change.version,
-            digest: id(&change.digest)?,
-            added: decode_all(change.added)?,
-            ended: decode_all(change.ended)?,
-            command: id(&change.command)?,
-            log_index: change.log_index,
-            wall_ms: change.wall_ms,
-        })
-    }
+enum_codec! {
+    role_to_proto, role_from_proto, "role of a session",
+    Role = Role { Primary, Companion }
 }

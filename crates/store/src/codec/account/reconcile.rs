@@ -2,7 +2,7 @@
 
 use kindred_core::id::AccountId;
 use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, UnexpectedSession, Verdict};
-use kindred_core::state_machine::command::Comparison;
+use kindred_core::state_machine::query::Comparison;
 
 use crate::codec::Malformed;
 use crate::codec::convert::{

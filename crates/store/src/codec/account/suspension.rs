@@ -1,11 +1,12 @@
 //! Suspensions and their commands.
 
 use bytes::Bytes;
-use kindred_core::account::suspension::{SignedUnlink, Suspension, SuspensionNotice};
+use kindred_core::account::suspension::{SignedUnlink, Suspension};
+use kindred_core::model::SuspensionNotice;
 use kindred_core::state_machine::command::Command;
 
 use crate::codec::Malformed;
-use crate::codec::convert::{account, decode_all, decode_required, encode_all, id, raw, raw_account};
+use crate::codec::convert::{account, decode_all, decode_required, encode_all, id, raw, raw_account, struct_codec};
 use crate::proto::storage::v1 as pb;
 use crate::proto::storage::v1::command::Command as Arm;
 
@@ -74,34 +75,6 @@ impl TryFrom<pb::SignedUnlink> for SignedUnlink {
     }
 }
 
-impl From<&Suspension> for pb::Suspension {
-    fn from(suspension: &Suspension) -> Self {
-        let Suspension { session, since_ms, due_ms, unlink } = suspension;
-        let unlink = unlink.as_ref().map(Into::into);
-        Self { session: raw(session), since_ms: *since_ms, due_ms: *due_ms, unlink }
-    }
-}
+struct_codec! { Suspension = pb::Suspension { unlink: optional, session: id, since_ms, due_ms } }
 
-impl TryFrom<pb::Suspension> for Suspension {
-    type Error = Malformed;
-    fn try_from(suspension: pb::Suspension) -> Result<Self, Malformed> {
-        let pb::Suspension { session, since_ms, due_ms, unlink } = suspension;
-        let unlink = unlink.map(TryInto::try_into).transpose()?;
-        Ok(Self { session: id(&session)?, since_ms, due_ms, unlink })
-    }
-}
-
-impl From<&SuspensionNotice> for pb::SuspensionNotice {
-    fn from(notice: &SuspensionNotice) -> Self {
-        let SuspensionNotice { session, since_ms, until_ms } = *notice;
-        Self { session: raw(&session), since_ms, until_ms }
-    }
-}
-
-impl TryFrom<pb::SuspensionNotice> for SuspensionNotice {
-    type Error = Malformed;
-    fn try_from(notice: pb::SuspensionNotice) -> Result<Self, Malformed> {
-        let pb::SuspensionNotice { session, since_ms, until_ms } = notice;
-        Ok(Self { session: id(&session)?, since_ms, until_ms })
-    }
-}
+struct_codec! { SuspensionNotice = pb::SuspensionNotice { session: id, since_ms, until_ms } }

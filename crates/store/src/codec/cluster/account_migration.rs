@@ -1,14 +1,12 @@
 //! Account migration records and steps.
 
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
-use kindred_core::migration::account::{
-    AccountPayload, CompletedMove, FormerStatusIndex, ForwardingRecord, MigrationState, MoveStep, OutboundMove,
-    Redirect,
-};
-use kindred_core::state_machine::state::{Key, Record};
+use kindred_core::migration::account::MoveStep;
+use kindred_core::model::{CompletedMove, FormerStatusIndex, ForwardingRecord, MigrationState, OutboundMove, Redirect};
+use kindred_core::state_machine::state::{AccountPayload, Key, Record};
 
 use crate::codec::Malformed;
-use crate::codec::convert::{UNIT, account, decode_all, id, raw, raw_account, region, required};
+use crate::codec::convert::{UNIT, account, decode_all, raw_account, region, required, struct_codec};
 use crate::keys;
 use crate::proto::storage::v1 as pb;
 
@@ -39,24 +37,9 @@ impl From<&CompletedMove> for pb::Came {
     }
 }
 
-impl From<&FormerStatusIndex> for pb::Listed {
-    fn from(former_index: &FormerStatusIndex) -> Self {
-        let FormerStatusIndex { home, shard, session, status_index, until_ms } = former_index;
-        Self {
-            home: home.0.into(),
-            shard: shard.map(|shard| shard.0),
-            session: raw(session),
-            status_index: *status_index,
-            until_ms: *until_ms,
-        }
-    }
-}
-
-impl TryFrom<pb::Listed> for FormerStatusIndex {
-    type Error = Malformed;
-    fn try_from(former_index: pb::Listed) -> Result<Self, Malformed> {
-        let pb::Listed { home, shard, session, status_index, until_ms } = former_index;
-        Ok(Self { home: region(home)?, shard: shard.map(ShardId), session: id(&session)?, status_index, until_ms })
+struct_codec! {
+    FormerStatusIndex = pb::Listed {
+        home: region, shard: optional_shard, session: id, status_index, until_ms
     }
 }
 
@@ -76,7 +59,7 @@ pub(crate) fn status_indexes_to_proto(
 
 pub(crate) fn moves_from_proto(
     (outbound, completed): (Option<pb::Leaving>, Option<pb::Came>),
-    former_index: Vec<pb::Listed>,
+    former_indexes: Vec<pb::Listed>,
 ) -> Result<MigrationState, Malformed> {
     let outbound = outbound.map(|outbound| {
         let pb::Leaving { to, home_epoch, since_ms, fenced: is_fenced, by: operator } = outbound;
@@ -89,22 +72,11 @@ pub(crate) fn moves_from_proto(
     Ok(MigrationState {
         outbound: outbound.transpose()?,
         last_move: completed.transpose()?,
-        former_indexes: decode_all(former_index)?,
+        former_indexes: decode_all(former_indexes)?,
     })
 }
 
-impl From<&ForwardingRecord> for pb::Moved {
-    fn from(moved: &ForwardingRecord) -> Self {
-        Self { home: moved.home.0.into(), home_epoch: moved.home_epoch }
-    }
-}
-
-impl TryFrom<pb::Moved> for ForwardingRecord {
-    type Error = Malformed;
-    fn try_from(moved: pb::Moved) -> Result<Self, Malformed> {
-        Ok(Self { home: region(moved.home)?, home_epoch: moved.home_epoch })
-    }
-}
+struct_codec! { ForwardingRecord = pb::Moved { home: region, home_epoch } }
 
 impl From<&Redirect> for pb::Whereabouts {
     fn from(redirect: &Redirect) -> Self {

@@ -2,6 +2,6 @@
 
 pub(crate) mod account_migration;
 pub(crate) mod recovery;
-pub(crate) mod region_keys;
-pub(crate) mod registry;
-pub(crate) mod slot_migration;
+mod region_keys;
+mod registry;
+mod slot_migration;

@@ -3,9 +3,10 @@
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
 use kindred_core::recovery::repair::{LostSession, Repair};
-use kindred_core::state_machine::command::Answer;
+use kindred_core::state_machine::query::Answer;
 
 use crate::codec::Malformed;
+use crate::codec::account::activity::{session_to_proto, sessions_from_proto};
 use crate::codec::convert::{account, decode_all, encode_all, id, ids, raw, raw_account, raws, required};
 use crate::proto::shard::v1 as shard_pb;
 use crate::proto::storage::v1 as pb;
@@ -53,14 +54,6 @@ impl TryFrom<pb::Recall> for Repair {
     }
 }
 
-fn session_to_proto((of, session): &(AccountId, SessionId)) -> pb::SessionOfAccount {
-    pb::SessionOfAccount { account: raw_account(of), session: raw(session) }
-}
-
-fn sessions_from_proto(all: &[pb::SessionOfAccount]) -> Result<Vec<(AccountId, SessionId)>, Malformed> {
-    all.iter().map(|one| Ok((account(&one.account)?, id(&one.session)?))).collect()
-}
-
 pub(crate) fn holders_query_to_proto(after: Option<&AccountId>, sessions: &[SessionId]) -> shard_pb::HoldersQuery {
     shard_pb::HoldersQuery { after: after.map(raw_account), sessions: raws(sessions) }
 }
@@ -75,10 +68,10 @@ pub(crate) fn holders_query_from_proto(
 }
 
 pub(crate) fn holders_answer_to_proto(
-    held: &[(AccountId, SessionId)],
+    found: &[(AccountId, SessionId)],
     last: Option<&AccountId>,
 ) -> shard_pb::HoldersAnswer {
-    shard_pb::HoldersAnswer { held: held.iter().map(session_to_proto).collect(), last: last.map(raw_account) }
+    shard_pb::HoldersAnswer { held: found.iter().map(session_to_proto).collect(), last: last.map(raw_account) }
 }
 
 pub(crate) fn holders_answer_from_proto(answer: &shard_pb::HoldersAnswer) -> Result<Answer, Malformed> {

@@ -5,21 +5,10 @@ use kindred_core::crypto::region_keys::{KeyStage, KeyStep, Purpose, RegionKey, R
 use kindred_core::id::RegionKeyId;
 
 use crate::codec::Malformed;
-use crate::codec::convert::{UNIT, decode_all, encode_all, id, raw, region, required};
+use crate::codec::convert::{UNIT, id, raw, region, required, struct_codec};
 use crate::proto::storage::v1 as pb;
 
-impl From<&RegionKeys> for pb::RegionKeys {
-    fn from(keys: &RegionKeys) -> Self {
-        Self { version: keys.version, keys: encode_all(&keys.keys) }
-    }
-}
-
-impl TryFrom<pb::RegionKeys> for RegionKeys {
-    type Error = Malformed;
-    fn try_from(keys: pb::RegionKeys) -> Result<Self, Malformed> {
-        Ok(Self { version: keys.version, keys: decode_all(keys.keys)? })
-    }
-}
+struct_codec! { RegionKeys = pb::RegionKeys { version, keys: repeated } }
 
 impl From<&RegionKey> for pb::RegionKey {
     fn from(key: &RegionKey) -> Self {

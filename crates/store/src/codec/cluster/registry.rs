@@ -6,15 +6,15 @@ use kindred_core::cluster::registry::{
 use kindred_core::id::ShardId;
 
 use crate::codec::Malformed;
-use crate::codec::convert::{region, required};
+use crate::codec::convert::{enum_codec, region, required};
 use crate::proto::storage::v1 as pb;
 
 impl From<&Registry> for pb::Registry {
     fn from(registry: &Registry) -> Self {
-        let nodes = registry.nodes.iter().map(|(name, known)| pb::RegisteredNode {
-            node: Some(node_to_proto(name, &known.node)),
-            state: state_to_proto(known.state).into(),
-            former: known.former.clone(),
+        let nodes = registry.nodes.iter().map(|(name, record)| pb::RegisteredNode {
+            node: Some(node_to_proto(name, &record.node)),
+            state: state_to_proto(record.state).into(),
+            former: record.former.clone(),
         });
         let policies = registry.policies.iter().map(|(region, policy)| policy_to_proto(region.0, policy));
         let placed = registry.placed.iter().map(|(shard, voters)| placement_to_proto(*shard, voters));
@@ -30,9 +30,9 @@ impl From<&Registry> for pb::Registry {
 impl TryFrom<pb::Registry> for Registry {
     type Error = Malformed;
     fn try_from(registry: pb::Registry) -> Result<Self, Malformed> {
-        let registered = |known: pb::RegisteredNode| {
-            let (name, node) = node_from_proto(required(known.node, "node of the registry")?)?;
-            Ok((name, NodeRecord { node, state: state_from_proto(known.state)?, former: known.former }))
+        let registered = |record: pb::RegisteredNode| {
+            let (name, node) = node_from_proto(required(record.node, "node of the registry")?)?;
+            Ok((name, NodeRecord { node, state: state_from_proto(record.state)?, former: record.former }))
         };
         let policy = |policy: pb::RegionPolicy| Ok((region(policy.region)?, policy_from_proto(&policy)?));
         Ok(Self {
@@ -97,19 +97,12 @@ fn node_from_proto(node: pb::ClusterNode) -> Result<(String, Node), Malformed> {
 }
 
 fn policy_to_proto(region: u16, policy: &Policy) -> pb::RegionPolicy {
-    let survives = match policy.survives {
-        Survival::Region => pb::Survival::Region,
-        Survival::Zone => pb::Survival::Zone,
-    };
+    let survives = survival_to_proto(policy.survives);
     pb::RegionPolicy { region: region.into(), survives: survives.into(), voters: policy.voters.into() }
 }
 
 fn policy_from_proto(policy: &pb::RegionPolicy) -> Result<Policy, Malformed> {
-    let survives = match pb::Survival::try_from(policy.survives) {
-        Ok(pb::Survival::Region) => Survival::Region,
-        Ok(pb::Survival::Zone) => Survival::Zone,
-        Ok(pb::Survival::Unspecified) | Err(_) => return Err(Malformed("failure domain of a region policy")),
-    };
+    let survives = survival_from_proto(policy.survives)?;
     Ok(Policy {
         survives,
         voters: u8::try_from(policy.voters).map_err(|_| Malformed("voter count of a region policy"))?,
@@ -120,38 +113,17 @@ fn placement_to_proto(shard: ShardId, voters: &[String]) -> pb::PlacedShard {
     pb::PlacedShard { shard: shard.0, voters: voters.to_vec() }
 }
 
-fn state_to_proto(state: NodeState) -> pb::NodeState {
-    match state {
-        NodeState::Active => pb::NodeState::Active,
-        NodeState::Draining => pb::NodeState::Draining,
-        NodeState::Leaving => pb::NodeState::Leaving,
-        NodeState::Gone => pb::NodeState::Gone,
-    }
+enum_codec! {
+    state_to_proto, state_from_proto, "state of a node",
+    NodeState = NodeState { Active, Draining, Leaving, Gone }
 }
 
-fn state_from_proto(state: i32) -> Result<NodeState, Malformed> {
-    match pb::NodeState::try_from(state) {
-        Ok(pb::NodeState::Active) => Ok(NodeState::Active),
-        Ok(pb::NodeState::Draining) => Ok(NodeState::Draining),
-        Ok(pb::NodeState::Leaving) => Ok(NodeState::Leaving),
-        Ok(pb::NodeState::Gone) => Ok(NodeState::Gone),
-        Ok(pb::NodeState::Unspecified) | Err(_) => Err(Malformed("state of a node")),
-    }
+enum_codec! {
+    desired_state_to_proto, desired_state_from_proto, "desired state of a node",
+    DesiredState = Wish { Active = Stay, Drain, Decommission = Leave }
 }
 
-fn desired_state_to_proto(desired: DesiredState) -> pb::Wish {
-    match desired {
-        DesiredState::Active => pb::Wish::Stay,
-        DesiredState::Drain => pb::Wish::Drain,
-        DesiredState::Decommission => pb::Wish::Leave,
-    }
-}
-
-fn desired_state_from_proto(desired: i32) -> Result<DesiredState, Malformed> {
-    match pb::Wish::try_from(desired) {
-        Ok(pb::Wish::Stay) => Ok(DesiredState::Active),
-        Ok(pb::Wish::Drain) => Ok(DesiredState::Drain),
-        Ok(pb::Wish::Leave) => Ok(DesiredState::Decommission),
-        Ok(pb::Wish::Unspecified) | Err(_) => Err(Malformed("desired state of a node")),
-    }
+enum_codec! {
+    survival_to_proto, survival_from_proto, "failure domain of a region policy",
+    Survival = Survival { Region, Zone }
 }

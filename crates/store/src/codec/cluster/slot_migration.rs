@@ -1,9 +1,10 @@
 //! The shard map and slot migration steps.
 
-use kindred_core::cluster::shard_map::{RegionShards, ShardMap};
+use kindred_core::cluster::shard_map::{RegionShards, ShardMap, SlotMigration, Stage};
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{ShardId, Slot};
-use kindred_core::migration::slots::{SlotBatch, SlotMigration, SlotMigrationStep, SlotOwnership, Stage};
+use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
+use kindred_core::state_machine::state::SlotOwnership;
 
 use super::account_migration::{records_from_proto, records_to_proto};
 use crate::codec::Malformed;

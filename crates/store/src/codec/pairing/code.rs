@@ -2,10 +2,10 @@
 
 use kindred_core::code::{AttachedCode, CodeState, Codes, MatchNumber};
 use kindred_core::id::{AccountId, TicketId};
-use kindred_core::state_machine::command::CodeAnswer;
+use kindred_core::state_machine::query::CodeAnswer;
 
 use crate::codec::Malformed;
-use crate::codec::convert::{decode_required, id, ids, raw, raw_account, raws, required};
+use crate::codec::convert::{decode_required, enum_codec, id, ids, raw, raw_account, raws, required};
 use crate::proto::shard::v1 as shard_pb;
 use crate::proto::storage::v1 as pb;
 
@@ -18,21 +18,9 @@ pub(crate) fn match_number_from_proto(number: Option<u32>) -> Result<Option<Matc
     number.map(|number| MatchNumber::new(number).ok_or(Malformed("number of an Approve"))).transpose()
 }
 
-fn status_to_proto(status: CodeState) -> pb::CodeStanding {
-    match status {
-        CodeState::Waiting => pb::CodeStanding::Waiting,
-        CodeState::Held => pb::CodeStanding::Held,
-        CodeState::Over => pb::CodeStanding::Over,
-    }
-}
-
-fn status_from_proto(status: i32) -> Result<CodeState, Malformed> {
-    match pb::CodeStanding::try_from(status) {
-        Ok(pb::CodeStanding::Waiting) => Ok(CodeState::Waiting),
-        Ok(pb::CodeStanding::Held) => Ok(CodeState::Held),
-        Ok(pb::CodeStanding::Over) => Ok(CodeState::Over),
-        Ok(pb::CodeStanding::Unspecified) | Err(_) => Err(Malformed("status of a code")),
-    }
+enum_codec! {
+    status_to_proto, status_from_proto, "status of a code",
+    CodeState = CodeStanding { Waiting, Held, Over }
 }
 
 impl From<&Codes> for pb::Codes {
@@ -89,7 +77,6 @@ impl TryFrom<shard_pb::CodeAnswer> for CodeAnswer {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
     use crate::codec::pairing::ticket::method_from_proto;
     use kindred_core::model::Method;

@@ -7,7 +7,7 @@ use kindred_core::model::{
 
 use crate::codec::Malformed;
 use crate::codec::convert::{
-    UNIT, account, decode_required, id, ids, optional_id, raw, raw_account, raws, region, required,
+    UNIT, account, decode_required, id, optional_id, raw, raw_account, required, struct_codec,
 };
 use crate::proto::storage::v1 as pb;
 
@@ -32,43 +32,11 @@ pub(crate) fn method_from_proto(method: i32, code: Option<pb::CodeTicket>) -> Re
     }
 }
 
-impl From<&Requester> for pb::Requester {
-    fn from(requester: &Requester) -> Self {
-        Self { device: Some((&requester.device).into()), location: requester.location.clone() }
-    }
-}
+struct_codec! { Requester = pb::Requester { device: required("device of a requester"), location } }
 
-impl TryFrom<pb::Requester> for Requester {
-    type Error = Malformed;
-    fn try_from(requester: pb::Requester) -> Result<Self, Malformed> {
-        Ok(Self { device: decode_required(requester.device, "device of a requester")?, location: requester.location })
-    }
-}
-
-impl From<&Scan> for pb::Scan {
-    fn from(scan: &Scan) -> Self {
-        Self {
-            account: raw_account(&scan.account),
-            home: scan.home.0.into(),
-            approver: raw(&scan.approver),
-            approver_key: raw(&scan.approver_key),
-            auth_epoch: scan.auth_epoch,
-            scanned_at_ms: scan.scanned_at_ms,
-        }
-    }
-}
-
-impl TryFrom<pb::Scan> for Scan {
-    type Error = Malformed;
-    fn try_from(scan: pb::Scan) -> Result<Self, Malformed> {
-        Ok(Self {
-            account: account(&scan.account)?,
-            home: region(scan.home)?,
-            approver: id(&scan.approver)?,
-            approver_key: id(&scan.approver_key)?,
-            auth_epoch: scan.auth_epoch,
-            scanned_at_ms: scan.scanned_at_ms,
-        })
+struct_codec! {
+    Scan = pb::Scan {
+        account: account, home: region, approver: id, approver_key: id, auth_epoch, scanned_at_ms
     }
 }
 
@@ -113,34 +81,10 @@ impl TryFrom<pb::Approval> for Approval {
     }
 }
 
-impl From<&Receipt> for pb::Receipt {
-    fn from(receipt: &Receipt) -> Self {
-        Self {
-            session: raw(&receipt.session),
-            seq: receipt.seq,
-            version_before: receipt.version_before,
-            version_after: receipt.version_after,
-            digest_after: raw(&receipt.digest_after),
-            sessions_before: raws(&receipt.sessions_before),
-            sessions_after: raws(&receipt.sessions_after),
-            log_index: receipt.log_index,
-        }
-    }
-}
-
-impl TryFrom<pb::Receipt> for Receipt {
-    type Error = Malformed;
-    fn try_from(receipt: pb::Receipt) -> Result<Self, Malformed> {
-        Ok(Self {
-            session: id(&receipt.session)?,
-            seq: receipt.seq,
-            version_before: receipt.version_before,
-            version_after: receipt.version_after,
-            digest_after: id(&receipt.digest_after)?,
-            sessions_before: ids(&receipt.sessions_before)?,
-            sessions_after: ids(&receipt.sessions_after)?,
-            log_index: receipt.log_index,
-        })
+struct_codec! {
+    Receipt = pb::Receipt {
+        session: id, seq, version_before, version_after, digest_after: id, sessions_before: ids, sessions_after: ids,
+        log_index
     }
 }
 
@@ -357,7 +301,7 @@ impl TryFrom<pb::Rejection> for Rejection {
 }
 
 /// Every field name that core uses in [`Rejection::InvalidRequest`].
-pub(crate) const FIELDS: [&str; 19] = [
+const FIELDS: [&str; 19] = [
     "app_version",
     "code",
     "command",

@@ -1,6 +1,5 @@
 //! Finds the keys of given slots while the shard keeps serving. Keys are not ordered by slot, so the scan reads the
-//! whole shard and also captures concurrent writes. Slots then need to be frozen only while their own records are
-//! copied.
+//! whole shard and captures concurrent writes. Slots then stay frozen only while their own records are copied.
 //!
 //! **Invariant:** every key of a covered slot is returned once, and again after each later write.
 
